@@ -29,7 +29,7 @@
 //! | `read` | read-only requests |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
-//! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
+//! | `pending` | accepted mutations that are not applied yet, and their limit |
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
 //! | `invalidate` | cache invalidation and fences |
 //! | `lock`, `atime`, `low_space` | file locks; access times; writes when space is low |
@@ -44,7 +44,6 @@ mod low_space;
 mod multi_entry;
 mod open;
 mod orphan;
-mod pace;
 mod pending;
 mod read;
 mod request;
@@ -73,7 +72,7 @@ use common::msg::{ChannelKind, FsRep, RaftdToFused};
 use loss::Losses;
 use low_space::LowSpace;
 use orphan::Orphans;
-use pending::PendingMutations;
+use pending::{Pace, PendingMutations};
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -114,7 +113,7 @@ pub struct Mounts {
     evicted: watch::Sender<bool>,
     accesses: Accesses,
     low_space: Mutex<LowSpace>,
-    pace: pace::Pace,
+    pace: Pace,
     losses: Mutex<Losses>,
 }
 
@@ -199,7 +198,7 @@ impl Mounts {
             evicted: watch::Sender::new(false),
             accesses: Accesses::default(),
             low_space: Mutex::default(),
-            pace: pace::Pace::default(),
+            pace: Pace::default(),
             losses: Mutex::default(),
         })
     }

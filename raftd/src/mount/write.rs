@@ -16,7 +16,7 @@
 //! node has applied them.  Most writes are also acknowledged earlier, once queued.
 
 use super::multi_entry::Remainder;
-use super::pace::PacedBytes;
+use super::pending::PacedBytes;
 use super::request::Request;
 use super::speculate::MutationRequest;
 use super::{Client, FsResult};
@@ -48,7 +48,7 @@ pub(super) struct Mutation {
     awaited: bool,
     /// The inode for which it counts as pending.
     pending: Option<InodeNo>,
-    /// Its bytes, which count against the limit of pace.rs.
+    /// Its bytes, which count against the limit of `Pace`.
     paced: Option<PacedBytes>,
 }
 

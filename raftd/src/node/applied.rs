@@ -22,8 +22,6 @@ use crate::meta::MetaError;
 use crate::mount::Mounts;
 use crate::peer::Peers;
 use crate::raft::leader_lease::Leases;
-use crate::raft::proposer::Proposer;
-use crate::session::delegation::Delegations;
 use crate::session::expiry::Liveness;
 use crate::store::datadir::known_peers::StoreId;
 use crate::store::state_machine::{Applied, Sink};
@@ -33,20 +31,12 @@ use common::{fatal, log_warn};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
-/// The services that are told of each applied entry.  They are created after openraft, which
-/// already needs the callback.
-pub(super) struct Subscribers {
-    pub proposer: Arc<Proposer>,
-    pub delegations: Arc<Delegations>,
-    pub mounts: Arc<Mounts>,
-}
-
 /// Builds the callback that the state machine calls after each entry, in log order.  It updates the
-/// leases and the peer table, has the `subscribers` invalidate caches and complete proposals, and
-/// only then publishes the index in `applied`, for which reads wait.  Entries up to `replayed_upto`
-/// were committed before the start.
+/// leases and the peer table, invalidates caches and completes proposals, and only then publishes
+/// the index in `applied`, for which reads wait.  Entries up to `replayed_upto` were committed
+/// before the start.  `mounts` is set later, because it needs openraft, which needs this callback.
 pub(super) fn apply_callback(
-    subscribers: Arc<OnceLock<Subscribers>>,
+    mounts: Arc<OnceLock<Arc<Mounts>>>,
     leases: Arc<Leases>,
     liveness: Arc<Liveness>,
     replayed_upto: u64,
@@ -66,16 +56,15 @@ pub(super) fn apply_callback(
                 _ => {}
             }
         }
-        leases
-            .granted
-            .applied(peers.me.store.meta(), &entry.changes);
+        let meta = peers.me.store.meta();
+        leases.granted.applied(meta, &entry.changes);
         // No caller waits for a replayed entry, and no mount has cached the state before it.
-        if let Some(subscribers) = subscribers.get().filter(|_| index > replayed_upto) {
-            let from = subscribers.proposer.client_of(&entry);
-            subscribers.mounts.changed(&entry, from);
-            subscribers.proposer.applied(&entry);
-            subscribers.delegations.applied(&entry);
-            subscribers.mounts.check_loss(&entry);
+        if let Some(mounts) = mounts.get().filter(|_| index > replayed_upto) {
+            let from = mounts.proposer.client_of(&entry);
+            mounts.changed(&entry, from);
+            mounts.proposer.applied(&entry);
+            mounts.delegations.applied(&entry);
+            mounts.check_loss(&entry);
         }
         applied.send_replace(index);
     })
@@ -102,24 +91,17 @@ pub(super) fn restore_members(peers: &Peers) {
         let meta = store.meta().read();
         Ok::<_, MetaError>((fs::replace::list(&meta)?, member::list(&meta)?))
     };
-    let (lost, members) = match read() {
-        Ok(found) => found,
-        Err(e) if store.is_resyncing() || !store.can_rejoin() => {
-            log_warn!(e, "members");
-            Default::default()
+    let (lost, members) = read().unwrap_or_else(|e| {
+        log_warn!(e, "members");
+        if store.is_resyncing() || !store.can_rejoin() {
+            return Default::default();
         }
-        Err(e) => {
-            log_warn!(e, "members");
-            if let Err(e) = store.begin_resync() {
-                fatal!(e, "resync");
-            }
-            exit::restart()
-        }
-    };
-    let lost = lost
-        .into_iter()
-        .filter(|(_, l)| l.step != ReplaceStep::Leaving);
-    lost.for_each(|(store, l)| retire_store(peers, l.node, store));
+        store.begin_resync().unwrap_or_else(|e| fatal!(e, "resync"));
+        exit::restart()
+    });
+    for (id, lost) in lost.iter().filter(|(_, l)| l.step != ReplaceStep::Leaving) {
+        retire_store(peers, lost.node, *id);
+    }
     for (node, StoreId(lost)) in store.lost_peers().into_iter().flatten() {
         retire_store(peers, node, lost);
         peers.me.store.known_peers().mark_removed(node);
@@ -141,11 +123,8 @@ fn record_member(peers: &Peers, node: NodeId, member: &Member) {
     if let Err(e) = block_in_place(|| known_peers.pin_member(node, &member.identity)) {
         log_warn!(e, "peers");
     }
-    peers.set_member(
-        node,
-        member.identity.addr,
-        member.role == MemberRole::Witness,
-    );
+    let is_witness = member.role == MemberRole::Witness;
+    peers.set_member(node, member.identity.addr, is_witness);
 }
 
 /// Records the cluster version in the data directory, so that an older release refuses to open a

@@ -19,10 +19,9 @@
 //! ones are closed, and when there are too many, a new one evicts the oldest.  Root and the other
 //! users have separate slots.
 
-use super::parent::{Parent, ACTION_TIMEOUT};
-use super::socket::{read_ready, readiness, write_ready};
-use super::status::{NO_CLUSTER, SHOW_TIMEOUT};
-use super::{quota, Node};
+use super::parent::{read_ready, readiness, Parent, ACTION_TIMEOUT};
+use super::status::{NO_CLUSTER, QUOTA_TIMEOUT, SHOW_TIMEOUT};
+use super::Node;
 use crate::cluster::discovery::Discovery;
 use crate::cluster::{admin, join, recover, replace};
 use crate::env::clock::{sleep, timeout};
@@ -32,7 +31,7 @@ use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
 use common::ctl::{CtlPath, CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
-use common::fs::{FsError, ReqId};
+use common::fs::{FsError, InodeNo, ReqId};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
 use common::lock::{LockKind, LockRange};
 use common::msg::RaftdToParent;
@@ -41,21 +40,26 @@ use std::collections::VecDeque;
 use std::io;
 use std::iter::once;
 use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{mpsc, oneshot, Semaphore};
+use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::sync::{oneshot, Semaphore};
 use tokio::task::JoinSet;
 
 /// A client that takes longer to send a request, or to read a reply, is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of serving a client.  An error closes its connection.
+type Served<T = ()> = Result<T, ImsgError>;
 
 #[derive(Clone)]
 pub struct Control {
     local: Arc<Node>,
     parent: Arc<Parent>,
     discovery: Arc<Discovery>,
-
     /// The limit for each of: clients of root, clients of other users, and lock clients.
     clients: usize,
     lock_slots: Arc<Semaphore>,
@@ -75,7 +79,6 @@ impl Control {
             local,
             parent,
             discovery,
-
             clients,
             lock_slots: Arc::new(Semaphore::new(clients)),
             verifying: Arc::new(Semaphore::new(1)),
@@ -111,12 +114,7 @@ impl Control {
     /// Serves one dfsctl connection until it closes, or `eviction` says that a newer client needs
     /// its slot.  A long-running request (lock, verify, init, join, recover) takes over the
     /// connection, and can no longer be evicted.
-    async fn serve_client(
-        &self,
-        fd: OwnedFd,
-        uid: u32,
-        eviction: Eviction,
-    ) -> Result<(), ImsgError> {
+    async fn serve_client(&self, fd: OwnedFd, uid: u32, eviction: Eviction) -> Served {
         let mut client = CtlClient {
             socket: readiness(&fd)?,
             imsgbuf: Imsgbuf::new(fd, CTL_FRAME_MAX),
@@ -137,73 +135,55 @@ impl Control {
 
     /// Answers requests until the client closes; users other than root may only show.  Returns
     /// early with a long-running request, such as a lock, which the caller must serve.
-    async fn serve_requests(
-        &self,
-        client: &mut CtlClient,
-        uid: u32,
-    ) -> Result<Option<CtlReq>, ImsgError> {
-        while let Some(req) = client.next().await? {
-            let reps = match (uid == 0 || req.is_show(), req) {
-                (false, _) => vec![CtlRep::Result(CtlResult::Permission)],
-                (true, req) if takes_over_connection(&req) => return Ok(Some(req)),
-                (true, req) if needs_cluster(&req) && self.local.consensus.id() == NO_NODE_ID => {
+    async fn serve_requests(&self, client: &mut CtlClient, uid: u32) -> Served<Option<CtlReq>> {
+        loop {
+            let next = timeout(IDLE_TIMEOUT, client.next()).await;
+            let Some(req) = next.map_err(io::Error::from)?? else {
+                return Ok(None);
+            };
+            let reps = match req {
+                _ if uid != 0 && !req.is_show() => vec![CtlRep::Result(CtlResult::Permission)],
+                _ if takes_over_connection(&req) => return Ok(Some(req)),
+                _ if needs_cluster(&req) && self.local.consensus.id() == NO_NODE_ID => {
                     vec![CtlRep::Error(format!("this node is {NO_CLUSTER}"))]
                 }
-                (true, req) => self.answer(req).await,
+                _ if req.is_show() => match self.show(req).await {
+                    Ok(records) => records.into_iter().chain([CtlRep::End]).collect(),
+                    Err(result) => vec![CtlRep::Result(result)],
+                },
+                _ => vec![self.execute(req).await],
             };
             client.send(reps).await?;
-        }
-        Ok(None)
-    }
-
-    /// Answers a dfsctl request: a show command with records and an end marker, others with a
-    /// result.
-    async fn answer(&self, req: CtlReq) -> Vec<CtlRep> {
-        match req.is_show() {
-            true => match self.show(req).await {
-                Ok(reps) => with_end(reps),
-                Err(result) => vec![CtlRep::Result(result)],
-            },
-            false => self.execute(req).await,
         }
     }
 
     /// Collects the records for a request that changes nothing.
     async fn show(&self, req: CtlReq) -> Result<Vec<CtlRep>, CtlResult> {
         let local = &self.local;
-        let peers = || local.show_peers().into_iter().map(CtlRep::Peer);
-        let mounts = || local.show_mounts().into_iter().map(CtlRep::Mount);
+        let peers = || records(local.show_peers(), CtlRep::Peer);
+        let mounts = || records(local.mounts.show(&local.conf().mounts), CtlRep::Mount);
         Ok(match req {
             CtlReq::ShowSummary => {
                 let summary = CtlRep::Summary(local.show_summary().await);
                 once(summary).chain(peers()).chain(mounts()).collect()
             }
-            CtlReq::ShowPeers => peers().collect(),
-            CtlReq::ShowMounts => mounts().collect(),
+            CtlReq::ShowPeers => peers(),
+            CtlReq::ShowMounts => mounts(),
             CtlReq::ShowLog => vec![CtlRep::Log(local.show_log())],
-            CtlReq::ShowLocks => local.show_locks().into_iter().map(CtlRep::Lock).collect(),
-            CtlReq::ShowSync => {
-                let syncs = local.show_resyncs().await.into_iter();
-                syncs.map(CtlRep::Sync).collect()
-            }
-            CtlReq::ShowDiscovery => {
-                let known = self.discovery.query().await.into_iter();
-                known.map(CtlRep::Source).collect()
-            }
-            CtlReq::ShowRecoveries => {
-                let recoveries = local.show_recoveries().into_iter();
-                recoveries.map(CtlRep::Recovery).collect()
-            }
+            CtlReq::ShowLocks => records(local.show_locks(), CtlRep::Lock),
+            CtlReq::ShowSync => records(local.show_resyncs().await, CtlRep::Sync),
+            CtlReq::ShowDiscovery => records(self.discovery.query().await, CtlRep::Source),
+            CtlReq::ShowRecoveries => records(local.show_recoveries(), CtlRep::Recovery),
             CtlReq::ShowQuota(path) => {
-                let quotas = quota::show(local, path.as_deref()).await?;
-                quotas.into_iter().map(CtlRep::Quota).collect()
+                let quotas = local.show_quotas(path.as_deref()).await;
+                records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)
             }
             _ => return Err(CtlResult::Failed),
         })
     }
 
     /// Executes an action.  Those that raftd does not handle go to the parent process.
-    async fn execute(&self, req: CtlReq) -> Vec<CtlRep> {
+    async fn execute(&self, req: CtlReq) -> CtlRep {
         let (local, conf) = (&self.local, &self.local.conf());
         let consensus = &local.consensus;
         let result = match req {
@@ -215,12 +195,12 @@ impl Control {
                 }
             }
             CtlReq::CreateToken(lost) => match join::create_token(consensus, conf, lost).await {
-                Ok(token) => return vec![CtlRep::Token(token)],
-                Err(e) => return vec![CtlRep::Error(e)],
+                Ok(token) => return CtlRep::Token(token),
+                Err(e) => return CtlRep::Error(e),
             },
             CtlReq::Leave => match admin::leave(consensus, local.delegations()).await {
-                Ok(()) => return vec![self.parent.ask(CtlReq::Stop).await],
-                Err(e) => return vec![CtlRep::Error(e)],
+                Ok(()) => return self.parent.ask(CtlReq::Stop).await,
+                Err(e) => return CtlRep::Error(e),
             },
             CtlReq::Remove(node) => return action_reply(admin::remove(consensus, node).await),
             CtlReq::SetVoter { node, votes } => {
@@ -243,15 +223,27 @@ impl Control {
                 inodes,
             } => {
                 let set = |ino| Op::SetQuota { ino, bytes, inodes };
-                quota::change(local, &path, set).await
+                self.change_quota(&path, set).await
             }
-            CtlReq::DropQuota(path) => {
-                let drop = |ino| Op::DropQuota { ino };
-                quota::change(local, &path, drop).await
-            }
-            req => return vec![self.parent.ask(req).await],
+            CtlReq::DropQuota(path) => self.change_quota(&path, |ino| Op::DropQuota { ino }).await,
+            req => return self.parent.ask(req).await,
         };
-        vec![CtlRep::Result(result)]
+        CtlRep::Result(result)
+    }
+
+    /// Sets or removes a quota: commits the operation that `op` builds for the inode at `path`.
+    async fn change_quota(&self, path: &Path, op: impl FnOnce(InodeNo) -> Op) -> CtlResult {
+        let op = match self.local.resolve_current(path, QUOTA_TIMEOUT).await {
+            Ok(ino) => op(ino),
+            Err(e) => return CtlResult::Refused(e),
+        };
+        let drops = matches!(op, Op::DropQuota { .. });
+        match self.local.consensus.commit(op, QUOTA_TIMEOUT).await {
+            Ok(()) => CtlResult::Ok,
+            Err(FsError::CrossTree) => CtlResult::NestedQuota,
+            Err(FsError::NotFound) if drops => CtlResult::NoQuota,
+            Err(e) => CtlResult::Refused(e),
+        }
     }
 
     /// Serves dfsctl lock: an exclusive lock on the whole file, held or awaited until the client
@@ -262,7 +254,7 @@ impl Control {
         path: CtlPath,
         pid: u32,
         wait: bool,
-    ) -> Result<(), ImsgError> {
+    ) -> Served {
         let Ok(_lock_slot) = self.lock_slots.clone().try_acquire_owned() else {
             let full = CtlResult::Lock(FsError::NoLocks);
             return client.send(vec![CtlRep::Result(full)]).await;
@@ -274,36 +266,30 @@ impl Control {
             let _ = lost.send(CtlRep::LockLost);
             false
         }));
-        let request = async {
-            let ino = match self.local.resolve_current(&path, SHOW_TIMEOUT).await {
-                Ok(ino) => ino,
-                Err(e) => return drop(tx.send(CtlRep::Result(CtlResult::Lock(e)))),
-            };
-            let wanted = LockRequest {
-                owner: 0,
-                pid,
-                range: LockRange::WHOLE,
-                kind: LockKind::Exclusive,
-            };
-            let answer = tx.clone();
-            let done = Box::new(move |_, result: Result<u64, FsError>| {
-                drop(answer.send(match result {
-                    Ok(fence) => CtlRep::Locked(fence),
-                    Err(e) => CtlRep::Result(CtlResult::Lock(e)),
-                }));
-            });
-            locks
-                .lock((locker, ReqId(0)), ino, wanted, wait, done)
-                .await;
+        let report = |result: Result<u64, FsError>| match result {
+            Ok(fence) => CtlRep::Locked(fence),
+            Err(e) => CtlRep::Result(CtlResult::Lock(e)),
         };
-        request.await;
+        let answer = tx.clone();
+        let done = Box::new(move |_, result| drop(answer.send(report(result))));
+        let request = LockRequest {
+            owner: 0,
+            pid,
+            range: LockRange::WHOLE,
+            kind: LockKind::Exclusive,
+        };
+        let caller = (locker, ReqId(0));
+        match self.local.resolve_current(&path, SHOW_TIMEOUT).await {
+            Ok(ino) => locks.lock(caller, ino, request, wait, done).await,
+            Err(e) => done(0, Err(e)),
+        }
         let served = client.serve_events(&self.local, &mut events).await;
         locks.unregister(locker);
         served
     }
 
     /// Serves init, join and recover, which change the data directory and then restart raftd.
-    async fn serve_restart(&self, mut client: CtlClient, req: CtlReq) -> Result<(), ImsgError> {
+    async fn serve_restart(&self, mut client: CtlClient, req: CtlReq) -> Served {
         let Ok(permit) = self.restarting.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
         };
@@ -317,7 +303,7 @@ impl Control {
             _ => return Ok(()),
         };
         let must_restart = result.is_ok();
-        let sent = client.send(action_reply(result)).await;
+        let sent = client.send(vec![action_reply(result)]).await;
         if must_restart {
             permit.forget();
             self.parent.send(&RaftdToParent::Restart);
@@ -326,7 +312,7 @@ impl Control {
     }
 
     /// Serves dfsctl verify, for one client at a time.  The run ends if the client disconnects.
-    async fn serve_verify(&self, mut client: CtlClient) -> Result<(), ImsgError> {
+    async fn serve_verify(&self, mut client: CtlClient) -> Served {
         let Ok(_permit) = self.verifying.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
         };
@@ -337,7 +323,8 @@ impl Control {
         loop {
             let rep = tokio::select! {
                 rep = records.recv() => rep,
-                closed = client.closed() => return closed,
+                // The client has closed the connection, or sent more.
+                next = client.next() => return next.map(drop),
             };
             match rep {
                 Some(rep) => client.send(vec![rep]).await?,
@@ -389,24 +376,27 @@ fn takes_over_connection(req: &CtlReq) -> bool {
 
 /// Whether the request makes sense only after dfsctl init or join.
 fn needs_cluster(req: &CtlReq) -> bool {
-    use CtlReq::*;
     matches!(
         req,
-        CreateToken(_) | Leave | Remove(_) | Replace(_) | Transfer(_)
-    ) || matches!(req, SetVoter { .. } | SetAddress { .. })
-        || matches!(req, SetQuota { .. } | DropQuota(_) | ShowQuota(_))
+        CtlReq::CreateToken(_)
+            | CtlReq::Leave
+            | CtlReq::Remove(_)
+            | CtlReq::Replace(_)
+            | CtlReq::Transfer(_)
+            | CtlReq::SetVoter { .. }
+            | CtlReq::SetAddress { .. }
+            | CtlReq::SetQuota { .. }
+            | CtlReq::DropQuota(_)
+            | CtlReq::ShowQuota(_)
+    )
 }
 
-fn action_reply(done: Result<(), String>) -> Vec<CtlRep> {
-    vec![match done {
-        Ok(()) => CtlRep::Result(CtlResult::Ok),
-        Err(e) => CtlRep::Error(e),
-    }]
+fn action_reply(done: Result<(), String>) -> CtlRep {
+    done.map_or_else(CtlRep::Error, |()| CtlRep::Result(CtlResult::Ok))
 }
 
-fn with_end(mut reps: Vec<CtlRep>) -> Vec<CtlRep> {
-    reps.push(CtlRep::End);
-    reps
+fn records<T>(items: Vec<T>, record: fn(T) -> CtlRep) -> Vec<CtlRep> {
+    items.into_iter().map(record).collect()
 }
 
 struct CtlClient {
@@ -416,19 +406,15 @@ struct CtlClient {
 
 impl CtlClient {
     /// Reads the next request; None if the client has closed.
-    async fn next(&mut self) -> Result<Option<CtlReq>, ImsgError> {
-        let next = async {
-            loop {
-                if let Some(imsg) = self.imsgbuf.get()? {
-                    return Ok(Some(imsg.msg));
-                }
-                let status = read_ready(&self.socket, || self.imsgbuf.read()).await?;
-                if status == ReadStatus::Closed {
-                    return Ok(None);
-                }
+    async fn next(&mut self) -> Served<Option<CtlReq>> {
+        loop {
+            if let Some(imsg) = self.imsgbuf.get()? {
+                return Ok(Some(imsg.msg));
             }
-        };
-        timeout(IDLE_TIMEOUT, next).await.map_err(io::Error::from)?
+            if read_ready(&self.socket, || self.imsgbuf.read()).await? == ReadStatus::Closed {
+                return Ok(None);
+            }
+        }
     }
 
     /// Forwards the events of dfsctl lock until the lock fails or is lost, or the client
@@ -436,13 +422,13 @@ impl CtlClient {
     /// (`fence`).
     async fn serve_events(
         &mut self,
-        local: &Node,
-        events: &mut mpsc::UnboundedReceiver<CtlRep>,
-    ) -> Result<(), ImsgError> {
+        node: &Node,
+        events: &mut UnboundedReceiver<CtlRep>,
+    ) -> Served {
         loop {
             let rep = tokio::select! {
                 rep = events.recv() => rep,
-                closed = self.closed() => return closed,
+                next = self.next() => return next.map(drop),
             };
             let Some(rep) = rep else {
                 return Ok(());
@@ -450,7 +436,7 @@ impl CtlClient {
             let is_last = !matches!(rep, CtlRep::Locked(_));
             if !is_last {
                 // The command must see everything that the previous holder of the lock wrote.
-                local.mounts.fence().await;
+                node.mounts.fence().await;
             }
             self.send(vec![rep]).await?;
             if is_last {
@@ -459,28 +445,16 @@ impl CtlClient {
         }
     }
 
-    /// Returns when the client closes the connection or sends anything more.
-    async fn closed(&mut self) -> Result<(), ImsgError> {
-        loop {
-            if self.imsgbuf.get()?.is_some() {
-                return Ok(());
-            }
-            let status = read_ready(&self.socket, || self.imsgbuf.read()).await?;
-            if status == ReadStatus::Closed {
-                return Ok(());
-            }
-        }
-    }
-
-    async fn send(&mut self, reps: Vec<CtlRep>) -> Result<(), ImsgError> {
+    async fn send(&mut self, reps: Vec<CtlRep>) -> Served {
         for rep in &reps {
             self.imsgbuf.compose(rep, 0, None, &[])?;
         }
-        let written = timeout(
-            IDLE_TIMEOUT,
-            write_ready(&self.socket, || self.imsgbuf.write()),
-        );
-        written.await.map_err(io::Error::from)??;
-        Ok(())
+        let write = || match self.imsgbuf.write()? {
+            true => Ok(()),
+            false => Err(io::ErrorKind::WouldBlock.into()),
+        };
+        let written = self.socket.async_io(Interest::WRITABLE, write);
+        let written = timeout(IDLE_TIMEOUT, written).await;
+        Ok(written.map_err(io::Error::from)??)
     }
 }

@@ -20,16 +20,13 @@
 //! | `start` | starts and stops openraft and all tasks |
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
-//! | `control`, `status`, `quota` | the control socket; dfsctl show; dfsctl quota |
+//! | `control`, `status` | the control socket; the records of dfsctl show |
 //! | `parent` | the channel to the parent process |
-//! | `socket` | waiting for imsg sockets in the runtime |
 
 mod applied;
 pub mod control;
 pub mod parent;
-mod quota;
 mod rpc;
-mod socket;
 mod start;
 mod status;
 
@@ -43,7 +40,6 @@ use crate::repair::resync_data::Progress;
 use crate::repair::verify;
 use crate::session::delegation::Delegations;
 use crate::session::expiry::Liveness;
-use crate::session::staleness::Staleness;
 use crate::space::compaction::LogLimit;
 use crate::store::read_error::fs_error;
 use common::conf::{Conf, MountId};
@@ -63,9 +59,6 @@ pub struct Node {
     pub consensus: Consensus,
     liveness: Arc<Liveness>,
     mounts: Arc<Mounts>,
-    staleness: Arc<Staleness>,
-    applied: watch::Receiver<u64>,
-    quorum: watch::Receiver<bool>,
     started: Instant,
     log_limit: Arc<LogLimit>,
     health: Arc<Health>,
@@ -92,10 +85,8 @@ impl Node {
         let me = &self.consensus.peers.me;
         (conf.cluster, conf.node) = (me.cluster.clone(), me.node);
         if let Err(e) = self.consensus.store.check_conf(&conf) {
-            log_warnx!(
-                "{}: {e}: keeping the old log limit and reserve",
-                conf.data.display()
-            );
+            let data = conf.data.display();
+            log_warnx!("{data}: {e}: keeping the old log limit and reserve");
             let old = self.conf();
             (conf.log_limit, conf.reserve) = (old.log_limit, old.reserve);
         }
@@ -116,7 +107,7 @@ impl Node {
 
     /// The inode at `path` in the local state.  A path at or below a mount point of dfsd.conf is
     /// resolved through that mount; any other is relative to the root of the file system.
-    pub fn resolve(&self, path: &Path) -> Result<InodeNo, OpError> {
+    fn resolve(&self, path: &Path) -> Result<InodeNo, OpError> {
         if path.components().any(|c| c == Component::ParentDir) {
             return Err(FsError::Invalid.into());
         }
@@ -129,27 +120,19 @@ impl Node {
             ),
             None => (InodeNo::ROOT, path),
         };
-        dirent::walk(
-            &self.consensus.store.meta().read(),
-            root,
-            path.as_os_str().as_bytes(),
-        )
+        let meta = self.consensus.store.meta().read();
+        dirent::walk(&meta, root, path.as_os_str().as_bytes())
     }
 
     /// Resolves `path` once this node has applied every change acknowledged on any node: its own
     /// pending ones, all committed ones, and those that other nodes have acknowledged early under
     /// write delegations.
-    pub async fn resolve_current(
-        &self,
-        path: &Path,
-        timeout: Duration,
-    ) -> Result<InodeNo, FsError> {
-        let deadline = Instant::now() + timeout;
+    pub async fn resolve_current(&self, path: &Path, limit: Duration) -> Result<InodeNo, FsError> {
+        let deadline = Instant::now() + limit;
         self.consensus.proposer.flush(deadline).await?;
         self.consensus.read_barrier.wait(deadline).await?;
-        self.delegations()
-            .recall_others(&InodeSet::all(), deadline)
-            .await?;
+        let all = InodeSet::all();
+        self.delegations().recall_others(&all, deadline).await?;
         self.resolve(path).map_err(fs_error)
     }
 }

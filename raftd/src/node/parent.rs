@@ -14,23 +14,23 @@
 
 //! The channel to the parent process.  A malformed message is fatal: it is a bug or an attack.
 
-use super::socket::{read_ready, readiness};
 use super::Node;
 use crate::env::clock::timeout;
 use crate::env::exit;
 use crate::util::Mutex;
-use common::conf::{Conf, Mount, MountId, Peer, Secret};
+use common::conf::{Conf, MountId, Secret};
 use common::ctl::{CtlRep, CtlReq, CtlResult};
-use common::imsg::{Imsg, ImsgError, Imsgbuf, ReadStatus};
+use common::imsg::{Imsg, Imsgbuf, Message, ReadStatus};
 use common::log::log_setverbose;
 use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
 use common::{fatal, fatalx, log_warn};
 use std::collections::HashMap;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 
@@ -51,59 +51,51 @@ pub struct Startup {
     pub sockets: Vec<Imsg<ParentToRaftd>>,
 }
 
-/// A configuration that is being received, in several messages.
-#[derive(Default)]
-struct Reconf {
-    conf: Option<Conf>,
-    peers: Vec<Peer>,
-    mounts: Vec<Mount>,
+/// Registers a duplicate of an imsg socket with the runtime, only to wait for readiness.
+pub(super) fn readiness(socket: &OwnedFd) -> io::Result<UnixStream> {
+    UnixStream::from_std(socket.try_clone()?.into())
 }
 
-impl Reconf {
-    /// Adds one of the messages in which the parent sends a configuration; returns the complete
-    /// configuration after the last one.
-    fn add(&mut self, msg: ParentToRaftd) -> Option<Conf> {
-        match msg {
-            ParentToRaftd::ReconfConf(conf) => {
-                *self = Reconf {
-                    conf: Some(conf),
-                    ..Reconf::default()
-                }
-            }
-            ParentToRaftd::ReconfPeer(peer) => self.peers.push(peer),
-            ParentToRaftd::ReconfMount(mount) => self.mounts.push(mount),
-            ParentToRaftd::ReconfEnd => {
-                let Reconf {
-                    conf,
-                    peers,
-                    mounts,
-                } = std::mem::take(self);
-                let Some(mut conf) = conf else {
-                    fatalx!("dispatch_parent: IMSG_RECONF_END without IMSG_RECONF_CONF");
-                };
-                conf.peers = peers;
-                conf.mounts = mounts;
-                return Some(conf);
-            }
-            other => unexpected(&other),
+/// Calls `read` whenever the socket is readable, until it no longer would block.
+pub(super) async fn read_ready(
+    socket: &UnixStream,
+    mut read: impl FnMut() -> io::Result<ReadStatus>,
+) -> io::Result<ReadStatus> {
+    let read = || match read()? {
+        ReadStatus::WouldBlock => Err(io::ErrorKind::WouldBlock.into()),
+        status => Ok(status),
+    };
+    socket.async_io(Interest::READABLE, read).await
+}
+
+/// Adds one of the messages in which the parent sends a configuration to `partial`; returns the
+/// complete configuration after the last one.  Any other message is fatal.
+fn receive_conf(partial: &mut Option<Conf>, msg: ParentToRaftd) -> Option<Conf> {
+    match (msg, partial.as_mut()) {
+        (ParentToRaftd::ReconfConf(mut conf), _) => {
+            (conf.peers, conf.mounts) = (Vec::new(), Vec::new());
+            *partial = Some(conf);
         }
-        None
+        (ParentToRaftd::ReconfPeer(peer), Some(conf)) => conf.peers.push(peer),
+        (ParentToRaftd::ReconfMount(mount), Some(conf)) => conf.mounts.push(mount),
+        (ParentToRaftd::ReconfPeer(_) | ParentToRaftd::ReconfMount(_), None) => {}
+        (ParentToRaftd::ReconfEnd, Some(_)) => return partial.take(),
+        (ParentToRaftd::ReconfEnd, None) => {
+            fatalx!("dispatch_parent: IMSG_RECONF_END without IMSG_RECONF_CONF")
+        }
+        (other, _) => fatalx!("dispatch_parent: unexpected {}", other.name()),
     }
+    None
 }
 
-fn unexpected(msg: &ParentToRaftd) -> ! {
-    use common::imsg::Message;
-    fatalx!("dispatch_parent: unexpected {}", msg.name())
-}
-
-fn fatal_imsg(e: ImsgError) -> ! {
-    fatal!(e, "parent")
+fn take_fd(imsg: &mut Imsg<ParentToRaftd>) -> OwnedFd {
+    imsg.take_fd().unwrap_or_else(|e| fatal!(e, "parent"))
 }
 
 /// Receives the configuration, the cluster secret and the sockets from the parent, up to
 /// IMSG_STARTUP.  Runs as root, before any thread exists.
 pub fn startup(channel: &mut ParentChannel) -> Startup {
-    let mut reconf = Reconf::default();
+    let mut partial = None;
     let (mut conf, mut secret, mut listener, mut control) = (None, None, None, None);
     let (mut sources, mut sockets) = (Vec::new(), Vec::new());
     loop {
@@ -111,23 +103,17 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
             Ok(Some(imsg)) => imsg,
             // The parent has exited, and has logged why.
             Ok(None) => exit::success(),
-            Err(e) => fatal_imsg(e),
+            Err(e) => fatal!(e, "parent"),
         };
         match &imsg.msg {
-            ParentToRaftd::Listener => {
-                listener = Some(imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e)))
-            }
-            ParentToRaftd::ControlFd => {
-                control = Some(imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e)))
-            }
-            ParentToRaftd::SourceFd => {
-                sources.push(imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e)))
-            }
+            ParentToRaftd::Listener => listener = Some(take_fd(&mut imsg)),
+            ParentToRaftd::ControlFd => control = Some(take_fd(&mut imsg)),
+            ParentToRaftd::SourceFd => sources.push(take_fd(&mut imsg)),
             ParentToRaftd::Secret(received) => secret = Some(received.clone()),
             ParentToRaftd::SocketIpc { .. } => sockets.push(imsg),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(*verbose),
             ParentToRaftd::Startup => break,
-            _ => conf = reconf.add(imsg.msg).or(conf),
+            _ => conf = receive_conf(&mut partial, imsg.msg).or(conf),
         }
     }
     match (conf, listener, control) {
@@ -154,7 +140,6 @@ pub struct Parent {
 
 impl Parent {
     pub fn new(channel: ParentChannel) -> io::Result<Arc<Parent>> {
-        use std::os::fd::AsFd;
         let socket = readiness(&channel.as_fd().try_clone_to_owned()?)?;
         Ok(Arc::new(Parent {
             channel: Mutex::new(channel),
@@ -168,9 +153,8 @@ impl Parent {
     /// has space.
     pub fn send(&self, msg: &RaftdToParent) {
         let mut channel = self.channel.lock();
-        let sent = channel.compose(msg, 0, None, &[]);
-        if let Err(e) = sent {
-            fatal_imsg(e);
+        if let Err(e) = channel.compose(msg, 0, None, &[]) {
+            fatal!(e, "parent");
         }
         if let Err(e) = channel.flush_blocking() {
             log_warn!(e, "parent");
@@ -210,12 +194,9 @@ impl Parent {
     /// (`early`), then all further ones.  Returns when the parent closes the channel, which tells
     /// raftd to stop.
     pub async fn serve(&self, node: &Arc<Node>, early: Vec<Imsg<ParentToRaftd>>) {
-        let mut dispatch = Dispatch {
-            reconf: Reconf::default(),
-            pairs: HashMap::new(),
-        };
+        let mut incomplete = Incomplete::default();
         for imsg in early {
-            dispatch.dispatch_parent(imsg, node, self);
+            self.dispatch(imsg, node, &mut incomplete);
         }
         loop {
             match read_ready(&self.socket, || self.channel.lock().read()).await {
@@ -226,81 +207,47 @@ impl Parent {
             loop {
                 let imsg = self.channel.lock().get();
                 match imsg {
-                    Ok(Some(imsg)) => dispatch.dispatch_parent(imsg, node, self),
+                    Ok(Some(imsg)) => self.dispatch(imsg, node, &mut incomplete),
                     Ok(None) => break,
-                    Err(e) => fatal_imsg(e),
+                    Err(e) => fatal!(e, "parent"),
                 }
             }
         }
     }
-}
 
-struct Dispatch {
-    reconf: Reconf,
-    /// Mounts of which only one socket has arrived.
-    pairs: HashMap<MountId, SocketPair>,
-}
-
-impl Dispatch {
-    /// Handles one message of the parent process after startup: a socket of a new mount, which is
-    /// attached once it has both, the result of a dfsctl request, or a piece of a reloaded
-    /// configuration.
-    fn dispatch_parent(
-        &mut self,
-        mut imsg: Imsg<ParentToRaftd>,
-        node: &Arc<Node>,
-
-        parent: &Parent,
-    ) {
+    /// Handles one message after startup: a socket of a new mount, which is attached once it has
+    /// both, the result of a dfsctl request, or a piece of a reloaded configuration.
+    fn dispatch(&self, mut imsg: Imsg<ParentToRaftd>, node: &Node, incomplete: &mut Incomplete) {
         match imsg.msg {
             ParentToRaftd::SocketIpc { mount, channel } => {
-                let fd = imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e));
-                let pair = self.pairs.entry(mount).or_default();
-                if let Some((control, bulk)) = pair.add(channel, fd) {
-                    self.pairs.remove(&mount);
-                    node.attach(mount, control, bulk);
+                let fd = take_fd(&mut imsg);
+                match incomplete.sockets.remove(&mount) {
+                    Some((kind, first)) if kind != channel => match channel {
+                        ChannelKind::Control => node.attach(mount, fd, first),
+                        ChannelKind::Bulk => node.attach(mount, first, fd),
+                    },
+                    _ => drop(incomplete.sockets.insert(mount, (channel, fd))),
                 }
             }
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToRaftd::CtlResult { client, result } => {
-                parent.answer(client, CtlRep::Result(result))
+                self.answer(client, CtlRep::Result(result))
             }
-            ParentToRaftd::CtlError { client, text } => parent.answer(client, CtlRep::Error(text)),
-            ParentToRaftd::Secret(_)
-            | ParentToRaftd::Listener
-            | ParentToRaftd::ControlFd
-            | ParentToRaftd::SourceFd
-            | ParentToRaftd::Startup => unexpected(&imsg.msg),
-            conf_part => {
-                if let Some(conf) = self.reconf.add(conf_part) {
+            ParentToRaftd::CtlError { client, text } => self.answer(client, CtlRep::Error(text)),
+            other => {
+                if let Some(conf) = receive_conf(&mut incomplete.conf, other) {
                     node.reconf(conf);
-                    parent.send(&RaftdToParent::ReconfDone);
+                    self.send(&RaftdToParent::ReconfDone);
                 }
             }
         }
     }
 }
 
-/// Collects the two sockets of one fused process.
+/// The pieces received so far of values that the parent sends in several messages.
 #[derive(Default)]
-struct SocketPair {
-    control: Option<OwnedFd>,
-    bulk: Option<OwnedFd>,
-}
-
-impl SocketPair {
-    /// Adds one socket; returns the control and the bulk socket once both have arrived.
-    fn add(&mut self, channel: ChannelKind, fd: OwnedFd) -> Option<(OwnedFd, OwnedFd)> {
-        match channel {
-            ChannelKind::Control => self.control = Some(fd),
-            ChannelKind::Bulk => self.bulk = Some(fd),
-        }
-        match (self.control.take(), self.bulk.take()) {
-            (Some(control), Some(bulk)) => Some((control, bulk)),
-            (control, bulk) => {
-                *self = SocketPair { control, bulk };
-                None
-            }
-        }
-    }
+struct Incomplete {
+    conf: Option<Conf>,
+    /// The first of the two sockets of each mount.
+    sockets: HashMap<MountId, (ChannelKind, OwnedFd)>,
 }

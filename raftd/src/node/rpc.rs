@@ -171,10 +171,8 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
                 true => RecallKind::Return,
                 false => RecallKind::Flush,
             };
-            delegations
-                .serve_recall(holder, kind)
-                .await
-                .map(PeerMsg::RecallRep)
+            let flushed = delegations.serve_recall(holder, kind).await;
+            flushed.map(PeerMsg::RecallRep)
         }
         PeerMsg::RecallToAcquire(holder) => {
             let flushed = delegations.serve_recall(holder, RecallKind::Return).await;
@@ -252,7 +250,11 @@ mod tests {
         (node, addr, dir)
     }
 
-    async fn say(to: &mut Conn, bytes: &[u8]) {
+    async fn dial(me: &LocalNode, at: SocketAddr) -> Conn {
+        connect(me, NodeId(1), at, LIMIT).await.expect("connect")
+    }
+
+    async fn send_raw(to: &mut Conn, bytes: &[u8]) {
         // The server may have closed the connection already.
         let _ = to.writer.half.write_all(bytes).await;
         let _ = to.writer.half.flush().await;
@@ -274,26 +276,27 @@ mod tests {
     }
 
     async fn answers(me: &LocalNode, at: SocketAddr) -> bool {
-        let conn = connect(me, NodeId(1), at, LIMIT).await;
-        let mut conn = conn.expect("connect");
-        let said = conn.writer.write(RequestId(1), PeerMsg::Ping).await;
-        said.expect("write");
+        let mut conn = dial(me, at).await;
+        let sent = conn.writer.write(RequestId(1), PeerMsg::Ping).await;
+        sent.expect("write");
         let answer = timeout(LIMIT, answer(&mut conn)).await.expect("in time");
         matches!(answer, Ok(Some((RequestId(1), PeerMsg::Pong(_)))))
     }
 
     fn frame(head_len: u32, payload_len: u32, rest: &[u8]) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        for word in [head_len, payload_len, 1] {
-            bytes.extend_from_slice(&word.to_le_bytes());
-        }
-        bytes.extend_from_slice(rest);
-        bytes
+        let header = [head_len, payload_len, 1].map(u32::to_le_bytes);
+        [header.as_flattened(), rest].concat()
     }
 
     fn message(msg: &PeerMsg) -> Vec<u8> {
         let head = postcard::to_stdvec(msg).expect("postcard");
         frame(head.len() as u32, 0, &head)
+    }
+
+    /// The ID of an entry that node 2 has appended as the leader.
+    fn id(term: u64, index: u64) -> LogId {
+        let node = NodeId(2);
+        LogId { term, node, index }
     }
 
     /// Well-formed messages that no correct member would send.
@@ -302,11 +305,6 @@ mod tests {
             term: u64::MAX / 2,
             node: NodeId(node),
             committed,
-        };
-        let id = |term, index| LogId {
-            term,
-            node: NodeId(2),
-            index,
         };
         let append = |vote, prev, entries: &[LogId]| {
             let entry = |id: &LogId| Entry {
@@ -350,7 +348,7 @@ mod tests {
             let (node, addr, dir) = start().await;
             let faulty = me(2);
 
-            let mut said = vec![
+            let mut frames = vec![
                 frame(u32::MAX, 0, &[]),
                 frame((8 << 20) + 1, 0, &[]),
                 frame(16, u32::MAX, &[0; 16]),
@@ -359,20 +357,18 @@ mod tests {
                 frame(1, 0, &[0x7f]),
                 frame(1, 1000, &[11; 1001]),
             ];
-            said.extend(invalid_messages().iter().map(message));
-            for bytes in said {
-                let conn = connect(&faulty.identity, NodeId(1), addr, LIMIT).await;
-                let mut conn = conn.expect("connect");
-                say(&mut conn, &bytes).await;
+            frames.extend(invalid_messages().iter().map(message));
+            for bytes in frames {
+                let mut conn = dial(&faulty.identity, addr).await;
+                send_raw(&mut conn, &bytes).await;
                 assert!(is_closed(&mut conn).await, "{bytes:?}");
             }
             for _ in 0..200 {
-                let conn = connect(&faulty.identity, NodeId(1), addr, LIMIT).await;
-                let mut conn = conn.expect("connect");
+                let mut conn = dial(&faulty.identity, addr).await;
                 let words: Vec<u64> = (0..20).map(|_| random_u64().expect("random")).collect();
                 let mut head: Vec<u8> = words.iter().flat_map(|w| w.to_le_bytes()).collect();
                 head[0] %= 15;
-                say(&mut conn, &frame(head.len() as u32, 0, &head)).await;
+                send_raw(&mut conn, &frame(head.len() as u32, 0, &head)).await;
             }
             assert!(answers(&faulty.identity, addr).await);
             drop((node, dir));
@@ -384,17 +380,11 @@ mod tests {
     fn append_own_without_the_payload_is_refused() {
         run(async {
             let (node, addr, dir) = start().await;
-            let conn = connect(&me(2).identity, NodeId(1), addr, LIMIT).await;
-            let mut conn = conn.expect("connect");
+            let mut conn = dial(&me(2).identity, addr).await;
             let origin = Origin {
                 session: SessionId(7),
                 seq: 1,
                 acked: 0,
-            };
-            let id = LogId {
-                term: 1,
-                node: NodeId(2),
-                index: 0,
             };
             let command = Command {
                 origin: Some(origin),
@@ -411,16 +401,14 @@ mod tests {
                 prev: None,
                 commit: None,
                 entries: vec![Entry {
-                    id,
+                    id: id(1, 0),
                     body: Body::Command(command),
                 }],
             };
             for own in [0, 1] {
                 let msg = PeerMsg::AppendOwn(append.clone(), [own].into());
-                conn.writer
-                    .write(RequestId(own + 1), msg)
-                    .await
-                    .expect("write");
+                let sent = conn.writer.write(RequestId(own + 1), msg).await;
+                sent.expect("write");
                 let answer = timeout(LIMIT, answer(&mut conn)).await.expect("in time");
                 assert!(matches!(answer, Ok(Some((_, PeerMsg::Refused)))), "{own}");
             }
@@ -428,7 +416,6 @@ mod tests {
         });
     }
 
-    /// Silent callers must not lock out a peer.
     #[test]
     fn silent_callers_do_not_lock_out_a_peer() {
         run(async {
@@ -450,19 +437,19 @@ mod tests {
         run(async {
             let (node, addr, dir) = start().await;
             let peer = TcpStream::connect(addr).await.expect("connect");
-            let mut strangers = Vec::new();
+            let mut unknown = Vec::new();
             for _ in 0..20 {
                 let socket = TcpSocket::new_v4().expect("socket");
                 if socket.bind(([127, 0, 0, 9], 0).into()).is_err() {
                     // This system has only one loopback address.
                     return;
                 }
-                strangers.push(socket.connect(addr).await.expect("connect"));
+                unknown.push(socket.connect(addr).await.expect("connect"));
             }
-            let ended = timeout(LIMIT, strangers[10].read_u8()).await;
-            assert!(ended.expect("a stranger stays").is_err());
-            let said = peer.try_read(&mut [0]).expect_err("hung up");
-            assert_eq!(said.kind(), io::ErrorKind::WouldBlock);
+            let ended = timeout(LIMIT, unknown[10].read_u8()).await;
+            assert!(ended.expect("an unknown caller stays").is_err());
+            let error = peer.try_read(&mut [0]).expect_err("hung up");
+            assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
             drop((node, dir));
         });
     }

@@ -14,7 +14,7 @@
 
 //! Starts and stops the services.
 
-use super::applied::{apply_callback, restore_members, Subscribers};
+use super::applied::{apply_callback, restore_members};
 use super::parent::Parent;
 use super::Node;
 use crate::cluster::{health, reconcile, recover};
@@ -41,7 +41,6 @@ use crate::session::staleness::{self, Staleness};
 use crate::space::compaction::{self, LogLimit};
 use crate::space::{capacity, gc};
 use crate::store::checkpoint::Checkpoint;
-use crate::store::log_store::LogStore;
 use crate::store::state_machine::StateMachine;
 use crate::store::{types, Store};
 use common::conf::Conf;
@@ -67,13 +66,13 @@ impl Node {
         let is_resyncing = store.is_resyncing();
         let peers = Peers::new(me, &conf.peers);
         let (leases, liveness) = (Leases::new(peers.clone()), Arc::new(Liveness::default()));
-        let subscribers: Arc<OnceLock<Subscribers>> = Arc::default();
+        let subscriber = Arc::new(OnceLock::new());
         let checkpointed = store.checkpointed().index().unwrap_or(0);
         let committed = store.log().recovered().committed.map_or(0, |id| id.index);
         leases.raise_acked_index(committed);
         let (applied_tx, applied) = watch::channel(checkpointed);
         let sink = apply_callback(
-            subscribers.clone(),
+            subscriber.clone(),
             leases.clone(),
             liveness.clone(),
             committed,
@@ -82,7 +81,7 @@ impl Node {
         restore_members(&peers);
         let state_machine = StateMachine::new(store.clone(), sink);
         let replay = state_machine.replay();
-        let raft = start_raft(&conf, &store, state_machine, &leases).await;
+        let raft = start_raft(&conf, &store, state_machine, leases.clone()).await;
         let replayed = store.clone();
         spawn(async move {
             if let Err(e) = replay.await {
@@ -103,10 +102,7 @@ impl Node {
         );
         let locks = Locks::new(store.clone(), proposer.clone(), lease.clone());
         let staleness = Arc::new(Staleness::default());
-        let uncertain = match staleness::uncertain_inodes(store.log()).await {
-            Ok(uncertain) => uncertain,
-            Err(e) => fatal!(e, "log"),
-        };
+        let uncertain = staleness::uncertain_inodes(store.log()).await;
         let mounts = Mounts::new(
             locks.clone(),
             read_barrier.clone(),
@@ -117,17 +113,13 @@ impl Node {
                     true => u64::MAX,
                     false => committed.max(store.resync_upto()),
                 },
-                uncertain,
+                uncertain: uncertain.unwrap_or_else(|e| fatal!(e, "log")),
             },
             recovered,
-            quorum.clone(),
-            applied.clone(),
+            quorum,
+            applied,
         );
-        let subscribed = subscribers.set(Subscribers {
-            proposer: proposer.clone(),
-            delegations: delegations.clone(),
-            mounts: mounts.clone(),
-        });
+        let subscribed = subscriber.set(mounts.clone());
         debug_assert!(subscribed.is_ok());
         let (members, voters) = raft_members(&raft).await;
         peers.keep_links(&members, &voters);
@@ -152,11 +144,8 @@ impl Node {
         spawn(delegations.clone().recall_blockers());
         spawn(delegations.watch());
         spawn(locks.watch());
-        spawn(expiry::expire(
-            raft.clone(),
-            leases.clone(),
-            liveness.clone(),
-        ));
+        let expire = expiry::expire(raft.clone(), leases.clone(), liveness.clone());
+        spawn(expire);
         mounts.start();
         let conf = watch::Sender::new(conf);
         let node = Arc::new(Node {
@@ -172,9 +161,6 @@ impl Node {
             },
             liveness,
             mounts,
-            staleness,
-            applied,
-            quorum,
             started: Instant::now(),
             health: Arc::default(),
             stopping: AtomicBool::new(false),
@@ -191,10 +177,8 @@ impl Node {
     fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
         let (consensus, conf) = (|| self.consensus.clone(), || self.conf.subscribe());
         spawn(capacity::report_capacity(consensus(), conf()));
-        spawn(compaction::advance_compaction_index(
-            consensus(),
-            self.log_limit.clone(),
-        ));
+        let log_limit = self.log_limit.clone();
+        spawn(compaction::advance_compaction_index(consensus(), log_limit));
         spawn(compaction::purge(consensus()));
         spawn(gc::sweep(consensus().store));
         spawn(gc::run(consensus()));
@@ -251,12 +235,11 @@ impl Node {
                 let m = metrics.borrow_watched();
                 (m.current_leader, m.vote.leader_id.term)
             };
-            if leader.is_some() && logged != Some((leader, term)) {
-                logged = Some((leader, term));
-                match leader {
-                    Some(id) if id == self.consensus.id() => log_info!("leader, term {term}"),
-                    Some(id) => log_info!("follower of {id}, term {term}"),
-                    None => {}
+            if let Some(id) = leader.filter(|id| logged != Some((*id, term))) {
+                logged = Some((id, term));
+                match id == self.consensus.id() {
+                    true => log_info!("leader, term {term}"),
+                    false => log_info!("follower of {id}, term {term}"),
                 }
             }
             if metrics.changed().await.is_err() {
@@ -286,20 +269,13 @@ async fn start_raft(
     conf: &Conf,
     store: &Arc<Store>,
     state_machine: StateMachine,
-    leases: &Arc<Leases>,
+    leases: Arc<Leases>,
 ) -> Raft {
-    let config = match config::checked(config::config(&conf.cluster)) {
-        Ok(config) => config,
-        Err(e) => fatal!(e, "raft"),
-    };
-    let network = NetworkFactory {
-        leases: leases.clone(),
-    };
-    let log: LogStore = store.log().clone();
-    let raft = match Raft::new(conf.node, config, network, log, state_machine).await {
-        Ok(raft) => raft,
-        Err(e) => fatal!(e, "raft"),
-    };
+    let config = config::checked(config::config(&conf.cluster));
+    let config = config.unwrap_or_else(|e| fatal!(e, "raft"));
+    let (network, log) = (NetworkFactory { leases }, store.log().clone());
+    let raft = Raft::new(conf.node, config, network, log, state_machine).await;
+    let raft = raft.unwrap_or_else(|e| fatal!(e, "raft"));
     raft.runtime_config().elect(false);
     // All nodes listed in dfsd.conf write the same first entry, so they can start in any order.  A
     // node that joined with a token gets a snapshot and the log from its peers instead.
@@ -325,10 +301,7 @@ async fn raft_members(raft: &Raft) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let nodes = members.nodes().map(|(id, _)| *id).collect();
         (nodes, members.voter_ids().collect())
     });
-    match members.await {
-        Ok(members) => members,
-        Err(e) => fatal!(e, "raft"),
-    }
+    members.await.unwrap_or_else(|e| fatal!(e, "raft"))
 }
 
 /// Exits with the error that has stopped openraft, normally a failure of the store.

@@ -18,23 +18,26 @@ use super::Node;
 use crate::cluster::{health, membership, recover};
 use crate::env::clock::Instant;
 use crate::fs::member::{self, ForcedRecovery};
-use crate::fs::{lock, quota, recount, session};
+use crate::fs::{inode, lock, path, quota, recount, session, superblock, OpResult};
+use crate::meta::View;
 use crate::peer::handshake::{NO_NODE_ID, VERSIONS};
 use crate::peer::wire::PeerMsg;
-use crate::store::log_store::LogStore;
+use crate::store::read_error::fs_error;
 use crate::store::types::TypeConfig;
 use common::ctl::{
-    CtlLock, CtlLog, CtlMount, CtlPeer, CtlRecovery, CtlSummary, CtlSync, MemberRole, PeerState,
+    CtlLock, CtlLog, CtlPeer, CtlQuota, CtlRecovery, CtlSummary, CtlSync, MemberRole, PeerState,
     Role,
 };
-use common::fs::{InodeNo, NodeId};
+use common::fs::{FsError, InodeNo, NodeId, BLOCK};
 use futures_util::future::join_all;
 use openraft::{RaftMetrics, ServerState};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
+pub const QUOTA_TIMEOUT: Duration = Duration::from_secs(10);
 pub const NO_CLUSTER: &str = "in no cluster: use dfsctl init or dfsctl join";
 const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
 const COUNTERS_MISMATCH: &str = "metadata: usage counters are wrong: waiting for a recount";
@@ -43,17 +46,12 @@ impl Node {
     /// The first line of dfsctl status.  `current` says whether a read barrier succeeds now; `age`
     /// is the time since the last periodic one that did.
     pub async fn show_summary(&self) -> CtlSummary {
-        let is_current = self
-            .consensus
-            .read_barrier
-            .wait(Instant::now() + SHOW_TIMEOUT)
-            .await
-            .is_ok();
-        let statfs =
-            quota::statfs(&self.consensus.store.meta().read(), InodeNo::ROOT).unwrap_or_default();
+        let (store, barrier) = (&self.consensus.store, &self.consensus.read_barrier);
+        let is_current = barrier.wait(Instant::now() + SHOW_TIMEOUT).await.is_ok();
+        let statfs = quota::statfs(&store.meta().read(), InodeNo::ROOT).unwrap_or_default();
         let m = self.consensus.metrics();
         let conf = self.conf();
-        let (applied, quorum) = (*self.applied.borrow(), *self.quorum.borrow());
+        let (applied, quorum) = (*self.mounts.applied.borrow(), *self.mounts.quorum.borrow());
         CtlSummary {
             cluster: conf.cluster,
             node: conf.node,
@@ -65,9 +63,9 @@ impl Node {
             // The mounts use the same flag, so a reported quorum means that writes are accepted.
             quorum,
             current: is_current,
-            age: self.staleness.get().map(|age| age.as_secs()),
+            age: self.mounts.dirty.staleness.get().map(|age| age.as_secs()),
             alarm: self.alarm(),
-            version: self.consensus.store.cluster_version(),
+            version: store.cluster_version(),
             newest_version: *VERSIONS.end(),
             bytes: statfs.bytes,
             bytes_free: statfs.bytes_free,
@@ -92,20 +90,15 @@ impl Node {
             return Some(self.resync_progress.to_string());
         }
         let is_stalled = store.log().stats().stalled;
-        let log = is_stalled
-            .then_some(health::NO_SPACE)
-            .or(self.health.alarm());
-        let log = log.map(str::to_string);
+        let no_space = is_stalled.then_some(health::NO_SPACE);
+        let log = no_space.or(self.health.alarm()).map(str::to_string);
         let miscounted = recount::is_due(&store.meta().read()).unwrap_or(false);
         let miscounted = miscounted.then(|| COUNTERS_MISMATCH.to_string());
         let corrupt_log = store.log().is_damaged().then(|| LOG_CORRUPT.to_string());
         let meta = store.meta().alarm().or(corrupt_log);
-        let damaged = match store.damage.count() {
-            0 => None,
-            n => Some(format!(
-                "file data: {n} MB with corrupt blocks: not repaired yet"
-            )),
-        };
+        let n = store.damage.count();
+        let damaged =
+            (n > 0).then(|| format!("file data: {n} MB with corrupt blocks: not repaired yet"));
         let alarm = store.alarm().or(meta).or(log).or(miscounted).or(damaged);
         let alarm = alarm.or_else(|| self.divergence_alarm());
         let alarm = alarm.or_else(|| self.mounts.loss_alarm());
@@ -117,12 +110,8 @@ impl Node {
     fn divergence_alarm(&self) -> Option<String> {
         let nodes = self.consensus.peers.diverged_peers();
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-        (!nodes.is_empty()).then(|| {
-            format!(
-                "state: diverged from node {}: see dfsctl verify",
-                nodes.join(", ")
-            )
-        })
+        let nodes = nodes.join(", ");
+        (!nodes.is_empty()).then(|| format!("state: diverged from node {nodes}: see dfsctl verify"))
     }
 
     /// One record for each member, and for each other node in dfsd.conf.
@@ -160,6 +149,7 @@ impl Node {
             Some(view) => Some(matched(m, id, view.last_index)),
             None => None,
         };
+        let round_trip = view.as_ref().and_then(|view| view.round_trip);
         CtlPeer {
             id,
             addr: addr.to_string(),
@@ -174,10 +164,7 @@ impl Node {
             },
             matched,
             lag: matched.map(|matched| last.saturating_sub(matched)),
-            round_trip: view
-                .as_ref()
-                .and_then(|view| view.round_trip)
-                .map(|took| took.as_micros() as u64),
+            round_trip: round_trip.map(|took| took.as_micros() as u64),
             since: match &view {
                 Some(view) if !is_self => view.since.as_secs(),
                 _ => self.started.elapsed().as_secs(),
@@ -214,8 +201,8 @@ impl Node {
                 _ => None,
             }
         });
-        let others = join_all(replies).await.into_iter().flatten();
-        others.chain(self.show_local_resync()).collect()
+        let remote = join_all(replies).await.into_iter().flatten();
+        remote.chain(self.show_local_resync()).collect()
     }
 
     /// The past forced recoveries (dfsctl recover), each with the nodes that it has excluded.
@@ -230,8 +217,38 @@ impl Node {
         all.into_iter().map(show).collect()
     }
 
-    pub fn show_mounts(&self) -> Vec<CtlMount> {
-        self.mounts.show(&self.conf().mounts)
+    /// The quota that applies to `path`.  Without a path: the global quota, then all others.
+    pub async fn show_quotas(&self, path: Option<&Path>) -> Result<Vec<CtlQuota>, FsError> {
+        let meta = self.consensus.store.meta();
+        let at = path.unwrap_or(Path::new("/"));
+        let ino = self.resolve_current(at, QUOTA_TIMEOUT).await?;
+        let quotas = quotas_of(&meta.read(), path.map(|_| ino)).map_err(fs_error)?;
+        let mut records = Vec::new();
+        if quotas.is_empty() || path.is_none() {
+            let sup = superblock::load(&meta.read()).map_err(fs_error)?;
+            records.push(CtlQuota {
+                path: "/".into(),
+                used_bytes: sup.charged_blocks().saturating_mul(BLOCK),
+                limit_bytes: sup.limit.bytes,
+                used_inodes: sup.used_inodes,
+                limit_inodes: sup.limit.inodes,
+                counting: false,
+            });
+        }
+        for quota in quotas {
+            // A directory that was removed meanwhile has no path.
+            if let Some(path) = path::of_directory(meta, quota.root) {
+                records.push(CtlQuota {
+                    path: String::from_utf8_lossy(&path).into_owned(),
+                    used_bytes: quota.used_blocks.saturating_mul(BLOCK),
+                    limit_bytes: quota.limit.bytes,
+                    used_inodes: quota.used_inodes,
+                    limit_inodes: quota.limit.inodes,
+                    counting: quota.counting,
+                });
+            }
+        }
+        Ok(records)
     }
 
     /// All held and awaited locks in the cluster, as of the local state.
@@ -263,11 +280,11 @@ impl Node {
     pub fn show_log(&self) -> CtlLog {
         let store = &self.consensus.store;
         let m = self.consensus.metrics();
-        let log: &LogStore = store.log();
-        let stats = log.stats();
+        let log = store.log();
+        let (stats, lease) = (log.stats(), &self.consensus.leases.held);
         // Do not hold both: the holder of the order lock may wait for apply, which locks `applied`.
         let ahead = *self.consensus.proposer.order();
-        let applied = *self.applied.borrow();
+        let applied = *self.mounts.applied.borrow();
         CtlLog {
             first: log.first_index(),
             last: m.last_log_index.unwrap_or(0),
@@ -286,13 +303,16 @@ impl Node {
             checkpoints: store.checkpoint_count(),
             ahead,
             recalls: self.delegations().recalls(),
-            unasked: self
-                .consensus
-                .leases
-                .held
-                .local_reads
-                .load(Ordering::Relaxed),
+            unasked: lease.local_reads.load(Ordering::Relaxed),
         }
+    }
+}
+
+/// The directory quota that covers `ino`, if any; without an inode, all directory quotas.
+fn quotas_of(v: &View<'_>, ino: Option<InodeNo>) -> OpResult<Vec<quota::Quota>> {
+    match ino {
+        None => Ok(quota::list(v)?),
+        Some(ino) => Ok(quota::of(v, &inode::load(v, ino)?)?.into_iter().collect()),
     }
 }
 
