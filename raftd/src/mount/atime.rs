@@ -67,8 +67,7 @@ impl Client {
 }
 
 impl Mounts {
-    /// Whether this node has caught up since its start and has a quorum.  If not, atimes are
-    /// dropped.
+    /// Atimes are dropped until this node has caught up, and while it has no quorum.
     fn can_propose_atime(&self) -> bool {
         *self.recovered.borrow() && *self.quorum.borrow()
     }

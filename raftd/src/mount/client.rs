@@ -71,8 +71,6 @@ impl Client {
         Ok(())
     }
 
-    /// Handles one message from fused.  `Fenced` confirms that the kernel has processed all cache
-    /// invalidations up to that numbered fence.
     fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
         let request = |id, cred, op| Request {
             id,
@@ -118,8 +116,7 @@ impl Client {
         !self.conf.strict && self.conf.maxage.is_none()
     }
 
-    /// Maps a global inode number to the mount's.  None for the global root if the mount shows only
-    /// a subtree.
+    /// Maps a global inode number to the mount's.  None for the global root on a subtree mount.
     pub(super) fn to_local_ino(&self, ino: InodeNo) -> Option<InodeNo> {
         match self.root() {
             Some(root) if ino == root => Some(InodeNo::ROOT),
@@ -155,8 +152,7 @@ impl Client {
         Ok(root)
     }
 
-    /// Maps the mount's inode number to the global one.  They differ only for the root, since a
-    /// mount may export a subdirectory.
+    /// Maps the mount's inode number to the global one.  They differ only for the root.
     pub(super) fn to_global_ino(&self, ino: InodeNo) -> Result<InodeNo, FsError> {
         if ino != InodeNo::ROOT {
             // Refuse inodes that this client was never given, so that it stays in its subtree.

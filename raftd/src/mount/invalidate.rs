@@ -70,9 +70,8 @@ impl Mounts {
         }
     }
 
-    /// Waits until every mount of this node has processed the cache invalidations sent so far, by
-    /// sending each a numbered marker to echo.  A hung mount is logged and skipped after
-    /// `FENCE_MAX`.
+    /// Waits until every mount has processed the invalidations sent so far, by sending each a
+    /// numbered marker to echo.  A hung mount is logged and skipped after `FENCE_MAX`.
     pub async fn fence(&self) {
         let number = self.last_fence.fetch_add(1, Ordering::Relaxed) + 1;
         let until = Instant::now() + FENCE_MAX;
@@ -132,8 +131,7 @@ impl Mounts {
 }
 
 impl Client {
-    /// Logs how stale this node's state is, and whether this mount, which may read without a
-    /// quorum, still serves it.
+    /// Logs how stale the local state is, and whether this `dirty` mount still serves it.
     fn log_age(&self) {
         let point = self.conf.point.display();
         let staleness = &self.mounts.dirty.staleness;

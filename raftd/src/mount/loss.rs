@@ -44,9 +44,8 @@ pub(super) struct Losses {
 }
 
 impl Mounts {
-    /// Checks whether an applied entry has rejected an operation that this node acknowledged before
-    /// its commit, under a write delegation since lost.  If so, discards and logs all such
-    /// operations.
+    /// If an applied entry has rejected an operation that this node acknowledged early, because its
+    /// write delegation was lost, discards and logs all such operations.
     pub fn check_loss(&self, applied: &Applied) {
         let is_lost = |verdict: &Verdict| *verdict == Verdict::DelegationLost;
         let lost = applied.verdicts.iter().position(is_lost);
@@ -171,9 +170,8 @@ impl Mounts {
 }
 
 impl Client {
-    /// Records that an operation was acknowledged but will never be committed, so that fsync(2)
-    /// fails and its path (`loss_path`) is logged.  `file` is the inode that it created or changed,
-    /// if any.
+    /// Records that an acknowledged operation will never be committed, so that fsync(2) fails and
+    /// `loss_path` is logged.  `file` is the inode that it created or changed, if any.
     pub(super) fn record_loss(&self, loss_path: LossPath, file: Option<InodeNo>) {
         self.has_lost.store(true, Ordering::SeqCst);
         if let Some(ino) = file.filter(|ino| self.has_open(*ino)) {

@@ -41,8 +41,7 @@ pub(super) enum Remainder {
 }
 
 impl Remainder {
-    /// The work that may remain after the log entry for `op`: the rest of a long fallocate, or the
-    /// freeing of truncated blocks.
+    /// The work that may remain after the log entry for `op`.
     pub(super) fn of(op: &Op) -> Option<Remainder> {
         match op {
             Op::Fallocate { ino, what } => Some(Remainder::Fallocate(*ino, fallocate::rest(what)?)),
@@ -95,9 +94,8 @@ impl Client {
         self.reply(id, index, self.to_reply(outcome, false));
     }
 
-    /// Commits the rest of a long fallocate, `IN_FLIGHT` log entries at a time.  Returns the log
-    /// index and result of the first failed entry, or else of the last; `last` is that of the
-    /// previous one.
+    /// Commits the rest of a long fallocate, `IN_FLIGHT` log entries at a time.  Returns the index
+    /// and result of the first failed entry, or else of the last; `last` is the previous entry's.
     async fn fallocate(
         &self,
         ino: InodeNo,

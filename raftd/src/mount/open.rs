@@ -88,9 +88,8 @@ impl Client {
         self.reply(id, index, found);
     }
 
-    /// Looks up a name and counts a handle on its inode, so that it survives an unlink until the
-    /// open that follows.  Retries if the inode was unlinked before that, unless it is already open
-    /// here.
+    /// Looks up a name and counts a handle on its inode, which then survives an unlink until the
+    /// open that follows.  Retries if it was unlinked before that, unless it is already open here.
     async fn lookup_pin(&self, parent: InodeNo, name: &[u8], deadline: Instant) -> FsResult {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {

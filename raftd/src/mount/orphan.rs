@@ -75,8 +75,7 @@ impl Mounts {
         }
     }
 
-    /// Takes a batch of unlinked inodes whose release is queued, and marks them as no longer
-    /// openable.
+    /// Takes a batch of the queued releases, and marks their inodes as no longer openable.
     fn take_release_batch(&self) -> Vec<InodeNo> {
         let mut orphans = self.orphans.lock();
         let some = orphans.queued.extract_if(|_| true).take(RELEASE_MAX);
@@ -90,8 +89,7 @@ impl Mounts {
         some
     }
 
-    /// Task: tells the cluster, in batches, which unlinked inodes this node no longer has open, so
-    /// that they can be deleted.
+    /// Task: proposes the queued releases, in batches.
     pub(super) async fn release_orphans(self: Arc<Self>) {
         loop {
             self.orphaned.notified().await;

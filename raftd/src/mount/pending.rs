@@ -132,8 +132,7 @@ impl Meter {
         }
     }
 
-    /// Moves `len` bytes from the queue to this period's count, as their write has committed or
-    /// failed.
+    /// Moves the `len` bytes of a committed or failed write from the queue to this period's count.
     fn resolved(&mut self, len: usize, now: Instant) {
         self.advance(now);
         self.queued -= len;

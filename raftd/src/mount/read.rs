@@ -58,8 +58,7 @@ pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> Result<Attr, Fs
 }
 
 impl Client {
-    /// Serves a read-only request from local state.  With the mount option `strict`, a read barrier
-    /// comes first, except for statfs.
+    /// Serves a read-only request; on a `strict` mount after a read barrier, except for statfs.
     pub(super) fn serve_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         if !self.conf.strict || op == FsOp::Statfs {
             return self.read_when_ready(id, op, deadline);
@@ -90,8 +89,7 @@ impl Client {
     }
 
     /// The inode whose unapplied mutations the read `op` must wait for, if any.  Under a write
-    /// delegation (`is_speculating`) their predicted metadata is already visible, so only reads of
-    /// file data wait.
+    /// delegation their predicted metadata is already visible, so only reads of file data wait.
     fn pending_inode(&self, op: &FsOp) -> Option<InodeNo> {
         let is_speculating = self.mounts.delegations.is_speculating();
         let ino = match op {
@@ -110,10 +108,9 @@ impl Client {
         self.mounts.has_pending(ino).then_some(ino)
     }
 
-    /// Executes a read-only request on the local state, and replies with the log index as of which
-    /// the answer holds.  A missing name is looked up again after a read barrier, unless this node
-    /// has a write delegation of the directory (`is_latest`).  A checksum mismatch waits for
-    /// repair.
+    /// Executes a read-only request, and replies with the log index as of which the answer holds.
+    /// A missing name is looked up again after a read barrier, unless this node has a write
+    /// delegation of the directory (`is_latest`).  A checksum mismatch waits for repair.
     fn reply_to_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         if let Err(e) = self.check_age() {
             return self.reply(id, 0, Err(e));
@@ -311,8 +308,7 @@ impl Client {
         found
     }
 
-    /// The index of the newest log entry whose effects a read may see, although its cache
-    /// invalidations may not have been sent yet.
+    /// The newest log index whose effects a read may see, perhaps before its invalidations.
     fn visible_index(&self) -> u64 {
         let seen = self.mounts.store.visible_index();
         // An entry that is stalled on the disk may take days to complete, so do not wait for it.
@@ -323,8 +319,7 @@ impl Client {
         }
     }
 
-    /// Waits until fused has been sent the cache invalidations of every log entry whose effects a
-    /// read may see; false on timeout.
+    /// Waits until the invalidations up to `visible_index` are sent to fused; false on timeout.
     async fn wait_invalidated(&self, deadline: Instant) -> bool {
         let seen = self.visible_index();
         let mut applied = self.mounts.applied.clone();
@@ -345,9 +340,8 @@ impl Client {
         Ok(FsRep::Entry { attr, created })
     }
 
-    /// Resolves the path components `names` from `dir` on, stopping at a symbolic link.  On a mount
-    /// that reads without a quorum (`dirty`), an inode whose state is in doubt since a restart is
-    /// EIO.
+    /// Resolves the path components `names` from `dir` on, stopping at a symbolic link.  On a
+    /// `dirty` mount, an inode that `is_uncertain` gives EIO.
     fn walk(&self, dir: InodeNo, names: &[Vec<u8>]) -> FsResult {
         let dir = self.to_global_ino(dir)?;
         let reader = self.mounts.view();

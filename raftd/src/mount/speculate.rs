@@ -220,9 +220,8 @@ impl Client {
         order
     }
 
-    /// Reserves room for `bytes` in the proposer's queue.  At `SPECULATIVE_MAX` uncommitted
-    /// operations it blocks until half are done; None if that outlasts `deadline` or the
-    /// delegation's lease.
+    /// Reserves `bytes` in the proposer's queue.  At `SPECULATIVE_MAX` uncommitted operations it
+    /// blocks until half are done; None if that outlasts `deadline` or the delegation's lease.
     fn speculation_permit(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
         let proposer = &self.mounts.proposer;
         let has_space = |_: &Permit| proposer.queued() < SPECULATIVE_MAX;
@@ -240,10 +239,8 @@ impl Client {
 
     /// Predicts the result of a mutation under a write delegation, proposes it, and replies without
     /// waiting for the commit.  A write to a backing file stays pending until applied, and gets its
-    /// final reply then.  Returns false if only the log can decide its result.
-    ///
-    /// `order` counts such operations, and is locked.  `loss_path` is the path to log if this one
-    /// is lost.
+    /// final reply then.  Returns false if only the log can decide its result.  `order` counts such
+    /// operations, and is locked.  `loss_path` is logged if this one is lost.
     fn acknowledge_early(
         self: &Arc<Self>,
         request: &MutationRequest,
@@ -302,9 +299,8 @@ impl Client {
         true
     }
 
-    /// Predicts the result of a mutation by executing it on the in-memory overlay of uncommitted
-    /// changes.  They are tagged with the operation's number, `order + 1`, to be dropped once
-    /// applied.
+    /// Predicts the result of a mutation by executing it on the overlay of uncommitted changes.
+    /// Its changes are tagged with its number, `order + 1`, to be dropped once it is applied.
     fn speculate(
         &self,
         request: &MutationRequest,

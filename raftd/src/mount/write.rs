@@ -215,10 +215,9 @@ impl Client {
         }
     }
 
-    /// Registers a write as pending, so that reads of its inode wait for it.  Does the same for an
-    /// `early` setattr, one on a file that its creator still has open.  Returns the inode, and the
-    /// message that acknowledges the request before its commit; a write gets one only with
-    /// `accepts`.
+    /// Registers a write, or an `early` setattr, as pending, so that reads of its inode wait for
+    /// it.  Returns the inode, and the message that acknowledges the request before its commit; a
+    /// write gets one only with `accepts`.
     fn track_pending(
         &self,
         request: &MutationRequest,
@@ -279,8 +278,7 @@ impl Client {
     }
 
     /// Proposes `op` for this mount; `done` gets its log index and result.  Unless `awaited`, it
-    /// may be delayed to form a batch.  A rename or link fails if its file has lost acknowledged
-    /// changes.
+    /// may wait for a batch.  A rename or link fails if its file has lost acknowledged changes.
     pub(super) fn propose(
         &self,
         op: Op,
@@ -325,9 +323,8 @@ impl Client {
         })
     }
 
-    /// Converts a request of fused to a log operation, with global inode numbers.  `owner` is the
-    /// file owner that the kernel's permission check assumed; apply checks again if that has
-    /// changed.
+    /// Converts a request to a log operation, with global inode numbers.  `owner` is the file owner
+    /// that the kernel's permission check assumed; apply checks again if that has changed.
     fn to_log_op(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
         // Ownership and the sticky bit are checked by the kernel on Linux, by apply on OpenBSD.
         let check = match cfg!(target_os = "openbsd") {

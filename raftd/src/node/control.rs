@@ -417,9 +417,7 @@ impl CtlClient {
         }
     }
 
-    /// Forwards the events of dfsctl lock until the lock fails or is lost, or the client
-    /// disconnects.  Before it reports a grant, waits until the mounts have dropped stale caches
-    /// (`fence`).
+    /// Forwards the events of dfsctl lock until the lock fails or is lost, or the client closes.
     async fn serve_events(
         &mut self,
         node: &Node,

@@ -93,8 +93,7 @@ impl Node {
         self.conf.send_replace(conf);
     }
 
-    /// Starts to serve the FUSE process of `mount` on its two sockets: `control` for small
-    /// requests, `bulk` for file data.
+    /// Starts to serve the fused process of `mount` on its two sockets.
     pub fn attach(&self, mount: MountId, control: OwnedFd, bulk: OwnedFd) {
         let Some(conf) = self.conf().mount(mount).cloned() else {
             log_warnx!("dispatch_parent: IMSG_SOCKET_IPC for unknown mount {mount}");

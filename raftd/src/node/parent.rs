@@ -190,9 +190,8 @@ impl Parent {
         }
     }
 
-    /// Handles the messages of the parent process: first those that arrived during startup
-    /// (`early`), then all further ones.  Returns when the parent closes the channel, which tells
-    /// raftd to stop.
+    /// Handles the messages of the parent, beginning with those that arrived during startup
+    /// (`early`).  Returns when the parent closes the channel, which tells raftd to stop.
     pub async fn serve(&self, node: &Arc<Node>, early: Vec<Imsg<ParentToRaftd>>) {
         let mut incomplete = Incomplete::default();
         for imsg in early {

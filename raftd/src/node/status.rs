@@ -326,8 +326,7 @@ fn role(state: ServerState) -> Role {
     }
 }
 
-/// The last index that the leader knows to be in a peer's log, or else the one that the peer has
-/// reported.
+/// The last index that the leader knows to be in a peer's log, or else the `reported` one.
 fn matched(m: &RaftMetrics<TypeConfig>, id: NodeId, reported: u64) -> u64 {
     match m.replication.as_ref().and_then(|all| all.get(&id)) {
         Some(matched) => matched.map_or(0, |id| id.index),
