@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Access times.  Reads are collected for a while and proposed in batches, for which no caller
-//! waits.
+//! Access times.  Reads are collected and proposed in batches, for which no caller waits.
 //!
 //! fused reports an access from its cached attributes, which may be old.  Whether the atime is due
 //! is therefore checked here, before it costs a log entry, and finally by apply.

@@ -43,12 +43,10 @@ pub struct Channel {
     soon: AtomicBool,
 }
 
-/// The receiving half, which the channel's thread owns.
 pub type Reader = ImsgReader<FusedToRaftd>;
 
 impl Channel {
-    /// Wraps a socket to fused, and spawns the task that writes its queue.  Returns the sending and
-    /// the receiving half.  Must be called inside the runtime.
+    /// Wraps a socket to fused, and spawns the task that writes its queue.  Needs the runtime.
     pub fn new(fd: OwnedFd) -> io::Result<(Arc<Channel>, Reader)> {
         let mut imsgbuf = Imsgbuf::new(fd, FUSED_FRAME_MAX);
         imsgbuf.allow_fdpass();
@@ -95,8 +93,7 @@ impl Channel {
         }
     }
 
-    /// Task: writes queued messages when woken.  If they are not urgent (`soon`), it first waits a
-    /// moment, so that several go in one write.
+    /// Task: writes queued messages when woken; after `COALESCE_DELAY` if they are not urgent.
     async fn drain(self: Arc<Self>) {
         loop {
             self.wake.notified().await;

@@ -63,7 +63,6 @@ impl Client {
         Ok(())
     }
 
-    /// Dispatches the messages of one channel until it closes.
     fn serve(self: &Arc<Self>, channel: ChannelKind, reader: &mut Reader) -> Result<(), ImsgError> {
         while let Some(imsg) = reader.recv_blocking()? {
             self.dispatch(imsg, channel);

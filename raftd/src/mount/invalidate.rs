@@ -110,8 +110,7 @@ impl Mounts {
         }
     }
 
-    /// Task: invalidates the caches of a `dirty` mount (one that serves reads without a quorum)
-    /// once each time that the local state becomes older than the mount's `maxage`.
+    /// Task: invalidates a `dirty` mount's caches each time the state grows older than `maxage`.
     pub(super) async fn watch_age(self: Arc<Self>) {
         let mut was_old: HashSet<MountId> = HashSet::new();
         loop {
@@ -195,8 +194,7 @@ impl Client {
         }
     }
 
-    /// Called when a file's data has moved from its inode record to a backing file.  If fused has
-    /// the file open and may read it directly, sends it a descriptor.
+    /// After a file's data has moved to a backing file, sends fused a descriptor if it can use one.
     fn spilled(&self, ino: InodeNo) {
         let open = self.reads_directly() && self.has_open(ino);
         let Some(local) = self.to_local_ino(ino).filter(|_| open) else {

@@ -42,7 +42,6 @@ pub(super) fn lost(client: Weak<Client>) -> OnLoss {
 }
 
 impl Client {
-    /// Records that fused has confirmed the loss of the locks of `owner` on `ino`.
     pub(super) fn lock_lost_ack(&self, ino: InodeNo, owner: u64) {
         if let Ok(ino) = self.to_global_ino(ino) {
             self.mounts.locks.loss_acked(self.locker, ino, owner);
@@ -61,7 +60,6 @@ impl Client {
         }
     }
 
-    /// Serves a request to lock, unlock or test a lock.
     pub(super) async fn serve_lock(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let (client, locks) = (self.clone(), &self.mounts.locks);
         let served = async {

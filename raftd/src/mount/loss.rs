@@ -44,8 +44,7 @@ pub(super) struct Losses {
 }
 
 impl Mounts {
-    /// If an applied entry has rejected an operation that this node acknowledged early, because its
-    /// write delegation was lost, discards and logs all such operations.
+    /// If apply found this node's write delegation lost, discards and logs all operations under it.
     pub fn check_loss(&self, applied: &Applied) {
         let is_lost = |verdict: &Verdict| *verdict == Verdict::DelegationLost;
         let lost = applied.verdicts.iter().position(is_lost);

@@ -60,8 +60,7 @@ impl Mounts {
         }
     }
 
-    /// Stores the state, and tells the clients if it has changed.  That happens under the lock, so
-    /// that the last message to each client is the current one.
+    /// Stores the state and sends any change to the clients, under the lock to keep their order.
     fn set_low_space(&self, found: LowSpace) {
         let mut low_space = self.low_space.lock();
         let was = std::mem::replace(&mut *low_space, found).is_any();

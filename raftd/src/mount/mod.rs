@@ -203,7 +203,6 @@ impl Mounts {
         })
     }
 
-    /// Starts the background tasks of the mounts.
     pub fn start(self: &Arc<Self>) {
         spawn(self.clone().watch_quorum());
         spawn(self.clone().watch_age());
@@ -233,8 +232,7 @@ impl Mounts {
         proposer.propose(op, Bytes::new(), options, permit, done);
     }
 
-    /// Starts to serve a fused process, on one socket for requests (`control`) and one for large
-    /// data (`bulk`).  It replaces any earlier process of the same mount.
+    /// Starts to serve a fused process, which replaces any earlier one of the same mount.
     pub fn attach(
         self: &Arc<Self>,
         conf: Mount,
@@ -305,8 +303,7 @@ impl Mounts {
         dirent::walk(&self.store.meta().read(), InodeNo::ROOT, path)
     }
 
-    /// An alarm text for the first mount whose exported directory does not exist.  None until this
-    /// node has caught up with the log.
+    /// An alarm for the first mount whose exported directory is missing, once `recovered` is set.
     pub fn subtree_alarm(&self) -> Option<String> {
         let is_missing =
             |conf: &Mount| matches!(self.root(conf), Err(OpError::Fs(FsError::NotFound)));
@@ -341,8 +338,7 @@ impl Mounts {
 }
 
 impl KnownInodes {
-    /// Records that the kernel may cache `ino`; true if that is new.  Beyond `KNOWN_MAX` the set is
-    /// dropped, and every inode counts as known.
+    /// Records that the kernel may cache `ino`; true if that is new.
     fn add(&mut self, ino: InodeNo) -> bool {
         let KnownInodes::Some(set) = self else {
             return false;

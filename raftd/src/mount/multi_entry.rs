@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Completes fallocate and truncate of large files, which take several log entries, before the
-//! caller gets its reply.
+//! Completes a fallocate or truncate that takes several log entries, before the caller's reply.
 
 use super::Client;
 use crate::env::clock::{sleep, Instant};
@@ -65,8 +64,7 @@ impl Client {
         trim::has_leftover(&self.mounts.store.meta().read(), ino).unwrap_or(false)
     }
 
-    /// Completes a fallocate or truncate that takes several log entries, and replies to request
-    /// `id`.  `first` is the log index and result of the first entry.
+    /// Completes the `rest` and replies to request `id`.  `first` is the first entry's result.
     pub(super) async fn finish(
         self: Arc<Self>,
         id: ReqId,

@@ -47,8 +47,7 @@ impl Mounts {
         self.all().iter().any(|client| client.has_open(ino))
     }
 
-    /// Queues the proposal that this node no longer needs an unlinked inode.  The inode is deleted
-    /// once all nodes have released it.
+    /// Queues the proposal that this node no longer needs the orphan `ino`.
     pub(super) fn queue_release(&self, ino: InodeNo) {
         let mut orphans = self.orphans.lock();
         if !orphans.released.contains(&ino) && orphans.queued.insert(ino) {
@@ -63,8 +62,7 @@ impl Mounts {
         !orphans.released.contains(&ino) && (orphans.queued.remove(&ino) || held)
     }
 
-    /// Called when a mount has closed its last handle of `ino`.  If the inode is unlinked and no
-    /// other mount has it open, queues this node's consent to its deletion.
+    /// After a mount's last close of `ino`: releases it if it is an orphan that no mount has open.
     pub(super) fn closed(&self, ino: InodeNo) {
         if self.has_open(ino) {
             return;

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Mutations that are accepted but not yet applied.  They are tracked per inode, so that later
-//! requests on this node can wait for them (read your writes), and `Pace` limits their bytes.
+//! Tracks, per inode, the mutations that are accepted but not yet applied, so that later requests
+//! on this node can wait for them (read your writes).
 
 use super::Mounts;
 use crate::env::clock::{timeout_at, Instant};
@@ -41,9 +41,8 @@ pub(super) struct PendingMutations {
 }
 
 impl Mounts {
-    /// Registers an accepted but unapplied mutation of `ino`, for later reads to wait for.
-    /// `change` is its effect on the attributes.  Returns those expected after all pending
-    /// mutations.
+    /// Registers an accepted mutation of `ino`, whose effect on the attributes is `change`.
+    /// Returns the attributes expected after all pending mutations.
     pub(super) fn add_pending(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
         let mut pending = self.pending.lock();
         let entry = pending.entry(ino).or_insert_with(|| PendingMutations {
@@ -121,8 +120,7 @@ pub(super) struct PacedBytes {
 }
 
 impl Meter {
-    /// Starts a new period of measuring the commit rate if the current one is over.  After an idle
-    /// period the previous count is 0.
+    /// Starts a new period of measuring the commit rate if the current one is over.
     fn advance(&mut self, now: Instant) {
         let elapsed = now.duration_since(*self.period_start.get_or_insert(now));
         if elapsed >= PERIOD {
@@ -148,8 +146,7 @@ impl Meter {
 }
 
 impl Pace {
-    /// Whether `len` more bytes would exceed what the cluster commits in a few seconds.  Such a
-    /// write is not acknowledged before its commit.
+    /// Whether `len` more bytes would exceed the limit, so that the write must wait for its commit.
     pub(super) fn is_full(&self, len: usize) -> bool {
         let mut meter = self.0.lock();
         len > 0 && meter.queued + len > meter.limit(Instant::now())

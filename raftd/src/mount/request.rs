@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Routes the requests of a mount to read.rs, open.rs, lock.rs or write.rs, once this node may
-//! serve them.
+//! Routes the requests of a mount, once this node may serve them.
 //!
 //! A request that must wait (for recovery, a permit, pending mutations or a read barrier) does so
 //! in a task of its own, so that it delays no other.
@@ -142,8 +141,7 @@ impl Client {
         }
     }
 
-    /// Whether `op` reads an inode that `is_uncertain`.  A lookup reads the directory and the inode
-    /// that it finds.
+    /// Whether `op` reads an inode that `is_uncertain`.  A lookup also reads the one that it finds.
     fn reads_uncertain(&self, op: &FsOp) -> bool {
         let uncertain = &self.mounts.dirty.uncertain;
         if *self.mounts.recovered.borrow() || uncertain.is_empty() {

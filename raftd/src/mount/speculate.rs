@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Mutations that are acknowledged before their commit, under a write delegation
-//! (session/delegation/).
+//! Mutations that are acknowledged before their commit, under a write delegation.
 //!
 //! All replies about delegated inodes carry the same index until the next entry is applied.  They
 //! are sent under the proposer's order lock, so that a newer one is never overtaken.
@@ -44,7 +43,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// After waiting in vain it does not wait again for this long: the whole mount waits with it.
 const DRAIN_PAUSE: Duration = Duration::from_secs(10);
 
-/// A mutation as fused requested it.
 pub(super) struct MutationRequest {
     pub id: ReqId,
     pub op: Op,
@@ -55,7 +53,7 @@ pub(super) struct MutationRequest {
     pub opens: bool,
     /// The caller wants it committed.
     pub sync: bool,
-    /// A setattr by the creator of a file that is still open.
+    /// A setattr by the creator of a file that is still open.  It is acknowledged once queued.
     pub early: bool,
 }
 
@@ -123,8 +121,7 @@ impl MutationRequest {
 }
 
 impl Client {
-    /// If this node has a write delegation, takes the lock that orders replies.  Replies about
-    /// uncommitted changes share one log index, so fused could not tell an older from a newer one.
+    /// Takes the lock that orders replies, if this node has a write delegation.
     pub(super) fn order_lock(&self) -> Option<MutexGuard<'_, u64>> {
         let is_delegated = self.mounts.delegations.current().is_some();
         is_delegated.then(|| self.mounts.proposer.order())
@@ -139,8 +136,7 @@ impl Client {
         }
     }
 
-    /// Sends this node's other mounts the cache invalidations for an uncommitted mutation, because
-    /// their reads see its predicted result too.
+    /// Invalidates the caches of this node's other mounts, whose reads see a predicted result too.
     fn invalidate_other_mounts(self: &Arc<Self>, changes: &[Change], index: u64) {
         let others = self.mounts.all().into_iter();
         for other in others.filter(|other| !Arc::ptr_eq(other, self)) {

@@ -53,9 +53,8 @@ pub(super) struct Mutation {
 }
 
 impl Client {
-    /// Serves a mutation.  Under a write delegation it may be acknowledged before its commit
-    /// (`try_speculate`).  Otherwise it is proposed, after recalling other nodes' conflicting
-    /// delegations.  `early` marks a setattr that, like a write, may be acknowledged once queued.
+    /// Serves a mutation.  Unless it can be acknowledged under a write delegation
+    /// (`try_speculate`), it is proposed, after recalling other nodes' conflicting delegations.
     pub(super) fn mutate(self: &Arc<Self>, request: Request, deadline: Instant) {
         let (id, op, bulk) = (request.id, request.op, request.bulk);
         if self.conf.read_only {

@@ -123,9 +123,8 @@ impl Node {
         dirent::walk(&meta, root, path.as_os_str().as_bytes())
     }
 
-    /// Resolves `path` once this node has applied every change acknowledged on any node: its own
-    /// pending ones, all committed ones, and those that other nodes have acknowledged early under
-    /// write delegations.
+    /// Resolves `path` once this node has applied every change acknowledged on any node, including
+    /// those not yet committed.
     pub async fn resolve_current(&self, path: &Path, limit: Duration) -> Result<InodeNo, FsError> {
         let deadline = Instant::now() + limit;
         self.consensus.proposer.flush(deadline).await?;

@@ -149,8 +149,7 @@ impl Parent {
         }))
     }
 
-    /// Sends a message and blocks until it is written.  Messages are small and rare, so the socket
-    /// has space.
+    /// Sends a message.  That could block, but messages are small and rare: the socket has space.
     pub fn send(&self, msg: &RaftdToParent) {
         let mut channel = self.channel.lock();
         if let Err(e) = channel.compose(msg, 0, None, &[]) {
@@ -214,8 +213,7 @@ impl Parent {
         }
     }
 
-    /// Handles one message after startup: a socket of a new mount, which is attached once it has
-    /// both, the result of a dfsctl request, or a piece of a reloaded configuration.
+    /// Handles one message after startup.  A new mount is attached once both its sockets are here.
     fn dispatch(&self, mut imsg: Imsg<ParentToRaftd>, node: &Node, incomplete: &mut Incomplete) {
         match imsg.msg {
             ParentToRaftd::SocketIpc { mount, channel } => {

@@ -153,8 +153,7 @@ async fn route(
     inbound.conn.reply(id, reply).await
 }
 
-/// Answers a request of `peer` that may wait for the disk, a commit or another node: snapshot and
-/// file data, the recall of a write delegation, leadership transfer, and so on.  None refuses it.
+/// Answers a request that may wait for the disk, a commit or another node.  None refuses it.
 async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<PeerMsg> {
     let (consensus, delegations) = (&node.consensus, node.delegations());
     let (peers, store) = (&consensus.peers, consensus.store.clone());
