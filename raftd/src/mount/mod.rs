@@ -29,7 +29,7 @@
 //! | `read` | read-only requests |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
-//! | `pending` | accepted mutations that are not applied yet, and their limit |
+//! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
 //! | `invalidate` | cache invalidation and fences |
 //! | `lock`, `atime`, `low_space` | file locks; access times; writes when space is low |
@@ -44,6 +44,7 @@ mod low_space;
 mod multi_entry;
 mod open;
 mod orphan;
+mod pace;
 mod pending;
 mod read;
 mod request;
@@ -72,7 +73,8 @@ use common::msg::{ChannelKind, FsRep, RaftdToFused};
 use loss::Losses;
 use low_space::LowSpace;
 use orphan::Orphans;
-use pending::{Pace, PendingMutations};
+use pace::Pace;
+use pending::PendingMutations;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;

@@ -17,7 +17,7 @@
 //! All replies about delegated inodes carry the same index until the next entry is applied.  They
 //! are sent under the proposer's order lock, so that a newer one is never overtaken.
 
-use super::pending::PacedBytes;
+use super::pace::PacedBytes;
 use super::Client;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::block_in_place;

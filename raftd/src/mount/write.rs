@@ -16,7 +16,7 @@
 //! node has applied them.  Most writes are also acknowledged earlier, once queued.
 
 use super::multi_entry::Remainder;
-use super::pending::PacedBytes;
+use super::pace::PacedBytes;
 use super::request::Request;
 use super::speculate::MutationRequest;
 use super::{Client, FsResult};

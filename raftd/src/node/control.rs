@@ -19,7 +19,8 @@
 //! ones are closed, and when there are too many, a new one evicts the oldest.  Root and the other
 //! users have separate slots.
 
-use super::parent::{read_ready, readiness, Parent, ACTION_TIMEOUT};
+use super::parent::{Parent, ACTION_TIMEOUT};
+use super::socket::{read_ready, readiness};
 use super::status::{NO_CLUSTER, QUOTA_TIMEOUT, SHOW_TIMEOUT};
 use super::Node;
 use crate::cluster::discovery::Discovery;

@@ -21,12 +21,13 @@
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
-//! | `parent` | the channel to the parent process |
+//! | `parent`, `socket` | the channel to the parent process; waiting for imsg sockets |
 
 mod applied;
 pub mod control;
 pub mod parent;
 mod rpc;
+mod socket;
 mod start;
 mod status;
 

@@ -14,6 +14,7 @@
 
 //! The channel to the parent process.  A malformed message is fatal: it is a bug or an attack.
 
+use super::socket::{read_ready, readiness};
 use super::Node;
 use crate::env::clock::timeout;
 use crate::env::exit;
@@ -30,7 +31,6 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 
@@ -49,23 +49,6 @@ pub struct Startup {
     pub sources: Vec<OwnedFd>,
     /// Messages with sockets of mounts, to be handled once the node runs.
     pub sockets: Vec<Imsg<ParentToRaftd>>,
-}
-
-/// Registers a duplicate of an imsg socket with the runtime, only to wait for readiness.
-pub(super) fn readiness(socket: &OwnedFd) -> io::Result<UnixStream> {
-    UnixStream::from_std(socket.try_clone()?.into())
-}
-
-/// Calls `read` whenever the socket is readable, until it no longer would block.
-pub(super) async fn read_ready(
-    socket: &UnixStream,
-    mut read: impl FnMut() -> io::Result<ReadStatus>,
-) -> io::Result<ReadStatus> {
-    let read = || match read()? {
-        ReadStatus::WouldBlock => Err(io::ErrorKind::WouldBlock.into()),
-        status => Ok(status),
-    };
-    socket.async_io(Interest::READABLE, read).await
 }
 
 /// Adds one of the messages in which the parent sends a configuration to `partial`; returns the
