@@ -175,11 +175,12 @@ impl Client {
             return false;
         };
         // The delegation and the names may have changed while this waited.
-        delegations.speculative().is_some_and(|delegation| {
-            delegation.scope.covers(&delegations.touched(op))
-                && !self.is_for_orphan(op)
-                && self.acknowledge_early(request, &delegation, loss_path, permit, &mut order)
-        })
+        let Some(delegation) = delegations.speculative() else {
+            return false;
+        };
+        delegation.scope.covers(&delegations.touched(op))
+            && !self.is_for_orphan(op)
+            && self.acknowledge_early(request, &delegation, loss_path, permit, &mut order)
     }
 
     /// If `op` creates an inode, asks for a write delegation of its directory, for later mutations.
