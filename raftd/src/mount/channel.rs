@@ -122,9 +122,7 @@ impl Channel {
             }
             Ok(())
         };
-        spawn_blocking(write)
-            .await
-            .unwrap_or_else(|e| Err(e.into()))
+        spawn_blocking(write).await?
     }
 
     pub fn shutdown(&self) {

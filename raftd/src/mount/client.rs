@@ -34,12 +34,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-pub(super) fn reply_message(
-    id: ReqId,
-    index: u64,
-    result: FsResult,
-    dirs: Vec<Attr>,
-) -> RaftdToFused {
+pub(super) fn reply_msg(id: ReqId, index: u64, result: FsResult, dirs: Vec<Attr>) -> RaftdToFused {
     RaftdToFused::Rep {
         id,
         index,
@@ -131,7 +126,7 @@ impl Client {
 
     /// Resolves the directory that this mount exports, and stores it as the mount's root.  If that
     /// is a change, the kernel's caches are invalidated.
-    fn find_root(&self) -> Result<InodeNo, FsError> {
+    fn find_root(&self) -> FsResult<InodeNo> {
         let meta = self.mounts.store.meta();
         let path = self.conf.subtree.as_os_str().as_bytes();
         let root = dirent::walk(&meta.read(), InodeNo::ROOT, path).map_err(fs_error)?;
@@ -152,7 +147,7 @@ impl Client {
     }
 
     /// Maps the mount's inode number to the global one.  They differ only for the root.
-    pub(super) fn to_global_ino(&self, ino: InodeNo) -> Result<InodeNo, FsError> {
+    pub(super) fn to_global_ino(&self, ino: InodeNo) -> FsResult<InodeNo> {
         if ino != InodeNo::ROOT {
             // Refuse inodes that this client was never given, so that it stays in its subtree.
             let is_known = self.known.lock().has(ino);
@@ -179,7 +174,7 @@ impl Client {
 
     /// Replies without urgency, to a request that the kernel already considers complete.
     pub(super) fn reply_soon(&self, id: ReqId, index: u64, result: FsResult) {
-        let reply = reply_message(id, index, result, Vec::new());
+        let reply = reply_msg(id, index, result, Vec::new());
         self.control.send_soon(&reply);
     }
 
@@ -189,7 +184,7 @@ impl Client {
             Ok(FsRep::Data { .. }) => &self.bulk,
             _ => &self.control,
         };
-        channel.send(&reply_message(id, index, result, Vec::new()), None, bulk);
+        channel.send(&reply_msg(id, index, result, Vec::new()), None, bulk);
     }
 
     /// Replies to a mutation of the directories `dirs`.  Their new attributes are included to save
@@ -200,6 +195,6 @@ impl Client {
             true => dirs.iter().filter_map(getattr).collect(),
             false => Vec::new(),
         };
-        self.push(&reply_message(id, index, result, dirs));
+        self.push(&reply_msg(id, index, result, dirs));
     }
 }

@@ -85,9 +85,8 @@ impl Mounts {
 
     /// Makes the next fsync(2) fail for every directory above a lost change.
     fn mark_directories(&self) {
-        let parents: Vec<InodeNo> = (self.losses.lock().unlogged.iter())
-            .map(|loss_path| loss_path.parent)
-            .collect();
+        let parent = |loss_path: &LossPath| loss_path.parent;
+        let parents: Vec<InodeNo> = self.losses.lock().unlogged.iter().map(parent).collect();
         let (meta, mut dirs) = (self.view(), HashSet::new());
         for mut dir in parents {
             while dirs.insert(dir) {

@@ -85,7 +85,7 @@ use std::time::Duration;
 use tokio::sync::{watch, Notify};
 use write::Mutation;
 
-type FsResult = Result<FsRep, FsError>;
+type FsResult<T = FsRep> = Result<T, FsError>;
 
 /// With more known inodes than this, a kernel is assumed to know all.
 const KNOWN_MAX: usize = 1 << 18;

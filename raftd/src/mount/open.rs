@@ -16,7 +16,7 @@
 //!
 //! Handles are counted per mount and inode.  An unlinked inode stays while it has one (orphan.rs).
 
-use super::client::reply_message;
+use super::client::reply_msg;
 use super::read::lookup;
 use super::request::run_or_spawn;
 use super::{Client, FsResult};
@@ -63,7 +63,7 @@ impl Client {
     /// Waits until the file's pending writes, and all operations that this node has acknowledged
     /// before their commit, are committed.  Fails if one was lost.  `synced` only informs the
     /// policy that decides where to acknowledge early.
-    async fn fsync(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
+    async fn fsync(&self, ino: InodeNo, deadline: Instant) -> FsResult<()> {
         self.mounts.delegations.synced(ino);
         self.mounts.wait_pending(ino, deadline).await?;
         self.mounts.proposer.flush(deadline).await?;
@@ -138,19 +138,14 @@ impl Client {
         let was_open = self.opened(ino);
         let index = self.read_point().index(|| InodeSet::of([ino]));
         let found = inode::getattr(&self.mounts.view(), ino).map_err(fs_error);
-        let attr = match found {
-            Ok(attr) if attr.nlink == 0 && !was_open && !(held && self.pins_orphan(ino)) => {
-                Err(FsError::Stale)
-            }
-            found => found,
+        let is_pinned = || was_open || (held && self.pins_orphan(ino));
+        let error = match found {
+            Ok(attr) if attr.nlink > 0 || is_pinned() => return self.reply_opened(id, index, attr),
+            Ok(_) => FsError::Stale,
+            Err(e) => e,
         };
-        match attr {
-            Err(e) => {
-                self.forget_open(ino);
-                self.reply(id, index, Err(e));
-            }
-            Ok(attr) => self.reply_opened(id, index, attr),
-        }
+        self.forget_open(ino);
+        self.reply(id, index, Err(error));
     }
 
     /// Replies to a successful open with the attributes and, if fused may read the file itself, a
@@ -166,7 +161,7 @@ impl Client {
             // Writes are still unapplied.  Checksums that never match make fused read via raftd.
             Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
         };
-        let reply = reply_message(id, index, Ok(FsRep::Opened { attr, sums }), Vec::new());
+        let reply = reply_msg(id, index, Ok(FsRep::Opened { attr, sums }), Vec::new());
         self.control.send(&reply, fd, Bytes::new());
     }
 

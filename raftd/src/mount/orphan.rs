@@ -95,10 +95,9 @@ impl Mounts {
             while !self.orphans.lock().queued.is_empty() {
                 let permit = self.proposer.acquire(0).await;
                 let inodes = self.take_release_batch();
-                if inodes.is_empty() {
-                    continue;
+                if !inodes.is_empty() {
+                    self.propose_background(Op::ReleaseOrphans { inodes }, RELEASE_TIMEOUT, permit);
                 }
-                self.propose_background(Op::ReleaseOrphans { inodes }, RELEASE_TIMEOUT, permit);
             }
         }
     }

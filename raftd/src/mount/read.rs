@@ -48,7 +48,7 @@ fn data(bytes: impl Into<Bytes>, bulk: &mut Bytes) -> FsRep {
 
 /// Looks up `name` in `dir`.  If `dir` has been removed the error is ESTALE, not ENOENT, because
 /// its path may now lead to another directory.
-pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> Result<Attr, FsError> {
+pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> FsResult<Attr> {
     let found = dirent::lookup(v, dir, name).map_err(fs_error);
     let is_removed = || inode::getattr(v, dir).is_ok_and(|attr| attr.nlink == 0);
     match found {
@@ -74,18 +74,16 @@ impl Client {
 
     /// Replies once the pending mutations that the request must see are applied.
     fn read_when_ready(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        match self.pending_inode(&op) {
-            None => self.reply_to_read(id, op, deadline),
-            Some(ino) => {
-                let client = self.clone();
-                run_or_spawn(async move {
-                    match client.mounts.wait_pending(ino, deadline).await {
-                        Ok(()) => client.reply_to_read(id, op, deadline),
-                        Err(e) => client.reply(id, 0, Err(e)),
-                    }
-                });
+        let Some(ino) = self.pending_inode(&op) else {
+            return self.reply_to_read(id, op, deadline);
+        };
+        let client = self.clone();
+        run_or_spawn(async move {
+            match client.mounts.wait_pending(ino, deadline).await {
+                Ok(()) => client.reply_to_read(id, op, deadline),
+                Err(e) => client.reply(id, 0, Err(e)),
             }
-        }
+        });
     }
 
     /// The inode whose unapplied mutations the read `op` must wait for, if any.  Under a write
@@ -255,7 +253,7 @@ impl Client {
         ino: InodeNo,
         block: u64,
         count: u64,
-    ) -> Result<(u64, Vec<u32>), FsError> {
+    ) -> FsResult<(u64, Vec<u32>)> {
         let ino = self.to_global_ino(ino)?;
         let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
         let count = count.min(2 * CHECKSUM_WINDOW);
@@ -274,7 +272,7 @@ impl Client {
     }
 
     /// The size and data version of a file, ignoring unapplied writes; None without a backing file.
-    fn applied_file(&self, ino: InodeNo) -> Result<Option<(u64, u64)>, FsError> {
+    fn applied_file(&self, ino: InodeNo) -> FsResult<Option<(u64, u64)>> {
         let inode = inode::get(&self.mounts.store.meta().read(), ino).map_err(fs_error)?;
         let file = inode.filter(|inode| matches!(inode.contents, Contents::Backing { .. }));
         Ok(file.map(|inode| (inode.size(), inode.data_version)))
@@ -359,12 +357,12 @@ impl Client {
         Ok(FsRep::Attr(self.to_local_attr(attr)))
     }
 
-    fn getattr(&self, ino: InodeNo) -> Result<Attr, FsError> {
+    fn getattr(&self, ino: InodeNo) -> FsResult<Attr> {
         self.getattr_global(self.to_global_ino(ino)?)
     }
 
     /// The attributes of a global inode number, including acknowledged but uncommitted changes.
-    pub(super) fn getattr_global(&self, ino: InodeNo) -> Result<Attr, FsError> {
+    pub(super) fn getattr_global(&self, ino: InodeNo) -> FsResult<Attr> {
         let attr = inode::getattr(&self.mounts.view(), ino).map_err(fs_error)?;
         Ok(self.to_local_attr(attr))
     }
@@ -374,23 +372,22 @@ impl Client {
         &self,
         ino: InodeNo,
         read: impl FnOnce(&View<'_>, InodeNo) -> OpResult<T>,
-    ) -> Result<T, FsError> {
+    ) -> FsResult<T> {
         let ino = self.to_global_ino(ino)?;
         read(&self.mounts.view(), ino).map_err(fs_error)
     }
 
     /// Reads up to `size` bytes of a file.  None if the caller must retry, because a checksum did
     /// not match or a write to the file is still being applied.
-    fn read(&self, ino: InodeNo, offset: u64, size: u32) -> Result<Option<Bytes>, FsError> {
+    fn read(&self, ino: InodeNo, offset: u64, size: u32) -> FsResult<Option<Bytes>> {
         let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
         let inode = inode::load(&self.mounts.view(), ino).map_err(fs_error)?;
         match &inode.contents {
             Contents::Inline(bytes) => {
                 let from = usize::try_from(offset).unwrap_or(usize::MAX);
-                let from = from.min(bytes.len());
-                let to = from.saturating_add(size).min(bytes.len());
-                let bytes = bytes.get(from..to).unwrap_or(&[]);
+                let rest = bytes.get(from..).unwrap_or(&[]);
+                let bytes = rest.get(..size).unwrap_or(rest);
                 Ok(Some(Bytes::copy_from_slice(bytes)))
             }
             Contents::Backing { .. } => self.read_backing(ino, offset, size),
@@ -401,7 +398,7 @@ impl Client {
     /// Reads and verifies data from a backing file, never beyond the applied size: uncommitted
     /// writes may be stored there, in which case the file `is_marked`.  None if the caller must
     /// retry: a checksum did not match, or such a file changed during the read.
-    fn read_backing(&self, ino: InodeNo, at: u64, len: usize) -> Result<Option<Bytes>, FsError> {
+    fn read_backing(&self, ino: InodeNo, at: u64, len: usize) -> FsResult<Option<Bytes>> {
         let Some(file @ (size, _)) = self.applied_file(ino)? else {
             // The write that creates the backing file is not applied yet.
             return Ok(None);
@@ -419,7 +416,7 @@ impl Client {
     }
 
     /// The size and the last byte of a file.  None on a checksum mismatch.
-    fn last_byte(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {
+    fn last_byte(&self, ino: InodeNo) -> FsResult<Option<FsRep>> {
         // Prefer the applied size: the data of an uncommitted write is not in the file yet.
         let size = match self.applied_file(self.to_global_ino(ino)?)? {
             Some((size, _)) => size,

@@ -17,7 +17,7 @@
 //! A request that must wait (for recovery, a permit, pending mutations or a read barrier) does so
 //! in a task of its own, so that it delays no other.
 
-use super::Client;
+use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::dirent;
@@ -178,7 +178,7 @@ impl Client {
     }
 
     /// Fails if this mount is `dirty` and the local state is older than its `maxage`.
-    pub(super) fn check_age(&self) -> Result<(), FsError> {
+    pub(super) fn check_age(&self) -> FsResult<()> {
         if self.conf.dirty && !self.mounts.dirty.staleness.is_within(self.conf.maxage) {
             return Err(FsError::NoQuorum);
         }
@@ -189,11 +189,7 @@ impl Client {
     /// them, and every directory rename, that any node has acknowledged.  That can require
     /// recalling other nodes' write delegations.  It is skipped if the mount accepts stale data
     /// (`dirty`), or if this node has the delegation itself (`is_latest`).
-    pub(super) async fn pass_barrier(
-        &self,
-        scope: &InodeSet,
-        deadline: Instant,
-    ) -> Result<(), FsError> {
+    pub(super) async fn pass_barrier(&self, scope: &InodeSet, deadline: Instant) -> FsResult<()> {
         if self.conf.dirty {
             return Ok(());
         }

@@ -324,7 +324,7 @@ impl Client {
 
     /// Converts a request to a log operation, with global inode numbers.  `owner` is the file owner
     /// that the kernel's permission check assumed; apply checks again if that has changed.
-    fn to_log_op(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
+    fn to_log_op(&self, cred: Cred, op: FsOp) -> FsResult<Op> {
         // Ownership and the sticky bit are checked by the kernel on Linux, by apply on OpenBSD.
         let check = match cfg!(target_os = "openbsd") {
             true => PermCheck::Apply(cred),

@@ -432,15 +432,12 @@ impl CtlClient {
             let Some(rep) = rep else {
                 return Ok(());
             };
-            let is_last = !matches!(rep, CtlRep::Locked(_));
-            if !is_last {
-                // The command must see everything that the previous holder of the lock wrote.
-                node.mounts.fence().await;
+            if !matches!(rep, CtlRep::Locked(_)) {
+                return self.send(vec![rep]).await;
             }
+            // The command must see everything that the previous holder of the lock wrote.
+            node.mounts.fence().await;
             self.send(vec![rep]).await?;
-            if is_last {
-                return Ok(());
-            }
         }
     }
 

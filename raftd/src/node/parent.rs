@@ -185,13 +185,9 @@ impl Parent {
                 Ok(_) => {}
                 Err(e) => fatal!(e, "parent"),
             }
-            loop {
-                let imsg = self.channel.lock().get();
-                match imsg {
-                    Ok(Some(imsg)) => self.dispatch(imsg, node, &mut incomplete),
-                    Ok(None) => break,
-                    Err(e) => fatal!(e, "parent"),
-                }
+            let next = || self.channel.lock().get();
+            while let Some(imsg) = next().unwrap_or_else(|e| fatal!(e, "parent")) {
+                self.dispatch(imsg, node, &mut incomplete);
             }
         }
     }

@@ -165,15 +165,11 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::Fetch(fetch) => source::serve_blocks(store, fetch)
             .await
             .map(PeerMsg::FetchRep),
-        PeerMsg::Recall { holder, release } => {
-            let kind = match release {
-                true => RecallKind::Return,
-                false => RecallKind::Flush,
-            };
-            let flushed = delegations.serve_recall(holder, kind).await;
+        PeerMsg::Recall { holder, release } if !release => {
+            let flushed = delegations.serve_recall(holder, RecallKind::Flush).await;
             flushed.map(PeerMsg::RecallRep)
         }
-        PeerMsg::RecallToAcquire(holder) => {
+        PeerMsg::Recall { holder, .. } | PeerMsg::RecallToAcquire(holder) => {
             let flushed = delegations.serve_recall(holder, RecallKind::Return).await;
             flushed.map(PeerMsg::RecallRep)
         }
