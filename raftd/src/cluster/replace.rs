@@ -69,7 +69,10 @@ pub async fn advance(
     let is_learner = matches!(member, Ok(Some(m)) if m.role == MemberRole::Learner);
     let change = |change| change_membership(consensus, change, false);
     let step = match step {
-        ReplaceStep::Leaving if is_up && is_voter => ReplaceStep::Alive,
+        // `is_up` is from the last periodic ping, and the node may have stopped since.
+        ReplaceStep::Leaving if is_up && is_voter && consensus.peers.is_alive(node).await => {
+            ReplaceStep::Alive
+        }
         ReplaceStep::Leaving if is_voter => return change(RemoveVoters([node].into())).await,
         ReplaceStep::Leaving if is_member => return change(RemoveNodes([node].into())).await,
         ReplaceStep::Leaving if membership::has_locks(consensus, node) => {
