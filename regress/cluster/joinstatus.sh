@@ -33,15 +33,17 @@ dfsctl 2 join "$token" >"$CLUSTER/joined" 2>&1 &
 joiner=$!
 shows_progress() {
 	dfsctl 2 status >"$CLUSTER/status"
-	grep -q '^alarm: resync: copying: .* files, [1-9][0-9]* of 64 MB$' "$CLUSTER/status"
+	grep -q '^alarm: resync: copying: .* files, [1-9][0-9]* of 64 MB$' "$CLUSTER/status" &&
+	    grep -q '^  *1 .* up$' "$CLUSTER/status"
 }
 must_within "$LIMIT" shows_progress
-grep -q '^  *1 .* up$' "$CLUSTER/status" || fail "node 1 is not up: $(cat "$CLUSTER/status")"
 
 ctl heal || fail "heal"
 wait "$joiner" || fail "join: $(cat "$CLUSTER/joined")"
 ctl wait 2 || fail "not current"
 must_within "$LIMIT" cmp "$CLUSTER/data" "$(mnt 2)/data"
-if dfsctl 2 status | grep '^alarm: resync'; then
+is_current() { dfsctl 2 status >"$CLUSTER/status"; }
+must_within "$LIMIT" is_current
+if grep '^alarm: resync' "$CLUSTER/status"; then
 	fail "the progress is still shown"
 fi
