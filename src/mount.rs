@@ -86,7 +86,7 @@ pub fn check(point: &Path) -> Result<Mounted, String> {
     Ok(found)
 }
 
-/// Protects the covered directory and mounts on it.  Nothing may be mounted there yet.
+/// Makes the covered directory immutable and mounts on it.  Nothing may be mounted there yet.
 pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<Covered> {
     let covered = covered::protect(&m.point);
     mount_on(device, cluster, m)?;

@@ -15,7 +15,7 @@
 //! Decides whether this node may lead, and drives the leader's heartbeats.
 //!
 //! A majority can commit without the leader's disk.  A leader whose disk is full, stalled or much
-//! slower than the others would therefore stay leader, and its unflushed entries would fill its
+//! slower than its peers would therefore stay leader, and its unflushed entries would fill its
 //! memory.  Instead it transfers leadership, and does not stand for election until it has been
 //! healthy for a while.  So does a node with much higher latency to a quorum than another voter.
 //!

@@ -325,6 +325,7 @@ impl ChecksumTable<'_> {
         self.data.exists(checksum_file(ino))
     }
 
+    /// Stores the checksums of the blocks from `from` on: in the record, or in the checksum file.
     pub fn put_checksums(&self, ino: InodeNo, from: u64, checksums: &[u32]) -> io::Result<()> {
         let in_record = IN_RECORD.saturating_sub(from).min(checksums.len() as u64) as usize;
         let (first, rest) = checksums.split_at(in_record);
