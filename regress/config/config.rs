@@ -452,10 +452,10 @@ fn errors_escape_control_characters() {
 
 #[test]
 fn writable_by_others() {
-    let dir = Dir::new("modes");
-    dir.put("dfsd.conf", good("include \"more.conf\"\n"));
     for mode in [0o600, 0o400, 0o644, 0o660, 0o602, 0o620, 0o666] {
         for name in ["dfsd.conf", "more.conf"] {
+            // New files each time: only root can rewrite one with mode 0400.
+            let dir = Dir::new("modes");
             let more = dir.put("more.conf", "");
             let main = dir.put("dfsd.conf", good("include \"more.conf\"\n"));
             let changed = if name == "dfsd.conf" { main } else { more };
