@@ -103,6 +103,9 @@ pub enum CtlReq {
     },
     /// Forces recovery as a one-node cluster.  The cluster name serves as confirmation.
     Recover(String),
+    /// Serves file requests on this socket, as for a fused that caches nothing.  Answered with a
+    /// Mount for each mount and then End.  [fd]
+    AttachFiles,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -590,7 +593,8 @@ message!(CtlReq, 7, {
     CtlReq::ShowQuota(..) => "IMSG_CTL_SHOW_QUOTA",
     CtlReq::SetQuota { .. } => "IMSG_CTL_SET_QUOTA",
     CtlReq::DropQuota(..) => "IMSG_CTL_DROP_QUOTA",
-});
+    CtlReq::AttachFiles => "IMSG_CTL_ATTACH_FILES",
+}, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
     CtlRep::Summary(..) => "IMSG_CTL_SHOW_SUMMARY",

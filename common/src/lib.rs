@@ -23,6 +23,7 @@
 //! | `imsg`                | framing and descriptor passing for both, as in imsg_init(3) |
 //! | `conf`                | the parsed configuration, its defaults and limits           |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
+//! | `transaction`         | conditions and changes that are committed together          |
 //! | `checksum`            | checksums of file data blocks                               |
 //! | `proc`                | starting and reaping children, dropping privileges          |
 //! | `log`                 | logging to syslog or stderr                                 |
@@ -61,4 +62,5 @@ pub mod proc;
 #[allow(unsafe_code)]
 pub mod sys;
 pub mod text;
+pub mod transaction;
 pub mod xattr;

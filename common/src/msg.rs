@@ -24,6 +24,7 @@
 //!   fused <--RaftdToFused-- raftd     large WRITE or READ does not delay a small request
 //!
 //!   dfsctl, mount_dfs --CtlReq--> raftd --CtlRep--> (ctl.rs)
+//!   dfsctl --FusedToRaftd--> raftd    for files, over one channel; see CtlReq::AttachFiles
 //! ```
 
 use crate::conf::{Conf, Mount, MountId, Peer, Secret};
@@ -34,6 +35,7 @@ use crate::fs::{
 };
 use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
+use crate::transaction::{Abort, Transaction, TreePath};
 use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
 
@@ -369,6 +371,13 @@ pub enum FsOp {
         range: LockRange,
         kind: LockKind,
     },
+    /// For dfsctl only: creates and pins a file without a name, which a transaction is to put at
+    /// `path`.  Answered with Attr.
+    Stage {
+        path: TreePath,
+    },
+    /// For dfsctl only.  Answered with Done or Aborted.
+    Transaction(Transaction),
 }
 
 impl FsOp {
@@ -483,6 +492,8 @@ pub enum FsRep {
     /// Answers Close under a delegation.  The pending changes are not applied yet, but they will
     /// have the acknowledged results, and other nodes wait for them before reading.
     Speculative,
+    /// The transaction has changed nothing.
+    Aborted(Abort),
 }
 
 message!(ParentToRaftd, 1, {

@@ -37,8 +37,8 @@ use std::sync::Arc;
 use tokio::net::UnixListener;
 
 /// The descriptor limit that is requested.  The result is divided into `PARTS`: one each for peers,
-/// control clients of root, of other users, and lock clients; two for backing files; the rest for
-/// the log, the mounts and passed descriptors.
+/// control clients of root, of other users, lock clients and file clients; two for backing files;
+/// the rest for the log, the mounts and passed descriptors.
 const NOFILE: u64 = 4096;
 const PARTS: u64 = 9;
 const PART_MAX: u64 = 128;

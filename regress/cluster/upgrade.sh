@@ -89,6 +89,10 @@ writer_goes_on busy 20
 writers_stop
 mixed 1 old
 mixed 2 new
+# The last release could not apply a transaction.
+refused 2 "older release" put /refused /dev/null
+refused 2 "older release" rm /large
+dfsctl 2 get /large | cmp - "$(mnt 1)/large" || fail "get"
 if [ -z "$OPTIONS" ]; then
 	joins 4 new 1 old
 	joins 5 old 2 new
@@ -120,6 +124,7 @@ for n in $NODE_LIST; do
 done
 maker_kept 2 last || fail "see above"
 is_seen 1 2 upgraded
+dfsctl 2 put /accepted /dev/null || fail "put"
 must_trees_equal shared
 for name in busy rolling; do
 	writer_no_error $name

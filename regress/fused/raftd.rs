@@ -144,6 +144,7 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Lock { .. } => "lock",
         FsOp::Unlock { .. } => "unlock",
         FsOp::TestLock { .. } => "test lock",
+        FsOp::Stage { .. } | FsOp::Transaction(_) => panic!("only dfsctl sends {op:?}"),
     }
 }
 
@@ -1339,6 +1340,7 @@ impl State {
                 }
             }
             FsOp::Release { .. } | FsOp::Accessed { .. } => return Err(FsError::Invalid),
+            FsOp::Stage { .. } | FsOp::Transaction(_) => return Err(FsError::NoPermission),
         })
     }
 }

@@ -44,6 +44,7 @@ mod global_delegation;
 mod member;
 mod quota;
 mod revoked;
+mod transaction;
 mod trim;
 
 const ROOT: InodeNo = InodeNo::ROOT;

@@ -295,7 +295,7 @@ fn setattr(index: u64, ino: u64) -> Entry {
 async fn uncommitted_inodes_are_uncertain_after_a_start() {
     let dir = Dir::new("unsure");
     let mut log = LogStore::open(&dir.0).unwrap();
-    assert!(uncertain_inodes(&log).await.unwrap().is_empty());
+    assert!(uncertain_inodes(&log).await.unwrap().inodes.is_empty());
     let first: Vec<Entry> = (0..4).map(|i| setattr(i, 10 + i)).collect();
     log.blocking_append(first).await.unwrap();
     log.save_committed(Some(log_id(2))).await.unwrap();
@@ -308,6 +308,7 @@ async fn uncommitted_inodes_are_uncertain_after_a_start() {
     let mut found: Vec<u64> = uncertain_inodes(&log)
         .await
         .unwrap()
+        .inodes
         .iter()
         .map(|i| i.0)
         .collect();

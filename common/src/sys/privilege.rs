@@ -28,6 +28,13 @@ pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
+/// The file mode creation mask.  No other thread may create a file meanwhile.
+pub fn umask() -> u32 {
+    let mask = nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+    nix::sys::stat::umask(mask);
+    mask.bits() as _
+}
+
 /// getpwnam(3).
 pub fn user(name: &str) -> io::Result<Option<User>> {
     let user = nix::unistd::User::from_name(name)?;
@@ -35,6 +42,12 @@ pub fn user(name: &str) -> io::Result<Option<User>> {
         uid: user.uid.as_raw(),
         gid: user.gid.as_raw(),
     }))
+}
+
+/// getgrnam(3).
+pub fn group(name: &str) -> io::Result<Option<u32>> {
+    let group = nix::unistd::Group::from_name(name)?;
+    Ok(group.map(|group| group.gid.as_raw()))
 }
 
 /// chroot(2), then chdir(2), or the working directory would stay outside the new root.

@@ -15,7 +15,7 @@
 //! The entry points of the state machine, and the checks that decide whether an entry is executed
 //! at all: its session, its sequence number, delegations and lock fencing.
 
-use super::effects::{Delegation, Effects, Outcome, Verdict};
+use super::effects::{Change, Delegation, Effects, Outcome, Reply, Verdict};
 use super::error::OpError;
 use super::inode::{self, Inode};
 use super::inode_set::InodeSet;
@@ -26,6 +26,7 @@ use super::txn::{Txn, TxnOptions};
 use super::{delegation, lock, revoked, session, trim};
 use crate::meta::{MetaResult, WriteView};
 use common::fs::{Cred, FsError, InodeNo, SessionId, Time, S_IFDIR};
+use common::transaction::Abort;
 
 /// Creates the root directory and the superblock, unless the store has them.
 pub fn init(tx: &mut WriteView<'_>) -> MetaResult<()> {
@@ -97,7 +98,7 @@ fn admit_and_execute(
         false => Default::default(),
     };
     let own = delegation::take(&mut others, origin.session);
-    let changed = match revoked.is_empty() {
+    let mut changed = match revoked.is_empty() {
         true => InodeSet::default(),
         false => InodeSet::modified(tx, &cmd.op)?,
     };
@@ -141,19 +142,34 @@ fn admit_and_execute(
     };
     let (outcome, effects) = execute(tx, index, cmd, Some(origin.session), options)?;
     // The quota margin kept for delegation holders may be the cause: retry once they are done.
-    if is_concurrent && outcome == Err(FsError::Quota) {
+    if is_concurrent && error_of(&outcome) == Some(FsError::Quota) {
         return delegation::block(tx, origin.session, &others);
     }
     // The prediction was wrong, and later acknowledged operations may depend on it.
     if is_acknowledged && is_current && outcome.is_err() {
         return delegation::abort(tx, origin.session);
     }
-    if !revoked.is_empty() && outcome.is_ok() {
+    if !revoked.is_empty() && !matches!(outcome, Err(_) | Ok(Reply::Aborted(_))) {
+        // Where the paths of a transaction lead is certain only once it has been executed.
+        if matches!(cmd.op, Op::Transaction(_)) {
+            changed = InodeSet::of(effects.changes.iter().filter_map(|change| match change {
+                Change::Inode { ino, .. } => Some(*ino),
+                _ => None,
+            }));
+        }
         revoked::conflict(tx, origin.session, &changed)?;
     }
     session.fenced &= cmd.op != Op::ResetLocks;
     session::record(tx, origin, session, &outcome)?;
     Ok((Verdict::Done(outcome), effects))
+}
+
+/// The error of a failed operation, or of the failed step of a transaction.
+fn error_of(outcome: &Outcome) -> Option<FsError> {
+    match outcome {
+        Err(error) | Ok(Reply::Aborted(Abort::Step { error, .. })) => Some(*error),
+        Ok(_) => None,
+    }
 }
 
 /// Whether `op` changes the data of a file on which the session has lost a lock without knowing it.

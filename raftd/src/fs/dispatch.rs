@@ -162,6 +162,8 @@ impl Txn<'_, '_> {
                 how,
                 check,
             } => self.rename((*parent, name), (*new_parent, new_name), *how, check),
+            Op::Stage { path } => self.stage(path, proposer?),
+            Op::Transaction(transaction) => self.transaction(transaction),
             Op::Setattr { ino, set, check } => self.setattr(*ino, set, check),
             Op::Write { ino, at, kill_priv } => self.write(*ino, *at, *kill_priv, payload),
             Op::SetXattr {

@@ -18,6 +18,7 @@ use super::inode_set::InodeSet;
 use super::op::Identity;
 use common::ctl::MemberRole;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId};
+use common::transaction::Abort;
 use serde::{Deserialize, Serialize};
 
 /// The result of a successful operation.
@@ -45,6 +46,8 @@ pub enum Reply {
     Waiting {
         ticket: u64,
     },
+    /// The transaction has changed nothing.
+    Aborted(Abort),
 }
 
 pub type Outcome = Result<Reply, FsError>;
@@ -121,6 +124,8 @@ pub enum Change {
     /// The inode has lost its last name but may still be open.  Each session proposes
     /// `Op::ReleaseOrphans` once it has no handle on it.
     Orphan { ino: InodeNo },
+    /// The session has created an orphan for a transaction, and must release it unless that links it.
+    Staged { ino: InodeNo, session: SessionId },
     /// The inode's contents have moved from the record to a backing file.
     Spilled { ino: InodeNo },
     /// The inode no longer exists.

@@ -17,14 +17,20 @@
 use super::dirent::{self, NameRecord};
 use super::inode_set::InodeSet;
 use super::op::{Op, RenameHow};
+use super::transaction::{equivalent_ops, locate};
 use crate::meta::{MetaResult, View};
 use common::fs::InodeNo;
+use common::transaction::Transaction;
+use std::borrow::Cow;
 
 impl InodeSet {
     /// The inodes that `op` would change in the state `v`, or on which its result depends.  Quota
     /// changes touch all inodes.  So does moving a directory: that changes the path of everything
     /// beneath it, and a file does not record its directory.
     pub fn touched(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
+        if let Op::Transaction(transaction) = op {
+            return InodeSet::touched_by(v, transaction);
+        }
         let named @ [source, target] = named(v, op)?;
         let needs_all = match op {
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } => true,
@@ -40,9 +46,24 @@ impl InodeSet {
         })
     }
 
-    /// Only the inodes that `op` would modify directly in the state `v`.
+    /// Only the inodes that `op` would modify directly in the state `v`.  Not for a transaction.
     pub fn modified(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
         Ok(InodeSet::with_named(op, named(v, op)?))
+    }
+
+    /// The directories further up a path are not included: only moving a directory can change where
+    /// the path leads, and that touches all inodes.
+    fn touched_by(v: &View<'_>, transaction: &Transaction) -> MetaResult<InodeSet> {
+        let mut touched = InodeSet::default();
+        for op in equivalent_ops(v, transaction)? {
+            touched.add(&InodeSet::touched(v, &op)?);
+        }
+        for condition in &transaction.conditions {
+            let place = locate(v, &condition.path)?;
+            let entry = place.entry.map(|entry| entry.ino);
+            touched.add(&InodeSet::of(entry.into_iter().chain([place.dir])));
+        }
+        Ok(touched)
     }
 
     /// The inodes that `op` gives by number, and those in `named`, which it finds by name.
@@ -50,6 +71,14 @@ impl InodeSet {
         let named = named.into_iter().flatten().map(|entry| entry.ino);
         InodeSet::of(op.inodes().into_iter().chain(named))
     }
+}
+
+/// `op` itself or, for a transaction, the equivalents of its steps in the state `v`.
+pub fn ordinary_ops<'o>(v: &View<'_>, op: &'o Op) -> MetaResult<Cow<'o, [Op]>> {
+    Ok(match op {
+        Op::Transaction(transaction) => equivalent_ops(v, transaction)?.into(),
+        op => std::slice::from_ref(op).into(),
+    })
 }
 
 /// The entry that the operation removes or moves, and the one at the target of a rename.

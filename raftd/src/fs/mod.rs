@@ -25,7 +25,7 @@
 //!   so the same log gives the same records on every node and in every later release.  Even
 //!   ENOSPC depends only on capacities that were reported through the log.
 //! - An operation makes all its checks before its first change, so a failed one changes
-//!   nothing but its session's reply table.
+//!   nothing but its session's reply table.  Only a transaction undoes changes instead.
 //! - Each proposal of a session is executed at most once, and in order.
 //! - Inode numbers and node IDs are never reused.
 //! - No two delegations share an inode, and no two held locks conflict.
@@ -34,7 +34,7 @@
 //! | --- | --- |
 //! | log format | `op`, `batch`, `payload` |
 //! | execution | `apply`, `dispatch`, `txn`, `effects`, `error` |
-//! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path` |
+//! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction` |
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
 //! | file data | `contents`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `quota`, `overwrite`, `recount` |
@@ -77,6 +77,7 @@ pub mod revoked;
 pub mod session;
 mod setattr;
 pub mod superblock;
+pub mod transaction;
 pub mod trim;
 mod txn;
 pub mod xattr;

@@ -143,6 +143,16 @@ impl Txn<'_, '_> {
             inode.gid = dir.gid;
             inode.mode |= if inode.is_dir() { S_ISGID } else { 0 };
         }
+        let ino = self.allocate_inode(&inode)?;
+        self.put_inherited(ino, acls);
+        dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?;
+        dir.nlink += u32::from(inode.is_dir());
+        self.put_dir(parent, &mut dir, name, None)?;
+        Ok(created(inode.attr(ino)))
+    }
+
+    /// Stores a new inode under a new number, and charges it.  Fails if space or quota is lacking.
+    pub(super) fn allocate_inode(&mut self, inode: &Inode) -> OpResult<InodeNo> {
         let blocks = inode.xattr_blocks();
         self.check_quota(inode.tree, blocks, 1)?;
         self.sup.check_records(1 + inode.extra_records())?;
@@ -155,16 +165,12 @@ impl Txn<'_, '_> {
         self.sup.extra_records += inode.extra_records();
         self.sup.inline_blocks += blocks;
         self.charge(inode.tree, blocks as i64, 1)?;
-        self.put_inherited(ino, acls);
-        inode::put(self.tx, ino, &inode)?;
-        dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?;
-        dir.nlink += u32::from(inode.is_dir());
-        self.put_dir(parent, &mut dir, name, None)?;
-        Ok(created(inode.attr(ino)))
+        inode::put(self.tx, ino, inode)?;
+        Ok(ino)
     }
 
     /// Saves a directory whose entry `name` has changed.  `lost` is the entry's former inode.
-    fn put_dir(
+    pub(super) fn put_dir(
         &mut self,
         ino: InodeNo,
         dir: &mut Inode,

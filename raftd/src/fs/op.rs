@@ -20,6 +20,7 @@ use super::payload::Payload;
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
 use common::lock::{LockKind, LockRange};
+use common::transaction::{Transaction, TreePath};
 use common::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -297,6 +298,12 @@ pub enum Op {
         node: NodeId,
         limit: Option<u64>,
     },
+    /// Since version 16: creates a file without a name, which a transaction is to put at `path`.
+    Stage {
+        path: TreePath,
+    },
+    /// Since version 16; see `transaction`.
+    Transaction(Transaction),
 }
 
 impl Op {
@@ -322,6 +329,8 @@ impl Op {
                 | Op::Fallocate { .. }
                 | Op::Speculative { .. }
                 | Op::Batch { .. }
+                | Op::Stage { .. }
+                | Op::Transaction(_)
         )
     }
 
@@ -341,10 +350,11 @@ impl Op {
         )
     }
 
-    /// The encoded size of a batch's items; 0 for all other operations, which are small.
-    pub fn batch_len(&self) -> usize {
+    /// The size of a batch's items or a transaction's paths; 0 for other operations, which are small.
+    pub fn body_len(&self) -> usize {
         match self {
             Op::Batch { items, .. } => items.len(),
+            Op::Transaction(transaction) => transaction.path_bytes(),
             _ => 0,
         }
     }
@@ -362,6 +372,8 @@ impl Op {
             // The caller examines the operations inside them.
             Op::Speculative { .. } | Op::Batch { .. } => vec![],
             Op::ReleaseOrphans { .. } | Op::ReapOrphans { .. } => vec![],
+            // These name paths; see `footprint`.
+            Op::Stage { .. } | Op::Transaction(_) => vec![],
             // Quotas and trimming change no attribute that a user relies on.
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } | Op::Trim => vec![],
             Op::Create { parent, .. }

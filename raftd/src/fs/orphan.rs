@@ -51,9 +51,17 @@ impl Txn<'_, '_> {
             return self.free(ino, inode);
         }
         inode::put(self.tx, ino, inode)?;
-        self.tx.save(&key(ORPHAN, ino.0), &sessions, "orphan")?;
+        self.set_holders(ino, &sessions)?;
         self.notify(Change::Orphan { ino });
         Ok(())
+    }
+
+    /// Records the sessions that hold the orphan `ino`.  With none, it is no longer an orphan.
+    pub(super) fn set_holders(&mut self, ino: InodeNo, sessions: &[SessionId]) -> MetaResult<()> {
+        match sessions {
+            [] => self.tx.delete(&key(ORPHAN, ino.0)),
+            _ => self.tx.save(&key(ORPHAN, ino.0), &sessions, "orphan"),
+        }
     }
 
     /// Records that `session` does not have the orphan `ino` open; the last release frees it.
@@ -79,7 +87,7 @@ impl Txn<'_, '_> {
         }
         match sessions.len() == before {
             true => Ok(()),
-            false => self.tx.save(&key(ORPHAN, ino.0), &sessions, "orphan"),
+            false => self.set_holders(ino, &sessions),
         }
     }
 
@@ -143,7 +151,7 @@ impl Txn<'_, '_> {
         self.free_records(inode.extra_records());
         inode::delete(self.tx, ino)?;
         self.free_locks(ino)?;
-        self.tx.delete(&key(ORPHAN, ino.0))?;
+        self.set_holders(ino, &[])?;
         self.sup.used_inodes = self.decrement(self.sup.used_inodes, 1);
         self.notify(Change::Deleted { ino });
         Ok(())

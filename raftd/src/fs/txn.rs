@@ -21,7 +21,7 @@ use super::superblock::Superblock;
 use crate::meta::WriteView;
 use common::fs::{FsError, InodeNo, SessionId, Time};
 
-/// An operation in progress.  There is no rollback: writes to `tx` take effect at once, so a method
+/// An operation in progress.  Writes to `tx` take effect at once, so outside a transaction a method
 /// must make all its checks first.  `sup` and `effects` are kept only on success.
 pub(super) struct Txn<'t, 'm> {
     pub(super) tx: &'t mut WriteView<'m>,

@@ -280,6 +280,35 @@ impl Txn<'_, '_> {
         }
     }
 
+    /// Like `inherit`, for a file that already exists.  The caller saves the inode.
+    pub(super) fn inherit_acl(
+        &mut self,
+        parent: InodeNo,
+        dir: &Inode,
+        ino: InodeNo,
+        inode: &mut Inode,
+        umask: u32,
+    ) -> OpResult<()> {
+        let mut new = inode.clone();
+        let [access, _] = self.inherit(parent, dir, &mut new, umask)?;
+        inode.mode = new.mode;
+        self.put_xattr(ino, inode, ACL_ACCESS, access.map(|(_, acl)| acl))
+    }
+
+    /// Gives `inode` the access ACL of the inode `from`, if any.  The caller saves the inode.
+    pub(super) fn copy_acl(
+        &mut self,
+        from: InodeNo,
+        ino: InodeNo,
+        inode: &mut Inode,
+    ) -> OpResult<()> {
+        let acl = self
+            .tx
+            .get(&xattr_key(from, ACL_ACCESS))?
+            .map(<[u8]>::to_vec);
+        self.put_xattr(ino, inode, ACL_ACCESS, acl)
+    }
+
     /// Deletes all attributes of a deleted inode, and releases their blocks.
     pub(super) fn free_xattrs(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         if inode.xattrs == 0 {

@@ -187,6 +187,14 @@ pub struct WriteView<'m> {
     view: View<'m>,
     /// `Meta::bytes`, updated after each change.
     bytes: &'m AtomicUsize,
+    undo: Option<Undo>,
+}
+
+/// What `WriteView::rollback` restores.
+struct Undo {
+    sum: Option<DigestSum>,
+    /// Each changed key with its previous entry in the active overlay, oldest change first.
+    entries: Vec<(Key, Option<Option<Vec<u8>>>)>,
 }
 
 impl<'m> Deref for WriteView<'m> {
@@ -205,7 +213,41 @@ impl<'m> WriteView<'m> {
         speculative_op: Option<u64>,
     ) -> WriteView<'m> {
         let view = View::new(lmdb, Guard::Exclusive(layers), speculative_op);
-        WriteView { view, bytes }
+        WriteView {
+            view,
+            bytes,
+            undo: None,
+        }
+    }
+
+    /// Makes the following changes reversible.  Not for a speculative view.
+    pub fn savepoint(&mut self) {
+        debug_assert!(self.speculative_op.is_none());
+        self.undo = Some(Undo {
+            sum: self.digest(),
+            entries: Vec::new(),
+        });
+    }
+
+    /// Keeps the changes since `savepoint`.
+    pub fn release_savepoint(&mut self) {
+        self.undo = None;
+    }
+
+    /// Reverts the changes since `savepoint`.  The view's lock has kept them from other threads.
+    pub fn rollback(&mut self) {
+        let (Some(undo), Guard::Exclusive(layers)) = (self.undo.take(), &mut self.view.guard)
+        else {
+            return;
+        };
+        for (key, entry) in undo.entries.into_iter().rev() {
+            match entry {
+                Some(value) => layers.active.set(&key, value),
+                None => layers.active.forget(&key),
+            }
+        }
+        layers.sum = undo.sum;
+        self.bytes.store(layers.active.bytes, Ordering::Relaxed);
     }
 
     pub(super) fn set_digest(&mut self, sum: DigestSum) {
@@ -225,7 +267,7 @@ impl<'m> WriteView<'m> {
             None => self.digest_below(key).map(Option::unwrap_or_default).ok(),
         };
         let sums = old.map(|old| (old, digest_of(key, Some(&value))));
-        self.change(sums, |active| active.set(key, Some(value)));
+        self.change(key, sums, |active| active.set(key, Some(value)));
     }
 
     /// Like `put`, for a caller that has just read the `old` value.  It saves looking that value up
@@ -235,7 +277,7 @@ impl<'m> WriteView<'m> {
             return speculative.set(key, Some(value), number);
         }
         let sums = (digest_of(key, old), digest_of(key, Some(&value)));
-        self.change(Some(sums), |active| active.set(key, Some(value)));
+        self.change(key, Some(sums), |active| active.set(key, Some(value)));
     }
 
     /// Deletes a record.  One that exists only in the active overlay leaves no tombstone, so
@@ -250,7 +292,8 @@ impl<'m> WriteView<'m> {
             Some(value) => digest_of(key, value.as_deref()),
             None => below.unwrap_or_default(),
         };
-        self.change(Some((old, DigestSum::default())), |active| match below {
+        let sums = Some((old, DigestSum::default()));
+        self.change(key, sums, |active| match below {
             Some(_) => active.set(key, None),
             None => active.forget(key),
         });
@@ -284,9 +327,19 @@ impl<'m> WriteView<'m> {
 
     /// Changes one record of the active overlay.  `sums` is its old and new digest contribution;
     /// None makes the state digest unknown.
-    fn change(&mut self, sums: Option<(DigestSum, DigestSum)>, change: impl FnOnce(&mut Overlay)) {
+    fn change(
+        &mut self,
+        key: &[u8],
+        sums: Option<(DigestSum, DigestSum)>,
+        change: impl FnOnce(&mut Overlay),
+    ) {
         // Always matches: `WriteView::new` takes the exclusive guard.
         if let Guard::Exclusive(layers) = &mut self.view.guard {
+            if let Some(undo) = &mut self.undo {
+                let key = Key::new(key);
+                let entry = layers.active.map.get(&key).cloned();
+                undo.entries.push((key, entry));
+            }
             let all = layers.sum.zip(sums);
             layers.sum = all.map(|(all, (old, new))| all.without(old).with(new));
             change(&mut layers.active);

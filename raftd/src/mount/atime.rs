@@ -21,7 +21,9 @@ use super::{Client, Mounts};
 use crate::env::clock::{now, sleep};
 use crate::fs::inode;
 use crate::fs::op::Op;
+use crate::raft::proposer::ProposeOptions;
 use crate::util::Mutex;
+use bytes::Bytes;
 use common::fs::{atime_due, InodeNo, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,7 +83,10 @@ impl Mounts {
             while all.peek().is_some() && self.can_propose_atime() {
                 let inodes: Vec<_> = all.by_ref().take(ACCESS_MAX).collect();
                 let permit = self.proposer.acquire(0).await;
-                self.propose_background(Op::UpdateAtime { inodes }, ACCESS_TIMEOUT, permit);
+                let (op, done) = (Op::UpdateAtime { inodes }, Box::new(|_, _| {}));
+                let options = ProposeOptions::batched(ACCESS_TIMEOUT);
+                self.proposer
+                    .propose(op, Bytes::new(), options, permit, done);
             }
         }
     }

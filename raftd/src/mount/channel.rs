@@ -41,6 +41,8 @@ pub struct Channel {
     /// Wakes `drain`, because messages are queued.
     wake: Notify,
     soon: AtomicBool,
+    /// Ends `drain`, which would otherwise keep the socket open.
+    is_closed: AtomicBool,
 }
 
 pub type Reader = ImsgReader<FusedToRaftd>;
@@ -57,6 +59,7 @@ impl Channel {
             writer: Mutex::new(writer),
             wake: Notify::new(),
             soon: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
         });
         spawn(channel.clone().drain());
         Ok((channel, reader))
@@ -95,7 +98,7 @@ impl Channel {
 
     /// Task: writes queued messages when woken; after `COALESCE_DELAY` if they are not urgent.
     async fn drain(self: Arc<Self>) {
-        loop {
+        while !self.is_closed.load(Ordering::SeqCst) {
             self.wake.notified().await;
             if self.soon.load(Ordering::Relaxed) {
                 sleep(COALESCE_DELAY).await;
@@ -127,5 +130,7 @@ impl Channel {
 
     pub fn shutdown(&self) {
         let _ = self.writer.lock().shutdown();
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.wake.notify_one();
     }
 }

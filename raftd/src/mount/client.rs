@@ -26,8 +26,8 @@ use crate::store::read_error::fs_error;
 use bytes::Bytes;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::{Imsg, ImsgError};
-use common::log_warnx;
 use common::msg::{ChannelKind, FsRep, FusedToRaftd, RaftdToFused};
+use common::{log_debug, log_warnx};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
@@ -50,8 +50,11 @@ impl Client {
         let runtime = Handle::current();
         spawn_thread(&format!("{kind:?}"), move || {
             let _inside = runtime.enter();
-            if let Err(e) = self.serve(kind, &mut reader) {
-                log_warnx!("mount {}: {e}", self.conf.point.display());
+            match self.serve(kind, &mut reader) {
+                // A dfsctl may be interrupted at any time.
+                Err(e) if self.is_dfsctl() => log_debug!("dfsctl: {e}"),
+                Err(e) => log_warnx!("mount {}: {e}", self.conf.point.display()),
+                Ok(()) => {}
             }
             self.mounts.detach(&self);
         })?;
@@ -107,7 +110,7 @@ impl Client {
     /// Whether fused may read backing files itself.  The mount options `strict` (a read barrier for
     /// each read) and `maxage` (a limit on staleness) need raftd to check every read.
     pub(super) fn reads_directly(&self) -> bool {
-        !self.conf.strict && self.conf.maxage.is_none()
+        !self.conf.strict && self.conf.maxage.is_none() && !self.is_dfsctl()
     }
 
     /// Maps a global inode number to the mount's.  None for the global root on a subtree mount.

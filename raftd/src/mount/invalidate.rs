@@ -42,7 +42,7 @@ impl Mounts {
         if applied.changes.is_empty() {
             return;
         }
-        let all = self.all();
+        let all = self.kernels();
         for change in &applied.changes {
             self.locks.changed(change, applied.index);
             match change {
@@ -62,6 +62,9 @@ impl Mounts {
             match change {
                 // The inode is not open here, so no close will release it.
                 Change::Orphan { ino } if !self.has_open(*ino) => self.queue_release(*ino),
+                Change::Staged { ino, session } if self.proposer.session() == Some(*session) => {
+                    self.staged(*ino, from);
+                }
                 Change::Deleted { ino } => {
                     self.orphans.lock().released.remove(ino);
                 }
@@ -75,7 +78,7 @@ impl Mounts {
     pub async fn fence(&self) {
         let number = self.last_fence.fetch_add(1, Ordering::Relaxed) + 1;
         let until = Instant::now() + FENCE_MAX;
-        let all = self.all();
+        let all = self.kernels();
         for client in &all {
             client.push(&RaftdToFused::Fence { number });
         }
@@ -101,7 +104,7 @@ impl Mounts {
                 false if self.store.identity().node == NO_NODE_ID => {}
                 false => log_warnx!("no quorum"),
             }
-            for client in self.all() {
+            for client in self.kernels() {
                 if client.conf.dirty && !now {
                     client.log_age();
                 }

@@ -101,7 +101,7 @@ impl Mounts {
 
     /// Makes every mount drop everything that it has cached before log index `index`.
     pub(super) fn invalidate(&self, index: u64) {
-        for client in self.all() {
+        for client in self.kernels() {
             client.push(&RaftdToFused::InvalAll { index });
         }
     }
@@ -136,6 +136,10 @@ impl Mounts {
             return Ok(());
         }
         let published = match op {
+            Op::Transaction(_) => {
+                let ops = footprint::ordinary_ops(&self.view(), op).unwrap_or_default();
+                return ops.iter().try_for_each(|op| self.check_publishes(op));
+            }
             Op::Link { ino, .. } => [Some(*ino), None],
             Op::Rename { how, .. } => {
                 let named = footprint::named(&self.view(), op);

@@ -65,7 +65,7 @@ impl Mounts {
         let mut low_space = self.low_space.lock();
         let was = std::mem::replace(&mut *low_space, found).is_any();
         if was != low_space.is_any() {
-            for client in self.all() {
+            for client in self.kernels() {
                 client.push(&RaftdToFused::LowSpace(low_space.is_any()));
             }
         }

@@ -25,6 +25,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `channel`, `client` | the sockets to one fused; dispatch, replies, inode numbers |
+//! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `request` | routes each request, once this node may serve it |
 //! | `read` | read-only requests |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
@@ -37,6 +38,7 @@
 mod atime;
 mod channel;
 mod client;
+mod dfsctl;
 mod invalidate;
 mod lock;
 mod loss;
@@ -53,18 +55,16 @@ mod write;
 
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
-use crate::fs::op::Op;
 use crate::fs::{dirent, OpError};
 use crate::meta::View;
-use crate::raft::proposer::{ClientId, Permit, ProposeOptions, Proposer};
+use crate::raft::proposer::{ClientId, Proposer};
 use crate::raft::read_index::ReadIndex;
 use crate::session::delegation::Delegations;
 use crate::session::locks::Locks;
-use crate::session::staleness::Staleness;
+use crate::session::staleness::{Staleness, Uncertain};
 use crate::store::Store;
 use crate::util::{Condvar, Mutex, RwLock};
 use atime::Accesses;
-use bytes::Bytes;
 use channel::Channel;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
@@ -81,8 +81,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{watch, Notify, OwnedSemaphorePermit};
 use write::Mutation;
 
 type FsResult<T = FsRep> = Result<T, FsError>;
@@ -126,16 +125,18 @@ pub struct DirtyReads {
     pub committed: u64,
     /// Inodes that entries of unknown fate at the end of the log may have changed.  Reading them
     /// fails until this node has recovered.
-    pub uncertain: HashSet<InodeNo>,
+    pub uncertain: Uncertain,
 }
 
-/// One fused process, which serves one mount.
+/// One fused process, which serves one mount; or one dfsctl.
 pub struct Client {
     mounts: Arc<Mounts>,
     id: ClientId,
     /// Its ID in `Locks`.
     locker: u64,
     pub conf: Mount,
+    /// For a dfsctl: counts it against their limit.
+    slot: Option<OwnedSemaphorePermit>,
     control: Arc<Channel>,
     bulk: Arc<Channel>,
     /// The inode number of the mount's root directory; 0 while that is not known.
@@ -218,20 +219,15 @@ impl Mounts {
         self.table.read().values().cloned().collect()
     }
 
+    /// The clients that serve a kernel, and so have caches.
+    fn kernels(&self) -> Vec<Arc<Client>> {
+        let table = self.table.read();
+        table.values().filter(|c| !c.is_dfsctl()).cloned().collect()
+    }
+
     /// Reads the metadata, including the changes that were acknowledged before their commit.
     fn view(&self) -> View<'_> {
         self.store.meta().read_speculative()
-    }
-
-    /// Proposes `op` and ignores its result.  No client is named, so every mount is invalidated.
-    fn propose_background(&self, op: Op, timeout: Duration, permit: Permit) {
-        let options = ProposeOptions {
-            deadline: Instant::now() + timeout,
-            client: None,
-            awaited: false,
-        };
-        let (proposer, done) = (&self.proposer, Box::new(|_, _| {}));
-        proposer.propose(op, Bytes::new(), options, permit, done);
     }
 
     /// Starts to serve a fused process, which replaces any earlier one of the same mount.
@@ -243,17 +239,42 @@ impl Mounts {
     ) -> io::Result<()> {
         let (control, control_reader) = Channel::new(control)?;
         let (bulk, bulk_reader) = Channel::new(bulk)?;
+        let client = self.add_client(conf, [control, bulk], None);
+        if client.conf.ahead {
+            self.delegations.enable();
+        }
+        let quorum = *self.quorum.borrow();
+        client.push(&RaftdToFused::Quorum(quorum));
+        self.send_low_space(&client);
+        let control = client.clone().start(ChannelKind::Control, control_reader);
+        control
+            .and_then(|()| client.clone().start(ChannelKind::Bulk, bulk_reader))
+            .inspect_err(|_| self.detach(&client))
+    }
+
+    /// Enters a new client in the table.  The caller starts to read its channels.
+    fn add_client(
+        self: &Arc<Self>,
+        conf: Mount,
+        [control, bulk]: [Arc<Channel>; 2],
+        slot: Option<OwnedSemaphorePermit>,
+    ) -> Arc<Client> {
         let id = conf.id;
+        let (root, known) = match slot {
+            Some(_) => (InodeNo::ROOT.0, KnownInodes::All),
+            None => (0, KnownInodes::Some(HashSet::new())),
+        };
         let client = Arc::new_cyclic(|client: &Weak<Client>| Client {
             mounts: self.clone(),
             locker: self.locks.register(lock::lost(client.clone())),
             id: ClientId(self.next_client_id.fetch_add(1, Ordering::Relaxed)),
             conf,
+            slot,
             control,
             bulk,
-            root: AtomicU64::new(0),
+            root: AtomicU64::new(root),
             open: Mutex::new(HashMap::new()),
-            known: Mutex::new(KnownInodes::Some(HashSet::new())),
+            known: Mutex::new(known),
             moved: AtomicU64::new(0),
             fenced: watch::Sender::new(0),
             has_lost: AtomicBool::new(false),
@@ -267,17 +288,8 @@ impl Mounts {
         if let Some(old) = old {
             old.shutdown();
         }
-        if client.conf.ahead {
-            self.delegations.enable();
-        }
-        let quorum = *self.quorum.borrow();
-        client.push(&RaftdToFused::Quorum(quorum));
-        self.send_low_space(&client);
         spawn(client.clone().drain_backlog());
-        let control = client.clone().start(ChannelKind::Control, control_reader);
-        control
-            .and_then(|()| client.clone().start(ChannelKind::Bulk, bulk_reader))
-            .inspect_err(|_| self.detach(&client))
+        client
     }
 
     /// Whether the mount has been detached, or replaced by another fused.

@@ -19,7 +19,7 @@ use super::Mounts;
 use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::fs::inode;
 use crate::fs::op::Op;
-use crate::raft::proposer::ProposeOptions;
+use crate::raft::proposer::{Permit, ProposeOptions};
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo};
 use std::collections::HashSet;
@@ -96,10 +96,28 @@ impl Mounts {
                 let permit = self.proposer.acquire(0).await;
                 let inodes = self.take_release_batch();
                 if !inodes.is_empty() {
-                    self.propose_background(Op::ReleaseOrphans { inodes }, RELEASE_TIMEOUT, permit);
+                    self.propose_release(inodes, permit);
                 }
             }
         }
+    }
+
+    /// Proposes one batch of releases.  If a dfsctl has died during its transaction, the batch may
+    /// include a staged file that has a name by now.  That needs another release when it loses it.
+    fn propose_release(self: &Arc<Self>, inodes: Vec<InodeNo>, permit: Permit) {
+        let (mounts, mut linked) = (self.clone(), inodes.clone());
+        let done = Box::new(move |_, _| {
+            let meta = mounts.store.meta().read();
+            linked.retain(|ino| inode::getattr(&meta, *ino).is_ok_and(|attr| attr.nlink > 0));
+            drop(meta);
+            for ino in linked {
+                mounts.orphans.lock().released.remove(&ino);
+            }
+        });
+        let op = Op::ReleaseOrphans { inodes };
+        let options = ProposeOptions::batched(RELEASE_TIMEOUT);
+        self.proposer
+            .propose(op, Bytes::new(), options, permit, done);
     }
 
     /// Task: whenever the leader has evicted this node's session as presumed dead, commits a no-op,

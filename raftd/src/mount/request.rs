@@ -144,9 +144,11 @@ impl Client {
     /// Whether `op` reads an inode that `is_uncertain`.  A lookup also reads the one that it finds.
     fn reads_uncertain(&self, op: &FsOp) -> bool {
         let uncertain = &self.mounts.dirty.uncertain;
-        if *self.mounts.recovered.borrow() || uncertain.is_empty() {
+        if *self.mounts.recovered.borrow() {
             return false;
         }
+        let meta = self.mounts.store.meta();
+        uncertain.resolve(meta);
         let (ino, name) = match op {
             FsOp::Lookup { parent, name } | FsOp::LookupPin { parent, name } => {
                 (parent, Some(name))
@@ -166,15 +168,14 @@ impl Client {
         let Ok(ino) = self.to_global_ino(*ino) else {
             return false;
         };
-        let meta = self.mounts.store.meta();
         let child = name.and_then(|name| dirent::lookup(&meta.read(), ino, name).ok());
-        uncertain.contains(&ino) || child.is_some_and(|attr| uncertain.contains(&attr.ino))
+        uncertain.contains(ino) || child.is_some_and(|attr| uncertain.contains(attr.ino))
     }
 
     /// Whether `ino` may have been changed by an entry that was at the end of the log at startup,
     /// and this node has not yet caught up to learn whether that was committed.
     pub(super) fn is_uncertain(&self, ino: InodeNo) -> bool {
-        self.mounts.dirty.uncertain.contains(&ino) && !*self.mounts.recovered.borrow()
+        !*self.mounts.recovered.borrow() && self.mounts.dirty.uncertain.contains(ino)
     }
 
     /// Fails if this mount is `dirty` and the local state is older than its `maxage`.

@@ -138,7 +138,7 @@ impl Client {
 
     /// Invalidates the caches of this node's other mounts, whose reads see a predicted result too.
     fn invalidate_other_mounts(self: &Arc<Self>, changes: &[Change], index: u64) {
-        let others = self.mounts.all().into_iter();
+        let others = self.mounts.kernels().into_iter();
         for other in others.filter(|other| !Arc::ptr_eq(other, self)) {
             for change in changes {
                 if let Change::Inode { .. } | Change::Owner { .. } | Change::Entry { .. } = change {

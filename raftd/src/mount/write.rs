@@ -249,7 +249,7 @@ impl Client {
         let (request, awaited) = (mutation.request, mutation.awaited);
         let (id, op, deadline) = (request.id, request.op, request.deadline);
         let rest = Remainder::of(&op);
-        let dirs = op.dirs();
+        let (dirs, is_transaction) = (op.dirs(), matches!(op, Op::Transaction(_)));
         let creates = op.entry().filter(|_| self.conf.ahead && op.creates());
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
         let done = move |index, outcome| {
@@ -261,6 +261,9 @@ impl Client {
             if let Some(rest) = rest.filter(|rest| client.has_remainder(rest, &outcome)) {
                 spawn(client.finish(id, rest, deadline, (index, outcome)));
                 return;
+            }
+            if is_transaction && outcome == Ok(Reply::Done) {
+                return client.reply_after_fence(id, index);
             }
             drop(mutation.paced);
             let answer = client.to_reply(outcome, request.opens);
@@ -303,6 +306,7 @@ impl Client {
         Ok(match outcome? {
             Reply::Done | Reply::SessionStarted => FsRep::Done,
             Reply::Locked { .. } | Reply::Waiting { .. } => FsRep::Done,
+            Reply::Aborted(abort) => FsRep::Aborted(abort),
             Reply::Attr(attr) => FsRep::Attr(self.to_local_attr(attr)),
             Reply::Written { offset, attr } => {
                 let attr = self.to_local_attr(attr);
@@ -470,6 +474,7 @@ impl Client {
                 ino: self.to_global_ino(ino)?,
                 what,
             },
+            FsOp::Stage { .. } | FsOp::Transaction(_) => self.to_transaction_op(op)?,
             _ => return Err(FsError::Unsupported),
         })
     }

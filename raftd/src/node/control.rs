@@ -61,9 +61,10 @@ pub struct Control {
     local: Arc<Node>,
     parent: Arc<Parent>,
     discovery: Arc<Discovery>,
-    /// The limit for each of: clients of root, clients of other users, and lock clients.
+    /// The limit for each of: clients of root, clients of other users, lock clients, and file clients.
     clients: usize,
     lock_slots: Arc<Semaphore>,
+    file_slots: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
     /// Never released once a command has requested a restart of raftd.
     restarting: Arc<Semaphore>,
@@ -82,6 +83,7 @@ impl Control {
             discovery,
             clients,
             lock_slots: Arc::new(Semaphore::new(clients)),
+            file_slots: Arc::new(Semaphore::new(clients)),
             verifying: Arc::new(Semaphore::new(1)),
             restarting: Arc::new(Semaphore::new(1)),
         }
@@ -119,7 +121,11 @@ impl Control {
         let mut client = CtlClient {
             socket: readiness(&fd)?,
             imsgbuf: Imsgbuf::new(fd, CTL_FRAME_MAX),
+            passed: None,
         };
+        if uid == 0 {
+            client.imsgbuf.allow_fdpass();
+        }
         let special = tokio::select! {
             special = self.serve_requests(&mut client, uid) => special?,
             _ = eviction => return Ok(()),
@@ -148,6 +154,7 @@ impl Control {
                 _ if needs_cluster(&req) && self.local.consensus.id() == NO_NODE_ID => {
                     vec![CtlRep::Error(format!("this node is {NO_CLUSTER}"))]
                 }
+                CtlReq::AttachFiles => self.attach_files(client.passed.take()),
                 _ if req.is_show() => match self.show(req).await {
                     Ok(records) => records.into_iter().chain([CtlRep::End]).collect(),
                     Err(result) => vec![CtlRep::Result(result)],
@@ -230,6 +237,27 @@ impl Control {
             req => return self.parent.ask(req).await,
         };
         CtlRep::Result(result)
+    }
+
+    /// Starts to serve the file requests of dfsctl on `socket`.  The reply lists the mounts, by
+    /// which dfsctl translates paths.
+    fn attach_files(&self, socket: Option<OwnedFd>) -> Vec<CtlRep> {
+        let refuse = |reason: &str| vec![CtlRep::Error(reason.into())];
+        if self.local.consensus.store.is_witness() {
+            return refuse("this node is a witness, which stores no files: use another node");
+        }
+        let Some(socket) = socket else {
+            return refuse("raftd has too many open files");
+        };
+        let Ok(slot) = self.file_slots.clone().try_acquire_owned() else {
+            return refuse("too many file commands are running: try again later");
+        };
+        let mounts = &self.local.mounts;
+        if let Err(e) = mounts.attach_dfsctl(socket, slot) {
+            return refuse(&common::log::reason(&e));
+        }
+        let shown = mounts.show(&self.local.conf().mounts).into_iter();
+        shown.map(CtlRep::Mount).chain([CtlRep::End]).collect()
     }
 
     /// Sets or removes a quota: commits the operation that `op` builds for the inode at `path`.
@@ -389,6 +417,7 @@ fn needs_cluster(req: &CtlReq) -> bool {
             | CtlReq::SetQuota { .. }
             | CtlReq::DropQuota(_)
             | CtlReq::ShowQuota(_)
+            | CtlReq::AttachFiles
     )
 }
 
@@ -403,6 +432,8 @@ fn records<T>(items: Vec<T>, record: fn(T) -> CtlRep) -> Vec<CtlRep> {
 struct CtlClient {
     imsgbuf: Imsgbuf<CtlRep, CtlReq>,
     socket: UnixStream,
+    /// The descriptor that came with the last request.
+    passed: Option<OwnedFd>,
 }
 
 impl CtlClient {
@@ -410,6 +441,7 @@ impl CtlClient {
     async fn next(&mut self) -> Served<Option<CtlReq>> {
         loop {
             if let Some(imsg) = self.imsgbuf.get()? {
+                self.passed = imsg.fd;
                 return Ok(Some(imsg.msg));
             }
             if read_ready(&self.socket, || self.imsgbuf.read()).await? == ReadStatus::Closed {

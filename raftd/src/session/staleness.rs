@@ -20,7 +20,9 @@
 
 use crate::env::clock::boottime;
 use crate::fs::batch;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
+use crate::meta::Meta;
 use crate::store::log_store::LogStore;
 use crate::store::types::{EntryPayload, LogId};
 use crate::util::Mutex;
@@ -29,6 +31,7 @@ use futures_util::TryStreamExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use std::collections::HashSet;
 use std::io;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The boot time at which the last successful read barrier started.
@@ -57,24 +60,56 @@ impl Staleness {
 /// The inodes changed by the entries that this node's log had at startup beyond its known commit
 /// index.  Until a quorum answers, their state is uncertain: such an entry may have been
 /// acknowledged, even by this node, or may never commit.
-pub async fn uncertain_inodes(log: &LogStore) -> io::Result<HashSet<InodeNo>> {
+#[derive(Default)]
+pub struct Uncertain {
+    pub inodes: HashSet<InodeNo>,
+    /// The transactions among the entries.  They name paths, so `resolve` finds their inodes.
+    transactions: Vec<Op>,
+    resolved: OnceLock<InodeSet>,
+}
+
+impl Uncertain {
+    /// Finds the inodes of the transactions.  The known commits must have been applied.
+    pub fn resolve(&self, meta: &Meta) {
+        self.resolved.get_or_init(|| {
+            let (v, mut all) = (meta.read(), InodeSet::default());
+            for op in &self.transactions {
+                all.add(&InodeSet::touched(&v, op).unwrap_or_else(|_| InodeSet::all()));
+            }
+            all
+        });
+    }
+
+    pub fn contains(&self, ino: InodeNo) -> bool {
+        let has_ino = |resolved: &InodeSet| resolved.covers(&InodeSet::of([ino]));
+        self.inodes.contains(&ino) || self.resolved.get().is_some_and(has_ino)
+    }
+}
+
+/// Reads the entries at the end of the log that are not known to be committed.
+pub async fn uncertain_inodes(log: &LogStore) -> io::Result<Uncertain> {
     let next = |id: &LogId| id.index + 1;
     let recovered = log.recovered();
     let from = recovered.committed.as_ref().map_or(0, next);
     let to = recovered.last.as_ref().map_or(0, next);
-    let mut touched = HashSet::new();
+    let mut uncertain = Uncertain::default();
     if from >= to {
-        return Ok(touched);
+        return Ok(uncertain);
     }
     let mut reader = log.clone().get_log_reader().await;
     let entries = reader.entries_stream(from..to).await;
     let mut entries = std::pin::pin!(entries);
     while let Some(entry) = entries.try_next().await? {
         if let EntryPayload::Normal(cmd) = entry.payload {
-            touched.extend(batch::ops(&cmd.op).iter().flat_map(Op::inodes));
+            for op in batch::ops(&cmd.op) {
+                match op {
+                    Op::Transaction(_) => uncertain.transactions.push(op),
+                    op => uncertain.inodes.extend(op.inodes()),
+                }
+            }
         }
     }
-    Ok(touched)
+    Ok(uncertain)
 }
 
 #[cfg(test)]

@@ -68,6 +68,8 @@ const BLOCKING_LEN: usize = 64 << 10;
 /// After a file operation that took longer than this, the next one runs in `block_in_place`.  So do
 /// all while a checkpoint syncs, when any write may wait for the local file system's journal.
 const SLOW: Duration = Duration::from_millis(2);
+/// A transaction with more steps is applied in `block_in_place`.
+const LONG_TRANSACTION: usize = 16;
 /// Delay between attempts after a disk error.
 const RETRY: Duration = Duration::from_secs(1);
 /// Approximate size of an entry in the log, without its payload.
@@ -299,6 +301,7 @@ impl Applier {
             Op::Setattr { set, .. } => set.size.is_some(),
             Op::Fallocate { .. } | Op::ReleaseOrphans { .. } | Op::OpenSession { .. } => true,
             Op::Trim | Op::ReapOrphans { .. } | Op::Recount => true,
+            Op::Transaction(transaction) => transaction.steps.len() > LONG_TRANSACTION,
             _ => false,
         };
         match blocking(is_long, || self.try_apply_metadata(index, step, ends)) {

@@ -174,11 +174,11 @@ fn role(role: Role) -> Option<String> {
 }
 
 /// The members of a JSON object being written, each as `"name":value`.
-struct Object(Vec<String>);
+pub struct Object(Vec<String>);
 
 impl Object {
     /// Adds a value that already prints as JSON, such as a number or a boolean.
-    fn plain(&mut self, name: &str, value: impl Display) {
+    pub fn plain(&mut self, name: &str, value: impl Display) {
         self.0.push(format!("\"{name}\":{value}"));
     }
 
@@ -187,7 +187,7 @@ impl Object {
         self.plain(name, value.map_or("null".into(), |v| v.to_string()));
     }
 
-    fn string(&mut self, name: &str, value: &impl Display) {
+    pub fn string(&mut self, name: &str, value: &impl Display) {
         self.plain(name, quoted(value));
     }
 
@@ -197,7 +197,7 @@ impl Object {
     }
 }
 
-fn object(add_fields: impl FnOnce(&mut Object)) -> String {
+pub fn object(add_fields: impl FnOnce(&mut Object)) -> String {
     let mut object = Object(Vec::new());
     add_fields(&mut object);
     format!("{{{}}}", object.0.join(","))

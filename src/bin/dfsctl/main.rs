@@ -20,11 +20,13 @@
 //! | `parser`         | the command tables, abbreviations and help    |
 //! | `client`         | one request and its reply                     |
 //! | `output`, `json` | replies as tables, and as JSON                |
+//! | `files`          | get, put, ls, rm and txn                      |
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
 
 #![forbid(unsafe_code)]
 
 mod client;
+mod files;
 mod join;
 mod json;
 mod lock;
@@ -60,8 +62,8 @@ Type the name of the cluster to go on: ";
 fn main() -> ExitCode {
     log::log_init("dfsctl", true, false);
     // rpath: resolving relative paths.  unix: the control socket.
-    // proc, exec: the command of dfsctl lock.
-    restrict("stdio rpath unix proc exec");
+    // proc, exec: the command of dfsctl lock.  getpw, sendfd: the file commands.
+    restrict("stdio rpath getpw unix sendfd proc exec");
 
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     let (mut socket, mut as_json) = (PathBuf::from(DEFAULTS.socket), false);
@@ -84,6 +86,7 @@ fn main() -> ExitCode {
         Ok(Command::Request(req)) => req,
         Ok(Command::Help) => return help(),
         Ok(Command::Lock(words)) => return lock::main(words, &socket),
+        Ok(Command::Files(command, words)) => return files::main(command, words, &socket, as_json),
         Ok(Command::Recover) => confirm_recovery(&socket),
         Err(invalid) => {
             eprintln!("{invalid}");

@@ -311,7 +311,7 @@ const LOG_USAGE: &[Column<CtlLog>] = &[
 ];
 
 /// Formats a size with at most three digits and a unit.
-fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     let mut unit = 0;
     let mut rest = bytes as f64;
     while rest >= 999.5 && unit < 6 {

@@ -14,6 +14,7 @@
 
 //! The commands of dfsctl(8): their tables, their help, and the parsing of their arguments.
 
+use crate::files;
 use common::conf::DEFAULTS;
 use common::ctl::{CtlPath, CtlReq, MemberRole};
 use common::fs::NodeId;
@@ -36,6 +37,8 @@ pub enum Command<'a> {
     Help,
     /// With the arguments, which lock.rs parses.
     Lock(&'a [OsString]),
+    /// With the arguments, which files/mod.rs parses.
+    Files(files::Command, &'a [OsString]),
     Recover,
 }
 
@@ -58,10 +61,11 @@ enum Action {
     Next(Table),
     Help,
     Lock,
+    Files(files::Command),
     Recover,
 }
 
-use Action::{Help, Lock, Next, Parse, Recover, Send};
+use Action::{Files, Help, Lock, Next, Parse, Recover, Send};
 
 const fn keyword(synopsis: &'static str, about: &'static str, action: Action) -> Keyword {
     Keyword {
@@ -109,7 +113,14 @@ const MAIN: Table = &[
         keyword("verify", "compare the data of all nodes", Send(CtlReq::Verify)),
     ],
     // Not released yet: new commands go here.
-    &[keyword("help", "show this list", Help)],
+    &[
+        keyword(files::GET, "copy a file to stdout", Files(files::Command::Get)),
+        keyword("help", "show this list", Help),
+        keyword(files::LS, "list files (-l: with versions)", Files(files::Command::Ls)),
+        keyword(files::PUT, "replace a file atomically", Files(files::Command::Put)),
+        keyword(files::RM, "remove a file or empty directory", Files(files::Command::Rm)),
+        keyword(files::TXN, "change many paths atomically", Files(files::Command::Txn)),
+    ],
 ];
 
 const JOIN: &str = "join [-l | -w] token";
@@ -141,9 +152,12 @@ fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
     table.iter().copied().flatten()
 }
 
-/// One line for each command, in alphabetical order.
+/// An entry for each command, in alphabetical order.
 pub fn help() -> String {
-    let line = |synopsis: &str, about| format!("  {synopsis:<40}  {about}\n");
+    let line = |synopsis: &str, about| match synopsis.len() {
+        ..=40 => format!("  {synopsis:<40}  {about}\n"),
+        _ => format!("  {synopsis}\n{:44}{about}\n", ""),
+    };
     let mut lines = Vec::new();
     for first in keywords(MAIN) {
         let second = |k: &Keyword| line(&format!("{} {}", first.synopsis, k.synopsis), k.about);
@@ -210,6 +224,7 @@ pub fn parse(mut words: &[OsString]) -> Result<Command<'_>, Invalid> {
             (Parse(parse), _) => return parse(words).map(Command::Request),
             (Help, _) => return Ok(Command::Help),
             (Lock, _) => return Ok(Command::Lock(words)),
+            (Files(command), _) => return Ok(Command::Files(*command, words)),
             (Send(req), []) => return Ok(Command::Request(req.clone())),
             (Recover, []) => return Ok(Command::Recover),
             (Send(_) | Recover, [word, ..]) => return Err(superfluous(word)),

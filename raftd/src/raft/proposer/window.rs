@@ -205,7 +205,7 @@ impl Window {
         let (mut bytes, mut last, mut group_bytes) = (0, None, 0);
         let mut groups: Vec<Vec<&Pending>> = Vec::new();
         for (i, p) in self.pending.iter().enumerate().skip(skip).take(BATCH_OPS) {
-            let len = p.payload.len as usize + p.op.batch_len();
+            let len = p.payload.len as usize + p.op.body_len();
             (bytes, group_bytes) = (bytes + len, group_bytes + len);
             let is_blocked = self.blocked && p.op.is_mutation();
             if is_blocked || bytes > BATCH_BYTES && last.is_some() {

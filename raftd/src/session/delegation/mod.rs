@@ -215,6 +215,11 @@ impl Delegations {
                     _ => filling.removed(*parent),
                 }
             }
+            Op::Transaction(_) => {
+                let ops = footprint::ordinary_ops(&self.store.meta().read_speculative(), op);
+                let ops = ops.unwrap_or_default();
+                ops.iter().for_each(|op| self.note_proposal(op));
+            }
             _ => {}
         }
     }

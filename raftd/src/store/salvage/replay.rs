@@ -17,7 +17,7 @@
 use super::{next, Salvage};
 use crate::fs::fsck::Subject;
 use crate::fs::op::Op;
-use crate::fs::{apply, batch, inode, DataOp};
+use crate::fs::{apply, batch, footprint, inode, DataOp};
 use crate::meta::{Meta, MetaError};
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::{EntryPayload, LogId};
@@ -130,7 +130,12 @@ impl Salvage<'_> {
             _ => None,
         });
         let meta = self.meta.read();
-        for op in commands.flat_map(batch::ops) {
+        let ordinary = |op: Op| {
+            footprint::ordinary_ops(&meta, &op)
+                .unwrap_or_default()
+                .to_vec()
+        };
+        for op in commands.flat_map(batch::ops).flat_map(ordinary) {
             let note = match op {
                 Op::Create { parent, name, .. }
                 | Op::Mknod { parent, name, .. }

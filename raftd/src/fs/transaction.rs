@@ -1,0 +1,306 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Transactions, and the staged files that they put in place.
+//!
+//! A log entry has only one payload, so a transaction carries no file data.  `Op::Stage` first
+//! creates a file without a name, and ordinary writes fill it.  It is an orphan that only its own
+//! session holds, so it is freed if its client or its node dies before a transaction links it.
+
+use super::dirent::{self, NameRecord};
+use super::effects::{Change, Reply};
+use super::error::{OpError, OpResult};
+use super::inode::{self, Contents, Inode};
+use super::namespace::check_removable;
+use super::op::{Op, PermCheck, RenameHow};
+use super::txn::Txn;
+use crate::meta::{MetaResult, View};
+use common::fs::{
+    check_name, Cred, FsError, InodeNo, SessionId, SetAttr, SetTime, S_IFLNK, S_IFREG, S_ISGID,
+    S_ISUID,
+};
+use common::transaction::{Abort, Access, Condition, Expect, Step, Transaction, TreePath, Version};
+
+/// The cluster version from which transactions are used.
+pub const SINCE: u16 = 16;
+
+/// Where the resolution of a path has ended.
+pub struct Place<'p> {
+    /// The deepest directory above the path that exists.
+    pub dir: InodeNo,
+    /// The next component, and its entry in `dir`.  The root has an empty name and no entry.
+    pub name: &'p [u8],
+    pub entry: Option<NameRecord>,
+    /// Whether `name` is the last component.
+    is_last: bool,
+}
+
+/// Follows `path` as far as it leads through directories.
+pub fn locate<'p>(v: &View<'_>, path: &'p TreePath) -> MetaResult<Place<'p>> {
+    let (mut dir, mut names) = (InodeNo::ROOT, path.names().peekable());
+    loop {
+        let name = names.next().unwrap_or_default();
+        let (entry, is_last) = (dirent::find(v, dir, name)?, names.peek().is_none());
+        match entry {
+            Some(entry) if entry.is_dir() && !is_last => dir = entry.ino,
+            _ => {
+                return Ok(Place {
+                    dir,
+                    name,
+                    entry,
+                    is_last,
+                })
+            }
+        }
+    }
+}
+
+/// For each step, an ordinary operation that concerns the same names and inodes in the state `v`.
+/// These only describe the transaction to code that tracks what an operation affects.
+pub fn equivalent_ops(v: &View<'_>, transaction: &Transaction) -> MetaResult<Vec<Op>> {
+    let (check, mut ops) = (PermCheck::Kernel, Vec::new());
+    let entry = |path| locate(v, path).map(|place| (place.dir, place.name.to_vec()));
+    for step in &transaction.steps {
+        match step {
+            Step::Put { path, staged, .. } => {
+                let Place {
+                    dir: parent,
+                    name,
+                    entry: old,
+                    ..
+                } = locate(v, path)?;
+                let (ino, name, cred) = (staged.ino, name.to_vec(), Cred::default());
+                ops.extend(old.map(|_| Op::Unlink {
+                    parent,
+                    name: name.clone(),
+                    check,
+                }));
+                ops.push(Op::Link {
+                    ino,
+                    parent,
+                    name,
+                    cred,
+                });
+            }
+            Step::Mkdir { path, .. } => {
+                let (parent, name) = entry(path)?;
+                ops.push(Op::Mkdir {
+                    parent,
+                    name,
+                    mode: 0,
+                    umask: 0,
+                    cred: Cred::default(),
+                });
+            }
+            Step::Remove { path } => {
+                let (parent, name) = entry(path)?;
+                ops.push(Op::Unlink {
+                    parent,
+                    name,
+                    check,
+                });
+            }
+            Step::Rename { from, to, exchange } => {
+                let ((parent, name), (new_parent, new_name)) = (entry(from)?, entry(to)?);
+                ops.push(Op::Rename {
+                    parent,
+                    name,
+                    new_parent,
+                    new_name,
+                    how: rename_how(*exchange),
+                    check,
+                });
+            }
+        }
+    }
+    Ok(ops)
+}
+
+fn rename_how(exchange: bool) -> RenameHow {
+    match exchange {
+        true => RenameHow::Exchange,
+        false => RenameHow::Replace,
+    }
+}
+
+/// Like `locate`, for a path to change: its directory must exist.
+fn target<'p>(v: &View<'_>, path: &'p TreePath) -> OpResult<Place<'p>> {
+    let place = locate(v, path)?;
+    check_name(place.name)?;
+    match (place.is_last, place.entry) {
+        (true, _) => Ok(place),
+        (false, Some(_)) => Err(FsError::NotDir.into()),
+        (false, None) => Err(FsError::NotFound.into()),
+    }
+}
+
+/// The version of what the located path names, if anything.
+fn version(v: &View<'_>, place: &Place<'_>) -> MetaResult<Option<Version>> {
+    let ino = match place.entry {
+        Some(entry) if place.is_last => entry.ino,
+        None if place.name.is_empty() => InodeNo::ROOT,
+        _ => return Ok(None),
+    };
+    let data_version = inode::linked(v, ino)?.data_version;
+    Ok(Some(Version { ino, data_version }))
+}
+
+impl Txn<'_, '_> {
+    /// Creates an empty file without a name, charged to the quota that covers `path`.
+    pub(super) fn stage(&mut self, path: &TreePath, session: SessionId) -> OpResult<Reply> {
+        let dir = self.dir(locate(self.tx, path)?.dir)?;
+        let empty = Contents::Inline(Vec::new());
+        let mut inode = Inode::new(S_IFREG, empty, Cred::default(), self.time);
+        (inode.nlink, inode.tree) = (0, self.tree_of(&dir)?);
+        let ino = self.allocate_inode(&inode)?;
+        self.set_holders(ino, &[session])?;
+        self.notify(Change::Staged { ino, session });
+        Ok(Reply::Attr(inode.attr(ino)))
+    }
+
+    /// Tests the conditions and executes the steps.  If a step fails, the earlier ones are undone.
+    pub(super) fn transaction(&mut self, transaction: &Transaction) -> OpResult<Reply> {
+        if !transaction.is_within_limits() {
+            return Err(FsError::TooBig.into());
+        }
+        for (number, Condition { path, expect }) in (0..).zip(&transaction.conditions) {
+            let place = locate(self.tx, path)?;
+            let is_symlink = |entry: NameRecord| inode::kind_bits(entry.kind) == S_IFLNK;
+            if !place.is_last && place.entry.is_some_and(is_symlink) {
+                return Ok(Reply::Aborted(Abort::Symlink { number }));
+            }
+            let found = version(self.tx, &place)?;
+            let holds = match expect {
+                Expect::Absent => found.is_none(),
+                Expect::Exists => found.is_some(),
+                Expect::Version(version) => found == Some(*version),
+            };
+            if !holds {
+                return Ok(Reply::Aborted(Abort::Condition { number, found }));
+            }
+        }
+        let sup = self.sup;
+        self.tx.savepoint();
+        for (number, step) in (0..).zip(&transaction.steps) {
+            match self.step(step) {
+                Ok(_) => {}
+                Err(OpError::Fs(error)) => {
+                    self.tx.rollback();
+                    (self.sup, self.effects, self.miscounted) = (sup, Default::default(), false);
+                    return Ok(Reply::Aborted(Abort::Step { number, error }));
+                }
+                Err(e) => return Err(e),
+            }
+        }
+        self.tx.release_savepoint();
+        Ok(Reply::Done)
+    }
+
+    fn step(&mut self, step: &Step) -> OpResult<Reply> {
+        let check = &PermCheck::Kernel;
+        match step {
+            Step::Put {
+                path,
+                staged,
+                access,
+            } => self.put(target(self.tx, path)?, *staged, access),
+            Step::Mkdir { path, access } => {
+                let Place { dir, name, .. } = target(self.tx, path)?;
+                match self.mkdir(dir, name, (0o777, access.umask), Cred::default())? {
+                    Reply::Entry { attr, .. } => {
+                        // As with mkdir(2), an inherited set-group-ID bit stays.
+                        let mode = access.mode.map(|mode| mode | attr.mode & S_ISGID);
+                        self.set_access(attr.ino, &Access { mode, ..*access })
+                    }
+                    reply => Ok(reply),
+                }
+            }
+            Step::Remove { path } => {
+                let place = target(self.tx, path)?;
+                let is_dir = place.entry.is_some_and(|entry| entry.is_dir());
+                self.remove(place.dir, place.name, is_dir, check)
+            }
+            Step::Rename { from, to, exchange } => {
+                let (from, to) = (target(self.tx, from)?, target(self.tx, to)?);
+                let how = rename_how(*exchange);
+                self.rename((from.dir, from.name), (to.dir, to.name), how, check)
+            }
+        }
+    }
+
+    /// Links a staged file.  It takes the mode, owner and access ACL of a file that it replaces.
+    fn put(&mut self, place: Place<'_>, staged: Version, access: &Access) -> OpResult<Reply> {
+        let (parent, name, ino) = (place.dir, place.name, staged.ino);
+        let (mut dir, mut inode) = (self.dir(parent)?, inode::load(self.tx, ino)?);
+        // The client does not wait for its last writes, so this is where their failure is noticed.
+        if inode.nlink > 0 || inode.kind() != S_IFREG || inode.data_version != staged.data_version {
+            return Err(FsError::Stale.into());
+        }
+        // Since the file was staged, a quota may have been set or a directory moved.
+        let tree = self.tree_of(&dir)?;
+        if self.tree_of(&inode)? != tree {
+            let blocks = inode.blocks();
+            self.check_quota(tree, blocks, 1)?;
+            self.charge(inode.tree, -(blocks as i64), -1)?;
+            self.charge(tree, blocks as i64, 1)?;
+            inode.tree = tree;
+        }
+        let old = match place.entry {
+            Some(entry) => Some((entry, inode::linked(self.tx, entry.ino)?)),
+            None => None,
+        };
+        match &old {
+            Some((entry, old)) if old.kind() == S_IFREG => {
+                (inode.mode, inode.uid, inode.gid) = (old.mode, old.uid, old.gid);
+                // As after chown(2): another owner must not get the old file's privileges.
+                if access.uid.is_some() || access.gid.is_some() {
+                    inode.mode &= !(S_ISUID | S_ISGID);
+                }
+                self.copy_acl(entry.ino, ino, &mut inode)?;
+            }
+            _ => {
+                inode.mode = S_IFREG | 0o666;
+                inode.gid = if dir.mode & S_ISGID != 0 { dir.gid } else { 0 };
+                self.inherit_acl(parent, &dir, ino, &mut inode, access.umask)?;
+            }
+        }
+        inode.nlink = 1;
+        inode::put(self.tx, ino, &inode)?;
+        self.set_holders(ino, &[])?;
+        match &old {
+            Some((entry, old)) => {
+                check_removable(old, false)?;
+                dirent::set(self.tx, parent, name, entry.cookie, ino, inode.mode)?;
+            }
+            None => dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?,
+        }
+        self.put_dir(parent, &mut dir, name, place.entry.map(|entry| entry.ino))?;
+        if let Some((entry, old)) = old {
+            self.drop_link(entry.ino, old)?;
+        }
+        self.set_access(ino, access)
+    }
+
+    /// Sets the mode and owner that the step specifies, and the times.
+    fn set_access(&mut self, ino: InodeNo, access: &Access) -> OpResult<Reply> {
+        let set = SetAttr {
+            mode: access.mode,
+            uid: access.uid,
+            gid: access.gid,
+            mtime: Some(SetTime::Now),
+            ..SetAttr::default()
+        };
+        self.setattr(ino, &set, &PermCheck::Kernel)
+    }
+}

@@ -1,0 +1,290 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Executes a plan: uploads its files into staged files, and commits one transaction.
+//!
+//! Until the transaction is sent, a failure leaves the file system unchanged: raftd frees the
+//! staged files when the socket closes.  After that, only the reply tells what has happened.
+
+use super::plan::{Action, Item, Plan, Source};
+use super::report::{Failure, Outcome, Progress};
+use super::session::{unexpected_reply, Answer, Session};
+use common::fs::{FsError, KillPriv, ReqId, IO_MAX};
+use common::msg::{FsOp, FsRep};
+use common::transaction::{
+    Abort, Condition, Expect, Step, Transaction, TreePath, Version, PATH_BYTES_MAX,
+};
+use std::collections::{HashMap, HashSet};
+use std::io::Read;
+
+/// Writes that may be sent before raftd has accepted them.  It delays that to slow a writer down.
+const UNACCEPTED_MAX: usize = 2;
+
+/// Returns the versions of the files that were put, in the order of the steps.
+pub fn commit(session: &mut Session, plan: &Plan) -> Outcome<Vec<Version>> {
+    let mut transaction = translate(session, plan)?;
+    let mut upload = Upload {
+        session,
+        plan,
+        writes: HashMap::new(),
+        unaccepted: HashSet::new(),
+        failed: None,
+    };
+    upload.stage(&mut transaction)?;
+    let (mut versions, mut conditions) = (Vec::new(), transaction.conditions.clone());
+    for (item, step) in plan.steps.iter().zip(&mut transaction.steps) {
+        if let (Action::Put(source, _), Step::Put { staged, .. }) = (&item.what, step) {
+            upload.fill(item, source, staged, &mut conditions)?;
+            versions.push(*staged);
+        }
+    }
+    upload.finish(transaction).map(|()| versions)
+}
+
+/// Builds the transaction, without its staged files, and checks it against the limits.
+fn translate(session: &Session, plan: &Plan) -> Outcome<Transaction> {
+    let (mut transaction, mut tested, mut changed) = <(Transaction, _, _)>::default();
+    for item in &plan.conditions {
+        let (path, expect) = (session.tree_path(&item.path), item.what);
+        check_once(&mut tested, &path, item, "tested")?;
+        transaction.conditions.push(Condition { path, expect });
+    }
+    for item in &plan.steps {
+        let path = session.tree_path(&item.path);
+        let step = match &item.what {
+            Action::Put(..) if item.path.as_str().ends_with('/') => {
+                return Err(Failure::error("the path of a file must not end with /").at(item));
+            }
+            Action::Rename { to, .. } if to.as_str().ends_with('/') => {
+                return Err(Failure::error("the new path must not end with /").at(item));
+            }
+            Action::Put(_, access) => Step::Put {
+                path,
+                staged: Version::default(),
+                access: *access,
+            },
+            &Action::Mkdir(access) => Step::Mkdir { path, access },
+            Action::Remove => Step::Remove { path },
+            Action::Rename { to, exchange } => Step::Rename {
+                from: path,
+                to: session.tree_path(to),
+                exchange: *exchange,
+            },
+        };
+        for path in step.paths() {
+            if path.names().next().is_none() {
+                return Err(Failure::error("the root directory cannot be changed").at(item));
+            }
+            check_once(&mut changed, path, item, "changed")?;
+        }
+        transaction.steps.push(step);
+    }
+    match transaction.is_within_limits() {
+        true => Ok(transaction),
+        false => Err(Failure::error(format!(
+            "the paths are longer than {PATH_BYTES_MAX} bytes in all"
+        ))),
+    }
+}
+
+/// Fails if `lines`, which has the line of each earlier path, already has `path`.
+fn check_once<T>(
+    lines: &mut HashMap<Vec<u8>, usize>,
+    path: &TreePath,
+    item: &Item<T>,
+    verb: &str,
+) -> Outcome {
+    let line = item.line.unwrap_or_default();
+    let Some(first) = lines.insert(path.0.clone(), line) else {
+        return Ok(());
+    };
+    let path = String::from_utf8_lossy(&path.0);
+    Err(Failure::error(format!(
+        "line {line}: {path}: {verb} twice, first in line {first}"
+    )))
+}
+
+struct Upload<'a> {
+    session: &'a mut Session,
+    plan: &'a Plan,
+    /// The writes that have no result yet, each with its step.
+    writes: HashMap<ReqId, &'a Item<Action>>,
+    unaccepted: HashSet<ReqId>,
+    /// The failure of the first write that has failed.
+    failed: Option<Failure>,
+}
+
+impl<'a> Upload<'a> {
+    /// Creates the staged files.  The requests are sent together, so that they share a commit.
+    fn stage(&mut self, transaction: &mut Transaction) -> Outcome {
+        let mut waiting = HashMap::new();
+        for (item, step) in self.plan.steps.iter().zip(&mut transaction.steps) {
+            if let Step::Put { path, staged, .. } = step {
+                let op = FsOp::Stage { path: path.clone() };
+                waiting.insert(self.session.send(op, Vec::new())?, (item, staged));
+            }
+        }
+        while !waiting.is_empty() {
+            let answer = self.session.receive()?;
+            match (waiting.remove(&answer.id), answer.result) {
+                (Some((_, staged)), Some(Ok(FsRep::Attr(attr)))) => *staged = Version::of(&attr),
+                (Some((item, _)), Some(Err(e))) => return Err(refused(e).at(item)),
+                _ => return Err(unexpected_reply()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies `source` to the staged file, and advances `staged` to the version that it will have.
+    /// Before the first large file, `untested` is tried, to save an upload that is of no use.
+    fn fill(
+        &mut self,
+        item: &'a Item<Action>,
+        source: &Source,
+        staged: &mut Version,
+        untested: &mut Vec<Condition>,
+    ) -> Outcome {
+        let file = source.open()?;
+        let total = file.metadata().ok().filter(|meta| meta.is_file());
+        let mut progress = Progress::new(&item.path, total.map(|meta| meta.len()));
+        let mut offset = 0;
+        loop {
+            let mut data = Vec::with_capacity(IO_MAX);
+            let read = (&file).take(IO_MAX as u64).read_to_end(&mut data);
+            let len = read.map_err(|e| Failure::error(e).at(source))?;
+            if len == IO_MAX && offset == 0 {
+                self.try_early(item, std::mem::take(untested))?;
+            }
+            if len > 0 {
+                let write = FsOp::Write {
+                    ino: staged.ino,
+                    offset,
+                    len: len as u32,
+                    append: false,
+                    kill_priv: KillPriv::No,
+                    sync: false,
+                };
+                self.write(item, write, data)?;
+                staged.data_version += 1;
+            }
+            if len < IO_MAX {
+                return Ok(());
+            }
+            offset += len as u64;
+            progress.update(offset);
+        }
+    }
+
+    /// Fails if the transaction would fail now: on these conditions or, if its only step is `item`,
+    /// because that has no directory.
+    fn try_early(&mut self, item: &Item<Action>, conditions: Vec<Condition>) -> Outcome {
+        if !conditions.is_empty() {
+            let steps = Vec::new();
+            match self.finish(Transaction { conditions, steps }) {
+                // The real transaction will decide.
+                Ok(()) | Err(Failure::Unknown(_)) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        if self.plan.steps.len() == 1 {
+            let path = self.session.tree_path(&item.path);
+            self.session.check_parent(&path).map_err(|f| f.at(item))?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, item: &'a Item<Action>, op: FsOp, data: Vec<u8>) -> Outcome {
+        while self.unaccepted.len() >= UNACCEPTED_MAX {
+            self.receive()?;
+        }
+        if let Some(failure) = self.failed.take() {
+            return Err(failure);
+        }
+        let id = self.session.send(op, data)?;
+        self.writes.insert(id, item);
+        self.unaccepted.insert(id);
+        Ok(())
+    }
+
+    /// Receives an answer, and records it if it is about a write.
+    fn receive(&mut self) -> Outcome<Answer> {
+        let answer = self.session.receive()?;
+        self.unaccepted.remove(&answer.id);
+        if let Some(result) = &answer.result {
+            if let (Some(item), Err(e)) = (self.writes.remove(&answer.id), result) {
+                self.failed.get_or_insert_with(|| refused(*e).at(item));
+            }
+        }
+        Ok(answer)
+    }
+
+    /// Commits the transaction.  It is sent without waiting for the results of the writes, so that
+    /// it can share a commit with the last ones.  It fails if one of them has.
+    fn finish(&mut self, transaction: Transaction) -> Outcome {
+        // raftd cannot act on a request that was sent only in part.
+        let id = self
+            .session
+            .send(FsOp::Transaction(transaction), Vec::new())?;
+        let result = loop {
+            let answer = self.receive().map_err(Failure::in_doubt)?;
+            if let Some(result) = answer.result.filter(|_| answer.id == id) {
+                break result;
+            }
+        };
+        let failure = match result {
+            Ok(FsRep::Done) => return Ok(()),
+            Ok(FsRep::Aborted(abort)) => self.explain(abort).unwrap_or_else(unexpected_reply),
+            // These are raised before the transaction is proposed.
+            Err(e @ (FsError::NoQuorum | FsError::Unsupported | FsError::TooBig)) => refused(e),
+            Err(e) => return Err(Failure::error(e).in_doubt()),
+            Ok(_) => return Err(unexpected_reply().in_doubt()),
+        };
+        Err(self.failed.take().unwrap_or(failure))
+    }
+
+    fn explain(&self, abort: Abort) -> Option<Failure> {
+        Some(match abort {
+            Abort::Step { number, error } => {
+                let item = self.plan.steps.get(number as usize)?;
+                match &item.what {
+                    Action::Rename { to, .. } => refused(error).at(format_args!("{item} to {to}")),
+                    _ => refused(error).at(item),
+                }
+            }
+            Abort::Symlink { number } => {
+                let item = self.plan.conditions.get(number as usize)?;
+                Failure::error("leads through a symbolic link, which is not followed").at(item)
+            }
+            Abort::Condition { number, found } => {
+                let item = self.plan.conditions.get(number as usize)?;
+                let state = match (found, item.what) {
+                    (None, _) => "does not exist".into(),
+                    (Some(found), Expect::Version(wanted)) => {
+                        format!("has version {found}, not {wanted}")
+                    }
+                    (Some(_), _) => "exists".into(),
+                };
+                Failure::Condition(format!("condition failed: {state}")).at(item)
+            }
+        })
+    }
+}
+
+fn refused(error: FsError) -> Failure {
+    match error {
+        FsError::Unsupported => Failure::error("some nodes run an older release: upgrade them"),
+        FsError::Stale => Failure::error("the upload was interrupted: try again"),
+        error => Failure::error(error),
+    }
+}

@@ -1,0 +1,171 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The commands that read and change files without a mount: get, put, ls, rm and txn.
+//!
+//! | module             | job                                                 |
+//! | ------------------ | --------------------------------------------------- |
+//! | `get`, `ls`        | reading a file; listing directories                 |
+//! | `commit`           | uploading files and committing a transaction        |
+//! | `script`           | the language of txn                                 |
+//! | `plan`             | a transaction as the user has given it, and its values |
+//! | `session`          | requests to raftd, and their time limit             |
+//! | `report`           | failures with their exit status; the progress line  |
+
+mod commit;
+mod get;
+mod ls;
+mod plan;
+mod report;
+mod script;
+mod session;
+
+use crate::client::restrict;
+use common::getopt::getopt;
+use common::log_warn;
+use common::sys::privilege::is_root;
+use common::transaction::Expect;
+use plan::{Action, Plan, Source, UserPath};
+use report::{Failure, Outcome};
+use session::Session;
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::ExitCode;
+
+pub const GET: &str = "get [-v] path";
+pub const LS: &str = "ls [-lR] [path]";
+pub const PUT: &str = "put [-vx] [-c version] [-m mode] [-o owner] path [file]";
+pub const RM: &str = "rm [-c version] path";
+pub const TXN: &str = "txn [script]";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command {
+    Get,
+    Ls,
+    Put,
+    Rm,
+    Txn,
+}
+
+pub fn main(command: Command, words: &[OsString], socket: &Path, as_json: bool) -> ExitCode {
+    // getpw: the names of owners.  sendfd: the socket for raftd.
+    restrict("stdio rpath getpw unix sendfd");
+    let outcome = match command {
+        Command::Get => get(words, socket),
+        Command::Ls => ls(words, socket, as_json),
+        Command::Put => put(words, socket),
+        Command::Rm => rm(words, socket),
+        Command::Txn => txn(words, socket),
+    };
+    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+}
+
+/// Connects to raftd, and then keeps only the pledge(2) promises `promises`.
+fn attach(socket: &Path, promises: &str) -> Outcome<Session> {
+    if !is_root() {
+        return Err(Failure::error("need root privileges"));
+    }
+    let session = Session::open(socket)?;
+    restrict(promises);
+    Ok(session)
+}
+
+fn get(words: &[OsString], socket: &Path) -> Outcome {
+    let args = getopt(words.to_vec(), "v").ok_or(Failure::Usage(GET))?;
+    let [path] = args.operands.as_slice() else {
+        return Err(Failure::Usage(GET));
+    };
+    let path = UserPath::from_os(path)?;
+    let version = get::get(&mut attach(socket, "stdio")?, &path)?;
+    if !args.options.is_empty() {
+        eprintln!("{version}");
+    }
+    Ok(())
+}
+
+fn ls(words: &[OsString], socket: &Path, as_json: bool) -> Outcome {
+    let args = getopt(words.to_vec(), "lR").ok_or(Failure::Usage(LS))?;
+    let path = match args.operands.as_slice() {
+        [] => UserPath::parse("/")?,
+        [path] => UserPath::from_os(path)?,
+        _ => return Err(Failure::Usage(LS)),
+    };
+    let has = |letter| args.options.iter().any(|(option, _)| *option == letter);
+    let format = match (as_json, has('l')) {
+        (true, _) => ls::Format::Json,
+        (false, true) => ls::Format::Long,
+        (false, false) => ls::Format::Names,
+    };
+    ls::ls(&mut attach(socket, "stdio")?, &path, format, has('R'))
+}
+
+fn put(words: &[OsString], socket: &Path) -> Outcome {
+    let args = getopt(words.to_vec(), "c:m:o:vx").ok_or(Failure::Usage(PUT))?;
+    let (path, source) = match args.operands.as_slice() {
+        [path] => (path, Source::Stdin),
+        [path, file] if file == "-" => (path, Source::Stdin),
+        [path, file] => (path, Source::file(file.into())?),
+        _ => return Err(Failure::Usage(PUT)),
+    };
+    let (mut access, mut expect, mut is_verbose) = (plan::default_access(), None, false);
+    for (option, value) in args.options {
+        let value = value.to_string_lossy();
+        match option {
+            'c' | 'x' if expect.is_some() => return Err(Failure::error("give -c or -x only once")),
+            'c' => expect = Some(Expect::Version(plan::version(&value)?)),
+            'x' => expect = Some(Expect::Absent),
+            'm' => access.mode = Some(plan::mode(&value)?),
+            'o' => (access.uid, access.gid) = plan::owner(&value)?,
+            _ => is_verbose = true,
+        }
+    }
+    let plan = Plan::single(
+        UserPath::from_os(path)?,
+        expect,
+        Action::Put(source, access),
+    );
+    let versions = commit::commit(&mut attach(socket, "stdio rpath")?, &plan)?;
+    for version in versions.iter().filter(|_| is_verbose) {
+        // The change is committed, so this must not affect the exit status.
+        if let Err(e) = writeln!(io::stdout(), "{version}") {
+            log_warn!(e, "dfsctl: stdout");
+        }
+    }
+    Ok(())
+}
+
+fn rm(words: &[OsString], socket: &Path) -> Outcome {
+    let args = getopt(words.to_vec(), "c:").ok_or(Failure::Usage(RM))?;
+    let (path, expect) = match (args.operands.as_slice(), args.options.as_slice()) {
+        ([path], []) => (path, None),
+        ([path], [(_, version)]) => (path, Some(plan::version(&version.to_string_lossy())?)),
+        _ => return Err(Failure::Usage(RM)),
+    };
+    let (path, expect) = (UserPath::from_os(path)?, expect.map(Expect::Version));
+    let plan = Plan::single(path, expect, Action::Remove);
+    commit::commit(&mut attach(socket, "stdio")?, &plan).map(drop)
+}
+
+fn txn(words: &[OsString], socket: &Path) -> Outcome {
+    let args = getopt(words.to_vec(), "").ok_or(Failure::Usage(TXN))?;
+    let source = match args.operands.as_slice() {
+        [] => Source::Stdin,
+        [file] if file == "-" => Source::Stdin,
+        [file] => Source::file(file.into())?,
+        _ => return Err(Failure::Usage(TXN)),
+    };
+    let plan = script::read(&source)?;
+    commit::commit(&mut attach(socket, "stdio rpath")?, &plan).map(drop)
+}

@@ -1,0 +1,202 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! A socket to raftd that carries the requests of a mount.  No wait on it is unlimited.
+
+use super::plan::UserPath;
+use super::report::{Failure, Outcome};
+use crate::client;
+use common::ctl::{CtlMount, CtlRep, CtlReq};
+use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
+use common::imsg::{Imsg, ImsgReader, ImsgWriter, Imsgbuf, Message, ReadStatus};
+use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, BULK_BUF, FUSED_FRAME_MAX};
+use common::sys::poll::{self, PollFlags};
+use common::sys::socket::{set_bufs, socketpair};
+use common::transaction::TreePath;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// raftd answers each request within 30 seconds, and may wait 5 more for the mounts.
+const TIMEOUT: Duration = Duration::from_secs(40);
+const NO_ANSWER: &str = "raftd does not answer";
+const CLOSED: &str = "connection closed by dfsd";
+
+pub struct Session {
+    reader: ImsgReader<RaftdToFused>,
+    writer: ImsgWriter<FusedToRaftd>,
+    mounts: Vec<CtlMount>,
+    last_id: u64,
+}
+
+/// A message about one request.
+pub struct Answer {
+    pub id: ReqId,
+    /// None if the request is only accepted so far.
+    pub result: Option<Result<FsRep, FsError>>,
+    imsg: Imsg<RaftdToFused>,
+}
+
+impl Answer {
+    /// The bytes that follow `FsRep::Data`.
+    pub fn data(&self) -> &[u8] {
+        self.imsg.bulk()
+    }
+}
+
+pub fn unexpected_reply() -> Failure {
+    Failure::error("unexpected reply from raftd")
+}
+
+impl Session {
+    pub fn open(socket: &Path) -> Outcome<Session> {
+        let (ours, theirs) = socketpair().map_err(|e| Failure::error(e).at("socketpair"))?;
+        for end in [&ours, &theirs] {
+            set_bufs(end.as_fd(), BULK_BUF).map_err(|e| Failure::error(e).at("setsockopt"))?;
+        }
+        let mounts = attach(socket, theirs)?;
+        let (reader, writer) = Imsgbuf::new(ours, FUSED_FRAME_MAX).into_split();
+        Ok(Session {
+            reader,
+            writer,
+            mounts,
+            last_id: 0,
+        })
+    }
+
+    /// Translates a path that leads through a mount point of dfsd.conf, and removes extra slashes.
+    pub fn tree_path(&self, path: &UserPath) -> TreePath {
+        let path = path.as_path();
+        let through = |mount: &CtlMount| {
+            let below = path.strip_prefix(&mount.point).ok()?;
+            Some(Path::new(&mount.subtree).join(below))
+        };
+        let path = self.mounts.iter().find_map(through).unwrap_or(path.into());
+        let path: PathBuf = path.components().collect();
+        TreePath(path.as_os_str().as_bytes().into())
+    }
+
+    /// Sends a request with its bulk bytes, without waiting for the answer.
+    pub fn send(&mut self, op: FsOp, bulk: Vec<u8>) -> Outcome<ReqId> {
+        self.last_id += 1;
+        let (id, cred) = (ReqId(self.last_id), Cred::default());
+        let request = FusedToRaftd::Req { id, cred, op };
+        let composed = self.writer.compose_owned(&request, 0, None, bulk);
+        composed.map_err(Failure::error)?;
+        while !self.writer.write().map_err(write_error)? {
+            let ready = poll::wait(self.reader.as_fd(), PollFlags::POLLOUT, Some(TIMEOUT));
+            if !ready.map_err(Failure::error)? {
+                return Err(Failure::error(NO_ANSWER));
+            }
+        }
+        Ok(id)
+    }
+
+    pub fn receive(&mut self) -> Outcome<Answer> {
+        let mut imsg = receive(&mut self.reader)?;
+        let (id, result) = match &mut imsg.msg {
+            RaftdToFused::Accepted { id, .. } => (*id, None),
+            RaftdToFused::Rep { id, result, .. } => {
+                (*id, Some(std::mem::replace(result, Ok(FsRep::Done))))
+            }
+            _ => return Err(unexpected_reply()),
+        };
+        Ok(Answer { id, result, imsg })
+    }
+
+    /// Sends a request and waits for its result.  Answers to earlier requests are dropped.
+    pub fn call(&mut self, op: FsOp) -> Outcome<Result<FsRep, FsError>> {
+        let id = self.send(op, Vec::new())?;
+        loop {
+            let answer = self.receive()?;
+            if let Some(result) = answer.result.filter(|_| answer.id == id) {
+                return Ok(result);
+            }
+        }
+    }
+
+    /// Resolves `path` after a read barrier, in one state of the file system.
+    pub fn stat(&mut self, path: &TreePath) -> Outcome<Attr> {
+        let attr = self.walk(path.names())?;
+        // raftd stops at the first symbolic link, which need not be the last component.
+        if attr.is_symlink() {
+            self.check_parent(path)?;
+        }
+        Ok(attr)
+    }
+
+    /// Fails unless the directory of `path` exists.
+    pub fn check_parent(&mut self, path: &TreePath) -> Outcome {
+        let count = path.names().count().saturating_sub(1);
+        match self.walk(path.names().take(count))?.is_dir() {
+            true => Ok(()),
+            false => Err(Failure::error(FsError::NotDir)),
+        }
+    }
+
+    fn walk<'n>(&mut self, names: impl Iterator<Item = &'n [u8]>) -> Outcome<Attr> {
+        let (dir, names) = (InodeNo::ROOT, names.map(Vec::from).collect());
+        let found = self.call(FsOp::Walk { dir, names })?;
+        match found.map_err(Failure::error)? {
+            FsRep::Attr(attr) => Ok(attr),
+            _ => Err(unexpected_reply()),
+        }
+    }
+}
+
+/// Passes `socket` to raftd over the control socket, and returns the mounts of the node.
+fn attach(control: &Path, socket: OwnedFd) -> Outcome<Vec<CtlMount>> {
+    let failed = |e| Failure::error(e).at(format_args!("connect: {}", control.display()));
+    let mut connection = client::connect(control).map_err(failed)?;
+    connection.allow_fdpass();
+    let composed = connection.compose(&CtlReq::AttachFiles, 0, Some(socket), &[]);
+    composed.map_err(Failure::error)?;
+    connection.flush_blocking().map_err(write_error)?;
+    let (mut reader, mut mounts) = (connection.into_split().0, Vec::new());
+    loop {
+        match receive(&mut reader)?.msg {
+            CtlRep::Mount(mount) => mounts.push(mount),
+            CtlRep::End => return Ok(mounts),
+            CtlRep::Error(text) => return Err(Failure::Error(text)),
+            CtlRep::Result(result) => return Err(Failure::error(result)),
+            _ => return Err(unexpected_reply()),
+        }
+    }
+}
+
+fn receive<M: Message>(reader: &mut ImsgReader<M>) -> Outcome<Imsg<M>> {
+    loop {
+        if let Some(imsg) = reader.get().map_err(Failure::error)? {
+            return Ok(imsg);
+        }
+        if !reader
+            .wait_readable(Some(TIMEOUT))
+            .map_err(Failure::error)?
+        {
+            return Err(Failure::error(NO_ANSWER));
+        }
+        if reader.read().map_err(Failure::error)? == ReadStatus::Closed {
+            return Err(Failure::error(CLOSED));
+        }
+    }
+}
+
+fn write_error(e: io::Error) -> Failure {
+    match e.kind() {
+        io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Failure::error(CLOSED),
+        _ => Failure::error(e),
+    }
+}
