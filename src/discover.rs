@@ -107,7 +107,12 @@ fn serve(source: &Source) -> io::Result<()> {
     while raftd.read(&mut [0])? == 1 {
         let line = match query(source) {
             Ok(found) => format_addresses(&found),
-            Err(e) => format!("!{}", reason(&e).replace('\n', " ")),
+            Err(e) => {
+                if e.kind() == io::ErrorKind::TimedOut {
+                    log_warn!(e, "discover {source}");
+                }
+                format!("!{}", reason(&e).replace('\n', " "))
+            }
         };
         raftd.write_all(format!("{line}\n").as_bytes())?;
     }
@@ -140,6 +145,7 @@ fn query(source: &Source) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Runs a shell command and returns its output.  Fails unless it succeeds within `COMMAND_TIMEOUT`.
+/// Its process group is killed, unless it has succeeded and all its processes have closed the output.
 fn run_command(command: &str) -> io::Result<Vec<u8>> {
     let until = Instant::now() + COMMAND_TIMEOUT;
     let mut child = Command::new("/bin/sh")
@@ -159,15 +165,16 @@ fn run_command(command: &str) -> io::Result<Vec<u8>> {
         }
     };
     let result = finish();
-    // Kill the command if it is late, and any process that it has left behind.
-    let group = Pid::from_raw(-(child.id() as i32));
-    let _ = proc::kill(group, Signal::SIGKILL);
+    if !matches!(result, Ok((_, true))) {
+        let group = Pid::from_raw(-(child.id() as i32));
+        let _ = proc::kill(group, Signal::SIGKILL);
+    }
     child.wait()?;
-    result
+    result.map(|(out, _)| out)
 }
 
 fn timed_out() -> io::Error {
-    io::Error::other("command timed out")
+    io::Error::new(io::ErrorKind::TimedOut, "command timed out")
 }
 
 fn wait_until(child: &mut Child, until: Instant) -> io::Result<ExitStatus> {
@@ -180,19 +187,23 @@ fn wait_until(child: &mut Child, until: Instant) -> io::Result<ExitStatus> {
     }
 }
 
-fn read_until(mut from: ChildStdout, until: Instant) -> io::Result<Vec<u8>> {
+/// Returns the output, and whether it has ended.  A background process can keep it open after the
+/// command has succeeded, so reaching `until` is no error; only whole lines are returned then.
+fn read_until(mut from: ChildStdout, until: Instant) -> io::Result<(Vec<u8>, bool)> {
     let (mut text, mut chunk) = (Vec::new(), [0; 4096]);
     while text.len() < TEXT_MAX {
         let left = until.saturating_duration_since(Instant::now());
         if !poll::wait(from.as_fd(), PollFlags::POLLIN, Some(left))? {
-            return Err(timed_out());
+            let last = text.iter().rposition(|b| *b == b'\n');
+            text.truncate(last.map_or(0, |at| at + 1));
+            break;
         }
         match from.read(&mut chunk)? {
-            0 => break,
+            0 => return Ok((text, true)),
             n => text.extend(chunk.get(..n).unwrap_or_default()),
         }
     }
-    Ok(text)
+    Ok((text, false))
 }
 
 /// Parses lines in the style of hosts(5).  Each begins with `address`, `address port N` or
@@ -254,8 +265,15 @@ mod tests {
     fn a_command_is_judged_by_its_exit_status() {
         let error = |text| run_command(text).unwrap_err().to_string();
         assert_eq!(run_command("echo a; exec >&-; sleep 0.2").unwrap(), b"a\n");
-        assert_eq!(run_command("echo a; sleep 60 >&- &").unwrap(), b"a\n");
+        assert_eq!(run_command("echo a; sleep 1 >&- &").unwrap(), b"a\n");
         assert_eq!(error("exec >&-; sleep 0.2; exit 3"), "exit status: 3");
         assert_eq!(error("echo a; exec >&-; sleep 60"), "command timed out");
+        assert!(run_command("yes").is_err());
+    }
+
+    #[test]
+    fn a_background_process_that_keeps_the_output_open_is_no_failure() {
+        let out = run_command("echo a; (echo b; printf c; exec sleep 60) &");
+        assert_eq!(out.unwrap(), b"a\nb\n");
     }
 }
