@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Logging in the style of OpenBSD's daemons, from any process and thread.  With -d, lines go to
-//! stderr.  Otherwise they go to syslog(3), and errors also to stderr, which leads to the command
+//! stderr.  Otherwise they go to syslog, and errors also to stderr, which leads to the command
 //! that started dfsd until it serves, and to /dev/null afterwards.
 //!
 //! | macro                     | level | use                                  |
@@ -22,13 +22,24 @@
 //! | `log_warn!`, `log_warnx!` | err   | with and without an error appended   |
 //! | `log_info!`               | info  | a state change worth knowing         |
 //! | `log_debug!`              | debug | only when verbose                    |
+//!
+//! `log_warn!`, `log_warnx!` and `log_info!` suppress a message that repeats (`limit`); `logit`
+//! does not.  The count is logged when it is due, and at `exit`.  A timer exists only while there
+//! is a count: it is the timeout of `poll`, or a thread after `use_timer_thread`.  A process with
+//! neither logs the count before its next message.
 
+mod limit;
+
+use crate::sys::poll::PollFd;
 use crate::sys::syslog;
 use crate::text::escape;
-use std::fmt;
-use std::io::Write;
+use limit::Limiter;
+use std::os::fd::OwnedFd;
+use std::panic::Location;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{OnceLock, RwLock};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+use std::{fmt, io, thread};
 
 pub use syslog::Priority;
 
@@ -36,13 +47,125 @@ static DEBUG: AtomicBool = AtomicBool::new(true);
 static VERBOSE: AtomicBool = AtomicBool::new(false);
 static IDENT: OnceLock<&'static str> = OnceLock::new();
 static PROCNAME: RwLock<Option<String>> = RwLock::new(None);
+static STATE: Mutex<State> = Mutex::new(State::new(0));
+
+#[derive(PartialEq)]
+enum Timer {
+    /// The process must not have threads, because it forks.
+    Forbidden,
+    Stopped,
+    Running,
+}
+
+struct State {
+    /// The process that this belongs to: a forked child must not log the counts of its parent.
+    pid: u32,
+    limiter: Limiter,
+    timer: Timer,
+}
+
+fn state() -> MutexGuard<'static, State> {
+    let mut state = STATE.lock().unwrap_or_else(PoisonError::into_inner);
+    let pid = std::process::id();
+    if state.pid != pid {
+        *state = State::new(pid);
+    }
+    state
+}
+
+impl State {
+    const fn new(pid: u32) -> State {
+        State {
+            pid,
+            limiter: Limiter::new(),
+            timer: Timer::Forbidden,
+        }
+    }
+
+    /// Writes a line that stands for `count` messages: to stderr in debug mode, otherwise to
+    /// syslog.  Errors always go to stderr too, so that the command that started dfsd shows them.
+    fn write(&mut self, priority: Priority, line: &str, count: u64) {
+        let debug = DEBUG.load(Ordering::Relaxed);
+        if !debug {
+            let mut line = line.to_string();
+            syslog::truncate(&mut line);
+            if !syslog::write(priority, &line) {
+                self.limiter.lose(count, Instant::now());
+            }
+        }
+        if debug || matches!(priority, Priority::Crit | Priority::Err) {
+            syslog::write_stderr(line);
+        }
+    }
+
+    fn write_counts(&mut self) {
+        for (priority, line, count) in self.limiter.take_counts(Instant::now()) {
+            self.write(priority, &line, count);
+        }
+    }
+
+    /// Logs the counts if they are due.  Returns the time until the next ones are, if any.
+    fn run_timer(&mut self) -> Option<Duration> {
+        if self.limiter.due()? <= Instant::now() {
+            self.write_counts();
+        }
+        let due = self.limiter.due()?;
+        Some(due.saturating_duration_since(Instant::now()))
+    }
+
+    /// Starts the timer thread if there is a count.  After a failure, the next message tries again.
+    fn start_timer(&mut self) {
+        if self.timer == Timer::Stopped && self.limiter.due().is_some() {
+            let started = thread::Builder::new().name("log".into()).spawn(timer_main);
+            self.timer = started.map_or(Timer::Stopped, |_| Timer::Running);
+        }
+    }
+}
+
+fn timer_main() {
+    loop {
+        let mut state = state();
+        let Some(left) = state.run_timer() else {
+            state.timer = Timer::Stopped;
+            return;
+        };
+        drop(state);
+        thread::sleep(left);
+    }
+}
+
+/// Lets a thread log the counts on time.  Call it once, in the sandbox and after the last fork.
+pub fn use_timer_thread() {
+    let mut state = state();
+    state.timer = Timer::Stopped;
+    state.start_timer();
+}
+
+/// Waits for `fds` as poll(2) does, in a process without threads, but also returns after work for
+/// the log: logging a count, or in the parent relaying the lines of the children.
+pub fn poll(fds: Vec<PollFd<'_>>, timeout: Option<Duration>) -> io::Result<()> {
+    let left = state().run_timer();
+    syslog::poll(fds, timeout.into_iter().chain(left).min())
+}
+
+/// Logs the pending counts and the queued lines, and exits.
+pub fn exit(code: i32) -> ! {
+    state().write_counts();
+    syslog::flush();
+    std::process::exit(code)
+}
 
 /// Chooses stderr (`debug`) or syslog.  A daemon calls it twice: with `debug` while it reads its
 /// arguments, and again before it detaches.
 pub fn log_init(ident: &'static str, debug: bool, verbose: bool) {
+    init(ident, debug, verbose, None);
+}
+
+/// `log_init` for a child, which may have a socket through which the `parent` relays its lines.
+pub(crate) fn init(ident: &'static str, debug: bool, verbose: bool, parent: Option<OwnedFd>) {
     let _ = IDENT.set(ident);
     if !debug {
-        syslog::open(ident);
+        syslog::open(ident, parent);
     }
     DEBUG.store(debug, Ordering::Relaxed);
     log_setverbose(verbose);
@@ -75,28 +198,38 @@ pub fn reason(err: &dyn fmt::Display) -> String {
     text
 }
 
-/// Logs one line, with control characters escaped: to stderr in debug mode, otherwise to syslog.
-/// Errors always go to stderr too, so that the command that started dfsd shows them.
+fn log_line(site: Option<limit::Site>, priority: Priority, args: fmt::Arguments<'_>) {
+    let line = escape(&args.to_string());
+    let mut state = state();
+    state.run_timer();
+    if site.is_none_or(|site| state.limiter.admit(site, priority, &line, Instant::now())) {
+        state.write(priority, &line, 1);
+    }
+    state.start_timer();
+}
+
+/// Logs one line, with control characters escaped.  It is never suppressed, so this suits a list
+/// whose every item is needed.
 pub fn logit(priority: Priority, args: fmt::Arguments<'_>) {
-    let mut line = escape(&args.to_string());
-    let debug = DEBUG.load(Ordering::Relaxed);
-    if !debug {
-        syslog::write(priority, &line);
-    }
-    if debug || matches!(priority, Priority::Crit | Priority::Err) {
-        line.push('\n');
-        let _ = std::io::stderr().lock().write_all(line.as_bytes());
-    }
+    log_line(None, priority, args);
+}
+
+#[doc(hidden)]
+#[track_caller]
+pub fn limited(priority: Priority, args: fmt::Arguments<'_>) {
+    log_line(Some(Location::caller()), priority, args);
 }
 
 /// Logs the message under the name of the process, and exits with status 1.
 pub fn fatalx(args: fmt::Arguments<'_>) -> ! {
     let ident = IDENT.get().copied().unwrap_or("dfsd");
+    // The cause is the last line.
+    state().write_counts();
     match PROCNAME.read().ok().and_then(|name| name.clone()) {
         Some(name) => logit(Priority::Crit, format_args!("fatal in {name}: {args}")),
         None => logit(Priority::Crit, format_args!("{ident}: {args}")),
     }
-    std::process::exit(1)
+    exit(1)
 }
 
 #[doc(hidden)]
@@ -105,8 +238,9 @@ pub fn fatal(err: &dyn fmt::Display, args: fmt::Arguments<'_>) -> ! {
 }
 
 #[doc(hidden)]
+#[track_caller]
 pub fn warn(err: &dyn fmt::Display, args: fmt::Arguments<'_>) {
-    logit(Priority::Err, format_args!("{args}: {}", reason(err)))
+    limited(Priority::Err, format_args!("{args}: {}", reason(err)))
 }
 
 /// `fatal!(err, "what")`: logs `what: err` and exits 1.
@@ -129,12 +263,12 @@ macro_rules! log_warn {
 
 #[macro_export]
 macro_rules! log_warnx {
-    ($($arg:tt)+) => { $crate::log::logit($crate::log::Priority::Err, format_args!($($arg)+)) };
+    ($($arg:tt)+) => { $crate::log::limited($crate::log::Priority::Err, format_args!($($arg)+)) };
 }
 
 #[macro_export]
 macro_rules! log_info {
-    ($($arg:tt)+) => { $crate::log::logit($crate::log::Priority::Info, format_args!($($arg)+)) };
+    ($($arg:tt)+) => { $crate::log::limited($crate::log::Priority::Info, format_args!($($arg)+)) };
 }
 
 /// Evaluates its arguments only when verbose.

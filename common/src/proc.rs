@@ -91,7 +91,7 @@ pub fn kill(pid: Pid, signal: Signal) -> io::Result<()> {
 /// ignores SIGHUP, SIGINT and SIGTERM, which a terminal or a shutdown sends to all processes at
 /// once; it exits when the channel closes.
 pub fn child_init(name: &'static str, debug: bool, verbose: bool) -> OwnedFd {
-    crate::log::log_init(name, debug, verbose);
+    crate::log::init(name, debug, verbose, process::take_log());
     let chan = process::take_channel()
         .unwrap_or_else(|err| crate::fatal!(err, "descriptor 3: only dfsd starts this program"));
     if let Err(err) = title::init() {

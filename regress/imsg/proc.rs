@@ -27,14 +27,14 @@ use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -74,6 +74,7 @@ fn main() {
     match args.get(1).map(String::as_str) {
         Some("child") => child(&args[2..]),
         Some("fatal") => fatal(),
+        Some("repeat") => repeat(),
         Some("stray") => drop(proc::child_init("stray", true, false)),
         _ => parent(),
     }
@@ -100,13 +101,14 @@ impl Drop for Scratch {
 }
 
 fn parent() {
-    let tests: [(&str, fn()); 11] = [
+    let tests: [(&str, fn()); 12] = [
         ("child_has_its_channel_and_no_more", child_has_its_channel),
         ("title", title),
         ("ends_and_reasons", ends_and_reasons),
         ("exec_fails", exec_fails),
         ("stray_child", stray_child),
         ("fatal_lines", fatal_lines),
+        ("repeated_lines", repeated_lines),
         ("signals", signals),
         ("detaches", detaches),
         ("privileges", privileges),
@@ -292,6 +294,42 @@ fn fatal_lines() {
                 open: /nonexistent: No such file or directory\n\
                 fatal in raft engine: dispatch_parent: unexpected IMSG_FS_REP\n";
     assert_eq!(stderr, want);
+}
+
+/// Repeats a message, forks, and idles in a sandbox until stdin closes.  Then repeats it again.
+fn repeat() {
+    let repeat = |times| (0..times).for_each(|_| common::log_warnx!("again"));
+    repeat(23);
+    let forked = common::sys::process::fork_call(None, || {
+        common::log_info!("forked");
+        common::log::exit(0)
+    });
+    proc::wait(Pid::from_raw(forked.unwrap())).unwrap();
+    pledge_child("stdio", None).unwrap();
+    common::log::use_timer_thread();
+    io::stdin().lines().for_each(drop);
+    repeat(2);
+    common::fatalx!("end");
+}
+
+fn repeated_lines() {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.arg("repeat").stdin(Stdio::piped());
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut stderr = BufReader::with_capacity(1, child.stderr.take().unwrap());
+    let mut expect = |want: &str| {
+        assert!(wait(stderr.get_ref().as_fd(), PollFlags::POLLIN, Some(LIMIT)).unwrap());
+        let mut line = String::new();
+        stderr.read_line(&mut line).unwrap();
+        assert_eq!(line.trim_end(), want);
+    };
+    (0..20).for_each(|_| expect("again"));
+    expect("forked");
+    expect("log: suppressed 3 like: again");
+    drop(child.stdin.take());
+    expect("log: suppressed 2 like: again");
+    expect("dfsd: end");
+    assert_eq!(child.wait().unwrap().code(), Some(1));
 }
 
 fn signals() {

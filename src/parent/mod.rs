@@ -22,11 +22,11 @@ use crate::child::Child;
 use crate::setup::{self, EMPTY};
 use crate::{config, discover, mount};
 use common::conf::{Conf, Mount, MountId, Secret};
-use common::log::reason;
+use common::log::{self, reason};
 use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
 use common::proc::{self, Exit};
 use common::sys::daemon;
-use common::sys::poll::{poll, PollFd, PollFlags};
+use common::sys::poll::{PollFd, PollFlags};
 use common::sys::privilege::User;
 use common::sys::signal::{Signal, Signals};
 use common::{fatal, log_info, log_warn, log_warnx};
@@ -196,7 +196,7 @@ impl Parent {
         fds.extend(self.raftd.poll_fd());
         fds.extend(fused.filter_map(Child::poll_fd));
         let time_left = |at: Instant| at.saturating_duration_since(Instant::now());
-        poll(&mut fds, self.deadline().map(time_left)).unwrap_or_else(|e| fatal!(e, "poll"));
+        log::poll(fds, self.deadline().map(time_left)).unwrap_or_else(|e| fatal!(e, "poll"));
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -318,7 +318,7 @@ impl Parent {
     fn exit(&self, code: i32) -> ! {
         remove_socket(&self.conf);
         log_info!("terminating");
-        std::process::exit(code)
+        log::exit(code)
     }
 
     /// Begins a shutdown.  The mounts stop first, while raftd can still accept their writes.

@@ -12,34 +12,39 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! fork(2) and exec(2), and the channel that a child inherits.
+//! fork(2) and exec(2), and the channel and the log socket that a child inherits.
 
+use super::syslog::{self, NewChild};
 use nix::errno::Errno;
 use nix::fcntl::{fcntl, FcntlArg, OFlag};
+use nix::sys::socket::{getsockopt, sockopt, SockType};
 use nix::sys::stat::{fstat, SFlag};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use std::ffi::{c_char, c_int, CString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// A child's channel to its parent.
 const CHANNEL_FD: RawFd = 3;
+/// Where a child logs, if it needs a descriptor for that: see syslog.rs.
+const LOG_FD: RawFd = 4;
 /// Where the new child reports a failed exec.
-const ERROR_FD: RawFd = 4;
+const ERROR_FD: RawFd = 5;
 
 /// Opens a device for reading and writing.
 pub(super) fn open_device(path: &str) -> io::Result<OwnedFd> {
     Ok(File::options().read(true).write(true).open(path)?.into())
 }
 
-/// Executes a program with `chan` as descriptor 3 and all higher ones closed.  Standard input and
-/// output are /dev/null unless `keep_stdio`.  A failed exec is returned as an error.  The caller
-/// must be single-threaded.
+/// Executes a program with `chan` as descriptor 3, its log socket if any as 4, and all higher ones
+/// closed.  Standard input and output are /dev/null unless `keep_stdio`.  A failed exec is returned
+/// as an error.  The caller must be single-threaded.
 pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, keep_stdio: bool) -> io::Result<Pid> {
+    let name = path.file_name().and_then(|name| name.to_str());
     let path = CString::new(path.as_os_str().as_bytes())?;
     let mut argv = vec![path.clone()];
     for arg in args {
@@ -51,7 +56,10 @@ pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, keep_stdio: bool) -> io:
     let (report, error) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
     // Move them above the descriptor numbers that the child assigns.
     let (chan, null, error) = (move_up(chan)?, move_up(null)?, move_up(error)?);
+    let (new_child, log) = NewChild::new(false)?;
+    let log = log.map(move_up).transpose()?;
     let fds = ChildFds {
+        log: log.as_ref().map(AsRawFd::as_raw_fd),
         chan: chan.as_raw_fd(),
         error: error.as_raw_fd(),
         null: (!keep_stdio).then_some(null.as_raw_fd()),
@@ -63,42 +71,57 @@ pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, keep_stdio: bool) -> io:
         0 => unsafe { child(&fds, path.as_ptr(), ptrs.as_ptr()) },
         pid => Pid::from_raw(pid),
     };
-    drop((chan, null, error));
+    drop((chan, log, null, error));
     exec_result(pid, report)?;
+    new_child.started(name, pid.as_raw());
     Ok(pid)
 }
 
-/// Runs `call` in a forked child, which exits with its result.  All descriptors but `stdin` are
-/// closed there, because a copy of a channel would hide the parent's exit from the other end.  The
-/// caller must be single-threaded.
+/// Runs `call` in a forked child, which exits with its result.  All descriptors but `stdin` and one
+/// for the log are closed there, because a copy of a channel would hide the parent's exit from the
+/// other end.  The caller must be single-threaded.
 pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Result<libc::pid_t> {
-    // SAFETY: there is one thread.  The child uses no closed descriptor, and ends in _exit.
+    let (new_child, log) = NewChild::new(true)?;
+    let log = log.map(move_up).transpose()?;
+    // SAFETY: there is one thread.  The child uses no closed descriptor, and ends in _exit.  It has
+    // LOG_FD only from dup2, and nothing else there owns it.
     unsafe {
         match Errno::result(libc::fork())? {
             0 => {
                 let stdin = stdin.map(|fd| libc::dup2(fd.as_raw_fd(), 0));
-                closefrom(stdin.map_or(0, |_| 1));
+                for fd in stdin.map_or(0, |_| 1)..=LOG_FD {
+                    libc::close(fd);
+                }
+                let log = log.filter(|fd| libc::dup2(fd.as_raw_fd(), LOG_FD) == LOG_FD);
+                libc::fcntl(LOG_FD, libc::F_SETFD, libc::FD_CLOEXEC);
+                let log = log.map(|_| OwnedFd::from_raw_fd(LOG_FD));
+                closefrom(LOG_FD + 1);
+                syslog::forked(log);
                 libc::_exit(call())
             }
-            pid => Ok(pid),
+            pid => {
+                new_child.started(None, pid);
+                Ok(pid)
+            }
         }
     }
 }
 
 /// Moves `fd` to a number of 10 or more, clear of those that a new child assigns with dup2(2).
 fn move_up(fd: OwnedFd) -> io::Result<OwnedFd> {
-    let moved = fcntl(&fd, FcntlArg::F_DUPFD_CLOEXEC(ERROR_FD + 6))?;
+    let moved = fcntl(&fd, FcntlArg::F_DUPFD_CLOEXEC(ERROR_FD + 5))?;
     // SAFETY: fcntl has just returned this descriptor, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(moved) })
 }
 
 struct ChildFds {
     chan: RawFd,
+    log: Option<RawFd>,
     error: RawFd,
     null: Option<RawFd>,
 }
 
-/// Runs in a forked child: installs the channel as descriptor 3, closes all others above stderr,
+/// Runs in a forked child: installs the channel and the log socket, closes the rest above stderr,
 /// unblocks signals and executes `path`.  On failure it writes the errno to the error pipe.
 ///
 /// # Safety
@@ -111,6 +134,10 @@ unsafe fn child(fds: &ChildFds, path: *const c_char, argv: *const *const c_char)
         let mut bad = libc::dup2(fds.error, ERROR_FD) < 0;
         bad |= libc::fcntl(ERROR_FD, libc::F_SETFD, libc::FD_CLOEXEC) < 0;
         bad |= libc::dup2(fds.chan, CHANNEL_FD) < 0;
+        match fds.log {
+            Some(log) => bad |= libc::dup2(log, LOG_FD) < 0,
+            None => _ = libc::close(LOG_FD),
+        }
         if let Some(null) = fds.null {
             for fd in 0..=1 {
                 bad |= libc::dup2(null, fd) < 0;
@@ -172,6 +199,17 @@ pub fn take_channel() -> io::Result<OwnedFd> {
     let flags = OFlag::from_bits_retain(fcntl(&fd, FcntlArg::F_GETFL)?);
     fcntl(&fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
     Ok(fd)
+}
+
+/// In a child, returns the log socket if `spawn` has passed one.  Call it once.
+pub fn take_log() -> Option<OwnedFd> {
+    // SAFETY: fcntl on a number is harmless whether or not it is open.
+    Errno::result(unsafe { libc::fcntl(LOG_FD, libc::F_SETFD, libc::FD_CLOEXEC) }).ok()?;
+    // SAFETY: the descriptor is open.
+    let fd = unsafe { BorrowedFd::borrow_raw(LOG_FD) };
+    let is_log = getsockopt(&fd, sockopt::SockType) == Ok(SockType::SeqPacket);
+    // SAFETY: only `spawn` makes such a socket, and has passed it for this purpose.
+    is_log.then(|| unsafe { OwnedFd::from_raw_fd(LOG_FD) })
 }
 
 /// Closes every descriptor from `low` upward.  It runs between fork and exec, so it allocates
