@@ -86,6 +86,7 @@ mod util;
 use crate::state::dotdot::ParentPins;
 use crate::util::linger;
 use common::imsg::Imsgbuf;
+use common::log::{exit, use_timer_thread};
 use common::msg::{FusedToParent, PARENT_FRAME_MAX};
 use common::proc::{child_init, child_ready, drop_privileges, setproctitle};
 use common::sys::pending::Processes;
@@ -95,7 +96,6 @@ use common::{fatal, fatalx, log_debug, sys};
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::process::exit;
 use std::time::Duration;
 
 /// An empty directory.  The parent creates it if the system has none.
@@ -149,6 +149,7 @@ fn main() {
     if let Err(e) = pledge_child("stdio recvfd", proc_fd) {
         fatal!(e, "pledge");
     }
+    use_timer_thread();
 
     let mut parent = Imsgbuf::new(fd, PARENT_FRAME_MAX);
     parent.allow_fdpass();

@@ -70,7 +70,7 @@ pub fn exit_lost_raftd() -> ! {
     // Not logged as fatal: raftd also restarts after init, join and resync.  The dead mount then
     // fails every call with ENOTCONN, so nothing is written to the directory below it.
     log_info!("fused: raftd has exited: stopping");
-    std::process::exit(1)
+    common::log::exit(1)
 }
 
 impl RaftdChannel {

@@ -83,6 +83,7 @@ fn main() {
     proc::drop_privileges(&startup.conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
     proc::setproctitle("raft engine");
     pledge();
+    common::log::use_timer_thread();
 
     crash::watch(Path::new("/")).unwrap_or_else(|e| fatal!(e, "signal"));
     let store = open_store(&startup, 2 * part);
@@ -100,7 +101,7 @@ fn main() {
     runtime.block_on(run(channel, startup, store, part, debug));
     log_info!("raft engine exiting");
     // Do not drop the runtime: that would wait for tasks that are blocked on a disk.
-    std::process::exit(0);
+    common::log::exit(0);
 }
 
 /// Salvages a damaged data directory offline, in the same chroot and sandbox as the daemon, and
@@ -122,7 +123,7 @@ fn salvage(data: &Path, cluster: Option<&str>) -> ! {
         .unwrap_or_else(|e| fatalx!("{}: {e}", data.display()));
     match io::stdout().write_all(report.as_bytes()) {
         Err(e) if e.kind() != io::ErrorKind::BrokenPipe => fatal!(e, "stdout"),
-        _ => std::process::exit(0),
+        _ => common::log::exit(0),
     }
 }
 

@@ -29,7 +29,7 @@ pub use file::read_secret;
 pub use print::print_config;
 
 use common::conf::Conf;
-use common::{log, log_warnx};
+use common::log;
 use std::path::Path;
 
 /// Reads the configuration, with the command line's `macros`.  Logs all errors; returns the first.
@@ -47,7 +47,7 @@ pub fn load(path: &Path, macros: &[(String, String)]) -> Result<Conf, String> {
         }
     };
     for error in &parser.errors {
-        log_warnx!("{error}");
+        log::logit(log::Priority::Err, format_args!("{error}"));
     }
     let conf = conf.ok_or_else(|| parser.errors.first().cloned().unwrap_or_default())?;
     if log::log_verbose() {

@@ -29,11 +29,11 @@ pub mod task;
 pub mod exit {
     /// Exits with the status that makes dfsd start raftd again.
     pub fn restart() -> ! {
-        std::process::exit(common::proc::RESTART)
+        common::log::exit(common::proc::RESTART)
     }
 
     pub fn success() -> ! {
-        std::process::exit(0)
+        common::log::exit(0)
     }
 }
 

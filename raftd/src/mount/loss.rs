@@ -28,6 +28,7 @@ use crate::fs::{footprint, path, Verdict};
 use crate::session::delegation::LossPath;
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo};
+use common::log::{logit, Priority};
 use common::log_warnx;
 use common::msg::RaftdToFused;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -123,7 +124,8 @@ impl Mounts {
                 None => format!("(directory {base})"),
             };
             for path in paths {
-                log_warnx!("{base}{}: change {state}", String::from_utf8_lossy(&path));
+                let path = String::from_utf8_lossy(&path);
+                logit(Priority::Err, format_args!("{base}{path}: change {state}"));
             }
         }
     }
