@@ -406,6 +406,106 @@ fn reload() {
     fs::write(dir.mnt().join("file"), "").expect("write");
 }
 
+/// The message of a reload in which these mounts have failed.
+fn partly_reloaded(failures: &[(&Path, &str)]) -> String {
+    let describe = |(point, why): &(&Path, &str)| format!("mount {}: {why}; ", point.display());
+    let failures: String = failures.iter().map(describe).collect();
+    format!("dfsctl: reload: {failures}the rest of the configuration is in effect\n")
+}
+
+#[test]
+fn reload_reports_each_failed_mount() {
+    if skip("reload_reports_each_failed_mount") {
+        return;
+    }
+    let dir = Dir::new("partly");
+    let _dfsd = start_current(&dir);
+    let [missing, good, file] = ["missing", "good", "file"].map(|name| dir.path.join(name));
+    fs::create_dir(&good).expect("mkdir");
+    fs::write(&file, "").expect("write");
+    let statements = [&missing, &good, &file].map(|p| format!("mount \"{}\"\n", p.display()));
+    dir.put("conf", &(dir.conf() + &statements.concat()));
+    let failures = [
+        (&*missing, "No such file or directory"),
+        (&*file, "not a directory"),
+    ];
+    must(dfsctl(&dir, &["reload"]), 1, &partly_reloaded(&failures));
+    fs::write(good.join("file"), "one tree").expect("write");
+
+    // Each reload tries the failed mounts again.
+    fs::create_dir(&missing).expect("mkdir");
+    let want = partly_reloaded(&failures[1..]);
+    must(dfsctl(&dir, &["reload"]), 1, &want);
+    assert_eq!(fs::read(missing.join("file")).expect("read"), b"one tree");
+    dir.put("conf", &(dir.conf() + &statements[..2].concat()));
+    must(dfsctl(&dir, &["reload"]), 0, "");
+
+    // It leaves alone a mount that was detached on request.
+    must(
+        mount_dfs(&dir, &["-u", good.to_str().expect("UTF-8")]),
+        0,
+        "",
+    );
+    must(dfsctl(&dir, &["reload"]), 0, "");
+    assert!(!Dir::is_mounted(&good));
+}
+
+#[test]
+fn reload_reports_a_fused_that_dies_at_its_start() {
+    if skip("reload_reports_a_fused_that_dies_at_its_start") {
+        return;
+    }
+    if !detaches_dead() {
+        let test = "reload_reports_a_fused_that_dies_at_its_start";
+        return skipped(test, "a dead mount would stay");
+    }
+    let dir = Dir::new("dies");
+    let link = |program: &str| {
+        std::os::unix::fs::symlink(bin().join(program), dir.path.join(program)).expect("symlink");
+    };
+    link("raftd");
+    link("fused");
+    let mut dfsd = Running::start(dir.dfsd_with(&dir.path));
+    dfsd.wait_for("serving");
+    wait_current(&dir);
+    let fused = dir.path.join("fused");
+    fs::remove_file(&fused).expect("unlink");
+    copy_program("/usr/bin/false", &fused);
+    dir.put("conf", &dir.conf().replace("timeout 60", "timeout 50"));
+    let want = partly_reloaded(&[(&dir.mnt(), "fused exited abnormally; status 1")]);
+    must(dfsctl(&dir, &["reload"]), 1, &want);
+    fs::remove_file(&fused).expect("unlink");
+    link("fused");
+    must(dfsctl(&dir, &["reload"]), 0, "");
+    fs::write(dir.mnt().join("file"), "").expect("write");
+}
+
+/// The background process of a command that has succeeded finishes its work.
+#[test]
+fn discover_command_is_not_killed_after_success() {
+    if skip("discover_command_is_not_killed_after_success") {
+        return;
+    }
+    let dir = Dir::new("discover");
+    let work = dir.path.join("work");
+    fs::create_dir(&work).expect("mkdir");
+    chmod(&work, 0o777);
+    let later = "while [ -e wait ]; do sleep 0.1; done; touch done";
+    let command = format!(
+        "cd {}; ({later}) >/dev/null & echo 127.0.0.2",
+        work.display()
+    );
+    fs::write(work.join("wait"), "").expect("write");
+    let conf = format!("{}discover command \"{command}\"\n", dir.conf());
+    dir.put("conf", &conf);
+    let _dfsd = start_current(&dir);
+    let out = dfsctl(&dir, &["show", "discovery"]).stdout;
+    let want = format!("command {command}: 127.0.0.2\n");
+    assert_eq!(String::from_utf8_lossy(&out), want);
+    fs::remove_file(work.join("wait")).expect("unlink");
+    wait_until("the background process", || work.join("done").exists());
+}
+
 /// Status requests must not stall a node that is writing.
 #[test]
 fn control_requests_during_writes() {

@@ -109,6 +109,22 @@ fn a_failed_remount_is_retried_automatically() {
     assert_eq!(text, b"still here");
 }
 
+#[test]
+fn reload_reports_an_error_of_the_kernel() {
+    if skip("reload_reports_an_error_of_the_kernel") {
+        return;
+    }
+    let dir = Dir::new("kernel");
+    let mut dfsd = start_traced(&dir, &["-e", "inject=mount:error=EINVAL:when=2"]);
+    dfsd.wait_for("serving");
+    wait_current(&dir);
+    dir.put("conf", &dir.conf().replace("timeout 60", "timeout 50"));
+    let want = partly_reloaded(&[(&dir.mnt(), "mount: Invalid argument")]);
+    must(dfsctl(&dir, &["reload"]), 1, &want);
+    must(dfsctl(&dir, &["reload"]), 0, "");
+    assert!(Dir::is_mounted(&dir.mnt()));
+}
+
 /// Returns the number of successful unmount(2) calls.
 fn unmounted(dir: &Dir) -> usize {
     let calls = fs::read_to_string(trace(dir)).expect("trace");

@@ -31,7 +31,7 @@ use common::sys::privilege::User;
 use common::sys::signal::{Signal, Signals};
 use common::{fatal, log_info, log_warn, log_warnx};
 use mounts::Slot;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -76,8 +76,8 @@ pub struct Parent {
     added: Vec<MountId>,
     /// The ID for the next mount that a reload adds.  IDs are never reused.
     next_mount: u32,
-    /// The reloads that raftd has not confirmed, each with its control client, if any.
-    reloads: VecDeque<Option<u32>>,
+    /// The reloads that are not complete, oldest first.
+    reloads: Vec<reload::Reload>,
     stop: Stop,
     /// Set while raftd is exiting for a restart: the time at which it is killed.
     restart: Option<Instant>,
@@ -140,7 +140,7 @@ impl Parent {
             mounts: conf.mounts.iter().map(slot).collect(),
             added: Vec::new(),
             next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
-            reloads: VecDeque::new(),
+            reloads: Vec::new(),
             stop: Stop::No,
             restart: None,
             pending_channels: Vec::new(),
@@ -175,6 +175,7 @@ impl Parent {
             self.report_started();
             self.flush();
             self.run_timers();
+            self.finish_reloads();
         }
     }
 
@@ -189,7 +190,8 @@ impl Parent {
         }
     }
 
-    /// Blocks until a signal arrives, a child's socket is ready or the next timer is due.
+    /// Blocks until a signal arrives, a child's socket is ready or the next timer is due.  Also
+    /// relays the children's log messages.
     fn wait(&self, signals: &Signals) {
         let fused = self.mounts.values().filter_map(Slot::fused);
         let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
@@ -206,7 +208,8 @@ impl Parent {
             Stop::Raftd(kill_at) => Some(kill_at),
         };
         let mounts = self.mounts.values().filter_map(Slot::deadline);
-        mounts.chain(stop).chain(self.restart).min()
+        let reload = self.reload_deadline();
+        mounts.chain(stop).chain(self.restart).chain(reload).min()
     }
 
     fn flush(&mut self) {

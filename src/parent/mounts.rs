@@ -72,6 +72,8 @@ type Fused = Child<ParentToFused, FusedToParent>;
 /// The runtime state of one configured mount.
 pub struct Slot {
     pub point: PathBuf,
+    /// Why the last start failed.  The next start clears it, and so does a requested stop.
+    pub failure: Option<String>,
     state: State,
     backoff: Duration,
     /// The number of dead mounts underneath the current one.
@@ -116,6 +118,7 @@ impl Slot {
     pub fn new(point: &Path) -> Slot {
         Slot {
             point: point.into(),
+            failure: None,
             state: State::Detached,
             backoff: BACKOFF_MIN,
             dead_below: 0,
@@ -154,6 +157,10 @@ impl Slot {
 
     pub fn is_starting(&self) -> bool {
         matches!(self.state, State::Running(Running { serving: false, .. }))
+    }
+
+    pub fn is_serving(&self) -> bool {
+        matches!(self.state, State::Running(Running { serving: true, .. }))
     }
 
     /// When `mount_timers` next has work for this mount.
@@ -215,7 +222,7 @@ impl Slot {
         *stop != Stop::No && self.covered == Covered::Writable && mount::detaches_dead()
     }
 
-    /// Cancels the back-off after a restart of raftd, whose exit caused the loss.
+    /// Cancels the back-off, after a restart of raftd or a reload.
     pub fn retry_now(&mut self) {
         self.backoff = BACKOFF_MIN;
         if let State::Lost { retry_at, .. } = &mut self.state {
@@ -256,6 +263,7 @@ impl Parent {
         let slot = self.mounts.entry(id).or_insert_with(|| Slot::new(&m.point));
         match started {
             Ok((fused, covered)) => {
+                slot.failure = None;
                 slot.covered = covered;
                 slot.point = m.point;
                 slot.dead_below = dead_below;
@@ -270,6 +278,7 @@ impl Parent {
             }
             Err(e) => {
                 log_warnx!("mount {}: {e}", slot.point.display());
+                slot.failure = Some(e);
                 if let State::Lost { .. } = slot.state {
                     slot.schedule_retry(Instant::now());
                 }
@@ -376,6 +385,9 @@ impl Parent {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
+        if !remount {
+            slot.failure = None;
+        }
         if let State::Stopping(stop) = &mut slot.state {
             stop.remount = remount;
             return;
@@ -518,6 +530,7 @@ impl Parent {
                     } else if !run.serving && run.since + START_LIMIT <= now {
                         run.since = now;
                         log_warnx!("mount {point}: fused did not start in time: killing it");
+                        slot.failure = Some("fused did not start in time".into());
                         slot.kill();
                     }
                 }
@@ -554,6 +567,9 @@ impl Parent {
             }
             State::Running(run) => {
                 let since = run.since;
+                if !run.serving && slot.failure.is_none() {
+                    slot.failure = Some(format!("fused {exit}"));
+                }
                 slot.state = State::Detached;
                 self.fused_lost(id, exit, since);
             }

@@ -13,6 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Reloads dfsd.conf while dfsd runs.  The new configuration is adopted entirely or not at all.
+//! A control client is answered once the mounts that its reload starts serve or have failed.
 
 use super::mounts::Slot;
 use super::{Parent, Stop};
@@ -21,6 +22,22 @@ use common::conf::{Conf, Mount, MountId};
 use common::ctl::CtlResult;
 use common::msg::ParentToRaftd;
 use common::{log_info, log_warnx};
+use std::time::{Duration, Instant};
+
+/// How long a reload waits for its mounts.  raftd waits twice as long for the answer.
+const MOUNTS_LIMIT: Duration = Duration::from_secs(30);
+/// The length in bytes from which an answer lists no more mounts, so that it fits a frame.
+const LIST_MAX: usize = 4096;
+
+/// A reload whose configuration the parent has adopted.
+pub struct Reload {
+    client: Option<u32>,
+    /// Whether raftd has adopted it too.
+    confirmed: bool,
+    /// The mounts that it starts or starts again.
+    mounts: Vec<MountId>,
+    until: Instant,
+}
 
 impl Parent {
     /// Handles SIGHUP, or a reload request of the control client `client`.
@@ -43,8 +60,13 @@ impl Parent {
         };
         let old = std::mem::replace(&mut self.conf, conf);
         self.send_config();
-        self.reloads.push_back(client);
-        self.reload_mounts(&old.mounts);
+        let mounts = self.reload_mounts(&old.mounts);
+        self.reloads.push(Reload {
+            client,
+            confirmed: false,
+            mounts,
+            until: Instant::now() + MOUNTS_LIMIT,
+        });
     }
 
     /// Rereads dfsd.conf, keeping the IDs of existing mounts.  Fails if a change needs a restart.
@@ -60,20 +82,37 @@ impl Parent {
         Ok(conf)
     }
 
-    /// Stops removed mounts and starts added ones.  An attached mount whose options have changed is
-    /// remounted, because the kernel and fused take options only at mount time.
-    fn reload_mounts(&mut self, old: &[Mount]) {
+    /// Stops removed mounts, and starts added ones and those that have failed.  An attached mount
+    /// whose options have changed is remounted, because the kernel and fused take options only at
+    /// mount time.  Returns the mounts that should serve as a result.
+    fn reload_mounts(&mut self, old: &[Mount]) -> Vec<MountId> {
         let new = self.conf.mounts.clone();
+        let mut started = Vec::new();
         for was in old {
             match new.iter().find(|m| m.id == was.id) {
                 None => self.mount_stop(was.id, false),
-                Some(is) if !same_mount(was, is) => self.mount_stop(was.id, true),
+                Some(is) if !same_mount(was, is) => {
+                    let slot = self.mounts.get(&was.id);
+                    started.extend(slot.filter(|slot| !slot.is_detached()).map(|_| was.id));
+                    self.mount_stop(was.id, true);
+                }
                 Some(_) => (),
             }
         }
-        let added = |m: &&Mount| m.auto && !old.iter().any(|was| was.id == m.id);
-        self.added.extend(new.iter().filter(added).map(|m| m.id));
+        for m in new.iter().filter(|m| m.auto) {
+            if started.contains(&m.id) {
+                continue;
+            }
+            match self.mounts.get_mut(&m.id) {
+                Some(slot) if slot.failure.is_some() => slot.retry_now(),
+                _ if old.iter().any(|was| was.id == m.id) => continue,
+                _ => (),
+            }
+            self.added.push(m.id);
+            started.push(m.id);
+        }
         self.start_added();
+        started
     }
 
     /// Starts the mounts that a reload has added.  A mount that overlaps one still being detached
@@ -97,15 +136,66 @@ impl Parent {
 
     /// Handles raftd's confirmation of the oldest pending configuration.
     pub fn reconf_done(&mut self) {
-        // The configuration sent at startup is confirmed too, but is not a reload.
-        let Some(client) = self.reloads.pop_front() else {
-            return;
-        };
-        log_info!("configuration reloaded");
-        if let Some(client) = client {
-            self.answer(client, CtlResult::Ok);
+        if let Some(reload) = self.reloads.iter_mut().find(|reload| !reload.confirmed) {
+            reload.confirmed = true;
+            log_info!("configuration reloaded");
         }
     }
+
+    pub fn reload_deadline(&self) -> Option<Instant> {
+        let confirmed = self.reloads.iter().find(|reload| reload.confirmed);
+        confirmed.map(|reload| reload.until)
+    }
+
+    /// Answers the client of each confirmed reload that has no mount left to wait for.
+    pub fn finish_reloads(&mut self) {
+        for reload in std::mem::take(&mut self.reloads) {
+            let waits = reload.mounts.iter().any(|id| self.is_attaching(*id));
+            if !reload.confirmed || (waits && Instant::now() < reload.until) {
+                self.reloads.push(reload);
+            } else if let Some(client) = reload.client {
+                let failures = reload.mounts.iter().filter_map(|id| self.failure(*id));
+                match report(failures.collect()) {
+                    Some(text) => self
+                        .raftd
+                        .send(ParentToRaftd::CtlError { client, text }, None),
+                    None => self.answer(client, CtlResult::Ok),
+                }
+            }
+        }
+    }
+
+    /// Whether the mount is starting, or waits for an unmount before it can.
+    fn is_attaching(&self, id: MountId) -> bool {
+        let is_busy = |slot: &Slot| slot.is_starting() || slot.is_stopping();
+        self.added.contains(&id) || self.mounts.get(&id).is_some_and(is_busy)
+    }
+
+    /// Says why a mount does not serve, unless a later reload has removed it.
+    fn failure(&self, id: MountId) -> Option<String> {
+        let point = self.conf.mount(id)?.point.to_string_lossy();
+        let cause = match self.mounts.get(&id) {
+            Some(slot) if slot.is_serving() => return None,
+            _ if self.is_attaching(id) => "not attached in time: still trying",
+            slot => slot
+                .and_then(|slot| slot.failure.as_deref())
+                .unwrap_or("detached by another request"),
+        };
+        Some(format!("mount {point:.1024}: {cause:.1024}"))
+    }
+}
+
+/// Joins the failures of mounts into the error of a reload; None if there are none.
+fn report(failures: Vec<String>) -> Option<String> {
+    let mut text = String::new();
+    for (listed, failure) in failures.iter().enumerate() {
+        if text.len() >= LIST_MAX {
+            text += &format!("{} more: see the log; ", failures.len() - listed);
+            break;
+        }
+        text += &format!("{failure}; ");
+    }
+    (!text.is_empty()).then(|| text + "the rest of the configuration is in effect")
 }
 
 /// Returns the first changed statement that cannot change while dfsd runs.
@@ -169,6 +259,13 @@ mod tests {
         let want = [(3, Some("/b")), (5, Some("/new")), (6, Some("/other"))];
         assert_eq!(got, want);
         assert_eq!(next, 7);
+    }
+
+    #[test]
+    fn a_long_report_fits_a_frame() {
+        let text = report(vec!["x".repeat(2998); 100]).unwrap();
+        let want = "98 more: see the log; the rest of the configuration is in effect";
+        assert_eq!(text.get(6000..), Some(want));
     }
 
     #[test]
