@@ -74,12 +74,12 @@ trap end EXIT
 trap 'exit 130' HUP INT PIPE TERM
 
 ask() { timeout "$LIMIT" "$BIN/dfsctl" -s "$T/sock" "$@" >/dev/null; }
-pid_of() { ps -o pid=,args= --ppid "$parent" | awk -v title="$1" '$0 ~ title { print $1 }'; }
+pid_of() { ps -o pid=,comm= --ppid "$parent" | awk -v name="$1" '$2 == name { print $1 }'; }
 start() {
 	"$BIN/dfsd" -f "$T/conf" || fail "start"
-	parent=$(ps -A -o pid=,args= | awk -v t="$T/conf" '$NF == t && $2 ~ /dfsd$/ { print $1 }')
+	parent=$(ps -A -o pid=,sid=,args= | awk -v t="$T/conf" '$1 == $2 && $NF == t { print $1 }')
 	must_within "$LIMIT" ask status
-	raftd=$(pid_of "raft engine") fused=$(pid_of fused)
+	raftd=$(pid_of raftd) fused=$(pid_of fused)
 }
 new_syslogd() {
 	[ -z "$syslogd" ] || { kill "$syslogd" && wait "$syslogd"; } 2>/dev/null
@@ -125,7 +125,7 @@ for type in SOCK_STREAM SOCK_DGRAM; do
 	arrives $debug raftd "$raftd" "127.0.0.1:[0-9]*: refused"
 done
 ask show discovery || fail "show discovery"
-arrives $err dfsd "$(pid_of discover)" "discover command sleep 60: command timed out"
+arrives $err dfsd "$(pid_of dfsd)" "discover command sleep 60: command timed out"
 umount "$T/mnt" || fail "umount"
 arrives $debug fused "$fused" "mount $T/mnt: unmounted"
 arrives $info dfsd "$parent" "mount $T/mnt: detached"
