@@ -97,10 +97,13 @@ crit=26 err=27 info=30 debug=31
 knock() {
 	python3 -c '
 import socket, sys
-for _ in range(int(sys.argv[1])):
-    with socket.create_connection(("127.0.0.1", 7400), 60) as s:
+for left in range(int(sys.argv[1]), 0, -25):
+    batch = [socket.create_connection(("127.0.0.1", 7400), 60) for _ in range(min(left, 25))]
+    for s in batch:
         s.shutdown(socket.SHUT_WR)
-        s.recv(1)' "$1" || fail "raftd does not answer"
+    for s in batch:
+        s.recv(1)
+        s.close()' "$1" || fail "raftd does not answer"
 }
 writes() { echo x | timeout "$LIMIT" dd of="$T/mnt/file" conv=fsync status=none || fail "write"; }
 # The lines that have arrived and those that are reported as lost add up to $1.
