@@ -16,6 +16,7 @@
 //!
 //! Each edits the member table; reconcile.rs does the rest.  An error is the text for dfsctl.
 
+use super::address;
 use super::membership::{
     can_spare, commit, find_member, has_left, has_voter_slot, is_member, is_voter, member_table,
     next_cluster_version, rejoins_as, wait_until, TIMEOUT,
@@ -29,7 +30,7 @@ use common::fs::NodeId;
 use std::net::SocketAddr;
 
 /// Read barrier, so that the checks of a command see the current member table.
-async fn sync(consensus: &Consensus) -> Result<(), String> {
+pub(super) async fn sync(consensus: &Consensus) -> Result<(), String> {
     let current = consensus.sync(TIMEOUT).await;
     current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
 }
@@ -39,6 +40,11 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
     let node = consensus.id();
     if has_left(consensus) {
         return Ok(());
+    }
+    if consensus.store.is_resyncing() {
+        return Err(format!(
+            "resync in progress: wait, or stop dfsd and run dfsctl remove {node} on another node"
+        ));
     }
     sync(consensus).await?;
     find_member(consensus, node)?;
@@ -79,7 +85,12 @@ async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -
 pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     sync(consensus).await?;
     if node == consensus.id() || consensus.peers.is_alive(node).await {
-        return Err("the node is up: run dfsctl leave there".into());
+        return Err(
+            match consensus.peers.view(node).and_then(|view| view.resync) {
+                Some(_) => "the node is up and in a resync: stop dfsd there first".into(),
+                None => "the node is up: run dfsctl leave there".into(),
+            },
+        );
     }
     let m = consensus.metrics();
     if !is_member(&m, node) {
@@ -134,9 +145,11 @@ pub async fn set_address(
     consensus: &Consensus,
     node: NodeId,
     addr: SocketAddr,
+    warnings: &mut Vec<String>,
 ) -> Result<(), String> {
     sync(consensus).await?;
     let mut identity = find_member(consensus, node)?.identity;
     identity.addr = addr;
+    address::check_member(consensus, &identity, None, warnings).await?;
     commit(consensus, Op::UpdateMember { node, identity }).await
 }

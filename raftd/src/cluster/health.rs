@@ -55,7 +55,7 @@ const RECOMPUTE_AFTER: Duration = Duration::from_secs(3);
 const CONTACT_POLL: Duration = Duration::from_millis(50);
 const CONTACT_WARNING: Duration = Duration::from_secs(3);
 
-pub const NO_SPACE: &str = "log: no room for a segment: free disk space";
+pub const NO_SPACE: &str = common::ctl::member::LOG_DISK_FULL;
 const DISK_PRESSURE: &str = "disk: filled by other programs: free space, or this node falls behind";
 const DIVERGED: &str = "state: diverged from the majority";
 const WITNESS: &str = "witness: stores no file data";

@@ -12,25 +12,26 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Creates a cluster (dfsctl init) and adds nodes to it (dfsctl token, dfsctl join).
+//! Creates a cluster (dfsctl init) and adds nodes to it (dfsctl join).
 //!
 //! ```text
 //!  new node                             issuer of the token
-//!    handshake with the secret  --->    checks the token; commits Op::Join, which
-//!                                       adds the member and marks the token as used
+//!    handshake with the secret; Join -> checks the token and the address
+//!    <--------------  JoinOffer         the size of the file system
+//!    checks its disk; JoinAccept ---->  commits Op::Join, which adds the member
+//!                                       and marks the token as used
 //!    <----------------  JoinRep         the new node ID, and all members
 //! ```
 //!
-//! The new node then restarts and copies the file system (repair/resync.rs).  If the reply is lost
-//! it may ask again: its key identifies it.
-//!
-//! A token is hexadecimal: `Token` in postcard, then its CRC-32C (4 bytes, little-endian).
+//! JoinOffer and JoinAccept are left out if either node has version 15.  The new node then restarts
+//! and copies the file system (repair/resync.rs).  If the reply is lost it may ask again: its key
+//! identifies it.
 
-use super::admin;
-use super::membership::{commit, has_voter_slot, member_table, own_addr, TIMEOUT};
+use super::membership::{has_voter_slot, member_table, TIMEOUT};
+use super::token::{fingerprint, is_revoked, sha256, Token};
+use super::{address, fit};
 use crate::env::clock::{now, timeout};
 use crate::env::net::TcpStream;
-use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
 use crate::fs::member;
 use crate::fs::op::{Identity, Op, TokenHash};
@@ -42,64 +43,28 @@ use crate::store::datadir::key::PublicKey;
 use crate::store::read_error::fs_error;
 use crate::store::Store;
 use crate::util::invalid;
-use common::conf::{is_cluster_name, parse_hex, Conf};
+use common::conf::{is_cluster_name, Conf};
 use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId};
 use common::log::reason;
 use common::log_info;
-use ring::digest::{digest, SHA256};
-use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a token is valid, in seconds.
-const LIFETIME: i64 = 3600;
-/// Bytes that a witness needs for the log if dfsd.conf sets no log limit.
-const WITNESS_SPACE: u64 = 4 << 30;
-
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Token {
-    secret: [u8; 16],
-    /// The first half of the SHA-256 of the issuer's public key.
-    fingerprint: [u8; 16],
-    addr: SocketAddr,
-    cluster: String,
-}
-
-impl Token {
-    fn encode(&self) -> Option<String> {
-        let mut bytes = postcard::to_stdvec(self).ok()?;
-        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
-        Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
-    }
-
-    /// Decodes a token; None if it is truncated or mistyped.
-    fn parse(text: &str) -> Option<Token> {
-        let bytes = parse_hex(text)?;
-        let (token, crc) = bytes.split_last_chunk()?;
-        let is_intact = crc32c::crc32c(token) == u32::from_le_bytes(*crc);
-        let token: Token = postcard::from_bytes(token).ok().filter(|_| is_intact)?;
-        is_cluster_name(&token.cluster).then_some(token)
-    }
-}
-
-fn sha256(bytes: &[u8]) -> TokenHash {
-    let digest = digest(&SHA256, bytes);
-    digest.as_ref().try_into().unwrap_or_default()
-}
-
-fn fingerprint(key: &PublicKey) -> [u8; 16] {
-    let hash = sha256(&key.0);
-    hash.first_chunk().copied().unwrap_or_default()
-}
+/// The protocol version that has JoinOffer, JoinAccept and JoinRefused.
+const OFFER_SINCE: u16 = 16;
 
 /// Fails if the data directory already belongs to a cluster.
 fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     let (cluster, data) = (&consensus.peers.me.cluster, conf.data.display());
     match consensus.id() {
         NO_NODE_ID => Ok(()),
+        _ if !conf.peers.is_empty() => Err(format!(
+            "this node is in cluster {cluster} already: stop dfsd, remove cluster, node and peer \
+             from dfsd.conf, and empty {data} first"
+        )),
         _ => Err(format!(
             "this node is in cluster {cluster} already: stop dfsd and empty {data} first"
         )),
@@ -108,11 +73,12 @@ fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
 
 /// Makes this node the only member, node 1, of a new cluster; raftd must then restart.  Peers will
 /// reach it at `addr`, or else at the address on which it listens.
-pub fn init(
+pub async fn init(
     consensus: &Consensus,
     conf: &Conf,
     cluster: &str,
     addr: Option<IpAddr>,
+    warnings: &mut Vec<String>,
 ) -> Result<(), String> {
     let me = &consensus.peers.me;
     check_unused(consensus, conf)?;
@@ -132,6 +98,7 @@ pub fn init(
             "address required: dfsctl init name address (where peers reach this node)".into(),
         );
     }
+    address::check_first(consensus, conf, addr, warnings).await?;
     let identity = Identity {
         store: me.store.id().0,
         key: me.key.0,
@@ -145,38 +112,36 @@ pub fn init(
     stored.map_err(|e| reason(&e))
 }
 
-/// Serves dfsctl token: commits the hash of a random secret, and returns a token that admits one
-/// node within LIFETIME seconds.  The member `lost`, which must be down, is removed first.
-pub async fn create_token(
-    consensus: &Consensus,
-    conf: &Conf,
-    lost: Option<NodeId>,
-) -> Result<String, String> {
-    if conf.peers.len() == 1 {
-        // If this node lost its data directory, it would create a second cluster of this name.
-        return Err("remove cluster, node and peer from dfsd.conf first, and restart".into());
+/// Why the issuer does not add a node.
+enum Refusal {
+    Denied(Denied),
+    /// The address cannot work, for this reason.
+    Address(String),
+    Revoked,
+}
+
+impl Refusal {
+    /// Translates an error about `token`.  The state machine treats a revoked token as used.
+    fn of_token(consensus: &Consensus, token: &TokenHash, e: FsError) -> Refusal {
+        match e {
+            FsError::Exists if is_revoked(consensus, token) => Refusal::Revoked,
+            e => Refusal::Denied(e.into()),
+        }
     }
 
-    let me = &consensus.peers.me;
-    let addr = own_addr(consensus, conf)
-        .ok_or("address of this node unknown: add \"listen on\" to dfsd.conf")?;
-    if let Some(node) = lost.filter(|node| !me.store.known_peers().is_removed(*node)) {
-        admin::remove(consensus, node).await?;
+    /// The reply to a node with this protocol `version` that asked to join at `addr`.
+    fn reply(self, version: u16, addr: SocketAddr) -> PeerMsg {
+        let text = match self {
+            Refusal::Denied(denied) => return PeerMsg::JoinRep(Err(denied)),
+            Refusal::Address(_) if version < OFFER_SINCE => {
+                return PeerMsg::JoinRep(Err(Denied::Unreachable(addr)))
+            }
+            Refusal::Address(text) => text,
+            // Only a cluster that refuses version 15 in the handshake can revoke tokens.
+            Refusal::Revoked => "token: revoked: make a new one with dfsctl token".into(),
+        };
+        PeerMsg::JoinRefused(text)
     }
-    let (Ok(low), Ok(high)) = (random_u64(), random_u64()) else {
-        return Err("token: cannot get random numbers".into());
-    };
-    let secret = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
-    let (token, mut until) = (sha256(&secret), now());
-    until.sec = until.sec.saturating_add(LIFETIME);
-    commit(consensus, Op::AddToken { token, until }).await?;
-    let token = Token {
-        secret,
-        fingerprint: fingerprint(&me.key),
-        addr,
-        cluster: me.cluster.clone(),
-    };
-    token.encode().ok_or("token: cannot encode it".into())
 }
 
 /// Serves the join request of a node that has connected from address `from`.  `proof` begins with
@@ -189,59 +154,77 @@ pub async fn admit(
     proof: [u8; 32],
     key: PublicKey,
 ) -> io::Result<()> {
-    let (mut reader, mut writer) = (conn.reader, conn.writer);
+    let (mut reader, mut writer, version) = (conn.reader, conn.writer, conn.version);
     reader.restrict();
     let frame = timeout(TIMEOUT, reader.read()).await?;
     let Some((id, PeerMsg::Join(request))) = frame? else {
         return Err(invalid("expected a join request"));
     };
-    let secret = proof.first_chunk::<16>().copied().unwrap_or_default();
+    let token = sha256(&proof.first_chunk::<16>().copied().unwrap_or_default());
+    let addr = SocketAddr::new(request.addr.unwrap_or(from), request.port);
     let identity = Identity {
         store: conn.store.0,
         key: key.0,
-        addr: SocketAddr::new(request.addr.unwrap_or(from), request.port),
+        addr,
     };
-    let joined = add_member(consensus, conf, &secret, identity, request.role).await;
-    if let Ok(joined) = &joined {
-        log_info!("node {}: joining from {}", joined.node, identity.addr);
+    let warnings = match check_request(consensus, &token, &identity, request.role, from).await {
+        Ok(warnings) => warnings,
+        Err(refusal) => return writer.write(id, refusal.reply(version, addr)).await,
+    };
+    if version >= OFFER_SINCE {
+        let space = fit::space_needed(&consensus.store).map_err(io::Error::other)?;
+        let offer = PeerMsg::JoinOffer { space, warnings };
+        writer.write(id, offer).await?;
+        let Some((_, PeerMsg::JoinAccept)) = timeout(TIMEOUT, reader.read()).await?? else {
+            return Err(invalid("the node has withdrawn its join request"));
+        };
     }
-    writer.write(id, PeerMsg::JoinRep(joined)).await
+    let op = Op::Join {
+        token,
+        identity,
+        role: request.role,
+        min_id: min_new_id(consensus, conf),
+    };
+    let committed = consensus.commit(op, TIMEOUT).await;
+    let reply = match committed.and_then(|()| join_reply(consensus, |m| m.key == key.0)) {
+        Ok(joined) => {
+            log_info!("node {}: joining from {addr}", joined.node);
+            PeerMsg::JoinRep(Ok(joined))
+        }
+        Err(e) => Refusal::of_token(consensus, &token, e).reply(version, addr),
+    };
+    writer.write(id, reply).await
 }
 
-/// Checks a join request with the token's `secret`, and commits the new member.
-async fn add_member(
+/// Checks a join request without changing anything.  Returns warnings for the joining node.
+async fn check_request(
     consensus: &Consensus,
-    conf: &Conf,
-    secret: &[u8],
-    identity: Identity,
+    token: &TokenHash,
+    identity: &Identity,
     role: MemberRole,
-) -> Result<Joined, Denied> {
+    from: IpAddr,
+) -> Result<Vec<String>, Refusal> {
     use MemberRole::{Learner, Voter, Witness};
     if identity.store == 0 || !matches!(role, Voter | Learner | Witness) {
-        return Err(Denied::Failed);
+        return Err(Refusal::Denied(Denied::Failed));
     }
-    let token = sha256(secret);
     // Check locally first, so that an invalid token costs no log entry.
-    let known = member::check_token(&consensus.store.meta().read(), &token, &identity, now());
-    known.map_err(fs_error)?;
+    let known = member::check_token(&consensus.store.meta().read(), token, identity, now());
+    known.map_err(|e| Refusal::of_token(consensus, token, fs_error(e)))?;
     let members = member_table(consensus);
     // A node that repeats its request already has its voter slot.
     let is_known = members.iter().any(|(_, m)| m.identity.key == identity.key);
     if role != Learner && !is_known && !has_voter_slot(consensus) {
-        return Err(Denied::Full);
+        return Err(Refusal::Denied(Denied::Full));
     }
+    let mut warnings = Vec::new();
+    let usable = address::check_member(consensus, identity, Some(from), &mut warnings).await;
+    usable.map_err(Refusal::Address)?;
     // An unreachable node would copy the file system and never become a voter.
     let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(identity.addr)).await else {
-        return Err(Denied::Unreachable(identity.addr));
+        return Err(Refusal::Denied(Denied::Unreachable(identity.addr)));
     };
-    let op = Op::Join {
-        token,
-        identity,
-        role,
-        min_id: min_new_id(consensus, conf),
-    };
-    consensus.commit(op, TIMEOUT).await?;
-    Ok(join_reply(consensus, |other| other.key == identity.key)?)
+    Ok(warnings)
 }
 
 /// The lowest ID for a new member.  Lower ones may belong to nodes of dfsd.conf.
@@ -269,11 +252,14 @@ pub(super) fn join_reply(
 }
 
 /// Serves dfsctl join: gets a node ID from the issuer of `token`.  raftd must then restart.
+/// With `force`, joins even if the disk seems too small, as one that compresses data does.
 pub async fn join(
     consensus: &Consensus,
     conf: &Conf,
     token: &str,
     role: MemberRole,
+    force: bool,
+    warnings: &mut Vec<String>,
 ) -> Result<(), String> {
     let store = &consensus.store;
     check_unused(consensus, conf)?;
@@ -289,11 +275,19 @@ pub async fn join(
         return Err("cluster uses IPv6: add \"listen on ::\" to dfsd.conf".into());
     }
     if role == MemberRole::Witness {
-        check_witness(consensus, conf)?;
+        if !conf.mounts.is_empty() {
+            let cause = "a witness has no file data to mount: remove the mounts from dfsd.conf";
+            return Err(cause.into());
+        }
+        fit::check_witness_log(store, conf)?;
     }
-    let reply = request_join(consensus, conf, &token, role).await;
-    let reply = reply.map_err(|e| format!("{}: {}", token.addr, reason(&e)))?;
-    let joined = reply.map_err(|e| e.to_string())?;
+    let reply = request_join(consensus, conf, &token, role, force).await;
+    let hint = match token.addr.ip().is_loopback() {
+        true => ": if the issuer is another machine, correct its address with dfsctl address there",
+        false => "",
+    };
+    let (joined, more) = reply.map_err(|e| format!("{}: {}{hint}", token.addr, reason(&e)))??;
+    warnings.extend(more);
     let done = block_in_place(|| {
         pin_members(store, &joined)?;
         // Mark the resync first: a member with an empty log would initialize a new cluster.
@@ -304,31 +298,15 @@ pub async fn join(
     done.map_err(|e| reason(&e))
 }
 
-/// Fails unless this node can be a witness: it needs space for the entire log, and no mounts.
-fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
-    if !conf.mounts.is_empty() {
-        return Err("a witness has no file data to mount: remove the mounts from dfsd.conf".into());
-    }
-    let data = consensus.store.data();
-    let free = data.free_space().map_err(|e| reason(&e))?;
-    let need = match conf.log_limit {
-        0 => WITNESS_SPACE,
-        limit => limit,
-    };
-    if free.bytes < need {
-        let megabytes = need >> 20;
-        return Err(format!("a witness needs {megabytes} MB free for the log"));
-    }
-    Ok(())
-}
-
-/// Connects to the issuer of the token, checks its key, and asks it to add this node.
+/// Connects to the issuer of the token, checks its key, and asks it to add this node.  The inner
+/// error is a refusal by either node.
 async fn request_join(
     consensus: &Consensus,
     conf: &Conf,
     token: &Token,
     role: MemberRole,
-) -> io::Result<Result<Joined, Denied>> {
+    force: bool,
+) -> io::Result<Result<(Joined, Vec<String>), String>> {
     let matches = |key: &PublicKey| fingerprint(key) == token.fingerprint;
     let me = &consensus.peers.me;
     let mut conn = handshake::join(me, &token.cluster, token.addr, matches, &token.secret).await?;
@@ -336,9 +314,29 @@ async fn request_join(
     let port = conf.listen.port();
     let msg = PeerMsg::Join(JoinReq { addr, port, role });
     conn.writer.write(RequestId(1), msg).await?;
+    let mut reply = read_reply(&mut conn).await?;
+    let mut all_warnings = Vec::new();
+    if let PeerMsg::JoinOffer { space, warnings } = reply {
+        all_warnings = warnings;
+        match fit::check(&me.store, conf, &space, role == MemberRole::Witness) {
+            Ok(warning) => all_warnings.extend(warning),
+            Err(_) if force => {}
+            Err(refusal) => return Ok(Err(refusal)),
+        }
+        conn.writer.write(RequestId(2), PeerMsg::JoinAccept).await?;
+        reply = read_reply(&mut conn).await?;
+    }
+    match reply {
+        PeerMsg::JoinRep(Ok(joined)) => Ok(Ok((joined, all_warnings))),
+        PeerMsg::JoinRep(Err(denied)) => Ok(Err(denied.to_string())),
+        PeerMsg::JoinRefused(refusal) => Ok(Err(refusal)),
+        _ => Err(invalid("unexpected reply to the join request")),
+    }
+}
+
+async fn read_reply(conn: &mut Conn) -> io::Result<PeerMsg> {
     match timeout(2 * TIMEOUT, conn.reader.read()).await?? {
-        Some((_, PeerMsg::JoinRep(joined))) => Ok(joined),
-        Some(_) => Err(invalid("unexpected reply to the join request")),
+        Some((_, reply)) => Ok(reply),
         None => Err(invalid(
             "refused: run dfsctl log verbose there, try again, and see its log",
         )),
@@ -351,31 +349,4 @@ pub(super) fn pin_members(store: &Store, joined: &Joined) -> io::Result<()> {
         store.known_peers().pin_member(*node, identity)?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_damaged_token_is_rejected() {
-        let token = Token {
-            secret: [1; 16],
-            fingerprint: [2; 16],
-            addr: "[2001:db8::1]:7400".parse().unwrap(),
-            cluster: "prod".into(),
-        };
-        let text = token.encode().unwrap();
-        let golden = "0101010101010101010101010101010102020202020202020202020202020202\
-                      0120010db8000000000000000000000001e8390470726f644ef141b0";
-        assert_eq!(text, golden);
-        assert_eq!(Token::parse(&text), Some(token));
-        for n in 0..text.len() {
-            let mut other = text.clone().into_bytes();
-            other[n] = if other[n] == b'0' { b'1' } else { b'0' };
-            assert_eq!(Token::parse(std::str::from_utf8(&other).unwrap()), None);
-            assert_eq!(Token::parse(&text[..n]), None);
-        }
-        assert_eq!(Token::parse("\u{fc}\u{fc}"), None);
-    }
 }

@@ -23,14 +23,18 @@
 //! | `membership` | queries and single changes, shared by the other modules |
 //! | `reconcile` | makes the Raft membership follow the member table |
 //! | `admin` | dfsctl leave, remove, promote, demote and address |
-//! | `join`, `rejoin` | dfsctl init, token and join; readmission after the loss of Raft state |
+//! | `join`, `rejoin` | dfsctl init and join; readmission after the loss of Raft state |
+//! | `token` | dfsctl token, show tokens and revoke |
+//! | `address`, `fit` | whether a member's address can work, and its disk is large enough |
 //! | `replace` | dfsctl replace: a node of dfsd.conf returns with an empty disk |
 //! | `recover` | forced recovery without a majority; stopping a removed node |
 //! | `discovery` | finds members whose address has changed |
 //! | `health` | declines leadership while this node is unhealthy |
 
+mod address;
 pub mod admin;
 pub mod discovery;
+mod fit;
 pub mod health;
 pub mod join;
 pub mod membership;
@@ -38,3 +42,4 @@ pub mod reconcile;
 pub mod recover;
 pub mod rejoin;
 pub mod replace;
+pub mod token;

@@ -12,12 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The replicated member table, join tokens and the cluster version.  The leader makes the Raft
-//! membership follow this table.
+//! The replicated member table and the cluster version.  The leader makes the Raft membership
+//! follow this table.
 //!
-//! A node joins with a token, of which only a hash is stored, and gets a node ID that was never
-//! used before.  To that end the records of removed members are kept; those of used tokens are kept
-//! until they expire.
+//! A node joins with a token (token.rs), and gets a node ID that was never used before.  To that
+//! end the records of removed members are kept.
 //!
 //! ```text
 //! Voter, Witness, Learner --> Leaving --> Removed: its data directory is refused forever
@@ -30,8 +29,8 @@ use super::effects::{Change, Member};
 use super::error::OpResult;
 use super::op::{Identity, ReplaceStep, TokenHash};
 use super::txn::Txn;
-use super::{capacity, overwrite, replace, session};
-use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY, TOKEN};
+use super::{capacity, overwrite, replace, session, token};
+use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY};
 use crate::meta::{decode, MetaResult, View};
 use common::conf::NODE_RANGE;
 use common::ctl::MemberRole::{self, Leaving, Removed, Voter, Witness};
@@ -41,15 +40,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 /// The cluster version if none is recorded: that of the last release without cluster versions.
 pub const FIRST_VERSION: u16 = 11;
-
-/// Seconds that an expired token is kept, to allow for clock differences between nodes.
-const CLOCK_SKEW_MAX: i64 = 86400;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct TokenRecord {
-    until: Time,
-    used: bool,
-}
 
 /// A record that one node was forced to continue alone after the loss of a majority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,11 +78,10 @@ pub fn check_token(
     if members.iter().any(|(_, m)| m.identity.key == identity.key) {
         return Ok(());
     }
-    match v.load::<TokenRecord>(&token_key(token), "token")? {
-        None => Err(FsError::NotFound.into()),
-        Some(token) if token.used => Err(FsError::Exists.into()),
-        Some(token) if token.until < now => Err(FsError::Stale.into()),
-        Some(_) => Ok(()),
+    match token::load(v, token)? {
+        token if token.used => Err(FsError::Exists.into()),
+        token if token.until < now => Err(FsError::Stale.into()),
+        _ => Ok(()),
     }
 }
 
@@ -112,10 +101,6 @@ fn next_id(members: &[(NodeId, Member)], min_id: NodeId) -> Result<NodeId, FsErr
     }
 }
 
-fn token_key(token: &TokenHash) -> Vec<u8> {
-    [&[TOKEN], &token[..]].concat()
-}
-
 impl Txn<'_, '_> {
     /// Raises the cluster version; a lower `to` is ignored.
     pub(super) fn raise_cluster_version(&mut self, to: u16) -> MetaResult<()> {
@@ -124,26 +109,6 @@ impl Txn<'_, '_> {
             self.notify(Change::ClusterVersion(to));
         }
         Ok(())
-    }
-
-    /// Stores a token, and deletes those that have expired by any node's clock.
-    pub(super) fn add_token(&mut self, token: &TokenHash, until: Time) -> MetaResult<()> {
-        let mut expired = Vec::new();
-        let cutoff = Time {
-            sec: self.time.sec.saturating_sub(CLOCK_SKEW_MAX),
-            ..self.time
-        };
-        for item in self.tx.range(&[], &[TOKEN])? {
-            let (key, value) = item?;
-            if decode::<TokenRecord>(value, "token")?.until < cutoff {
-                expired.push(key.to_vec());
-            }
-        }
-        for key in expired {
-            self.tx.delete(&key)?;
-        }
-        let record = TokenRecord { until, used: false };
-        self.tx.save(&token_key(token), &record, "token")
     }
 
     /// Adds a member and uses up its token.  A node may repeat the request until it learns its ID,
@@ -166,14 +131,11 @@ impl Txn<'_, '_> {
                 false => Err(FsError::NotOwner.into()),
             };
         }
-        let key = token_key(token);
-        let mut found: TokenRecord = self.tx.load(&key, "token")?.ok_or(FsError::NotFound)?;
-        if found.used {
+        if token::load(self.tx, token)?.used {
             return Err(FsError::Exists.into());
         }
         let node = next_id(&members, min_id)?;
-        found.used = true;
-        self.tx.save(&key, &found, "token")?;
+        self.use_token(token)?;
         Ok(self.save_member(node, identity, role)?)
     }
 

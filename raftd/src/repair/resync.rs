@@ -114,7 +114,10 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
         };
         let cause = match result {
             Ok(upto) => break upto,
-            Err(e) => e.to_string(),
+            Err(e) => {
+                progress.set_disk_full(is_disk_full(consensus, &e));
+                e.to_string()
+            }
         };
         // Ask the peers to retain their entire log again; the pause lets them learn of that.
         consensus.peers.set_resync_index(0);
@@ -128,6 +131,13 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
     };
     retry(|| consensus.store.end_resync(upto)).await;
     log_info!("resync: complete");
+}
+
+/// Whether lack of space has caused `e`.  An error of the database does not say so in its kind.
+fn is_disk_full(consensus: &Consensus, e: &io::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    let disk = consensus.store.data().free_space();
+    matches!(e.kind(), StorageFull | QuotaExceeded) || disk.is_ok_and(|disk| disk.bytes == 0)
 }
 
 /// Copies a peer's last metadata checkpoint, in parts, into a new database, and verifies its

@@ -32,7 +32,7 @@ use crate::store::{position, Store};
 use crate::util::invalid;
 use bytes::Bytes;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
-use common::ctl::CtlSync;
+use common::ctl::{member::RESYNC_DISK_FULL, CtlSync};
 use common::fs::{InodeNo, NodeId, BLOCK};
 use common::{fatal, log_warn, log_warnx};
 use futures_util::stream::FuturesOrdered;
@@ -67,9 +67,18 @@ pub struct Progress {
     all_files: AtomicU64,
     blocks: AtomicU64,
     all_blocks: AtomicU64,
+    /// One more than `blocks` when the last attempt filled the disk; otherwise 0.  The disk counts
+    /// as full until a later attempt gets further.
+    full_at: AtomicU64,
 }
 
 impl Progress {
+    /// Records whether the attempt that has just failed did so for lack of disk space.
+    pub(super) fn set_disk_full(&self, is_full: bool) {
+        let next = self.blocks.load(Relaxed).saturating_add(1);
+        self.full_at.store(if is_full { next } else { 0 }, Relaxed);
+    }
+
     pub fn show(&self, node: NodeId, seconds: u64) -> CtlSync {
         let at = |n: &AtomicU64| n.load(Relaxed);
         CtlSync {
@@ -88,7 +97,10 @@ impl fmt::Display for Progress {
         let at = |n: &AtomicU64| n.load(Relaxed);
         let mib = |blocks: &AtomicU64| at(blocks).saturating_mul(BLOCK) >> 20;
         let (files, done, total) = (at(&self.files), mib(&self.blocks), mib(&self.all_blocks));
+        let is_full = at(&self.blocks) < at(&self.full_at);
         match at(&self.all_files) {
+            0 if is_full => write!(f, "{RESYNC_DISK_FULL}: no room for the metadata"),
+            _ if is_full => write!(f, "{RESYNC_DISK_FULL}: {done} of {total} MB copied"),
             0 => f.write_str("resync: copying metadata"),
             all => write!(
                 f,

@@ -16,8 +16,9 @@
 
 use crate::client::{self, Records, Reply};
 use crate::output::{self, print, show_progress, visible};
-use common::ctl::{CtlPeer, CtlReq, MemberRole, MountState, PeerState, Role};
-use common::fatalx;
+use common::ctl::member::{two_voters_warning, APPLY_STOPPED, LOG_DISK_FULL, RESYNC_DISK_FULL};
+use common::ctl::{CtlPeer, CtlReq, CtlSummary, MemberRole, MountState, PeerState, Role};
+use common::{fatalx, log_warnx};
 use std::path::Path;
 use std::process::ExitCode;
 use std::thread::sleep;
@@ -28,11 +29,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long to wait for the mounts.  Those with "auto no" never start by themselves.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the log or apply may be stalled.  A checkpoint can end a short stall by freeing log.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// After init or join: polls the node, showing its progress, until it is an up-to-date member and
-/// its mounts serve, or `MOUNT_TIMEOUT` later.  Tolerates the restart of raftd in between.
+/// its mounts serve, or `MOUNT_TIMEOUT` later.  Tolerates the restart of raftd in between.  Fails
+/// if the node's disk stops it from catching up.
 pub fn wait(socket: &Path) -> ExitCode {
     let (mut last_reply, mut member_since) = (Instant::now(), None);
+    let mut stalled_since = None;
     loop {
         sleep(POLL_INTERVAL);
         if let Some(records) = poll(socket) {
@@ -45,7 +50,13 @@ pub fn wait(socket: &Path) -> ExitCode {
                 show_progress("");
                 let (node, cluster) = (summary.node, visible(&summary.cluster));
                 print(&format!("node {node} of cluster {cluster}\n"));
+                if let Some(warning) = two_voters_warning(&records.peers) {
+                    log_warnx!("warning: {warning}");
+                }
                 return ExitCode::SUCCESS;
+            }
+            if let Some(summary) = records.summary.as_ref().filter(|_| member_since.is_none()) {
+                exit_if_stalled(summary, &mut stalled_since);
             }
             let own = records.summary.as_ref().map(|summary| summary.node);
             let sync = records.syncs.iter().find(|sync| Some(sync.node) == own);
@@ -55,6 +66,20 @@ pub fn wait(socket: &Path) -> ExitCode {
             show_progress("");
             fatalx!("{}: dfsd no longer answers: see the log", socket.display());
         }
+    }
+}
+
+/// Exits if the node's disk keeps it from catching up.  `since` is when the stall began.
+fn exit_if_stalled(summary: &CtlSummary, since: &mut Option<Instant>) {
+    let (node, alarm) = (summary.node, summary.alarm.as_deref().unwrap_or_default());
+    let is_stalled = alarm.starts_with(LOG_DISK_FULL) || alarm.starts_with(APPLY_STOPPED);
+    *since = is_stalled.then(|| since.unwrap_or_else(Instant::now));
+    if alarm.starts_with(RESYNC_DISK_FULL) || since.is_some_and(|t| t.elapsed() > STALL_TIMEOUT) {
+        show_progress("");
+        fatalx!(
+            "node {node}: {alarm}: make room and the join continues, \
+             or stop dfsd and run dfsctl remove {node} on another node"
+        );
     }
 }
 

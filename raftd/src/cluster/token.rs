@@ -1,0 +1,212 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Join tokens: dfsctl token, show tokens and revoke.  fs/token.rs has their replicated records.
+//!
+//! A token is hexadecimal: `Token` in postcard, then its CRC-32C (4 bytes, little-endian).  Its ID
+//! is the beginning of the hash of its secret, so the ID admits no node.
+
+use super::admin;
+use super::membership::{commit, own_addr, TIMEOUT};
+use crate::env::clock::now;
+use crate::env::random::random_u64;
+use crate::fs::op::{Op, TokenHash};
+use crate::fs::token::{self as records, NOTES_SINCE};
+use crate::raft::Consensus;
+use crate::store::datadir::key::PublicKey;
+use crate::store::read_error::fs_error;
+use common::conf::{is_cluster_name, parse_hex, Conf};
+use common::ctl::member::CtlToken;
+use common::fs::{FsError, NodeId};
+use common::log_info;
+use ring::digest::{digest, SHA256};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+
+/// How long a token is valid, in seconds.
+const LIFETIME: i64 = 3600;
+const ID_BYTES: usize = 8;
+const UNKNOWN: &str = "no such token: see dfsctl show tokens";
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Token {
+    pub secret: [u8; 16],
+    /// The first half of the SHA-256 of the issuer's public key.
+    pub fingerprint: [u8; 16],
+    pub addr: SocketAddr,
+    pub cluster: String,
+}
+
+impl Token {
+    fn encode(&self) -> Option<String> {
+        let mut bytes = postcard::to_stdvec(self).ok()?;
+        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+        Some(hex(&bytes))
+    }
+
+    /// Decodes a token; None if it is truncated or mistyped.
+    pub fn parse(text: &str) -> Option<Token> {
+        let bytes = parse_hex(text)?;
+        let (token, crc) = bytes.split_last_chunk()?;
+        let is_intact = crc32c::crc32c(token) == u32::from_le_bytes(*crc);
+        let token: Token = postcard::from_bytes(token).ok().filter(|_| is_intact)?;
+        is_cluster_name(&token.cluster).then_some(token)
+    }
+}
+
+pub(super) fn sha256(bytes: &[u8]) -> TokenHash {
+    let digest = digest(&SHA256, bytes);
+    digest.as_ref().try_into().unwrap_or_default()
+}
+
+pub(super) fn fingerprint(key: &PublicKey) -> [u8; 16] {
+    let hash = sha256(&key.0);
+    hash.first_chunk().copied().unwrap_or_default()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn id(token: &TokenHash) -> String {
+    hex(&token[..ID_BYTES])
+}
+
+/// Serves dfsctl token: commits the hash of a random secret, and returns a token that admits one
+/// node within LIFETIME seconds.  The member `lost`, which must be down, is removed first.
+pub async fn create(
+    consensus: &Consensus,
+    conf: &Conf,
+    lost: Option<NodeId>,
+    warnings: &mut Vec<String>,
+) -> Result<String, String> {
+    if conf.peers.len() == 1 {
+        // If this node lost its data directory, it would create a second cluster of this name.
+        return Err("remove cluster, node and peer from dfsd.conf first, and restart".into());
+    }
+
+    let me = &consensus.peers.me;
+    let addr = own_addr(consensus, conf)
+        .ok_or("address of this node unknown: add \"listen on\" to dfsd.conf")?;
+    if let Some(node) = lost.filter(|node| !me.store.known_peers().is_removed(*node)) {
+        // With its dfsd.conf, a static member can neither join nor be replaced after a removal.
+        if conf.peer(node).is_some() {
+            return Err(format!(
+                "node {node} is a static member: use dfsctl replace {node}, \
+                 or dfsctl remove {node} first if it is not to return"
+            ));
+        }
+        admin::remove(consensus, node).await?;
+        warnings.push(format!(
+            "node {node}: removed permanently: its successor must join with an empty data \
+             directory, and gets a new node ID"
+        ));
+    }
+    let (Ok(low), Ok(high)) = (random_u64(), random_u64()) else {
+        return Err("token: cannot get random numbers".into());
+    };
+    let secret = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
+    let (token, mut until) = (sha256(&secret), now());
+    until.sec = until.sec.saturating_add(LIFETIME);
+    let op = match lost.filter(|_| consensus.store.cluster_version() >= NOTES_SINCE) {
+        Some(replaces) => Op::AddSuccessorToken {
+            token,
+            until,
+            replaces,
+        },
+        None => Op::AddToken { token, until },
+    };
+    commit(consensus, op).await?;
+    log_info!("token {}: created", id(&token));
+    let token = Token {
+        secret,
+        fingerprint: fingerprint(&me.key),
+        addr,
+        cluster: me.cluster.clone(),
+    };
+    token.encode().ok_or("token: cannot encode it".into())
+}
+
+/// Serves dfsctl show tokens: the tokens of all nodes that can still be used, oldest first.
+pub async fn list(consensus: &Consensus) -> Result<Vec<CtlToken>, FsError> {
+    consensus.sync(TIMEOUT).await?;
+    let (meta, now) = (consensus.store.meta().read(), now());
+    let mut all = records::list(&meta).map_err(fs_error)?;
+    all.retain(|(_, record)| !record.used && record.until >= now);
+    all.sort_by_key(|(_, record)| (record.until.sec, record.until.nsec));
+    let show = |(token, record): &(TokenHash, records::TokenRecord)| {
+        Ok(CtlToken {
+            id: id(token),
+            expires: record.until.sec,
+            replaces: records::note(&meta, token).map_err(fs_error)?.replaces,
+        })
+    };
+    all.iter().map(show).collect()
+}
+
+/// Serves dfsctl revoke.  `text` is a token or its ID.
+pub async fn revoke(consensus: &Consensus, text: &str) -> Result<(), String> {
+    let whole = Token::parse(text).map(|token| sha256(&token.secret).to_vec());
+    let prefix = whole.or_else(|| parse_hex(text).filter(|id| id.len() == ID_BYTES));
+    let prefix = prefix.ok_or("not a token or a token ID: see dfsctl show tokens")?;
+    admin::sync(consensus).await?;
+    let all = records::list(&consensus.store.meta().read());
+    let all = all.map_err(|e| fs_error(e).to_string())?;
+    let found = all.iter().find(|(token, _)| token.starts_with(&prefix));
+    let token = found.ok_or(UNKNOWN)?.0;
+    if consensus.store.cluster_version() < NOTES_SINCE {
+        let cause = "a member is down or has an older version: upgrade all members, \
+                     or let the token expire";
+        return Err(cause.into());
+    }
+    let revoked = consensus.commit(Op::RevokeToken { token }, TIMEOUT).await;
+    revoked.map_err(|e| match e {
+        FsError::NotFound => UNKNOWN.into(),
+        FsError::Exists => "token: used already: see dfsctl status for the new node".into(),
+        e => e.to_string(),
+    })?;
+    log_info!("token {}: revoked", id(&token));
+    Ok(())
+}
+
+pub(super) fn is_revoked(consensus: &Consensus, token: &TokenHash) -> bool {
+    records::note(&consensus.store.meta().read(), token).is_ok_and(|note| note.revoked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_token_is_rejected() {
+        let token = Token {
+            secret: [1; 16],
+            fingerprint: [2; 16],
+            addr: "[2001:db8::1]:7400".parse().unwrap(),
+            cluster: "prod".into(),
+        };
+        let text = token.encode().unwrap();
+        let golden = "0101010101010101010101010101010102020202020202020202020202020202\
+                      0120010db8000000000000000000000001e8390470726f644ef141b0";
+        assert_eq!(text, golden);
+        assert_eq!(Token::parse(&text), Some(token));
+        for n in 0..text.len() {
+            let mut other = text.clone().into_bytes();
+            other[n] = if other[n] == b'0' { b'1' } else { b'0' };
+            assert_eq!(Token::parse(std::str::from_utf8(&other).unwrap()), None);
+            assert_eq!(Token::parse(&text[..n]), None);
+        }
+        assert_eq!(Token::parse("\u{fc}\u{fc}"), None);
+    }
+}
