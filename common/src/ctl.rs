@@ -17,6 +17,8 @@
 //! A Show request, which any user may send, is answered with records and then End.  All other
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
+pub mod member;
+
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
@@ -87,6 +89,8 @@ pub enum CtlReq {
     Join {
         token: String,
         role: MemberRole,
+        /// Join even if the disk seems too small.
+        force: bool,
     },
     /// Removes this node from the cluster and stops it.
     Leave,
@@ -103,6 +107,10 @@ pub enum CtlReq {
     },
     /// Forces recovery as a one-node cluster.  The cluster name serves as confirmation.
     Recover(String),
+    /// Answered with a ValidToken for each token that can still be used.
+    ShowTokens,
+    /// Revokes the join token with this text or ID.
+    RevokeToken(String),
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -162,6 +170,7 @@ impl CtlReq {
                 | CtlReq::ShowSync
                 | CtlReq::ShowRecoveries
                 | CtlReq::ShowDiscovery
+                | CtlReq::ShowTokens
         )
     }
 }
@@ -247,6 +256,9 @@ pub enum CtlRep {
     Error(String),
     /// A path of the file that the preceding Difference is about.
     Path(String),
+    ValidToken(member::CtlToken),
+    /// A message for the user that precedes the reply to a membership command.
+    Warning(String),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -590,6 +602,8 @@ message!(CtlReq, 7, {
     CtlReq::ShowQuota(..) => "IMSG_CTL_SHOW_QUOTA",
     CtlReq::SetQuota { .. } => "IMSG_CTL_SET_QUOTA",
     CtlReq::DropQuota(..) => "IMSG_CTL_DROP_QUOTA",
+    CtlReq::ShowTokens => "IMSG_CTL_SHOW_TOKEN",
+    CtlReq::RevokeToken(..) => "IMSG_CTL_REVOKE_TOKEN",
 });
 
 message!(CtlRep, 8, {
@@ -611,4 +625,6 @@ message!(CtlRep, 8, {
     CtlRep::Token(..) => "IMSG_CTL_TOKEN",
     CtlRep::Error(..) => "IMSG_CTL_ERROR",
     CtlRep::Path(..) => "IMSG_CTL_PATH",
+    CtlRep::ValidToken(..) => "IMSG_CTL_SHOW_TOKEN",
+    CtlRep::Warning(..) => "IMSG_CTL_WARNING",
 });

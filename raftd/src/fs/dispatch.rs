@@ -77,6 +77,12 @@ impl Txn<'_, '_> {
             }
             Op::SetClusterVersion(version) => done(self.raise_cluster_version(*version)),
             Op::AddToken { token, until } => done(self.add_token(token, *until)),
+            Op::AddSuccessorToken {
+                token,
+                until,
+                replaces,
+            } => done(self.add_successor_token(token, *until, *replaces)),
+            Op::RevokeToken { token } => done(self.revoke_token(token)),
             Op::Join {
                 token,
                 identity,

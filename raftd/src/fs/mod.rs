@@ -40,7 +40,7 @@
 //! | space accounting | `superblock`, `capacity`, `quota`, `overwrite`, `recount` |
 //! | sessions and locks | `session`, `lock` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
-//! | cluster membership | `member`, `replace` |
+//! | cluster membership | `member`, `token`, `replace` |
 //! | offline repair | `fsck` |
 
 #![forbid(unsafe_code)]
@@ -77,6 +77,7 @@ pub mod revoked;
 pub mod session;
 mod setattr;
 pub mod superblock;
+pub mod token;
 pub mod trim;
 mod txn;
 pub mod xattr;

@@ -297,6 +297,16 @@ pub enum Op {
         node: NodeId,
         limit: Option<u64>,
     },
+    /// Since version 16: `AddToken` for the successor of the removed node `replaces`.
+    AddSuccessorToken {
+        token: TokenHash,
+        until: Time,
+        replaces: NodeId,
+    },
+    /// Since version 16: no node may join with this token any more.
+    RevokeToken {
+        token: TokenHash,
+    },
 }
 
 impl Op {
@@ -356,6 +366,7 @@ impl Op {
             Op::Capacity { .. } | Op::DiskPressure { .. } | Op::SetCompactionIndex { .. } => vec![],
             Op::OverwriteLimit { .. } | Op::Recount | Op::SetClusterVersion(_) => vec![],
             Op::AddToken { .. } | Op::Join { .. } | Op::Rejoin { .. } => vec![],
+            Op::AddSuccessorToken { .. } | Op::RevokeToken { .. } => vec![],
             Op::ReplaceStore { .. } | Op::Recover { .. } => vec![],
             Op::UpdateMember { .. } | Op::SetRole { .. } | Op::EvictSession { .. } => vec![],
             Op::AcquireGlobal | Op::AcquirePartial { .. } | Op::ReleaseDelegation { .. } => vec![],

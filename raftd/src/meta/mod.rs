@@ -86,6 +86,8 @@ const OVERLAY_SLACK: u64 = 16 << 20;
 /// Space for metadata, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MapSpace {
+    /// The size of all records, in the file and in memory.
+    pub used: u64,
     /// Usable without more disk space: free pages in the file, and slack in the overlay.
     pub free: u64,
     /// By how much the file may still grow.
@@ -226,6 +228,7 @@ impl Meta {
         };
         let growth = (self.lmdb.map_size as u64).saturating_sub(file);
         Ok(MapSpace {
+            used: used + overlay as u64,
             free: file.saturating_sub(used) + growth.min(OVERLAY_SLACK),
             growth,
             needed: used.min(COPY_ON_WRITE_MAX) + overlay as u64,

@@ -113,6 +113,8 @@ pub const LOCK_COUNT: &[u8] = b"n";
 pub const MEMBER: u8 = b'p';
 /// `hash:32`: the `TokenRecord` of a join token.
 pub const TOKEN: u8 = b'h';
+/// `hash:32`: the `TokenNote` of a join token, if it has one.
+pub const TOKEN_NOTE: u8 = b'K';
 /// The cluster version.
 pub const CLUSTER_VERSION: &[u8] = b"b";
 /// `store:8`: the `Replacement` of a lost data directory.

@@ -24,13 +24,14 @@ use super::socket::{read_ready, readiness};
 use super::status::{NO_CLUSTER, QUOTA_TIMEOUT, SHOW_TIMEOUT};
 use super::Node;
 use crate::cluster::discovery::Discovery;
-use crate::cluster::{admin, join, recover, replace};
+use crate::cluster::{admin, join, recover, replace, token};
 use crate::env::clock::{sleep, timeout};
 use crate::env::task::spawn;
 use crate::fs::op::{LockRequest, Op};
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
+use common::ctl::member::two_voters_warning;
 use common::ctl::{CtlPath, CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
 use common::fs::{FsError, InodeNo, ReqId};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
@@ -152,7 +153,7 @@ impl Control {
                     Ok(records) => records.into_iter().chain([CtlRep::End]).collect(),
                     Err(result) => vec![CtlRep::Result(result)],
                 },
-                _ => vec![self.execute(req).await],
+                _ => self.execute_and_warn(req).await,
             };
             client.send(reps).await?;
         }
@@ -175,6 +176,10 @@ impl Control {
             CtlReq::ShowSync => records(local.show_resyncs().await, CtlRep::Sync),
             CtlReq::ShowDiscovery => records(self.discovery.query().await, CtlRep::Source),
             CtlReq::ShowRecoveries => records(local.show_recoveries(), CtlRep::Recovery),
+            CtlReq::ShowTokens => {
+                let tokens = token::list(&local.consensus).await;
+                records(tokens.map_err(CtlResult::Refused)?, CtlRep::ValidToken)
+            }
             CtlReq::ShowQuota(path) => {
                 let quotas = local.show_quotas(path.as_deref()).await;
                 records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)
@@ -183,8 +188,23 @@ impl Control {
         })
     }
 
+    /// Executes an action, and returns its warnings and then its reply.
+    async fn execute_and_warn(&self, req: CtlReq) -> Vec<CtlRep> {
+        use CtlReq::{CreateToken, Leave, Remove, SetVoter};
+        let sets_voters = matches!(
+            req,
+            Leave | Remove(_) | SetVoter { .. } | CreateToken(Some(_))
+        );
+        let mut warnings = Vec::new();
+        let reply = self.execute(req, &mut warnings).await;
+        if sets_voters && !matches!(reply, CtlRep::Error(_)) {
+            warnings.extend(two_voters_warning(&self.local.show_peers()).map(String::from));
+        }
+        after_warnings(warnings, reply)
+    }
+
     /// Executes an action.  Those that raftd does not handle go to the parent process.
-    async fn execute(&self, req: CtlReq) -> CtlRep {
+    async fn execute(&self, req: CtlReq, warnings: &mut Vec<String>) -> CtlRep {
         let (local, conf) = (&self.local, &self.local.conf());
         let consensus = &local.consensus;
         let result = match req {
@@ -195,10 +215,14 @@ impl Control {
                     _ => CtlResult::Failed,
                 }
             }
-            CtlReq::CreateToken(lost) => match join::create_token(consensus, conf, lost).await {
+            CtlReq::CreateToken(lost) => match token::create(consensus, conf, lost, warnings).await
+            {
                 Ok(token) => return CtlRep::Token(token),
                 Err(e) => return CtlRep::Error(e),
             },
+            CtlReq::RevokeToken(text) => {
+                return action_reply(token::revoke(consensus, &text).await)
+            }
             CtlReq::Leave => match admin::leave(consensus, local.delegations()).await {
                 Ok(()) => return self.parent.ask(CtlReq::Stop).await,
                 Err(e) => return CtlRep::Error(e),
@@ -208,7 +232,7 @@ impl Control {
                 return action_reply(admin::set_voter(consensus, node, votes).await)
             }
             CtlReq::SetAddress { node, addr } => {
-                return action_reply(admin::set_address(consensus, node, addr).await)
+                return action_reply(admin::set_address(consensus, node, addr, warnings).await)
             }
             CtlReq::Transfer(Some(to)) if to != consensus.id() && !consensus.peers.knows(to) => {
                 CtlResult::NoSuchNode
@@ -295,16 +319,23 @@ impl Control {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
         };
         let (consensus, conf) = (&self.local.consensus, &self.local.conf());
+        let mut warnings = Vec::new();
         let result = match req {
-            CtlReq::Init { cluster, addr } => join::init(consensus, conf, &cluster, addr),
-            CtlReq::Join { token, role } => join::join(consensus, conf, &token, role).await,
+            CtlReq::Init { cluster, addr } => {
+                join::init(consensus, conf, &cluster, addr, &mut warnings).await
+            }
+            CtlReq::Join { token, role, force } => {
+                join::join(consensus, conf, &token, role, force, &mut warnings).await
+            }
             CtlReq::Recover(cluster) => {
                 recover::recover(consensus, self.local.started, &cluster).await
             }
             _ => return Ok(()),
         };
         let must_restart = result.is_ok();
-        let sent = client.send(vec![action_reply(result)]).await;
+        let sent = client
+            .send(after_warnings(warnings, action_reply(result)))
+            .await;
         if must_restart {
             permit.forget();
             self.parent.send(&RaftdToParent::Restart);
@@ -380,6 +411,8 @@ fn needs_cluster(req: &CtlReq) -> bool {
     matches!(
         req,
         CtlReq::CreateToken(_)
+            | CtlReq::ShowTokens
+            | CtlReq::RevokeToken(_)
             | CtlReq::Leave
             | CtlReq::Remove(_)
             | CtlReq::Replace(_)
@@ -394,6 +427,11 @@ fn needs_cluster(req: &CtlReq) -> bool {
 
 fn action_reply(done: Result<(), String>) -> CtlRep {
     done.map_or_else(CtlRep::Error, |()| CtlRep::Result(CtlResult::Ok))
+}
+
+fn after_warnings(warnings: Vec<String>, reply: CtlRep) -> Vec<CtlRep> {
+    let warnings = warnings.into_iter().map(CtlRep::Warning);
+    warnings.chain([reply]).collect()
 }
 
 fn records<T>(items: Vec<T>, record: fn(T) -> CtlRep) -> Vec<CtlRep> {

@@ -137,6 +137,9 @@ async fn route(
         | PeerMsg::CanReachRep(_)
         | PeerMsg::ResyncStatusRep(_)
         | PeerMsg::Join(_)
+        | PeerMsg::JoinAccept
+        | PeerMsg::JoinOffer { .. }
+        | PeerMsg::JoinRefused(_)
         | PeerMsg::JoinRep(_)
         | PeerMsg::MembersRep(_)
         | PeerMsg::NotLeader

@@ -393,6 +393,14 @@ pub async fn join(
     timeout(HELLO_TIMEOUT, connecting).await?
 }
 
+/// Whether a connection to `addr` arrives at this node.  Sends no hello.
+pub async fn reaches_self(me: &LocalNode, addr: SocketAddr) -> bool {
+    let connecting = async { me.tls.connect(TcpStream::connect(addr).await?).await };
+    // A node that has just started does not answer at once.
+    let session = timeout(2 * HELLO_TIMEOUT, connecting).await;
+    matches!(session, Ok(Ok(session)) if session.key == me.key)
+}
+
 /// The server side of the handshake.  Returns an authenticated peer, or a node that wants to join,
 /// whose token the caller must check.  `status_of` classifies the client.
 pub async fn accept<F: Future<Output = PeerStatus>>(

@@ -28,7 +28,7 @@
 //!          speculative operations
 //!    15    indirect writes
 //!    16    keep-alives, overwrite limits, revoked delegations whose operations still
-//!          commit; the global delegation is no longer granted
+//!          commit; the global delegation is no longer granted; JoinOffer, revoked tokens
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -158,6 +158,26 @@ pub enum PeerMsg {
     AppendOwn(Append, BTreeSet<u32>),
     /// A Recall with `release`.  Only the previous release sends it.
     RecallToAcquire(NodeId),
+    /// Since version 16: the reply to a valid Join.  The node sends JoinAccept, or hangs up.
+    JoinOffer {
+        space: SpaceNeeded,
+        /// Texts for dfsctl.
+        warnings: Vec<String>,
+    },
+    /// The reply is JoinRep or JoinRefused.
+    JoinAccept,
+    /// Since version 16: a refusal of Join or JoinAccept, with a text for dfsctl.
+    JoinRefused(String),
+}
+
+/// The size of the file system in bytes, for a node that wants to join.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct SpaceNeeded {
+    pub file_data: u64,
+    pub metadata: u64,
+    /// The total and the free space, as df(1) shows them.
+    pub capacity: u64,
+    pub free: u64,
 }
 
 /// A node's request to become a member.

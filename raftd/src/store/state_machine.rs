@@ -48,6 +48,7 @@ use crate::fs::{self, Change, DataOp, Effects, Verdict};
 use crate::meta::{self, MetaError, WriteView};
 use crate::util::invalid;
 use bytes::Bytes;
+use common::ctl::member::APPLY_STOPPED;
 use common::fs::{InodeNo, NodeId, Time};
 use common::log::reason;
 use common::{fatal, log_info, log_warn};
@@ -452,7 +453,7 @@ impl Applier {
             log_warn!(e, "apply stopped at entry {index}, inode {ino}");
         }
         let e = reason(&e);
-        let alarm = format!("apply stopped at entry {index}, inode {ino}: {e}");
+        let alarm = format!("{APPLY_STOPPED} {index}, inode {ino}: {e}");
         self.store.set_alarm(Some(alarm));
     }
 }

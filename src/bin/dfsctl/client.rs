@@ -14,13 +14,14 @@
 
 //! One request to raftd over the control socket, and its reply.
 
+use common::ctl::member::CtlToken;
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
     CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
 };
-use common::fatal;
 use common::imsg::{ImsgError, Imsgbuf};
 use common::sys::pledge::pledge;
+use common::{fatal, log_warnx};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -51,6 +52,7 @@ pub struct Records {
     pub syncs: Vec<CtlSync>,
     pub recoveries: Vec<CtlRecovery>,
     pub sources: Vec<CtlSource>,
+    pub tokens: Vec<CtlToken>,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -93,6 +95,8 @@ pub fn request(
             CtlRep::Sync(sync) => records.syncs.push(sync),
             CtlRep::Source(source) => records.sources.push(source),
             CtlRep::Recovery(recovery) => records.recoveries.push(recovery),
+            CtlRep::ValidToken(token) => records.tokens.push(token),
+            CtlRep::Warning(text) => log_warnx!("warning: {text}"),
             CtlRep::Token(token) => return Ok(Reply::Token(token)),
             CtlRep::Error(e) => return Ok(Reply::Error(e)),
             // Only dfsctl lock gets these, and it reads them itself.

@@ -16,6 +16,7 @@
 
 use crate::client::Records;
 use crate::output::limit;
+use common::ctl::member::CtlToken;
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
     CtlSync, PeerState, Role,
@@ -33,6 +34,7 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowLocks => o.list("locks", &records.locks, lock),
         CtlReq::Verify => verify(o, records),
         CtlReq::ShowSync => o.list("syncs", &records.syncs, sync),
+        CtlReq::ShowTokens => o.list("tokens", &records.tokens, token),
         CtlReq::ShowRecoveries => o.list("recoveries", &records.recoveries, recovery),
         CtlReq::ShowDiscovery => o.list("sources", &records.sources, source),
         CtlReq::ShowLog => records.log.iter().for_each(|l| log(o, l)),
@@ -115,6 +117,12 @@ fn sync(o: &mut Object, s: &CtlSync) {
     o.plain("bytes", s.bytes);
     o.plain("all_bytes", s.all_bytes);
     o.plain("seconds", s.seconds);
+}
+
+fn token(o: &mut Object, t: &CtlToken) {
+    o.string("id", &t.id);
+    o.plain("expires", t.expires);
+    o.nullable("replaces", t.replaces);
 }
 
 fn recovery(o: &mut Object, r: &CtlRecovery) {

@@ -93,6 +93,7 @@ fn main() -> ExitCode {
     // A token is a secret, and error messages get copied.
     let words = match req {
         CtlReq::Join { .. } => "join".into(),
+        CtlReq::RevokeToken(_) => "revoke".into(),
         _ => args.operands.join(OsStr::new(" ")),
     };
     run(&req, &socket, as_json, &words.to_string_lossy())

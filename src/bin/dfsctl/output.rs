@@ -17,6 +17,7 @@
 
 use crate::client::Records;
 use common::conf::DEFAULTS;
+use common::ctl::member::CtlToken;
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
     CtlSync, CtlVerified, MemberRole, Role,
@@ -43,6 +44,7 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowLocks => table(LOCKS, &records.locks),
         CtlReq::Verify => verify(records),
         CtlReq::ShowSync => table(SYNCS, &records.syncs),
+        CtlReq::ShowTokens => table(TOKENS, &records.tokens),
         CtlReq::ShowRecoveries => recoveries(&records.recoveries),
         CtlReq::ShowDiscovery => records.sources.iter().map(source).collect(),
         _ => {
@@ -222,6 +224,15 @@ const SYNCS: &[Column<CtlSync>] = &[
     ("Of", Right(6), |s| size(s.all_bytes)),
     ("Rate", Right(6), |s| size(rate(s))),
     ("Left", Right(9), time_left),
+];
+
+const TOKENS: &[Column<CtlToken>] = &[
+    ("ID", Left(16), |t| visible(&t.id)),
+    ("Expires", Right(9), |t| {
+        let now = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs());
+        duration((t.expires.max(0) as u64).saturating_sub(now))
+    }),
+    ("Replaces", Right(9), |t| or_dash(t.replaces)),
 ];
 
 fn recoveries(recoveries: &[CtlRecovery]) -> String {

@@ -29,6 +29,8 @@ use std::{fmt, io};
 
 /// The longest path in a request, in bytes.
 const PATH_MAX: usize = 4096;
+/// Longer than any join token, in bytes.
+const TOKEN_MAX: usize = 1024;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command<'a> {
@@ -109,10 +111,13 @@ const MAIN: Table = &[
         keyword("verify", "compare the data of all nodes", Send(CtlReq::Verify)),
     ],
     // Not released yet: new commands go here.
-    &[keyword("help", "show this list", Help)],
+    &[
+        keyword("help", "show this list", Help),
+        keyword("revoke id | token", "make a join token invalid", Parse(revoke)),
+    ],
 ];
 
-const JOIN: &str = "join [-l | -w] token";
+const JOIN: &str = "join [-f] [-l | -w] token";
 const QUOTA: &str = "quota [-d] [-b bytes] [-i inodes] [path]";
 
 #[rustfmt::skip]
@@ -135,6 +140,8 @@ const SHOW: Table = &[
         keyword("recoveries", "list past uses of recover", Send(CtlReq::ShowRecoveries)),
         keyword("sync", "show the progress of resyncs", Send(CtlReq::ShowSync)),
     ],
+    // Not released yet: new words go here.
+    &[keyword("tokens", "list the valid join tokens", Send(CtlReq::ShowTokens))],
 ];
 
 fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
@@ -284,7 +291,9 @@ fn init(words: &[OsString]) -> Result<CtlReq, Invalid> {
 
 fn join(words: &[OsString]) -> Result<CtlReq, Invalid> {
     let usage = || invalid(format!("usage: dfsctl {JOIN}"), &[]);
-    let args = getopt(words.to_vec(), "lw").ok_or_else(usage)?;
+    let mut args = getopt(words.to_vec(), "flw").ok_or_else(usage)?;
+    let force = args.options.iter().any(|(option, _)| *option == 'f');
+    args.options.retain(|(option, _)| *option != 'f');
     let role = match args.options[..] {
         [] => MemberRole::Voter,
         [('l', _)] => MemberRole::Learner,
@@ -293,7 +302,17 @@ fn join(words: &[OsString]) -> Result<CtlReq, Invalid> {
     };
     let [token] = args.operands.try_into().map_err(|_| usage())?;
     let token = token.to_string_lossy().into();
-    Ok(CtlReq::Join { token, role })
+    Ok(CtlReq::Join { token, role, force })
+}
+
+fn revoke(words: &[OsString]) -> Result<CtlReq, Invalid> {
+    match words {
+        [token] if token.len() <= TOKEN_MAX => {
+            Ok(CtlReq::RevokeToken(token.to_string_lossy().into()))
+        }
+        // The arguments may be secrets, so the message does not repeat them.
+        _ => Err(invalid("usage: dfsctl revoke id | token".into(), &[])),
+    }
 }
 
 fn quota(words: &[OsString]) -> Result<CtlReq, Invalid> {
