@@ -392,7 +392,7 @@ fn status_summary_lines() {
 fn membership_commands() {
     let socket = Socket::new("members");
     let addr = |text: &str| text.parse().expect("address");
-    let cases: [(&[&str], CtlReq); 8] = [
+    let cases: [(&[&str], CtlReq); 10] = [
         (
             &["init", "prod", "192.0.2.1"],
             CtlReq::Init {
@@ -405,8 +405,11 @@ fn membership_commands() {
             CtlReq::Join {
                 token: "8a1f".into(),
                 role: MemberRole::Witness,
+                force: false,
             },
         ),
+        (&["revoke", "8a1f"], CtlReq::RevokeToken("8a1f".into())),
+        (&["show", "tokens"], CtlReq::ShowTokens),
         (&["leave"], CtlReq::Leave),
         (&["remove", "3"], CtlReq::Remove(NodeId(3))),
         (
@@ -431,7 +434,7 @@ fn membership_commands() {
         let (asked, out) = socket.serve(&mut dfsctl(&socket.0, words), &[&[no]]);
         assert_eq!(asked, std::slice::from_ref(&req), "{words:?}");
         // A token is a secret.
-        let words = if words.contains(&"join") {
+        let words = if words.contains(&"join") || words.contains(&"revoke") {
             &words[..1]
         } else {
             words

@@ -474,6 +474,20 @@ fn overwrites(log: &mut Log) {
     log.leader(Op::OverwriteLimit { node, limit: None });
 }
 
+fn token_notes(log: &mut Log) {
+    let token = [0x4b; 32];
+    let until = Time {
+        sec: 1 << 31,
+        nsec: 0,
+    };
+    log.leader(Op::AddSuccessorToken {
+        token,
+        until,
+        replaces: NodeId(2),
+    });
+    log.leader(Op::RevokeToken { token });
+}
+
 fn script(log: &mut Log) {
     let (node, nonce, lease) = (NodeId(1), 1, LEASE);
     log.leader(Op::OpenSession { node, nonce, lease });
@@ -497,6 +511,7 @@ fn script(log: &mut Log) {
     members(log);
     revocation(log);
     overwrites(log);
+    token_notes(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

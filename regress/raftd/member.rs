@@ -96,6 +96,23 @@ fn a_token_is_used_once() {
 }
 
 #[test]
+fn the_first_of_join_and_revocation_wins() {
+    let mut t = Tree::new();
+    let revoke = |token| Op::RevokeToken { token };
+    assert_eq!(t.op(revoke(TOKEN)), Err(NotFound));
+    invite(&mut t, TOKEN);
+    t.op(revoke(TOKEN)).unwrap();
+    t.op(revoke(TOKEN)).unwrap();
+    assert_eq!(t.op(join(TOKEN, 1)), Err(Exists));
+
+    invite(&mut t, [9; 32]);
+    t.op(join([9; 32], 1)).unwrap();
+    let before = dump(&t.meta.read());
+    assert_eq!(t.op(revoke([9; 32])), Err(Exists));
+    assert!(before == dump(&t.meta.read()), "a refusal left a trace");
+}
+
+#[test]
 fn removal_is_permanent() {
     let mut t = Tree::new();
     for n in 1..=3 {
