@@ -17,6 +17,8 @@
 //! A Show request, which any user may send, is answered with records and then End.  All other
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
+pub mod member;
+
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
@@ -87,6 +89,8 @@ pub enum CtlReq {
     Join {
         token: String,
         role: MemberRole,
+        /// Join even if the disk seems too small.
+        force: bool,
     },
     /// Removes this node from the cluster and stops it.
     Leave,
@@ -106,6 +110,10 @@ pub enum CtlReq {
     /// Serves file requests on this socket, as for a fused that caches nothing.  Answered with a
     /// Mount for each mount and then End.  [fd]
     AttachFiles,
+    /// Answered with a ValidToken for each token that can still be used.
+    ShowTokens,
+    /// Revokes the join token with this text or ID.
+    RevokeToken(String),
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -165,6 +173,7 @@ impl CtlReq {
                 | CtlReq::ShowSync
                 | CtlReq::ShowRecoveries
                 | CtlReq::ShowDiscovery
+                | CtlReq::ShowTokens
         )
     }
 }
@@ -250,6 +259,9 @@ pub enum CtlRep {
     Error(String),
     /// A path of the file that the preceding Difference is about.
     Path(String),
+    ValidToken(member::CtlToken),
+    /// A message for the user that precedes the reply to a membership command.
+    Warning(String),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -594,6 +606,8 @@ message!(CtlReq, 7, {
     CtlReq::SetQuota { .. } => "IMSG_CTL_SET_QUOTA",
     CtlReq::DropQuota(..) => "IMSG_CTL_DROP_QUOTA",
     CtlReq::AttachFiles => "IMSG_CTL_ATTACH_FILES",
+    CtlReq::ShowTokens => "IMSG_CTL_SHOW_TOKEN",
+    CtlReq::RevokeToken(..) => "IMSG_CTL_REVOKE_TOKEN",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -615,4 +629,6 @@ message!(CtlRep, 8, {
     CtlRep::Token(..) => "IMSG_CTL_TOKEN",
     CtlRep::Error(..) => "IMSG_CTL_ERROR",
     CtlRep::Path(..) => "IMSG_CTL_PATH",
+    CtlRep::ValidToken(..) => "IMSG_CTL_SHOW_TOKEN",
+    CtlRep::Warning(..) => "IMSG_CTL_WARNING",
 });
