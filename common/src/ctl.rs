@@ -17,6 +17,9 @@
 //! A Show request, which any user may send, is answered with records and then End.  All other
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
+mod requests;
+
+pub use self::requests::{CtlRequest, Wait};
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
@@ -103,6 +106,10 @@ pub enum CtlReq {
     },
     /// Forces recovery as a one-node cluster.  The cluster name serves as confirmation.
     Recover(String),
+    /// Answered with a Metric for each line of Prometheus text.
+    ShowMetrics,
+    /// Answered with the oldest unanswered requests of the mounts, and then Omitted.
+    ShowRequests,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -162,6 +169,8 @@ impl CtlReq {
                 | CtlReq::ShowSync
                 | CtlReq::ShowRecoveries
                 | CtlReq::ShowDiscovery
+                | CtlReq::ShowMetrics
+                | CtlReq::ShowRequests
         )
     }
 }
@@ -247,6 +256,10 @@ pub enum CtlRep {
     Error(String),
     /// A path of the file that the preceding Difference is about.
     Path(String),
+    Metric(String),
+    Request(CtlRequest),
+    /// The number of records that were left out.
+    Omitted(u64),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -590,6 +603,8 @@ message!(CtlReq, 7, {
     CtlReq::ShowQuota(..) => "IMSG_CTL_SHOW_QUOTA",
     CtlReq::SetQuota { .. } => "IMSG_CTL_SET_QUOTA",
     CtlReq::DropQuota(..) => "IMSG_CTL_DROP_QUOTA",
+    CtlReq::ShowMetrics => "IMSG_CTL_SHOW_METRIC",
+    CtlReq::ShowRequests => "IMSG_CTL_SHOW_REQUEST",
 });
 
 message!(CtlRep, 8, {
@@ -611,4 +626,7 @@ message!(CtlRep, 8, {
     CtlRep::Token(..) => "IMSG_CTL_TOKEN",
     CtlRep::Error(..) => "IMSG_CTL_ERROR",
     CtlRep::Path(..) => "IMSG_CTL_PATH",
+    CtlRep::Metric(..) => "IMSG_CTL_SHOW_METRIC",
+    CtlRep::Request(..) => "IMSG_CTL_SHOW_REQUEST",
+    CtlRep::Omitted(..) => "IMSG_CTL_OMITTED",
 });

@@ -24,6 +24,7 @@
 //! | `conf`                | the parsed configuration, its defaults and limits           |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
 //! | `checksum`            | checksums of file data blocks                               |
+//! | `histogram`           | latency histograms, and the classes of requests             |
 //! | `proc`                | starting and reaping children, dropping privileges          |
 //! | `log`                 | logging to syslog or stderr                                 |
 //! | `getopt`, `text`      | command lines; decoding and escaping text                   |
@@ -53,6 +54,7 @@ pub mod conf;
 pub mod ctl;
 pub mod fs;
 pub mod getopt;
+pub mod histogram;
 pub mod imsg;
 pub mod lock;
 pub mod log;

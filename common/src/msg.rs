@@ -32,10 +32,12 @@ use crate::fs::{
     Attr, Cookie, Cred, Dirent, Fallocate, FsError, InodeNo, KillPriv, ReqId, SetAttr, Statfs,
     IO_MAX,
 };
+use crate::histogram::Latencies;
 use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// One of the two channels between a fused and raftd.  Messages are ordered within a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +58,9 @@ pub const CHECKSUMS_AT_OPEN: u64 = 256;
 /// The socket buffer sizes of the two channels, in bytes.
 pub const CONTROL_BUF: usize = 1 << 20;
 pub const BULK_BUF: usize = 4 << 20;
+/// fused reports up to this many reads of backing files, once they have taken this long.
+pub const DISK_READS_MAX: usize = 64;
+pub const DISK_READ_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ParentToRaftd {
@@ -155,6 +160,18 @@ pub enum FusedToRaftd {
     Fenced { number: u64 },
     /// Stops the Lock request `id` from waiting.  That request still gets its Rep.
     CancelLock { id: ReqId, ino: InodeNo },
+    /// Answers GetLatencies.
+    Latencies(Box<Latencies>),
+    /// The reads of backing files that take long.  Sent whenever that list changes.
+    DiskReads(Vec<DiskRead>),
+}
+
+/// An unfinished read of a backing file by fused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskRead {
+    pub number: u64,
+    pub ino: InodeNo,
+    pub uid: u32,
 }
 
 /// A file system operation.  Inode numbers are mount-local: the root of the subtree is 1.
@@ -444,6 +461,8 @@ pub enum RaftdToFused {
     LockLost { ino: InodeNo, owner: u64 },
     /// An acknowledged change to this open file is lost: its writers must get EIO.
     Lost { ino: InodeNo },
+    /// Asks for Latencies.
+    GetLatencies,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -533,6 +552,8 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::LockLostAck { .. } => "IMSG_FS_LOCK_LOST_ACK",
     FusedToRaftd::Fenced { .. } => "IMSG_FS_FENCED",
     FusedToRaftd::CancelLock { .. } => "IMSG_FS_LOCK_CANCEL",
+    FusedToRaftd::Latencies(..) => "IMSG_LATENCIES",
+    FusedToRaftd::DiskReads(..) => "IMSG_DISK_READS",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::ReqByPath { op: FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
@@ -551,5 +572,6 @@ message!(RaftdToFused, 6, {
     RaftdToFused::LowSpace(..) => "IMSG_FS_LOW_SPACE",
     RaftdToFused::LockLost { .. } => "IMSG_FS_LOCK_LOST",
     RaftdToFused::Lost { .. } => "IMSG_FS_LOST",
+    RaftdToFused::GetLatencies => "IMSG_GET_LATENCIES",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);
