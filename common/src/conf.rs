@@ -30,6 +30,7 @@ pub struct Defaults {
     pub socket: &'static str,
     pub lock_lease: Duration,
     pub log_limit: u64,
+    pub log_slow: Duration,
     pub reserve: u64,
     pub scrub_rate: u64,
     /// A group in the local scope of RFC 2365.
@@ -43,6 +44,7 @@ pub const DEFAULTS: Defaults = Defaults {
     socket: "/var/run/dfsd.sock",
     lock_lease: Duration::from_secs(10),
     log_limit: 0,
+    log_slow: Duration::from_millis(2000),
     reserve: 0,
     scrub_rate: 8 << 20,
     multicast: Ipv4Addr::new(239, 255, 74, 0),
@@ -61,6 +63,8 @@ pub const MAXAGE_RANGE: RangeInclusive<u64> = 1..=31536000;
 pub const LOCK_LEASE_RANGE: RangeInclusive<u64> = 5..=3600;
 /// Bytes.  The minimum leaves room for a few log segments.
 pub const LOG_LIMIT_RANGE: RangeInclusive<u64> = 256 << 20..=16 << 40;
+/// Milliseconds.
+pub const LOG_SLOW_RANGE: RangeInclusive<u64> = 0..=3_600_000;
 /// Bytes.  The minimum covers what a node must write in order to free its log.
 pub const RESERVE_RANGE: RangeInclusive<u64> = 64 << 20..=1 << 40;
 /// Bytes per second.
@@ -95,6 +99,8 @@ pub struct Conf {
     pub lock_lease: Duration,
     /// Bytes of Raft log retained for a peer that is down; 0: derived from the disk sizes.
     pub log_limit: u64,
+    /// A request that takes this long is logged; 0: none is.
+    pub log_slow: Duration,
     /// Bytes to leave free on the disk of `data`; 0: derived from the disk size.
     pub reserve: u64,
     /// Bytes per second that the scrub reads and verifies; 0: no scrub.
@@ -255,6 +261,7 @@ mod tests {
             socket: DEFAULTS.socket.into(),
             lock_lease: DEFAULTS.lock_lease,
             log_limit: DEFAULTS.log_limit,
+            log_slow: DEFAULTS.log_slow,
             reserve: DEFAULTS.reserve,
             scrub_rate: DEFAULTS.scrub_rate,
             scrub_hours: Some((22, 4)),

@@ -384,6 +384,8 @@ fn sizes_and_final_slashes() {
         ("log limit 256MB", "log limit 256M"),
         ("log limit 256 MB", "log limit 256M"),
         ("log limit \"2 GiB\"", "log limit 2G"),
+        ("log limit 1G\nlog slow 250", "log slow 250"),
+        ("log slow 0", "log slow 0"),
         ("reserve 1.5G", "reserve 1536M"),
         ("reserve 0.25tb", "reserve 256G"),
         ("scrub 8 M from 1 to 2", "scrub 8M from 1 to 2"),

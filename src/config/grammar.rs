@@ -46,6 +46,11 @@ pub const STATEMENTS: &[Rule<Draft>] = &[
         draft.log_limit = Some(p.size("log limit", conf::LOG_LIMIT_RANGE, at)?);
         Ok(())
     }),
+    one("log slow", |p, draft, at| {
+        let millis = p.number("log slow", conf::LOG_SLOW_RANGE, at)?;
+        draft.log_slow = Some(Duration::from_millis(millis));
+        Ok(())
+    }),
     many("mount", mount),
     one("node", |p, draft, at| {
         draft.node = Some((NodeId(p.number("node", conf::NODE_RANGE, at)?), at.clone()));

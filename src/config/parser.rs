@@ -335,7 +335,12 @@ impl Parser {
         into: &mut T,
         at: &Location,
     ) -> Parsed<()> {
-        let Some(rule) = lookup(table, word) else {
+        // Rules may share their first word.
+        let is_named = |rule: &&Rule<T>| match rule.name.split_once(' ') {
+            Some((first, second)) => first == word && self.peek() == Kind::Word(second.into()),
+            None => false,
+        };
+        let Some(rule) = table.iter().find(is_named).or(lookup(table, word)) else {
             return Err(self.error(at, format!("unknown {what} \"{word}\"")));
         };
         for part in rule.name.split(' ').skip(1) {

@@ -14,7 +14,7 @@
 
 //! Formats a configuration for `dfsd -nv`, in a form that parses back to the same.
 
-use common::conf::{Conf, Mount, Peer, Source};
+use common::conf::{Conf, Mount, Peer, Source, DEFAULTS};
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -35,6 +35,9 @@ pub fn print_config(conf: &Conf) -> String {
         if bytes != 0 {
             out += &format!("{name} {}\n", size(bytes));
         }
+    }
+    if conf.log_slow != DEFAULTS.log_slow {
+        out += &format!("log slow {}\n", conf.log_slow.as_millis());
     }
     out += &format!("scrub {}", size(conf.scrub_rate));
     if let Some((from, to)) = conf.scrub_hours {

@@ -224,6 +224,7 @@ mod tests {
             socket: DEFAULTS.socket.into(),
             lock_lease: DEFAULTS.lock_lease,
             log_limit: DEFAULTS.log_limit,
+            log_slow: DEFAULTS.log_slow,
             reserve: DEFAULTS.reserve,
             scrub_rate: 0,
             scrub_hours: None,
