@@ -223,6 +223,8 @@ impl MockRaftd {
                 FusedToRaftd::Fenced { number } => self.state().fenced = number,
                 // Lock requests never block in the mock.
                 FusedToRaftd::CancelLock { .. } => {}
+                FusedToRaftd::Latencies(_) => panic!("nobody asked for latencies"),
+                FusedToRaftd::DiskReads(_) => {}
             }
             self.changed.notify_all();
         }

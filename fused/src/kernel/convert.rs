@@ -22,6 +22,7 @@ use crate::ops::readdir::DirentOut;
 use crate::ops::{AttrOut, DataReply, Dentry, FilePos, Reply};
 use crate::util::EXITING;
 use common::fs::{Attr, Cred, Dirent, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
+use common::histogram::RequestClass;
 use common::lock::{LockKind, LockRange};
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyData,
@@ -135,11 +136,12 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
 
 /// Returns a callback that writes `reply`, through a `Serial`, with `fail` or `succeed`.
 pub(super) fn callback<R: Send + 'static, T: 'static>(
+    class: RequestClass,
     reply: R,
     fail: impl FnOnce(R, Errno) + Send + 'static,
     succeed: impl FnOnce(R, T) + Send + 'static,
 ) -> Reply<T> {
-    let reply = Serial::new(reply);
+    let reply = Serial::new(class, reply);
     Box::new(move |result| match result {
         Ok(value) => reply.send(|reply| succeed(reply, value)),
         Err(e) => reply.send(|reply| fail(reply, errno(e))),
@@ -148,8 +150,8 @@ pub(super) fn callback<R: Send + 'static, T: 'static>(
 
 /// The callback for a reply with a directory entry.  It fails while fused is exiting: OpenBSD would
 /// create a vnode, and leave it locked forever when its first GETATTR fails.
-pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<EntryOut> {
-    callback(reply, ReplyEntry::error, |reply, entry: EntryOut| {
+pub(super) fn entry_reply(class: RequestClass, reply: ReplyEntry) -> Reply<EntryOut> {
+    callback(class, reply, ReplyEntry::error, |reply, entry: EntryOut| {
         if EXITING.load(Ordering::Relaxed) {
             return reply.error(Errno::ENXIO);
         }
@@ -158,17 +160,17 @@ pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<EntryOut> {
     })
 }
 
-pub(super) fn attr_reply(reply: ReplyAttr) -> Reply<AttrOut> {
+pub(super) fn attr_reply(class: RequestClass, reply: ReplyAttr) -> Reply<AttrOut> {
     let send = |reply: ReplyAttr, out: AttrOut| reply.attr(&out.ttl, &file_attr(&out.attr));
-    callback(reply, ReplyAttr::error, send)
+    callback(class, reply, ReplyAttr::error, send)
 }
 
-pub(super) fn empty_reply(reply: ReplyEmpty) -> Reply<()> {
-    callback(reply, ReplyEmpty::error, |reply, ()| reply.ok())
+pub(super) fn empty_reply(class: RequestClass, reply: ReplyEmpty) -> Reply<()> {
+    callback(class, reply, ReplyEmpty::error, |reply, ()| reply.ok())
 }
 
-pub(super) fn data_reply(reply: ReplyData) -> DataReply {
-    let reply = Serial::new(reply);
+pub(super) fn data_reply(class: RequestClass, reply: ReplyData) -> DataReply {
+    let reply = Serial::new(class, reply);
     Box::new(move |result| match result {
         Ok(data) => reply.send(|reply| reply.data(data)),
         Err(e) => reply.send(|reply| reply.error(errno(e))),
@@ -177,7 +179,7 @@ pub(super) fn data_reply(reply: ReplyData) -> DataReply {
 
 /// The callback for GETXATTR and LISTXATTR.  A `size` of 0 asks for the length only.
 pub(super) fn xattr_reply(size: u32, reply: ReplyXattr) -> DataReply {
-    let reply = Serial::new(reply);
+    let reply = Serial::new(RequestClass::Getattr, reply);
     Box::new(move |result| match result {
         Ok(data) if size == 0 => reply.send(|reply| reply.size(data.len() as u32)),
         Ok(data) => reply.send(|reply| reply.data(data)),

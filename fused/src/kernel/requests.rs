@@ -40,6 +40,7 @@ use crate::ops::readdir::{DirentOut, ReaddirOut};
 use crate::ops::write::WriteIn;
 use crate::ops::{Caller, DataReply, Ops};
 use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
+use common::histogram::RequestClass as Class;
 use common::lock::{LockInfo, LockKind, LockRange};
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig,
@@ -89,7 +90,8 @@ impl Filesystem for Device {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        self.ops.lookup(caller, at, entry_reply(reply));
+        self.ops
+            .lookup(caller, at, entry_reply(Class::Lookup, reply));
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
@@ -97,7 +99,7 @@ impl Filesystem for Device {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let reply = attr_reply(reply);
+        let reply = attr_reply(Class::Getattr, reply);
         self.ops.getattr(self.caller(req), inode(ino), reply);
     }
 
@@ -129,12 +131,17 @@ impl Filesystem for Device {
             mtime: mtime.map(set_time),
             kill_priv: KillPriv::No,
         };
-        let (caller, fh, reply) = (self.caller(req), fh.map(|fh| Fh(fh.0)), attr_reply(reply));
+        let (caller, fh, reply) = (
+            self.caller(req),
+            fh.map(|fh| Fh(fh.0)),
+            attr_reply(Class::Setattr, reply),
+        );
         self.ops.setattr(caller, inode(ino), fh, set, reply);
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        self.ops.readlink(cred(req), inode(ino), data_reply(reply));
+        self.ops
+            .readlink(cred(req), inode(ino), data_reply(Class::Getattr, reply));
     }
 
     fn mknod(
@@ -149,7 +156,7 @@ impl Filesystem for Device {
         reply: ReplyEntry,
     ) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        let reply = entry_reply(reply);
+        let reply = entry_reply(Class::Create, reply);
         self.ops.mknod(caller, at, (mode, umask), rdev, reply);
     }
 
@@ -165,17 +172,20 @@ impl Filesystem for Device {
     ) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
         let mode = (S_IFDIR | mode & 0o7777, umask);
-        self.ops.mkdir(caller, at, mode, entry_reply(reply));
+        self.ops
+            .mkdir(caller, at, mode, entry_reply(Class::Create, reply));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        self.ops.unlink(caller, at, empty_reply(reply));
+        self.ops
+            .unlink(caller, at, empty_reply(Class::Remove, reply));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        self.ops.rmdir(caller, at, empty_reply(reply));
+        self.ops
+            .rmdir(caller, at, empty_reply(Class::Remove, reply));
     }
 
     fn symlink(
@@ -189,7 +199,8 @@ impl Filesystem for Device {
     ) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
         let target = target.as_os_str().as_bytes();
-        self.ops.symlink(caller, at, target, entry_reply(reply));
+        self.ops
+            .symlink(caller, at, target, entry_reply(Class::Create, reply));
     }
 
     fn rename(
@@ -204,19 +215,25 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         let (from, to) = (dentry(parent, name), dentry(newparent, newname));
-        let (caller, reply) = (self.caller(req), empty_reply(reply));
+        let (caller, reply) = (self.caller(req), empty_reply(Class::Rename, reply));
         self.ops.rename(caller, from, to, flags.bits(), reply);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        self.ops.link(caller, inode(ino), at, entry_reply(reply));
+        self.ops
+            .link(caller, inode(ino), at, entry_reply(Class::Create, reply));
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
-        let reply = callback(reply, ReplyOpen::error, |reply, opened: OpenOut| {
-            reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
-        });
+        let reply = callback(
+            Class::Open,
+            reply,
+            ReplyOpen::error,
+            |reply, opened: OpenOut| {
+                reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
+            },
+        );
         self.ops.open(self.caller(req), inode(ino), flags.0, reply);
     }
 
@@ -235,7 +252,7 @@ impl Filesystem for Device {
         let at = file_pos(ino, fh, offset);
         // Linux sends a lock owner only with direct reads.
         let buffered = lock_owner.is_none();
-        let (ops, reply) = (self.ops.clone(), data_reply(reply));
+        let (ops, reply) = (self.ops.clone(), data_reply(Class::Read, reply));
         let reply: DataReply = match buffered {
             false => reply,
             true => Box::new(move |result| {
@@ -281,7 +298,7 @@ impl Filesystem for Device {
             kill_priv: self.ops.kill_priv(Caller { cred, pid }, at.ino, kills),
         };
         let (ops, len) = (self.ops.clone(), data.len() as u64);
-        let reply = Serial::new(reply);
+        let reply = Serial::new(Class::Write, reply);
         let reply = Box::new(move |result| match result {
             Ok(len) => reply.send(|reply| reply.written(len)),
             Err(e) => {
@@ -302,7 +319,7 @@ impl Filesystem for Device {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let (caller, fh, reply) = (self.caller(req), Fh(fh.0), empty_reply(reply));
+        let (caller, fh, reply) = (self.caller(req), Fh(fh.0), empty_reply(Class::Close, reply));
         self.ops.flush(caller, inode(ino), fh, lock_owner.0, reply);
     }
 
@@ -317,21 +334,26 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         self.ops.release(Fh(fh.0));
-        Serial::new(reply).send(ReplyEmpty::ok);
+        Serial::new(Class::Other, reply).send(ReplyEmpty::ok);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        let reply = empty_reply(reply);
+        let reply = empty_reply(Class::Fsync, reply);
         self.ops.fsync(cred(req), inode(ino), Fh(fh.0), reply);
     }
 
     fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let reply = callback(reply, ReplyOpen::error, |reply, (fh, keep): (Fh, bool)| {
-            let mut flags = FopenFlags::empty();
-            flags.set(FopenFlags::FOPEN_CACHE_DIR, keep);
-            flags.set(FopenFlags::FOPEN_KEEP_CACHE, keep);
-            reply.opened(FileHandle(fh.0), flags);
-        });
+        let reply = callback(
+            Class::Open,
+            reply,
+            ReplyOpen::error,
+            |reply, (fh, keep): (Fh, bool)| {
+                let mut flags = FopenFlags::empty();
+                flags.set(FopenFlags::FOPEN_CACHE_DIR, keep);
+                flags.set(FopenFlags::FOPEN_KEEP_CACHE, keep);
+                reply.opened(FileHandle(fh.0), flags);
+            },
+        );
         self.ops.opendir(inode(ino), reply);
     }
 
@@ -344,7 +366,7 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         self.ops.releasedir(inode(ino), Fh(fh.0));
-        Serial::new(reply).send(ReplyEmpty::ok);
+        Serial::new(Class::Other, reply).send(ReplyEmpty::ok);
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, at: u64, reply: ReplyDirectory) {
@@ -361,7 +383,7 @@ impl Filesystem for Device {
             }
             reply.ok();
         };
-        let reply = callback(reply, ReplyDirectory::error, send);
+        let reply = callback(Class::Readdir, reply, ReplyDirectory::error, send);
         let (at, size) = (file_pos(ino, fh, at), readdir_size(&self.ops));
         self.ops.readdir(cred(req), at, size, false, reply);
     }
@@ -376,7 +398,7 @@ impl Filesystem for Device {
         reply: ReplyDirectoryPlus,
     ) {
         let (unique, raw, ops) = (req.request_id().0, self.raw.clone(), self.ops.clone());
-        let reply = Serial::new(reply);
+        let reply = Serial::new(Class::Readdir, reply);
         let entries = Box::new(move |result: Result<ReaddirOut, _>| match result {
             Ok(listing) if listing.partial_end => {
                 reply.send(|reply| send_partial_end(reply, &raw, unique))
@@ -410,7 +432,7 @@ impl Filesystem for Device {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (caller, reply) = (self.caller(req), empty_reply(reply));
+        let (caller, reply) = (self.caller(req), empty_reply(Class::Other, reply));
         let at = file_pos(ino, fh, offset);
         self.ops.fallocate(caller, at, length, mode, reply);
     }
@@ -424,21 +446,27 @@ impl Filesystem for Device {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let reply = callback(reply, ReplyLseek::error, ReplyLseek::offset);
+        let reply = callback(Class::Other, reply, ReplyLseek::error, ReplyLseek::offset);
         let ino = inode(ino);
         self.ops.lseek(cred(req), ino, offset, whence, reply);
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.ops.fsyncdir(cred(req), inode(ino), empty_reply(reply));
+        self.ops
+            .fsyncdir(cred(req), inode(ino), empty_reply(Class::Fsync, reply));
     }
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        let reply = callback(reply, ReplyStatfs::error, |reply, st: Statfs| {
-            let (blocks, free, bsize) = (st.bytes / BLOCK, st.bytes_free / BLOCK, BLOCK as u32);
-            let (files, ffree, namelen) = (st.inodes, st.inodes_free, NAME_MAX as u32);
-            reply.statfs(blocks, free, free, files, ffree, bsize, namelen, bsize);
-        });
+        let reply = callback(
+            Class::Other,
+            reply,
+            ReplyStatfs::error,
+            |reply, st: Statfs| {
+                let (blocks, free, bsize) = (st.bytes / BLOCK, st.bytes_free / BLOCK, BLOCK as u32);
+                let (files, ffree, namelen) = (st.inodes, st.inodes_free, NAME_MAX as u32);
+                reply.statfs(blocks, free, free, files, ffree, bsize, namelen, bsize);
+            },
+        );
         self.ops.statfs(cred(req), reply);
     }
 
@@ -455,7 +483,7 @@ impl Filesystem for Device {
         reply: ReplyLock,
     ) {
         let Some(lock_in) = lock_in(file_pos(ino, fh, start), end, lock_owner.0, pid, typ) else {
-            return Serial::new(reply).send(|reply| reply.error(Errno::EINVAL));
+            return Serial::new(Class::Lock, reply).send(|reply| reply.error(Errno::EINVAL));
         };
         let send = move |reply: ReplyLock, found: Option<LockInfo>| {
             let Some(found) = found else {
@@ -468,7 +496,7 @@ impl Filesystem for Device {
             let end = found.range.end.min(LockRange::WHOLE.end);
             reply.locked(found.range.start, end, typ, found.pid);
         };
-        let reply = callback(reply, ReplyLock::error, send);
+        let reply = callback(Class::Lock, reply, ReplyLock::error, send);
         self.ops.test_lock(cred(req), lock_in, reply);
     }
 
@@ -485,7 +513,7 @@ impl Filesystem for Device {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let (owner, reply) = (lock_owner.0, empty_reply(reply));
+        let (owner, reply) = (lock_owner.0, empty_reply(Class::Lock, reply));
         match lock_in(file_pos(ino, fh, start), end, owner, pid, typ) {
             Some(lock_in) => self.ops.lock(self.caller(req), lock_in, sleep, reply),
             None if typ == F_UNLCK => {
@@ -506,7 +534,11 @@ impl Filesystem for Device {
         position: u32,
         reply: ReplyEmpty,
     ) {
-        let (ino, name, reply) = (inode(ino), name.as_bytes(), empty_reply(reply));
+        let (ino, name, reply) = (
+            inode(ino),
+            name.as_bytes(),
+            empty_reply(Class::Setattr, reply),
+        );
         self.ops
             .setxattr(self.caller(req), ino, name, value, flags, position, reply);
     }
@@ -522,7 +554,11 @@ impl Filesystem for Device {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (caller, name, reply) = (self.caller(req), name.as_bytes(), empty_reply(reply));
+        let (caller, name, reply) = (
+            self.caller(req),
+            name.as_bytes(),
+            empty_reply(Class::Setattr, reply),
+        );
         self.ops.removexattr(caller, inode(ino), name, reply);
     }
 
@@ -543,7 +579,7 @@ impl Filesystem for Device {
             let (fh, flags) = (FileHandle(opened.fh.0), open_flags(&opened));
             reply.created(&ttl, &attr, Generation(0), fh, flags);
         };
-        let reply = callback(reply, ReplyCreate::error, send);
+        let reply = callback(Class::Create, reply, ReplyCreate::error, send);
         let reply = move |_: &Ops, result| reply(result);
         let (caller, at) = (self.caller(req), dentry(parent, name));
         let mode = (S_IFREG | mode & 0o7777, umask);

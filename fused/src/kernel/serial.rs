@@ -18,9 +18,12 @@
 //! fuser has no such lock.  The only reply that it sends by itself to that kernel after INIT is the
 //! one to DESTROY, and `close` makes that the last one.
 
+use crate::state::latency;
 use crate::util::lock;
+use common::histogram::RequestClass;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
+use std::time::Instant;
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
 /// Held while a reply is written.  True after `close`.
@@ -37,11 +40,20 @@ pub fn close() {
 }
 
 /// A reply object of the FUSE library, which writes to the device when it is used or dropped.
-pub struct Serial<R>(Option<R>);
+/// The time until then counts as the latency of its request.
+pub struct Serial<R> {
+    reply: Option<R>,
+    class: RequestClass,
+    began: Instant,
+}
 
 impl<R> Serial<R> {
-    pub fn new(reply: R) -> Serial<R> {
-        Serial(Some(reply))
+    pub fn new(class: RequestClass, reply: R) -> Serial<R> {
+        Serial {
+            reply: Some(reply),
+            class,
+            began: Instant::now(),
+        }
     }
 
     /// Sends the reply by calling `write`, which may run under a global lock and must take none.
@@ -51,9 +63,11 @@ impl<R> Serial<R> {
 
     /// Writes the reply once.  After `close` it is leaked, since dropping it would write an error.
     fn finish(&mut self, write: impl FnOnce(R)) {
-        let Some(reply) = self.0.take() else {
+        let Some(reply) = self.reply.take() else {
             return;
         };
+        // Count it first: the caller may ask for the metrics as soon as it has the reply.
+        latency::record(self.class, self.began.elapsed());
         if !ENABLED.load(Ordering::Relaxed) {
             return write(reply);
         }

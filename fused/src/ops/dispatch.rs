@@ -19,11 +19,11 @@ use super::request::unexpected_response;
 use super::{AttrOut, Completion, Ops, Response, Slot};
 use crate::raftd::{exit_lost_raftd, Reader};
 use crate::state::backing::Backing;
-use crate::state::CacheMode;
+use crate::state::{latency, CacheMode};
 use crate::util::{lock, spawn};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::Imsg;
-use common::msg::{FsOp, FsRep, RaftdToFused};
+use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::{fatal, fatalx, log_debug};
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
@@ -78,6 +78,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::LockLost { ino, owner } => ops.on_lock_lost(ino, owner),
         // raftd has lost an acknowledged change.
         RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),
+        RaftdToFused::GetLatencies => ops.control.send(&FusedToRaftd::Latencies(latency::all())),
     }
 }
 

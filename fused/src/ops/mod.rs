@@ -47,7 +47,7 @@ use self::attrs::PendingSetattr;
 use self::inflight::Inflight;
 use self::interrupt::LockWaiter;
 use self::locks::LockOwners;
-use self::read::ReadQueue;
+use self::read::BackingRead;
 use self::write::PendingWrite;
 use crate::raftd::{RaftdChannel, Reader};
 use crate::state::changes::RecentChanges;
@@ -59,6 +59,7 @@ use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
 use crate::state::kernel_cache::ThreadTable;
 use crate::state::name_cache::NameCache;
+use crate::state::read_queue::ReadQueue;
 use crate::state::readdir::DirStreams;
 use crate::state::stale_dentries::StaleDentries;
 use crate::state::CacheMode;
@@ -229,7 +230,7 @@ pub struct Ops {
     lock_wait_began: Condvar,
     /// Access to /proc, where it exists.
     processes: Option<Processes>,
-    pub reads: ReadQueue,
+    reads: ReadQueue<BackingRead>,
     pub invalidations: Invalidations,
     /// The kernel supports FUSE_NOTIFY_INC_EPOCH, which invalidates all names at once.
     pub can_inc_epoch: AtomicBool,

@@ -19,19 +19,18 @@ use super::errno::errno;
 use super::request::unexpected_response;
 use super::{DataReply, FilePos, Ops, Wake};
 use crate::state::backing::{Backing, Checksums, Verdict};
+use crate::state::read_queue::THREADS;
 use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
 use crate::state::CacheMode;
-use crate::util::{lock, spawn, wait};
+use crate::util::{lock, spawn};
 use common::checksum::decode;
 use common::fs::{Cred, InodeNo, BLOCK, IO_MAX};
-use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
+use common::msg::{DiskRead, FsOp, FsRep, FusedToRaftd, CHECKSUM_WINDOW, DISK_READ_INTERVAL};
 use nix::errno::Errno;
-use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex};
-
-const THREADS: usize = 4;
+use std::sync::Arc;
 
 pub struct BackingRead {
+    pub cred: Cred,
     pub ino: InodeNo,
     pub offset: u64,
     /// The number of bytes that the kernel asked for.
@@ -50,38 +49,16 @@ pub struct BackingRead {
     pub reply: DataReply,
 }
 
-/// Reads that wait for a thread of the pool.
-#[derive(Default)]
-pub struct ReadQueue {
-    queue: Mutex<VecDeque<BackingRead>>,
-    ready: Condvar,
-}
-
-impl ReadQueue {
-    pub fn push(&self, read: BackingRead) {
-        lock(&self.queue).push_back(read);
-        self.ready.notify_one();
-    }
-
-    fn next(&self) -> BackingRead {
-        let mut queue = lock(&self.queue);
-        loop {
-            if let Some(read) = queue.pop_front() {
-                return read;
-            }
-            queue = wait(&self.ready, queue);
-        }
-    }
-}
-
 /// Starts the threads that read backing files.  Each reuses one buffer.
 pub fn start(ops: &Arc<Ops>) {
-    for _ in 0..THREADS {
+    let watcher = ops.clone();
+    spawn("slow reads", move || watcher.report_slow_reads());
+    for thread in 0..THREADS {
         let ops = ops.clone();
         spawn("reader", move || {
             let mut buf = Vec::new();
             loop {
-                let read = ops.reads.next();
+                let read = ops.reads.next(thread);
                 let size = match read.fill {
                     Some(_) => READAHEAD_SIZE as usize,
                     None => (read.size as usize).min(IO_MAX),
@@ -103,6 +80,27 @@ fn prefix(data: &[u8], want: u32) -> &[u8] {
 }
 
 impl Ops {
+    fn queue_read(&self, read: BackingRead) {
+        let (ino, uid) = (read.ino, read.cred.uid);
+        self.reads
+            .push(read, |number| DiskRead { number, ino, uid });
+    }
+
+    /// The thread that tells raftd which reads of backing files take long, since raftd does not see
+    /// them.  It wakes only while there are reads.
+    fn report_slow_reads(&self) {
+        let mut reported = Vec::new();
+        loop {
+            self.reads.wait_busy();
+            std::thread::sleep(DISK_READ_INTERVAL);
+            let slow = self.reads.sample();
+            if slow != reported {
+                self.control.send(&FusedToRaftd::DiskReads(slow.clone()));
+                reported = slow;
+            }
+        }
+    }
+
     /// Handles READ, after the earlier writes that overlap it.  `buffered` is false for direct I/O.
     pub fn read(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, fh, offset } = at;
@@ -148,7 +146,8 @@ impl Ops {
         let had_pending = state.inodes.has_pending(ino);
         drop(state);
         if let Some(backing) = backing {
-            return self.reads.push(BackingRead {
+            return self.queue_read(BackingRead {
+                cred,
                 ino,
                 offset,
                 size,
@@ -260,7 +259,7 @@ impl Ops {
             return (read.reply)(Ok(wanted));
         }
         (read.is_retry, read.checksums, read.fill) = (true, None, None);
-        let resume: Wake = Box::new(|ops| ops.reads.push(read));
+        let resume: Wake = Box::new(|ops| ops.queue_read(read));
         let waits = state.inodes.wait_pending(ino, None, resume);
         drop(state);
         self.run_or_expedite(ino, waits);
@@ -268,7 +267,7 @@ impl Ops {
 
     /// Passes a read that could not be verified to raftd, which can repair corrupt blocks.
     fn fall_back_to_raftd(&self, read: BackingRead) {
-        let (cred, ino, offset) = (Cred::default(), read.ino, read.offset);
+        let (cred, ino, offset) = (read.cred, read.ino, read.offset);
         self.read_via_raftd(cred, ino, offset, read.size, read.fill, read.reply);
     }
 
@@ -284,14 +283,14 @@ impl Ops {
             block,
             count: count as u32,
         };
-        self.request(Cred::default(), op, move |ops, response| {
+        self.request(read.cred, op, move |ops, response| {
             if response.result.is_err() {
                 return ops.fall_back_to_raftd(read);
             }
             let sums = Checksums::new(block, count, decode(response.data));
             read.backing.cache_checksums(window, sums.clone(), changes);
             read.checksums = Some(sums);
-            ops.reads.push(read);
+            ops.queue_read(read);
         });
     }
 }
