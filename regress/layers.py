@@ -24,7 +24,7 @@ from pathlib import Path
 # From the top.  Modules of one layer do not import each other.
 LAYERS = {
     "raftd/src": "node > repair > cluster space mount > session > raft > peer > store > fs"
-    " > meta > env > util",
+    " > meta > metrics > env > util",
     "fused/src": "kernel > ops > state > raftd parent > util",
     "common/src": "",
     "src": "",

@@ -31,6 +31,7 @@
 //! | `store` | the data directory: log, backing files, checkpoints |
 //! | `fs` | the deterministic state machine |
 //! | `meta` | metadata: in-memory overlays above LMDB |
+//! | `metrics` | counters and latency histograms |
 //! | `env`, `util` | clock, tasks, files, sockets, randomness, exit; locks |
 //!
 //! # The path of a write
@@ -127,6 +128,7 @@ pub mod cluster;
 pub mod env;
 pub mod fs;
 pub mod meta;
+pub mod metrics;
 pub mod mount;
 pub mod node;
 pub mod peer;

@@ -47,6 +47,7 @@ use crate::env::clock::{sleep, sleep_until, tick, timeout, timeout_at, Instant};
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::Outcome;
+use crate::metrics::COMMIT;
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Proposal};
 use crate::store::state_machine::Applied;
@@ -279,10 +280,12 @@ impl Proposer {
         done: Done,
         speculative: Option<u64>,
     ) {
+        let now = Instant::now();
         let mut window = self.window.lock();
         window.pending.push_back(Pending {
             op,
             payload,
+            queued: now,
             deadline: options.deadline,
             done: Some(done),
             permit: Some(permit),
@@ -295,7 +298,7 @@ impl Proposer {
         };
         let (ops, bytes) = window.unsent(delay.ops);
         if !options.awaited && ops < delay.ops && bytes < delay.bytes {
-            let until = Instant::now() + delay.time;
+            let until = now + delay.time;
             if window.delay_until.is_none_or(|other| other > until) {
                 window.delay_until = Some(until);
                 // Wake the task so that it sets its timer.
@@ -342,6 +345,12 @@ impl Proposer {
     pub async fn wait_queued_at_most(&self, most: usize) {
         let mut resolved = self.resolved.subscribe();
         while self.queued() > most && resolved.changed().await.is_ok() {}
+    }
+
+    /// Whether another node's delegation blocks this node's mutations.  False while the window is
+    /// locked, since its holder may be waiting for the metadata.
+    pub fn is_blocked(&self) -> bool {
+        self.window.try_lock().is_some_and(|window| window.blocked)
     }
 
     /// Resumes sending mutations, after the other nodes' delegations that blocked them have ended.
@@ -421,15 +430,16 @@ impl Proposer {
         let Some(origin) = applied.origin else {
             return;
         };
-        let (resolved, last) = {
+        let (resolved, last, now) = {
             let mut window = self.window.lock();
             if window.session != Some(origin.session) {
                 return;
             }
-            window.clock = (applied.time, Instant::now());
+            let now = Instant::now();
+            window.clock = (applied.time, now);
             let verdicts = (origin.seq..).zip(&applied.verdicts);
             let resolved = verdicts.filter_map(|(seq, verdict)| window.resolve(seq, verdict));
-            (resolved.collect::<Vec<_>>(), window.first - 1)
+            (resolved.collect::<Vec<_>>(), window.first - 1, now)
         };
         if resolved.is_empty() {
             return self.wake.notify_one();
@@ -439,6 +449,7 @@ impl Proposer {
         }
         for (mut pending, outcome) in resolved {
             if let Some(done) = pending.done.take() {
+                COMMIT.record(now.saturating_duration_since(pending.queued));
                 done(applied.index, outcome);
             }
         }

@@ -30,6 +30,7 @@ use super::read_lease::{self, LogProgress};
 use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::inode_set::InodeSet;
+use crate::metrics::BARRIER;
 use crate::peer::wire::{LeaseId, PeerMsg};
 use common::fs::{FsError, NodeId};
 use common::log_debug;
@@ -86,10 +87,13 @@ impl ReadIndex {
         scope: &InodeSet,
         deadline: Instant,
     ) -> Result<(), FsError> {
-        match self.leases.held.check(scope) {
+        let began = Instant::now();
+        let passed = match self.leases.held.check(scope) {
             Some(index) => self.wait_applied(index, deadline).await,
             None => self.wait(deadline).await,
-        }
+        };
+        BARRIER.record(began.elapsed());
+        passed
     }
 
     /// Read barrier: waits until this node has applied all that any node acknowledged before now.
@@ -108,6 +112,12 @@ impl ReadIndex {
             Some(index) => Ok(index),
             None => self.request(deadline).await,
         }
+    }
+
+    /// The last index that this node knows to be committed.
+    pub fn committed(&self) -> u64 {
+        let committed = self.raft.metrics().borrow_watched().local_committed;
+        committed.map_or(0, |id| id.index)
     }
 
     pub fn last_applied(&self) -> u64 {

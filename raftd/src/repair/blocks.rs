@@ -27,6 +27,7 @@ use crate::env::task::block_in_place;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
+use crate::metrics::{REPAIRS, REPAIR_FAILURES};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::damage::ExtentId;
@@ -91,12 +92,14 @@ pub async fn run(consensus: Consensus) {
         match repair(&consensus, at).await {
             Ok(RepairOutcome::Intact) => damage.resolve(at),
             Ok(RepairOutcome::Repaired) => {
+                REPAIRS.add(1);
                 damage.resolve(at);
                 log_info!("inode {ino}: megabyte {extent}: repaired");
             }
             Ok(RepairOutcome::Retry) => sleep(RETRY_SOON).await,
             Err(e) => {
                 log_debug!("inode {ino}: megabyte {extent}: {e}");
+                REPAIR_FAILURES.add(1);
                 damage.postpone(at);
                 sleep(RETRY_SOON).await;
             }

@@ -41,6 +41,7 @@ use crate::cluster::{membership::can_spare, rejoin::rejoin};
 use crate::env::clock::sleep;
 use crate::env::task::block_in_place;
 use crate::meta::Meta;
+use crate::metrics::RESYNC_FAILURES;
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::util::invalid;
@@ -118,6 +119,7 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
         };
         // Ask the peers to retain their entire log again; the pause lets them learn of that.
         consensus.peers.set_resync_index(0);
+        RESYNC_FAILURES.add(1);
         attempt += 1;
         pause = PAUSE_MAX.min(2 * pause);
         if cause != logged {

@@ -27,6 +27,7 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::superblock;
 use crate::meta::digest::DigestSum;
 use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT};
+use crate::metrics::{SCRUB_BYTES, SCRUB_INODE, SCRUB_PASSES};
 use crate::store::wal::{ScrubPos, SegmentId};
 use crate::store::Store;
 use common::checksum::{block_checksum, verify_blocks, UNKNOWN};
@@ -57,6 +58,8 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next.max(1)));
     // Bytes of new checksums that await a checkpoint.
     let mut unsynced = 0;
+    // The first pass is not complete: it skips the inodes before the random one.
+    let mut is_complete = false;
     loop {
         wait_for_schedule(conf).await;
         if unsynced > UNSYNCED_MAX {
@@ -68,8 +71,10 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
         sleep(RETRY_SOON).await;
         let Some(first) = from.filter(|_| !store.is_witness()) else {
             from = Some(InodeNo(0));
+            SCRUB_INODE.set(u64::MAX);
             scrub_metadata(store).await;
             scrub_log(store, conf).await;
+            SCRUB_PASSES.add(u64::from(std::mem::replace(&mut is_complete, true)));
             sleep(IDLE).await;
             continue;
         };
@@ -82,6 +87,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
         };
         from = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
         for (ino, inode) in inodes {
+            SCRUB_INODE.set(ino.0);
             if matches!(inode.contents, Contents::Backing { .. }) {
                 unsynced += scrub_file(store, conf, ino).await;
             }
@@ -192,6 +198,7 @@ async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -
 
 /// Sleeps to keep to the configured rate, and at least as long as the read has taken.
 async fn throttle(conf: &watch::Receiver<Conf>, bytes_read: u64, started: Instant) {
+    SCRUB_BYTES.add(bytes_read);
     let took = started.elapsed();
     let pause = bytes_read as f64 / wait_for_schedule(conf).await as f64;
     sleep(Duration::from_secs_f64(pause).max(2 * took) - took).await;

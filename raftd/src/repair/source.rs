@@ -23,6 +23,7 @@ use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
 use crate::meta::{Meta, MetaError};
+use crate::metrics::RESYNCS_SERVED;
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, Records};
 use crate::raft::{read_index, Consensus};
 use crate::store::Store;
@@ -90,6 +91,7 @@ async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     timeout(CHECKPOINT_TIMEOUT, checkpointed).await.ok()??;
     let number = random_u64().ok()?;
     let is_open = ok_or_warn(block_in_place(|| store.meta().begin_export(number)))?;
+    RESYNCS_SERVED.add(u64::from(is_open));
     is_open.then_some(number)
 }
 

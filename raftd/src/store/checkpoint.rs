@@ -60,6 +60,7 @@ use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::task::spawn_thread;
 use crate::meta::{self, Meta, MetaError};
+use crate::metrics::CHECKPOINT;
 use crate::util::{Condvar, Mutex};
 use common::fs::InodeNo;
 use common::log::reason;
@@ -273,6 +274,7 @@ fn checkpoint(store: &Store) -> bool {
     let is_needed = |ino: &InodeNo| store.log.indirect().has_ranges(*ino);
     let (needed, dead): (Vec<_>, Vec<_>) = dirty.dead.into_iter().partition(is_needed);
     let mut left = store.data.unlink(&dead);
+    CHECKPOINT.record(started.elapsed());
     let millis = started.elapsed().as_millis();
     log_debug!("checkpoint {:?} in {millis} ms", position.index());
     store.publish(position);

@@ -46,6 +46,7 @@ use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{self, Change, DataOp, Effects, Verdict};
 use crate::meta::{self, MetaError, WriteView};
+use crate::metrics::APPLY;
 use crate::util::invalid;
 use bytes::Bytes;
 use common::fs::{InodeNo, NodeId, Time};
@@ -170,10 +171,12 @@ impl Applier {
     /// Applies an entry once it is durable locally, and passes its outcome to the sink.
     async fn apply_next(&mut self, entry: Entry) -> io::Result<()> {
         self.wait_flushed(entry.log_id.index).await?;
+        let began = Instant::now();
         let applied = match self.has_delegation {
             true => block_in_place(|| Handle::current().block_on(self.apply_entry(entry)))?,
             false => self.apply_entry(entry).await?,
         };
+        APPLY.record(began.elapsed());
         let delegates =
             |change: &Change| matches!(change, Change::Delegated(_) | Change::DelegationEnded(_));
         if applied.changes.iter().any(delegates) {

@@ -57,6 +57,7 @@ pub struct Permit {
 pub struct Pending {
     pub op: Op,
     pub payload: Payload,
+    pub queued: Instant,
     pub deadline: Instant,
     pub done: Option<Done>,
     pub permit: Option<Permit>,
@@ -167,6 +168,7 @@ impl Window {
         self.pending.push_back(Pending {
             op: Op::Nop,
             payload: Payload::none(),
+            queued: Instant::now(),
             deadline: Instant::now(),
             done: None,
             permit: None,

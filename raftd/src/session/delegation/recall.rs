@@ -23,6 +23,7 @@ use crate::env::clock::{sleep, Instant};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::Delegation;
+use crate::metrics::RECALL;
 use crate::peer::wire::PeerMsg;
 use crate::util::Mutex;
 use common::fs::{FsError, NodeId, SessionId};
@@ -53,6 +54,28 @@ pub(super) struct Recalls {
     /// The sessions whose delegations block the first pending operation of this node.
     blockers: watch::Sender<Vec<SessionId>>,
     received: AtomicU64,
+    /// For each caller that waits for a holder, since when and for which; oldest first.
+    awaited: Mutex<Vec<(Instant, NodeId)>>,
+}
+
+/// Lists a holder as awaited, until it is dropped.
+struct Awaited<'a>(&'a Recalls, (Instant, NodeId));
+
+impl Recalls {
+    fn await_holder(&self, holder: NodeId) -> Awaited<'_> {
+        let wait = (Instant::now(), holder);
+        self.awaited.lock().push(wait);
+        Awaited(self, wait)
+    }
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        let mut awaited = self.0.awaited.lock();
+        if let Some(at) = awaited.iter().position(|wait| *wait == self.1) {
+            awaited.remove(at);
+        }
+    }
 }
 
 /// A completed recall.  It serves the first `callers` callers, which arrived before it was sent.
@@ -66,6 +89,11 @@ impl Delegations {
     /// How many recalls this node has received since its start.
     pub fn recalls(&self) -> u64 {
         self.recalls.received.load(Ordering::Relaxed)
+    }
+
+    /// The holder whose delegation this node has been recalling for the longest time, if any.
+    pub fn awaited_holder(&self) -> Option<NodeId> {
+        self.recalls.awaited.lock().first().map(|(_, node)| *node)
     }
 
     /// Serves a recall.  If this node is the `holder`, commits what it has acknowledged, returns
@@ -121,7 +149,12 @@ impl Delegations {
         kind: RecallKind,
         deadline: Instant,
     ) -> Result<(), FsError> {
-        let recall = |(node, delegation)| self.recall(node, delegation, kind, deadline);
+        let recall = |(node, delegation)| async move {
+            let (_awaited, began) = (self.recalls.await_holder(node), Instant::now());
+            let recalled = self.recall(node, delegation, kind, deadline).await;
+            RECALL.record(began.elapsed());
+            recalled
+        };
         let recalls = delegations.iter().map(|(node, d)| (*node, d)).map(recall);
         try_join_all(recalls.collect::<Vec<_>>()).await.map(drop)
     }
@@ -259,6 +292,7 @@ impl Delegations {
 
     /// Recalls a delegation again and again, until it has ended.
     async fn recall_until_ended(&self, node: NodeId, delegation: &Delegation) {
+        let _awaited = self.recalls.await_holder(node);
         while self.is_still_held(delegation) {
             let deadline = Instant::now() + RECALL_TIMEOUT;
             let recall = self.recall(node, delegation, RecallKind::Return, deadline);

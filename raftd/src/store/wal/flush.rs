@@ -27,6 +27,7 @@ use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::fs::File;
 use crate::env::file::pwritev;
 use crate::env::random::random_u64;
+use crate::metrics::LOG_FLUSH;
 use crate::store::indirect::{IndirectAppend, IndirectRange, IndirectRanges};
 use crate::store::with_context;
 use bytes::Bytes;
@@ -515,9 +516,11 @@ impl Flusher {
             (rest, at) = (tail, *before);
         }
         slices.push(IoSlice::new(rest));
+        let began = Instant::now();
         write_all(&self.shared, &self.file, &mut slices, self.start)
             .map_err(|err| self.context("write", err))?;
         self.sync().map_err(|err| self.context("fdatasync", err))?;
+        LOG_FLUSH.record(began.elapsed());
         add(&self.shared.counters.written, end - self.start);
         self.copied.clear();
         self.copied.shrink_to(COPIED_MAX);
