@@ -24,7 +24,7 @@ use crate::env::task::spawn_thread;
 use crate::fs::{dirent, inode};
 use crate::store::read_error::fs_error;
 use bytes::Bytes;
-use common::fs::{Attr, FsError, InodeNo, ReqId};
+use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::imsg::{Imsg, ImsgError};
 use common::log_warnx;
 use common::msg::{ChannelKind, FsRep, FusedToRaftd, RaftdToFused};
@@ -33,15 +33,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::runtime::Handle;
-
-pub(super) fn reply_msg(id: ReqId, index: u64, result: FsResult, dirs: Vec<Attr>) -> RaftdToFused {
-    RaftdToFused::Rep {
-        id,
-        index,
-        result,
-        dirs,
-    }
-}
 
 impl Client {
     /// Starts a thread that serves one socket of this fused process, and detaches the mount when it
@@ -66,12 +57,15 @@ impl Client {
     }
 
     fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
-        let request = |id, cred, op| Request {
-            id,
-            cred,
-            op,
-            bulk: Bytes::from(imsg.frame).slice(imsg.bulk_at..),
-            channel,
+        let request = |id, cred: Cred, op| {
+            self.begin_request(id, cred.uid, &op);
+            Request {
+                id,
+                cred,
+                op,
+                bulk: Bytes::from(imsg.frame).slice(imsg.bulk_at..),
+                channel,
+            }
         };
         match imsg.msg {
             FusedToRaftd::Req { id, cred, op } => self.admit(request(id, cred, op)),
@@ -87,6 +81,8 @@ impl Client {
                 self.fenced.send_modify(|last| *last = number.max(*last));
             }
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
+            FusedToRaftd::Latencies(latencies) => self.set_latencies(latencies),
+            FusedToRaftd::DiskReads(reads) => self.set_disk_reads(reads),
         }
     }
 
@@ -167,6 +163,23 @@ impl Client {
         attr
     }
 
+    /// Builds the final reply to request `id`, which then no longer counts as waiting.
+    pub(super) fn reply_msg(
+        &self,
+        id: ReqId,
+        index: u64,
+        result: FsResult,
+        dirs: Vec<Attr>,
+    ) -> RaftdToFused {
+        self.end_request(id);
+        RaftdToFused::Rep {
+            id,
+            index,
+            result,
+            dirs,
+        }
+    }
+
     /// Replies to request `id` with a result that is valid as of log index `index`.
     pub(super) fn reply(&self, id: ReqId, index: u64, result: FsResult) {
         self.reply_with(id, index, result, Bytes::new());
@@ -174,7 +187,7 @@ impl Client {
 
     /// Replies without urgency, to a request that the kernel already considers complete.
     pub(super) fn reply_soon(&self, id: ReqId, index: u64, result: FsResult) {
-        let reply = reply_msg(id, index, result, Vec::new());
+        let reply = self.reply_msg(id, index, result, Vec::new());
         self.control.send_soon(&reply);
     }
 
@@ -184,7 +197,7 @@ impl Client {
             Ok(FsRep::Data { .. }) => &self.bulk,
             _ => &self.control,
         };
-        channel.send(&reply_msg(id, index, result, Vec::new()), None, bulk);
+        channel.send(&self.reply_msg(id, index, result, Vec::new()), None, bulk);
     }
 
     /// Replies to a mutation of the directories `dirs`.  Their new attributes are included to save
@@ -195,6 +208,6 @@ impl Client {
             true => dirs.iter().filter_map(getattr).collect(),
             false => Vec::new(),
         };
-        self.push(&reply_msg(id, index, result, dirs));
+        self.push(&self.reply_msg(id, index, result, dirs));
     }
 }

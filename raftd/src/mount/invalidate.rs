@@ -111,10 +111,12 @@ impl Mounts {
     }
 
     /// Task: invalidates a `dirty` mount's caches each time the state grows older than `maxage`.
+    /// The search for slow requests shares its tick.
     pub(super) async fn watch_age(self: Arc<Self>) {
         let mut was_old: HashSet<MountId> = HashSet::new();
         loop {
             tick(AGE_INTERVAL).await;
+            self.check_slow_requests();
             for client in self.all() {
                 if self.dirty.staleness.is_within(client.conf.maxage) {
                     was_old.remove(&client.conf.id);

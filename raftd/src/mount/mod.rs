@@ -33,11 +33,13 @@
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
 //! | `invalidate` | cache invalidation and fences |
 //! | `lock`, `atime`, `low_space` | file locks; access times; writes when space is low |
+//! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
 
 mod atime;
 mod channel;
 mod client;
 mod invalidate;
+mod latency;
 mod lock;
 mod loss;
 mod low_space;
@@ -48,7 +50,9 @@ mod pace;
 mod pending;
 mod read;
 mod request;
+mod slow_log;
 mod speculate;
+mod waiting;
 mod write;
 
 use crate::env::clock::Instant;
@@ -70,11 +74,14 @@ use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
 use common::fs::{FsError, InodeNo};
 use common::msg::{ChannelKind, FsRep, RaftdToFused};
+use latency::LatencyQueries;
+pub use latency::MountStats;
 use loss::Losses;
 use low_space::LowSpace;
 use orphan::Orphans;
 use pace::Pace;
 use pending::PendingMutations;
+use slow_log::SlowLog;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -83,6 +90,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{watch, Notify};
+use waiting::Unanswered;
 use write::Mutation;
 
 type FsResult<T = FsRep> = Result<T, FsError>;
@@ -105,6 +113,7 @@ pub struct Mounts {
     pub quorum: watch::Receiver<bool>,
     /// The highest index that is applied, and whose invalidations have been pushed.
     pub applied: watch::Receiver<u64>,
+    pub slow_log: SlowLog,
     table: RwLock<BTreeMap<MountId, Arc<Client>>>,
     next_client_id: AtomicU64,
     last_fence: AtomicU64,
@@ -155,6 +164,8 @@ pub struct Client {
     backlog: Mutex<VecDeque<Mutation>>,
     backlogged: Notify,
     backlog_shrunk: Condvar,
+    unanswered: Unanswered,
+    latency_queries: LatencyQueries,
 }
 
 /// The handles of one inode in one mount.
@@ -191,6 +202,7 @@ impl Mounts {
             recovered,
             quorum,
             applied,
+            slow_log: SlowLog::default(),
             table: RwLock::new(BTreeMap::new()),
             next_client_id: AtomicU64::new(0),
             last_fence: AtomicU64::new(0),
@@ -262,6 +274,8 @@ impl Mounts {
             backlog: Mutex::default(),
             backlogged: Notify::new(),
             backlog_shrunk: Condvar::new(),
+            unanswered: Unanswered::default(),
+            latency_queries: LatencyQueries::default(),
         });
         let old = self.table.write().insert(id, client.clone());
         if let Some(old) = old {

@@ -16,7 +16,6 @@
 //!
 //! Handles are counted per mount and inode.  An unlinked inode stays while it has one (orphan.rs).
 
-use super::client::reply_msg;
 use super::read::lookup;
 use super::request::run_or_spawn;
 use super::{Client, FsResult};
@@ -77,20 +76,26 @@ impl Client {
         name: Vec<u8>,
         deadline: Instant,
     ) {
-        let passed = self.pass_barrier(&InodeSet::all(), deadline).await;
+        let passed = self.pass_barrier(id, &InodeSet::all(), deadline).await;
         // Read the index first: the state may be newer than it, never older.
         let index = self.applied();
         if let Err(e) = passed {
             return self.reply(id, index, Err(e));
         }
-        let found = self.lookup_pin(parent, &name, deadline).await;
+        let found = self.lookup_pin(id, parent, &name, deadline).await;
         let found = self.delay_stale(found, deadline).await;
         self.reply(id, index, found);
     }
 
     /// Looks up a name and counts a handle on its inode, which then survives an unlink until the
     /// open that follows.  Retries if it was unlinked before that, unless it is already open here.
-    async fn lookup_pin(&self, parent: InodeNo, name: &[u8], deadline: Instant) -> FsResult {
+    async fn lookup_pin(
+        &self,
+        id: ReqId,
+        parent: InodeNo,
+        name: &[u8],
+        deadline: Instant,
+    ) -> FsResult {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {
             let ino = lookup(&self.mounts.view(), parent, name)?.ino;
@@ -107,7 +112,7 @@ impl Client {
                 }
             }
             // From here on the inode stays, even if it is unlinked.
-            let waited = self.mounts.wait_pending(ino, deadline).await;
+            let waited = self.wait_pending(id, ino, deadline).await;
             let waited = waited.and_then(|()| self.check_age());
             let found = waited.and_then(|()| self.getattr_global(ino));
             if found.is_err() {
@@ -125,8 +130,8 @@ impl Client {
     pub(super) async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, until: Instant) {
         let ready = async {
             let ino = self.to_global_ino(ino)?;
-            self.pass_barrier(&InodeSet::of([ino]), until).await?;
-            self.mounts.wait_pending(ino, until).await?;
+            self.pass_barrier(id, &InodeSet::of([ino]), until).await?;
+            self.wait_pending(id, ino, until).await?;
             self.check_age().map(|()| ino)
         };
         let ino = match ready.await {
@@ -161,7 +166,7 @@ impl Client {
             // Writes are still unapplied.  Checksums that never match make fused read via raftd.
             Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
         };
-        let reply = reply_msg(id, index, Ok(FsRep::Opened { attr, sums }), Vec::new());
+        let reply = self.reply_msg(id, index, Ok(FsRep::Opened { attr, sums }), Vec::new());
         self.control.send(&reply, fd, Bytes::new());
     }
 

@@ -15,10 +15,11 @@
 //! Tracks, per inode, the mutations that are accepted but not yet applied, so that later requests
 //! on this node can wait for them (read your writes).
 
-use super::Mounts;
+use super::{Client, FsResult, Mounts};
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::inode;
-use common::fs::{Attr, FsError, InodeNo};
+use common::ctl::Wait;
+use common::fs::{Attr, FsError, InodeNo, ReqId};
 use std::collections::HashSet;
 use tokio::sync::watch;
 
@@ -31,6 +32,19 @@ pub(super) struct PendingMutations {
     resolved: watch::Sender<u64>,
     /// The attributes that the inode will have after all of them.
     attr: Option<Attr>,
+}
+
+impl Client {
+    /// Waits for the pending mutations of `ino`, as a step of request `id`.
+    pub(super) async fn wait_pending(
+        &self,
+        id: ReqId,
+        ino: InodeNo,
+        until: Instant,
+    ) -> FsResult<()> {
+        let pending = self.mounts.wait_pending(ino, until);
+        self.in_step(id, Wait::Commit, pending).await
+    }
 }
 
 impl Mounts {

@@ -28,6 +28,7 @@ use crate::meta::View;
 use crate::store::read_error::fs_error;
 use bytes::Bytes;
 use common::checksum::{encode, BAD, UNKNOWN};
+use common::ctl::Wait;
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
 use common::log_warn;
 use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
@@ -65,7 +66,7 @@ impl Client {
         }
         let client = self.clone();
         run_or_spawn(async move {
-            match client.pass_barrier(&InodeSet::all(), deadline).await {
+            match client.pass_barrier(id, &InodeSet::all(), deadline).await {
                 Ok(()) => client.read_when_ready(id, op, deadline),
                 Err(e) => client.reply(id, 0, Err(e)),
             }
@@ -79,7 +80,7 @@ impl Client {
         };
         let client = self.clone();
         run_or_spawn(async move {
-            match client.mounts.wait_pending(ino, deadline).await {
+            match client.wait_pending(id, ino, deadline).await {
                 Ok(()) => client.reply_to_read(id, op, deadline),
                 Err(e) => client.reply(id, 0, Err(e)),
             }
@@ -194,12 +195,14 @@ impl Client {
             let store = &client.mounts.store;
             // A write may have been acknowledged, but not applied, since the first attempt.
             if let Some(ino) = client.pending_inode(&op) {
-                let _ = client.mounts.wait_pending(ino, deadline).await;
+                let _ = client.wait_pending(id, ino, deadline).await;
             }
             let mut bulk = Bytes::new();
             let (index, answer) = loop {
                 let repaired = store.damage.repaired.notified();
-                let between = store.between_entries().await;
+                let between = client
+                    .in_step(id, Wait::Apply, store.between_entries())
+                    .await;
                 let index = client.applied();
                 if let Some(answer) = client.contents(&op, &mut bulk) {
                     break (index, answer);
@@ -208,6 +211,7 @@ impl Client {
                     client.report_damage(&op);
                 }
                 drop(between);
+                client.set_step(id, Wait::Repair);
                 if timeout_at(deadline, repaired).await.is_err() {
                     break (index, Err(FsError::Io));
                 }
@@ -284,7 +288,9 @@ impl Client {
     fn lookup_after_barrier(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let client = self.clone();
         run_or_spawn(async move {
-            let waited = client.pass_barrier(&client.inodes_of(&op), deadline).await;
+            let waited = client
+                .pass_barrier(id, &client.inodes_of(&op), deadline)
+                .await;
             let index = client.applied();
             let found = match (waited, &op) {
                 (Ok(()), FsOp::Lookup { parent, name }) => client.lookup(*parent, name),

@@ -23,6 +23,7 @@ use crate::env::task::spawn;
 use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;
 use bytes::Bytes;
+use common::ctl::Wait;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{ChannelKind, FsOp};
 use futures_util::FutureExt;
@@ -99,7 +100,7 @@ impl Client {
         let client = self.clone();
         run_or_spawn(async move {
             let scope = client.inodes_of(&request.op);
-            match client.pass_barrier(&scope, deadline).await {
+            match client.pass_barrier(request.id, &scope, deadline).await {
                 Ok(()) if client.moved.load(Ordering::SeqCst) > seen => {
                     client.reply(request.id, 0, Err(FsError::Moved));
                 }
@@ -189,7 +190,12 @@ impl Client {
     /// them, and every directory rename, that any node has acknowledged.  That can require
     /// recalling other nodes' write delegations.  It is skipped if the mount accepts stale data
     /// (`dirty`), or if this node has the delegation itself (`is_latest`).
-    pub(super) async fn pass_barrier(&self, scope: &InodeSet, deadline: Instant) -> FsResult<()> {
+    pub(super) async fn pass_barrier(
+        &self,
+        id: ReqId,
+        scope: &InodeSet,
+        deadline: Instant,
+    ) -> FsResult<()> {
         if self.conf.dirty {
             return Ok(());
         }
@@ -200,8 +206,10 @@ impl Client {
             return Ok(());
         }
         let (barrier, delegations) = (&self.mounts.read_barrier, &self.mounts.delegations);
-        barrier.wait_for_inodes(scope, deadline).await?;
-        delegations.recall_others(scope, deadline).await?;
+        let passed = barrier.wait_for_inodes(scope, deadline);
+        self.in_step(id, Wait::Barrier, passed).await?;
+        let recalled = delegations.recall_others(scope, deadline);
+        self.in_step(id, Wait::Delegation(None), recalled).await?;
         self.mounts.wait_reinstated(deadline).await
     }
 

@@ -29,6 +29,7 @@ use crate::session::delegation::RecallKind;
 use crate::store::indirect;
 use crate::util::MutexGuard;
 use bytes::Bytes;
+use common::ctl::Wait;
 use common::fs::{Cred, FsError, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
@@ -96,6 +97,7 @@ impl Client {
         if conflicts.is_empty() {
             return self.mutate_ordered(request, waits);
         }
+        self.set_step(id, Wait::Delegation(None));
         let client = self.clone();
         spawn(async move {
             let delegations = &client.mounts.delegations;
@@ -133,6 +135,7 @@ impl Client {
         match permit {
             Some(permit) => self.propose_mutation(mutation, permit),
             None => {
+                self.set_step(mutation.request.id, Wait::Window);
                 self.mounts.delegations.enters_backlog();
                 backlog.push_back(mutation);
                 self.backlogged.notify_one();
@@ -248,6 +251,7 @@ impl Client {
         let client = self.clone();
         let (request, awaited) = (mutation.request, mutation.awaited);
         let (id, op, deadline) = (request.id, request.op, request.deadline);
+        self.set_step(id, Wait::Commit);
         let rest = Remainder::of(&op);
         let dirs = op.dirs();
         let creates = op.entry().filter(|_| self.conf.ahead && op.creates());

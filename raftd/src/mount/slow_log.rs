@@ -1,0 +1,129 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The log of slow requests, with its limit on the number of lines.
+//!
+//! Lines are queued and written at the next tick, because apply answers requests and must not wait
+//! for syslog.
+
+use crate::env::clock::Instant;
+use crate::metrics::{Number, SLOW_REQUESTS};
+use crate::util::Mutex;
+use common::ctl::CtlRequest;
+use common::log_warnx;
+use std::time::Duration;
+
+/// The most requests that are logged in one `PERIOD`.
+const LINES_MAX: u64 = 10;
+const PERIOD: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub struct SlowLog {
+    /// A request that takes this many milliseconds is slow; 0 turns the log off.
+    limit: Number,
+    lines: Mutex<Lines>,
+}
+
+#[derive(Default)]
+struct Lines {
+    queued: Vec<String>,
+    /// When the present period began, with its first line, and the lines offered since.
+    began: Option<Instant>,
+    offered: u64,
+}
+
+impl Lines {
+    fn add(&mut self, now: Instant, line: impl FnOnce() -> String) {
+        self.began.get_or_insert(now);
+        self.offered += 1;
+        if self.offered <= LINES_MAX {
+            self.queued.push(line());
+        }
+    }
+
+    fn end_period(&mut self) {
+        self.began = None;
+        let omitted = std::mem::take(&mut self.offered).saturating_sub(LINES_MAX);
+        if omitted > 0 {
+            let line = format!("slow requests: {omitted} more messages omitted");
+            self.queued.push(line);
+        }
+    }
+
+    fn take(&mut self, now: Instant) -> Vec<String> {
+        if self.began.is_some_and(|at| now >= at + PERIOD) {
+            self.end_period();
+        }
+        std::mem::take(&mut self.queued)
+    }
+}
+
+impl SlowLog {
+    /// Applies `log slow`.  A change begins a new period, so that it takes effect at once.
+    pub fn set_limit(&self, limit: Duration) {
+        let millis = limit.as_millis() as u64;
+        if millis != self.limit.get() {
+            self.lines.lock().end_period();
+            self.limit.set(millis);
+        }
+    }
+
+    pub(super) fn limit(&self) -> Option<Duration> {
+        let millis = self.limit.get();
+        (millis > 0).then(|| Duration::from_millis(millis))
+    }
+
+    pub(super) fn finished(&self, request: CtlRequest) {
+        SLOW_REQUESTS.add(1);
+        self.add(request, "waited");
+    }
+
+    pub(super) fn unfinished(&self, request: CtlRequest) {
+        self.add(request, "unfinished, has waited");
+    }
+
+    fn add(&self, request: CtlRequest, state: &str) {
+        self.lines.lock().add(Instant::now(), || {
+            let (mount, operation, ino) = (request.mount, request.operation, request.ino);
+            let uid = request.uid.map(|uid| format!(", uid {uid}"));
+            let (uid, millis, wait) = (uid.unwrap_or_default(), request.millis, request.wait);
+            let what = format!("{operation}, inode {ino}{uid}");
+            format!("mount {mount}: slow request: {what}: {state} {millis} ms for {wait}")
+        });
+    }
+
+    pub(super) fn write(&self) {
+        let lines = self.lines.lock().take(Instant::now());
+        for line in lines {
+            log_warnx!("{line}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ten_lines_a_minute_and_then_a_count() {
+        let (mut lines, start) = (Lines::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        (0..25).for_each(|n| lines.add(at(n), || n.to_string()));
+        assert_eq!(lines.take(at(59)).concat(), "0123456789");
+        let count = "slow requests: 15 more messages omitted";
+        assert_eq!(lines.take(at(60)), [count]);
+        lines.add(at(61), || "next".into());
+        assert_eq!(lines.take(at(200)), ["next"]);
+    }
+}

@@ -1,0 +1,311 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The unanswered requests of each mount, and what they wait for.
+//!
+//! A request records only the step that it has reached.  What holds that step up, such as an
+//! election or the local disk, is worked out when somebody looks: dfsctl show requests, or the
+//! tick that finds slow requests.
+
+use super::{Client, Mounts};
+use crate::env::clock::Instant;
+use crate::util::Mutex;
+use common::ctl::{CtlRequest, Wait};
+use common::fs::{InodeNo, ReqId};
+use common::msg::{DiskRead, FsOp, DISK_READS_MAX, DISK_READ_INTERVAL};
+use std::collections::VecDeque;
+use std::future::{poll_fn, Future};
+use std::pin::pin;
+use std::time::Duration;
+
+/// Consecutive requests go to different shards, so that threads rarely meet at a lock.
+const SHARDS: usize = 32;
+/// The most requests that dfsctl shows.
+const SHOWN_MAX: usize = 1000;
+
+/// The unanswered requests of one mount.
+#[derive(Default)]
+pub(super) struct Unanswered {
+    /// Each in the order of arrival.
+    shards: [Mutex<VecDeque<Entry>>; SHARDS],
+    /// The reads of backing files that fused has reported as unfinished.
+    disk_reads: Mutex<VecDeque<Entry>>,
+}
+
+#[derive(Clone, Copy)]
+struct Entry {
+    id: ReqId,
+    operation: &'static str,
+    ino: InodeNo,
+    uid: Option<u32>,
+    since: Instant,
+    step: Wait,
+    /// The cause that most ticks have found, and its lead over the others (a majority vote).
+    usual: Option<(Wait, u32)>,
+    /// It has been logged as still waiting.
+    is_logged: bool,
+}
+
+/// What the requests of this node would wait for now, in each of the steps that need the cluster.
+struct Causes {
+    is_recovered: bool,
+    barrier: Wait,
+    recall: Wait,
+    commit: Wait,
+}
+
+impl Causes {
+    fn of(&self, step: Wait) -> Wait {
+        match step {
+            Wait::Lock => step,
+            _ if !self.is_recovered => Wait::Recovery,
+            Wait::Barrier => self.barrier,
+            Wait::Delegation(_) => self.recall,
+            Wait::Commit => self.commit,
+            _ => step,
+        }
+    }
+}
+
+impl Entry {
+    fn new(id: ReqId, (operation, ino): (&'static str, InodeNo), step: Wait) -> Entry {
+        Entry {
+            id,
+            operation,
+            ino,
+            uid: None,
+            since: Instant::now(),
+            step,
+            usual: None,
+            is_logged: false,
+        }
+    }
+
+    fn vote(&mut self, cause: Wait) {
+        self.usual = Some(match self.usual {
+            Some((usual, lead)) if usual == cause => (usual, lead.saturating_add(1)),
+            Some((usual, lead)) if lead > 0 => (usual, lead - 1),
+            _ => (cause, 1),
+        });
+    }
+
+    /// Whether it has waited for `limit` at least, other than for a file lock.
+    fn exceeds(&self, limit: Duration) -> bool {
+        self.step != Wait::Lock && self.since.elapsed() >= limit
+    }
+}
+
+impl Unanswered {
+    fn shard(&self, id: ReqId) -> &Mutex<VecDeque<Entry>> {
+        &self.shards[id.0 as usize % SHARDS]
+    }
+
+    fn for_each(&self, mut visit: impl FnMut(&mut Entry)) {
+        for shard in self.shards.iter().chain([&self.disk_reads]) {
+            shard.lock().iter_mut().for_each(&mut visit);
+        }
+    }
+}
+
+/// The name of an operation for the operator, and its inode.  None if it gets no reply.
+fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
+    Some(match *op {
+        FsOp::Lookup { parent, .. } | FsOp::LookupPin { parent, .. } => ("lookup", parent),
+        FsOp::Walk { dir, .. } => ("lookup", dir),
+        FsOp::Getattr { ino } | FsOp::LastByte { ino } => ("getattr", ino),
+        FsOp::Setattr { ino, .. } => ("setattr", ino),
+        FsOp::Readlink { ino } => ("readlink", ino),
+        FsOp::Create { parent, .. } => ("create", parent),
+        FsOp::Mknod { parent, .. } => ("mknod", parent),
+        FsOp::Mkdir { parent, .. } => ("mkdir", parent),
+        FsOp::Symlink { parent, .. } => ("symlink", parent),
+        FsOp::Link { parent, .. } => ("link", parent),
+        FsOp::Unlink { parent, .. } => ("unlink", parent),
+        FsOp::Rmdir { parent, .. } => ("rmdir", parent),
+        FsOp::Rename { parent, .. } => ("rename", parent),
+        FsOp::Open { ino, .. } => ("open", ino),
+        FsOp::Read { ino, .. } | FsOp::Checksums { ino, .. } => ("read", ino),
+        FsOp::Write { ino, .. } => ("write", ino),
+        FsOp::WaitPending { ino } => ("flush", ino),
+        FsOp::Close { ino } => ("close", ino),
+        FsOp::Fsync { ino } => ("fsync", ino),
+        FsOp::Readdir { ino, .. } => ("readdir", ino),
+        FsOp::Statfs => ("statfs", InodeNo::ROOT),
+        FsOp::Getxattr { ino, .. } => ("getxattr", ino),
+        FsOp::Listxattr { ino } => ("listxattr", ino),
+        FsOp::Setxattr { ino, .. } => ("setxattr", ino),
+        FsOp::Removexattr { ino, .. } => ("removexattr", ino),
+        FsOp::Fallocate { ino, .. } => ("fallocate", ino),
+        FsOp::Seek { ino, .. } => ("seek", ino),
+        FsOp::Lock { ino, .. } => ("lock", ino),
+        FsOp::Unlock { ino, .. } => ("unlock", ino),
+        FsOp::TestLock { ino, .. } => ("testlock", ino),
+        FsOp::Release { .. } | FsOp::Accessed { .. } => return None,
+    })
+}
+
+impl Client {
+    /// Records the arrival of a request.
+    pub(super) fn begin_request(&self, id: ReqId, uid: u32, op: &FsOp) {
+        let Some(description) = describe(op) else {
+            return;
+        };
+        let step = match op {
+            FsOp::Lock { wait: true, .. } => Wait::Lock,
+            FsOp::TestLock { .. } => Wait::Barrier,
+            _ if op.is_read_only() => Wait::Disk,
+            _ => Wait::Commit,
+        };
+        let has_caller = !matches!(
+            op,
+            FsOp::WaitPending { .. } | FsOp::LastByte { .. } | FsOp::Unlock { .. }
+        );
+        let mut entry = Entry::new(id, description, step);
+        entry.uid = has_caller.then_some(uid);
+        self.unanswered.shard(id).lock().push_back(entry);
+    }
+
+    /// Records the step that a request has reached.
+    pub(super) fn set_step(&self, id: ReqId, step: Wait) {
+        let mut shard = self.unanswered.shard(id).lock();
+        if let Some(entry) = shard.iter_mut().rfind(|entry| entry.id == id) {
+            entry.step = step;
+        }
+    }
+
+    /// Runs `work`, and records it as the step of request `id` if it has to wait.
+    pub(super) async fn in_step<F: Future>(&self, id: ReqId, step: Wait, work: F) -> F::Output {
+        let (mut work, mut step) = (pin!(work), Some(step));
+        poll_fn(|cx| {
+            let polled = work.as_mut().poll(cx);
+            if let Some(step) = step.take_if(|_| polled.is_pending()) {
+                self.set_step(id, step);
+            }
+            polled
+        })
+        .await
+    }
+
+    /// Records that a request is being answered.
+    pub(super) fn end_request(&self, id: ReqId) {
+        let mut shard = self.unanswered.shard(id).lock();
+        let at = shard.iter().position(|entry| entry.id == id);
+        let entry = at.and_then(|at| shard.remove(at));
+        drop(shard);
+        if let Some(entry) = entry {
+            self.note_if_slow(&entry);
+        }
+    }
+
+    /// Replaces the list of the reads that fused is serving from backing files.
+    pub(super) fn set_disk_reads(&self, mut reads: Vec<DiskRead>) {
+        reads.truncate(DISK_READS_MAX);
+        let mut entries = self.unanswered.disk_reads.lock();
+        let mut ended = std::mem::take(&mut *entries);
+        for read in reads {
+            let id = ReqId(read.number);
+            let known = ended.iter().position(|entry| entry.id == id);
+            entries.push_back(known.and_then(|at| ended.remove(at)).unwrap_or_else(|| {
+                let mut entry = Entry::new(id, ("read", read.ino), Wait::Disk);
+                let began = entry.since.checked_sub(DISK_READ_INTERVAL);
+                (entry.uid, entry.since) = (Some(read.uid), began.unwrap_or(entry.since));
+                entry
+            }));
+        }
+        drop(entries);
+        ended.iter().for_each(|entry| self.note_if_slow(entry));
+    }
+
+    /// Passes a finished request to the log if it was slow.
+    fn note_if_slow(&self, entry: &Entry) {
+        let log = &self.mounts.slow_log;
+        if log.limit().is_some_and(|limit| entry.exceeds(limit)) {
+            let cause = entry.usual.map_or(entry.step, |(usual, _)| usual);
+            log.finished(self.show_request(entry, cause));
+        }
+    }
+
+    fn show_request(&self, entry: &Entry, wait: Wait) -> CtlRequest {
+        CtlRequest {
+            mount: self.conf.point.to_string_lossy().into_owned(),
+            operation: entry.operation.into(),
+            ino: entry.ino,
+            uid: entry.uid,
+            wait,
+            millis: entry.since.elapsed().as_millis() as u64,
+        }
+    }
+
+    /// The number of unanswered requests.
+    pub(super) fn unanswered_count(&self) -> usize {
+        let mut count = 0;
+        self.unanswered.for_each(|_| count += 1);
+        count
+    }
+}
+
+impl Mounts {
+    /// Reads no metadata, so that a stalled apply or disk cannot block it.
+    fn causes(&self) -> Causes {
+        let (applied, flushed) = (*self.applied.borrow(), *self.store.log().flushed().borrow());
+        let is_behind = self.read_barrier.committed() > applied;
+        let general = match self.read_barrier.leader() {
+            _ if !*self.quorum.borrow() => Some(Wait::Quorum),
+            None => Some(Wait::Election),
+            _ if is_behind && flushed <= applied => Some(Wait::Flush),
+            _ => is_behind.then_some(Wait::Apply),
+        };
+        let holder = self.delegations.awaited_holder();
+        let recall = holder.map(|node| Wait::Delegation(Some(node)));
+        let blocker = recall.filter(|_| self.proposer.is_blocked());
+        Causes {
+            is_recovered: *self.recovered.borrow(),
+            barrier: general.unwrap_or(Wait::Barrier),
+            recall: recall.or(general).unwrap_or(Wait::Delegation(None)),
+            commit: blocker.or(general).unwrap_or(Wait::Commit),
+        }
+    }
+
+    /// The oldest unanswered requests of all mounts, oldest first, and the number of the others.
+    pub fn show_requests(&self) -> (Vec<CtlRequest>, u64) {
+        let (clients, causes, mut all) = (self.all(), self.causes(), Vec::new());
+        for client in &clients {
+            client.unanswered.for_each(|e| all.push((client, *e)));
+        }
+        all.sort_by_key(|(_, entry)| entry.since);
+        let omitted = all.len().saturating_sub(SHOWN_MAX) as u64;
+        let shown = all.iter().take(SHOWN_MAX);
+        let shown = shown.map(|(client, entry)| client.show_request(entry, causes.of(entry.step)));
+        (shown.collect(), omitted)
+    }
+
+    /// Called several times a second.  Samples what each request waits for, and writes the log of
+    /// slow requests.  One that has waited for twice the limit may never finish, so it is logged.
+    pub(super) fn check_slow_requests(&self) {
+        if let Some(limit) = self.slow_log.limit() {
+            let causes = self.causes();
+            for client in self.all() {
+                client.unanswered.for_each(|entry| {
+                    let cause = causes.of(entry.step);
+                    entry.vote(cause);
+                    if !entry.is_logged && entry.exceeds(2 * limit) {
+                        entry.is_logged = true;
+                        self.slow_log.unfinished(client.show_request(entry, cause));
+                    }
+                });
+            }
+        }
+        self.slow_log.write();
+    }
+}
