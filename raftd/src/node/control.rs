@@ -175,6 +175,12 @@ impl Control {
             CtlReq::ShowSync => records(local.show_resyncs().await, CtlRep::Sync),
             CtlReq::ShowDiscovery => records(self.discovery.query().await, CtlRep::Source),
             CtlReq::ShowRecoveries => records(local.show_recoveries(), CtlRep::Recovery),
+            CtlReq::ShowMetrics => records(local.show_metrics().await, CtlRep::Metric),
+            CtlReq::ShowRequests => {
+                let (requests, omitted) = local.mounts.show_requests();
+                let requests = requests.into_iter().map(CtlRep::Request);
+                requests.chain([CtlRep::Omitted(omitted)]).collect()
+            }
             CtlReq::ShowQuota(path) => {
                 let quotas = local.show_quotas(path.as_deref()).await;
                 records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)

@@ -21,11 +21,14 @@
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
+//! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `parent`, `socket` | the channel to the parent process; waiting for imsg sockets |
 
 mod applied;
 pub mod control;
+mod metrics;
 pub mod parent;
+mod prometheus;
 mod rpc;
 mod socket;
 mod start;
@@ -67,6 +70,7 @@ pub struct Node {
     stopping: AtomicBool,
     resync_progress: Progress,
     differences: Arc<verify::Differences>,
+    collectors: metrics::Collectors,
 }
 
 impl Node {
@@ -83,6 +87,7 @@ impl Node {
     pub fn reconf(&self, mut conf: Conf) {
         self.consensus.peers.reconf(&conf.peers);
         self.mounts.clear_loss_alarm();
+        self.mounts.slow_log.set_limit(conf.log_slow);
         let me = &self.consensus.peers.me;
         (conf.cluster, conf.node) = (me.cluster.clone(), me.node);
         if let Err(e) = self.consensus.store.check_conf(&conf) {

@@ -146,6 +146,7 @@ impl Node {
         spawn(locks.watch());
         let expire = expiry::expire(raft.clone(), leases.clone(), liveness.clone());
         spawn(expire);
+        mounts.slow_log.set_limit(conf.log_slow);
         mounts.start();
         let conf = watch::Sender::new(conf);
         let node = Arc::new(Node {
@@ -166,6 +167,7 @@ impl Node {
             stopping: AtomicBool::new(false),
             resync_progress: Progress::default(),
             differences: Arc::default(),
+            collectors: Default::default(),
         });
         node.consensus.peers.set_unhealthy(is_resyncing);
         node.start_tasks(is_resyncing);
@@ -191,6 +193,7 @@ impl Node {
             spawn(verify::recheck(consensus(), self.differences.clone()));
         }
         spawn(self.clone().watch_leader());
+        spawn(self.clone().count_elections());
     }
 
     /// Listens on the peer port at once, but serves it and stands for election only one leader

@@ -16,7 +16,7 @@
 
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
-    CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
+    CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
 };
 use common::fatal;
 use common::imsg::{ImsgError, Imsgbuf};
@@ -51,6 +51,11 @@ pub struct Records {
     pub syncs: Vec<CtlSync>,
     pub recoveries: Vec<CtlRecovery>,
     pub sources: Vec<CtlSource>,
+    /// Lines of Prometheus text.
+    pub metrics: Vec<String>,
+    pub requests: Vec<CtlRequest>,
+    /// The number of records that raftd has left out.
+    pub omitted: u64,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -93,6 +98,9 @@ pub fn request(
             CtlRep::Sync(sync) => records.syncs.push(sync),
             CtlRep::Source(source) => records.sources.push(source),
             CtlRep::Recovery(recovery) => records.recoveries.push(recovery),
+            CtlRep::Metric(line) => records.metrics.push(line),
+            CtlRep::Request(request) => records.requests.push(request),
+            CtlRep::Omitted(count) => records.omitted = count,
             CtlRep::Token(token) => return Ok(Reply::Token(token)),
             CtlRep::Error(e) => return Ok(Reply::Error(e)),
             // Only dfsctl lock gets these, and it reads them itself.

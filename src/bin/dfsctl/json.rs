@@ -17,8 +17,8 @@
 use crate::client::Records;
 use crate::output::limit;
 use common::ctl::{
-    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
-    CtlSync, PeerState, Role,
+    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
+    CtlSummary, CtlSync, PeerState, Role,
 };
 use common::fs::NodeId;
 use common::text::is_unprintable;
@@ -35,6 +35,10 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowSync => o.list("syncs", &records.syncs, sync),
         CtlReq::ShowRecoveries => o.list("recoveries", &records.recoveries, recovery),
         CtlReq::ShowDiscovery => o.list("sources", &records.sources, source),
+        CtlReq::ShowRequests => {
+            o.list("requests", &records.requests, request);
+            o.plain("omitted", records.omitted);
+        }
         CtlReq::ShowLog => records.log.iter().for_each(|l| log(o, l)),
         _ => {
             records.summary.iter().for_each(|s| summary(o, s));
@@ -72,6 +76,16 @@ fn lock(o: &mut Object, l: &CtlLock) {
     o.plain("start", l.range.start);
     o.plain("end", l.range.end);
     o.plain("held", l.held);
+}
+
+fn request(o: &mut Object, r: &CtlRequest) {
+    o.string("mount", &r.mount);
+    o.string("operation", &r.operation);
+    o.plain("inode", r.ino);
+    o.nullable("uid", r.uid);
+    o.plain("seconds", r.millis as f64 / 1e3);
+    o.string("waits_for", &r.wait.name());
+    o.nullable("node", r.wait.node());
 }
 
 fn summary(o: &mut Object, s: &CtlSummary) {

@@ -90,6 +90,9 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if as_json && req == CtlReq::ShowMetrics {
+        fatalx!("show metrics: has no JSON form: omit -j");
+    }
     // A token is a secret, and error messages get copied.
     let words = match req {
         CtlReq::Join { .. } => "join".into(),

@@ -18,8 +18,8 @@
 use crate::client::Records;
 use common::conf::DEFAULTS;
 use common::ctl::{
-    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
-    CtlSync, CtlVerified, MemberRole, Role,
+    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
+    CtlSummary, CtlSync, CtlVerified, MemberRole, Role,
 };
 use common::fatal;
 use common::fs::NodeId;
@@ -45,6 +45,11 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowSync => table(SYNCS, &records.syncs),
         CtlReq::ShowRecoveries => recoveries(&records.recoveries),
         CtlReq::ShowDiscovery => records.sources.iter().map(source).collect(),
+        CtlReq::ShowMetrics => records.metrics.iter().map(|l| visible(l) + "\n").collect(),
+        CtlReq::ShowRequests => match records.omitted {
+            0 => table(REQUESTS, &records.requests),
+            n => table(REQUESTS, &records.requests) + &format!("and {n} more\n"),
+        },
         _ => {
             let mut out = records.summary.as_ref().map(summary).unwrap_or_default();
             out += &table(PEERS, &records.peers);
@@ -190,6 +195,17 @@ const LOCKS: &[Column<CtlLock>] = &[
     ("State", Left(0), |l| {
         if l.held { "held" } else { "waits" }.into()
     }),
+];
+
+const REQUESTS: &[Column<CtlRequest>] = &[
+    ("Mount", Left(20), |r| visible(&r.mount)),
+    ("Operation", Left(11), |r| visible(&r.operation)),
+    ("Inode", Right(10), |r| r.ino.to_string()),
+    ("Uid", Right(6), |r| or_dash(r.uid)),
+    ("Seconds", Right(8), |r| {
+        format!("{:.3}", r.millis as f64 / 1e3)
+    }),
+    ("Waits for", Left(0), |r| r.wait.to_string()),
 ];
 
 /// Describes in one line the progress of copying all data to a node.

@@ -135,6 +135,11 @@ const SHOW: Table = &[
         keyword("recoveries", "list past uses of recover", Send(CtlReq::ShowRecoveries)),
         keyword("sync", "show the progress of resyncs", Send(CtlReq::ShowSync)),
     ],
+    // Not released yet.
+    &[
+        keyword("metrics", "print metrics for Prometheus", Send(CtlReq::ShowMetrics)),
+        keyword("requests", "list the requests that wait", Send(CtlReq::ShowRequests)),
+    ],
 ];
 
 fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
