@@ -1,0 +1,138 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# metricswait.sh: dfsctl show requests and the log of slow requests say what a request waits for.
+
+# shellcheck source=regress/lib.sh
+. "$(dirname "$0")/../lib.sh"
+[ "$(uname -s)" = Linux ] || skip "needs file locks and strace"
+cluster_up 3 -o "ahead yes" -g "log slow 0"
+
+lockers $((4 * LIMIT)) <<'END' || fail "see above"
+def log_slow(n, millis):
+    conf = f"{CLUSTER}/n{n}/conf"
+    put(conf, re.sub(rb"log slow \d+", b"log slow %d" % millis, get(conf)), os.O_TRUNC)
+    subprocess.check_output(dfsctl(n, "reload"))
+
+def logged(n, pattern):
+    return re.findall(pattern, get(f"{CLUSTER}/n{n}/log").decode())
+
+def requests(n):
+    time.sleep(0.02)
+    return json.loads(subprocess.check_output(dfsctl(n, "-j", "show", "requests")))["requests"]
+
+def waits(n, **want):
+    return [r for r in requests(n) if want.items() <= r.items()]
+
+def as_nobody(*command):
+    return subprocess.Popen(command, user=65534, stdout=subprocess.DEVNULL)
+
+def transfer(n):
+    eventually(lambda: subprocess.run(dfsctl(n, "transfer", str(n)), capture_output=True).returncode == 0)
+
+os.chmod(A, 0o777)
+put(f"{A}/secret-name", os.urandom(8192))
+ino = os.stat(f"{A}/secret-name").st_ino
+
+# A wait for a lock is shown, but it is not slow.
+holder = os.open(f"{A}/secret-name", os.O_RDWR)
+fcntl.flock(holder, fcntl.LOCK_EX)
+waiter = as_nobody("flock", f"{B}/secret-name", "true")
+eventually(lambda: waits(2, mount=B, operation="lock", inode=ino, uid=65534, waits_for="lock", node=None))
+table = subprocess.check_output(dfsctl(2, "show", "requests"), text=True)
+check(re.search(rf"^{B} +lock +{ino} +65534 +\d+\.\d{{3}}  lock$", table, re.MULTILINE), table)
+log_slow(2, 300)
+eventually(lambda: waits(2, operation="lock")[0]["seconds"] > 1)
+os.close(holder)
+same(waiter.wait(), 0)
+eventually(lambda: not requests(2))
+
+# A read of a backing file, which raftd does not see.
+log_slow(2, 301)
+fused = re.search(rb"fused\D*(\d+)", pids_of(2))[1].decode()
+strace = subprocess.Popen(["strace", "-f", "-o", "/dev/null", "-p", fused, "-e", "trace=pread64,preadv2",
+                           "-e", "inject=pread64,preadv2:delay_enter=2000000"], stderr=subprocess.PIPE)
+try:
+    check(b"attached" in strace.stderr.readline(), "strace")
+    reader = as_nobody("dd", f"if={B}/secret-name", "iflag=direct", "bs=4k", "count=1", "status=none")
+    eventually(lambda: waits(2, operation="read", inode=ino, uid=65534, waits_for="disk"))
+    same(reader.wait(), 0)
+finally:
+    strace.terminate()
+    strace.wait()
+eventually(lambda: logged(2, rf"mount {B}: slow request: read, inode {ino}, uid 65534: waited \d+ ms for disk\n"))
+eventually(lambda: not requests(2))
+same(logged(2, "slow request: lock"), [])
+
+# The holder of a delegation hangs.  It may just have returned the delegation.
+def holder_is_named(attempt):
+    transfer(3)
+    log_slow(2, 310 + attempt)
+    filler = Filler(f"{A}/tree{attempt}")
+    ctl("pause", 1)
+    try:
+        maker, named = subprocess.Popen(["mkdir", f"{B}/tree{attempt}/other"]), []
+        while maker.poll() is None and not named:
+            named = waits(2, uid=0, waits_for="delegation", node=1)
+        same(maker.wait(), 0)
+    finally:
+        ctl("resume", 1)
+    filler.stop()
+    return named
+check(any(map(holder_is_named, range(3))), "the holder is not named")
+eventually(lambda: logged(2, r"uid 0: waited \d+ ms for delegation of node 1\n"))
+
+# Without a majority a request is logged while it still waits.
+ctl("wait", 1)
+fd = os.open(f"{C}/secret-name", os.O_RDWR)
+transfer(3)
+log_slow(3, 200)
+ctl("pause", 1, 2)
+try:
+    changer = threading.Thread(target=os.fchmod, args=(fd, 0o600))
+    changer.start()
+    eventually(lambda: logged(3, rf"setattr, inode {ino}, uid 0: unfinished, has waited \d+ ms for (commit|election)\n"))
+    check(waits(3, operation="setattr", inode=ino))
+finally:
+    ctl("resume", 1, 2)
+changer.join()
+os.close(fd)
+ctl("wait", 1, 2, 3)
+
+# Ten lines, and then a count.  A new limit ends the minute early.
+same(logged(1, "slow request"), [], "the log is off")
+for n in range(25):
+    put(f"{A}/file{n}", b"")
+fds = [os.open(f"{A}/file{n}", os.O_RDWR) for n in range(25)]
+log_slow(1, 1)
+ctl("pause", 2, 3)
+try:
+    changers = [threading.Thread(target=os.fchmod, args=(fd, 0o600)) for fd in fds]
+    for changer in changers:
+        changer.start()
+    eventually(lambda: sum(r["seconds"] > 0.01 for r in waits(1, operation="setattr")) == 25)
+finally:
+    ctl("resume", 2, 3)
+for changer in changers:
+    changer.join()
+log_slow(1, 0)
+eventually(lambda: logged(1, r"slow requests: \d+ more messages omitted"))
+same(len(logged(1, "slow request:")), 10)
+check(int(logged(1, r"(\d+) more messages")[0]) >= 15)
+
+for n in (1, 2, 3):
+    same(logged(n, "slow.*secret-name"), [])
+    eventually(lambda: not requests(n), n)
+END
