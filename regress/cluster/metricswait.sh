@@ -42,6 +42,22 @@ def as_nobody(*command):
 def transfer(n):
     eventually(lambda: subprocess.run(dfsctl(n, "transfer", str(n)), capture_output=True).returncode == 0)
 
+def changers(paths):
+    """Opens each file in a thread, which changes its mode once the returned event is set."""
+    opened, go = threading.Barrier(len(paths) + 1), threading.Event()
+    def change(path):
+        # A child process must not inherit the file: its close would wait too.
+        same(libc.unshare(CLONE_FILES), 0)
+        fd = os.open(path, os.O_RDWR)
+        opened.wait()
+        go.wait()
+        os.fchmod(fd, 0o600)
+    threads = [threading.Thread(target=change, args=(path,)) for path in paths]
+    for thread in threads:
+        thread.start()
+    opened.wait()
+    return go, threads
+
 os.chmod(A, 0o777)
 put(f"{A}/secret-name", os.urandom(8192))
 ino = os.stat(f"{A}/secret-name").st_ino
@@ -96,36 +112,32 @@ eventually(lambda: logged(2, r"uid 0: waited \d+ ms for delegation of node 1\n")
 
 # Without a majority a request is logged while it still waits.
 ctl("wait", 1)
-fd = os.open(f"{C}/secret-name", os.O_RDWR)
+go, (changer,) = changers([f"{C}/secret-name"])
 transfer(3)
 log_slow(3, 200)
 ctl("pause", 1, 2)
 try:
-    changer = threading.Thread(target=os.fchmod, args=(fd, 0o600))
-    changer.start()
+    go.set()
     eventually(lambda: logged(3, rf"setattr, inode {ino}, uid 0: unfinished, has waited \d+ ms for (commit|election)\n"))
     check(waits(3, operation="setattr", inode=ino))
 finally:
     ctl("resume", 1, 2)
 changer.join()
-os.close(fd)
 ctl("wait", 1, 2, 3)
 
 # Ten lines, and then a count.  A new limit ends the minute early.
 same(logged(1, "slow request"), [], "the log is off")
 for n in range(25):
     put(f"{A}/file{n}", b"")
-fds = [os.open(f"{A}/file{n}", os.O_RDWR) for n in range(25)]
+go, threads = changers([f"{A}/file{n}" for n in range(25)])
 log_slow(1, 1)
 ctl("pause", 2, 3)
 try:
-    changers = [threading.Thread(target=os.fchmod, args=(fd, 0o600)) for fd in fds]
-    for changer in changers:
-        changer.start()
+    go.set()
     eventually(lambda: sum(r["seconds"] > 0.01 for r in waits(1, operation="setattr")) == 25)
 finally:
     ctl("resume", 2, 3)
-for changer in changers:
+for changer in threads:
     changer.join()
 log_slow(1, 0)
 eventually(lambda: logged(1, r"slow requests: \d+ more messages omitted"))
