@@ -18,7 +18,9 @@
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
 pub mod member;
+mod requests;
 
+pub use self::requests::{CtlRequest, Wait};
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
@@ -114,6 +116,10 @@ pub enum CtlReq {
     ShowTokens,
     /// Revokes the join token with this text or ID.
     RevokeToken(String),
+    /// Answered with a Metric for each line of Prometheus text.
+    ShowMetrics,
+    /// Answered with the oldest unanswered requests of the mounts, and then Omitted.
+    ShowRequests,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -174,6 +180,8 @@ impl CtlReq {
                 | CtlReq::ShowRecoveries
                 | CtlReq::ShowDiscovery
                 | CtlReq::ShowTokens
+                | CtlReq::ShowMetrics
+                | CtlReq::ShowRequests
         )
     }
 }
@@ -262,6 +270,10 @@ pub enum CtlRep {
     ValidToken(member::CtlToken),
     /// A message for the user that precedes the reply to a membership command.
     Warning(String),
+    Metric(String),
+    Request(CtlRequest),
+    /// The number of records that were left out.
+    Omitted(u64),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -608,6 +620,8 @@ message!(CtlReq, 7, {
     CtlReq::AttachFiles => "IMSG_CTL_ATTACH_FILES",
     CtlReq::ShowTokens => "IMSG_CTL_SHOW_TOKEN",
     CtlReq::RevokeToken(..) => "IMSG_CTL_REVOKE_TOKEN",
+    CtlReq::ShowMetrics => "IMSG_CTL_SHOW_METRIC",
+    CtlReq::ShowRequests => "IMSG_CTL_SHOW_REQUEST",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -631,4 +645,7 @@ message!(CtlRep, 8, {
     CtlRep::Path(..) => "IMSG_CTL_PATH",
     CtlRep::ValidToken(..) => "IMSG_CTL_SHOW_TOKEN",
     CtlRep::Warning(..) => "IMSG_CTL_WARNING",
+    CtlRep::Metric(..) => "IMSG_CTL_SHOW_METRIC",
+    CtlRep::Request(..) => "IMSG_CTL_SHOW_REQUEST",
+    CtlRep::Omitted(..) => "IMSG_CTL_OMITTED",
 });

@@ -187,6 +187,12 @@ impl Control {
                 let tokens = token::list(&local.consensus).await;
                 records(tokens.map_err(CtlResult::Refused)?, CtlRep::ValidToken)
             }
+            CtlReq::ShowMetrics => records(local.show_metrics().await, CtlRep::Metric),
+            CtlReq::ShowRequests => {
+                let (requests, omitted) = local.mounts.show_requests();
+                let requests = requests.into_iter().map(CtlRep::Request);
+                requests.chain([CtlRep::Omitted(omitted)]).collect()
+            }
             CtlReq::ShowQuota(path) => {
                 let quotas = local.show_quotas(path.as_deref()).await;
                 records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)

@@ -17,7 +17,7 @@
 use common::ctl::member::CtlToken;
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
-    CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
+    CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
 };
 use common::imsg::{ImsgError, Imsgbuf};
 use common::sys::pledge::pledge;
@@ -53,6 +53,11 @@ pub struct Records {
     pub recoveries: Vec<CtlRecovery>,
     pub sources: Vec<CtlSource>,
     pub tokens: Vec<CtlToken>,
+    /// Lines of Prometheus text.
+    pub metrics: Vec<String>,
+    pub requests: Vec<CtlRequest>,
+    /// The number of records that raftd has left out.
+    pub omitted: u64,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -97,6 +102,9 @@ pub fn request(
             CtlRep::Recovery(recovery) => records.recoveries.push(recovery),
             CtlRep::ValidToken(token) => records.tokens.push(token),
             CtlRep::Warning(text) => log_warnx!("warning: {text}"),
+            CtlRep::Metric(line) => records.metrics.push(line),
+            CtlRep::Request(request) => records.requests.push(request),
+            CtlRep::Omitted(count) => records.omitted = count,
             CtlRep::Token(token) => return Ok(Reply::Token(token)),
             CtlRep::Error(e) => return Ok(Reply::Error(e)),
             // Only dfsctl lock gets these, and it reads them itself.

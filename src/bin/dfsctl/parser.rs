@@ -150,7 +150,11 @@ const SHOW: Table = &[
         keyword("sync", "show the progress of resyncs", Send(CtlReq::ShowSync)),
     ],
     // Not released yet: new words go here.
-    &[keyword("tokens", "list the valid join tokens", Send(CtlReq::ShowTokens))],
+    &[
+        keyword("metrics", "print metrics for Prometheus", Send(CtlReq::ShowMetrics)),
+        keyword("requests", "list the requests that wait", Send(CtlReq::ShowRequests)),
+        keyword("tokens", "list the valid join tokens", Send(CtlReq::ShowTokens)),
+    ],
 ];
 
 fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
