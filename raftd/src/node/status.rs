@@ -15,12 +15,11 @@
 //! The records of dfsctl show.
 
 use super::Node;
-use crate::cluster::{health, membership, recover};
 use crate::env::clock::Instant;
 use crate::fs::member::{self, ForcedRecovery};
-use crate::fs::{inode, lock, path, quota, recount, session, superblock, OpResult};
+use crate::fs::{inode, lock, path, quota, session, superblock, OpResult};
 use crate::meta::View;
-use crate::peer::handshake::{NO_NODE_ID, VERSIONS};
+use crate::peer::handshake::VERSIONS;
 use crate::peer::wire::PeerMsg;
 use crate::store::read_error::fs_error;
 use crate::store::types::TypeConfig;
@@ -39,8 +38,6 @@ use std::time::Duration;
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 pub const QUOTA_TIMEOUT: Duration = Duration::from_secs(10);
 pub const NO_CLUSTER: &str = "in no cluster: use dfsctl init or dfsctl join";
-const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
-const COUNTERS_MISMATCH: &str = "metadata: usage counters are wrong: waiting for a recount";
 
 impl Node {
     /// The first line of dfsctl status.  `current` says whether a read barrier succeeds now; `age`
@@ -76,42 +73,7 @@ impl Node {
 
     /// The most urgent condition that needs an administrator's attention, if any.
     fn alarm(&self) -> Option<String> {
-        let store = &self.consensus.store;
-        if self.consensus.id() == NO_NODE_ID {
-            return Some(NO_CLUSTER.into());
-        }
-        if membership::has_left(&self.consensus) {
-            return Some("has left the cluster: stop dfsd and empty the data directory".into());
-        }
-        if store.is_expelled() {
-            return Some(recover::EXPELLED.into());
-        }
-        if store.is_resyncing() {
-            return Some(self.resync_progress.to_string());
-        }
-        let is_stalled = store.log().stats().stalled;
-        let no_space = is_stalled.then_some(health::NO_SPACE);
-        let log = no_space.or(self.health.alarm()).map(str::to_string);
-        let miscounted = recount::is_due(&store.meta().read()).unwrap_or(false);
-        let miscounted = miscounted.then(|| COUNTERS_MISMATCH.to_string());
-        let corrupt_log = store.log().is_damaged().then(|| LOG_CORRUPT.to_string());
-        let meta = store.meta().alarm().or(corrupt_log);
-        let n = store.damage.count();
-        let damaged =
-            (n > 0).then(|| format!("file data: {n} MB with corrupt blocks: not repaired yet"));
-        let alarm = store.alarm().or(meta).or(log).or(miscounted).or(damaged);
-        let alarm = alarm.or_else(|| self.divergence_alarm());
-        let alarm = alarm.or_else(|| self.mounts.loss_alarm());
-        let alarm = alarm.or_else(|| self.differences.alarm());
-        alarm.or_else(|| self.mounts.subtree_alarm())
-    }
-
-    /// An alarm that names the peers whose metadata checksum differs from this node's, if any.
-    fn divergence_alarm(&self) -> Option<String> {
-        let nodes = self.consensus.peers.diverged_peers();
-        let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-        let nodes = nodes.join(", ");
-        (!nodes.is_empty()).then(|| format!("state: diverged from node {nodes}: see dfsctl verify"))
+        self.alarms().into_iter().next().map(|alarm| alarm.text)
     }
 
     /// One record for each member, and for each other node in dfsd.conf.

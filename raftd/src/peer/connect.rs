@@ -17,11 +17,11 @@
 use super::frame::{Conn, Incarnation};
 use super::handshake::{self, PeerStatus, STAGGER};
 use super::link::Link;
+use super::refusal::Refusal;
 use super::wire::PeerMsg;
 use super::{Links, Peer, Peers, PING_INTERVAL};
 use crate::env::clock::timeout;
 use crate::env::task::spawn;
-use crate::util::invalid;
 use common::fs::NodeId;
 use common::log_info;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -85,8 +85,7 @@ impl Peers {
     pub(super) async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
         let (conn, other) = self.connect_anywhere(to, limit).await?;
         if self.status_of(to, conn.incarnation).await == PeerStatus::Duplicate {
-            let cause = "cloned: another node with its data directory is running";
-            return Err(invalid(cause));
+            return Err(Refusal::PeerClone.into());
         }
         if let Some(peer) = self.table.lock().get_mut(&to) {
             (peer.version, peer.incarnation) = (conn.version, conn.incarnation);
@@ -199,7 +198,8 @@ impl Peers {
 
     /// Whether the peer refused the last handshake because this node was removed from the cluster.
     pub fn reports_removal(&self, id: NodeId) -> bool {
-        self.control(id).is_ok_and(|link| link.reports_removal())
+        self.control(id)
+            .is_ok_and(|link| link.refusal() == Some(Refusal::Removed))
     }
 
     /// The members that have been down long enough to be searched for at other addresses.

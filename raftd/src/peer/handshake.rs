@@ -45,8 +45,9 @@
 //! against its token (cluster/join.rs), and sends the token's secret in place of the proof.
 
 use super::frame::{Conn, Incarnation};
+use super::refusal::Refusal;
 use super::tls::{Session, Tls};
-use crate::env::clock::timeout;
+use crate::env::clock::{timeout, timeout_at, Instant};
 use crate::env::net::TcpStream;
 use crate::env::task::block_in_place;
 use crate::fs::member;
@@ -60,7 +61,6 @@ use common::fs::NodeId;
 use common::{fatal, fatalx};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ring::hmac;
-use std::fmt;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -127,18 +127,6 @@ pub enum PeerStatus {
 /// Reasons for a refusal, sent in place of a store ID.
 const REMOVED: u64 = u64::MAX;
 const DUPLICATE: u64 = u64::MAX - 1;
-
-/// The handshake error of a node that was removed from the cluster.
-#[derive(Debug)]
-pub struct RemovedError;
-
-impl fmt::Display for RemovedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("this node was removed and is no member any more")
-    }
-}
-
-impl std::error::Error for RemovedError {}
 
 pub enum Caller {
     Peer(Conn),
@@ -227,10 +215,8 @@ impl LocalNode {
         };
         let (lowest, highest) = (hello.get_u16_le(), hello.get_u16_le());
         if lowest > *VERSIONS.end() || highest < self.lowest_version() {
-            let (from, to) = (self.lowest_version(), VERSIONS.end());
-            return Err(invalid(format!(
-                "handshake: peer has versions {lowest} to {highest}, need {from} to {to}"
-            )));
+            let (theirs, ours) = (lowest..=highest, self.lowest_version()..=*VERSIONS.end());
+            return Err(Refusal::Versions { theirs, ours }.into());
         }
         let len = hello.get_u8() as usize;
         let mut incarnation = Incarnation::default();
@@ -238,7 +224,7 @@ impl LocalNode {
         let from = NodeId(hello.get_u64_le());
         let to = NodeId(hello.get_u64_le());
         if hello.get(..len.min(NAME_LEN)) != Some(self.cluster.as_bytes()) {
-            return Err(invalid("handshake: cluster names differ"));
+            return Err(Refusal::ClusterName.into());
         }
         let is_new = from == NO_NODE_ID && to == NO_NODE_ID && self.node != NO_NODE_ID;
         if to != self.node && !is_new {
@@ -277,32 +263,29 @@ impl LocalNode {
             && known_peers.store_of(hello.from) == Some(hello.store)
             && hello.pinned_store == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
-            return Err(invalid("cluster secrets differ: use the same key file"));
+            return Err(Refusal::Secret.into());
         }
         match hello.pinned_store {
             0 => {}
             // Believe a removal only from a node that has the pinned key, if one is pinned.
-            REMOVED if pinned_key().is_none_or(|k| k == key) => return Err(invalid(RemovedError)),
-            REMOVED => return Err(invalid("its node key has changed")),
+            REMOVED if pinned_key().is_none_or(|k| k == key) => return Err(Refusal::Removed.into()),
+            REMOVED => return Err(Refusal::KeyChanged.into()),
             DUPLICATE if pinned_key() == Some(key) => self.exit_as_clone(),
-            DUPLICATE => return Err(invalid("data directory: clone of a running node")),
+            DUPLICATE => return Err(Refusal::OwnClone.into()),
             ours if ours == self.store.id().0 => {}
-            _ => {
-                let cause = "this node's data directory has changed: see dfsctl replace";
-                return Err(invalid(cause));
-            }
+            _ => return Err(Refusal::OwnStoreChanged.into()),
         }
         let verify = || known_peers.verify_or_pin(hello.from, hello.store, key);
         let result = match known {
             true => verify(),
             false => block_in_place(verify),
         };
-        Err(invalid(match result? {
+        Err(io::Error::from(match result? {
             PinResult::Pinned | PinResult::Matches => return Ok(()),
-            PinResult::StoreMismatch => "its data directory has changed: see dfsctl replace",
-            PinResult::LostState => "it has lost its Raft log: waiting for it to rejoin",
-            PinResult::KeyMismatch => "its node key has changed",
-            PinResult::Retired => "its data directory was retired",
+            PinResult::StoreMismatch => Refusal::PeerStoreChanged,
+            PinResult::LostState => Refusal::LostState,
+            PinResult::KeyMismatch => Refusal::KeyChanged,
+            PinResult::Retired => Refusal::Retired,
         }))
     }
 }
@@ -316,7 +299,7 @@ async fn read_hello(session: &mut Session) -> io::Result<[u8; HELLO_LEN]> {
     let mut hello = [0; HELLO_LEN];
     match session.stream.read_exact(&mut hello).await {
         // rustls's text for this error would confuse an administrator.
-        Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(e.kind().into()),
+        Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(Refusal::Closed.into()),
         read => read.map(|_| hello),
     }
 }
@@ -345,8 +328,9 @@ pub async fn connect(
     addr: SocketAddr,
     limit: Duration,
 ) -> io::Result<Conn> {
+    let deadline = Instant::now() + limit;
+    let stream = timeout_at(deadline, dial(addr)).await??;
     let connecting = async {
-        let stream = dial(addr).await?;
         stream.set_nodelay(true)?;
         let mut session = me.tls.connect(stream).await?;
         let hello = me.hello(to, None, Side::Client, &session);
@@ -355,15 +339,16 @@ pub async fn connect(
         let hello = me.parse_hello(&hello, Side::Server, &session)?;
         let peer = hello.from;
         if peer != to {
-            let cause = format!("handshake: expected node {to}, found node {peer}");
-            return Err(invalid(cause));
+            let (expected, found) = (to, peer);
+            return Err(Refusal::OtherNode { expected, found }.into());
         }
         me.verify_or_pin(&hello, session.key, Side::Server)?;
         let mut conn = Conn::new(session.stream, peer, hello.store, hello.version);
         conn.incarnation = hello.incarnation;
         Ok(conn)
     };
-    timeout(limit, connecting).await?
+    let connected = timeout_at(deadline, connecting).await;
+    connected.map_err(|_| Refusal::Silent)?
 }
 
 /// Connects to `addr` to join `cluster`, with the token's `secret` in place of the hello's HMAC.

@@ -31,7 +31,7 @@
 //! ```
 
 use super::frame::Conn;
-use super::handshake::RemovedError;
+use super::refusal::Refusal;
 use super::wire::{PeerMsg, RequestId};
 use super::Peers;
 use crate::env::clock::{sleep, timeout, Instant};
@@ -108,11 +108,9 @@ impl Link {
         }
     }
 
-    /// Whether the link is down because the peer refused this node as removed from the cluster.
-    pub fn reports_removal(&self) -> bool {
-        let state = self.state.borrow();
-        let cause = state.down.as_ref().and_then(io::Error::get_ref);
-        cause.is_some_and(|cause| cause.is::<RemovedError>())
+    /// The reason why the link is down, if its last handshake has failed.
+    pub(super) fn refusal(&self) -> Option<Refusal> {
+        Refusal::of(self.state.borrow().down.as_ref()?).cloned()
     }
 
     pub async fn wait_up(&self) {

@@ -21,6 +21,8 @@
 //! link             one outgoing connection: requests, replies, reconnection
 //! server           accepted connections; node/rpc.rs answers their requests
 //! ping             the failure detector
+//! refusal          why a handshake has failed
+//! diagnose         why a member is out of reach, for dfsctl health
 //! rollback         detects a data directory that was restored from a copy
 //! activity         a follower's recent proposals and reads, as the leader sees them
 //! ```
@@ -30,10 +32,12 @@
 
 mod activity;
 mod connect;
+mod diagnose;
 pub mod frame;
 pub mod handshake;
 pub mod link;
 mod ping;
+mod refusal;
 mod rollback;
 pub mod server;
 pub mod tls;
@@ -48,6 +52,7 @@ use common::log_warnx;
 use frame::Incarnation;
 use handshake::LocalNode;
 use link::Link;
+use refusal::Refusal;
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -117,6 +122,8 @@ struct Peer {
     resync: Option<u64>,
     /// The last logged reason why the peer is down, so that it is not logged again.
     down_reason: Option<String>,
+    /// Why and when this node last refused a call from the peer's address.
+    refused_call: Option<(Refusal, Instant)>,
     activity: Arc<Activity>,
     /// Open only while the peer is a member.
     links: Option<Links>,
@@ -379,6 +386,7 @@ impl Peer {
             diverged: false,
             resync: None,
             down_reason: None,
+            refused_call: None,
             activity: Arc::default(),
             links: None,
             last_ack: None,

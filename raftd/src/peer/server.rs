@@ -109,7 +109,10 @@ pub async fn serve(
                     return served.unwrap_or_else(|e| log_debug!("{addr}: refused: {e}"));
                 }
                 (Ok(Caller::Peer(conn)), Ok(slot)) => (conn, slot),
-                (Err(e), _) => return log_debug!("{addr}: refused: {e}"),
+                (Err(e), _) => {
+                    peers.note_refused_caller(from, &e);
+                    return log_debug!("{addr}: refused: {e}");
+                }
                 (_, Err(e)) => return log_debug!("{addr}: refused: {e}"),
             };
             peers.note_caller(&conn, from);

@@ -1,0 +1,127 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The alarms: conditions of this node that need an administrator's attention.
+
+use super::status::NO_CLUSTER;
+use super::Node;
+use crate::cluster::{health, membership, recover};
+use crate::fs::recount;
+use crate::peer::handshake::NO_NODE_ID;
+use common::ctl::health::CtlProblem;
+use common::ctl::health::Severity::{self, Critical, Warning};
+use common::fs::NodeId;
+
+/// The kinds of alarm that other modules look for.
+pub const NOT_MEMBER: &str = "member";
+pub const RESYNC: &str = "resync";
+pub const STALLED: &str = "stalled";
+
+const HAS_LEFT: &str = "has left the cluster: stop dfsd and empty the data directory";
+const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
+const COUNTERS_MISMATCH: &str = "metadata: usage counters are wrong: waiting for a recount";
+
+/// The remedy that refers to a procedure in the manual.
+pub fn see(section: &str) -> String {
+    format!("see \"{section}\" in dfsd(8)")
+}
+
+fn alarm(severity: Severity, kind: &str, text: &str, remedy: &str) -> CtlProblem {
+    CtlProblem {
+        is_alarm: true,
+        ..CtlProblem::new(severity, kind, text, remedy)
+    }
+}
+
+impl Node {
+    /// All alarms, the most urgent first.  This reads the metadata, so it may wait for apply.
+    pub(super) fn alarms(&self) -> Vec<CtlProblem> {
+        if let Some(alarm) = self.out_of_service() {
+            return vec![alarm];
+        }
+        let store = &self.consensus.store;
+        let mut all = Vec::new();
+        let mut add = |severity, kind, text: Option<&str>, remedy: &str| {
+            all.extend(text.map(|text| alarm(severity, kind, text, remedy)));
+        };
+        let (corruption, disk_full) = (&see("Data corruption"), &see("Disk full"));
+
+        let remedy = "free space on the disk of the data directory, or repair it";
+        add(Critical, STALLED, store.alarm().as_deref(), remedy);
+        let metadata = store.meta().alarm();
+        add(Critical, "corrupt", metadata.as_deref(), corruption);
+        let log = store.log().is_damaged().then_some(LOG_CORRUPT);
+        add(Critical, "corrupt", log, corruption);
+        let no_space = store.log().stats().stalled.then_some(health::NO_SPACE);
+        add(Critical, STALLED, no_space, disk_full);
+
+        // Only the first reason for declining leadership is known, so the others are tested here.
+        let unfit = |cause| self.health.alarm().filter(|found| *found == cause);
+        let remedy = &see("Restored or cloned nodes");
+        add(Warning, "rollback", unfit(health::ROLLED_BACK), remedy);
+        add(Warning, "slow", unfit(health::SLOW_DISK), "check the disk");
+        let remedy = &see("Diverged replicas");
+        let is_outvoted = self.consensus.peers.has_diverged();
+        let outvoted = is_outvoted.then_some(health::DIVERGED);
+        add(Critical, "diverged", outvoted, remedy);
+        let pressure = health::has_disk_pressure(&self.consensus).then_some(health::DISK_PRESSURE);
+        add(Critical, "disk", pressure, disk_full);
+
+        let is_miscounted = recount::is_due(&store.meta().read()).unwrap_or(false);
+        let miscounted = is_miscounted.then_some(COUNTERS_MISMATCH);
+        add(Warning, "counters", miscounted, "report this as a bug");
+        let n = store.damage.count();
+        let damaged = format!("file data: {n} MB with corrupt blocks: not repaired yet");
+        add(Critical, "corrupt", (n > 0).then_some(&damaged), corruption);
+        add(Critical, "diverged", self.divergence().as_deref(), remedy);
+        let loss = self.mounts.loss_alarm();
+        let remedy = "see syslog, then use dfsctl reload";
+        add(Critical, "loss", loss.as_deref(), remedy);
+        let difference = self.differences.alarm();
+        add(Warning, "verify", difference.as_deref(), corruption);
+        for text in self.mounts.subtree_alarms() {
+            let remedy = "create it through another mount";
+            add(Warning, "subtree", Some(&text), remedy);
+        }
+        all
+    }
+
+    /// The alarm of a node whose state is not in use, so that no other alarm matters.
+    fn out_of_service(&self) -> Option<CtlProblem> {
+        let store = &self.consensus.store;
+        let (text, remedy) = if self.consensus.id() == NO_NODE_ID {
+            (NO_CLUSTER, "use dfsctl init or dfsctl join")
+        } else if membership::has_left(&self.consensus) {
+            (HAS_LEFT, "stop dfsd and empty the data directory")
+        } else if store.is_expelled() {
+            let remedy = "stop dfsd, empty the data directory and join again";
+            (recover::EXPELLED, remedy)
+        } else if store.is_resyncing() {
+            let progress = self.resync_progress.to_string();
+            let remedy = "wait; see dfsctl show sync";
+            return Some(alarm(Warning, RESYNC, &progress, remedy));
+        } else {
+            return None;
+        };
+        Some(alarm(Critical, NOT_MEMBER, text, remedy))
+    }
+
+    /// Names the peers whose state digest differs from this node's, if any.
+    fn divergence(&self) -> Option<String> {
+        let nodes = self.consensus.peers.diverged_peers();
+        let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+        let nodes = nodes.join(", ");
+        (!nodes.is_empty()).then(|| format!("state: diverged from node {nodes}: see dfsctl verify"))
+    }
+}

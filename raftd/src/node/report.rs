@@ -1,0 +1,275 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! This node's report on itself, for dfsctl health and status on any node.
+//!
+//! A report is made on demand, and is complete within `REPORT_TIMEOUT` whatever the disk does.  Its
+//! two parts can hang, so each runs in the background, and one that is late is itself the problem:
+//!
+//! - The inspection reads the alarms, the mounts and the free space.
+//! - The write probe commits an empty log entry.  Nothing else reveals a frozen disk or a lost path
+//!   to the leader on a node that is idle.
+
+use super::alarm::STALLED;
+use super::{free_space, Node};
+use crate::env::clock::{timeout_at, Instant};
+use crate::env::task::{spawn, spawn_blocking};
+use crate::fs::op::Op;
+use crate::peer::handshake::NO_NODE_ID;
+use crate::raft::proposer::NO_DEADLINE;
+use crate::util::Mutex;
+use common::conf::MountId;
+use common::ctl::health::Severity::{Critical, Warning};
+use common::ctl::health::{CtlProblem, NodeReport};
+use common::fs::NodeId;
+use common::log::reason;
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+pub const REPORT_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The cause of a late write probe is judged by what has moved in this last part of the wait.
+const PROGRESS_TIME: Duration = Duration::from_millis(1500);
+/// The most problems in a report; a node can have one for each of its mounts.
+const PROBLEMS_MAX: usize = 64;
+
+/// The kinds of problem of a node that is sound, but whose changes are not committed.
+pub const NO_QUORUM: &str = "quorum";
+pub const NO_WRITE: &str = "write";
+
+#[derive(Default)]
+pub struct Checks {
+    inspection: SharedJob<Inspection>,
+    probe: SharedJob<()>,
+    /// As last told by the parent process.
+    pub lost_mounts: Mutex<Vec<MountId>>,
+}
+
+#[derive(Clone, Default)]
+pub struct Inspection {
+    pub report: NodeReport,
+    /// The problems of the file system, which every node knows equally well.
+    pub file_system: Vec<CtlProblem>,
+}
+
+/// The positions of a change on its way through this node.
+struct Progress {
+    /// Indexes in the local log.
+    logged: u64,
+    flushed: u64,
+    applied: u64,
+    /// The last index in the log of any peer.
+    logged_elsewhere: u64,
+    /// The number of this node's own proposals that are complete.
+    resolved: u64,
+}
+
+impl Node {
+    /// Reports on this node.  With `probe` that includes a write probe, and so costs a log entry.
+    pub async fn report(self: &Arc<Self>, probe: bool) -> Inspection {
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        let node = self.clone();
+        let inspection = self.checks.inspection.join(|done| {
+            spawn_blocking(move || done.send(Some(node.inspect())));
+        });
+        let write = match probe {
+            true => self.probe(deadline).await,
+            false => None,
+        };
+        let mut found = inspection.wait(deadline).await.unwrap_or_else(|age| {
+            let text = format!("disk: the data directory has not answered for {age} s");
+            let mut found = Inspection::default();
+            let problem = CtlProblem::new(Critical, STALLED, text, "check the disk");
+            found.report.problems.push(problem);
+            found
+        });
+        // An alarm explains a stall better than the probe can.
+        let report = &mut found.report;
+        let write = write.filter(|_| !report.has(STALLED));
+        report.problems.extend(write);
+        report.unreachable = self.consensus.peers.unreachable();
+        limit(report, self.consensus.id());
+        found
+    }
+
+    /// Finds the problems that need no write probe.  May block.  A new check belongs here, or in
+    /// `alarms` if dfsctl status is to show it.
+    fn inspect(&self) -> Inspection {
+        let mut problems = self.alarms();
+        problems.extend(self.lost_mounts());
+        let disk = self.disk();
+        problems.extend(match &disk {
+            Ok(disk) => free_space::disk_problem(*disk),
+            Err(e) => {
+                let text = format!("disk: {}", reason(e));
+                Some(CtlProblem::new(Critical, "disk", text, "check the disk"))
+            }
+        });
+        // Metadata that cannot be read raises an alarm.
+        let file_system = match self.is_in_service() {
+            true => free_space::file_system_problems(&self.consensus.store.meta().read()),
+            false => Ok(Vec::new()),
+        };
+        Inspection {
+            report: NodeReport {
+                disk: disk.ok(),
+                problems,
+                unreachable: Vec::new(),
+            },
+            file_system: file_system.unwrap_or_default(),
+        }
+    }
+
+    fn lost_mounts(&self) -> Vec<CtlProblem> {
+        let (conf, lost) = (self.conf(), self.checks.lost_mounts.lock().clone());
+        let mounts = lost.into_iter().filter_map(|id| conf.mount(id));
+        let problems = mounts.map(|mount| {
+            let point = mount.point.to_string_lossy();
+            let text = format!("mount {point}: not attached");
+            let remedy = format!("run mount_dfs {} on that node", shell_word(&point));
+            CtlProblem::new(Critical, "mount", text, remedy)
+        });
+        problems.collect()
+    }
+
+    fn is_in_service(&self) -> bool {
+        let store = &self.consensus.store;
+        self.consensus.id() != NO_NODE_ID && !store.is_resyncing() && !store.is_expelled()
+    }
+
+    /// Commits an empty entry.  If this node has not applied it by `deadline`, returns the cause.
+    async fn probe(&self, deadline: Instant) -> Option<CtlProblem> {
+        if !self.is_in_service() {
+            return None;
+        }
+        let consensus = self.consensus.clone();
+        // A proposal cannot be withdrawn, so a deadline would let them pile up without a quorum.
+        let probe = self.checks.probe.join(|done| {
+            spawn(async move {
+                let _ = consensus.commit(Op::Nop, NO_DEADLINE).await;
+                done.send(Some(()))
+            });
+        });
+        probe.wait(deadline - PROGRESS_TIME).await.err()?;
+        let before = self.progress();
+        let age = probe.wait(deadline).await.err()?;
+        Some(self.explain_late_probe(&before, age))
+    }
+
+    fn explain_late_probe(&self, before: &Progress, age: u64) -> CtlProblem {
+        let (consensus, now) = (&self.consensus, self.progress());
+        let members = consensus.metrics().membership_config;
+        let has_leader = match consensus.raft.is_leader() {
+            true => !consensus.peers.lacks_quorum(members.get_joint_config()),
+            false => consensus.leases.since_leader_contact() < PROGRESS_TIME,
+        };
+        let stalled = |cause| {
+            let text = format!("cannot write for {age} s: {cause}");
+            CtlProblem::new(Critical, STALLED, text, "check the disk")
+        };
+        let is_applying = now.applied > before.applied;
+        let committed = consensus.metrics().local_committed.map_or(0, |id| id.index);
+        if now.flushed == before.flushed && now.flushed < before.logged {
+            stalled("the disk does not flush the log")
+        } else if !has_leader {
+            let text = format!("cannot write for {age} s: no leader");
+            let remedy = "check the network and the other voters";
+            CtlProblem::new(Critical, NO_QUORUM, text, remedy)
+        } else if !is_applying && now.applied < committed.min(before.flushed) {
+            stalled("committed entries are not applied")
+        } else if is_applying && now.applied < before.logged_elsewhere {
+            let behind = now.logged_elsewhere.saturating_sub(now.applied);
+            let text = format!("lagging: {behind} log entries behind");
+            let remedy = "wait; if it persists, check its disk and the network";
+            CtlProblem::new(Warning, "lag", text, remedy)
+        } else if now.resolved > before.resolved {
+            let text = format!("lagging: a write takes more than {age} s");
+            let remedy = "reduce the load, or check the disks and the network";
+            CtlProblem::new(Warning, "lag", text, remedy)
+        } else {
+            let text = format!("cannot write for {age} s: its changes are not committed");
+            let remedy = "check the network and the disks of the other voters";
+            CtlProblem::new(Critical, NO_WRITE, text, remedy)
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        let consensus = &self.consensus;
+        let flushed = *consensus.store.log().flushed().borrow();
+        Progress {
+            logged: consensus.peers.own_last_index(),
+            flushed,
+            applied: consensus.read_barrier.last_applied(),
+            logged_elsewhere: consensus.peers.max_last_index(),
+            resolved: consensus.proposer.resolved(),
+        }
+    }
+}
+
+/// Assigns the problems in `report` to `node`, and enforces the limits on their number and length.
+/// The most severe ones stay.
+pub fn limit(report: &mut NodeReport, node: NodeId) {
+    report.problems.sort_by_key(|p| Reverse(p.severity));
+    let problems = report.problems.drain(..).take(PROBLEMS_MAX);
+    report.problems = problems.map(|p| p.of(node)).collect();
+    let unreachable = report.unreachable.drain(..).take(PROBLEMS_MAX);
+    report.unreachable = unreachable
+        .filter_map(|p| p.node.map(|peer| p.of(peer)))
+        .collect();
+}
+
+/// Quotes `word` if a shell would not take it as it is.
+fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
+    match word.chars().all(is_plain) {
+        true => word.into(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+/// Background work that may never end.  At most one run exists, and all callers wait for that one.
+#[derive(Default)]
+struct SharedJob<T>(Mutex<Option<Run<T>>>);
+
+#[derive(Clone)]
+struct Run<T> {
+    started: Instant,
+    result: watch::Receiver<Option<T>>,
+}
+
+impl<T: Clone> SharedJob<T> {
+    /// Returns the unfinished run, or calls `start` with the sender for the result of a new one.
+    fn join(&self, start: impl FnOnce(watch::Sender<Option<T>>)) -> Run<T> {
+        let mut current = self.0.lock();
+        current.take_if(|run| run.result.borrow().is_some());
+        let run = current.get_or_insert_with(|| {
+            let (done, result) = watch::channel(None);
+            start(done);
+            let started = Instant::now();
+            Run { started, result }
+        });
+        run.clone()
+    }
+}
+
+impl<T: Clone> Run<T> {
+    /// The result; or, at `deadline`, the seconds since the run began.
+    async fn wait(&self, deadline: Instant) -> Result<T, u64> {
+        let mut result = self.result.clone();
+        let _ = timeout_at(deadline, result.wait_for(Option::is_some)).await;
+        let result = self.result.borrow().clone();
+        result.ok_or_else(|| self.started.elapsed().as_secs())
+    }
+}

@@ -1,0 +1,359 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Asks all members for their reports, and judges the cluster by them: dfsctl health.
+
+use super::alarm::{see, NOT_MEMBER, RESYNC, STALLED};
+use super::report::{self, NO_QUORUM, NO_WRITE, REPORT_TIMEOUT};
+use super::Node;
+use crate::peer::wire::PeerMsg;
+use common::ctl::health::Severity::{Critical, Notice, Warning};
+use common::ctl::health::{CtlNode, CtlProblem, NodeReport};
+use common::ctl::CtlRep;
+use common::fs::NodeId;
+use futures_util::future::join_all;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The first protocol version that has `PeerMsg::Report`.
+const SINCE: u16 = 16;
+/// The time that a peer gets to answer, beyond that for a write probe.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+struct Member {
+    id: NodeId,
+    is_witness: bool,
+    answer: Answer,
+    /// For a member without a report: what this node knows of it.
+    report: NodeReport,
+}
+
+#[derive(PartialEq)]
+enum Answer {
+    Report,
+    /// It is up, but its release cannot report.
+    Pong,
+    None,
+}
+
+impl Member {
+    /// Whether it stores new log entries, as far as is known.
+    fn is_working(&self) -> bool {
+        let faults = [NOT_MEMBER, RESYNC, STALLED];
+        self.answer != Answer::None && !faults.iter().any(|kind| self.report.has(kind))
+    }
+
+    fn record(&self) -> CtlRep {
+        CtlRep::Node(CtlNode {
+            id: self.id,
+            has_reported: self.answer == Answer::Report,
+            disk: self.report.disk,
+        })
+    }
+}
+
+impl Node {
+    /// The records of dfsctl health: each member, then all problems, the most severe first.
+    pub async fn show_health(self: &Arc<Self>) -> Vec<CtlRep> {
+        let (members, mut problems) = self.survey(true).await;
+        let config = self.consensus.metrics().membership_config;
+        problems.extend(judge(
+            self.consensus.id(),
+            &members,
+            config.get_joint_config(),
+        ));
+        problems.sort_by_key(|p| (Reverse(p.severity), p.node));
+        let problems = problems.into_iter().map(CtlRep::Problem);
+        members.iter().map(Member::record).chain(problems).collect()
+    }
+
+    /// The records that dfsctl status adds: each member, then all alarms.
+    pub async fn show_alarms(self: &Arc<Self>) -> Vec<CtlRep> {
+        let (members, _) = self.survey(false).await;
+        let problems = members.iter().flat_map(|m| &m.report.problems);
+        let alarms = problems.filter(|p| p.is_alarm).cloned();
+        let alarms = alarms.map(CtlRep::Problem);
+        members.iter().map(Member::record).chain(alarms).collect()
+    }
+
+    /// All members in order of ID, and the problems of the file system.  A node that is no member
+    /// knows only itself.
+    async fn survey(self: &Arc<Self>, probe: bool) -> (Vec<Member>, Vec<CtlProblem>) {
+        let peers = self.consensus.peers.members().into_iter();
+        let peers = join_all(peers.map(|id| self.ask(id, probe)));
+        let (mut members, own) = tokio::join!(peers, self.report(probe));
+        if own.report.has(NOT_MEMBER) {
+            members.clear();
+        }
+        members.push(Member {
+            id: self.consensus.id(),
+            is_witness: self.consensus.store.is_witness(),
+            answer: Answer::Report,
+            report: own.report,
+        });
+        members.sort_by_key(|member| member.id);
+        (members, own.file_system)
+    }
+
+    async fn ask(&self, id: NodeId, probe: bool) -> Member {
+        let peers = &self.consensus.peers;
+        let request = match peers.version(id) {
+            Some(SINCE..) => PeerMsg::Report { probe },
+            _ => PeerMsg::Ping,
+        };
+        let limit = match probe {
+            true => ANSWER_TIMEOUT + REPORT_TIMEOUT,
+            false => ANSWER_TIMEOUT,
+        };
+        let reply = async { peers.control(id)?.call(request, limit).await }.await;
+        let is_witness = peers.view(id).is_some_and(|view| view.is_witness);
+        let only = |problem| NodeReport {
+            problems: vec![problem],
+            ..NodeReport::default()
+        };
+        let (answer, mut report) = match reply {
+            Ok(PeerMsg::ReportRep(report)) => (Answer::Report, report),
+            Ok(PeerMsg::Pong(pong)) => {
+                // A witness always declines leadership.
+                let problem = old_release(pong.resync.is_some(), pong.unhealthy && !is_witness);
+                (Answer::Pong, only(problem))
+            }
+            _ => (Answer::None, only(peers.diagnose(id))),
+        };
+        report::limit(&mut report, id);
+        Member {
+            id,
+            is_witness,
+            answer,
+            report,
+        }
+    }
+}
+
+/// What can be said of a peer that is too old to report.
+fn old_release(is_resyncing: bool, is_unhealthy: bool) -> CtlProblem {
+    let (severity, kind, state) = match (is_resyncing, is_unhealthy) {
+        (true, _) => (Warning, RESYNC, "resyncing; "),
+        (false, true) => (Warning, "release", "declines leadership; "),
+        (false, false) => (Notice, "release", ""),
+    };
+    let text = format!("{state}older release: its alarms, mounts and disk are unknown");
+    let remedy = "run dfsctl status on it, and upgrade it";
+    CtlProblem::new(severity, kind, text, remedy)
+}
+
+/// The problems of the members and of their cluster, as node `me` sees them.  `voters` has two sets
+/// during a membership change, and none while `me` is joining.
+fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<CtlProblem> {
+    let problems = members.iter().flat_map(|m| m.report.problems.clone());
+    let mut problems: Vec<CtlProblem> = problems.collect();
+    let is_own = |p: &CtlProblem| p.node == Some(me) && p.kind == NOT_MEMBER;
+    if problems.iter().any(is_own) {
+        return problems;
+    }
+    problems.extend(broken_links(members));
+    if let Some(no_quorum) = voters.iter().find_map(|set| no_quorum(members, set)) {
+        // It is the cause of these.
+        problems.retain(|p| p.kind != NO_QUORUM && p.kind != NO_WRITE);
+        problems.push(no_quorum.of(me));
+    } else if !voters.is_empty() {
+        let spare = voters.iter().filter_map(|set| no_spare_voter(members, set));
+        problems.extend(spare.max_by_key(|p| p.severity));
+        problems.extend(no_spare_copy(members, voters));
+    }
+    problems
+}
+
+/// The members that answer this node, but not another one.
+fn broken_links(members: &[Member]) -> Vec<CtlProblem> {
+    let answering = ids(members, |m| m.answer != Answer::None);
+    let mut problems = Vec::new();
+    for member in members {
+        for lost in &member.report.unreachable {
+            if let Some(peer) = lost.node.filter(|peer| answering.contains(peer)) {
+                let text = format!("cannot reach node {peer}: {}", lost.text);
+                let remedy = match lost.kind.as_str() {
+                    "refused" => &lost.remedy,
+                    _ => "check the network and the firewall between them",
+                };
+                problems.push(CtlProblem::new(Warning, "link", text, remedy).of(member.id));
+            }
+        }
+    }
+    problems
+}
+
+fn majority(voters: &BTreeSet<NodeId>) -> usize {
+    voters.len() / 2 + 1
+}
+
+fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
+    let up = &ids(members, |m| m.answer != Answer::None) & voters;
+    (up.len() < majority(voters)).then(|| {
+        let text = format!("no quorum: reaches {} of {} voters", up.len(), voters.len());
+        let (down, recover) = (list(&(voters - &up)), see("Loss of quorum"));
+        let remedy = format!("start node {down}, or repair the network; failing that, {recover}");
+        CtlProblem::new(Critical, NO_QUORUM, text, remedy)
+    })
+}
+
+/// The problem if the failure of one more voter would lose the quorum.  A single voter is taken to
+/// be deliberate.
+fn no_spare_voter(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
+    let working = &ids(members, Member::is_working) & voters;
+    let (count, all) = (working.len(), voters.len());
+    let (severity, text, remedy) = if count > majority(voters) {
+        return None;
+    } else if count < all {
+        let text = format!(
+            "{count} of {all} voters working, {} needed",
+            majority(voters)
+        );
+        let remedy = format!("restore node {}", list(&(voters - &working)));
+        (Critical, text, remedy)
+    } else if all == 1 {
+        let text = format!("node {} is the only voter", list(voters));
+        (Notice, text, "add two voters with dfsctl token".into())
+    } else {
+        let text = format!("both voters, node {}, are needed", list(voters));
+        let remedy = "add a voter or a witness with dfsctl token";
+        (Warning, text, remedy.into())
+    };
+    let text = format!("no redundancy: {text}");
+    Some(CtlProblem::new(severity, "redundancy", text, remedy))
+}
+
+/// The problem if only one working node has the file data.
+fn no_spare_copy(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlProblem> {
+    let is_voter = |m: &Member| voters.iter().any(|set| set.contains(&m.id));
+    // A node that is still joining has never been a copy.
+    let is_joining = |m: &Member| !is_voter(m) && m.report.has(RESYNC);
+    let all = ids(members, |m| !m.is_witness && !is_joining(m));
+    let working = &ids(members, Member::is_working) & &all;
+    let (severity, remedy) = if working.len() > 1 {
+        return None;
+    } else if working != all {
+        (
+            Critical,
+            format!("restore node {}", list(&(&all - &working))),
+        )
+    } else if members.iter().any(|m| m.is_witness) {
+        (Warning, "add a node with dfsctl token".into())
+    } else {
+        // A cluster of one node, which `no_spare_voter` reports.
+        return None;
+    };
+    let text = match working.first() {
+        Some(node) => format!("no redundancy: only node {node} has current file data"),
+        None => "no redundancy: no working node has file data".into(),
+    };
+    Some(CtlProblem::new(severity, "copies", text, remedy))
+}
+
+fn ids(members: &[Member], filter: impl Fn(&Member) -> bool) -> BTreeSet<NodeId> {
+    let selected = members.iter().filter(|member| filter(member));
+    selected.map(|member| member.id).collect()
+}
+
+fn list(nodes: &BTreeSet<NodeId>) -> String {
+    let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    nodes.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges a cluster with one word for each node: v(oter), w(itness) or l(earner), followed by
+    /// "-" if it is down, "r" if it is resyncing, or "s" if it is stalled.
+    fn verdict(nodes: &str) -> String {
+        let (mut members, mut voters) = (Vec::new(), BTreeSet::new());
+        for (id, word) in (1..).map(NodeId).zip(nodes.split(' ')) {
+            let fault = [("r", RESYNC), ("s", STALLED)].into_iter();
+            let fault = fault.filter(|(letter, _)| word.ends_with(letter));
+            let problems = fault.map(|(_, kind)| CtlProblem::new(Warning, kind, "", "").of(id));
+            voters.extend((!word.starts_with('l')).then_some(id));
+            members.push(Member {
+                id,
+                is_witness: word.starts_with('w'),
+                answer: match word.ends_with('-') {
+                    true => Answer::None,
+                    false => Answer::Report,
+                },
+                report: NodeReport {
+                    problems: problems.collect(),
+                    ..NodeReport::default()
+                },
+            });
+        }
+        let problems = judge(NodeId(1), &members, &[voters]).into_iter();
+        let problems = problems.filter(|p| !p.text.is_empty());
+        let words: Vec<_> = problems
+            .map(|p| format!("{} {}", p.severity, p.kind))
+            .collect();
+        words.join(", ")
+    }
+
+    #[test]
+    fn redundancy() {
+        for (nodes, want) in [
+            ("v", "notice redundancy"),
+            ("v lr", "notice redundancy"),
+            ("v l-", "critical copies, notice redundancy"),
+            ("v v", "warning redundancy"),
+            ("v v-", "critical quorum"),
+            ("v v v", ""),
+            ("v v v l-", ""),
+            ("v v v-", "critical redundancy"),
+            ("v v vr", "critical redundancy"),
+            ("v v vs", "critical redundancy"),
+            ("v v w", ""),
+            ("v v w-", "critical redundancy"),
+            ("v v- w", "critical copies, critical redundancy"),
+            ("v w w", "warning copies"),
+            ("v v v v v-", ""),
+            ("v v v v- v-", "critical redundancy"),
+            ("v v v- v- v-", "critical quorum"),
+        ] {
+            let got = verdict(nodes);
+            let mut got: Vec<&str> = got.split(", ").collect();
+            got.sort();
+            assert_eq!(got.join(", "), want, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn a_report_from_a_peer_is_limited() {
+        let long = "\u{10ffff}".repeat(10_000);
+        let problem = |severity| CtlProblem {
+            node: Some(NodeId(9)),
+            ..CtlProblem::new(severity, &long, &long, &long)
+        };
+        let mut problems = vec![problem(Warning); 100];
+        problems.push(problem(Critical));
+        let mut report = NodeReport {
+            disk: None,
+            unreachable: problems.clone(),
+            problems,
+        };
+        report::limit(&mut report, NodeId(2));
+        assert_eq!((report.problems.len(), report.unreachable.len()), (64, 64));
+        let first = report.problems.remove(0);
+        assert_eq!((first.node, first.severity), (Some(NodeId(2)), Critical));
+        let bytes = postcard::to_stdvec(&CtlRep::Problem(first)).unwrap();
+        assert!(bytes.len() + 100 < common::ctl::CTL_FRAME_MAX);
+    }
+}
