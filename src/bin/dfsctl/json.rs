@@ -15,7 +15,8 @@
 //! The output of `dfsctl -j`.  Its keys are a stable interface.
 
 use crate::client::Records;
-use crate::output::limit;
+use crate::output::{alarms, limit};
+use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
     CtlSync, PeerState, Role,
@@ -40,9 +41,43 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
             records.summary.iter().for_each(|s| summary(o, s));
             o.list("peers", &records.peers, peer);
             o.list("mounts", &records.mounts, mount);
+            let with_alarms = |n: &CtlNode| {
+                let alarms = array(&alarms(records, n), quoted);
+                object(|o| {
+                    node(o, n);
+                    o.nullable("alarms", n.has_reported.then_some(alarms));
+                })
+            };
+            o.plain("nodes", array(&records.nodes, with_alarms));
         }
     });
     reply + "\n"
+}
+
+/// Formats the result of dfsctl health as one object on one line.
+pub fn health(status: &str, summary: &str, nodes: &[CtlNode], problems: &[CtlProblem]) -> String {
+    let reply = object(|o| {
+        o.string("status", &status);
+        o.string("summary", &summary);
+        o.list("nodes", nodes, node);
+        o.list("problems", problems, problem);
+    });
+    reply + "\n"
+}
+
+fn node(o: &mut Object, n: &CtlNode) {
+    o.plain("id", n.id);
+    o.plain("reporting", n.has_reported);
+    o.nullable("disk_bytes", n.disk.map(|disk| disk.bytes));
+    o.nullable("disk_bytes_free", n.disk.map(|disk| disk.bytes_free));
+}
+
+fn problem(o: &mut Object, p: &CtlProblem) {
+    o.string("severity", &p.severity);
+    o.nullable("node", p.node);
+    o.string("kind", &p.kind);
+    o.string("text", &p.text);
+    o.string("remedy", &p.remedy);
 }
 
 fn verify(o: &mut Object, records: &Records) {

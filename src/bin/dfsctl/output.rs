@@ -17,6 +17,7 @@
 
 use crate::client::Records;
 use common::conf::DEFAULTS;
+use common::ctl::health::CtlNode;
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
     CtlSync, CtlVerified, MemberRole, Role,
@@ -51,7 +52,7 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
             if !records.mounts.is_empty() {
                 out += &table(MOUNTS, &records.mounts);
             }
-            out
+            out + &disks_and_alarms(records)
         }
     }
 }
@@ -84,6 +85,40 @@ fn summary(s: &CtlSummary) -> String {
     }
     out + "\n" + &alarm
 }
+
+/// Formats the last table of dfsctl status: a line for each node, or for each of its alarms.
+fn disks_and_alarms(records: &Records) -> String {
+    let mut rows = Vec::new();
+    for node in &records.nodes {
+        let mut alarms = alarms(records, node);
+        if alarms.is_empty() {
+            alarms.push(if node.has_reported { "none" } else { "-" });
+        }
+        rows.extend(alarms.into_iter().map(|alarm| (*node, visible(alarm))));
+    }
+    match rows.is_empty() {
+        true => String::new(),
+        false => table(NODES, &rows),
+    }
+}
+
+/// The alarms of `node` in the reply to dfsctl status.
+pub fn alarms<'a>(records: &'a Records, node: &CtlNode) -> Vec<&'a str> {
+    let own = records.problems.iter().filter(|p| p.node == Some(node.id));
+    own.map(|p| p.text.as_str()).collect()
+}
+
+/// Scripts find the line of a member in `PEERS` by its leading number, so that is not first here.
+const NODES: &[Column<(CtlNode, String)>] = &[
+    ("Free", Right(6), |(n, _)| {
+        or_dash(n.disk.map(|disk| size(disk.bytes_free)))
+    }),
+    ("Disk", Right(6), |(n, _)| {
+        or_dash(n.disk.map(|disk| size(disk.bytes)))
+    }),
+    ("Node", Right(5), |(n, _)| n.id.to_string()),
+    ("Alarm", Left(0), |(_, alarm)| alarm.clone()),
+];
 
 /// The alignment and the least width of a column.
 enum Align {

@@ -1,0 +1,159 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl health: prints the problems of the cluster, and exits like a monitoring plugin.
+
+use crate::client::{self, restrict, Reply};
+use crate::json;
+use crate::watchdog::Watchdog;
+use common::ctl::health::{CtlNode, CtlProblem, Severity};
+use common::ctl::CtlReq;
+use common::fs::NodeId;
+use common::log::reason;
+use common::text::escape;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// raftd answers within 3.5 seconds, even if its peers do not.
+const LIMIT: Duration = Duration::from_millis(4500);
+
+/// The exit status when the health of the cluster could not be determined.
+pub const UNKNOWN: u8 = 3;
+/// The names of the exit statuses.
+const STATUS: [&str; 4] = ["ok", "warning", "critical", "unknown"];
+
+struct Health {
+    code: u8,
+    /// The first line, after the status.
+    summary: String,
+    nodes: Vec<CtlNode>,
+    problems: Vec<CtlProblem>,
+}
+
+pub fn main(socket: &Path, as_json: bool) -> ExitCode {
+    restrict("stdio unix");
+    let name = socket.display().to_string();
+    let watchdog = Watchdog::start(LIMIT, move || {
+        let remedy = "check the disk of the data directory and the log, or restart dfsd";
+        let health = Health::unserved("hung", "raftd does not answer", &name, remedy);
+        std::process::exit(health.print(as_json).into());
+    });
+    let health = query(socket);
+    drop(watchdog);
+    ExitCode::from(health.print(as_json))
+}
+
+fn query(socket: &Path) -> Health {
+    use io::ErrorKind::{ConnectionRefused, NotFound};
+    let name = socket.display();
+    let mut connection = match client::connect(socket) {
+        Ok(connection) => connection,
+        // OpenBSD also refuses a connection when the listen backlog is full.
+        Err(e) if matches!(e.kind(), NotFound | ConnectionRefused) => {
+            let cause = format!("{name}: {}", reason(&e));
+            return Health::unserved("down", "dfsd is not running", &cause, "start dfsd");
+        }
+        Err(e) => return Health::unknown(format!("connect: {name}: {}", reason(&e))),
+    };
+    restrict("stdio");
+    Health::unknown(
+        match client::request(&mut connection, &CtlReq::ShowHealth, |_| ()) {
+            Ok(Reply::Records(records)) if !records.nodes.is_empty() => {
+                return Health::new(records.nodes, records.problems)
+            }
+            Ok(Reply::Error(e)) => e,
+            Ok(Reply::Result(result)) => result.to_string(),
+            Ok(_) => format!("{name}: closed by dfsd: it is stopping, or is an older release"),
+            Err(e) => format!("{name}: {}", reason(&e)),
+        },
+    )
+}
+
+impl Health {
+    fn new(nodes: Vec<CtlNode>, problems: Vec<CtlProblem>) -> Health {
+        let count = |severity| problems.iter().filter(|p| p.severity == severity).count();
+        let (critical, warning) = (count(Severity::Critical), count(Severity::Warning));
+        let reporting = nodes.iter().filter(|node| node.has_reported).count();
+        let all = nodes.len();
+        Health {
+            code: match (critical, warning) {
+                (0, 0) => 0,
+                (0, _) => 1,
+                _ => 2,
+            },
+            summary: format!(
+                "{critical} critical, {warning} warning, {reporting} of {all} nodes reporting"
+            ),
+            nodes,
+            problems,
+        }
+    }
+
+    /// The local node is certainly of no use, whatever the state of the others.
+    fn unserved(kind: &str, what: &str, cause: &str, remedy: &str) -> Health {
+        let text = format!("{what}: {cause}");
+        let problem = CtlProblem::new(Severity::Critical, kind, text, remedy);
+        Health {
+            summary: what.into(),
+            ..Health::new(Vec::new(), vec![problem.of(NodeId(0))])
+        }
+    }
+
+    fn unknown(summary: String) -> Health {
+        Health {
+            code: UNKNOWN,
+            summary,
+            ..Health::new(Vec::new(), Vec::new())
+        }
+    }
+
+    /// Returns the exit status.
+    fn print(&self, as_json: bool) -> u8 {
+        let status = STATUS[usize::from(self.code)];
+        let text = match as_json {
+            true => json::health(status, &self.summary, &self.nodes, &self.problems),
+            false => {
+                let first = format!("DFSD {}: {}", status.to_uppercase(), self.summary);
+                let lines = [first].into_iter().chain(self.problems.iter().map(line));
+                // To a monitoring system, a bar begins the performance data.
+                let printable = |line: String| escape(&line).replace('|', r"\u{7c}") + "\n";
+                lines.map(printable).collect()
+            }
+        };
+        let mut out = io::stdout().lock();
+        match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+            Err(e) if e.kind() != io::ErrorKind::BrokenPipe => {
+                eprintln!("dfsctl: stdout: {}", reason(&e));
+                UNKNOWN
+            }
+            _ => self.code,
+        }
+    }
+}
+
+fn line(p: &CtlProblem) -> String {
+    let subject = match p.node {
+        None => "cluster".into(),
+        Some(NodeId(0)) => "this node".into(),
+        Some(node) => format!("node {node}"),
+    };
+    let line = format!("{}: {subject}: {}", p.severity, p.text);
+    // Some alarms end with their remedy.
+    match line.ends_with(&p.remedy) {
+        true => line,
+        false => format!("{line}: {}", p.remedy),
+    }
+}

@@ -1,0 +1,74 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! A time limit for an exchange with raftd.
+//!
+//! A thread enforces it, because a socket timeout does not cover connect(2) on all systems, and
+//! begins again with every byte.
+
+use common::ctl::CtlReq;
+use common::fatalx;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+/// Longer than raftd itself waits: for a read barrier, a peer or a discovery source.
+const SHOW_LIMIT: Duration = Duration::from_secs(10);
+/// For quotas raftd waits 10 seconds for a quorum.
+const QUOTA_LIMIT: Duration = Duration::from_secs(20);
+
+/// Dropping it cancels the limit.  Do so before printing: a slow reader is no fault of raftd.
+pub struct Watchdog {
+    is_armed: Arc<Mutex<bool>>,
+}
+
+impl Watchdog {
+    /// Calls `expire`, which must exit, after `limit`.
+    pub fn start(limit: Duration, expire: impl FnOnce() + Send + 'static) -> Watchdog {
+        let is_armed = Arc::new(Mutex::new(true));
+        let shared = is_armed.clone();
+        // Without a thread the command still works, only without its limit.
+        let _ = thread::Builder::new().spawn(move || {
+            thread::sleep(limit);
+            // The lock keeps the main thread from printing a late reply as well.
+            if let Ok(true) = shared.lock().as_deref() {
+                expire();
+            }
+        });
+        Watchdog { is_armed }
+    }
+
+    /// The limit for `req`; None for a request that changes something or runs for long.
+    pub fn for_request(req: &CtlReq, socket: &Path) -> Option<Watchdog> {
+        let limit = match req {
+            CtlReq::ShowQuota(_) => QUOTA_LIMIT,
+            _ if req.is_show() => SHOW_LIMIT,
+            _ => return None,
+        };
+        let (name, seconds) = (socket.display().to_string(), limit.as_secs());
+        let expire = move || {
+            fatalx!("{name}: no answer in {seconds} s: raftd hangs or is starting: see the log")
+        };
+        Some(Watchdog::start(limit, expire))
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        if let Ok(mut is_armed) = self.is_armed.lock() {
+            *is_armed = false;
+        }
+    }
+}
