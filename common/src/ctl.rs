@@ -17,6 +17,8 @@
 //! A Show request, which any user may send, is answered with records and then End.  All other
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
+pub mod health;
+
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
@@ -35,6 +37,7 @@ pub const CTL_FRAME_MAX: usize = 16384;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CtlReq {
     /// Answered with Summary, a Peer for each node and a Mount for each mount.
+    /// A Node for each member and a Problem for each alarm follow.
     ShowSummary,
     ShowPeers,
     ShowMounts,
@@ -103,6 +106,8 @@ pub enum CtlReq {
     },
     /// Forces recovery as a one-node cluster.  The cluster name serves as confirmation.
     Recover(String),
+    /// Answered with a Node for each member and a Problem for each problem in the cluster.
+    ShowHealth,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -162,6 +167,7 @@ impl CtlReq {
                 | CtlReq::ShowSync
                 | CtlReq::ShowRecoveries
                 | CtlReq::ShowDiscovery
+                | CtlReq::ShowHealth
         )
     }
 }
@@ -247,6 +253,8 @@ pub enum CtlRep {
     Error(String),
     /// A path of the file that the preceding Difference is about.
     Path(String),
+    Node(health::CtlNode),
+    Problem(health::CtlProblem),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -590,6 +598,7 @@ message!(CtlReq, 7, {
     CtlReq::ShowQuota(..) => "IMSG_CTL_SHOW_QUOTA",
     CtlReq::SetQuota { .. } => "IMSG_CTL_SET_QUOTA",
     CtlReq::DropQuota(..) => "IMSG_CTL_DROP_QUOTA",
+    CtlReq::ShowHealth => "IMSG_CTL_SHOW_HEALTH",
 });
 
 message!(CtlRep, 8, {
@@ -611,4 +620,6 @@ message!(CtlRep, 8, {
     CtlRep::Token(..) => "IMSG_CTL_TOKEN",
     CtlRep::Error(..) => "IMSG_CTL_ERROR",
     CtlRep::Path(..) => "IMSG_CTL_PATH",
+    CtlRep::Node(..) => "IMSG_CTL_SHOW_NODE",
+    CtlRep::Problem(..) => "IMSG_CTL_SHOW_PROBLEM",
 });

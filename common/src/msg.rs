@@ -91,6 +91,8 @@ pub enum ParentToRaftd {
         client: u32,
         text: String,
     },
+    /// All mounts that should be attached and are not.  Sent when that changes.
+    LostMounts(Vec<MountId>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -499,6 +501,7 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::LogVerbose(..) => "IMSG_LOG_VERBOSE",
     ParentToRaftd::CtlResult { .. } => "IMSG_CTL_RESULT",
     ParentToRaftd::CtlError { .. } => "IMSG_CTL_ERROR",
+    ParentToRaftd::LostMounts(..) => "IMSG_LOST_MOUNTS",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
    | ParentToRaftd::SourceFd);
 

@@ -14,6 +14,7 @@
 
 //! The parent's state and event loop: startup, the restart of raftd, and shutdown.
 
+mod lost_mounts;
 mod mounts;
 mod raftd;
 mod reload;
@@ -74,6 +75,8 @@ pub struct Parent {
     mounts: BTreeMap<MountId, Slot>,
     /// Mounts that a reload has added and that have not been started yet.
     added: Vec<MountId>,
+    /// The lost mounts, as last sent to the running raftd.
+    lost_mounts: Vec<MountId>,
     /// The ID for the next mount that a reload adds.  IDs are never reused.
     next_mount: u32,
     /// The reloads that raftd has not confirmed, each with its control client, if any.
@@ -139,6 +142,7 @@ impl Parent {
             starter_waits: !options.debug,
             mounts: conf.mounts.iter().map(slot).collect(),
             added: Vec::new(),
+            lost_mounts: Vec::new(),
             next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
             reloads: VecDeque::new(),
             stop: Stop::No,
@@ -175,6 +179,7 @@ impl Parent {
             self.report_started();
             self.flush();
             self.run_timers();
+            self.report_lost_mounts();
         }
     }
 
@@ -286,6 +291,7 @@ impl Parent {
         (self.ready, self.restart) = (false, None);
         // Their clients were connected to the old raftd.
         self.reloads.clear();
+        self.lost_mounts.clear();
         self.send_startup(sockets);
         self.pass_channels();
         self.mounts.values_mut().for_each(Slot::retry_now);

@@ -79,6 +79,8 @@ pub struct Slot {
     covered: Covered,
     /// The control clients that wait for the current start or stop to finish.
     clients: Vec<u32>,
+    /// mount_dfs -u has detached it since it was last started.
+    is_dismissed: bool,
 }
 
 enum State {
@@ -121,6 +123,7 @@ impl Slot {
             dead_below: 0,
             covered: Covered::Protected,
             clients: Vec::new(),
+            is_dismissed: false,
         }
     }
 
@@ -142,6 +145,15 @@ impl Slot {
 
     pub fn is_detached(&self) -> bool {
         matches!(self.state, State::Detached)
+    }
+
+    /// Whether its fused has died, or an `auto` mount is detached other than by mount_dfs -u.
+    pub fn is_lost(&self, auto: bool) -> bool {
+        match self.state {
+            State::Lost { .. } => true,
+            State::Detached => auto && !self.is_dismissed,
+            State::Running(_) | State::Stopping(_) => false,
+        }
     }
 
     pub fn is_running(&self) -> bool {
@@ -254,6 +266,7 @@ impl Parent {
         };
         let started = self.start_fused(&m, device);
         let slot = self.mounts.entry(id).or_insert_with(|| Slot::new(&m.point));
+        slot.is_dismissed = false;
         match started {
             Ok((fused, covered)) => {
                 slot.covered = covered;
@@ -361,6 +374,9 @@ impl Parent {
         }
         if self.mounts.get(&id).is_none_or(Slot::is_detached) {
             return self.answer(client, CtlResult::NotMounted);
+        }
+        if let Some(slot) = self.mounts.get_mut(&id) {
+            slot.is_dismissed = true;
         }
         self.mount_stop(id, false);
         match self.mounts.get_mut(&id) {

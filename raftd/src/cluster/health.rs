@@ -56,8 +56,11 @@ const CONTACT_POLL: Duration = Duration::from_millis(50);
 const CONTACT_WARNING: Duration = Duration::from_secs(3);
 
 pub const NO_SPACE: &str = "log: no room for a segment: free disk space";
-const DISK_PRESSURE: &str = "disk: filled by other programs: free space, or this node falls behind";
-const DIVERGED: &str = "state: diverged from the majority";
+pub const DISK_PRESSURE: &str =
+    "disk: filled by other programs: free space, or this node falls behind";
+pub const DIVERGED: &str = "state: diverged from the majority";
+pub const ROLLED_BACK: &str = "rolled back to an old copy of the data directory";
+pub const SLOW_DISK: &str = "log: disk is much slower than those of the peers";
 const WITNESS: &str = "witness: stores no file data";
 
 /// The fault, if any, that keeps this node from leading.
@@ -167,8 +170,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let flushed = *store.log().flushed().borrow();
         let is_rolled_back = peers.is_rolled_back();
         let cause = match lag.is_lagging(flushed, committed, now) {
-            _ if is_rolled_back => Some("rolled back to an old copy of the data directory"),
-            true => Some("log: disk is much slower than those of the peers"),
+            _ if is_rolled_back => Some(ROLLED_BACK),
+            true => Some(SLOW_DISK),
             false if store.log().stats().stalled => Some(NO_SPACE),
             // A leader that cannot apply entries would block all reads.
             false if store.alarm().is_some() => Some("disk: cannot apply committed entries"),
@@ -220,7 +223,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
 }
 
 /// Whether the log records that other programs have filled this node's disk.
-fn has_disk_pressure(consensus: &Consensus) -> bool {
+pub fn has_disk_pressure(consensus: &Consensus) -> bool {
     capacity::has_disk_pressure(&consensus.store.meta().read(), consensus.id()).unwrap_or(false)
 }
 

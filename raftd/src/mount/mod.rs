@@ -305,16 +305,17 @@ impl Mounts {
         dirent::walk(&self.store.meta().read(), InodeNo::ROOT, path)
     }
 
-    /// An alarm for the first mount whose exported directory is missing, once `recovered` is set.
-    pub fn subtree_alarm(&self) -> Option<String> {
+    /// An alarm for each mount whose exported directory is missing, once `recovered` is set.
+    pub fn subtree_alarms(&self) -> Vec<String> {
         let is_missing =
             |conf: &Mount| matches!(self.root(conf), Err(OpError::Fs(FsError::NotFound)));
         let clients = self.all().into_iter().filter(|_| *self.recovered.borrow());
-        let conf = clients.map(|client| client.conf.clone()).find(is_missing)?;
-        let (point, subtree) = (conf.point.display(), conf.subtree.display());
-        Some(format!(
-            "mount {point}: waiting for {subtree} to be created"
-        ))
+        let confs = clients.map(|client| client.conf.clone()).filter(is_missing);
+        let alarms = confs.map(|conf| {
+            let (point, subtree) = (conf.point.display(), conf.subtree.display());
+            format!("mount {point}: waiting for {subtree} to be created")
+        });
+        alarms.collect()
     }
 
     /// The record of each configured mount, for dfsctl.

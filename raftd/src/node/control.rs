@@ -165,9 +165,11 @@ impl Control {
         let mounts = || records(local.mounts.show(&local.conf().mounts), CtlRep::Mount);
         Ok(match req {
             CtlReq::ShowSummary => {
-                let summary = CtlRep::Summary(local.show_summary().await);
-                once(summary).chain(peers()).chain(mounts()).collect()
+                let (summary, alarms) = tokio::join!(local.show_summary(), local.show_alarms());
+                let own = once(CtlRep::Summary(summary)).chain(peers());
+                own.chain(mounts()).chain(alarms).collect()
             }
+            CtlReq::ShowHealth => local.show_health().await,
             CtlReq::ShowPeers => peers(),
             CtlReq::ShowMounts => mounts(),
             CtlReq::ShowLog => vec![CtlRep::Log(local.show_log())],

@@ -21,15 +21,21 @@
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
+//! | `alarm`, `free_space`, `report` | the problems of this node |
+//! | `survey` | the reports of all members, and the problems of the cluster |
 //! | `parent`, `socket` | the channel to the parent process; waiting for imsg sockets |
 
+mod alarm;
 mod applied;
 pub mod control;
+mod free_space;
 pub mod parent;
+mod report;
 mod rpc;
 mod socket;
 mod start;
 mod status;
+mod survey;
 
 use crate::cluster::health::Health;
 use crate::env::clock::Instant;
@@ -67,6 +73,7 @@ pub struct Node {
     stopping: AtomicBool,
     resync_progress: Progress,
     differences: Arc<verify::Differences>,
+    checks: report::Checks,
 }
 
 impl Node {

@@ -59,7 +59,7 @@ impl Handler for Arc<Node> {
 /// rejoin, is receiving a snapshot (a resync), or is a witness, which stores no file data.
 fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
-        PeerMsg::Ping | PeerMsg::RollbackCheck => false,
+        PeerMsg::Ping | PeerMsg::RollbackCheck | PeerMsg::Report { .. } => false,
         _ if store.rejoin_id().is_some() => true,
         PeerMsg::Verify(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
         // During a resync the node votes and takes heartbeats, but its log will be replaced.
@@ -124,6 +124,7 @@ async fn route(
         | PeerMsg::RequestTransfer(_)
         | PeerMsg::CanReach(_)
         | PeerMsg::Rejoin(_)
+        | PeerMsg::Report { .. }
         | PeerMsg::Verify(_)
         | PeerMsg::RecallToAcquire(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
@@ -146,6 +147,7 @@ async fn route(
         | PeerMsg::ReadLeaseRevoked
         | PeerMsg::RollbackCheckRep { .. }
         | PeerMsg::Refused
+        | PeerMsg::ReportRep(_)
         | PeerMsg::VerifyRep(_)
         | PeerMsg::TransferLeaderRep(_)
         | PeerMsg::VoteRep(_) => return Err(invalid("reply without a request")),
@@ -178,6 +180,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             Some(PeerMsg::RequestTransferRep)
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
+        PeerMsg::Report { probe } => Some(PeerMsg::ReportRep(node.report(probe).await.report)),
         PeerMsg::Rejoin(store) => {
             let joined = rejoin::readmit(consensus, &node.conf(), peer, store).await;
             Some(PeerMsg::JoinRep(joined.map_err(Denied::from)))

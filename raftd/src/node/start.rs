@@ -166,6 +166,7 @@ impl Node {
             stopping: AtomicBool::new(false),
             resync_progress: Progress::default(),
             differences: Arc::default(),
+            checks: Default::default(),
         });
         node.consensus.peers.set_unhealthy(is_resyncing);
         node.start_tasks(is_resyncing);

@@ -28,7 +28,7 @@
 //!          speculative operations
 //!    15    indirect writes
 //!    16    keep-alives, overwrite limits, revoked delegations whose operations still
-//!          commit; the global delegation is no longer granted
+//!          commit; the global delegation is no longer granted; Report
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -37,6 +37,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Identity, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::meta::digest::{Digest, DigestSum};
+use common::ctl::health::NodeReport;
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
 use serde::{Deserialize, Serialize};
@@ -158,6 +159,11 @@ pub enum PeerMsg {
     AppendOwn(Append, BTreeSet<u32>),
     /// A Recall with `release`.  Only the previous release sends it.
     RecallToAcquire(NodeId),
+    /// Asks for the receiver's problems; with `probe` it tests a write (node/report.rs).
+    Report {
+        probe: bool,
+    },
+    ReportRep(NodeReport),
 }
 
 /// A node's request to become a member.

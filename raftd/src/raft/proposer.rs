@@ -335,6 +335,11 @@ impl Proposer {
         (found >= len).then(|| concat(payloads.iter()))
     }
 
+    /// The last seq that has its result.
+    pub fn resolved(&self) -> u64 {
+        self.resolved.borrow().0
+    }
+
     pub fn queued(&self) -> usize {
         self.window.lock().pending.len()
     }

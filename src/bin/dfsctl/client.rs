@@ -14,6 +14,7 @@
 
 //! One request to raftd over the control socket, and its reply.
 
+use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
     CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
@@ -51,6 +52,8 @@ pub struct Records {
     pub syncs: Vec<CtlSync>,
     pub recoveries: Vec<CtlRecovery>,
     pub sources: Vec<CtlSource>,
+    pub nodes: Vec<CtlNode>,
+    pub problems: Vec<CtlProblem>,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -93,6 +96,8 @@ pub fn request(
             CtlRep::Sync(sync) => records.syncs.push(sync),
             CtlRep::Source(source) => records.sources.push(source),
             CtlRep::Recovery(recovery) => records.recoveries.push(recovery),
+            CtlRep::Node(node) => records.nodes.push(node),
+            CtlRep::Problem(problem) => records.problems.push(problem),
             CtlRep::Token(token) => return Ok(Reply::Token(token)),
             CtlRep::Error(e) => return Ok(Reply::Error(e)),
             // Only dfsctl lock gets these, and it reads them itself.

@@ -21,15 +21,19 @@
 //! | `client`         | one request and its reply                     |
 //! | `output`, `json` | replies as tables, and as JSON                |
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
+//! | `health`         | the monitoring plugin                         |
+//! | `watchdog`       | the time limit of a request                   |
 
 #![forbid(unsafe_code)]
 
 mod client;
+mod health;
 mod join;
 mod json;
 mod lock;
 mod output;
 mod parser;
+mod watchdog;
 
 use client::{restrict, Records, Reply};
 use common::conf::DEFAULTS;
@@ -42,6 +46,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use watchdog::Watchdog;
 
 const USAGE: &str = "usage: dfsctl [-hjV] [-s socket] command [argument ...]";
 
@@ -70,7 +75,7 @@ fn main() -> ExitCode {
             return help();
         }
         eprintln!("{USAGE}");
-        return ExitCode::FAILURE;
+        return usage_status(args.iter().any(parser::is_health));
     };
     for (option, value) in args.options {
         match option {
@@ -81,13 +86,14 @@ fn main() -> ExitCode {
         }
     }
     let req = match parser::parse(&args.operands) {
+        Ok(Command::Request(CtlReq::ShowHealth)) => return health::main(&socket, as_json),
         Ok(Command::Request(req)) => req,
         Ok(Command::Help) => return help(),
         Ok(Command::Lock(words)) => return lock::main(words, &socket),
         Ok(Command::Recover) => confirm_recovery(&socket),
         Err(invalid) => {
             eprintln!("{invalid}");
-            return ExitCode::FAILURE;
+            return usage_status(args.operands.first().is_some_and(parser::is_health));
         }
     };
     // A token is a secret, and error messages get copied.
@@ -96,6 +102,11 @@ fn main() -> ExitCode {
         _ => args.operands.join(OsStr::new(" ")),
     };
     run(&req, &socket, as_json, &words.to_string_lossy())
+}
+
+/// The exit status after a usage error.  To a monitoring system, 1 would mean a warning.
+fn usage_status(is_health: bool) -> ExitCode {
+    ExitCode::from(if is_health { health::UNKNOWN } else { 1 })
 }
 
 fn help() -> ExitCode {
@@ -113,8 +124,11 @@ fn succeed(line: &str) -> ExitCode {
 fn confirm_recovery(socket: &Path) -> CtlReq {
     restrict("stdio unix");
     let (name, req) = (socket.display(), CtlReq::ShowSummary);
+    let watchdog = Watchdog::for_request(&req, socket);
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
-    match client::request(&mut connection, &req, |_| ()) {
+    let reply = client::request(&mut connection, &req, |_| ());
+    drop(watchdog);
+    match reply {
         Ok(Reply::Records(records)) => print(&output::columns(&req, &records)),
         Ok(_) => fatalx!("{name}: closed by dfsd: see the log"),
         Err(e) => fatal!(e, "{name}"),
@@ -131,6 +145,7 @@ fn confirm_recovery(socket: &Path) -> CtlReq {
 fn run(req: &CtlReq, socket: &Path, as_json: bool, command: &str) -> ExitCode {
     let name = socket.display();
     restrict("stdio unix");
+    let watchdog = Watchdog::for_request(req, socket);
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
     // raftd restarts after init and join, so these two must be able to connect again.
     let reconnects = matches!(req, CtlReq::Join { .. } | CtlReq::Init { .. });
@@ -138,7 +153,9 @@ fn run(req: &CtlReq, socket: &Path, as_json: bool, command: &str) -> ExitCode {
         restrict("stdio");
     }
     let progress = |verified: &CtlVerified| show_progress(&output::compared(verified));
-    match client::request(&mut connection, req, progress) {
+    let reply = client::request(&mut connection, req, progress);
+    drop(watchdog);
+    match reply {
         Err(e) => fatal!(e, "{name}"),
         Ok(Reply::Closed) => fatalx!("{name}: closed by dfsd: see the log"),
         Ok(Reply::Error(e)) => fatalx!("{command}: {e}"),

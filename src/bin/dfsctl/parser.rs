@@ -109,7 +109,10 @@ const MAIN: Table = &[
         keyword("verify", "compare the data of all nodes", Send(CtlReq::Verify)),
     ],
     // Not released yet: new commands go here.
-    &[keyword("help", "show this list", Help)],
+    &[
+        keyword("health", "list the problems of the cluster", Send(CtlReq::ShowHealth)),
+        keyword("help", "show this list", Help),
+    ],
 ];
 
 const JOIN: &str = "join [-l | -w] token";
@@ -196,6 +199,11 @@ fn match_keyword(word: &str, table: Table) -> Result<&'static Keyword, Invalid> 
     }
     let problem = if is_ambiguous { "ambiguous" } else { "unknown" };
     Err(invalid(format!("{problem} argument: {word}"), table))
+}
+
+/// Whether `word` is the command health, or an abbreviation of it.
+pub fn is_health(word: &OsString) -> bool {
+    match_keyword(&word.to_string_lossy(), MAIN).is_ok_and(|k| k.word() == "health")
 }
 
 pub fn parse(mut words: &[OsString]) -> Result<Command<'_>, Invalid> {
