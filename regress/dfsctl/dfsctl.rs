@@ -20,6 +20,7 @@
 #[macro_use]
 #[path = "../built.rs"]
 mod built;
+mod health;
 
 use common::conf::MountId;
 use common::ctl::{
@@ -291,6 +292,8 @@ fn status(summary: CtlSummary) -> Vec<CtlRep> {
     let mut records = vec![CtlRep::Summary(summary)];
     records.extend(peers());
     records.extend(mounts());
+    records.extend(health::nodes());
+    records.extend(health::alarms());
     records.push(CtlRep::End);
     records
 }
