@@ -105,7 +105,7 @@ cp "$conf" "$CLUSTER/conf" && mv "$CLUSTER/n3/db" "$CLUSTER/db" || exit 1
 start_empty() { { ctl kill 3 && rm -rf "$CLUSTER/n3/db" && ctl start 3; } || fail "start"; }
 
 start_empty
-reports 1 2 "warning: node 3: refused: its node key has changed: .* dfsctl replace 3 " "$NO_SPARE"
+reports 1 2 "warning: node 3: refused: its data directory has changed: .* dfsctl replace 3 " "$NO_SPARE"
 
 tr 0-9a-f 1-9a-f0 <"$CLUSTER/key" >"$CLUSTER/n3/dfsd.key" || exit 1
 start_empty

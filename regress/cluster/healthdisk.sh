@@ -59,13 +59,7 @@ reports 1 2 "critical: node 3: disk: 0 of .*: free space on the disk" \
 rm "$db"/filler.* || exit 1
 all_well 1
 
-# --- filled by the file system
-is_roomy() { [ "$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')" -gt 1000 ]; }
-must_within "$LIMIT" is_roomy
-free=$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')
-fallocate -l $((free - 100))M "$(mnt 1)/large" || fail "fallocate"
-reports 2 1 "warning: node 3: file system: .* MB free .*, limited by the disk of this node: delete"
-rm "$(mnt 1)/large" || fail "rm"
+# --- the quota on the root
 random_file "$CLUSTER/data" 64
 put "$CLUSTER/data" "$(mnt 1)/data" || fail "write"
 dfsctl 1 quota -i 1 / || fail "quota"
@@ -83,3 +77,10 @@ reports 2 2 "critical: node 1: file data: 1 MB with corrupt blocks: .*Data corru
     "warning: node 1: verify: inode $ino: .*Data corruption"
 rm "$(mnt 1)/data" || fail "rm"
 all_well 2
+
+# --- filled by the file system
+is_roomy() { [ "$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')" -gt 1000 ]; }
+must_within "$LIMIT" is_roomy
+free=$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')
+fallocate -l $((free - 100))M "$(mnt 1)/large" || fail "fallocate"
+reports 2 1 "warning: node 3: file system: .* MB free .*, limited by the disk of this node: delete"
