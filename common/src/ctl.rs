@@ -17,6 +17,7 @@
 //! A Show request, which any user may send, is answered with records and then End.  All other
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
+pub mod health;
 pub mod member;
 mod requests;
 
@@ -39,6 +40,7 @@ pub const CTL_FRAME_MAX: usize = 16384;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CtlReq {
     /// Answered with Summary, a Peer for each node and a Mount for each mount.
+    /// A Node for each member and a Problem for each alarm follow.
     ShowSummary,
     ShowPeers,
     ShowMounts,
@@ -120,6 +122,8 @@ pub enum CtlReq {
     ShowMetrics,
     /// Answered with the oldest unanswered requests of the mounts, and then Omitted.
     ShowRequests,
+    /// Answered with a Node for each member and a Problem for each problem in the cluster.
+    ShowHealth,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -182,6 +186,7 @@ impl CtlReq {
                 | CtlReq::ShowTokens
                 | CtlReq::ShowMetrics
                 | CtlReq::ShowRequests
+                | CtlReq::ShowHealth
         )
     }
 }
@@ -274,6 +279,8 @@ pub enum CtlRep {
     Request(CtlRequest),
     /// The number of records that were left out.
     Omitted(u64),
+    Node(health::CtlNode),
+    Problem(health::CtlProblem),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -622,6 +629,7 @@ message!(CtlReq, 7, {
     CtlReq::RevokeToken(..) => "IMSG_CTL_REVOKE_TOKEN",
     CtlReq::ShowMetrics => "IMSG_CTL_SHOW_METRIC",
     CtlReq::ShowRequests => "IMSG_CTL_SHOW_REQUEST",
+    CtlReq::ShowHealth => "IMSG_CTL_SHOW_HEALTH",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -648,4 +656,6 @@ message!(CtlRep, 8, {
     CtlRep::Metric(..) => "IMSG_CTL_SHOW_METRIC",
     CtlRep::Request(..) => "IMSG_CTL_SHOW_REQUEST",
     CtlRep::Omitted(..) => "IMSG_CTL_OMITTED",
+    CtlRep::Node(..) => "IMSG_CTL_SHOW_NODE",
+    CtlRep::Problem(..) => "IMSG_CTL_SHOW_PROBLEM",
 });

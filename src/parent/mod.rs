@@ -14,6 +14,7 @@
 
 //! The parent's state and event loop: startup, the restart of raftd, and shutdown.
 
+mod lost_mounts;
 mod mounts;
 mod raftd;
 mod reload;
@@ -74,6 +75,8 @@ pub struct Parent {
     mounts: BTreeMap<MountId, Slot>,
     /// Mounts that a reload has added and that have not been started yet.
     added: Vec<MountId>,
+    /// The lost mounts, as last sent to the running raftd.
+    lost_mounts: Vec<MountId>,
     /// The ID for the next mount that a reload adds.  IDs are never reused.
     next_mount: u32,
     /// The reloads that are not complete, oldest first.
@@ -139,6 +142,7 @@ impl Parent {
             starter_waits: !options.debug,
             mounts: conf.mounts.iter().map(slot).collect(),
             added: Vec::new(),
+            lost_mounts: Vec::new(),
             next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
             reloads: Vec::new(),
             stop: Stop::No,
@@ -176,6 +180,7 @@ impl Parent {
             self.flush();
             self.run_timers();
             self.finish_reloads();
+            self.report_lost_mounts();
         }
     }
 
@@ -289,6 +294,7 @@ impl Parent {
         (self.ready, self.restart) = (false, None);
         // Their clients were connected to the old raftd.
         self.reloads.clear();
+        self.lost_mounts.clear();
         self.send_startup(sockets);
         self.pass_channels();
         self.mounts.values_mut().for_each(Slot::retry_now);

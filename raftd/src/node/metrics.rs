@@ -19,10 +19,9 @@
 
 use super::prometheus::Exposition;
 use super::Node;
-use crate::cluster::membership;
 use crate::env::clock::{timeout_at, unix_time, Instant};
 use crate::env::task::spawn_blocking;
-use crate::fs::{dirent, path, quota, recount, superblock};
+use crate::fs::{dirent, path, quota, superblock};
 use crate::metrics::*;
 use crate::mount::MountStats;
 use crate::peer::handshake::{NO_NODE_ID, VERSIONS};
@@ -184,7 +183,7 @@ impl Node {
     fn state_metrics(&self, out: &mut Exposition) {
         let meta = self.consensus.store.meta();
         out.gauge("dfsd_alarm", "dfsctl status shows an alarm.")
-            .flag(self.has_alarm());
+            .flag(!self.alarms().is_empty());
         let statfs = quota::statfs(&meta.read(), InodeNo::ROOT).ok();
         out.gauge("dfsd_size_bytes", "The capacity of the file system.")
             .set_known(statfs.as_ref().map(|statfs| statfs.bytes));
@@ -198,27 +197,6 @@ impl Node {
         let progress = inodes.map(|all| SCRUB_INODE.get().min(all) as f64 / all as f64);
         out.gauge("dfsd_scrub_progress_ratio", "The position of the scrub.")
             .set_known(progress.ok());
-    }
-
-    /// Whether dfsctl status would show an alarm.
-    fn has_alarm(&self) -> bool {
-        let store = &self.consensus.store;
-        let is_miscounted = recount::is_due(&store.meta().read()).unwrap_or(false);
-        is_miscounted
-            || self.consensus.id() == NO_NODE_ID
-            || membership::has_left(&self.consensus)
-            || store.is_expelled()
-            || store.is_resyncing()
-            || store.alarm().is_some()
-            || store.meta().alarm().is_some()
-            || store.log().is_damaged()
-            || store.log().stats().stalled
-            || store.damage.count() > 0
-            || self.health.alarm().is_some()
-            || !self.consensus.peers.diverged_peers().is_empty()
-            || self.mounts.loss_alarm().is_some()
-            || self.differences.alarm().is_some()
-            || self.mounts.subtree_alarm().is_some()
     }
 
     fn peer_metrics(&self, out: &mut Exposition) {

@@ -22,17 +22,23 @@
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
+//! | `alarm`, `free_space`, `report` | the problems of this node |
+//! | `survey` | the reports of all members, and the problems of the cluster |
 //! | `parent`, `socket` | the channel to the parent process; waiting for imsg sockets |
 
+mod alarm;
 mod applied;
 pub mod control;
+mod free_space;
 mod metrics;
 pub mod parent;
 mod prometheus;
+mod report;
 mod rpc;
 mod socket;
 mod start;
 mod status;
+mod survey;
 
 use crate::cluster::health::Health;
 use crate::env::clock::Instant;
@@ -71,6 +77,7 @@ pub struct Node {
     resync_progress: Progress,
     differences: Arc<verify::Differences>,
     collectors: metrics::Collectors,
+    checks: report::Checks,
 }
 
 impl Node {

@@ -168,6 +168,7 @@ impl Node {
             resync_progress: Progress::default(),
             differences: Arc::default(),
             collectors: Default::default(),
+            checks: Default::default(),
         });
         node.consensus.peers.set_unhealthy(is_resyncing);
         node.start_tasks(is_resyncing);

@@ -28,7 +28,8 @@
 //!          speculative operations
 //!    15    indirect writes
 //!    16    keep-alives, overwrite limits, revoked delegations whose operations still
-//!          commit; the global delegation is no longer granted; JoinOffer, revoked tokens
+//!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
+//!          tokens, transactions
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -37,6 +38,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Identity, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::meta::digest::{Digest, DigestSum};
+use common::ctl::health::NodeReport;
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
 use serde::{Deserialize, Serialize};
@@ -168,6 +170,11 @@ pub enum PeerMsg {
     JoinAccept,
     /// Since version 16: a refusal of Join or JoinAccept, with a text for dfsctl.
     JoinRefused(String),
+    /// Since version 16: asks for the receiver's problems.  With `probe` it tests a write.
+    Report {
+        probe: bool,
+    },
+    ReportRep(NodeReport),
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

@@ -14,6 +14,7 @@
 
 //! One request to raftd over the control socket, and its reply.
 
+use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::member::CtlToken;
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
@@ -58,6 +59,8 @@ pub struct Records {
     pub requests: Vec<CtlRequest>,
     /// The number of records that raftd has left out.
     pub omitted: u64,
+    pub nodes: Vec<CtlNode>,
+    pub problems: Vec<CtlProblem>,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -105,6 +108,8 @@ pub fn request(
             CtlRep::Metric(line) => records.metrics.push(line),
             CtlRep::Request(request) => records.requests.push(request),
             CtlRep::Omitted(count) => records.omitted = count,
+            CtlRep::Node(node) => records.nodes.push(node),
+            CtlRep::Problem(problem) => records.problems.push(problem),
             CtlRep::Token(token) => return Ok(Reply::Token(token)),
             CtlRep::Error(e) => return Ok(Reply::Error(e)),
             // Only dfsctl lock gets these, and it reads them itself.

@@ -117,6 +117,7 @@ const MAIN: Table = &[
     // Not released yet: new commands go here.
     &[
         keyword(files::GET, "copy a file to stdout", Files(files::Command::Get)),
+        keyword("health", "list the problems of the cluster", Send(CtlReq::ShowHealth)),
         keyword("help", "show this list", Help),
         keyword(files::LS, "list files (-l: with versions)", Files(files::Command::Ls)),
         keyword(files::PUT, "replace a file atomically", Files(files::Command::Put)),
@@ -219,6 +220,11 @@ fn match_keyword(word: &str, table: Table) -> Result<&'static Keyword, Invalid> 
     }
     let problem = if is_ambiguous { "ambiguous" } else { "unknown" };
     Err(invalid(format!("{problem} argument: {word}"), table))
+}
+
+/// Whether `word` is the command health, or an abbreviation of it.
+pub fn is_health(word: &OsString) -> bool {
+    match_keyword(&word.to_string_lossy(), MAIN).is_ok_and(|k| k.word() == "health")
 }
 
 pub fn parse(mut words: &[OsString]) -> Result<Command<'_>, Invalid> {
