@@ -25,6 +25,7 @@ use common::sys::signal::Signal;
 use common::sys::socket::{set_bufs, socketpair};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
 
 pub struct Child<Tx, Rx> {
     pub program: &'static str,
@@ -37,11 +38,29 @@ pub struct Child<Tx, Rx> {
 impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     /// Forks and executes `program`.  Apart from -d and -v, its settings are sent as messages.
     pub fn start(program: &'static str, debug: bool) -> Result<Self, String> {
-        let path = crate::libexec::path(program, debug);
+        Self::exec(program, &crate::libexec::path(program, debug), None, debug)
+    }
+
+    /// Forks and executes dfsd as a hook process.
+    pub fn start_hook(debug: bool) -> Result<Self, String> {
+        let path = crate::libexec::dfsd().ok_or("dfsd not found: start it by its full path")?;
+        Self::exec("hook", path, Some(crate::hook::FLAG), debug)
+    }
+
+    fn exec(
+        program: &'static str,
+        path: &Path,
+        role: Option<&str>,
+        debug: bool,
+    ) -> Result<Self, String> {
         let (ours, theirs) = socketpair().map_err(|e| format!("socketpair: {}", reason(&e)))?;
-        let flags = [debug.then_some("-d"), log::log_verbose().then_some("-v")];
+        let flags = [
+            role,
+            debug.then_some("-d"),
+            log::log_verbose().then_some("-v"),
+        ];
         let args: Vec<&str> = flags.into_iter().flatten().collect();
-        let pid = proc::spawn(&path, &args, theirs, debug)
+        let pid = proc::spawn(path, &args, theirs, debug)
             .map_err(|e| format!("exec: {}: {}", path.display(), reason(&e)))?;
         let mut chan = Imsgbuf::new(ours, PARENT_FRAME_MAX);
         chan.allow_fdpass();

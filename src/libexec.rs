@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Finds the programs raftd and fused.  PATH is never searched.
+//! Finds the programs of the children.  PATH is never searched for raftd and fused.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -38,6 +38,21 @@ pub fn path(program: &str, debug: bool) -> PathBuf {
         dir.unwrap_or_else(|| LIBEXECDIR.into())
     };
     DIR.get_or_init(find).join(program)
+}
+
+/// Returns the path of dfsd itself, which is also the program of the hook processes.  On OpenBSD
+/// only argv[0] is known, so a bare name is looked up in PATH, as the shell has done.
+pub fn dfsd() -> Option<&'static Path> {
+    static PATH: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let find = || {
+        let (name, dirs) = (env::current_exe().ok()?, env::var_os("PATH"));
+        let dirs = dirs.iter().flat_map(env::split_paths);
+        let mut paths = [name.clone()]
+            .into_iter()
+            .chain(dirs.map(|d| d.join(&name)));
+        paths.find(|path| path.is_absolute() && path.is_file())
+    };
+    PATH.get_or_init(find).as_deref()
 }
 
 /// Returns the directory of `dfsd` if it contains raftd and fused with the same owner.  A directory

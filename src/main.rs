@@ -20,6 +20,7 @@
 //!   dfsd (root) -+- raftd      Raft, storage and the control socket   <-- dfsctl, mount_dfs
 //!                +- fused      one for each mount; serves FUSE by asking raftd
 //!                +- discover   one for each discovery source; runs as nobody
+//!                +- hook       one for each hook; runs its command, as its user
 //!                +- lookup     one for each mount, on OpenBSD only
 //! ```
 //!
@@ -34,6 +35,7 @@
 //! | `child`, `libexec` | a child process and its imsg channel; finding its program    |
 //! | `mount`, `covered` | mount and unmount; keeping the covered directory immutable   |
 //! | `discover`, `srv`  | the discovery processes; decoding DNS SRV answers            |
+//! | `hook`             | the hook process                                             |
 //! | `lookup`           | the lookup process                                           |
 //!
 //! Invariants:
@@ -55,6 +57,7 @@ mod child;
 mod config;
 mod covered;
 mod discover;
+mod hook;
 mod libexec;
 mod lookup;
 mod mount;
@@ -136,6 +139,9 @@ fn salvage(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
 }
 
 fn main() {
+    if std::env::args_os().nth(1).is_some_and(|a| a == hook::FLAG) {
+        hook::main();
+    }
     log::log_init("dfsd", true, false);
     let (mut options, mode) = parse_args();
     let Ok(conf) = config::load(&options.file, &options.macros) else {
@@ -159,7 +165,8 @@ fn main() {
         // daemon() changes the working directory, and a reload reads the file again.
         let file = std::path::absolute(&options.file);
         options.file = file.unwrap_or_else(|e| fatal!(e, "{}", options.file.display()));
-        // On OpenBSD this resolves argv[0], which can be relative.
+        // On OpenBSD these resolve argv[0], which can be relative.
+        libexec::dfsd();
         libexec::path("raftd", options.debug);
         daemon::daemon().unwrap_or_else(|e| fatal!(e, "daemon"));
     }

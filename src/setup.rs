@@ -115,5 +115,9 @@ pub fn restrict(conf: &Conf, debug: bool) -> io::Result<()> {
     for program in ["raftd", "fused"] {
         unveil(&crate::libexec::path(program, debug), "rx")?;
     }
+    // A reload may add the first hook.
+    if let Some(dfsd) = crate::libexec::dfsd() {
+        unveil(dfsd, "rx")?;
+    }
     unveil_lock()
 }

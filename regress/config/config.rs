@@ -166,12 +166,16 @@ fn man_page_examples() {
     let page = read(Path::new(&root()).join("man/dfsd.conf.5"));
     let examples = man_examples(&page);
     assert!(examples.len() >= 3);
+    // regress/cluster/hooksnodes.sh runs the script.
+    let examples: Vec<_> = examples.iter().filter(|e| !e.starts_with("#!")).collect();
     for (i, example) in examples.iter().enumerate() {
         let name = format!("man.{i}");
         dir.put(&name, example);
         prints(&dir, &name, &["-D", "id=2"]);
     }
-    assert!(prints(&dir, "man.0", &["-D", "id=2"]).contains("\nnode 2\n"));
+    let with_macro = examples.iter().position(|e| e.contains("node $id"));
+    let name = format!("man.{}", with_macro.expect("example"));
+    assert!(prints(&dir, &name, &["-D", "id=2"]).contains("\nnode 2\n"));
 }
 
 /// Returns the word after "The default is" in the manual's entry for `name`.
@@ -271,6 +275,71 @@ fn verbose_warns() {
 
     dir.put("dfsd.conf", "cluster a\nnode 1\npeer ::1 { id 1 }\n");
     assert!(!stderr(&dir.dfsd(["-n", "-v", "-f", "dfsd.conf"])).contains("warning"));
+}
+
+#[test]
+fn hook_programs_in_a_mount() {
+    let dir = Dir::new("programs");
+    for (run, is_mounted) in [
+        ("/dfs/x", true),
+        ("cd /tmp && A=1 /bin/sh -e '/dfs/x' a", true),
+        ("true; . /dfs/x", true),
+        ("cp /dfs/x /etc", false),
+        ("/dfsx/x", false),
+    ] {
+        let text = format!("mount /dfs\nhook a {{\non quorum\nuser root\nrun \"{run}\"\n}}\n");
+        dir.put("dfsd.conf", text);
+        let said = stderr(&dir.dfsd(["-n", "-f", "dfsd.conf"]));
+        let has_warned = said.starts_with("warning: hook a: /dfs/x is in a mount");
+        assert_eq!(has_warned, is_mounted, "{run}: {said}");
+        assert!(said.ends_with("configuration OK\n"), "{run}: {said}");
+    }
+}
+
+#[test]
+fn hook_limits() {
+    let dir = Dir::new("hooks");
+    let hook =
+        |name: &str, run: &str| format!("hook {name} {{\non alarm\nuser root\nrun {run}\n}}\n");
+    let hooks = |count| {
+        (0..count)
+            .map(|i| hook(&format!("h{i}"), "true"))
+            .collect::<String>()
+    };
+    for (most, more, error) in [
+        (hooks(32), hooks(33), "161: more than 32 hooks"),
+        (
+            hook(&"n".repeat(63), "true"),
+            hook(&"n".repeat(64), "true"),
+            "1: hook name: must be 1 to 63 letters, digits, \".\", \"_\" and \"-\"",
+        ),
+        (
+            hook("a", &"x".repeat(1023)),
+            hook("a", &"x".repeat(1024)),
+            "4: run: must be 1 to 1023 bytes long",
+        ),
+    ] {
+        dir.put("dfsd.conf", most);
+        prints(&dir, "dfsd.conf", &[]);
+        dir.put("dfsd.conf", more);
+        let errors = complains(&dir, "dfsd.conf", &[]);
+        assert_eq!(errors, format!("dfsd.conf:{error}\n"));
+    }
+}
+
+/// Files from before there were hooks may use their words for anything.
+#[test]
+fn hook_words_are_not_reserved() {
+    let dir = Dir::new("words");
+    for word in ["hook", "on", "change", "run", "user", "delay", "quorum"] {
+        let unused = format!("{word} = 1\n# a\r{word} b\ncluster {word}\n");
+        let used = format!("{word} = {word}\ncluster ${word}\n");
+        for text in [unused, used] {
+            dir.put("dfsd.conf", text);
+            let printed = prints(&dir, "dfsd.conf", &[]);
+            assert!(printed.starts_with(&format!("cluster \"{word}\"\n")));
+        }
+    }
 }
 
 #[test]

@@ -18,6 +18,7 @@ use super::parser::{Location, Parser};
 use super::print;
 use common::conf::{self, Conf, Mount, Peer, Source, DEFAULTS};
 use common::fs::NodeId;
+use common::hook::Hook;
 use common::log_warnx;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -38,6 +39,7 @@ pub struct Draft {
     pub discover: Vec<Source>,
     pub peers: Vec<(Peer, Location)>,
     pub mounts: Vec<(Mount, Location)>,
+    pub hooks: Vec<(Hook, Location)>,
 }
 
 /// Adds a peer, and reports an unusable or duplicate address, a duplicate ID or too many peers.
@@ -144,6 +146,7 @@ pub fn finish(p: &mut Parser, file: &Path, draft: Draft) -> Option<Conf> {
         discover: draft.discover,
         peers: draft.peers.into_iter().map(|(peer, _)| peer).collect(),
         mounts: draft.mounts.into_iter().map(|(mount, _)| mount).collect(),
+        hooks: draft.hooks.into_iter().map(|(hook, _)| hook).collect(),
     })
 }
 

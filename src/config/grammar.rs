@@ -15,6 +15,7 @@
 //! The statements and options of dfsd.conf(5).
 
 use super::check::{add_mount, add_peer, Draft};
+use super::hook;
 use super::lex::Kind;
 use super::parser::{lookup, many, one, Keywords, Location, Parsed, Parser, Rule};
 use super::print;
@@ -32,6 +33,7 @@ pub const STATEMENTS: &[Rule<Draft>] = &[
         Ok(())
     }),
     many("discover", discover),
+    many("hook", hook).unreserved(),
     many("include", include),
     one("listen on", |p, draft, at| {
         draft.listen = Some((p.address("listen on", at)?, p.port(at)?));
@@ -110,7 +112,7 @@ const MOUNT_OPTIONS: &[Rule<Mount>] = &[
 pub const KEYWORDS: Keywords = Keywords {
     is_statement: |word| lookup(STATEMENTS, word).is_some(),
     is_statement_or_option: |word| {
-        lookup(STATEMENTS, word).is_some()
+        lookup(STATEMENTS, word).is_some_and(|rule| rule.is_reserved)
             || lookup(PEER_OPTIONS, word).is_some()
             || lookup(MOUNT_OPTIONS, word).is_some()
     },
@@ -187,6 +189,10 @@ fn peer(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
         p.error(at, format!("peer {}: no id", print::addr(addr)));
     }
     Ok(())
+}
+
+fn hook(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    hook::parse(p, &mut draft.hooks, at)
 }
 
 fn mount(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {

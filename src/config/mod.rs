@@ -20,6 +20,7 @@
 mod check;
 mod file;
 mod grammar;
+mod hook;
 mod lex;
 mod parser;
 mod print;
@@ -50,6 +51,7 @@ pub fn load(path: &Path, macros: &[(String, String)]) -> Result<Conf, String> {
         log_warnx!("{error}");
     }
     let conf = conf.ok_or_else(|| parser.errors.first().cloned().unwrap_or_default())?;
+    hook::warn(&conf);
     if log::log_verbose() {
         check::warn(&conf);
     }

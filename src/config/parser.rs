@@ -34,6 +34,8 @@ type Action<T> = fn(&mut Parser, &mut T, &Location) -> Parsed<()>;
 pub struct Rule<T: 'static> {
     name: &'static str,
     repeats: bool,
+    /// Its name is taken for a mistake in an unused macro, or after a CR in a comment.
+    pub is_reserved: bool,
     action: Action<T>,
 }
 
@@ -42,6 +44,7 @@ pub const fn one<T>(name: &'static str, action: Action<T>) -> Rule<T> {
     Rule {
         name,
         repeats: false,
+        is_reserved: true,
         action,
     }
 }
@@ -51,6 +54,16 @@ pub const fn many<T>(name: &'static str, action: Action<T>) -> Rule<T> {
     Rule {
         repeats: true,
         ..one(name, action)
+    }
+}
+
+impl<T> Rule<T> {
+    /// For a rule that is newer than files which may use its name freely.
+    pub const fn unreserved(self) -> Rule<T> {
+        Rule {
+            is_reserved: false,
+            ..self
+        }
     }
 }
 
@@ -310,7 +323,7 @@ impl Parser {
             let is_named = |rule: &&Rule<T>| {
                 rule.name.replace(' ', "_") == name || rule.name.strip_suffix(" on") == Some(&name)
             };
-            let rule = table.iter().find(is_named);
+            let rule = table.iter().filter(|rule| rule.is_reserved).find(is_named);
             if let Some(rule) = rule.filter(|rule| !self.has_statement(rule.name)) {
                 let fix = format!("write \"{}\" without \"=\"", rule.name);
                 let text = format!("\"{name} =\" defines a macro that is never used: {fix}");
@@ -353,7 +366,7 @@ impl Parser {
     }
 
     /// Parses options between braces, one on each line; `what` names the enclosing statement.  A
-    /// statement keyword inside is reported as a missing closing brace.
+    /// statement keyword that is no option is reported as a missing closing brace.
     pub fn block<T>(&mut self, what: &str, table: &'static [Rule<T>], into: &mut T) -> Parsed<()> {
         let opened = self.location().line;
         self.require(&Kind::Open)?;
@@ -362,7 +375,9 @@ impl Parser {
             match self.peek() {
                 Kind::Newline => drop(self.tokens.pop_front()),
                 Kind::End => return Err(self.unclosed(opened)),
-                Kind::Word(word) if (self.keywords.is_statement)(&word) => {
+                Kind::Word(word)
+                    if (self.keywords.is_statement)(&word) && lookup(table, &word).is_none() =>
+                {
                     self.unclosed(opened);
                     // End the current statement, so that the next one is parsed normally.
                     let (kind, line) = (Kind::Newline, self.location().line);

@@ -15,6 +15,7 @@
 //! Formats a configuration for `dfsd -nv`, in a form that parses back to the same.
 
 use common::conf::{Conf, Mount, Peer, Source};
+use common::hook::{Hook, HookEvent};
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -49,6 +50,7 @@ pub fn print_config(conf: &Conf) -> String {
     }
     out.extend(conf.peers.iter().map(print_peer));
     out.extend(conf.mounts.iter().map(print_mount));
+    out.extend(conf.hooks.iter().map(print_hook));
     out
 }
 
@@ -88,6 +90,24 @@ fn print_mount(mount: &Mount) -> String {
     out += &format!("\tasync close {}\n", yesno(mount.async_close));
     out += &format!("\tahead {}\n", yesno(mount.ahead));
     out += &format!("\tauto {}\n", yesno(mount.auto));
+    out + "}\n"
+}
+
+fn print_hook(Hook { rule, command }: &Hook) -> String {
+    let mut out = format!("\nhook {} {{\n", quote(&rule.name));
+    if rule.event != HookEvent::Change {
+        out += &format!("\ton {}\n", rule.event);
+    }
+    for watched in &rule.paths {
+        out += &format!("\ton change {}\n", path(watched));
+    }
+    out += &format!("\trun {}\n", quote(&command.run));
+    out += &format!("\tuser {}\n", quote(&command.user));
+    out += &format!("\tdelay {}\n", rule.delay.as_secs());
+    out += &format!("\ttimeout {}\n", command.timeout.as_secs());
+    if let Some(lock) = &rule.lock {
+        out += &format!("\tlock {}\n", path(lock));
+    }
     out + "}\n"
 }
 

@@ -15,8 +15,9 @@
 //! The system calls that drop privileges.  proc.rs calls them in order, before there are threads.
 
 use nix::unistd::{Gid, Uid};
+use std::ffi::CString;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct User {
@@ -51,6 +52,18 @@ pub fn become_user(user: User) -> io::Result<()> {
     nix::unistd::setresgid(gid, gid, gid)?;
     nix::unistd::setresuid(uid, uid, uid)?;
     Ok(())
+}
+
+/// Permanently switches to the user `name` with all its groups, in a new session without a
+/// terminal.  Returns the user's home directory.
+pub fn log_in(name: &str) -> io::Result<PathBuf> {
+    let user = nix::unistd::User::from_name(name)?;
+    let user = user.ok_or_else(|| io::Error::other("no such user"))?;
+    nix::unistd::setsid()?;
+    nix::unistd::initgroups(&CString::new(name)?, user.gid)?;
+    nix::unistd::setresgid(user.gid, user.gid, user.gid)?;
+    nix::unistd::setresuid(user.uid, user.uid, user.uid)?;
+    Ok(user.dir)
 }
 
 /// Prevents a later exec from gaining privileges.  On OpenBSD, pledge(2) does that.

@@ -1,0 +1,178 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Observes the state that a hook follows, as one number, and reports it once it is steady.
+
+use super::watch::INODES_MAX;
+use super::{walk, Hook};
+use crate::env::clock::{sleep_until, tick, timeout_at, Instant};
+use crate::node::Node;
+use common::ctl::{MountState, PeerState};
+use common::fs::NodeId;
+use common::hook::{HookEvent, HookVars};
+use common::log_warnx;
+use std::convert::Infallible;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often quorum, leadership and alarms are sampled.  The node wakes at this tick anyway.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The least time between two walks for one hook.
+const WALK_INTERVAL: Duration = Duration::from_millis(100);
+/// A state that keeps changing is reported after this many times the delay.
+const DELAYS_MAX: u32 = 10;
+/// How long after the start of raftd a hook waits for mounts and peers to appear.
+const STARTUP_LIMIT: Duration = Duration::from_secs(10);
+
+/// Publishes each steady state of `hook` in `steady`, beginning with the present one.
+pub async fn follow(node: &Node, hook: &Hook, steady: watch::Sender<Option<u64>>) -> Infallible {
+    let mut observer = Observer {
+        node,
+        hook,
+        next_walk: Instant::now(),
+        has_warned: false,
+    };
+    observer.wait_started().await;
+    loop {
+        let state = observer.observe().await;
+        if *steady.borrow() != Some(state) {
+            steady.send_replace(Some(observer.settle(state).await));
+        }
+        observer.may_have_changed().await;
+    }
+}
+
+/// The environment for a run in the steady `state`.  That decides the variable which the hook
+/// follows, or a command could be told of a passing state and never of its end.
+pub fn vars(node: &Node, event: HookEvent, state: u64) -> HookVars {
+    let is_set = |of| match of == event {
+        true => state != 0,
+        false => sample(node, of) != 0,
+    };
+    let index = *node.mounts.applied.borrow();
+    HookVars {
+        index,
+        quorum: is_set(HookEvent::Quorum),
+        leader: is_set(HookEvent::Leader),
+        alarm: is_set(HookEvent::Alarm),
+        fence: None,
+    }
+}
+
+/// The present state for an event other than Change; 0 means no quorum, not leader, or no alarm.
+fn sample(node: &Node, event: HookEvent) -> u64 {
+    // `quorum` is true for the first seconds even if no peer answers.
+    let has_quorum = || *node.mounts.quorum.borrow() && *node.mounts.recovered.borrow();
+    match event {
+        HookEvent::Change => 0,
+        HookEvent::Quorum => has_quorum().into(),
+        HookEvent::Leader => (has_quorum() && node.consensus.raft.is_leader()).into(),
+        HookEvent::Alarm => {
+            // Alarms that differ only in their counts are of one kind.
+            let kind = node.alarm().map(|text| text.replace(char::is_numeric, ""));
+            let down = members_down(node);
+            let mut hasher = DefaultHasher::new();
+            (&kind, &down).hash(&mut hasher);
+            match kind.is_some() || !down.is_empty() {
+                true => hasher.finish() | 1,
+                false => 0,
+            }
+        }
+    }
+}
+
+fn members_down(node: &Node) -> Vec<NodeId> {
+    let peers = node.show_peers().into_iter();
+    let members = peers.filter(|p| !matches!(p.state, PeerState::NotMember | PeerState::Leaving));
+    let ids = members.map(|peer| peer.id);
+    ids.filter(|id| !node.consensus.is_up(*id)).collect()
+}
+
+struct Observer<'a> {
+    node: &'a Node,
+    hook: &'a Hook,
+    next_walk: Instant,
+    has_warned: bool,
+}
+
+impl Observer<'_> {
+    /// Waits until the state means something.  A change hook needs a current node and its mounts;
+    /// on a witness it waits forever.  A peer that has not answered yet is no alarm.
+    async fn wait_started(&self) {
+        let (node, event) = (self.node, self.hook.rule.event);
+        if event == HookEvent::Change {
+            let mut recovered = node.mounts.recovered.clone();
+            if node.consensus.store.is_witness() || recovered.wait_for(|is| *is).await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+        let is_starting = || match event {
+            HookEvent::Change => {
+                let mut mounts = node.conf().mounts;
+                mounts.retain(|mount| mount.auto);
+                let mounts = node.mounts.show(&mounts);
+                mounts.iter().any(|m| m.state != MountState::Serving)
+            }
+            HookEvent::Alarm => !members_down(node).is_empty(),
+            HookEvent::Quorum | HookEvent::Leader => false,
+        };
+        while node.started.elapsed() < STARTUP_LIMIT && is_starting() {
+            tick(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn may_have_changed(&self) {
+        match self.hook.rule.event {
+            HookEvent::Change => self.hook.watch.woken().await,
+            _ => tick(POLL_INTERVAL).await,
+        }
+    }
+
+    async fn observe(&mut self) -> u64 {
+        let Hook { rule, watch, .. } = self.hook;
+        if rule.event != HookEvent::Change {
+            return sample(self.node, rule.event);
+        }
+        sleep_until(self.next_walk).await;
+        let sum = walk::sum(self.node, &rule.paths, watch).await;
+        self.next_walk = Instant::now() + WALK_INTERVAL;
+        if watch.is_full() && !std::mem::replace(&mut self.has_warned, true) {
+            let name = &rule.name;
+            log_warnx!("hook {name}: {INODES_MAX} files or more: it reacts late: watch fewer");
+        }
+        sum
+    }
+
+    /// Waits until the state, which has just become `state`, has been the same for the delay, and
+    /// returns it.  A wakeup without a change, as for an access time, does not prolong the wait.
+    async fn settle(&mut self, mut state: u64) -> u64 {
+        let delay = self.hook.rule.delay;
+        let (mut due, limit) = (Instant::now() + delay, Instant::now() + delay * DELAYS_MAX);
+        while Instant::now() < limit {
+            let wakeup = timeout_at(due.min(limit), self.may_have_changed());
+            if wakeup.await.is_err() {
+                break;
+            }
+            let began = Instant::now();
+            let seen = self.observe().await;
+            if seen != state {
+                (state, due) = (seen, Instant::now() + delay);
+            } else if began >= due {
+                break;
+            }
+        }
+        state
+    }
+}

@@ -1,0 +1,120 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The cluster-wide lock of a hook that runs on one node only.
+
+use super::Hook;
+use crate::env::clock::tick;
+use crate::fs::op::LockRequest;
+use crate::node::Node;
+use common::ctl::hook::HookState;
+use common::fs::{InodeNo, ReqId};
+use common::lock::{LockKind, LockRange};
+use common::log_warnx;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{oneshot, Notify};
+
+/// How often the path of the lock is resolved, on a tick at which the node wakes anyway.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A held or requested lock.  Dropping it releases the lock.
+pub struct HookLock<'a> {
+    node: &'a Node,
+    path: &'a Path,
+    ino: InodeNo,
+    /// Its ID in `Locks`.
+    locker: u64,
+    expired: Arc<Notify>,
+    pub fence: u64,
+}
+
+impl<'a> HookLock<'a> {
+    /// Waits until the file at `path` exists and this node holds its lock.
+    pub async fn acquire(node: &'a Node, hook: &Hook, path: &'a Path) -> HookLock<'a> {
+        // Until then the local state may lack the file.
+        let _ = node.mounts.recovered.clone().wait_for(|is| *is).await;
+        loop {
+            if let Ok(ino) = node.resolve(path) {
+                hook.set_state(HookState::Standby);
+                if let Some(lock) = HookLock::request(node, hook.pid, path, ino).await {
+                    return lock;
+                }
+            } else if hook.set_state(HookState::NoLockFile) != HookState::NoLockFile {
+                let (name, path) = (&hook.rule.name, path.display());
+                log_warnx!("hook {name}: lock {path}: no such file: create it");
+            }
+            tick(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits for the lock of `ino`.  Fails without a quorum, or if the path loses that inode.
+    async fn request(node: &'a Node, pid: u32, path: &'a Path, ino: InodeNo) -> Option<Self> {
+        let (locks, expired) = (&node.mounts.locks, Arc::new(Notify::new()));
+        let notify = expired.clone();
+        let locker = locks.register(Box::new(move |_, _| {
+            notify.notify_one();
+            false
+        }));
+        let mut lock = HookLock {
+            node,
+            path,
+            ino,
+            locker,
+            expired,
+            fence: 0,
+        };
+        let request = LockRequest {
+            owner: 0,
+            pid,
+            range: LockRange::WHOLE,
+            kind: LockKind::Exclusive,
+        };
+        let (tx, granted) = oneshot::channel();
+        let done = Box::new(move |_, result| {
+            let _ = tx.send(result);
+        });
+        let caller = (locker, ReqId(0));
+        locks.lock(caller, ino, request, true, done).await;
+        lock.fence = tokio::select! {
+            result = granted => result.ok()?.ok()?,
+            () = lock.lost() => return None,
+        };
+        Some(lock)
+    }
+
+    /// Whether the lease holds and the path still names the locked file.  If the file is replaced,
+    /// another node can lock the new one.
+    pub fn is_valid(&self) -> bool {
+        let is_named = self.node.resolve(self.path).is_ok_and(|i| i == self.ino);
+        is_named && self.node.mounts.locks.lease.is_valid()
+    }
+
+    /// Returns when the lock is lost.
+    pub async fn lost(&self) {
+        while self.is_valid() {
+            tokio::select! {
+                () = self.expired.notified() => return,
+                () = tick(POLL_INTERVAL) => (),
+            }
+        }
+    }
+}
+
+impl Drop for HookLock<'_> {
+    fn drop(&mut self) {
+        self.node.mounts.locks.unregister(self.locker);
+    }
+}

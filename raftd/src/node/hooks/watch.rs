@@ -1,0 +1,170 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Tells whether an applied entry may have changed the trees that a hook watches.
+//!
+//! The walk registers each inode and each path component in the view in which it reads them.  So a
+//! change is either seen by the walk or reported afterwards.  A new file is noticed through its
+//! directory, and a renamed ancestor through its name.
+
+use crate::fs::Change;
+use crate::util::Mutex;
+use common::fs::InodeNo;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use tokio::sync::Notify;
+
+/// The most inodes remembered for one hook.  With more, every change causes a walk.
+pub const INODES_MAX: usize = 100_000;
+
+#[derive(Default)]
+pub struct Watch {
+    filter: Mutex<Filter>,
+    woken: Notify,
+}
+
+#[derive(Default)]
+struct Filter {
+    /// The inodes at and below the watched paths.
+    inodes: HashSet<InodeNo>,
+    /// The components of the watched paths, by directory.
+    names: BTreeMap<InodeNo, BTreeSet<Vec<u8>>>,
+    /// The roots of the mounts through which paths are resolved.
+    roots: BTreeSet<InodeNo>,
+    /// Some inodes are missing from `inodes`.
+    is_incomplete: bool,
+    displaced: u64,
+    local_changes: u64,
+}
+
+impl Filter {
+    fn matches(&mut self, change: &Change) -> bool {
+        match change {
+            Change::Inode { ino, .. } => self.inodes.contains(ino),
+            Change::Entry { parent, name, lost } => {
+                let is_on_path = self.names.get(parent).is_some_and(|n| n.contains(name));
+                let was_root = lost.is_some_and(|ino| self.roots.contains(&ino));
+                self.displaced += u64::from(is_on_path && lost.is_some());
+                is_on_path || was_root
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Watch {
+    pub fn applied(&self, changes: &[Change], is_local: bool) {
+        let mut filter = self.filter.lock();
+        let is_match = changes.iter().filter(|c| filter.matches(c)).count() > 0;
+        filter.local_changes += u64::from(is_match && is_local);
+        if is_match || filter.is_incomplete && !changes.is_empty() {
+            self.wake();
+        }
+    }
+
+    pub fn wake(&self) {
+        self.woken.notify_one();
+    }
+
+    /// Waits for a possible change since the last such wait.
+    pub async fn woken(&self) {
+        self.woken.notified().await;
+    }
+
+    /// Begins a walk.
+    pub fn clear(&self) {
+        let mut filter = self.filter.lock();
+        filter.inodes.clear();
+        filter.names.clear();
+        filter.roots.clear();
+        filter.is_incomplete = false;
+    }
+
+    pub fn add_inode(&self, ino: InodeNo) {
+        let mut filter = self.filter.lock();
+        match filter.inodes.len() < INODES_MAX {
+            true => drop(filter.inodes.insert(ino)),
+            false => filter.is_incomplete = true,
+        }
+    }
+
+    pub fn add_name(&self, dir: InodeNo, name: &[u8]) {
+        let mut filter = self.filter.lock();
+        filter.names.entry(dir).or_default().insert(name.into());
+    }
+
+    pub fn add_root(&self, root: InodeNo) {
+        self.filter.lock().roots.insert(root);
+    }
+
+    /// Records that the walk could not read a part of the trees.
+    pub fn set_incomplete(&self) {
+        self.filter.lock().is_incomplete = true;
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.filter.lock().inodes.len() == INODES_MAX
+    }
+
+    /// How often a component of a watched path has lost its inode.  An ancestor that is renamed and
+    /// renamed back leaves no other trace, although a command may have missed its files meanwhile.
+    pub fn displaced(&self) -> u64 {
+        self.filter.lock().displaced
+    }
+
+    /// How many entries from this node's mounts have changed the watched trees.
+    pub fn local_changes(&self) -> u64 {
+        self.filter.lock().local_changes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    fn wakes(watch: &Watch, change: Change) -> bool {
+        watch.applied(&[change], false);
+        watch.woken().now_or_never().is_some()
+    }
+
+    fn write(ino: u64) -> Change {
+        let (ino, data) = (InodeNo(ino), Some(0));
+        Change::Inode { ino, data }
+    }
+
+    fn create(parent: u64, name: &str) -> Change {
+        let (parent, name, lost) = (InodeNo(parent), name.into(), None);
+        Change::Entry { parent, name, lost }
+    }
+
+    #[test]
+    fn unrelated_changes_cause_no_walk() {
+        let watch = Watch::default();
+        watch.add_name(InodeNo(1), b"ssl");
+        watch.add_inode(InodeNo(7));
+        assert!(wakes(&watch, write(7)) && wakes(&watch, create(1, "ssl")));
+        for change in [write(1), write(8), create(1, "www"), create(2, "ssl")] {
+            assert!(!wakes(&watch, change));
+        }
+    }
+
+    #[test]
+    fn a_full_filter_passes_everything() {
+        let watch = Watch::default();
+        (0..=INODES_MAX as u64).for_each(|ino| watch.add_inode(InodeNo(ino)));
+        assert!(watch.is_full() && wakes(&watch, write(INODES_MAX as u64)));
+        watch.clear();
+        assert!(!wakes(&watch, write(INODES_MAX as u64)));
+    }
+}

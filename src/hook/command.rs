@@ -1,0 +1,145 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! One run of a hook's command: its environment and its process group.
+
+use super::output::Output;
+use common::hook::{HookCommand, HookResult, HookVars};
+use common::proc::{self, Pid};
+use common::sys::privilege;
+use common::sys::signal::Signal;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, Stdio};
+
+const SHELL: &str = "/bin/sh";
+const PATH: &str = "/usr/bin:/bin:/usr/sbin:/sbin:/usr/local/bin:/usr/local/sbin";
+
+/// The guard leads the command's process group, and kills it when the pipe on its input closes.  So
+/// no command outlives the hook process, even if that is killed together with the parent.
+const GUARD: &str = "trap '' HUP INT TERM; read line; kill -KILL 0";
+
+/// What all runs of a command have in common.
+pub struct Shell {
+    name: String,
+    line: String,
+    environment: Vec<(&'static str, OsString)>,
+    /// /dev/null, which cannot be opened after pledge(2).
+    null: File,
+}
+
+impl Shell {
+    /// Permanently becomes the command's user.
+    pub fn log_in(name: &str, command: &HookCommand) -> io::Result<Shell> {
+        let null = File::options().read(true).write(true).open("/dev/null")?;
+        std::env::set_current_dir("/")?;
+        let home = privilege::log_in(&command.user)?;
+        Ok(Shell {
+            name: name.into(),
+            line: command.run.clone(),
+            environment: vec![
+                ("DFSD_HOOK", name.into()),
+                ("HOME", home.into()),
+                ("LOGNAME", command.user.as_str().into()),
+                ("PATH", PATH.into()),
+                ("SHELL", SHELL.into()),
+                ("USER", command.user.as_str().into()),
+            ],
+            null,
+        })
+    }
+
+    pub fn start(&self, vars: &HookVars) -> io::Result<Job> {
+        let numbers = [
+            ("DFSD_ALARM", Some(vars.alarm.into())),
+            ("DFSD_INDEX", Some(vars.index)),
+            ("DFSD_LEADER", Some(vars.leader.into())),
+            ("DFSD_LOCK_FENCE", vars.fence),
+            ("DFSD_QUORUM", Some(vars.quorum.into())),
+        ];
+        let as_text = |(name, number): (_, Option<u64>)| Some((name, number?.to_string()));
+        let (reader, writer) = io::pipe()?;
+        let mut command = shell(&self.line);
+        command
+            .envs(self.environment.iter().cloned())
+            .envs(numbers.into_iter().filter_map(as_text))
+            .stdin(self.null.try_clone()?)
+            .stdout(writer.try_clone()?)
+            .stderr(writer);
+        let mut guard = shell(GUARD)
+            .stdin(Stdio::piped())
+            .stdout(self.null.try_clone()?)
+            .stderr(self.null.try_clone()?)
+            .process_group(0)
+            .spawn()?;
+        match command.process_group(guard.id() as i32).spawn() {
+            Ok(shell) => Ok(Job {
+                shell,
+                guard,
+                output: Output::new(&self.name, reader),
+            }),
+            Err(e) => guard.wait().and(Err(e)),
+        }
+    }
+}
+
+fn shell(line: &str) -> Command {
+    let mut command = Command::new(SHELL);
+    command.args(["-c", line]).env_clear();
+    command
+}
+
+/// A running command.  Dropping it kills its process group and waits for the shell.
+pub struct Job {
+    shell: Child,
+    /// Reaped last, so that the number of the group is not reused meanwhile.
+    guard: Child,
+    pub output: Output,
+}
+
+impl Job {
+    /// How the shell has exited, if it has.
+    pub fn result(&mut self) -> io::Result<Option<HookResult>> {
+        Ok(self.shell.try_wait()?.map(|status| match status.code() {
+            Some(0) => HookResult::Ok,
+            Some(code) => HookResult::Exited(code),
+            None => HookResult::Signaled(status.signal().unwrap_or(0)),
+        }))
+    }
+
+    /// Signals the process group.  SIGCONT lets a stopped process act on the signal.
+    pub fn signal(&self, signal: Signal) {
+        for signal in [signal, Signal::SIGCONT] {
+            let _ = proc::kill(Pid::from_raw(-(self.guard.id() as i32)), signal);
+        }
+    }
+
+    /// Lets the background processes of a command that has exited go on: mail(1) delivers in one.
+    pub fn release(mut self) {
+        let _ = self.guard.kill();
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        // The shell may have left the group.
+        let _ = self.shell.kill();
+        let _ = self.shell.wait();
+        // This closes the guard's input.
+        let _ = self.guard.wait();
+        self.output.finish();
+    }
+}

@@ -1,0 +1,244 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The hook process: runs the command of one hook, as the hook's user, whenever raftd asks.
+//!
+//! It is dfsd executed anew, so it has neither the parent's memory, with the cluster secret, nor
+//! the parent's unveil(2).  The command comes from the parent, and from raftd only numbers.  The
+//! process exits with the parent or with raftd.  It uses no sandbox that a command would inherit.
+
+mod command;
+mod output;
+
+use command::{Job, Shell};
+use common::hook::{
+    HookEvent, HookResult, HookToParent, HookToRaftd, HookVars, ParentToHook, RaftdToHook,
+};
+use common::imsg::{ImsgError, Imsgbuf, Message, ReadStatus};
+use common::msg::PARENT_FRAME_MAX;
+use common::sys::pledge::pledge;
+use common::sys::poll::{poll, PollFd, PollFlags};
+use common::sys::signal::Signal::{SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
+use common::sys::signal::Signals;
+use common::{fatal, fatalx, log_debug, log_info, log_warn, log_warnx, proc};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::{Duration, Instant};
+
+/// The first argument with which the parent executes dfsd as a hook process.
+pub const FLAG: &str = "--hook";
+
+/// How long a command may go on when its hook stops, and the time from SIGTERM to SIGKILL.
+const GRACE: Duration = Duration::from_secs(2);
+/// The time limit of the run that reports the end of raftd.
+const LAST_RUN_LIMIT: Duration = Duration::from_secs(5);
+/// A hook process exits within this time: it covers the above for a run and for the last run.
+pub const EXIT_LIMIT: Duration = Duration::from_secs(15);
+
+/// Why the process exits.
+#[derive(Clone, Copy, PartialEq)]
+enum End {
+    /// A reload has changed or removed the hook.
+    Retired,
+    /// raftd has exited or is about to.
+    Stopped,
+}
+
+struct HookProcess {
+    name: String,
+    shell: Shell,
+    signals: Signals,
+    parent: Imsgbuf<HookToParent, ParentToHook>,
+    /// Stays open until the exit, because raftd releases the hook's lock when it closes.
+    raftd: Imsgbuf<HookToRaftd, RaftdToHook>,
+    requested: Option<HookVars>,
+    is_cancelled: bool,
+    end: Option<End>,
+}
+
+/// Receives the hook from the parent, becomes its user, and serves raftd.
+pub fn main() -> ! {
+    let has_flag = |flag| std::env::args_os().any(|arg| arg == flag);
+    let (debug, verbose) = (has_flag("-d"), has_flag("-v"));
+    let channel = proc::child_init("dfsd", debug, verbose);
+    // Caught rather than ignored, because a command would inherit that.
+    let signals = Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM]);
+    let signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));
+    let mut parent = Imsgbuf::new(channel, PARENT_FRAME_MAX);
+    parent.allow_fdpass();
+    let first = parent.recv_blocking();
+    let Some(mut imsg) = first.unwrap_or_else(|e| fatal!(e, "hook: parent")) else {
+        std::process::exit(0);
+    };
+    let raftd = imsg.take_fd().unwrap_or_else(|e| fatal!(e, "hook: parent"));
+    let ParentToHook::Startup {
+        name,
+        event,
+        command,
+    } = imsg.msg
+    else {
+        fatalx!("hook: unexpected {}", imsg.msg.name());
+    };
+    proc::setproctitle(&format!("hook {name}"));
+    let shell =
+        Shell::log_in(&name, &command).unwrap_or_else(|e| fatal!(e, "user {}", command.user));
+    proc::child_ready(debug);
+    pledge("stdio proc exec", None).unwrap_or_else(|e| fatal!(e, "pledge"));
+    let mut process = HookProcess {
+        name,
+        shell,
+        signals,
+        parent,
+        raftd: Imsgbuf::new(raftd, PARENT_FRAME_MAX),
+        requested: None,
+        is_cancelled: false,
+        end: None,
+    };
+    process.serve(event, command.timeout);
+    std::process::exit(0)
+}
+
+/// The next message that has arrived, if any.  Fails once the channel is closed or broken.
+fn receive<Tx: Message, Rx: Message>(chan: &mut Imsgbuf<Tx, Rx>) -> Result<Option<Rx>, ImsgError> {
+    loop {
+        if let Some(imsg) = chan.get()? {
+            return Ok(Some(imsg.msg));
+        }
+        match chan.read()? {
+            ReadStatus::Data => (),
+            ReadStatus::WouldBlock => return Ok(None),
+            ReadStatus::Closed => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+        }
+    }
+}
+
+impl HookProcess {
+    /// Runs the command on request until the process must exit.  Without raftd a node has no quorum
+    /// and does not lead, so a hook that follows either then runs once more, unless it knows that.
+    fn serve(&mut self, event: HookEvent, timeout: Duration) {
+        let is_up = |vars: &HookVars| match event {
+            HookEvent::Leader => vars.leader,
+            _ => vars.quorum,
+        };
+        let mut knows_loss = false;
+        self.dispatch();
+        while self.end.is_none() {
+            let Some(vars) = self.requested.take() else {
+                self.wait(None, None);
+                continue;
+            };
+            let result = self.run(vars, timeout);
+            knows_loss = result == HookResult::Ok && !is_up(&vars);
+            let composed = self.raftd.compose(&HookToRaftd::Done(result), 0, None, &[]);
+            if composed.is_err() || self.raftd.flush_blocking().is_err() {
+                self.dispatch();
+                self.end.get_or_insert(End::Stopped);
+            }
+        }
+        let follows_raftd = matches!(event, HookEvent::Quorum | HookEvent::Leader);
+        if follows_raftd && !knows_loss && self.end == Some(End::Stopped) {
+            self.is_cancelled = false;
+            self.run(HookVars::default(), timeout.min(LAST_RUN_LIMIT));
+        }
+    }
+
+    /// Waits for a signal, a message, `output` or `deadline`, and handles the messages.
+    fn wait(&mut self, output: Option<BorrowedFd<'_>>, deadline: Option<Instant>) {
+        let mut fds = vec![self.signals.as_fd()];
+        fds.extend(output);
+        if self.end.is_none() {
+            fds.extend([self.parent.as_fd(), self.raftd.as_fd()]);
+        }
+        let readable = |fd| PollFd::new(fd, PollFlags::POLLIN);
+        let mut fds: Vec<_> = fds.into_iter().map(readable).collect();
+        let left = deadline.map(|at| at.saturating_duration_since(Instant::now()));
+        poll(&mut fds, left).unwrap_or_else(|e| fatal!(e, "poll"));
+        drop(fds);
+        self.signals.take();
+        self.dispatch();
+    }
+
+    fn dispatch(&mut self) {
+        if self.end.is_some() {
+            return;
+        }
+        self.end = match receive(&mut self.parent) {
+            Ok(None) => None,
+            Ok(Some(_)) => Some(End::Retired),
+            Err(_) => Some(End::Stopped),
+        };
+        while self.end.is_none() {
+            match receive(&mut self.raftd) {
+                Ok(None) => return,
+                Ok(Some(RaftdToHook::Run(vars))) => {
+                    (self.requested, self.is_cancelled) = (Some(vars), false);
+                }
+                Ok(Some(RaftdToHook::Cancel)) => self.is_cancelled = true,
+                Err(_) => self.end = Some(End::Stopped),
+            }
+        }
+    }
+
+    /// Runs the command once, and logs the result.
+    fn run(&mut self, vars: HookVars, timeout: Duration) -> HookResult {
+        log_debug!("hook {}: running", self.name);
+        let job = self.shell.start(&vars);
+        let result = job.and_then(|job| self.supervise(job, timeout, vars.fence.is_some()));
+        let name = &self.name;
+        match result {
+            Ok(HookResult::Ok) => log_debug!("hook {name}: done"),
+            Ok(HookResult::Cancelled) => log_info!("hook {name}: command terminated"),
+            Ok(result) => log_warnx!("hook {name}: command failed: {result}"),
+            Err(ref e) => log_warn!(e, "hook {name}: command failed: sh"),
+        }
+        result.unwrap_or(HookResult::Error)
+    }
+
+    /// Waits for the command, and terminates it if it is late or cancelled.  When the hook stops, a
+    /// command gets a moment to finish, unless it depends on a lock.
+    fn supervise(
+        &mut self,
+        mut job: Job,
+        timeout: Duration,
+        has_lock: bool,
+    ) -> io::Result<HookResult> {
+        let (mut deadline, mut result) = (Instant::now() + timeout, HookResult::TimedOut);
+        let is_last_run = self.end.is_some();
+        while !self.is_cancelled && Instant::now() < deadline {
+            self.wait(job.output.fd(), Some(deadline));
+            job.output.read();
+            if let Some(result) = job.result()? {
+                job.release();
+                return Ok(result);
+            }
+            if self.end.is_some() && !is_last_run {
+                result = HookResult::Cancelled;
+                deadline = deadline.min(Instant::now() + GRACE);
+                self.is_cancelled |= has_lock;
+            }
+        }
+        if self.is_cancelled {
+            result = HookResult::Cancelled;
+        }
+        job.signal(SIGTERM);
+        // The shell may exit long before its children, which keep the output open.
+        let deadline = Instant::now() + GRACE;
+        while (job.result()?.is_none() || job.output.fd().is_some()) && Instant::now() < deadline {
+            self.wait(job.output.fd(), Some(deadline));
+            job.output.read();
+        }
+        job.signal(SIGKILL);
+        Ok(result)
+    }
+}
