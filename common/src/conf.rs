@@ -16,6 +16,7 @@
 //! dfsd.conf and sends these types to raftd and fused.
 
 use crate::fs::{id, NodeId};
+use crate::hook::Hook;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -107,6 +108,9 @@ pub struct Conf {
     pub peers: Vec<Peer>,
     /// Sorted by ID.  No mount point is inside another.
     pub mounts: Vec<Mount>,
+    /// Only in the parent: raftd must not learn the commands.  Names are unique.
+    #[serde(skip)]
+    pub hooks: Vec<Hook>,
 }
 
 impl Conf {
@@ -268,6 +272,7 @@ mod tests {
                 maxage: Some(Duration::from_secs(5)),
                 ..Mount::new(MountId(0), "/mnt/a b".into())
             }],
+            hooks: Vec::new(),
         };
         let bytes = postcard::to_stdvec(&conf).unwrap();
         assert_eq!(postcard::from_bytes::<Conf>(&bytes).unwrap(), conf);

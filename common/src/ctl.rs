@@ -17,6 +17,8 @@
 //! A Show request, which any user may send, is answered with records and then End.  All other
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
+pub mod hook;
+
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
@@ -103,6 +105,7 @@ pub enum CtlReq {
     },
     /// Forces recovery as a one-node cluster.  The cluster name serves as confirmation.
     Recover(String),
+    ShowHooks,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -162,6 +165,7 @@ impl CtlReq {
                 | CtlReq::ShowSync
                 | CtlReq::ShowRecoveries
                 | CtlReq::ShowDiscovery
+                | CtlReq::ShowHooks
         )
     }
 }
@@ -247,6 +251,7 @@ pub enum CtlRep {
     Error(String),
     /// A path of the file that the preceding Difference is about.
     Path(String),
+    Hook(hook::CtlHook),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -590,6 +595,7 @@ message!(CtlReq, 7, {
     CtlReq::ShowQuota(..) => "IMSG_CTL_SHOW_QUOTA",
     CtlReq::SetQuota { .. } => "IMSG_CTL_SET_QUOTA",
     CtlReq::DropQuota(..) => "IMSG_CTL_DROP_QUOTA",
+    CtlReq::ShowHooks => "IMSG_CTL_SHOW_HOOK",
 });
 
 message!(CtlRep, 8, {
@@ -611,4 +617,5 @@ message!(CtlRep, 8, {
     CtlRep::Token(..) => "IMSG_CTL_TOKEN",
     CtlRep::Error(..) => "IMSG_CTL_ERROR",
     CtlRep::Path(..) => "IMSG_CTL_PATH",
+    CtlRep::Hook(..) => "IMSG_CTL_SHOW_HOOK",
 });

@@ -22,6 +22,7 @@
 //! | `ctl`                 | messages on the control socket                              |
 //! | `imsg`                | framing and descriptor passing for both, as in imsg_init(3) |
 //! | `conf`                | the parsed configuration, its defaults and limits           |
+//! | `hook`                | the configuration of hooks; messages of the hook processes  |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
 //! | `checksum`            | checksums of file data blocks                               |
 //! | `proc`                | starting and reaping children, dropping privileges          |
@@ -53,6 +54,7 @@ pub mod conf;
 pub mod ctl;
 pub mod fs;
 pub mod getopt;
+pub mod hook;
 pub mod imsg;
 pub mod lock;
 pub mod log;

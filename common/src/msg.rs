@@ -32,6 +32,7 @@ use crate::fs::{
     Attr, Cookie, Cred, Dirent, Fallocate, FsError, InodeNo, KillPriv, ReqId, SetAttr, Statfs,
     IO_MAX,
 };
+use crate::hook::HookRule;
 use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::xattr::XattrMode;
@@ -91,6 +92,13 @@ pub enum ParentToRaftd {
         client: u32,
         text: String,
     },
+    /// raftd's end of a channel to a new hook process.  Sent after Startup.  [fd]
+    HookFd {
+        rule: HookRule,
+        pid: u32,
+    },
+    /// A reload has changed or removed the hook of this name.
+    HookRemoved(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -499,8 +507,10 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::LogVerbose(..) => "IMSG_LOG_VERBOSE",
     ParentToRaftd::CtlResult { .. } => "IMSG_CTL_RESULT",
     ParentToRaftd::CtlError { .. } => "IMSG_CTL_ERROR",
+    ParentToRaftd::HookFd { .. } => "IMSG_HOOK_FD",
+    ParentToRaftd::HookRemoved(..) => "IMSG_HOOK_REMOVED",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
-   | ParentToRaftd::SourceFd);
+   | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. });
 
 message!(RaftdToParent, 2, {
     RaftdToParent::Ready => "IMSG_READY",

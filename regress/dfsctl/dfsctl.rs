@@ -22,12 +22,14 @@
 mod built;
 
 use common::conf::MountId;
+use common::ctl::hook::{CtlHook, HookState};
 use common::ctl::{
     CtlAttach, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRep, CtlReq,
     CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, MemberRole, MountState, PeerState,
     Role, CTL_FRAME_MAX,
 };
 use common::fs::{FsError, InodeNo, NodeId};
+use common::hook::{HookEvent, HookResult};
 use common::imsg::Imsgbuf;
 use common::lock::{LockKind, LockRange};
 use std::ffi::OsStr;
@@ -287,6 +289,28 @@ fn verified() -> CtlVerified {
     }
 }
 
+fn hooks() -> Vec<CtlRep> {
+    let failed = CtlHook {
+        name: "certs".into(),
+        event: HookEvent::Change,
+        state: HookState::Retrying,
+        runs: 12,
+        failures: 2,
+        result: Some(HookResult::Exited(1)),
+        age: Some(61),
+    };
+    let new = CtlHook {
+        name: "carp".into(),
+        event: HookEvent::Quorum,
+        state: HookState::Starting,
+        runs: 0,
+        failures: 0,
+        result: None,
+        age: None,
+    };
+    vec![CtlRep::Hook(new), CtlRep::Hook(failed)]
+}
+
 fn status(summary: CtlSummary) -> Vec<CtlRep> {
     let mut records = vec![CtlRep::Summary(summary)];
     records.extend(peers());
@@ -312,6 +336,7 @@ fn table_output() {
         ("show locks", CtlReq::ShowLocks, ended(locks())),
         ("show sync", CtlReq::ShowSync, ended(syncs())),
         ("show discovery", CtlReq::ShowDiscovery, ended(sources())),
+        ("show hooks", CtlReq::ShowHooks, ended(hooks())),
         ("show recoveries", CtlReq::ShowRecoveries, ended(Vec::new())),
         (
             "verify",

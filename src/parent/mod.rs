@@ -14,6 +14,7 @@
 
 //! The parent's state and event loop: startup, the restart of raftd, and shutdown.
 
+mod hooks;
 mod mounts;
 mod raftd;
 mod reload;
@@ -76,6 +77,7 @@ pub struct Parent {
     added: Vec<MountId>,
     /// The ID for the next mount that a reload adds.  IDs are never reused.
     next_mount: u32,
+    hooks: Vec<hooks::HookSlot>,
     /// The reloads that raftd has not confirmed, each with its control client, if any.
     reloads: VecDeque<Option<u32>>,
     stop: Stop,
@@ -140,6 +142,7 @@ impl Parent {
             mounts: conf.mounts.iter().map(slot).collect(),
             added: Vec::new(),
             next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
+            hooks: Vec::new(),
             reloads: VecDeque::new(),
             stop: Stop::No,
             restart: None,
@@ -154,6 +157,7 @@ impl Parent {
             // A failure is logged, and does not affect the other mounts.
             let _ = parent.mount_start(id);
         }
+        parent.update_hooks();
         Ok(parent)
     }
 
@@ -206,7 +210,8 @@ impl Parent {
             Stop::Raftd(kill_at) => Some(kill_at),
         };
         let mounts = self.mounts.values().filter_map(Slot::deadline);
-        mounts.chain(stop).chain(self.restart).min()
+        let children = mounts.chain(self.hooks_deadline());
+        children.chain(stop).chain(self.restart).min()
     }
 
     fn flush(&mut self) {
@@ -221,6 +226,7 @@ impl Parent {
     fn run_timers(&mut self) {
         let now = Instant::now();
         self.mount_timers(now);
+        self.update_hooks();
         if self.restart.is_some() && !self.mounts.values().any(Slot::is_stopping) {
             self.raftd.close();
         }
@@ -253,6 +259,7 @@ impl Parent {
             if pid == self.raftd.pid {
                 self.raftd_exited(exit);
             }
+            self.hook_exited(pid, exit);
             let _ = self.fused_exited(pid, exit) || self.unmount_exited(pid, exit);
         }
     }
@@ -274,6 +281,7 @@ impl Parent {
     /// channel to raftd once the old fused processes have exited.
     fn restart(&mut self) {
         self.restart = Some(Instant::now() + STOP_LIMIT);
+        self.close_hooks();
         for id in self.mount_ids(Slot::is_running) {
             self.mount_stop(id, true);
         }
@@ -295,6 +303,7 @@ impl Parent {
     /// Starts raftd again if it asked for a restart, and otherwise exits.  The dead mounts stay
     /// attached, so that nothing writes to the covered directories.
     fn raftd_exited(&mut self, exit: Exit) {
+        self.close_hooks();
         if let Stop::Raftd(_) = self.stop {
             if exit != Exit::Exited(0) {
                 log_warnx!("raftd {exit}");
@@ -315,8 +324,9 @@ impl Parent {
         self.exit(1)
     }
 
-    fn exit(&self, code: i32) -> ! {
+    fn exit(&mut self, code: i32) -> ! {
         remove_socket(&self.conf);
+        self.finish_hooks();
         log_info!("terminating");
         std::process::exit(code)
     }
@@ -327,6 +337,7 @@ impl Parent {
             return;
         }
         self.stop = Stop::Mounts(Instant::now());
+        self.close_hooks();
         self.added.clear();
         for id in self.mount_ids(|_| true) {
             self.mount_stop(id, false);

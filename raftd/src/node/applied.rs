@@ -14,6 +14,7 @@
 
 //! Hands each applied entry to the services.
 
+use super::hooks::Hooks;
 use crate::env::exit;
 use crate::env::task::block_in_place;
 use crate::fs::op::ReplaceStep;
@@ -39,6 +40,7 @@ pub(super) fn apply_callback(
     mounts: Arc<OnceLock<Arc<Mounts>>>,
     leases: Arc<Leases>,
     liveness: Arc<Liveness>,
+    hooks: Arc<Hooks>,
     replayed_upto: u64,
     applied: watch::Sender<u64>,
 ) -> Sink {
@@ -62,6 +64,7 @@ pub(super) fn apply_callback(
         if let Some(mounts) = mounts.get().filter(|_| index > replayed_upto) {
             let from = mounts.proposer.client_of(&entry);
             mounts.changed(&entry, from);
+            hooks.applied(&entry.changes, from.is_some());
             mounts.proposer.applied(&entry);
             mounts.delegations.applied(&entry);
             mounts.check_loss(&entry);

@@ -172,6 +172,7 @@ impl Control {
             CtlReq::ShowMounts => mounts(),
             CtlReq::ShowLog => vec![CtlRep::Log(local.show_log())],
             CtlReq::ShowLocks => records(local.show_locks(), CtlRep::Lock),
+            CtlReq::ShowHooks => records(local.show_hooks(), CtlRep::Hook),
             CtlReq::ShowSync => records(local.show_resyncs().await, CtlRep::Sync),
             CtlReq::ShowDiscovery => records(self.discovery.query().await, CtlRep::Source),
             CtlReq::ShowRecoveries => records(local.show_recoveries(), CtlRep::Recovery),

@@ -21,10 +21,12 @@
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
+//! | `hooks` | decides when the hooks of dfsd.conf run |
 //! | `parent`, `socket` | the channel to the parent process; waiting for imsg sockets |
 
 mod applied;
 pub mod control;
+mod hooks;
 pub mod parent;
 mod rpc;
 mod socket;
@@ -67,6 +69,7 @@ pub struct Node {
     stopping: AtomicBool,
     resync_progress: Progress,
     differences: Arc<verify::Differences>,
+    hooks: Arc<hooks::Hooks>,
 }
 
 impl Node {
@@ -92,6 +95,7 @@ impl Node {
             (conf.log_limit, conf.reserve) = (old.log_limit, old.reserve);
         }
         self.conf.send_replace(conf);
+        self.hooks.recheck();
     }
 
     /// Starts to serve the fused process of `mount` on its two sockets.
@@ -103,6 +107,7 @@ impl Node {
         if let Err(e) = self.mounts.attach(conf, control, bulk) {
             log_warn!(e, "mount {mount}");
         }
+        self.hooks.recheck();
     }
 
     /// The inode at `path` in the local state.  A path at or below a mount point of dfsd.conf is

@@ -193,7 +193,12 @@ impl Parent {
     }
 
     /// Handles one message after startup.  A new mount is attached once both its sockets are here.
-    fn dispatch(&self, mut imsg: Imsg<ParentToRaftd>, node: &Node, incomplete: &mut Incomplete) {
+    fn dispatch(
+        &self,
+        mut imsg: Imsg<ParentToRaftd>,
+        node: &Arc<Node>,
+        incomplete: &mut Incomplete,
+    ) {
         match imsg.msg {
             ParentToRaftd::SocketIpc { mount, channel } => {
                 let fd = take_fd(&mut imsg);
@@ -205,6 +210,10 @@ impl Parent {
                     _ => drop(incomplete.sockets.insert(mount, (channel, fd))),
                 }
             }
+            ParentToRaftd::HookFd { ref rule, pid } => {
+                node.start_hook(rule.clone(), pid, take_fd(&mut imsg))
+            }
+            ParentToRaftd::HookRemoved(name) => node.hooks.remove(&name),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToRaftd::CtlResult { client, result } => {
                 self.answer(client, CtlRep::Result(result))

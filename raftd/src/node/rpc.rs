@@ -231,6 +231,7 @@ mod tests {
             // Nothing listens on port 1.
             peers: vec![peer(1, addr.port()), peer(2, 1), peer(3, 1)],
             mounts: Vec::new(),
+            hooks: Vec::new(),
         }
     }
 

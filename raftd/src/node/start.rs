@@ -15,6 +15,7 @@
 //! Starts and stops the services.
 
 use super::applied::{apply_callback, restore_members};
+use super::hooks::Hooks;
 use super::parent::Parent;
 use super::Node;
 use crate::cluster::{health, reconcile, recover};
@@ -71,10 +72,12 @@ impl Node {
         let committed = store.log().recovered().committed.map_or(0, |id| id.index);
         leases.raise_acked_index(committed);
         let (applied_tx, applied) = watch::channel(checkpointed);
+        let hooks = Arc::new(Hooks::default());
         let sink = apply_callback(
             subscriber.clone(),
             leases.clone(),
             liveness.clone(),
+            hooks.clone(),
             committed,
             applied_tx,
         );
@@ -166,6 +169,7 @@ impl Node {
             stopping: AtomicBool::new(false),
             resync_progress: Progress::default(),
             differences: Arc::default(),
+            hooks,
         });
         node.consensus.peers.set_unhealthy(is_resyncing);
         node.start_tasks(is_resyncing);

@@ -75,7 +75,7 @@ impl Node {
     }
 
     /// The most urgent condition that needs an administrator's attention, if any.
-    fn alarm(&self) -> Option<String> {
+    pub(super) fn alarm(&self) -> Option<String> {
         let store = &self.consensus.store;
         if self.consensus.id() == NO_NODE_ID {
             return Some(NO_CLUSTER.into());

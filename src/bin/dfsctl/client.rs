@@ -14,6 +14,7 @@
 
 //! One request to raftd over the control socket, and its reply.
 
+use common::ctl::hook::CtlHook;
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
     CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
@@ -51,6 +52,7 @@ pub struct Records {
     pub syncs: Vec<CtlSync>,
     pub recoveries: Vec<CtlRecovery>,
     pub sources: Vec<CtlSource>,
+    pub hooks: Vec<CtlHook>,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -93,6 +95,7 @@ pub fn request(
             CtlRep::Sync(sync) => records.syncs.push(sync),
             CtlRep::Source(source) => records.sources.push(source),
             CtlRep::Recovery(recovery) => records.recoveries.push(recovery),
+            CtlRep::Hook(hook) => records.hooks.push(hook),
             CtlRep::Token(token) => return Ok(Reply::Token(token)),
             CtlRep::Error(e) => return Ok(Reply::Error(e)),
             // Only dfsctl lock gets these, and it reads them itself.

@@ -16,6 +16,7 @@
 
 use crate::client::Records;
 use crate::output::limit;
+use common::ctl::hook::CtlHook;
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
     CtlSync, PeerState, Role,
@@ -31,6 +32,7 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowMounts => o.list("mounts", &records.mounts, mount),
         CtlReq::ShowQuota(_) => o.list("quotas", &records.quotas, quota),
         CtlReq::ShowLocks => o.list("locks", &records.locks, lock),
+        CtlReq::ShowHooks => o.list("hooks", &records.hooks, hook),
         CtlReq::Verify => verify(o, records),
         CtlReq::ShowSync => o.list("syncs", &records.syncs, sync),
         CtlReq::ShowRecoveries => o.list("recoveries", &records.recoveries, recovery),
@@ -137,6 +139,16 @@ fn mount(o: &mut Object, m: &CtlMount) {
     o.plain("read_only", m.read_only);
     o.plain("open", m.open);
     o.string("state", &m.state);
+}
+
+fn hook(o: &mut Object, h: &CtlHook) {
+    o.string("name", &h.name);
+    o.string("on", &h.event);
+    o.plain("runs", h.runs);
+    o.plain("failures", h.failures);
+    o.nullable("age", h.age);
+    o.nullable("result", h.result.as_ref().map(quoted));
+    o.string("state", &h.state);
 }
 
 fn quota(o: &mut Object, q: &CtlQuota) {

@@ -17,6 +17,7 @@
 
 use crate::client::Records;
 use common::conf::DEFAULTS;
+use common::ctl::hook::CtlHook;
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
     CtlSync, CtlVerified, MemberRole, Role,
@@ -41,6 +42,7 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
         },
         CtlReq::ShowQuota(_) => table(QUOTAS, &records.quotas),
         CtlReq::ShowLocks => table(LOCKS, &records.locks),
+        CtlReq::ShowHooks => table(HOOKS, &records.hooks),
         CtlReq::Verify => verify(records),
         CtlReq::ShowSync => table(SYNCS, &records.syncs),
         CtlReq::ShowRecoveries => recoveries(&records.recoveries),
@@ -157,6 +159,16 @@ const MOUNTS: &[Column<CtlMount>] = &[
     }),
     ("Open", Right(5), |m| m.open.to_string()),
     ("State", Left(0), |m| m.state.to_string()),
+];
+
+const HOOKS: &[Column<CtlHook>] = &[
+    ("Hook", Left(20), |h| visible(&h.name)),
+    ("On", Left(6), |h| h.event.to_string()),
+    ("Runs", Right(7), |h| h.runs.to_string()),
+    ("Failed", Right(7), |h| h.failures.to_string()),
+    ("Last", Right(8), |h| or_dash(h.age.map(duration))),
+    ("Result", Left(9), |h| or_dash(h.result)),
+    ("State", Left(0), |h| h.state.to_string()),
 ];
 
 const QUOTAS: &[Column<CtlQuota>] = &[

@@ -135,6 +135,8 @@ const SHOW: Table = &[
         keyword("recoveries", "list past uses of recover", Send(CtlReq::ShowRecoveries)),
         keyword("sync", "show the progress of resyncs", Send(CtlReq::ShowSync)),
     ],
+    // Not released yet: new commands go here.
+    &[keyword("hooks", "list the hooks of this node", Send(CtlReq::ShowHooks))],
 ];
 
 fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
