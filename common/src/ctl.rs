@@ -18,6 +18,7 @@
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
 pub mod health;
+pub mod hook;
 pub mod member;
 mod requests;
 
@@ -124,6 +125,7 @@ pub enum CtlReq {
     ShowRequests,
     /// Answered with a Node for each member and a Problem for each problem in the cluster.
     ShowHealth,
+    ShowHooks,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -187,6 +189,7 @@ impl CtlReq {
                 | CtlReq::ShowMetrics
                 | CtlReq::ShowRequests
                 | CtlReq::ShowHealth
+                | CtlReq::ShowHooks
         )
     }
 }
@@ -281,6 +284,7 @@ pub enum CtlRep {
     Omitted(u64),
     Node(health::CtlNode),
     Problem(health::CtlProblem),
+    Hook(hook::CtlHook),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -630,6 +634,7 @@ message!(CtlReq, 7, {
     CtlReq::ShowMetrics => "IMSG_CTL_SHOW_METRIC",
     CtlReq::ShowRequests => "IMSG_CTL_SHOW_REQUEST",
     CtlReq::ShowHealth => "IMSG_CTL_SHOW_HEALTH",
+    CtlReq::ShowHooks => "IMSG_CTL_SHOW_HOOK",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -658,4 +663,5 @@ message!(CtlRep, 8, {
     CtlRep::Omitted(..) => "IMSG_CTL_OMITTED",
     CtlRep::Node(..) => "IMSG_CTL_SHOW_NODE",
     CtlRep::Problem(..) => "IMSG_CTL_SHOW_PROBLEM",
+    CtlRep::Hook(..) => "IMSG_CTL_SHOW_HOOK",
 });

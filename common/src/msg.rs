@@ -34,6 +34,7 @@ use crate::fs::{
     IO_MAX,
 };
 use crate::histogram::Latencies;
+use crate::hook::HookRule;
 use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::transaction::{Abort, Transaction, TreePath};
@@ -100,6 +101,13 @@ pub enum ParentToRaftd {
     },
     /// All mounts that should be attached and are not.  Sent when that changes.
     LostMounts(Vec<MountId>),
+    /// raftd's end of a channel to a new hook process.  Sent after Startup.  [fd]
+    HookFd {
+        rule: HookRule,
+        pid: u32,
+    },
+    /// A reload has changed or removed the hook of this name.
+    HookRemoved(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -532,8 +540,10 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::CtlResult { .. } => "IMSG_CTL_RESULT",
     ParentToRaftd::CtlError { .. } => "IMSG_CTL_ERROR",
     ParentToRaftd::LostMounts(..) => "IMSG_LOST_MOUNTS",
+    ParentToRaftd::HookFd { .. } => "IMSG_HOOK_FD",
+    ParentToRaftd::HookRemoved(..) => "IMSG_HOOK_REMOVED",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
-   | ParentToRaftd::SourceFd);
+   | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. });
 
 message!(RaftdToParent, 2, {
     RaftdToParent::Ready => "IMSG_READY",

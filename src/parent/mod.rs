@@ -14,6 +14,7 @@
 
 //! The parent's state and event loop: startup, the restart of raftd, and shutdown.
 
+mod hooks;
 mod lost_mounts;
 mod mounts;
 mod raftd;
@@ -81,6 +82,7 @@ pub struct Parent {
     next_mount: u32,
     /// The reloads that are not complete, oldest first.
     reloads: Vec<reload::Reload>,
+    hooks: Vec<hooks::HookSlot>,
     stop: Stop,
     /// Set while raftd is exiting for a restart: the time at which it is killed.
     restart: Option<Instant>,
@@ -145,6 +147,7 @@ impl Parent {
             lost_mounts: Vec::new(),
             next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
             reloads: Vec::new(),
+            hooks: Vec::new(),
             stop: Stop::No,
             restart: None,
             pending_channels: Vec::new(),
@@ -158,6 +161,7 @@ impl Parent {
             // A failure is logged, and does not affect the other mounts.
             let _ = parent.mount_start(id);
         }
+        parent.update_hooks();
         Ok(parent)
     }
 
@@ -214,7 +218,8 @@ impl Parent {
         };
         let mounts = self.mounts.values().filter_map(Slot::deadline);
         let reload = self.reload_deadline();
-        mounts.chain(stop).chain(self.restart).chain(reload).min()
+        let children = mounts.chain(self.hooks_deadline());
+        children.chain(stop).chain(self.restart).chain(reload).min()
     }
 
     fn flush(&mut self) {
@@ -229,6 +234,7 @@ impl Parent {
     fn run_timers(&mut self) {
         let now = Instant::now();
         self.mount_timers(now);
+        self.update_hooks();
         if self.restart.is_some() && !self.mounts.values().any(Slot::is_stopping) {
             self.raftd.close();
         }
@@ -261,6 +267,7 @@ impl Parent {
             if pid == self.raftd.pid {
                 self.raftd_exited(exit);
             }
+            self.hook_exited(pid, exit);
             let _ = self.fused_exited(pid, exit) || self.unmount_exited(pid, exit);
         }
     }
@@ -282,6 +289,7 @@ impl Parent {
     /// channel to raftd once the old fused processes have exited.
     fn restart(&mut self) {
         self.restart = Some(Instant::now() + STOP_LIMIT);
+        self.close_hooks();
         for id in self.mount_ids(Slot::is_running) {
             self.mount_stop(id, true);
         }
@@ -304,6 +312,7 @@ impl Parent {
     /// Starts raftd again if it asked for a restart, and otherwise exits.  The dead mounts stay
     /// attached, so that nothing writes to the covered directories.
     fn raftd_exited(&mut self, exit: Exit) {
+        self.close_hooks();
         if let Stop::Raftd(_) = self.stop {
             if exit != Exit::Exited(0) {
                 log_warnx!("raftd {exit}");
@@ -324,8 +333,9 @@ impl Parent {
         self.exit(1)
     }
 
-    fn exit(&self, code: i32) -> ! {
+    fn exit(&mut self, code: i32) -> ! {
         remove_socket(&self.conf);
+        self.finish_hooks();
         log_info!("terminating");
         log::exit(code)
     }
@@ -336,6 +346,7 @@ impl Parent {
             return;
         }
         self.stop = Stop::Mounts(Instant::now());
+        self.close_hooks();
         self.added.clear();
         for id in self.mount_ids(|_| true) {
             self.mount_stop(id, false);

@@ -24,7 +24,7 @@ use crate::env::task::spawn_blocking;
 use crate::fs::{dirent, path, quota, superblock};
 use crate::metrics::*;
 use crate::mount::MountStats;
-use crate::peer::handshake::{NO_NODE_ID, VERSIONS};
+use crate::peer::handshake::VERSIONS;
 use common::ctl::{CtlMount, MountState, PeerState};
 use common::fs::{InodeNo, BLOCK};
 use common::histogram::RequestClass;
@@ -69,6 +69,7 @@ impl Node {
             .flag(state.is_some() && quotas.is_some());
         self.node_metrics(&mut out);
         self.repair_metrics(&mut out);
+        self.hook_metrics(&mut out);
         latency_metrics(&mut out);
         for (mount, stats) in mounts.iter().zip(stats) {
             mount_metrics(&mut out, mount, stats);
@@ -154,6 +155,20 @@ impl Node {
             .set(LEADER_CHANGES.get());
         out.counter("dfsd_slow_requests_total", "Requests that were slow.")
             .set(SLOW_REQUESTS.get());
+    }
+
+    fn hook_metrics(&self, out: &mut Exposition) {
+        for hook in self.show_hooks() {
+            out.counter("dfsd_hook_runs_total", "Runs of the hook that have ended.")
+                .label("hook", &hook.name)
+                .set(hook.runs);
+            out.counter("dfsd_hook_failures_total", "Runs of the hook that failed.")
+                .label("hook", &hook.name)
+                .set(hook.failures);
+            out.gauge("dfsd_hook_failing", "The hook needs attention.")
+                .label("hook", &hook.name)
+                .flag(hook.is_failing());
+        }
     }
 
     fn repair_metrics(&self, out: &mut Exposition) {

@@ -24,12 +24,14 @@
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
 //! | `survey` | the reports of all members, and the problems of the cluster |
+//! | `hooks` | decides when the hooks of dfsd.conf run |
 //! | `parent`, `socket` | the channel to the parent process; waiting for imsg sockets |
 
 mod alarm;
 mod applied;
 pub mod control;
 mod free_space;
+mod hooks;
 mod metrics;
 pub mod parent;
 mod prometheus;
@@ -78,6 +80,7 @@ pub struct Node {
     differences: Arc<verify::Differences>,
     collectors: metrics::Collectors,
     checks: report::Checks,
+    hooks: Arc<hooks::Hooks>,
 }
 
 impl Node {
@@ -104,6 +107,7 @@ impl Node {
             (conf.log_limit, conf.reserve) = (old.log_limit, old.reserve);
         }
         self.conf.send_replace(conf);
+        self.hooks.recheck();
     }
 
     /// Starts to serve the fused process of `mount` on its two sockets.
@@ -115,6 +119,7 @@ impl Node {
         if let Err(e) = self.mounts.attach(conf, control, bulk) {
             log_warn!(e, "mount {mount}");
         }
+        self.hooks.recheck();
     }
 
     /// The inode at `path` in the local state.  A path at or below a mount point of dfsd.conf is

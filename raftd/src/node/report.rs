@@ -17,7 +17,7 @@
 //! A report is made on demand, and is complete within `REPORT_TIMEOUT` whatever the disk does.  Its
 //! two parts can hang, so each runs in the background, and one that is late is itself the problem:
 //!
-//! - The inspection reads the alarms, the mounts and the free space.
+//! - The inspection reads the alarms, the mounts, the hooks and the free space.
 //! - The write probe commits an empty log entry.  Nothing else reveals a frozen disk or a lost path
 //!   to the leader on a node that is idle.
 
@@ -32,6 +32,7 @@ use crate::util::Mutex;
 use common::conf::MountId;
 use common::ctl::health::Severity::{Critical, Warning};
 use common::ctl::health::{CtlProblem, NodeReport};
+use common::ctl::hook::{CtlHook, HookState};
 use common::fs::NodeId;
 use common::log::reason;
 use std::cmp::Reverse;
@@ -109,6 +110,7 @@ impl Node {
     fn inspect(&self) -> Inspection {
         let mut problems = self.alarms();
         problems.extend(self.lost_mounts());
+        problems.extend(self.show_hooks().iter().filter_map(hook_problem));
         let disk = self.disk();
         problems.extend(match &disk {
             Ok(disk) => free_space::disk_problem(*disk),
@@ -228,6 +230,24 @@ pub fn limit(report: &mut NodeReport, node: NodeId) {
     report.unreachable = unreachable
         .filter_map(|p| p.node.map(|peer| p.of(peer)))
         .collect();
+}
+
+fn hook_problem(hook: &CtlHook) -> Option<CtlProblem> {
+    let (cause, remedy) = match (hook.state, hook.result) {
+        _ if !hook.is_failing() => return None,
+        (HookState::NoLockFile, _) => ("its lock file is missing".into(), "create that file"),
+        (HookState::Looping, _) => (
+            "each run changes a watched path".into(),
+            "make the command write elsewhere",
+        ),
+        (HookState::Down, _) | (_, None) => ("its process has exited".into(), "see syslog"),
+        (_, Some(result)) => (
+            format!("command failed: {result}"),
+            "see its output in syslog, and correct it",
+        ),
+    };
+    let text = format!("hook {}: {cause}", hook.name);
+    Some(CtlProblem::new(Warning, "hook", text, remedy))
 }
 
 /// Quotes `word` if a shell would not take it as it is.

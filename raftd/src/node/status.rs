@@ -72,7 +72,7 @@ impl Node {
     }
 
     /// The most urgent condition that needs an administrator's attention, if any.
-    fn alarm(&self) -> Option<String> {
+    pub(super) fn alarm(&self) -> Option<String> {
         self.alarms().into_iter().next().map(|alarm| alarm.text)
     }
 

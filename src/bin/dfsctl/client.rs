@@ -15,6 +15,7 @@
 //! One request to raftd over the control socket, and its reply.
 
 use common::ctl::health::{CtlNode, CtlProblem};
+use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
@@ -61,6 +62,7 @@ pub struct Records {
     pub omitted: u64,
     pub nodes: Vec<CtlNode>,
     pub problems: Vec<CtlProblem>,
+    pub hooks: Vec<CtlHook>,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -110,6 +112,7 @@ pub fn request(
             CtlRep::Omitted(count) => records.omitted = count,
             CtlRep::Node(node) => records.nodes.push(node),
             CtlRep::Problem(problem) => records.problems.push(problem),
+            CtlRep::Hook(hook) => records.hooks.push(hook),
             CtlRep::Token(token) => return Ok(Reply::Token(token)),
             CtlRep::Error(e) => return Ok(Reply::Error(e)),
             // Only dfsctl lock gets these, and it reads them itself.

@@ -17,6 +17,7 @@
 use crate::client::Records;
 use crate::output::{alarms, limit};
 use common::ctl::health::{CtlNode, CtlProblem};
+use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
@@ -33,6 +34,7 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowMounts => o.list("mounts", &records.mounts, mount),
         CtlReq::ShowQuota(_) => o.list("quotas", &records.quotas, quota),
         CtlReq::ShowLocks => o.list("locks", &records.locks, lock),
+        CtlReq::ShowHooks => o.list("hooks", &records.hooks, hook),
         CtlReq::Verify => verify(o, records),
         CtlReq::ShowSync => o.list("syncs", &records.syncs, sync),
         CtlReq::ShowTokens => o.list("tokens", &records.tokens, token),
@@ -194,6 +196,16 @@ fn mount(o: &mut Object, m: &CtlMount) {
     o.plain("read_only", m.read_only);
     o.plain("open", m.open);
     o.string("state", &m.state);
+}
+
+fn hook(o: &mut Object, h: &CtlHook) {
+    o.string("name", &h.name);
+    o.string("on", &h.event);
+    o.plain("runs", h.runs);
+    o.plain("failures", h.failures);
+    o.nullable("age", h.age);
+    o.nullable("result", h.result.as_ref().map(quoted));
+    o.string("state", &h.state);
 }
 
 fn quota(o: &mut Object, q: &CtlQuota) {

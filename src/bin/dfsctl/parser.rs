@@ -152,6 +152,7 @@ const SHOW: Table = &[
     ],
     // Not released yet: new words go here.
     &[
+        keyword("hooks", "list the hooks of this node", Send(CtlReq::ShowHooks)),
         keyword("metrics", "print metrics for Prometheus", Send(CtlReq::ShowMetrics)),
         keyword("requests", "list the requests that wait", Send(CtlReq::ShowRequests)),
         keyword("tokens", "list the valid join tokens", Send(CtlReq::ShowTokens)),
