@@ -22,7 +22,7 @@
 //!
 //! | Module | Job |
 //! | --- | --- |
-//! | `node` | owns all services; start and shutdown; control socket; routing of peer requests |
+//! | `node` | owns all services; start and shutdown; control socket; health, metrics, hooks |
 //! | `repair` | resync (snapshot transfer), block repair, scrub, verify |
 //! | `cluster`, `space`, `mount` | membership; compaction and disk capacity; requests of fused |
 //! | `session` | this node's lease, file locks and write delegation |
@@ -106,7 +106,8 @@
 //! | acknowledged | reported to the caller as done |
 //! | mutation, proposal | an operation that changes the file system; one on its way to the log |
 //! | session | the proposals, locks and open files of one incarnation (start) of a raftd |
-//! | client | one fused process, which serves one mount |
+//! | client | one fused process, which serves one mount; or a dfsctl that reads or changes files |
+//! | staged file | a file without a name, which a transaction is to put in place |
 //! | read barrier | a wait until all earlier commits are applied here (Raft's ReadIndex) |
 //! | recovered | has passed its first read barrier since the start |
 //! | delegation | a node's exclusive right to change a set of inodes; *recalled* by others |

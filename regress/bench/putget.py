@@ -13,7 +13,8 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 """putget.py files FILE: compares dfsctl put and get with the same work through a mount, in
-alternation, on a follower of the cluster in $CLUSTER.  The figures are added to the file."""
+alternation, on a follower of the cluster in $CLUSTER, and times a hook.  The figures are added
+to the file."""
 
 import os
 import statistics
@@ -105,5 +106,24 @@ def large() -> None:
     figure("memory of dfsctl get", peak_memory("get", "/large"), "MiB", "<=16")
 
 
+def hook() -> None:
+    """The time from the start of a put until a hook with a delay of 1 s runs on another node."""
+    other, fifo = NODE % len(MOUNTS) + 1, f"{CLUSTER}/ran"
+    os.mkfifo(fifo)
+    with open(f"{CLUSTER}/n{other}/conf", "a") as conf:
+        conf.write(f'hook bench {{\non change /small\nrun "echo >{fifo}"\nuser root\n}}\n')
+    run(DFSCTL[0], "-s", f"{CLUSTER}/n{other}/dfsd.sock", "reload")
+    with open(fifo, "r+b", buffering=0) as ran:
+        ran.read(1)
+        seconds = []
+        for _ in range(10):
+            start = time.perf_counter()
+            run(*DFSCTL, "put", "/small", os.devnull)
+            ran.read(1)
+            seconds.append(time.perf_counter() - start)
+    figure("hook: longest wait beyond its delay", max(seconds) - 1, "s", "<=0.5")
+
+
 small()
 large()
+hook()

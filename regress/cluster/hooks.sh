@@ -71,6 +71,7 @@ changes ln "$M/a/b/c/f" "$M/link"
 changes append "$M/link"
 changes mkdir "$M/a/b/c/$(printf 'x\n$(touch injected)\377')"
 is_gone "$OUT/injected" || fail "a file name has reached the shell"
+changes dfsctl 1 put /a/b/c/f /dev/null
 changes mkdir "$M/single"
 changes rmdir "$M/single"
 changes mv "$M/a" "$M/old"
@@ -134,6 +135,8 @@ fi
 must_within "$LIMIT" reaches fails failures 2
 is fails result "exit 3" || fail "failure: $(dfsctl 1 show hooks)"
 becomes fails state retrying
+dfsctl 1 health | grep -q '^warning: node 1: hook fails: command failed: exit 3: see' ||
+    fail "health: $(dfsctl 1 health)"
 grep -qF 'hook fails: output: no\u{1b}[1m' "$LOG" || fail "output not escaped"
 : >"$OUT/cured"
 

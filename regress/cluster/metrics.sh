@@ -145,6 +145,13 @@ keys = ("scrape_complete", "alarm", "corrupt_extents", 'peer_up{peer="1"}', 'quo
 same([value for key in keys for name, value in alone.items() if name.startswith(f"dfsd_{key}")], [1, 1, 1, 0, 1])
 run(2, "show", "requests")
 
+# A hook that fails.
+with open(f"{CLUSTER}/n2/conf", "a") as conf:
+    conf.write("hook bad {\non quorum\nrun false\nuser nobody\ndelay 0\n}\n")
+run(2, "reload")
+becomes(2, 'dfsd_hook_failures_total{hook="bad"}', lambda n: n > 0)
+same(scrape(2)['dfsd_hook_failing{hook="bad"}'], 1)
+
 # A resync, which cannot end without a peer.
 ctl("stop", 2)
 put(f"{CLUSTER}/n2/db/resync", b"begun\n")

@@ -17,12 +17,12 @@
 
 use super::effects::{Change, Delegation, Effects, Outcome, Reply, Verdict};
 use super::error::OpError;
+use super::execution::{ExecOptions, Execution};
 use super::inode::{self, Inode};
 use super::inode_set::InodeSet;
 use super::namespace::directory;
 use super::op::{Command, Op};
 use super::superblock::{self, Superblock};
-use super::txn::{Txn, TxnOptions};
 use super::{delegation, lock, revoked, session, trim};
 use crate::meta::{MetaResult, WriteView};
 use common::fs::{Cred, FsError, InodeNo, SessionId, Time, S_IFDIR};
@@ -67,7 +67,7 @@ pub fn speculate(
     cmd: &Command,
     session: SessionId,
 ) -> MetaResult<(Outcome, Effects)> {
-    let options = TxnOptions {
+    let options = ExecOptions {
         partial_holder: Some(session),
         is_acknowledged: false,
         is_speculative: true,
@@ -86,7 +86,7 @@ fn admit_and_execute(
     acknowledged_under: Option<u64>,
 ) -> MetaResult<(Verdict, Effects)> {
     let Some(origin) = &cmd.origin else {
-        let (outcome, effects) = execute(tx, index, cmd, None, TxnOptions::default())?;
+        let (outcome, effects) = execute(tx, index, cmd, None, ExecOptions::default())?;
         return Ok((Verdict::Done(outcome), effects));
     };
     let mut session = match session::admit(tx, origin)? {
@@ -132,7 +132,7 @@ fn admit_and_execute(
         }
         session.fenced = lock::has_lost(tx, origin.session)?;
     }
-    let options = TxnOptions {
+    let options = ExecOptions {
         partial_holder: under
             .filter(|d| !d.is_global() && (is_acknowledged || !is_current))
             .map(|d| d.session),
@@ -188,10 +188,10 @@ fn execute(
     index: u64,
     cmd: &Command,
     session: Option<SessionId>,
-    options: TxnOptions,
+    options: ExecOptions,
 ) -> MetaResult<(Outcome, Effects)> {
     let (sup, digest) = (superblock::load(tx)?, tx.digest());
-    let mut txn = Txn {
+    let mut exec = Execution {
         tx,
         index,
         time: cmd.time,
@@ -203,24 +203,24 @@ fn execute(
     };
     // The caller was already told of success: hide the capacity, so that no space check fails.
     if options.is_acknowledged {
-        txn.sup.capacity = None;
+        exec.sup.capacity = None;
     }
-    let done = txn.dispatch(&cmd.op, session, &cmd.payload);
+    let done = exec.dispatch(&cmd.op, session, &cmd.payload);
     if options.is_acknowledged {
-        txn.sup.capacity = sup.capacity;
+        exec.sup.capacity = sup.capacity;
     }
     match done {
         Ok(reply) => {
-            if txn.miscounted && !options.is_speculative {
-                txn.note_miscount();
+            if exec.miscounted && !options.is_speculative {
+                exec.note_miscount();
             }
-            if txn.sup != sup && !options.is_speculative {
-                superblock::save(txn.tx, &txn.sup)?;
+            if exec.sup != sup && !options.is_speculative {
+                superblock::save(exec.tx, &exec.sup)?;
             }
-            Ok((Ok(reply), txn.effects))
+            Ok((Ok(reply), exec.effects))
         }
         Err(OpError::Fs(e)) => {
-            debug_assert_eq!(txn.tx.digest(), digest, "a failure changed records");
+            debug_assert_eq!(exec.tx.digest(), digest, "a failure changed records");
             Ok((Err(e), Effects::default()))
         }
         Err(OpError::Meta(e)) => Err(e),

@@ -18,11 +18,11 @@
 
 use super::effects::{Change, DataOp, Reply};
 use super::error::OpResult;
+use super::execution::Execution;
 use super::extent::{self, Allocation, Freed};
 use super::inode::{self, Contents, Inode};
 use super::op::WriteAt;
 use super::payload::Payload;
-use super::txn::Txn;
 use crate::meta::{MetaError, MetaResult};
 use common::fs::{
     FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX, S_IFDIR, S_IFREG,
@@ -37,7 +37,7 @@ pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
     }
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Applies a write, inline or to the backing file.  `kill_priv` clears set-ID bits.
     pub(super) fn write(
         &mut self,

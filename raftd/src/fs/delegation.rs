@@ -36,8 +36,8 @@
 
 use super::effects::{Change, Delegation, Effects, Verdict};
 use super::error::OpResult;
+use super::execution::Execution;
 use super::inode_set::InodeSet;
-use super::txn::Txn;
 use super::{member, revoked, session, superblock};
 use crate::meta::schema::{key, GLOBAL_DELEGATION, INO_RANGE, PARTIAL_DELEGATIONS};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
@@ -144,7 +144,7 @@ pub(super) fn block(
     Ok((Verdict::Blocked { by }, effects))
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Delegates the entire file system to `session`, unless any delegation exists.
     pub(super) fn acquire_global(&mut self, session: SessionId) -> MetaResult<()> {
         if all(self.tx)?.is_empty() {

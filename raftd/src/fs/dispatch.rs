@@ -16,11 +16,11 @@
 
 use super::effects::Reply;
 use super::error::{OpError, OpResult};
+use super::execution::Execution;
 use super::lock::LockOwner;
 use super::op::Op;
 use super::payload::Payload;
 use super::superblock::Capacity;
-use super::txn::Txn;
 use super::{capacity, overwrite, revoked};
 use common::fs::{FsError, SessionId};
 
@@ -29,7 +29,7 @@ fn done(result: Result<(), impl Into<OpError>>) -> OpResult<Reply> {
     result.map(|()| Reply::Done).map_err(Into::into)
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Executes `op`.  `session` is its proposer, or None for an entry that the leader created.
     /// Batches are invalid here, because the caller has already split them.
     pub(super) fn dispatch(

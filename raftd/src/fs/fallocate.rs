@@ -20,10 +20,10 @@
 use super::contents::check_file;
 use super::effects::{DataOp, Reply};
 use super::error::OpResult;
+use super::execution::Execution;
 use super::extent::{self, EXTENT_BYTES};
 use super::inode::{self, Contents, Inode};
 use super::trim;
-use super::txn::Txn;
 use crate::meta::MetaError;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
 use std::ops::Range;
@@ -46,7 +46,7 @@ pub fn rest(what: &Fallocate) -> Option<Fallocate> {
     })
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Applies the first part of the range.  Logs from before incremental trimming do all of it.
     pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;

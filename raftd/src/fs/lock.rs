@@ -27,8 +27,8 @@
 
 use super::effects::{Change, Reply};
 use super::error::OpResult;
+use super::execution::Execution;
 use super::op::LockRequest;
-use super::txn::Txn;
 use super::{inode, session};
 use crate::meta::schema::{key, FENCED, LOCKS, LOCK_COUNT, LOCK_MOUNT, LOCK_WAITER};
 use crate::meta::{number, MetaResult, View};
@@ -245,7 +245,7 @@ impl LockRequest {
     }
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Grants a lock or, on a conflict, queues it if `wait` is set.
     pub(super) fn lock(
         &mut self,

@@ -27,8 +27,8 @@
 
 use super::effects::{Change, Member};
 use super::error::OpResult;
+use super::execution::Execution;
 use super::op::{Identity, ReplaceStep, TokenHash};
-use super::txn::Txn;
 use super::{capacity, overwrite, replace, session, token};
 use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY};
 use crate::meta::{decode, MetaResult, View};
@@ -101,7 +101,7 @@ fn next_id(members: &[(NodeId, Member)], min_id: NodeId) -> Result<NodeId, FsErr
     }
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Raises the cluster version; a lower `to` is ignored.
     pub(super) fn raise_cluster_version(&mut self, to: u16) -> MetaResult<()> {
         if to > cluster_version(self.tx)? {

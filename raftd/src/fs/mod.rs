@@ -33,7 +33,7 @@
 //! | Subject | Modules |
 //! | --- | --- |
 //! | log format | `op`, `batch`, `payload` |
-//! | execution | `apply`, `dispatch`, `txn`, `effects`, `error` |
+//! | execution | `apply`, `dispatch`, `execution`, `effects`, `error` |
 //! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction` |
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
 //! | file data | `contents`, `fallocate`, `extent`, `trim` |
@@ -55,6 +55,7 @@ pub mod dirent;
 mod dispatch;
 mod effects;
 mod error;
+mod execution;
 pub mod extent;
 pub mod fallocate;
 pub mod footprint;
@@ -80,7 +81,6 @@ pub mod superblock;
 pub mod token;
 pub mod transaction;
 pub mod trim;
-mod txn;
 pub mod xattr;
 
 pub use effects::{Change, DataOp, Delegation, Effects, Member, Outcome, Reply, Verdict};

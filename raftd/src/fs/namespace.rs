@@ -17,9 +17,9 @@
 use super::dirent;
 use super::effects::Reply;
 use super::error::OpResult;
+use super::execution::Execution;
 use super::inode::{self, Contents, Inode, PERM, SYMLINK_MODE};
 use super::op::PermCheck;
-use super::txn::Txn;
 use crate::meta::MetaResult;
 use common::fs::{
     check_name, Attr, Cred, FsError, InodeNo, LINK_MAX, SYMLINK_MAX, S_IFDIR, S_IFMT, S_IFREG,
@@ -32,7 +32,7 @@ const S_IFCHR: u32 = 0o020000;
 const S_IFBLK: u32 = 0o060000;
 const S_IFSOCK: u32 = 0o140000;
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     pub(super) fn create(
         &mut self,
         parent: InodeNo,

@@ -19,10 +19,10 @@
 //! in inode order, by the leader's `Op::ReapOrphans` entries.
 
 use super::effects::{Change, DataOp};
+use super::execution::Execution;
 use super::extent::Freed;
 use super::inode::{self, Contents, Inode};
 use super::session;
-use super::txn::Txn;
 use crate::meta::schema::{key, ORPHAN, REAP};
 use crate::meta::{MetaError, MetaResult, View};
 use common::fs::{InodeNo, SessionId};
@@ -42,7 +42,7 @@ pub fn is_reap_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(REAP)?.is_some())
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Keeps a nameless inode until every live session has released it; without any, frees it.
     pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         debug_assert_eq!(inode.nlink, 0, "an orphan has no name");

@@ -22,7 +22,7 @@
 
 use super::capacity;
 use super::error::OpResult;
-use super::txn::Txn;
+use super::execution::Execution;
 use crate::meta::schema::OVERWRITE_LIMITS;
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
@@ -63,7 +63,7 @@ pub(super) fn set(tx: &mut WriteView<'_>, node: NodeId, limit: Option<u64>) -> M
     tx.save(OVERWRITE_LIMITS, &limits, "overwrite limits")
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Adds `blocks` to the count of written blocks, and returns the record for `count_write` to
     /// save.  On a copy-on-write disk even overwrites take space, so they fail with ENOSPC past the
     /// limit of a node that counts for the capacity, unless success was already reported.

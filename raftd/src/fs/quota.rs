@@ -29,9 +29,9 @@ use super::delegation::{RESERVE_BLOCKS, RESERVE_INODES};
 use super::dirent;
 use super::effects::Reply;
 use super::error::OpResult;
+use super::execution::Execution;
 use super::inode::{self, Contents, Inode};
 use super::superblock::{self, QuotaLimit};
-use super::txn::Txn;
 use crate::meta::schema::{key, key2, QUOTA, QUOTA_SCAN};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
@@ -123,7 +123,7 @@ fn pending_dirs(v: &View<'_>, tree: TreeNo, max: usize) -> MetaResult<Vec<(Inode
     dirs.take(max).collect()
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// The ID of the directory quota that an inode is charged to; `NONE` if that quota was dropped.
     pub(super) fn tree_of(&self, inode: &Inode) -> MetaResult<TreeNo> {
         Ok(match of(self.tx, inode)? {

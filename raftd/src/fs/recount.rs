@@ -19,8 +19,8 @@
 //! becomes 0, a flag is set, and the leader proposes `Op::Recount`.
 
 use super::effects::Change;
+use super::execution::Execution;
 use super::inode::{Contents, Inode};
-use super::txn::Txn;
 use crate::meta::schema::{EXTENT, INODE, MISCOUNTED};
 use crate::meta::{decode, MetaResult, View};
 use common::fs::TreeNo;
@@ -30,7 +30,7 @@ pub fn is_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(MISCOUNTED)?.is_some())
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Sets the flag that makes the leader propose a recount.
     pub(super) fn note_miscount(&mut self) {
         self.tx.put(MISCOUNTED, vec![1]);

@@ -17,16 +17,16 @@
 use super::dirent;
 use super::effects::Reply;
 use super::error::OpResult;
+use super::execution::Execution;
 use super::inode::{self, Contents, Inode};
 use super::namespace::{check_removable, check_sticky, drop_subdir_link};
 use super::op::{PermCheck, RenameHow};
 use super::quota::{self, unfinished};
-use super::txn::Txn;
 use crate::meta::{MetaError, MetaResult};
 use common::fs::{check_name, FsError, InodeNo, TreeNo, LINK_MAX, S_IFDIR, S_IFMT};
 use std::collections::BTreeMap;
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Applies rename(2).  Does nothing if both names are links to the same inode.
     pub(super) fn rename(
         &mut self,

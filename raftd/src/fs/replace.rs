@@ -25,8 +25,8 @@
 
 use super::effects::Change;
 use super::error::OpResult;
+use super::execution::Execution;
 use super::op::ReplaceStep;
-use super::txn::Txn;
 use crate::meta::schema::{key, REPLACEMENT};
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
@@ -55,7 +55,7 @@ pub(super) fn put(
     tx.save(&key(REPLACEMENT, store), &replacement, "replacement")
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Advances the replacement of the lost data directory `store` of `node`.  `Alive` cancels it
     /// during the first step.  Repeating a step does nothing; skipping one is an error.
     pub(super) fn replace_store(

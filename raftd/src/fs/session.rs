@@ -24,8 +24,8 @@
 //! reinstates it, but files that it had open and that were unlinked meanwhile are gone.
 
 use super::effects::{Change, Outcome, Verdict};
+use super::execution::Execution;
 use super::op::Origin;
-use super::txn::Txn;
 use super::{capacity, superblock};
 use crate::meta::schema::{key, key2, EVICTED, INO_RANGE, REPLY, SESSION};
 use crate::meta::{MetaResult, View, WriteView};
@@ -135,7 +135,7 @@ pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResul
     Ok(())
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Starts a session and ends the node's earlier ones.  `nonce` increases with each raftd start.
     pub(super) fn start_session(
         &mut self,

@@ -16,14 +16,14 @@
 
 use super::effects::{Change, Reply};
 use super::error::OpResult;
+use super::execution::Execution;
 use super::inode::{self, Inode, PERM};
 use super::op::PermCheck;
-use super::txn::Txn;
 use common::fs::{atime_due, Cred, FsError, InodeNo, KillPriv, SetAttr, SetTime, Time};
 
 const W_OK: u32 = 0o2;
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Applies chmod, chown, truncate and utimes.  Permissions are checked here if the kernel does
     /// not check them (`Apply`), or did so against an owner that has changed since (`Owner`).
     pub(super) fn setattr(

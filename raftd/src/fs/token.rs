@@ -16,8 +16,8 @@
 //! is kept until the token has expired, even if it was used or revoked.
 
 use super::error::OpResult;
+use super::execution::Execution;
 use super::op::TokenHash;
-use super::txn::Txn;
 use crate::meta::schema::{TOKEN, TOKEN_NOTE};
 use crate::meta::{decode, MetaError, MetaResult, View};
 use common::fs::{FsError, NodeId, Time};
@@ -69,7 +69,7 @@ pub fn list(v: &View<'_>) -> MetaResult<Vec<(TokenHash, TokenRecord)>> {
     Ok(tokens)
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Stores a token, and deletes those that have expired by any node's clock.
     pub(super) fn add_token(&mut self, token: &TokenHash, until: Time) -> MetaResult<()> {
         let cutoff = Time {

@@ -21,10 +21,10 @@
 use super::dirent::{self, NameRecord};
 use super::effects::{Change, Reply};
 use super::error::{OpError, OpResult};
+use super::execution::Execution;
 use super::inode::{self, Contents, Inode};
 use super::namespace::check_removable;
 use super::op::{Op, PermCheck, RenameHow};
-use super::txn::Txn;
 use crate::meta::{MetaResult, View};
 use common::fs::{
     check_name, Cred, FsError, InodeNo, SessionId, SetAttr, SetTime, S_IFLNK, S_IFREG, S_ISGID,
@@ -156,7 +156,7 @@ fn version(v: &View<'_>, place: &Place<'_>) -> MetaResult<Option<Version>> {
     Ok(Some(Version { ino, data_version }))
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Creates an empty file without a name, charged to the quota that covers `path`.
     pub(super) fn stage(&mut self, path: &TreePath, session: SessionId) -> OpResult<Reply> {
         let dir = self.dir(locate(self.tx, path)?.dir)?;

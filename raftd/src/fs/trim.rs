@@ -22,9 +22,9 @@
 //!
 //! Older logs freed all extents in one entry, so apply does that until the first `Op::Trim`.
 
+use super::execution::Execution;
 use super::extent::{self, Freed};
 use super::inode::{self, Contents};
-use super::txn::Txn;
 use crate::meta::schema::{key, TRIM};
 use crate::meta::{MetaResult, View};
 use common::fs::{InodeNo, TreeNo, BLOCK};
@@ -52,7 +52,7 @@ fn first(v: &View<'_>) -> MetaResult<Option<InodeNo>> {
     Ok(v.first_number(&[TRIM, 0], &[TRIM])?.map(InodeNo))
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Frees a file's blocks beyond `size`, within the budget; the rest is queued for `Op::Trim`.
     pub(super) fn free_beyond(&mut self, ino: InodeNo, size: u64) -> MetaResult<Freed> {
         let beyond = size.div_ceil(BLOCK)..u64::MAX;

@@ -20,11 +20,11 @@
 use super::acl::Acl;
 use super::effects::Reply;
 use super::error::{OpError, OpResult};
+use super::execution::Execution;
 use super::inode::{self, Inode};
 use super::op::PermCheck;
 use super::payload::Payload;
 use super::setattr::must_own;
-use super::txn::Txn;
 use crate::meta::schema::{key, XATTR};
 use crate::meta::{MetaError, MetaResult, View};
 use common::fs::{Cred, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFREG};
@@ -84,7 +84,7 @@ impl Inode {
     }
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Applies setxattr(2).  An ACL is validated, and an access ACL also sets the mode.
     pub(super) fn set_xattr(
         &mut self,

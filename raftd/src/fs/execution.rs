@@ -23,7 +23,7 @@ use common::fs::{FsError, InodeNo, SessionId, Time};
 
 /// An operation in progress.  Writes to `tx` take effect at once, so outside a transaction a method
 /// must make all its checks first.  `sup` and `effects` are kept only on success.
-pub(super) struct Txn<'t, 'm> {
+pub(super) struct Execution<'t, 'm> {
     pub(super) tx: &'t mut WriteView<'m>,
     pub(super) index: u64,
     pub(super) time: Time,
@@ -33,12 +33,12 @@ pub(super) struct Txn<'t, 'm> {
     pub(super) extent_budget: usize,
     /// A usage counter was found to be wrong; see `recount`.
     pub(super) miscounted: bool,
-    pub(super) options: TxnOptions,
+    pub(super) options: ExecOptions,
 }
 
 /// How delegations affect the execution of an operation.
 #[derive(Clone, Copy, Default)]
-pub(super) struct TxnOptions {
+pub(super) struct ExecOptions {
     /// The session under whose partial delegation this runs.  New inodes come from its range.
     pub partial_holder: Option<SessionId>,
     /// The caller was already told that the operation succeeded, so lack of space must not fail it.
@@ -50,7 +50,7 @@ pub(super) struct TxnOptions {
     pub keeps_reserve: bool,
 }
 
-impl Txn<'_, '_> {
+impl Execution<'_, '_> {
     /// Loads a directory to change.  `Stale` if it was removed, so the kernel repeats its lookup.
     pub(super) fn dir(&self, ino: InodeNo) -> OpResult<Inode> {
         let dir = inode::load(self.tx, ino)?;
