@@ -14,7 +14,7 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # hooksnodes.sh: the examples of HOOKS in dfsd.conf(5), and a hook with a lock, through a
-# join, an outage and a partition.  The examples find stand-ins for their programs first in
+# join, an outage, a partition and a resync.  The examples find stand-ins for their programs in
 # PATH, and their files in the directory of their node.
 
 # The commands in single quotes are for the hooks' shell, and fail does not return.
@@ -51,7 +51,7 @@ for n in $NODE_LIST; do
 	stand_in mail 'cat >>mails'
 	stand_in dfsctl "exec $BIN/dfsctl -s dfsd.sock \"\$@\""
 	stand_in job 'trap "echo >terminated; exit 1" TERM
-	echo "$DFSD_LOCK_FENCE" >fence; cat mnt/job >>jobs
+	echo "$DFSD_LOCK_FENCE" >fence; cat mnt/job >job; cat job >>jobs
 	while [ -e hold ]; do sleep 0.1; done'
 	example '^#!' | sed "s|/var/run/|$dir/|" >"$dir/dfsd.carp"
 	# Node 4 becomes a witness, which has no mount.
@@ -78,7 +78,7 @@ gets 1 demotion 0
 must_within "$LIMIT" shows 1 once "no lock file"
 mkdir "$(mnt 1)/ssl" && echo one >"$(mnt 1)/ssl/crt" && echo 1 >"$(mnt 1)/job" &&
     : >"$(mnt 1)/lock" || fail "write"
-gets 1 jobs 1
+gets 1 job 1
 gets 1 leads 1
 for n in 2 3; do
 	dfsctl $n join "$(dfsctl 1 token)" || fail "join"
@@ -114,7 +114,7 @@ gets 3 demotion 0
 must_within "$LIMIT" shows 2 once standby
 : >"$CLUSTER/n1/hold"
 echo 2 >"$(mnt 2)/job" || fail "write"
-gets 1 jobs "$(printf '1\n2')"
+gets 1 job 2
 others_jobs() { cat "$CLUSTER/n2/jobs" "$CLUSTER/n3/jobs" 2>/dev/null; }
 [ -z "$(others_jobs)" ] || fail "ran without the lock"
 ctl cut 1 || skip "cannot cut a node off"
@@ -137,3 +137,13 @@ gets 1 demotion 0
 must_within "$LIMIT" shows 1 once standby
 has_moved || fail "ran again: $(others_jobs)"
 has 2 demotion 0 || fail "demoted with a quorum"
+
+# A node that has lost its log learns of a change only from a resync.
+ctl kill 3 || fail "kill"
+find "$CLUSTER/n3/db/wal" -type f -exec rm {} + || exit 1
+must_within "$LIMIT" dfsctl 2 status
+renew four
+: >"$(ctl log 3)"
+start 3
+gets 3 served four
+grep -q "resync: complete" "$(ctl log 3)" || fail "no resync"
