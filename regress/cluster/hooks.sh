@@ -119,8 +119,8 @@ echo 2 >"$M/slow" || fail "write"
 
 becomes who runs 1
 has id "$(id nobody)" || fail "id: $(cat "$OUT/id")"
-got=$(grep -vE '^(_|PWD|OLDPWD|SHLVL|RANDOM)=' "$OUT/env" | sed -E 's/^(DFSD_INDEX|HOME|PATH)=.+/\1/' |
-    LC_ALL=C sort | xargs)
+got=$(grep -vE '^(_|PWD|OLDPWD|SHLVL|RANDOM)=' "$OUT/env" |
+    sed -E 's/^(DFSD_INDEX|HOME|PATH)=.+/\1/' | LC_ALL=C sort | xargs)
 want="DFSD_ALARM=0 DFSD_HOOK=who DFSD_INDEX DFSD_LEADER=1 DFSD_QUORUM=1 HOME LOGNAME=nobody PATH"
 [ "$got" = "$want SHELL=/bin/sh USER=nobody" ] || fail "environment: $got"
 if [ -d /proc/self ]; then

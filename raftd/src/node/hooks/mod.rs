@@ -100,8 +100,8 @@ impl Hook {
 }
 
 impl Hooks {
-    /// Wakes the hooks that an applied entry may concern.  `is_local` says that a mount of this node
-    /// has requested it.  This must follow the entry's cache invalidations.
+    /// Wakes the hooks that an applied entry may concern.  `is_local` says that a mount of this
+    /// node has requested it.  This must follow the entry's cache invalidations.
     pub fn applied(&self, changes: &[Change], is_local: bool) {
         for hook in self.table.read().values() {
             if hook.rule.event == HookEvent::Change {
@@ -127,8 +127,8 @@ impl Node {
         self.hooks.table.read().values().map(|h| h.show()).collect()
     }
 
-    /// Serves the hook process `pid` on `socket` until it exits.  A process that replaces a lost one
-    /// inherits its counters.
+    /// Serves the hook process `pid` on `socket` until it exits.  A process that replaces a lost
+    /// one inherits its counters.
     pub fn start_hook(self: &Arc<Self>, rule: HookRule, pid: u32, socket: OwnedFd) {
         let mut table = self.hooks.table.write();
         let history = table.get(&rule.name).map(|old| *old.history.lock());
