@@ -69,7 +69,7 @@ has() { [ "$(cat "$CLUSTER/n$1/$2")" = "$3" ]; }
 gets() { must_within "$LIMIT" has "$@"; }
 shows() { dfsctl "$1" show hooks | grep -q "^$2 .* $3\$"; }
 # The line of the mail example's report about a node that is down.
-mail_says_down() { grep -qE "^[ *]+$2 .* down\$" "$CLUSTER/n$1/mails"; }
+mail_says_down() { grep -q "^warning: node $2: down: " "$CLUSTER/n$1/mails"; }
 
 # A node in no cluster has no quorum.  init and join restart raftd, and a join is a resync.
 gets 1 demotion 50
