@@ -24,6 +24,7 @@ use crate::samples::{hex, Samples};
 use common::ctl::MemberRole;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
+use common::transaction::{Access, Condition, Expect, Step, Transaction, TreePath, Version};
 use common::xattr::{XattrMode, ACL_DEFAULT};
 use raftd::fs::apply::{apply, apply_acknowledged, init};
 use raftd::fs::inode_set::InodeSet;
@@ -488,6 +489,52 @@ fn token_notes(log: &mut Log) {
     log.leader(Op::RevokeToken { token });
 }
 
+fn transactions(log: &mut Log) {
+    let s = log.start(1, 10);
+    let path = |text: &str| TreePath(text.into());
+    let access = Access {
+        mode: Some(0o640),
+        uid: Some(30),
+        gid: None,
+        umask: 0o022,
+    };
+    let put = |log: &mut Log, text| {
+        let ino = superblock::load(&log.meta.read()).unwrap().next_ino;
+        let (path, data_version) = (path(text), 1);
+        log.by(s, Op::Stage { path: path.clone() });
+        log.entry(Some(s), write(ino, WriteAt::Offset(0)), b"staged");
+        let staged = Version { ino, data_version };
+        Step::Put {
+            path,
+            staged,
+            access,
+        }
+    };
+    let steps = vec![
+        Step::Mkdir {
+            path: path("/txn"),
+            access,
+        },
+        put(log, "/txn/new"),
+        put(log, "/overwritten"),
+        Step::Rename {
+            from: path("/overwritten"),
+            to: path("/txn/moved"),
+            exchange: false,
+        },
+        Step::Remove {
+            path: path("/txn/new"),
+        },
+    ];
+    let (path, expect) = (path("/txn"), Expect::Absent);
+    let conditions = vec![Condition { path, expect }];
+    let op = Op::Transaction(Transaction { conditions, steps });
+    log.by(s, op.clone());
+    log.lookup(log.lookup(ROOT, "txn"), "moved");
+    // Its condition now fails.
+    log.by(s, op);
+}
+
 fn script(log: &mut Log) {
     let (node, nonce, lease) = (NodeId(1), 1, LEASE);
     log.leader(Op::OpenSession { node, nonce, lease });
@@ -512,6 +559,7 @@ fn script(log: &mut Log) {
     revocation(log);
     overwrites(log);
     token_notes(log);
+    transactions(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

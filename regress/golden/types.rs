@@ -18,7 +18,7 @@
 use crate::sample::sample;
 use crate::samples::{hex, Samples};
 use common::imsg::Message;
-use common::{ctl, msg};
+use common::{ctl, hook, msg};
 use raftd::fs::{self, op};
 use raftd::peer::wire::PeerMsg;
 use raftd::store::types;
@@ -117,6 +117,9 @@ fn sent_between_processes() {
     types.check_message::<msg::FusedToParent>("FusedToParent");
     types.check_message::<msg::FusedToRaftd>("FusedToRaftd");
     types.check_message::<msg::RaftdToFused>("RaftdToFused");
+    types.check_message::<hook::ParentToHook>("ParentToHook");
+    types.check_message::<hook::HookToRaftd>("HookToRaftd");
+    types.check_message::<hook::RaftdToHook>("RaftdToHook");
     let checksums = common::checksum::encode(0x0102, &[0x0304, 0x0506]);
     types.samples.check_bytes("block checksums", &checksums);
     types.samples.finish();
