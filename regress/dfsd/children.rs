@@ -437,6 +437,15 @@ fn reload_reports_each_failed_mount() {
     let want = partly_reloaded(&failures[1..]);
     must(dfsctl(&dir, &["reload"]), 1, &want);
     assert_eq!(fs::read(missing.join("file")).expect("read"), b"one tree");
+
+    // mount_dfs -u ends the attempts, and a failed mount_dfs does not resume them.
+    let name = file.to_str().expect("UTF-8");
+    let not = format!("mount_dfs: {name}: not mounted\n");
+    must(mount_dfs(&dir, &["-u", name]), 1, &not);
+    must(dfsctl(&dir, &["reload"]), 0, "");
+    let failed = format!("mount_dfs: {name}: mount failed: see the log\n");
+    must(mount_dfs(&dir, &[name]), 1, &failed);
+    must(dfsctl(&dir, &["reload"]), 0, "");
     dir.put("conf", &(dir.conf() + &statements[..2].concat()));
     must(dfsctl(&dir, &["reload"]), 0, "");
 

@@ -81,7 +81,7 @@ pub struct Slot {
     covered: Covered,
     /// The control clients that wait for the current start or stop to finish.
     clients: Vec<u32>,
-    /// mount_dfs -u has detached it since it was last started.
+    /// mount_dfs -u was called for it, and it has not served since.
     is_dismissed: bool,
 }
 
@@ -157,6 +157,11 @@ impl Slot {
             State::Detached => auto && !self.is_dismissed,
             State::Running(_) | State::Stopping(_) => false,
         }
+    }
+
+    /// Whether a reload should start it again, if it is an `auto` mount.
+    pub fn needs_retry(&self) -> bool {
+        self.failure.is_some() && !self.is_dismissed
     }
 
     pub fn is_running(&self) -> bool {
@@ -273,7 +278,6 @@ impl Parent {
         };
         let started = self.start_fused(&m, device);
         let slot = self.mounts.entry(id).or_insert_with(|| Slot::new(&m.point));
-        slot.is_dismissed = false;
         match started {
             Ok((fused, covered)) => {
                 slot.failure = None;
@@ -381,11 +385,12 @@ impl Parent {
         if self.conf.mount(id).is_none() {
             return self.answer(client, CtlResult::NoSuchMount);
         }
+        // Also if it is detached already, so that reloads stop trying a mount that fails.
+        if let Some(slot) = self.mounts.get_mut(&id) {
+            (slot.is_dismissed, slot.failure) = (true, None);
+        }
         if self.mounts.get(&id).is_none_or(Slot::is_detached) {
             return self.answer(client, CtlResult::NotMounted);
-        }
-        if let Some(slot) = self.mounts.get_mut(&id) {
-            slot.is_dismissed = true;
         }
         self.mount_stop(id, false);
         match self.mounts.get_mut(&id) {
@@ -634,6 +639,7 @@ impl Parent {
         };
         if let State::Running(run) = &mut slot.state {
             run.serving = true;
+            slot.is_dismissed = false;
             log_info!("mount {}: serving", slot.point.display());
             if let Err(e) = mount::raise_read_ahead(&slot.point) {
                 log_debug!("mount {}: read-ahead: {e}", slot.point.display());

@@ -104,7 +104,7 @@ impl Parent {
                 continue;
             }
             match self.mounts.get_mut(&m.id) {
-                Some(slot) if slot.failure.is_some() => slot.retry_now(),
+                Some(slot) if slot.needs_retry() => slot.retry_now(),
                 _ if old.iter().any(|was| was.id == m.id) => continue,
                 _ => (),
             }
