@@ -28,7 +28,7 @@ lockers $((4 * LIMIT)) <<'END' || fail "see above"
 import shutil
 seen, checked = set(), set()
 
-def scrape(n):
+def scrape_once(n):
     """The samples by name and labels.  promtool checks each new set of them."""
     text = subprocess.check_output(dfsctl(n, "show", "metrics"), text=True)
     lines = [line.rsplit(" ", 1) for line in text.splitlines() if line[0] != "#"]
@@ -40,10 +40,20 @@ def scrape(n):
         subprocess.run(["promtool", "check", "metrics"], input=text, text=True, check=True)
     return samples
 
+def scrape(n, fused=True):
+    """Repeats a scrape that its time limit has cut short.  With `fused`, the mount must answer."""
+    scrapes = []
+    def is_whole():
+        scrapes.append(scrape_once(n))
+        keys = ["dfsd_scrape_complete"] + fused * [f'dfsd_mount_responding{{mount="{MOUNTS[n - 1]}"}}']
+        return all(scrapes[-1][key] == 1 for key in keys)
+    eventually(is_whole, n, "incomplete scrape")
+    return scrapes[-1]
+
 def becomes(n, key, truth):
     def is_true():
         time.sleep(0.1)
-        value = scrape(n).get(key)
+        value = scrape_once(n).get(key)
         return value is not None and truth(value)
     eventually(is_true, n, key)
 
@@ -104,7 +114,7 @@ last = scrape(1)[calls("create")]
 os.kill(fused, signal.SIGSTOP)
 try:
     becomes(1, f'dfsd_mount_responding{{mount="{A}"}}', lambda n: n == 0)
-    same(scrape(1)[calls("create")], last)
+    same(scrape(1, fused=False)[calls("create")], last)
 finally:
     os.kill(fused, signal.SIGCONT)
 becomes(1, f'dfsd_mount_responding{{mount="{A}"}}', lambda n: n == 1)
@@ -132,7 +142,7 @@ put(conf, get(conf).replace(b"scrub 0", b"scrub 1G"), os.O_TRUNC)
 ctl("stop", 2)
 ctl("start", 2)
 becomes(2, "dfsd_repairs_total", lambda n: n == 1)
-check(scrape(2)["dfsd_scrub_bytes_total"] >= len(data))
+becomes(2, "dfsd_scrub_bytes_total", lambda n: n >= len(data))
 
 # Alone, a node cannot repair one, and loses the quorum.
 ctl("kill", 1, 3)
@@ -140,7 +150,7 @@ put(backing, b"corrupt")
 becomes(2, "dfsd_repair_failures_total", lambda n: n > 0)
 becomes(2, "dfsd_scrub_passes_total", lambda n: n > 0)
 becomes(2, "dfsd_quorum", lambda n: n == 0)
-alone = scrape(2)
+alone = scrape(2, fused=False)
 keys = ("scrape_complete", "alarm", "corrupt_extents", 'peer_up{peer="1"}', 'quota_used_inodes{path="/plain"')
 same([value for key in keys for name, value in alone.items() if name.startswith(f"dfsd_{key}")], [1, 1, 1, 0, 1])
 run(2, "show", "requests")
@@ -150,16 +160,16 @@ with open(f"{CLUSTER}/n2/conf", "a") as conf:
     conf.write("hook bad {\non quorum\nrun false\nuser nobody\ndelay 0\n}\n")
 run(2, "reload")
 becomes(2, 'dfsd_hook_failures_total{hook="bad"}', lambda n: n > 0)
-same(scrape(2)['dfsd_hook_failing{hook="bad"}'], 1)
+same(scrape(2, fused=False)['dfsd_hook_failing{hook="bad"}'], 1)
 
 # A resync, which cannot end without a peer.
 ctl("stop", 2)
 put(f"{CLUSTER}/n2/db/resync", b"begun\n")
 ctl("start", 2)
 becomes(2, "dfsd_resync_failures_total", lambda n: n > 0)
-same(scrape(2)["dfsd_resyncing"], 1)
+becomes(2, "dfsd_resyncing", lambda n: n == 1)
 ctl("start", 1, 3)
-eventually(lambda: time.sleep(0.2) or sum(scrape(n)["dfsd_resyncs_served_total"] for n in (1, 3)) > 0)
+eventually(lambda: time.sleep(0.2) or sum(scrape_once(n)["dfsd_resyncs_served_total"] for n in (1, 3)) > 0)
 
 manual = set(re.findall(r"\bdfsd_[a-z_]+", get(f"{TOP}/man/dfsctl.8").decode()))
 same(manual ^ seen, set(), "not both exported and in the manual")

@@ -17,10 +17,13 @@
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-[ "$(uname -s)" = Linux ] || skip "needs file locks and strace"
+[ "$(uname -s)" = Linux ] || skip "needs file locks"
+command -v strace >/dev/null || echo "SKIPPED: $NAME: no strace: a slow disk is not tested"
 cluster_up 3 -o "ahead yes" -g "log slow 0"
 
 lockers $((4 * LIMIT)) <<'END' || fail "see above"
+import shutil
+
 def log_slow(n, millis):
     conf = f"{CLUSTER}/n{n}/conf"
     put(conf, re.sub(rb"log slow \d+", b"log slow %d" % millis, get(conf)), os.O_TRUNC)
@@ -76,19 +79,27 @@ same(waiter.wait(), 0)
 eventually(lambda: not requests(2))
 
 # A read of a backing file, which raftd does not see.
-log_slow(2, 301)
-fused = re.search(rb"fused\D*(\d+)", pids_of(2))[1].decode()
-strace = subprocess.Popen(["strace", "-f", "-o", "/dev/null", "-p", fused, "-e", "trace=pread64,preadv2",
-                           "-e", "inject=pread64,preadv2:delay_enter=2000000"], stderr=subprocess.PIPE)
-try:
-    check(b"attached" in strace.stderr.readline(), "strace")
+def read_is_shown():
+    """A read may end before dfsctl has looked."""
     reader = as_nobody("dd", f"if={B}/secret-name", "iflag=direct", "bs=4k", "count=1", "status=none")
-    eventually(lambda: waits(2, operation="read", inode=ino, uid=65534, waits_for="disk"))
+    shown = []
+    while reader.poll() is None and not shown:
+        shown = waits(2, operation="read", inode=ino, uid=65534, waits_for="disk")
     same(reader.wait(), 0)
-finally:
-    strace.terminate()
-    strace.wait()
-eventually(lambda: logged(2, rf"mount {B}: slow request: read, inode {ino}, uid 65534: waited \d+ ms for disk\n"))
+    return shown
+
+if shutil.which("strace"):
+    log_slow(2, 301)
+    fused = re.search(rb"fused\D*(\d+)", pids_of(2))[1].decode()
+    strace = subprocess.Popen(["strace", "-f", "-o", "/dev/null", "-p", fused, "-e", "trace=pread64,preadv2",
+                               "-e", "inject=pread64,preadv2:delay_enter=2000000"], stderr=subprocess.PIPE)
+    try:
+        check(b"attached" in strace.stderr.readline(), "strace")
+        eventually(read_is_shown)
+    finally:
+        strace.terminate()
+        strace.wait()
+    eventually(lambda: logged(2, rf"mount {B}: slow request: read, inode {ino}, uid 65534: waited \d+ ms for disk\n"))
 eventually(lambda: not requests(2))
 same(logged(2, "slow request: lock"), [])
 
