@@ -60,6 +60,7 @@ struct Entry {
 /// What the requests of this node would wait for now, in each of the steps that need the cluster.
 struct Causes {
     is_recovered: bool,
+    lock: Wait,
     barrier: Wait,
     recall: Wait,
     commit: Wait,
@@ -68,8 +69,8 @@ struct Causes {
 impl Causes {
     fn of(&self, step: Wait) -> Wait {
         match step {
-            Wait::Lock => step,
             _ if !self.is_recovered => Wait::Recovery,
+            Wait::Lock => self.lock,
             Wait::Barrier => self.barrier,
             Wait::Delegation(_) => self.recall,
             Wait::Commit => self.commit,
@@ -273,6 +274,10 @@ impl Mounts {
         let blocker = recall.filter(|_| self.proposer.is_blocked());
         Causes {
             is_recovered: *self.recovered.borrow(),
+            lock: match general {
+                Some(cause @ (Wait::Quorum | Wait::Election)) => cause,
+                _ => Wait::Lock,
+            },
             barrier: general.unwrap_or(Wait::Barrier),
             recall: recall.or(general).unwrap_or(Wait::Delegation(None)),
             commit: blocker.or(general).unwrap_or(Wait::Commit),
