@@ -26,7 +26,8 @@ use std::time::{Duration, Instant};
 
 const SAME_BURST: u32 = 20;
 const SIMILAR_BURST: u32 = 100;
-/// The time in which a burst is counted.  Suppression ends after a pause of this length.
+/// The time in which a burst is counted.  The same text passes again only after a pause of this
+/// length; similar ones do in each window, because they may be about other objects.
 const WINDOW: Duration = Duration::from_secs(60);
 /// The delay of the first count.  It doubles up to `WINDOW` while messages are suppressed.
 const DELAY_MIN: Duration = Duration::from_secs(4);
@@ -81,6 +82,14 @@ impl Limiter {
     pub fn admit(&mut self, site: Site, priority: Priority, line: &str, now: Instant) -> bool {
         self.groups
             .retain(|_, group| group.suppressed > 0 || group.expires > now);
+        // The expired groups that remain only keep their counts.
+        for group in self
+            .groups
+            .values_mut()
+            .filter(|group| group.expires <= now)
+        {
+            (group.passed, group.expires) = (0, now + WINDOW);
+        }
         let words = line.replace(|c: char| c.is_ascii_digit(), "");
         let same = Some(Key::Same(site, hash(line)));
         let similar = Some(Key::Similar(site, hash(words)));
@@ -99,7 +108,9 @@ impl Limiter {
                 last: None,
             });
             if group.passed >= burst {
-                group.expires = now + WINDOW;
+                if matches!(key, Key::Same(..)) {
+                    group.expires = now + WINDOW;
+                }
                 group.suppressed += 1;
                 group.last = Some((now, priority, line.into()));
                 self.schedule(now);
@@ -205,6 +216,17 @@ mod tests {
         let now = now + WINDOW;
         assert_eq!(passed(l, now, 21, |_| "again".into()), 20);
         assert_eq!(l.due(), Some(now + DELAY_MIN));
+    }
+
+    #[test]
+    fn similar_messages_pass_again_each_minute() {
+        let (l, now) = (&mut Limiter::new(), Instant::now());
+        let line = |i| format!("inode {i}: bad");
+        assert_eq!(passed(l, now, 101, line), 100);
+        assert_eq!(passed(l, now + WINDOW - SECOND, 1, line), 0);
+        assert_eq!(passed(l, now + WINDOW, 101, line), 100);
+        let want = ["log: suppressed 3 like: inode 100: bad"];
+        assert_eq!(counts(l, now + WINDOW), want);
     }
 
     #[test]

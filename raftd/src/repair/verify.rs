@@ -45,7 +45,8 @@ use crate::store::Store;
 use crate::util::Mutex;
 use common::ctl::{CtlDifference, CtlRep, CtlVerified, MemberRole};
 use common::fs::{InodeNo, NodeId};
-use common::{log_warn, log_warnx};
+use common::log::{logit, Priority};
+use common::log_warn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -359,8 +360,10 @@ impl Verify {
         if self.is_recorded(&key) {
             return;
         }
+        // DIFFERENCES_MAX limits these lines, and each is needed.
+        let what = describe_key(&key);
         for node in &nodes {
-            log_warnx!("verify: node {node}: {}", describe_key(&key));
+            logit(Priority::Err, format_args!("verify: node {node}: {what}"));
         }
         let mut open = self.differences.keys.lock();
         if open.len() < DIFFERENCES_MAX {
