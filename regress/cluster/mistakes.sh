@@ -37,7 +37,7 @@ new_token() { token=$(dfsctl "$1" token) || fail "no token"; }
 resize() { mount -o "remount,size=$2m" "$CLUSTER/n$1/db" || fail "remount"; }
 used() { df -m "$CLUSTER/n$1/db" | awk 'NR == 2 { print $3 }'; }
 # leave_free N MB: shrinks the disk, once the log has its three segments.
-has_segments() { [ "$(used "$1")" -ge 192 ]; }
+has_segments() { [ "$(used "$1")" -ge 192 ] && [ -z "$(find "$CLUSTER/n$1/db" -name new)" ]; }
 leave_free() {
 	must_within "$LIMIT" has_segments "$1"
 	resize "$1" $(($(used "$1") + $2))

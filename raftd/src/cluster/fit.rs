@@ -66,10 +66,12 @@ pub(super) fn check(
     space: &SpaceNeeded,
     is_witness: bool,
 ) -> Result<Option<String>, String> {
+    // A node that has just started is still creating its log.
+    let log = store.log().unallocated();
     let disk = store.data().free_space().map_err(|e| reason(&e))?;
     let file_data = if is_witness { 0 } else { space.file_data };
     let copy = file_data.saturating_add(space.metadata);
-    let needed = copy.saturating_add(limits::reserve(conf.reserve, disk.all));
+    let needed = copy.saturating_add(log + limits::reserve(conf.reserve, disk.all));
     let Some(left) = disk.bytes.checked_sub(needed) else {
         let (needed, free) = (needed.div_ceil(MB), disk.bytes / MB);
         return Err(format!(

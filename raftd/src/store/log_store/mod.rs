@@ -169,6 +169,11 @@ impl LogStore {
         self.wal.bytes()
     }
 
+    /// Disk space that the log is about to take for its minimum of spare segments.
+    pub fn unallocated(&self) -> u64 {
+        self.wal.unallocated()
+    }
+
     pub fn indirect(&self) -> &Arc<IndirectWrites> {
         self.wal.indirect()
     }

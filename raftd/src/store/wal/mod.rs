@@ -433,6 +433,10 @@ impl Wal {
         self.stats().segments * self.segment_size
     }
 
+    pub fn unallocated(&self) -> u64 {
+        self.pool.unallocated()
+    }
+
     pub fn stats(&self) -> WalStats {
         let counters = &self.shared.counters;
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);

@@ -386,6 +386,13 @@ impl SegmentPool {
         spares.ready.len() < self.wanted.min(SPARES_MIN) || !spares.free.is_empty()
     }
 
+    /// The disk space that the spares which are created at once have yet to take.
+    pub fn unallocated(&self) -> u64 {
+        let missing = self.wanted.min(SPARES_MIN).saturating_sub(self.ready());
+        let begun = fs::metadata(self.files.dir.join(NEW)).map_or(0, |stat| stat.len());
+        (missing as u64 * self.size).saturating_sub(begun)
+    }
+
     pub fn ready(&self) -> usize {
         self.spares.lock().ready.len()
     }
