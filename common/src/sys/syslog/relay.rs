@@ -25,7 +25,7 @@ use std::io::{self, ErrorKind, IoSliceMut};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// The bytes that one program may have queued.  Debug messages get half of that, and fatal ones
+/// The bytes that the processes of one role may have queued.  Debug messages get half of that, and fatal ones
 /// `FATAL_RESERVE` more.
 const SHARE: usize = 1 << 20;
 const FATAL_RESERVE: usize = 64 << 10;
@@ -35,6 +35,8 @@ const BATCH: usize = 8192;
 /// last line is this old.  It also looks whenever it wakes for another reason.
 const RETRY_MAX: Duration = Duration::from_secs(600);
 const RETRY_MIN: Duration = Duration::from_secs(1);
+/// The role of the children that log under the name of the parent.
+const HELPERS: &str = "helper processes";
 
 struct Source {
     name: String,
@@ -43,7 +45,7 @@ struct Source {
 }
 
 struct Record {
-    name: String,
+    role: String,
     pid: u32,
     text: String,
 }
@@ -59,7 +61,7 @@ pub struct Relay {
     sources: Vec<Source>,
     device: Device,
     queue: VecDeque<Record>,
-    /// By the name of the program.
+    /// By role: the name of the program, or `HELPERS`.
     shares: BTreeMap<String, Share>,
     last_queued: Instant,
 }
@@ -159,14 +161,16 @@ impl Relay {
             Priority::Err | Priority::Info => SHARE,
             Priority::Debug => SHARE / 2,
         };
-        let share = self.shares.entry(name.clone()).or_default();
+        let is_helper = name == self.name && pid != std::process::id();
+        let role = if is_helper { HELPERS } else { &name }.to_string();
+        let share = self.shares.entry(role.clone()).or_default();
         if share.bytes >= max {
             share.lost += 1;
             return;
         }
         let text = device::format(priority, &name, pid, line);
         share.bytes += text.len();
-        self.queue.push_back(Record { name, pid, text });
+        self.queue.push_back(Record { role, pid, text });
         self.last_queued = Instant::now();
     }
 
@@ -179,7 +183,7 @@ impl Relay {
             if sent.is_err() {
                 return;
             }
-            if let Some(share) = self.shares.get_mut(&record.name) {
+            if let Some(share) = self.shares.get_mut(&record.role) {
                 share.bytes -= record.text.len();
             }
             self.queue.pop_front();
@@ -190,9 +194,9 @@ impl Relay {
     }
 
     fn push_losses(&mut self) {
-        for (name, Share { lost, .. }) in std::mem::take(&mut self.shares) {
+        for (role, Share { lost, .. }) in std::mem::take(&mut self.shares) {
             if lost > 0 {
-                let line = format!("log: lost {lost} of {name}: syslogd did not keep up");
+                let line = format!("log: lost {lost} of {role}: syslogd did not keep up");
                 self.push(self.name.clone(), std::process::id(), Priority::Err, &line);
             }
         }
@@ -228,5 +232,15 @@ mod tests {
         assert_eq!(priorities.map(|p| queued("raftd", p)), [510, 509, 63]);
         assert_eq!(queued("fused", Priority::Info), 1019);
         assert_eq!(relay.shares["raftd"].lost, 6000 - 1082);
+    }
+
+    #[test]
+    fn a_helper_leaves_room_for_the_parent() {
+        let mut relay = Relay::new("dfsd".into());
+        let (line, parent) = ("x".repeat(1000), std::process::id());
+        (0..2000).for_each(|_| relay.push("dfsd".into(), parent + 1, Priority::Err, &line));
+        relay.push("dfsd".into(), parent, Priority::Err, &line);
+        assert!(relay.shares[HELPERS].lost > 0);
+        assert_eq!(relay.shares["dfsd"].lost, 0);
     }
 }
