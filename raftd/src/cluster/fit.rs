@@ -33,11 +33,13 @@ pub(super) fn space_needed(store: &Store) -> MetaResult<SpaceNeeded> {
     let metadata = store.meta().space()?.used;
     let meta = store.meta().read();
     let statfs = quota::statfs(&meta, InodeNo::ROOT)?;
+    let totals = superblock::load(&meta)?;
     Ok(SpaceNeeded {
-        file_data: superblock::load(&meta)?.used_blocks.saturating_mul(BLOCK),
+        file_data: totals.used_blocks.saturating_mul(BLOCK),
         metadata,
         capacity: statfs.bytes,
-        free: statfs.bytes_free,
+        // Until a node has reported its capacity, statfs has a placeholder.
+        free: totals.capacity.map_or(0, |_| statfs.bytes_free),
     })
 }
 

@@ -182,7 +182,7 @@ pub enum PeerMsg {
 pub struct SpaceNeeded {
     pub file_data: u64,
     pub metadata: u64,
-    /// The total and the free space, as df(1) shows them.
+    /// The total and the free space, as df(1) shows them.  `free` is 0 if it is not known yet.
     pub capacity: u64,
     pub free: u64,
 }
