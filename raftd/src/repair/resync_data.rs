@@ -193,6 +193,10 @@ impl<'a> DataTransfer<'a> {
         self.progress.blocks.store(0, Relaxed);
         self.progress.all_files.store(totals.used_inodes, Relaxed);
         self.progress.all_blocks.store(totals.used_blocks, Relaxed);
+        // After files were deleted, no attempt can get as far as the one that filled the disk.
+        if totals.used_blocks < self.progress.full_at.load(Relaxed) {
+            self.progress.set_disk_full(false);
+        }
         block_in_place(|| self.free_space())?;
         let mut in_flight = FuturesOrdered::new();
         loop {
