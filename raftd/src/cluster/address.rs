@@ -85,7 +85,8 @@ pub(super) async fn check_member(
     let addr = member.addr;
     check_unicast(addr)?;
     let (ip, members) = (addr.ip().to_canonical(), current_members(consensus));
-    let hosts = members.iter().map(|(_, m)| m.addr.ip()).chain(from);
+    let others = members.iter().filter(|(_, m)| m.key != member.key);
+    let hosts = others.map(|(_, m)| m.addr.ip()).chain(from);
     let hosts = hosts.map(|ip| ip.to_canonical());
     let hosts: BTreeSet<IpAddr> = hosts.filter(|ip| !ip.is_loopback()).collect();
     if ip.is_loopback() && hosts.len() > 1 {
