@@ -20,9 +20,10 @@ use super::{truncate, Priority, LINE_MAX};
 use crate::sys::poll::{self, PollFd, PollFlags};
 use crate::sys::socket;
 use crate::text::escape;
+use nix::sys::socket::{shutdown, Shutdown};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, IoSliceMut};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 /// The bytes that the processes of one role may have queued.  Debug messages get half of that, and fatal ones
@@ -123,6 +124,10 @@ impl Relay {
     /// Sends all lines, unless syslogd does not run or needs longer than `limit`.
     pub fn flush(&mut self, limit: Duration) {
         let start = Instant::now();
+        // From now on the children log directly, or count what they lose.
+        for source in &self.sources {
+            let _ = shutdown(source.socket.as_raw_fd(), Shutdown::Read);
+        }
         self.receive();
         loop {
             self.send();
