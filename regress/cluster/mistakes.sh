@@ -115,6 +115,14 @@ cmp "$(mnt 1)/data" "$(mnt 3)/data" || fail "another file"
 votes() { [ "$(dfsctl 1 show peers | grep -cE " (leader|follower) ")" -eq "$1" ]; }
 must_within "$LIMIT" votes 3
 
+echo "a log limit that exceeds the disk"
+echo "log limit 4G" >>"$(ctl conf 1)"
+runs 1 reload
+said "warning: .*keeping the old log limit and reserve"
+sed -i '/^log limit 4G/d' "$(ctl conf 1)" || fail "conf"
+runs 1 reload
+said_nothing
+
 # From here on the third machine is node 4.
 echo "address"
 refused 1 "unspecified address" address 4 0.0.0.0

@@ -267,6 +267,12 @@ impl Control {
                 self.change_quota(&path, set).await
             }
             CtlReq::DropQuota(path) => self.change_quota(&path, |ino| Op::DropQuota { ino }).await,
+            CtlReq::Reload => {
+                *local.reload_warning.lock() = None;
+                let reply = self.parent.ask(CtlReq::Reload).await;
+                warnings.extend(local.reload_warning.lock().clone());
+                return reply;
+            }
             req => return self.parent.ask(req).await,
         };
         CtlRep::Result(result)

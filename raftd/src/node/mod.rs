@@ -54,6 +54,7 @@ use crate::session::delegation::Delegations;
 use crate::session::expiry::Liveness;
 use crate::space::compaction::LogLimit;
 use crate::store::read_error::fs_error;
+use crate::util::Mutex;
 use common::conf::{Conf, MountId};
 use common::fs::{FsError, InodeNo};
 use common::{log_warn, log_warnx};
@@ -68,6 +69,8 @@ use tokio::sync::watch;
 /// The services of one raftd process.
 pub struct Node {
     conf: watch::Sender<Conf>,
+    /// What the last reload has left unchanged, for dfsctl reload.
+    reload_warning: Mutex<Option<String>>,
     pub consensus: Consensus,
     liveness: Arc<Liveness>,
     mounts: Arc<Mounts>,
@@ -102,7 +105,9 @@ impl Node {
         (conf.cluster, conf.node) = (me.cluster.clone(), me.node);
         if let Err(e) = self.consensus.store.check_conf(&conf) {
             let data = conf.data.display();
-            log_warnx!("{data}: {e}: keeping the old log limit and reserve");
+            let warning = format!("{data}: {e}: keeping the old log limit and reserve");
+            log_warnx!("{warning}");
+            *self.reload_warning.lock() = Some(warning);
             let old = self.conf();
             (conf.log_limit, conf.reserve) = (old.log_limit, old.reserve);
         }

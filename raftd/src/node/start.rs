@@ -172,6 +172,7 @@ impl Node {
             differences: Arc::default(),
             collectors: Default::default(),
             checks: Default::default(),
+            reload_warning: Default::default(),
             hooks,
         });
         node.consensus.peers.set_unhealthy(is_resyncing);
