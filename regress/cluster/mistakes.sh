@@ -37,7 +37,7 @@ new_token() { token=$(dfsctl "$1" token) || fail "no token"; }
 resize() { mount -o "remount,size=$2m" "$CLUSTER/n$1/db" || fail "remount"; }
 used() { df -m "$CLUSTER/n$1/db" | awk 'NR == 2 { print $3 }'; }
 # leave_free N MB: shrinks the disk, once the log has its three segments.
-has_segments() { [ "$(used "$1")" -ge 192 ]; }
+has_segments() { [ "$(used "$1")" -ge 192 ] && [ -z "$(find "$CLUSTER/n$1/db" -name new)" ]; }
 leave_free() {
 	must_within "$LIMIT" has_segments "$1"
 	resize "$1" $(($(used "$1") + $2))
@@ -114,6 +114,14 @@ ctl wait 3 || fail "not current"
 cmp "$(mnt 1)/data" "$(mnt 3)/data" || fail "another file"
 votes() { [ "$(dfsctl 1 show peers | grep -cE " (leader|follower) ")" -eq "$1" ]; }
 must_within "$LIMIT" votes 3
+
+echo "a log limit that exceeds the disk"
+echo "log limit 4G" >>"$(ctl conf 1)"
+runs 1 reload
+said "warning: .*keeping the old log limit and reserve"
+sed -i '/^log limit 4G/d' "$(ctl conf 1)" || fail "conf"
+runs 1 reload
+said_nothing
 
 # From here on the third machine is node 4.
 echo "address"
