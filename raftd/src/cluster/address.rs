@@ -95,6 +95,11 @@ pub(super) async fn check_member(
              use one that they can reach"
         ));
     }
+    if let Some(host) = hosts.first().filter(|_| ip.is_loopback() && from.is_none()) {
+        warnings.push(format!(
+            "{ip}: is a loopback address: this works only if the node runs on the machine {host}"
+        ));
+    }
     for (node, other) in members {
         let is_same = other.addr.ip().to_canonical() == ip && other.addr.port() == addr.port();
         if !is_same || other.key == member.key {
