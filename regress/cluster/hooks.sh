@@ -156,6 +156,18 @@ becomes slow runs 2
 has slow 2 && is_gone "$OUT/beside" || fail "change during a run"
 becomes fails result ok
 
+# A run without the mount is repeated when the mount returns.
+no_hooks
+hook cert root "cat $M/cert >cert || echo absent >cert" "on change /cert" "delay 0"
+echo old >"$M/cert" && echo new >"$CLUSTER/cert" || exit 1
+reload
+must_within "$LIMIT" has cert old
+must_within "$LIMIT" "$BIN/mount_dfs" -s "$(ctl sock 1)" -u "$M"
+dfsctl 1 put /cert "$CLUSTER/cert" || fail "put"
+must_within "$LIMIT" has cert absent
+"$BIN/mount_dfs" -s "$(ctl sock 1)" "$M" || fail "mount_dfs"
+must_within "$LIMIT" has cert new
+
 # No command outlives its hook process, raftd or the parent, and the quorum counts as lost.
 no_hooks
 hook long root 'sleep 600 & echo $! >long; wait' "on change /long" "delay 0" "timeout 600"

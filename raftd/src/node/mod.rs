@@ -119,7 +119,7 @@ impl Node {
         if let Err(e) = self.mounts.attach(conf, control, bulk) {
             log_warn!(e, "mount {mount}");
         }
-        self.hooks.recheck();
+        self.hooks.mount_attached();
     }
 
     /// The inode at `path` in the local state.  A path at or below a mount point of dfsd.conf is

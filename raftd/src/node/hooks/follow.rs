@@ -24,6 +24,7 @@ use common::hook::{HookEvent, HookVars};
 use common::log_warnx;
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -93,6 +94,14 @@ fn sample(node: &Node, event: HookEvent) -> u64 {
     }
 }
 
+/// Whether an automatic mount does not serve.
+pub fn lacks_mount(node: &Node) -> bool {
+    let mut mounts = node.conf().mounts;
+    mounts.retain(|mount| mount.auto);
+    let mounts = node.mounts.show(&mounts);
+    mounts.iter().any(|m| m.state != MountState::Serving)
+}
+
 fn members_down(node: &Node) -> Vec<NodeId> {
     let peers = node.show_peers().into_iter();
     let members = peers.filter(|p| !matches!(p.state, PeerState::NotMember | PeerState::Leaving));
@@ -119,12 +128,7 @@ impl Observer<'_> {
             }
         }
         let is_starting = || match event {
-            HookEvent::Change => {
-                let mut mounts = node.conf().mounts;
-                mounts.retain(|mount| mount.auto);
-                let mounts = node.mounts.show(&mounts);
-                mounts.iter().any(|m| m.state != MountState::Serving)
-            }
+            HookEvent::Change => lacks_mount(node),
             HookEvent::Alarm => !members_down(node).is_empty(),
             HookEvent::Quorum | HookEvent::Leader => false,
         };
@@ -152,7 +156,7 @@ impl Observer<'_> {
             let name = &rule.name;
             log_warnx!("hook {name}: {INODES_MAX} files or more: it reacts late: watch fewer");
         }
-        sum
+        sum.wrapping_add(self.hook.late_mounts.load(Ordering::SeqCst))
     }
 
     /// Waits until the state, which has just become `state`, has been the same for the delay, and

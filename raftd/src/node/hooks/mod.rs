@@ -43,6 +43,7 @@ use common::log_debug;
 use runner::Runner;
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use walk::Budget;
 use watch::Watch;
@@ -60,6 +61,10 @@ struct Hook {
     /// The ID of the hook process, for dfsctl show locks.
     pid: u32,
     watch: Watch,
+    /// The command is running, or an automatic mount was absent at the start or end of its last run.
+    may_lack_mount: AtomicBool,
+    /// How often a mount has attached while that was so.  This is part of a change hook's state.
+    late_mounts: AtomicU64,
     state: Mutex<HookState>,
     history: Mutex<History>,
 }
@@ -115,6 +120,15 @@ impl Hooks {
         self.table.read().values().for_each(|h| h.watch.wake());
     }
 
+    /// Like `recheck`, and repeats each run that may have lacked the mount that has just attached.
+    pub fn mount_attached(&self) {
+        for hook in self.table.read().values() {
+            let is_late = hook.may_lack_mount.load(Ordering::SeqCst);
+            hook.late_mounts.fetch_add(is_late.into(), Ordering::SeqCst);
+            hook.watch.wake();
+        }
+    }
+
     /// Forgets a hook that a reload has changed or removed.  Its task ends with its process.
     pub fn remove(&self, name: &str) {
         self.table.write().remove(name);
@@ -136,6 +150,8 @@ impl Node {
             rule,
             pid,
             watch: Watch::default(),
+            may_lack_mount: AtomicBool::new(false),
+            late_mounts: AtomicU64::new(0),
             state: Mutex::new(HookState::Starting),
             history: Mutex::new(history.unwrap_or_default()),
         });

@@ -29,6 +29,7 @@ use std::convert::Infallible;
 use std::future::{pending, Future};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -193,6 +194,8 @@ impl<'a> Runner<'a> {
             let mut vars = follow::vars(node, hook.rule.event, state);
             vars.fence = lock.map(|lock| lock.fence);
             let before = hook.watch.local_changes();
+            hook.may_lack_mount.store(true, Ordering::SeqCst);
+            let lacked_mount = follow::lacks_mount(node);
             hook.set_state(HookState::Running);
             self.channel.send(&RaftdToHook::Run(vars))?;
             let result = tokio::select! {
@@ -207,6 +210,8 @@ impl<'a> Runner<'a> {
                 let deadline = Instant::now() + FLUSH_LIMIT;
                 let _ = node.consensus.proposer.flush(deadline).await;
             }
+            let lacked_mount = lacked_mount || follow::lacks_mount(node);
+            hook.may_lack_mount.store(lacked_mount, Ordering::SeqCst);
             hook.record(result);
             let after = hook.watch.local_changes();
             schedule.ran(state, result, after, after != before);
