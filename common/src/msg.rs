@@ -104,6 +104,7 @@ pub enum ParentToRaftd {
     /// raftd's end of a channel to a new hook process.  Sent after Startup.  [fd]
     HookFd {
         rule: HookRule,
+        timeout: std::time::Duration,
         pid: u32,
     },
     /// A reload has changed or removed the hook of this name.

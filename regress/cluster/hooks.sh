@@ -107,12 +107,18 @@ hook floods root 'yes | head -n 5000000' "on change /floods"
 hook loops root "date >>$M/loops" "on change /loops" "delay 0"
 hook slow root "mkdir busy || touch beside; cat $M/slow >slow; \
 while [ -e hold ]; do sleep 0.1; done; rmdir busy" "on change /slow" "delay 0"
+hook frozen root true "on change /frozen" "delay 0" "timeout 1"
 echo 1 >"$M/slow" && : >"$OUT/hold" || exit 1
 reload
 must_within "$LIMIT" is_there "$OUT/changed"
 [ "$(process_of tree)" = "$tree" ] && is tree runs $runs || fail "reload: unchanged hook restarted"
 is_removed() { [ -z "$(field "$1" state)$(process_of "$1")" ]; }
 must_within "$LIMIT" is_removed burst
+
+# A stopped hook process cannot enforce the timeout.  The result is checked below.
+becomes frozen result ok
+frozen=$(process_of frozen)
+kill -STOP "$frozen" && mkdir "$M/frozen" || fail "stop the hook process"
 
 # A change during a run causes another run, afterwards.
 must_within "$LIMIT" has slow 1
@@ -155,6 +161,14 @@ rm "$OUT/hold"
 becomes slow runs 2
 has slow 2 && is_gone "$OUT/beside" || fail "change during a run"
 becomes fails result ok
+
+becomes frozen state stuck
+dfsctl 1 health | grep -q '^warning: node 1: hook frozen: stuck: .* keeps any lock$' ||
+    fail "health: $(dfsctl 1 health)"
+must_within "$LIMIT" grep -q 'hook frozen: stuck' "$LOG"
+[ "$(grep -c 'hook frozen: stuck' "$LOG")" -eq 1 ] || fail "stuck: logged more than once"
+kill -CONT "$frozen" || fail "continue the hook process"
+becomes frozen state idle
 
 # A run without the mount is repeated when the mount returns.
 no_hooks

@@ -16,6 +16,7 @@
 
 use super::output::Output;
 use common::hook::{HookCommand, HookResult, HookVars};
+use common::log_warn;
 use common::proc::{self, Pid};
 use common::sys::privilege;
 use common::sys::signal::Signal;
@@ -87,6 +88,7 @@ impl Shell {
             .spawn()?;
         match command.process_group(guard.id() as i32).spawn() {
             Ok(shell) => Ok(Job {
+                name: self.name.clone(),
                 shell,
                 guard,
                 output: Output::new(&self.name, reader),
@@ -104,6 +106,7 @@ fn shell(line: &str) -> Command {
 
 /// A running command.  Dropping it kills its process group and waits for the shell.
 pub struct Job {
+    name: String,
     shell: Child,
     /// Reaped last, so that the number of the group is not reused meanwhile.
     guard: Child,
@@ -135,8 +138,11 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        // The shell may have left the group.
-        let _ = self.shell.kill();
+        // The shell may have left the group.  If it has become another user, as with doas(1), it
+        // cannot be killed, and raftd shows the hook as stuck while this waits.
+        if let Err(e) = self.shell.kill() {
+            log_warn!(e, "hook {}: kill {}", self.name, self.shell.id());
+        }
         let _ = self.shell.wait();
         // This closes the guard's input.
         let _ = self.guard.wait();

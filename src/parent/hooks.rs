@@ -74,13 +74,13 @@ impl HookSlot {
         let pid = process
             .as_ref()
             .map_or(0, |p| p.pid.as_raw().unsigned_abs());
-        let rule = self.hook.rule.clone();
+        let (rule, timeout) = (self.hook.rule.clone(), self.hook.command.timeout);
         let startup = ParentToHook::Startup {
             name: rule.name.clone(),
             event: rule.event,
             command: self.hook.command.clone(),
         };
-        raftd.send(ParentToRaftd::HookFd { rule, pid }, Some(ours));
+        raftd.send(ParentToRaftd::HookFd { rule, timeout, pid }, Some(ours));
         self.process.insert(process?).send(startup, Some(theirs));
         Ok(())
     }

@@ -35,8 +35,8 @@ pub struct CtlHook {
 impl CtlHook {
     /// Whether the hook needs an administrator's attention.
     pub fn is_failing(&self) -> bool {
-        use HookState::{Down, Looping, NoLockFile};
-        matches!(self.state, Down | Looping | NoLockFile)
+        use HookState::{Down, Looping, NoLockFile, Stuck};
+        matches!(self.state, Down | Looping | NoLockFile | Stuck)
             || self.state != HookState::Standby && self.result.is_some_and(HookResult::is_failure)
     }
 }
@@ -58,6 +58,8 @@ pub enum HookState {
     Disabled,
     /// Its process has exited, and the parent will start another.
     Down,
+    /// Its command should have been terminated, but has not ended.
+    Stuck,
 }
 
 impl fmt::Display for HookState {
@@ -72,6 +74,7 @@ impl fmt::Display for HookState {
             HookState::NoLockFile => "no lock file",
             HookState::Disabled => "disabled",
             HookState::Down => "down",
+            HookState::Stuck => "stuck",
         })
     }
 }

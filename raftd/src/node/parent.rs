@@ -210,9 +210,11 @@ impl Parent {
                     _ => drop(incomplete.sockets.insert(mount, (channel, fd))),
                 }
             }
-            ParentToRaftd::HookFd { ref rule, pid } => {
-                node.start_hook(rule.clone(), pid, take_fd(&mut imsg))
-            }
+            ParentToRaftd::HookFd {
+                ref rule,
+                timeout,
+                pid,
+            } => node.start_hook(rule.clone(), timeout, pid, take_fd(&mut imsg)),
             ParentToRaftd::HookRemoved(name) => node.hooks.remove(&name),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToRaftd::CtlResult { client, result } => {

@@ -240,6 +240,10 @@ fn hook_problem(hook: &CtlHook) -> Option<CtlProblem> {
             "each run changes a watched path".into(),
             "make the command write elsewhere",
         ),
+        (HookState::Stuck, _) => (
+            "stuck: its command has not ended".into(),
+            "kill the command, or continue the hook process; until then the hook keeps any lock",
+        ),
         (HookState::Down, _) | (_, None) => ("its process has exited".into(), "see syslog"),
         (_, Some(result)) => (
             format!("command failed: {result}"),

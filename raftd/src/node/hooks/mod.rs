@@ -45,6 +45,7 @@ use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::time::Duration;
 use walk::Budget;
 use watch::Watch;
 
@@ -58,6 +59,8 @@ pub struct Hooks {
 /// A hook while one process serves it.
 struct Hook {
     rule: HookRule,
+    /// The time limit of the command, which the hook process enforces.
+    timeout: Duration,
     /// The ID of the hook process, for dfsctl show locks.
     pid: u32,
     watch: Watch,
@@ -143,11 +146,12 @@ impl Node {
 
     /// Serves the hook process `pid` on `socket` until it exits.  A process that replaces a lost
     /// one inherits its counters.
-    pub fn start_hook(self: &Arc<Self>, rule: HookRule, pid: u32, socket: OwnedFd) {
+    pub fn start_hook(self: &Arc<Self>, rule: HookRule, timeout: Duration, pid: u32, socket: OwnedFd) {
         let mut table = self.hooks.table.write();
         let history = table.get(&rule.name).map(|old| *old.history.lock());
         let hook = Arc::new(Hook {
             rule,
+            timeout,
             pid,
             watch: Watch::default(),
             may_lack_mount: AtomicBool::new(false),
@@ -164,7 +168,7 @@ impl Node {
                 ended = Runner::serve(&node, &hook, socket, state) => ended,
             };
             log_debug!("hook {}: {e}", hook.rule.name);
-            if hook.set_state(HookState::Down) == HookState::Running {
+            if let HookState::Running | HookState::Stuck = hook.set_state(HookState::Down) {
                 hook.record(HookResult::Error);
             }
         });

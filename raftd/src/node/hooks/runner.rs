@@ -16,7 +16,7 @@
 
 use super::lock::HookLock;
 use super::{follow, Hook};
-use crate::env::clock::{sleep_until, Instant};
+use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::node::socket::{read_ready, readiness};
 use crate::node::Node;
 use crate::util::invalid;
@@ -41,6 +41,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 const LOOP_RUNS: u32 = 3;
 /// How long the end of a run waits for the command's last writes to be applied.
 const FLUSH_LIMIT: Duration = Duration::from_secs(1);
+/// A hook is stuck if its run has not ended this long after its timeout or cancellation.  That
+/// includes the time from SIGTERM to SIGKILL.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// An error means that the hook process is gone or misbehaves.
 type Served<T> = Result<T, ImsgError>;
@@ -170,6 +173,19 @@ impl<'a> Runner<'a> {
         }
     }
 
+    /// Waits for the end of a run that is terminated at `deadline`.  A stuck run keeps its lock,
+    /// because the command may still be running.
+    async fn wait_result(&mut self, deadline: Instant) -> Served<HookResult> {
+        if let Ok(result) = timeout_at(deadline + STUCK_AFTER, self.channel.result()).await {
+            return result;
+        }
+        if self.hook.set_state(HookState::Stuck) != HookState::Stuck {
+            let name = &self.hook.rule.name;
+            log_warnx!("hook {name}: stuck: kill its command, or continue its hook process");
+        }
+        self.channel.result().await
+    }
+
     /// Runs the hook for the present state and for each later one.  Returns when `lock` is lost and
     /// the command has ended.
     async fn run_while_held(&mut self, lock: Option<&HookLock<'_>>) -> Served<()> {
@@ -198,11 +214,12 @@ impl<'a> Runner<'a> {
             let lacked_mount = follow::lacks_mount(node);
             hook.set_state(HookState::Running);
             self.channel.send(&RaftdToHook::Run(vars))?;
+            let deadline = Instant::now() + hook.timeout;
             let result = tokio::select! {
-                result = self.channel.result() => result?,
+                result = self.wait_result(deadline) => result?,
                 () = &mut lost => {
                     self.channel.send(&RaftdToHook::Cancel)?;
-                    hook.record(self.channel.result().await?);
+                    hook.record(self.wait_result(deadline.min(Instant::now())).await?);
                     return Ok(());
                 }
             };
