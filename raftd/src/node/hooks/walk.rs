@@ -35,6 +35,8 @@ use std::time::Duration;
 const SHARE: u32 = 20;
 /// The share of this much idle time can be used at once, so that a small tree never waits.
 const CREDIT: Duration = Duration::from_secs(2);
+/// The most that one slice is charged.  A slower one has waited for the disk or for apply.
+const CHARGE_MAX: Duration = Duration::from_millis(50);
 /// About this many inodes are read under one lock.
 const SLICE: usize = 256;
 /// The size of one readdir, for about 50 entries.
@@ -47,16 +49,18 @@ const DEPTH_MAX: u32 = 2048;
 pub struct Budget(Mutex<Option<Instant>>);
 
 impl Budget {
-    /// Runs `work`, which may wait for the disk, as soon as the share allows.
-    async fn spend(&self, work: impl FnOnce()) {
+    /// Runs `work`, which may wait for the disk, as soon as the share allows.  It gets the result
+    /// of `wait`, whose time is not charged.
+    async fn spend<T>(&self, wait: impl FnOnce() -> T, work: impl FnOnce(T)) {
         let until = *self.0.lock();
         if let Some(until) = until.filter(|until| *until > Instant::now()) {
             sleep_until(until).await;
         }
         let (start, took) = block_in_place(|| {
+            let input = wait();
             let start = Instant::now();
-            work();
-            (start, start.elapsed())
+            work(input);
+            (start, start.elapsed().min(CHARGE_MAX))
         });
         let earliest = start.checked_sub(CREDIT).unwrap_or(start);
         let mut until = self.0.lock();
@@ -88,7 +92,7 @@ pub async fn sum(node: &Node, paths: &[PathBuf], watch: &Watch) -> u64 {
         sum: 0,
         stack: Vec::new(),
     };
-    let begin = || {
+    let begin = |()| {
         let mounts = node.conf().mounts;
         watch.clear();
         for path in paths {
@@ -96,9 +100,11 @@ pub async fn sum(node: &Node, paths: &[PathBuf], watch: &Watch) -> u64 {
             walk.check(result);
         }
     };
-    budget.spend(begin).await;
+    // `begin` takes its own views.
+    budget.spend(|| drop(meta.read()), begin).await;
     while !walk.stack.is_empty() {
-        budget.spend(|| walk.read_slice(&meta.read())).await;
+        let slice = |view| walk.read_slice(&view);
+        budget.spend(|| meta.read(), slice).await;
         tokio::task::yield_now().await;
     }
     walk.sum.wrapping_add(watch.displaced())
