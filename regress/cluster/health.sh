@@ -37,8 +37,13 @@ fi
 # --- mounts, and several alarms of one node
 mkdir "$CLUSTER/n2/manual" || exit 1
 echo "mount \"$CLUSTER/n2/manual\" { auto no }" >>"$(ctl conf 2)"
+printf '%s\n' 'hook alarms {' 'on alarm' 'delay 0' 'user root' \
+    "run \"$BIN/dfsctl -s $(ctl sock 2) status >>$CLUSTER/alarms; true\"" '}' >>"$(ctl conf 2)"
 mount_more 2 "$CLUSTER/n2/a" 'subtree "/a"'
+must_within "$LIMIT" grep -q "waiting for /a to" "$CLUSTER/alarms"
+# The first alarm does not hide the second from the hook.
 mount_more 2 "$CLUSTER/n2/b" 'subtree "/b"'
+must_within "$LIMIT" grep -q "waiting for /b to" "$CLUSTER/alarms"
 reports 1 1 "warning: node 2: mount .*: waiting for /a to be created: create it" \
     "warning: node 2: mount .*: waiting for /b to be created: create it"
 has_alarms() { [ "$(dfsctl 3 status | grep -c '^ *[0-9.]*[MGT] .* 2  mount .* created$')" -eq 2 ]; }

@@ -18,6 +18,7 @@ use super::watch::INODES_MAX;
 use super::{walk, Hook};
 use crate::env::clock::{sleep_until, tick, timeout_at, Instant};
 use crate::node::Node;
+use common::ctl::health::CtlProblem;
 use common::ctl::{MountState, PeerState};
 use common::fs::NodeId;
 use common::hook::{HookEvent, HookVars};
@@ -82,11 +83,12 @@ fn sample(node: &Node, event: HookEvent) -> u64 {
         HookEvent::Leader => (has_quorum() && node.consensus.raft.is_leader()).into(),
         HookEvent::Alarm => {
             // Alarms that differ only in their counts are of one kind.
-            let kind = node.alarm().map(|text| text.replace(char::is_numeric, ""));
+            let kind = |alarm: CtlProblem| alarm.text.replace(char::is_numeric, "");
+            let kinds: Vec<String> = node.alarms().into_iter().map(kind).collect();
             let down = members_down(node);
             let mut hasher = DefaultHasher::new();
-            (&kind, &down).hash(&mut hasher);
-            match kind.is_some() || !down.is_empty() {
+            (&kinds, &down).hash(&mut hasher);
+            match !kinds.is_empty() || !down.is_empty() {
                 true => hasher.finish() | 1,
                 false => 0,
             }
