@@ -265,17 +265,17 @@ fn shell_word(word: &str) -> String {
 
 /// Background work that may never end.  At most one run exists, and all callers wait for that one.
 #[derive(Default)]
-struct SharedJob<T>(Mutex<Option<Run<T>>>);
+pub struct SharedJob<T>(Mutex<Option<Run<T>>>);
 
 #[derive(Clone)]
-struct Run<T> {
+pub struct Run<T> {
     started: Instant,
     result: watch::Receiver<Option<T>>,
 }
 
 impl<T: Clone> SharedJob<T> {
     /// Returns the unfinished run, or calls `start` with the sender for the result of a new one.
-    fn join(&self, start: impl FnOnce(watch::Sender<Option<T>>)) -> Run<T> {
+    pub fn join(&self, start: impl FnOnce(watch::Sender<Option<T>>)) -> Run<T> {
         let mut current = self.0.lock();
         current.take_if(|run| run.result.borrow().is_some());
         let run = current.get_or_insert_with(|| {
@@ -290,7 +290,7 @@ impl<T: Clone> SharedJob<T> {
 
 impl<T: Clone> Run<T> {
     /// The result; or, at `deadline`, the seconds since the run began.
-    async fn wait(&self, deadline: Instant) -> Result<T, u64> {
+    pub async fn wait(&self, deadline: Instant) -> Result<T, u64> {
         let mut result = self.result.clone();
         let _ = timeout_at(deadline, result.wait_for(Option::is_some)).await;
         let result = self.result.borrow().clone();

@@ -17,6 +17,7 @@
 use super::watch::INODES_MAX;
 use super::{walk, Hook};
 use crate::env::clock::{sleep_until, tick, timeout_at, Instant};
+use crate::env::task::{block_in_place, spawn_blocking};
 use crate::node::Node;
 use common::ctl::health::CtlProblem;
 use common::ctl::{MountState, PeerState};
@@ -26,6 +27,7 @@ use common::log_warnx;
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -37,6 +39,8 @@ const WALK_INTERVAL: Duration = Duration::from_millis(100);
 const DELAYS_MAX: u32 = 10;
 /// How long after the start of raftd a hook waits for mounts and peers to appear.
 const STARTUP_LIMIT: Duration = Duration::from_secs(10);
+/// How long a run waits for the alarms.  Metadata that takes longer to read counts as an alarm.
+const ALARM_LIMIT: Duration = Duration::from_secs(1);
 
 /// Publishes each steady state of `hook` in `steady`, beginning with the present one.
 pub async fn follow(node: &Node, hook: &Hook, steady: watch::Sender<Option<u64>>) -> Infallible {
@@ -58,7 +62,11 @@ pub async fn follow(node: &Node, hook: &Hook, steady: watch::Sender<Option<u64>>
 
 /// The environment for a run in the steady `state`.  That decides the variable which the hook
 /// follows, or a command could be told of a passing state and never of its end.
-pub fn vars(node: &Node, event: HookEvent, state: u64) -> HookVars {
+pub async fn vars(node: &Arc<Node>, event: HookEvent, state: u64) -> HookVars {
+    let alarm = match event {
+        HookEvent::Alarm => state != 0,
+        _ => has_alarm(node).await,
+    };
     let is_set = |of| match of == event {
         true => state != 0,
         false => sample(node, of) != 0,
@@ -68,12 +76,21 @@ pub fn vars(node: &Node, event: HookEvent, state: u64) -> HookVars {
         index,
         quorum: is_set(HookEvent::Quorum),
         leader: is_set(HookEvent::Leader),
-        alarm: is_set(HookEvent::Alarm),
+        alarm,
         fence: None,
     }
 }
 
+async fn has_alarm(node: &Arc<Node>) -> bool {
+    let job = node.hooks.has_alarm.join(|done| {
+        let node = node.clone();
+        spawn_blocking(move || done.send(Some(sample(&node, HookEvent::Alarm) != 0)));
+    });
+    job.wait(Instant::now() + ALARM_LIMIT).await.unwrap_or(true)
+}
+
 /// The present state for an event other than Change; 0 means no quorum, not leader, or no alarm.
+/// For Alarm this can block on the metadata.
 fn sample(node: &Node, event: HookEvent) -> u64 {
     // `quorum` is true for the first seconds even if no peer answers.
     let has_quorum = || *node.mounts.quorum.borrow() && *node.mounts.recovered.borrow();
@@ -131,7 +148,7 @@ impl Observer<'_> {
         }
         let is_starting = || match event {
             HookEvent::Change => lacks_mount(node),
-            HookEvent::Alarm => !members_down(node).is_empty(),
+            HookEvent::Alarm => !block_in_place(|| members_down(node)).is_empty(),
             HookEvent::Quorum | HookEvent::Leader => false,
         };
         while node.started.elapsed() < STARTUP_LIMIT && is_starting() {
@@ -148,8 +165,10 @@ impl Observer<'_> {
 
     async fn observe(&mut self) -> u64 {
         let Hook { rule, watch, .. } = self.hook;
-        if rule.event != HookEvent::Change {
-            return sample(self.node, rule.event);
+        match rule.event {
+            HookEvent::Change => (),
+            HookEvent::Alarm => return block_in_place(|| sample(self.node, rule.event)),
+            HookEvent::Quorum | HookEvent::Leader => return sample(self.node, rule.event),
         }
         sleep_until(self.next_walk).await;
         let sum = walk::sum(self.node, &rule.paths, watch).await;

@@ -16,6 +16,7 @@
 
 use super::Hook;
 use crate::env::clock::tick;
+use crate::env::task::spawn_blocking;
 use crate::fs::op::LockRequest;
 use crate::node::Node;
 use common::ctl::hook::HookState;
@@ -32,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A held or requested lock.  Dropping it releases the lock.
 pub struct HookLock<'a> {
-    node: &'a Node,
+    node: &'a Arc<Node>,
     path: &'a Path,
     ino: InodeNo,
     /// Its ID in `Locks`.
@@ -43,11 +44,11 @@ pub struct HookLock<'a> {
 
 impl<'a> HookLock<'a> {
     /// Waits until the file at `path` exists and this node holds its lock.
-    pub async fn acquire(node: &'a Node, hook: &Hook, path: &'a Path) -> HookLock<'a> {
+    pub async fn acquire(node: &'a Arc<Node>, hook: &Hook, path: &'a Path) -> HookLock<'a> {
         // Until then the local state may lack the file.
         let _ = node.mounts.recovered.clone().wait_for(|is| *is).await;
         loop {
-            if let Ok(ino) = node.resolve(path) {
+            if let Some(ino) = resolve(node, path).await {
                 hook.set_state(HookState::Standby);
                 if let Some(lock) = HookLock::request(node, hook.pid, path, ino).await {
                     return lock;
@@ -61,7 +62,7 @@ impl<'a> HookLock<'a> {
     }
 
     /// Waits for the lock of `ino`.  Fails without a quorum, or if the path loses that inode.
-    async fn request(node: &'a Node, pid: u32, path: &'a Path, ino: InodeNo) -> Option<Self> {
+    async fn request(node: &'a Arc<Node>, pid: u32, path: &'a Path, ino: InodeNo) -> Option<Self> {
         let (locks, expired) = (&node.mounts.locks, Arc::new(Notify::new()));
         let notify = expired.clone();
         let locker = locks.register(Box::new(move |_, _| {
@@ -97,20 +98,43 @@ impl<'a> HookLock<'a> {
 
     /// Whether the lease holds and the path still names the locked file.  If the file is replaced,
     /// another node can lock the new one.
-    pub fn is_valid(&self) -> bool {
-        let is_named = self.node.resolve(self.path).is_ok_and(|i| i == self.ino);
-        is_named && self.node.mounts.locks.lease.is_valid()
+    pub async fn is_valid(&self) -> bool {
+        self.is_named().await && self.has_lease()
     }
 
-    /// Returns when the lock is lost.
+    async fn is_named(&self) -> bool {
+        resolve(self.node, self.path).await == Some(self.ino)
+    }
+
+    fn has_lease(&self) -> bool {
+        self.node.mounts.locks.lease.is_valid()
+    }
+
+    /// Returns when the lock is lost.  The end of the lease is noticed even if the metadata stalls.
     pub async fn lost(&self) {
-        while self.is_valid() {
-            tokio::select! {
-                () = self.expired.notified() => return,
-                () = tick(POLL_INTERVAL) => (),
+        let lease_ended = async {
+            while self.has_lease() {
+                tick(POLL_INTERVAL).await;
             }
+        };
+        let replaced = async {
+            while self.is_named().await {
+                tick(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.expired.notified() => (),
+            () = lease_ended => (),
+            () = replaced => (),
         }
     }
+}
+
+/// Resolves `path` on another thread, because that can block on the metadata.
+async fn resolve(node: &Arc<Node>, path: &Path) -> Option<InodeNo> {
+    let (node, path) = (node.clone(), path.to_owned());
+    spawn_blocking(move || node.resolve(&path).ok()).await.ok()?
 }
 
 impl Drop for HookLock<'_> {

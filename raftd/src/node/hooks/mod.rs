@@ -32,6 +32,7 @@ mod runner;
 mod walk;
 mod watch;
 
+use super::report::SharedJob;
 use super::Node;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
@@ -54,6 +55,8 @@ use watch::Watch;
 pub struct Hooks {
     table: RwLock<BTreeMap<String, Arc<Hook>>>,
     budget: Budget,
+    /// Finds the value of DFSD_ALARM.
+    has_alarm: SharedJob<bool>,
 }
 
 /// A hook while one process serves it.
@@ -160,13 +163,14 @@ impl Node {
             history: Mutex::new(history.unwrap_or_default()),
         });
         table.insert(hook.rule.name.clone(), hook.clone());
+        let (steady, state) = tokio::sync::watch::channel(None);
+        // This task can block on the metadata, so the runner has its own.
+        let (node, followed) = (self.clone(), hook.clone());
+        let follower = spawn(async move { follow::follow(&node, &followed, steady).await });
         let node = self.clone();
         spawn(async move {
-            let (steady, state) = tokio::sync::watch::channel(None);
-            let Err(e) = tokio::select! {
-                never = follow::follow(&node, &hook, steady) => match never {},
-                ended = Runner::serve(&node, &hook, socket, state) => ended,
-            };
+            let Err(e) = Runner::serve(&node, &hook, socket, state).await;
+            follower.abort();
             log_debug!("hook {}: {e}", hook.rule.name);
             if let HookState::Running | HookState::Stuck = hook.set_state(HookState::Down) {
                 hook.record(HookResult::Error);

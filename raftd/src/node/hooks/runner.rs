@@ -30,6 +30,7 @@ use std::future::{pending, Future};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -131,7 +132,7 @@ fn pause(doublings: u32) -> Duration {
 }
 
 pub struct Runner<'a> {
-    node: &'a Node,
+    node: &'a Arc<Node>,
     hook: &'a Hook,
     channel: Channel,
     steady: watch::Receiver<Option<u64>>,
@@ -140,7 +141,7 @@ pub struct Runner<'a> {
 impl<'a> Runner<'a> {
     /// Serves the hook process on `socket` until it exits.
     pub async fn serve(
-        node: &'a Node,
+        node: &'a Arc<Node>,
         hook: &'a Hook,
         socket: OwnedFd,
         steady: watch::Receiver<Option<u64>>,
@@ -198,16 +199,22 @@ impl<'a> Runner<'a> {
         });
         let mut schedule = Schedule::default();
         loop {
-            let due = wait_due(node, hook, &mut self.steady, &mut schedule);
-            let state = tokio::select! {
+            let due = async {
+                let state = wait_due(node, hook, &mut self.steady, &mut schedule).await;
+                let vars = follow::vars(node, hook.rule.event, state).await;
+                match lock {
+                    Some(lock) if !lock.is_valid().await => None,
+                    _ => Some((state, vars)),
+                }
+            };
+            let due = tokio::select! {
                 biased;
                 () = &mut lost => return Ok(()),
-                state = self.channel.idle(due) => state?,
+                due = self.channel.idle(due) => due?,
             };
-            if lock.is_some_and(|lock| !lock.is_valid()) {
+            let Some((state, mut vars)) = due else {
                 return Ok(());
-            }
-            let mut vars = follow::vars(node, hook.rule.event, state);
+            };
             vars.fence = lock.map(|lock| lock.fence);
             let before = hook.watch.local_changes();
             hook.may_lack_mount.store(true, Ordering::SeqCst);
