@@ -34,6 +34,13 @@ if command -v setpriv >/dev/null; then
 	[ $? -eq 3 ] || fail "no access to the socket: not unknown"
 fi
 
+# --- fused hangs
+fused=$(ctl status | awk '$1 == 2 { print $5 }')
+kill -STOP "$fused" || fail "stop fused"
+reports 1 2 "critical: node 2: mount $(mnt 2): fused does not answer: .* kill that fused"
+kill -CONT "$fused" || fail "continue fused"
+all_well 1
+
 # --- mounts, and several alarms of one node
 mkdir "$CLUSTER/n2/manual" || exit 1
 echo "mount \"$CLUSTER/n2/manual\" { auto no }" >>"$(ctl conf 2)"

@@ -15,11 +15,12 @@
 //! This node's report on itself, for dfsctl health and status on any node.
 //!
 //! A report is made on demand, and is complete within `REPORT_TIMEOUT` whatever the disk does.  Its
-//! two parts can hang, so each runs in the background, and one that is late is itself the problem:
+//! parts can hang, so each runs in the background, and one that is late is itself the problem:
 //!
 //! - The inspection reads the alarms, the mounts, the hooks and the free space.
 //! - The write probe commits an empty log entry.  Nothing else reveals a frozen disk or a lost path
 //!   to the leader on a node that is idle.
+//! - Together with the write probe, the fused of each mount is asked for an answer.
 
 use super::alarm::STALLED;
 use super::{free_space, Node};
@@ -33,6 +34,7 @@ use common::conf::MountId;
 use common::ctl::health::Severity::{Critical, Warning};
 use common::ctl::health::{CtlProblem, NodeReport};
 use common::ctl::hook::{CtlHook, HookState};
+use common::ctl::MountState;
 use common::fs::NodeId;
 use common::log::reason;
 use std::cmp::Reverse;
@@ -85,9 +87,9 @@ impl Node {
         let inspection = self.checks.inspection.join(|done| {
             spawn_blocking(move || done.send(Some(node.inspect())));
         });
-        let write = match probe {
-            true => self.probe(deadline).await,
-            false => None,
+        let (write, hung_mounts) = match probe {
+            true => tokio::join!(self.probe(deadline), self.hung_mounts(deadline)),
+            false => (None, Vec::new()),
         };
         let mut found = inspection.wait(deadline).await.unwrap_or_else(|age| {
             let text = format!("disk: the data directory has not answered for {age} s");
@@ -99,6 +101,10 @@ impl Node {
         // An alarm explains a stall better than the probe can.
         let report = &mut found.report;
         let write = write.filter(|_| !report.has(STALLED));
+        // A node that cannot write may not read the answers of its mounts either.
+        if write.is_none() && !report.has(STALLED) {
+            report.problems.extend(hung_mounts);
+        }
         report.problems.extend(write);
         report.unreachable = self.consensus.peers.unreachable();
         limit(report, self.consensus.id());
@@ -141,6 +147,22 @@ impl Node {
             let point = mount.point.to_string_lossy();
             let text = format!("mount {point}: not attached");
             let remedy = format!("run mount_dfs {} on that node", shell_word(&point));
+            CtlProblem::new(Critical, "mount", text, remedy)
+        });
+        problems.collect()
+    }
+
+    /// A problem for each serving mount whose fused has not answered by `deadline`.
+    async fn hung_mounts(&self, deadline: Instant) -> Vec<CtlProblem> {
+        let mut mounts = self.mounts.show(&self.conf().mounts);
+        mounts.retain(|mount| mount.state == MountState::Serving);
+        let ids: Vec<MountId> = mounts.iter().map(|mount| mount.id).collect();
+        let stats = self.mounts.stats(&ids, deadline).await;
+        let all = mounts.iter().zip(stats);
+        let hung = all.filter(|(_, stats)| stats.as_ref().is_some_and(|s| !s.responds));
+        let problems = hung.map(|(mount, _)| {
+            let text = format!("mount {}: fused does not answer", mount.point);
+            let remedy = "if it persists, kill that fused with SIGKILL, and dfsd starts another";
             CtlProblem::new(Critical, "mount", text, remedy)
         });
         problems.collect()
