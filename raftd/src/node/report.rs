@@ -43,6 +43,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The limit without a write probe.  The node that asks then waits for one second.
+const INSPECTION_TIMEOUT: Duration = Duration::from_millis(700);
 /// The cause of a late write probe is judged by what has moved in this last part of the wait.
 const PROGRESS_TIME: Duration = Duration::from_millis(1500);
 /// The most problems in a report; a node can have one for each of its mounts.
@@ -82,7 +84,11 @@ struct Progress {
 impl Node {
     /// Reports on this node.  With `probe` that includes a write probe, and so costs a log entry.
     pub async fn report(self: &Arc<Self>, probe: bool) -> Inspection {
-        let deadline = Instant::now() + REPORT_TIMEOUT;
+        let timeout = match probe {
+            true => REPORT_TIMEOUT,
+            false => INSPECTION_TIMEOUT,
+        };
+        let deadline = Instant::now() + timeout;
         let node = self.clone();
         let inspection = self.checks.inspection.join(|done| {
             spawn_blocking(move || done.send(Some(node.inspect())));
@@ -92,9 +98,11 @@ impl Node {
             false => (None, Vec::new()),
         };
         let mut found = inspection.wait(deadline).await.unwrap_or_else(|age| {
+            let age = age.max(1);
             let text = format!("disk: the data directory has not answered for {age} s");
             let mut found = Inspection::default();
-            let problem = CtlProblem::new(Critical, STALLED, text, "check the disk");
+            let mut problem = CtlProblem::new(Critical, STALLED, text, "check the disk");
+            problem.is_alarm = true;
             found.report.problems.push(problem);
             found
         });
