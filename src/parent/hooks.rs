@@ -45,6 +45,8 @@ pub struct HookSlot {
     pause: Duration,
     /// Set once the process has been told to exit: the time at which it is killed.
     kill_at: Option<Instant>,
+    /// The process has been sent SIGKILL.
+    is_killed: bool,
     /// A reload has changed or removed the hook.  The slot goes away with its process.
     is_retired: bool,
 }
@@ -57,6 +59,7 @@ impl HookSlot {
             start: Instant::now(),
             pause: PAUSE_MIN,
             kill_at: None,
+            is_killed: false,
             is_retired: false,
         }
     }
@@ -109,6 +112,7 @@ impl HookSlot {
             let name = &self.hook.rule.name;
             log_warnx!("hook {name}: did not exit in time: killing it");
             process.kill();
+            self.is_killed = true;
             self.kill_at = Some(Instant::now() + EXIT_LIMIT);
         }
     }
@@ -174,7 +178,7 @@ impl Parent {
         let Some(slot) = self.hooks.iter_mut().find(has_pid) else {
             return;
         };
-        slot.process = None;
+        (slot.process, slot.is_killed) = (None, false);
         if exit != Exit::Exited(0) {
             log_warnx!("lost child: hook {} {exit}", slot.hook.rule.name);
         }
@@ -183,16 +187,23 @@ impl Parent {
         }
     }
 
+    /// Whether a hook process exists that has not been killed.
+    pub fn awaits_hooks(&self) -> bool {
+        let is_alive = |slot: &HookSlot| slot.process.is_some() && !slot.is_killed;
+        self.hooks.iter().any(is_alive)
+    }
+
     /// Waits for the last runs before the parent exits.  Otherwise a service manager would kill
     /// them, or start the next dfsd beside them.
     pub fn finish_hooks(&mut self) {
         self.close_hooks();
-        let limit = self.hooks.iter().filter_map(|slot| slot.kill_at).max();
-        while self.hooks.iter().any(|slot| slot.process.is_some()) {
+        while self.awaits_hooks() {
             match proc::reap() {
                 Some((pid, exit)) => self.hook_exited(pid, exit),
-                None if limit.is_some_and(|at| Instant::now() < at) => sleep(EXIT_POLL),
-                None => return self.hooks.iter_mut().for_each(HookSlot::kill_if_late),
+                None => {
+                    self.hooks.iter_mut().for_each(HookSlot::kill_if_late);
+                    sleep(EXIT_POLL);
+                }
             }
         }
     }

@@ -334,8 +334,16 @@ impl Parent {
     }
 
     fn exit(&mut self, code: i32) -> ! {
-        remove_socket(&self.conf);
+        // The control socket has closed with raftd.  A new one keeps the next dfsd from starting
+        // during the last runs of the hooks.
+        let listen = || setup::control_socket(&self.conf.socket);
+        let socket = self.awaits_hooks().then(listen).transpose();
         self.finish_hooks();
+        match &socket {
+            Ok(_) => remove_socket(&self.conf),
+            // The path may belong to the next dfsd.
+            Err(e) => log_warnx!("{e}"),
+        }
         log_info!("terminating");
         log::exit(code)
     }
