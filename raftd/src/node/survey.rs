@@ -147,7 +147,8 @@ impl Node {
 fn old_release(is_resyncing: bool, is_unhealthy: bool) -> CtlProblem {
     let (severity, kind, state) = match (is_resyncing, is_unhealthy) {
         (true, _) => (Warning, RESYNC, "resyncing; "),
-        (false, true) => (Warning, "release", "declines leadership; "),
+        // That is no fault if the cause is only its distance from the other nodes.
+        (false, true) => (Notice, "release", "declines leadership; "),
         (false, false) => (Notice, "release", ""),
     };
     let text = format!("{state}older release: its alarms, mounts and disk are unknown");
