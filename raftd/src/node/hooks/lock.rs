@@ -134,7 +134,9 @@ impl<'a> HookLock<'a> {
 /// Resolves `path` on another thread, because that can block on the metadata.
 async fn resolve(node: &Arc<Node>, path: &Path) -> Option<InodeNo> {
     let (node, path) = (node.clone(), path.to_owned());
-    spawn_blocking(move || node.resolve(&path).ok()).await.ok()?
+    spawn_blocking(move || node.resolve(&path).ok())
+        .await
+        .ok()?
 }
 
 impl Drop for HookLock<'_> {

@@ -149,7 +149,13 @@ impl Node {
 
     /// Serves the hook process `pid` on `socket` until it exits.  A process that replaces a lost
     /// one inherits its counters.
-    pub fn start_hook(self: &Arc<Self>, rule: HookRule, timeout: Duration, pid: u32, socket: OwnedFd) {
+    pub fn start_hook(
+        self: &Arc<Self>,
+        rule: HookRule,
+        timeout: Duration,
+        pid: u32,
+        socket: OwnedFd,
+    ) {
         let mut table = self.hooks.table.write();
         let history = table.get(&rule.name).map(|old| *old.history.lock());
         let hook = Arc::new(Hook {
