@@ -34,11 +34,23 @@ if command -v setpriv >/dev/null; then
 	[ $? -eq 3 ] || fail "no access to the socket: not unknown"
 fi
 
+# --- fused hangs
+fused=$(ctl status | awk '$1 == 2 { print $5 }')
+kill -STOP "$fused" || fail "stop fused"
+reports 1 2 "critical: node 2: mount $(mnt 2): fused does not answer: .* kill that fused"
+kill -CONT "$fused" || fail "continue fused"
+all_well 1
+
 # --- mounts, and several alarms of one node
 mkdir "$CLUSTER/n2/manual" || exit 1
 echo "mount \"$CLUSTER/n2/manual\" { auto no }" >>"$(ctl conf 2)"
+printf '%s\n' 'hook alarms {' 'on alarm' 'delay 0' 'user root' \
+    "run \"$BIN/dfsctl -s $(ctl sock 2) status >>$CLUSTER/alarms; true\"" '}' >>"$(ctl conf 2)"
 mount_more 2 "$CLUSTER/n2/a" 'subtree "/a"'
+must_within "$LIMIT" grep -q "waiting for /a to" "$CLUSTER/alarms"
+# The first alarm does not hide the second from the hook.
 mount_more 2 "$CLUSTER/n2/b" 'subtree "/b"'
+must_within "$LIMIT" grep -q "waiting for /b to" "$CLUSTER/alarms"
 reports 1 1 "warning: node 2: mount .*: waiting for /a to be created: create it" \
     "warning: node 2: mount .*: waiting for /b to be created: create it"
 has_alarms() { [ "$(dfsctl 3 status | grep -c '^ *[0-9.]*[MGT] .* 2  mount .* created$')" -eq 2 ]; }

@@ -15,11 +15,12 @@
 //! This node's report on itself, for dfsctl health and status on any node.
 //!
 //! A report is made on demand, and is complete within `REPORT_TIMEOUT` whatever the disk does.  Its
-//! two parts can hang, so each runs in the background, and one that is late is itself the problem:
+//! parts can hang, so each runs in the background, and one that is late is itself the problem:
 //!
 //! - The inspection reads the alarms, the mounts, the hooks and the free space.
 //! - The write probe commits an empty log entry.  Nothing else reveals a frozen disk or a lost path
 //!   to the leader on a node that is idle.
+//! - Together with the write probe, the fused of each mount is asked for an answer.
 
 use super::alarm::STALLED;
 use super::{free_space, Node};
@@ -33,6 +34,7 @@ use common::conf::MountId;
 use common::ctl::health::Severity::{Critical, Warning};
 use common::ctl::health::{CtlProblem, NodeReport};
 use common::ctl::hook::{CtlHook, HookState};
+use common::ctl::MountState;
 use common::fs::NodeId;
 use common::log::reason;
 use std::cmp::Reverse;
@@ -41,6 +43,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The limit without a write probe.  The node that asks then waits for one second.
+const INSPECTION_TIMEOUT: Duration = Duration::from_millis(700);
 /// The cause of a late write probe is judged by what has moved in this last part of the wait.
 const PROGRESS_TIME: Duration = Duration::from_millis(1500);
 /// The most problems in a report; a node can have one for each of its mounts.
@@ -80,25 +84,35 @@ struct Progress {
 impl Node {
     /// Reports on this node.  With `probe` that includes a write probe, and so costs a log entry.
     pub async fn report(self: &Arc<Self>, probe: bool) -> Inspection {
-        let deadline = Instant::now() + REPORT_TIMEOUT;
+        let timeout = match probe {
+            true => REPORT_TIMEOUT,
+            false => INSPECTION_TIMEOUT,
+        };
+        let deadline = Instant::now() + timeout;
         let node = self.clone();
         let inspection = self.checks.inspection.join(|done| {
             spawn_blocking(move || done.send(Some(node.inspect())));
         });
-        let write = match probe {
-            true => self.probe(deadline).await,
-            false => None,
+        let (write, hung_mounts) = match probe {
+            true => tokio::join!(self.probe(deadline), self.hung_mounts(deadline)),
+            false => (None, Vec::new()),
         };
         let mut found = inspection.wait(deadline).await.unwrap_or_else(|age| {
+            let age = age.max(1);
             let text = format!("disk: the data directory has not answered for {age} s");
             let mut found = Inspection::default();
-            let problem = CtlProblem::new(Critical, STALLED, text, "check the disk");
+            let mut problem = CtlProblem::new(Critical, STALLED, text, "check the disk");
+            problem.is_alarm = true;
             found.report.problems.push(problem);
             found
         });
         // An alarm explains a stall better than the probe can.
         let report = &mut found.report;
         let write = write.filter(|_| !report.has(STALLED));
+        // A node that cannot write may not read the answers of its mounts either.
+        if write.is_none() && !report.has(STALLED) {
+            report.problems.extend(hung_mounts);
+        }
         report.problems.extend(write);
         report.unreachable = self.consensus.peers.unreachable();
         limit(report, self.consensus.id());
@@ -141,6 +155,22 @@ impl Node {
             let point = mount.point.to_string_lossy();
             let text = format!("mount {point}: not attached");
             let remedy = format!("run mount_dfs {} on that node", shell_word(&point));
+            CtlProblem::new(Critical, "mount", text, remedy)
+        });
+        problems.collect()
+    }
+
+    /// A problem for each serving mount whose fused has not answered by `deadline`.
+    async fn hung_mounts(&self, deadline: Instant) -> Vec<CtlProblem> {
+        let mut mounts = self.mounts.show(&self.conf().mounts);
+        mounts.retain(|mount| mount.state == MountState::Serving);
+        let ids: Vec<MountId> = mounts.iter().map(|mount| mount.id).collect();
+        let stats = self.mounts.stats(&ids, deadline).await;
+        let all = mounts.iter().zip(stats);
+        let hung = all.filter(|(_, stats)| stats.as_ref().is_some_and(|s| !s.responds));
+        let problems = hung.map(|(mount, _)| {
+            let text = format!("mount {}: fused does not answer", mount.point);
+            let remedy = "if it persists, kill that fused with SIGKILL, and dfsd starts another";
             CtlProblem::new(Critical, "mount", text, remedy)
         });
         problems.collect()
@@ -240,6 +270,10 @@ fn hook_problem(hook: &CtlHook) -> Option<CtlProblem> {
             "each run changes a watched path".into(),
             "make the command write elsewhere",
         ),
+        (HookState::Stuck, _) => (
+            "stuck: its command has not ended".into(),
+            "kill the command, or continue the hook process; until then the hook keeps any lock",
+        ),
         (HookState::Down, _) | (_, None) => ("its process has exited".into(), "see syslog"),
         (_, Some(result)) => (
             format!("command failed: {result}"),
@@ -261,17 +295,17 @@ fn shell_word(word: &str) -> String {
 
 /// Background work that may never end.  At most one run exists, and all callers wait for that one.
 #[derive(Default)]
-struct SharedJob<T>(Mutex<Option<Run<T>>>);
+pub struct SharedJob<T>(Mutex<Option<Run<T>>>);
 
 #[derive(Clone)]
-struct Run<T> {
+pub struct Run<T> {
     started: Instant,
     result: watch::Receiver<Option<T>>,
 }
 
 impl<T: Clone> SharedJob<T> {
     /// Returns the unfinished run, or calls `start` with the sender for the result of a new one.
-    fn join(&self, start: impl FnOnce(watch::Sender<Option<T>>)) -> Run<T> {
+    pub fn join(&self, start: impl FnOnce(watch::Sender<Option<T>>)) -> Run<T> {
         let mut current = self.0.lock();
         current.take_if(|run| run.result.borrow().is_some());
         let run = current.get_or_insert_with(|| {
@@ -286,7 +320,7 @@ impl<T: Clone> SharedJob<T> {
 
 impl<T: Clone> Run<T> {
     /// The result; or, at `deadline`, the seconds since the run began.
-    async fn wait(&self, deadline: Instant) -> Result<T, u64> {
+    pub async fn wait(&self, deadline: Instant) -> Result<T, u64> {
         let mut result = self.result.clone();
         let _ = timeout_at(deadline, result.wait_for(Option::is_some)).await;
         let result = self.result.borrow().clone();

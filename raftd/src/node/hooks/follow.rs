@@ -17,13 +17,17 @@
 use super::watch::INODES_MAX;
 use super::{walk, Hook};
 use crate::env::clock::{sleep_until, tick, timeout_at, Instant};
+use crate::env::task::{block_in_place, spawn_blocking};
 use crate::node::Node;
+use common::ctl::health::CtlProblem;
 use common::ctl::{MountState, PeerState};
 use common::fs::NodeId;
 use common::hook::{HookEvent, HookVars};
 use common::log_warnx;
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -35,6 +39,8 @@ const WALK_INTERVAL: Duration = Duration::from_millis(100);
 const DELAYS_MAX: u32 = 10;
 /// How long after the start of raftd a hook waits for mounts and peers to appear.
 const STARTUP_LIMIT: Duration = Duration::from_secs(10);
+/// How long a run waits for the alarms.  Metadata that takes longer to read counts as an alarm.
+const ALARM_LIMIT: Duration = Duration::from_secs(1);
 
 /// Publishes each steady state of `hook` in `steady`, beginning with the present one.
 pub async fn follow(node: &Node, hook: &Hook, steady: watch::Sender<Option<u64>>) -> Infallible {
@@ -56,7 +62,11 @@ pub async fn follow(node: &Node, hook: &Hook, steady: watch::Sender<Option<u64>>
 
 /// The environment for a run in the steady `state`.  That decides the variable which the hook
 /// follows, or a command could be told of a passing state and never of its end.
-pub fn vars(node: &Node, event: HookEvent, state: u64) -> HookVars {
+pub async fn vars(node: &Arc<Node>, event: HookEvent, state: u64) -> HookVars {
+    let alarm = match event {
+        HookEvent::Alarm => state != 0,
+        _ => has_alarm(node).await,
+    };
     let is_set = |of| match of == event {
         true => state != 0,
         false => sample(node, of) != 0,
@@ -66,12 +76,21 @@ pub fn vars(node: &Node, event: HookEvent, state: u64) -> HookVars {
         index,
         quorum: is_set(HookEvent::Quorum),
         leader: is_set(HookEvent::Leader),
-        alarm: is_set(HookEvent::Alarm),
+        alarm,
         fence: None,
     }
 }
 
+async fn has_alarm(node: &Arc<Node>) -> bool {
+    let job = node.hooks.has_alarm.join(|done| {
+        let node = node.clone();
+        spawn_blocking(move || done.send(Some(sample(&node, HookEvent::Alarm) != 0)));
+    });
+    job.wait(Instant::now() + ALARM_LIMIT).await.unwrap_or(true)
+}
+
 /// The present state for an event other than Change; 0 means no quorum, not leader, or no alarm.
+/// For Alarm this can block on the metadata.
 fn sample(node: &Node, event: HookEvent) -> u64 {
     // `quorum` is true for the first seconds even if no peer answers.
     let has_quorum = || *node.mounts.quorum.borrow() && *node.mounts.recovered.borrow();
@@ -81,16 +100,25 @@ fn sample(node: &Node, event: HookEvent) -> u64 {
         HookEvent::Leader => (has_quorum() && node.consensus.raft.is_leader()).into(),
         HookEvent::Alarm => {
             // Alarms that differ only in their counts are of one kind.
-            let kind = node.alarm().map(|text| text.replace(char::is_numeric, ""));
+            let kind = |alarm: CtlProblem| alarm.text.replace(char::is_numeric, "");
+            let kinds: Vec<String> = node.alarms().into_iter().map(kind).collect();
             let down = members_down(node);
             let mut hasher = DefaultHasher::new();
-            (&kind, &down).hash(&mut hasher);
-            match kind.is_some() || !down.is_empty() {
+            (&kinds, &down).hash(&mut hasher);
+            match !kinds.is_empty() || !down.is_empty() {
                 true => hasher.finish() | 1,
                 false => 0,
             }
         }
     }
+}
+
+/// Whether an automatic mount does not serve.
+pub fn lacks_mount(node: &Node) -> bool {
+    let mut mounts = node.conf().mounts;
+    mounts.retain(|mount| mount.auto);
+    let mounts = node.mounts.show(&mounts);
+    mounts.iter().any(|m| m.state != MountState::Serving)
 }
 
 fn members_down(node: &Node) -> Vec<NodeId> {
@@ -119,13 +147,8 @@ impl Observer<'_> {
             }
         }
         let is_starting = || match event {
-            HookEvent::Change => {
-                let mut mounts = node.conf().mounts;
-                mounts.retain(|mount| mount.auto);
-                let mounts = node.mounts.show(&mounts);
-                mounts.iter().any(|m| m.state != MountState::Serving)
-            }
-            HookEvent::Alarm => !members_down(node).is_empty(),
+            HookEvent::Change => lacks_mount(node),
+            HookEvent::Alarm => !block_in_place(|| members_down(node)).is_empty(),
             HookEvent::Quorum | HookEvent::Leader => false,
         };
         while node.started.elapsed() < STARTUP_LIMIT && is_starting() {
@@ -142,8 +165,10 @@ impl Observer<'_> {
 
     async fn observe(&mut self) -> u64 {
         let Hook { rule, watch, .. } = self.hook;
-        if rule.event != HookEvent::Change {
-            return sample(self.node, rule.event);
+        match rule.event {
+            HookEvent::Change => (),
+            HookEvent::Alarm => return block_in_place(|| sample(self.node, rule.event)),
+            HookEvent::Quorum | HookEvent::Leader => return sample(self.node, rule.event),
         }
         sleep_until(self.next_walk).await;
         let sum = walk::sum(self.node, &rule.paths, watch).await;
@@ -152,7 +177,7 @@ impl Observer<'_> {
             let name = &rule.name;
             log_warnx!("hook {name}: {INODES_MAX} files or more: it reacts late: watch fewer");
         }
-        sum
+        sum.wrapping_add(self.hook.late_mounts.load(Ordering::SeqCst))
     }
 
     /// Waits until the state, which has just become `state`, has been the same for the delay, and

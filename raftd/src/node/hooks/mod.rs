@@ -32,6 +32,7 @@ mod runner;
 mod walk;
 mod watch;
 
+use super::report::SharedJob;
 use super::Node;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
@@ -43,7 +44,9 @@ use common::log_debug;
 use runner::Runner;
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::time::Duration;
 use walk::Budget;
 use watch::Watch;
 
@@ -52,14 +55,22 @@ use watch::Watch;
 pub struct Hooks {
     table: RwLock<BTreeMap<String, Arc<Hook>>>,
     budget: Budget,
+    /// Finds the value of DFSD_ALARM.
+    has_alarm: SharedJob<bool>,
 }
 
 /// A hook while one process serves it.
 struct Hook {
     rule: HookRule,
+    /// The time limit of the command, which the hook process enforces.
+    timeout: Duration,
     /// The ID of the hook process, for dfsctl show locks.
     pid: u32,
     watch: Watch,
+    /// The command is running, or an automatic mount was absent at the start or end of its last run.
+    may_lack_mount: AtomicBool,
+    /// How often a mount has attached while that was so.  This is part of a change hook's state.
+    late_mounts: AtomicU64,
     state: Mutex<HookState>,
     history: Mutex<History>,
 }
@@ -115,6 +126,15 @@ impl Hooks {
         self.table.read().values().for_each(|h| h.watch.wake());
     }
 
+    /// Like `recheck`, and repeats each run that may have lacked the mount that has just attached.
+    pub fn mount_attached(&self) {
+        for hook in self.table.read().values() {
+            let is_late = hook.may_lack_mount.load(Ordering::SeqCst);
+            hook.late_mounts.fetch_add(is_late.into(), Ordering::SeqCst);
+            hook.watch.wake();
+        }
+    }
+
     /// Forgets a hook that a reload has changed or removed.  Its task ends with its process.
     pub fn remove(&self, name: &str) {
         self.table.write().remove(name);
@@ -129,26 +149,36 @@ impl Node {
 
     /// Serves the hook process `pid` on `socket` until it exits.  A process that replaces a lost
     /// one inherits its counters.
-    pub fn start_hook(self: &Arc<Self>, rule: HookRule, pid: u32, socket: OwnedFd) {
+    pub fn start_hook(
+        self: &Arc<Self>,
+        rule: HookRule,
+        timeout: Duration,
+        pid: u32,
+        socket: OwnedFd,
+    ) {
         let mut table = self.hooks.table.write();
         let history = table.get(&rule.name).map(|old| *old.history.lock());
         let hook = Arc::new(Hook {
             rule,
+            timeout,
             pid,
             watch: Watch::default(),
+            may_lack_mount: AtomicBool::new(false),
+            late_mounts: AtomicU64::new(0),
             state: Mutex::new(HookState::Starting),
             history: Mutex::new(history.unwrap_or_default()),
         });
         table.insert(hook.rule.name.clone(), hook.clone());
+        let (steady, state) = tokio::sync::watch::channel(None);
+        // This task can block on the metadata, so the runner has its own.
+        let (node, followed) = (self.clone(), hook.clone());
+        let follower = spawn(async move { follow::follow(&node, &followed, steady).await });
         let node = self.clone();
         spawn(async move {
-            let (steady, state) = tokio::sync::watch::channel(None);
-            let Err(e) = tokio::select! {
-                never = follow::follow(&node, &hook, steady) => match never {},
-                ended = Runner::serve(&node, &hook, socket, state) => ended,
-            };
+            let Err(e) = Runner::serve(&node, &hook, socket, state).await;
+            follower.abort();
             log_debug!("hook {}: {e}", hook.rule.name);
-            if hook.set_state(HookState::Down) == HookState::Running {
+            if let HookState::Running | HookState::Stuck = hook.set_state(HookState::Down) {
                 hook.record(HookResult::Error);
             }
         });

@@ -16,7 +16,7 @@
 
 use super::lock::HookLock;
 use super::{follow, Hook};
-use crate::env::clock::{sleep_until, Instant};
+use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::node::socket::{read_ready, readiness};
 use crate::node::Node;
 use crate::util::invalid;
@@ -29,6 +29,8 @@ use std::convert::Infallible;
 use std::future::{pending, Future};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -40,6 +42,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 const LOOP_RUNS: u32 = 3;
 /// How long the end of a run waits for the command's last writes to be applied.
 const FLUSH_LIMIT: Duration = Duration::from_secs(1);
+/// A hook is stuck if its run has not ended this long after its timeout or cancellation.  That
+/// includes the time from SIGTERM to SIGKILL.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// An error means that the hook process is gone or misbehaves.
 type Served<T> = Result<T, ImsgError>;
@@ -127,7 +132,7 @@ fn pause(doublings: u32) -> Duration {
 }
 
 pub struct Runner<'a> {
-    node: &'a Node,
+    node: &'a Arc<Node>,
     hook: &'a Hook,
     channel: Channel,
     steady: watch::Receiver<Option<u64>>,
@@ -136,7 +141,7 @@ pub struct Runner<'a> {
 impl<'a> Runner<'a> {
     /// Serves the hook process on `socket` until it exits.
     pub async fn serve(
-        node: &'a Node,
+        node: &'a Arc<Node>,
         hook: &'a Hook,
         socket: OwnedFd,
         steady: watch::Receiver<Option<u64>>,
@@ -169,6 +174,19 @@ impl<'a> Runner<'a> {
         }
     }
 
+    /// Waits for the end of a run that is terminated at `deadline`.  A stuck run keeps its lock,
+    /// because the command may still be running.
+    async fn wait_result(&mut self, deadline: Instant) -> Served<HookResult> {
+        if let Ok(result) = timeout_at(deadline + STUCK_AFTER, self.channel.result()).await {
+            return result;
+        }
+        if self.hook.set_state(HookState::Stuck) != HookState::Stuck {
+            let name = &self.hook.rule.name;
+            log_warnx!("hook {name}: stuck: kill its command, or continue its hook process");
+        }
+        self.channel.result().await
+    }
+
     /// Runs the hook for the present state and for each later one.  Returns when `lock` is lost and
     /// the command has ended.
     async fn run_while_held(&mut self, lock: Option<&HookLock<'_>>) -> Served<()> {
@@ -181,25 +199,34 @@ impl<'a> Runner<'a> {
         });
         let mut schedule = Schedule::default();
         loop {
-            let due = wait_due(node, hook, &mut self.steady, &mut schedule);
-            let state = tokio::select! {
+            let due = async {
+                let state = wait_due(node, hook, &mut self.steady, &mut schedule).await;
+                let vars = follow::vars(node, hook.rule.event, state).await;
+                match lock {
+                    Some(lock) if !lock.is_valid().await => None,
+                    _ => Some((state, vars)),
+                }
+            };
+            let due = tokio::select! {
                 biased;
                 () = &mut lost => return Ok(()),
-                state = self.channel.idle(due) => state?,
+                due = self.channel.idle(due) => due?,
             };
-            if lock.is_some_and(|lock| !lock.is_valid()) {
+            let Some((state, mut vars)) = due else {
                 return Ok(());
-            }
-            let mut vars = follow::vars(node, hook.rule.event, state);
+            };
             vars.fence = lock.map(|lock| lock.fence);
             let before = hook.watch.local_changes();
+            hook.may_lack_mount.store(true, Ordering::SeqCst);
+            let lacked_mount = follow::lacks_mount(node);
             hook.set_state(HookState::Running);
             self.channel.send(&RaftdToHook::Run(vars))?;
+            let deadline = Instant::now() + hook.timeout;
             let result = tokio::select! {
-                result = self.channel.result() => result?,
+                result = self.wait_result(deadline) => result?,
                 () = &mut lost => {
                     self.channel.send(&RaftdToHook::Cancel)?;
-                    hook.record(self.channel.result().await?);
+                    hook.record(self.wait_result(deadline.min(Instant::now())).await?);
                     return Ok(());
                 }
             };
@@ -207,6 +234,8 @@ impl<'a> Runner<'a> {
                 let deadline = Instant::now() + FLUSH_LIMIT;
                 let _ = node.consensus.proposer.flush(deadline).await;
             }
+            let lacked_mount = lacked_mount || follow::lacks_mount(node);
+            hook.may_lack_mount.store(lacked_mount, Ordering::SeqCst);
             hook.record(result);
             let after = hook.watch.local_changes();
             schedule.ran(state, result, after, after != before);
