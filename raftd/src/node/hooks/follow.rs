@@ -17,7 +17,7 @@
 use super::watch::INODES_MAX;
 use super::{walk, Hook};
 use crate::env::clock::{sleep_until, tick, timeout_at, Instant};
-use crate::env::task::{block_in_place, spawn_blocking};
+use crate::env::task::spawn_blocking;
 use crate::node::Node;
 use common::ctl::health::CtlProblem;
 use common::ctl::{MountState, PeerState};
@@ -148,7 +148,7 @@ impl Observer<'_> {
         }
         let is_starting = || match event {
             HookEvent::Change => lacks_mount(node),
-            HookEvent::Alarm => !block_in_place(|| members_down(node)).is_empty(),
+            HookEvent::Alarm => !members_down(node).is_empty(),
             HookEvent::Quorum | HookEvent::Leader => false,
         };
         while node.started.elapsed() < STARTUP_LIMIT && is_starting() {
@@ -165,10 +165,8 @@ impl Observer<'_> {
 
     async fn observe(&mut self) -> u64 {
         let Hook { rule, watch, .. } = self.hook;
-        match rule.event {
-            HookEvent::Change => (),
-            HookEvent::Alarm => return block_in_place(|| sample(self.node, rule.event)),
-            HookEvent::Quorum | HookEvent::Leader => return sample(self.node, rule.event),
+        if rule.event != HookEvent::Change {
+            return sample(self.node, rule.event);
         }
         sleep_until(self.next_walk).await;
         let sum = walk::sum(self.node, &rule.paths, watch).await;

@@ -118,7 +118,9 @@ impl<'a> HookLock<'a> {
             }
         };
         let replaced = async {
-            while self.is_named().await {
+            // An idle node applies nothing, and must not wake another thread for this.
+            let mut applied = self.node.mounts.applied.clone();
+            while self.is_named().await && applied.changed().await.is_ok() {
                 tick(POLL_INTERVAL).await;
             }
         };
