@@ -93,8 +93,7 @@ def large() -> None:
         os.rename(f"{MOUNT}/large.new", f"{MOUNT}/large")
 
     with open(SOURCE, "wb") as source:
-        for _ in range(LARGE_MIB):
-            source.write(BLOCK)
+        source.writelines([BLOCK] * LARGE_MIB)
     writes = [lambda: run(*DFSCTL, "put", "/large", SOURCE), by_mount]
     reads = [lambda: run(*DFSCTL, "get", "/large"),
              lambda: run("dd", f"if={MOUNT}/large", "bs=1M", "status=none")]
