@@ -14,7 +14,7 @@
 
 //! The hook process: runs the command of one hook, as the hook's user, whenever raftd asks.
 //!
-//! It is dfsd executed anew, so it has neither the parent's memory, with the cluster secret, nor
+//! It is dfsd executed again, so it has neither the parent's memory, with the cluster secret, nor
 //! the parent's unveil(2).  The command comes from the parent, and from raftd only numbers.  The
 //! process exits with the parent or with raftd.  It uses no sandbox that a command would inherit.
 

@@ -51,7 +51,7 @@ struct Entry {
     uid: Option<u32>,
     since: Instant,
     step: Wait,
-    /// The cause that most ticks have found, and its lead over the others (a majority vote).
+    /// The cause that most ticks have found, and its lead in ticks (a majority vote).
     usual: Option<(Wait, u32)>,
     /// It has been logged as still waiting.
     is_logged: bool,
@@ -284,7 +284,7 @@ impl Mounts {
         }
     }
 
-    /// The oldest unanswered requests of all mounts, oldest first, and the number of the others.
+    /// The oldest unanswered requests of all mounts, oldest first, and the number omitted.
     pub fn show_requests(&self) -> (Vec<CtlRequest>, u64) {
         let (clients, causes, mut all) = (self.all(), self.causes(), Vec::new());
         for client in &clients {

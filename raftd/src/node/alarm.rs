@@ -66,7 +66,7 @@ impl Node {
         let no_space = store.log().stats().stalled.then_some(health::NO_SPACE);
         add(Critical, STALLED, no_space, disk_full);
 
-        // Only the first reason for declining leadership is known, so the others are tested here.
+        // Only the first reason for declining leadership is known, so the rest are tested here.
         let unfit = |cause| self.health.alarm().filter(|found| *found == cause);
         let remedy = &see("Restored or cloned nodes");
         add(Warning, "rollback", unfit(health::ROLLED_BACK), remedy);

@@ -102,7 +102,7 @@ impl Health {
         }
     }
 
-    /// The local node is certainly of no use, whatever the state of the others.
+    /// The local node is certainly of no use, whatever the state of its peers.
     fn unserved(kind: &str, what: &str, cause: &str, remedy: &str) -> Health {
         let text = format!("{what}: {cause}");
         let problem = CtlProblem::new(Severity::Critical, kind, text, remedy);
