@@ -22,6 +22,7 @@
 #[macro_use]
 #[path = "../built.rs"]
 mod built;
+mod attr_readers;
 mod client;
 mod coherence;
 mod early;

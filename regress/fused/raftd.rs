@@ -408,6 +408,13 @@ impl MockRaftd {
         }
     }
 
+    /// Responds to the oldest of the requests that were ignored.
+    pub fn respond_to_oldest(&self) {
+        let mut state = self.state();
+        let Change { id, op, data } = state.lost.remove(0);
+        self.perform(&mut state, id, Cred::default(), op, data);
+    }
+
     /// Waits until `is` holds for the state.  Panics after 20 s.
     fn wait_state(&self, what: &str, mut is: impl FnMut(&State) -> bool) {
         let until = Instant::now() + Duration::from_secs(20);
@@ -1317,6 +1324,12 @@ impl State {
                     (XattrMode::Replace, false) => return Err(FsError::NoAttr),
                     _ => xattrs.insert(name.clone(), data.to_vec()),
                 };
+                if name == b"system.posix_acl_access" {
+                    // Of the mode, only the bits for others are modeled: the ACL's last entry.
+                    let attr = &mut self.get_mut(*ino)?.attr;
+                    attr.mode = attr.mode & !0o7 | u32::from(data[data.len() - 6]);
+                    attr.ctime = now();
+                }
                 FsRep::Attr(self.get_mut(*ino)?.noted().clone())
             }
             FsOp::Removexattr { ino, name, .. } => {

@@ -205,6 +205,23 @@ fn remote_acl_changes_are_enforced() {
     }
 }
 
+/// The first permission check after an ACL has changed the mode must use the new mode.
+#[test]
+fn a_local_acl_change_is_enforced_at_once() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    fs::write(m.path("f"), b"text").unwrap();
+    fs::set_permissions(m.path("f"), Permissions::from_mode(0o604)).unwrap();
+    let Some(allowed) = may_read(&m, "f") else {
+        return;
+    };
+    assert!(allowed);
+    let set = format!("'system.posix_acl_access', bytes({:?})", acl(65533));
+    assert_eq!(python(&m, "f", &format!("os.setxattr(p, {set})")), "None");
+    assert_eq!(may_read(&m, "f"), Some(false));
+}
+
 #[test]
 fn xattr_changes_fail_when_read_only() {
     let options = Options {

@@ -131,12 +131,7 @@ impl Ops {
         let then = move |ops: &Ops, response: Response<'_>| {
             let mut state = lock(&ops.state);
             let out = response.result.map(attr_of).map(|attr| {
-                if state.cache_mode == CacheMode::Kernel
-                    && state.dir_cache.overtakes_writer(pid, &attr)
-                {
-                    ops.drop_cached_inode(&mut state, ino, None);
-                }
-                let mut out = state.attr_out(attr, response.index);
+                let mut out = ops.attr_out_of_getattr(&mut state, pid, attr, response.index);
                 out.ttl = out.ttl.min(ttl_max);
                 state.mask_zero_nlink(out)
             });
@@ -173,6 +168,23 @@ impl Ops {
         };
         let result = Ok(FsRep::Attr(attr));
         then(self, Response::local(Slot::until(deadline), index, result));
+    }
+
+    /// Prepares `attr`, valid as of log `index`, for the GETATTR of thread `pid`.  If Linux may
+    /// cache older attributes, queues an invalidation, for which the reply must wait.
+    fn attr_out_of_getattr(&self, state: &mut State, pid: u32, attr: Attr, index: u64) -> AttrOut {
+        let (ino, now) = (attr.ino, Instant::now());
+        let has_ttls = state.cache_mode == CacheMode::Kernel && !state.strict;
+        if let Some(cache) = state.inodes.kernel_cache(ino).filter(|_| has_ttls) {
+            cache.readers().note_getattr(pid, &attr, now);
+            if cache.must_invalidate(pid, &attr) {
+                cache.readers().suspend_ttl(now);
+                self.drop_cached_inode(state, ino, None);
+            }
+        }
+        let out = state.attr_out(attr, index);
+        state.note_ttl(pid, &out);
+        out
     }
 
     /// Handles SETATTR: chmod, chown, truncate and utimes.  Before sending it to raftd, rejects a

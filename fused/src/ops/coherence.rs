@@ -35,6 +35,7 @@
 use super::inflight::changed_names;
 use super::lookup::is_dot;
 use super::{AttrOut, Dentry, State};
+use crate::state::attr_readers::ANY_THREAD;
 use crate::state::{CacheMode, TTL};
 use common::fs::{Attr, InodeNo, ReqId};
 use common::msg::FsOp;
@@ -56,8 +57,8 @@ impl State {
     }
 
     /// Prepares `attr`, valid as of log `index`, for the kernel, and records that it was sent.  The
-    /// TTL is zero if a newer change is known, if a remote change has suspended caching, on a
-    /// `strict` mount, and on OpenBSD, where fused caches the attributes instead.
+    /// TTL is zero if a newer change is known, if a remote change has suspended caching, if the
+    /// inode is contended, on a `strict` mount, and on OpenBSD, where only fused caches attributes.
     pub(super) fn attr_out(&mut self, mut attr: Attr, index: u64) -> AttrOut {
         let newest = self.inodes.get(attr.ino).is_none_or(|inode| {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
@@ -82,6 +83,31 @@ impl State {
         let ttl = if cacheable { TTL } else { Duration::ZERO };
         debug_assert!(ttl.is_zero() || !(stale || self.strict), "stale TTL");
         AttrOut { attr, ttl }
+    }
+
+    /// Records that thread `pid` is sent `out`, if that has a TTL (state/attr_readers.rs).
+    pub(super) fn note_ttl(&mut self, pid: u32, out: &AttrOut) {
+        let cache = self.inodes.kernel_cache(out.attr.ino);
+        if let Some(cache) = cache.filter(|_| !out.ttl.is_zero()) {
+            cache.readers().note_ttl(pid, &out.attr);
+        }
+    }
+
+    /// Prepares `attr` for a reply that counts as a lookup in `parent`, and counts that lookup.
+    pub(super) fn attr_out_of_lookup(
+        &mut self,
+        parent: InodeNo,
+        attr: Attr,
+        index: u64,
+    ) -> AttrOut {
+        // No GETATTR can be in flight for an inode that the kernel has yet to instantiate.
+        let was_known = self.inodes.is_known(attr.ino);
+        self.inodes.looked_up(attr.ino, parent);
+        let out = self.attr_out(attr, index);
+        if was_known {
+            self.note_ttl(ANY_THREAD, &out);
+        }
+        out
     }
 
     /// Prepares `attr` for the reply to a mutation, always with a zero TTL: Linux accepts such

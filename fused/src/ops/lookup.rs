@@ -280,14 +280,14 @@ impl Ops {
         let mut state = lock(&self.state);
         let found = state.inodes.parent_of(attr.ino).map(|(parent, _)| parent);
         let found = found.filter(|_| is_dot(name)).unwrap_or(parent);
-        state.inodes.looked_up(attr.ino, found);
+        let out = state.attr_out_of_lookup(found, attr, index);
+        let attr = &out.attr;
         if attr.is_dir() && !is_dot(name) {
             state.inodes.set_dir_name(attr.ino, name);
             state.parent_pins.set_parent(attr.ino, parent);
         }
         state.stale_dentries.looked_up(attr.ino, index);
         state.cache_lookup(at, Some(attr.ino), index);
-        let out = state.attr_out(attr, index);
         let entry_ttl = self.entry_ttl(&state, at, index);
         self.prune_if_needed(&mut state);
         drop(state);

@@ -135,11 +135,10 @@ impl Ops {
             // The kernel counts no lookup for "." and "..".
             let attr = dirent.attr.take().filter(|_| plus && !is_dot(&dirent.name));
             if let Some(attr) = attr {
-                state.inodes.looked_up(attr.ino, dir);
-                if attr.is_dir() {
-                    state.inodes.set_dir_name(attr.ino, &dirent.name);
+                let out = state.attr_out_of_lookup(dir, *attr, index);
+                if out.attr.is_dir() {
+                    state.inodes.set_dir_name(out.attr.ino, &dirent.name);
                 }
-                let out = state.attr_out(*attr, index);
                 attr_ttl = out.ttl;
                 dirent.attr = Some(Box::new(out.attr));
             }

@@ -154,11 +154,7 @@ impl Ops {
             let slot = Slot::until(self.deadline());
             return then(self, Response::local(slot, 0, Err(FsError::Moved)));
         }
-        self.request(caller.cred, op, move |ops, response| {
-            let (pid, dirs) = (caller.pid, &response.dirs);
-            lock(&ops.state).dir_cache.record_writer(pid, dirs);
-            then(ops, response);
-        });
+        self.request(caller.cred, op, then);
     }
 
     /// Sends `op`, whose targets `inodes` the kernel may have resolved from cached dentries.  Fails
@@ -189,11 +185,7 @@ impl Ops {
                 let inodes = (inodes, Resolution::Verified);
                 ops.request_by_path(deadline, caller, inodes, again, then);
             }
-            _ => {
-                let (pid, dirs) = (caller.pid, &response.dirs);
-                lock(&ops.state).dir_cache.record_writer(pid, dirs);
-                then(ops, response);
-            }
+            _ => then(ops, response),
         };
         let then = Completion::Callback(Box::new(then));
         let id = self.register(&mut state, deadline, &op, then);

@@ -21,11 +21,13 @@
 use super::errno::errno;
 use super::request::unexpected_response;
 use super::{Caller, Completion, DataReply, Ops, Reply, Response, State};
+use crate::state::attr_readers::ANY_THREAD;
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
 use common::msg::{FsOp, FsRep};
 use common::xattr::{namespace, Namespace, XattrMode, ACL_ACCESS, XATTR_SIZE_MAX};
 use nix::errno::Errno;
+use std::time::Instant;
 
 const XATTR_CREATE: i32 = 1;
 const XATTR_REPLACE: i32 = 2;
@@ -208,6 +210,7 @@ impl Ops {
         if let Err(e) = namespace(name) {
             return then(self, Err(errno(e)));
         }
+        let sets_mode = name == ACL_ACCESS;
         let mut state = lock(&self.state);
         let resolution = match state.check_path(&self.mount, pid, ino, &op) {
             Ok(resolution) => resolution,
@@ -226,11 +229,21 @@ impl Ops {
             let mut state = lock(&ops.state);
             let suid_cleared = state.xattr_changed(&attr, response.index);
             state.estale.end(pid);
+            // Linux learns the new mode from its next GETATTR.  If that had to invalidate the old
+            // attributes, Linux would discard the reply and check permissions against the old mode.
+            let cache = state.inodes.kernel_cache(ino).filter(|_| sets_mode);
+            let has_old_mode = cache.is_some_and(|cache| {
+                cache.readers().suspend_ttl(Instant::now());
+                cache.must_invalidate(ANY_THREAD, &attr)
+            });
             drop(state);
-            if suid_cleared {
-                ops.invalidate_inode(attr.ino, None);
+            if suid_cleared || has_old_mode {
+                ops.invalidate_inode(ino, None);
             }
-            then(ops, Ok(attr));
+            match has_old_mode {
+                true => ops.after_inode_notified(ino, response.slot, |ops, _| then(ops, Ok(attr))),
+                false => then(ops, Ok(attr)),
+            }
         }));
         let id = self.register(&mut state, self.deadline(), &op, then);
         let req = state.request_message(resolution, id, cred, op);

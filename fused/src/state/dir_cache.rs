@@ -28,20 +28,6 @@ const DIRS_MAX: usize = 256;
 pub struct DirCache {
     /// The attributes after the last local change, and its index.
     attrs: HashMap<InodeNo, (Attr, u64)>,
-    writers: HashMap<InodeNo, LastWriter>,
-    changes: u64,
-}
-
-/// The thread that last changed a directory.  It may not have processed its reply yet.
-#[derive(Default)]
-struct LastWriter {
-    pid: u32,
-    /// The sequence number of the change.
-    number: u64,
-    /// The directory's version after the change, until a GETATTR has returned it.
-    version: Option<u64>,
-    /// Other threads read the attributes too, and may be as slow to process an older reply.
-    is_shared: bool,
 }
 
 impl DirCache {
@@ -64,35 +50,6 @@ impl DirCache {
         self.attrs.extend(known);
     }
 
-    /// Records thread `pid` as the last to change `dirs`, just before it gets its reply.
-    pub fn record_writer(&mut self, pid: u32, dirs: &[Attr]) {
-        if self.writers.len() >= DIRS_MAX {
-            // Keep the most recent writers.  One change adds at most two entries.
-            let old = self.changes.saturating_sub(DIRS_MAX as u64 / 4);
-            self.writers.retain(|_, writer| writer.number > old);
-        }
-        self.changes += 1;
-        for dir in dirs {
-            let writer = self.writers.entry(dir.ino).or_default();
-            (writer.pid, writer.version) = (pid, Some(dir.data_version));
-            writer.number = self.changes;
-        }
-    }
-
-    /// Whether Linux's cached attributes of a directory must be invalidated before `attr` is sent
-    /// to thread `pid`.  True for the first GETATTR that shows a local change, if threads other
-    /// than the writer have asked too.  Linux drops the old attributes only when the writer runs
-    /// again, and may not cache this reply, so the next stat(2) could go back in time.
-    pub fn overtakes_writer(&mut self, pid: u32, attr: &Attr) -> bool {
-        let Some(writer) = self.writers.get_mut(&attr.ino) else {
-            return false;
-        };
-        let is_other_process = writer.pid != pid;
-        writer.is_shared |= is_other_process;
-        let first = writer.version.take_if(|v| attr.data_version >= *v);
-        first.is_some() && std::mem::replace(&mut writer.is_shared, is_other_process)
-    }
-
     /// The cached attributes of a directory, and their index.
     pub fn get(&self, ino: InodeNo) -> Option<(Attr, u64)> {
         self.attrs.get(&ino).cloned()
@@ -103,7 +60,7 @@ impl DirCache {
     }
 
     pub fn clear(&mut self) {
-        *self = DirCache::default();
+        self.attrs.clear();
     }
 }
 
@@ -119,18 +76,6 @@ mod tests {
             nlink,
             ..Attr::default()
         }
-    }
-
-    #[test]
-    fn recent_writers_survive_eviction() {
-        let mut dirs = DirCache::default();
-        let dir = |n| attr(InodeNo(n), 2);
-        dirs.record_writer(1, &[dir(0)]);
-        for n in 1..3 * DIRS_MAX as u64 {
-            dirs.record_writer(1, &[dir(n)]);
-            assert!(dirs.overtakes_writer(2, &dir(n - 1)));
-        }
-        assert!(dirs.writers.len() <= DIRS_MAX);
     }
 
     #[test]
@@ -156,20 +101,5 @@ mod tests {
         dirs.update(&rmdir, vec![attr(InodeNo(9), 2)], 8);
         assert_eq!(dirs.get(DIR), None, "it may be the removed one");
         assert!(dirs.get(InodeNo(9)).is_some());
-    }
-
-    #[test]
-    fn getattr_overtakes_the_writer() {
-        let [old, new] = [1, 2].map(|data_version| Attr {
-            data_version,
-            ..attr(DIR, 2)
-        });
-        let mut dirs = DirCache::default();
-        for (first, overtakes) in [(7, false), (8, true), (7, true), (7, false)] {
-            dirs.record_writer(7, std::slice::from_ref(&new));
-            assert!(!dirs.overtakes_writer(first, &old));
-            assert_eq!(dirs.overtakes_writer(first, &new), overtakes);
-            assert!(!dirs.overtakes_writer(first, &new), "once is enough");
-        }
     }
 }

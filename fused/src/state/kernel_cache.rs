@@ -31,7 +31,8 @@
 //! The kernel accepted that reply if the request was sent after the last invalidation.  That is
 //! certain if the thread's previous request was answered after the invalidation.
 
-use common::fs::InodeNo;
+use super::attr_readers::AttrReaders;
+use common::fs::{Attr, InodeNo};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -63,6 +64,8 @@ pub struct KernelCache {
     /// That mutation created the inode.
     is_new: bool,
     size_checks: Option<Box<SizeChecks>>,
+    /// None until the kernel asks for the attributes again after instantiating the inode.
+    readers: Option<Box<AttrReaders>>,
     /// A lower bound on the kernel's file size.
     pub min_size: u64,
     /// The index and the size of raftd's last report of the end of the file.
@@ -101,10 +104,30 @@ impl KernelCache {
 
     /// Records that attributes are sent to the kernel, and returns whether they may get a TTL.
     /// After `stale` ones, none do until the kernel has certainly accepted current attributes.
+    /// attr_readers.rs withholds the TTL in further cases.
     pub fn send_attrs(&mut self, stale: bool) -> bool {
         self.uncacheable |= stale;
-        self.has_attrs |= !self.uncacheable;
-        !self.uncacheable
+        let readers = self.readers.as_mut();
+        let is_withheld = readers.is_some_and(|readers| readers.take_zero_ttl(Instant::now()));
+        let has_ttl = !self.uncacheable && !is_withheld;
+        self.has_attrs |= has_ttl;
+        has_ttl
+    }
+
+    pub fn readers(&mut self) -> &mut AttrReaders {
+        self.readers.get_or_insert_default()
+    }
+
+    /// Whether the kernel's attributes must be invalidated before thread `pid` is shown `attr`.
+    pub fn must_invalidate(&self, pid: u32, attr: &Attr) -> bool {
+        let readers = self.readers.as_ref();
+        readers.is_some_and(|readers| readers.must_invalidate(pid, attr))
+    }
+
+    fn note_invalidation(&mut self) {
+        if let Some(readers) = &mut self.readers {
+            readers.note_invalidation();
+        }
     }
 
     /// Records that the kernel's page cache may hold the file's data up to offset `end`.
@@ -120,6 +143,8 @@ impl KernelCache {
     pub fn remote_change(&mut self, data: Option<u64>) -> bool {
         self.uncacheable = true;
         self.generation += 1;
+        // The caller invalidates.  A GETATTR must not do so again, or Linux would discard its size.
+        self.note_invalidation();
         self.has_attrs || data.is_some_and(|from| self.has_pages(from))
     }
 
@@ -131,6 +156,7 @@ impl KernelCache {
     /// from offset `data` if that is set.  Linux may then discard attribute replies in flight.
     pub fn begin_notify(&mut self, data: Option<u64>) {
         self.has_attrs = false;
+        self.note_invalidation();
         self.generation += 1;
         self.notified = None;
         if let Some(from) = data {

@@ -15,6 +15,7 @@
 //! The bookkeeping of a mount.  Nothing here talks to the kernel or to raftd; the only I/O is on
 //! backing files and on the socket to the lookup process.
 
+pub mod attr_readers;
 pub mod backing;
 pub mod changes;
 pub mod dir_cache;
