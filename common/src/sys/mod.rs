@@ -29,6 +29,7 @@
 
 pub mod bind;
 pub mod daemon;
+pub mod dir;
 pub mod fault;
 pub mod file;
 pub mod fskind;
