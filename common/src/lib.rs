@@ -25,6 +25,7 @@
 //! | `hook`                | the configuration of hooks; messages of the hook processes  |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
 //! | `transaction`         | conditions and changes that are committed together          |
+//! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
 //! | `checksum`            | checksums of file data blocks                               |
 //! | `histogram`           | latency histograms, and the classes of requests             |
 //! | `proc`                | starting and reaping children, dropping privileges          |
@@ -63,6 +64,7 @@ pub mod lock;
 pub mod log;
 pub mod msg;
 pub mod proc;
+pub mod snapshot;
 #[allow(unsafe_code)]
 pub mod sys;
 pub mod text;

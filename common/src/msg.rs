@@ -37,6 +37,7 @@ use crate::histogram::Latencies;
 use crate::hook::HookRule;
 use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
+use crate::snapshot::{OpenSnapshot, OpenedSnapshot};
 use crate::transaction::{Abort, Transaction, TreePath};
 use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
@@ -406,6 +407,26 @@ pub enum FsOp {
     },
     /// For dfsctl only.  Answered with Done or Aborted.
     Transaction(Transaction),
+    /// For dfsctl only: pins a snapshot until the connection closes.  Answered with Snapshot.
+    OpenSnapshot(OpenSnapshot),
+    /// For dfsctl only: lists a directory of a snapshot.  Answered with Data, a `TreePage`.
+    ListTree {
+        dir: InodeNo,
+        /// Empty, or the `next` of the previous page.
+        after: Vec<u8>,
+        /// Include the data of small files.
+        with_data: bool,
+    },
+    /// For dfsctl only.  Answered with Data, a `TreeQuota` for each quota in the snapshot.
+    SnapshotQuotas {
+        root: InodeNo,
+    },
+    /// For dfsctl only.  A limit of 0 means none.
+    SetQuota {
+        ino: InodeNo,
+        bytes: u64,
+        inodes: u64,
+    },
 }
 
 impl FsOp {
@@ -427,6 +448,8 @@ impl FsOp {
                 | FsOp::Listxattr { .. }
                 | FsOp::Seek { .. }
                 | FsOp::LastByte { .. }
+                | FsOp::ListTree { .. }
+                | FsOp::SnapshotQuotas { .. }
         )
     }
 }
@@ -524,6 +547,8 @@ pub enum FsRep {
     Speculative,
     /// The transaction has changed nothing.
     Aborted(Abort),
+    /// Answers OpenSnapshot.
+    Snapshot(Box<OpenedSnapshot>),
 }
 
 message!(ParentToRaftd, 1, {

@@ -23,6 +23,7 @@ use super::extent::{self, Allocation, Freed};
 use super::inode::{self, Contents, Inode};
 use super::op::WriteAt;
 use super::payload::Payload;
+use super::snapshot::Overwrite;
 use crate::meta::{MetaError, MetaResult};
 use common::fs::{
     FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX, S_IFDIR, S_IFREG,
@@ -72,7 +73,7 @@ impl Execution<'_, '_> {
                 self.drop_capability(ino, &mut inode)?;
             }
             inode.touch(self.time);
-            inode::put(self.tx, ino, &inode)?;
+            self.put_inode(ino, &inode)?;
             self.inode_changed(ino, Some(offset));
         }
         let attr = inode.attr(ino);
@@ -91,7 +92,9 @@ impl Execution<'_, '_> {
         let plan = self.plan(ino, inode, offset..end)?;
         let blocks = end.div_ceil(BLOCK) - offset / BLOCK;
         let limits = self.admit_write(blocks, offset < inode.size() && plan.blocks < blocks)?;
+        let copies = self.plan_copies(ino, inode, Overwrite::Write(offset..end), plan.blocks)?;
         self.allocate(ino, inode, &plan)?;
+        self.make_copies(copies)?;
         self.count_write(&limits)?;
         if let Contents::Backing { size, .. } = &mut inode.contents {
             *size = end.max(*size);
@@ -148,7 +151,9 @@ impl Execution<'_, '_> {
     /// Truncates or extends a file that has, or now needs, a backing file.  Growth adds a hole.
     fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> OpResult<()> {
         let plan = self.plan(ino, inode, 0..0)?;
+        let copies = self.plan_copies(ino, inode, Overwrite::Clear(new..inode.size()), 0)?;
         self.allocate(ino, inode, &plan)?;
+        self.make_copies(copies)?;
         if let Contents::Backing { size, blocks } = &mut inode.contents {
             if new < *size {
                 let freed = self.free_beyond(ino, new)?;

@@ -23,14 +23,14 @@ use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use serde::{Deserialize, Serialize};
 
 /// The cookies of `.` and `..`, which have no records.
-const DOT: Cookie = Cookie(1);
-const DOTDOT: Cookie = Cookie(2);
+pub(super) const DOT: Cookie = Cookie(1);
+pub(super) const DOTDOT: Cookie = Cookie(2);
 pub(super) const FIRST_COOKIE: Cookie = Cookie(3);
 
 /// Minimum bytes that an entry, without its name, and its attributes take in the kernel's readdir
 /// buffer.  A reply sized by them can fill that buffer, and is smaller on the wire.
-const DIRENT_COST: usize = 24;
-const ATTR_COST: usize = 128;
+pub(super) const DIRENT_COST: usize = 24;
+pub(super) const ATTR_COST: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameRecord {

@@ -183,6 +183,17 @@ impl Execution<'_, '_> {
             Op::SetQuota { ino, bytes, inodes } => self.set_quota(*ino, *bytes, *inodes),
             Op::DropQuota { ino } => self.drop_quota(*ino),
             Op::ScanQuota { tree, max } => done(self.scan_quota(*tree, *max)),
+            Op::TakeSnapshot { name, kind, pin } => {
+                let pin = pin.map(|client| proposer.map(|session| (session, client)));
+                done(self.take_snapshot(name, *kind, pin.transpose()?))
+            }
+            Op::DropSnapshot { id } => done(self.drop_snapshot(*id)),
+            Op::PinSnapshot { id, client, pin } => {
+                done(self.pin_snapshot(*id, (proposer?, *client), *pin))
+            }
+            Op::SetSchedule(schedule) => done(self.set_schedule(*schedule)),
+            Op::PurgeSnapshot => done(self.purge_snapshot()),
+            Op::CopyExtents { ino, start, end } => done(self.copy_extents(*ino, *start..*end)),
             Op::Trim => done(self.trim()),
             Op::EvictSession { session: dead } => done(self.evict(*dead)),
             Op::ReapOrphans { max } => done(self.reap(*max)),

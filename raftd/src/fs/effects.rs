@@ -71,8 +71,8 @@ pub enum Verdict {
     DelegationLost,
 }
 
-/// A change to a backing file, to be made in order right after the metadata change.  Each is
-/// idempotent, so that it can be replayed after a crash.
+/// A change to a backing file, to be made in order right after the metadata change.  Each but
+/// `Copy` is idempotent, so that it can be replayed after a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataOp {
     /// Create the backing file with the formerly inline contents.
@@ -93,6 +93,14 @@ pub enum DataOp {
         /// Blocks of the entire file, including this range.
         blocks: u64,
     },
+    /// Create the backing file of the hidden inode `ino` from `len` bytes of `from`, which the
+    /// following operations change.  Unlike the rest, this must not be repeated in a replay.
+    Copy {
+        ino: InodeNo,
+        from: InodeNo,
+        offset: u64,
+        len: u64,
+    },
 }
 
 impl DataOp {
@@ -103,6 +111,7 @@ impl DataOp {
             | DataOp::Truncate { ino, .. }
             | DataOp::Remove { ino }
             | DataOp::Zero { ino, .. }
+            | DataOp::Copy { ino, .. }
             | DataOp::Reserve { ino, .. } => *ino,
         }
     }
@@ -156,6 +165,12 @@ pub enum Change {
     LocksLost {
         session: SessionId,
         locks: Vec<(InodeNo, u64, u64)>,
+    },
+    /// A snapshot was taken or dropped.
+    Snapshot {
+        id: u64,
+        name: String,
+        is_dropped: bool,
     },
 }
 

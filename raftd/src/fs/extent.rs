@@ -31,18 +31,18 @@ pub const EXTENT_BYTES: u64 = EXTENT_BLOCKS * BLOCK;
 pub struct Bitmap([u64; 4]);
 
 impl Bitmap {
-    fn decode(value: &[u8]) -> MetaResult<Bitmap> {
+    pub(super) fn decode(value: &[u8]) -> MetaResult<Bitmap> {
         let (&[a, b, c, d], []) = value.as_chunks() else {
             return Err(MetaError::Corrupt("extent"));
         };
         Ok(Bitmap([a, b, c, d].map(u64::from_be_bytes)))
     }
 
-    fn encode(self) -> Vec<u8> {
+    pub(super) fn encode(self) -> Vec<u8> {
         self.0.iter().flat_map(|w| w.to_be_bytes()).collect()
     }
 
-    fn count(self) -> u64 {
+    pub(super) fn count(self) -> u64 {
         self.0.iter().map(|w| u64::from(w.count_ones())).sum()
     }
 
@@ -66,6 +66,11 @@ impl Bitmap {
             let below = |n: u64| if n == 64 { u64::MAX } else { (1 << n) - 1 };
             below(to) & !below(from)
         }))
+    }
+
+    /// Only the blocks that hold the first `len` bytes of the extent.
+    pub(super) fn first_bytes(self, len: u64) -> Bitmap {
+        self.without(Bitmap::from_range(len.div_ceil(BLOCK)..EXTENT_BLOCKS))
     }
 
     fn or(self, other: Bitmap) -> Bitmap {
@@ -137,14 +142,14 @@ impl Allocation {
 }
 
 /// The allocation bitmap of one extent (1 MiB) of a file; empty if it has no record.
-fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
+pub(super) fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
     let value = v.get(&key2(EXTENT, ino.0, extent))?;
     value.map_or(Ok(Bitmap::default()), Bitmap::decode)
 }
 
 /// Iterates over the extent records of a file, starting at extent number `from`.  The bitmaps are
 /// not decoded, so that a malformed one beyond the caller's range is no error.
-fn records<'v>(
+pub(super) fn records<'v>(
     v: &'v View<'_>,
     ino: InodeNo,
     from: u64,
@@ -235,24 +240,24 @@ pub enum SearchResult {
 
 /// Finds the first allocated block at or after block `from`, in at most `max` extent records.
 pub fn find_data(v: &View<'_>, ino: InodeNo, from: u64, max: usize) -> MetaResult<SearchResult> {
-    search(v, ino, from, max, false)
+    search(records(v, ino, from / EXTENT_BLOCKS)?, from, max, false)
 }
 
 /// Finds the first unallocated block at or after block `from`, in at most `max` extent records.
 pub fn find_hole(v: &View<'_>, ino: InodeNo, from: u64, max: usize) -> MetaResult<SearchResult> {
-    search(v, ino, from, max, true)
+    search(records(v, ino, from / EXTENT_BLOCKS)?, from, max, true)
 }
 
-/// Does `find_hole` if `wants_hole`, or else `find_data`.  An extent without a record is a hole.
-fn search(
-    v: &View<'_>,
-    ino: InodeNo,
+/// Does `find_hole` if `wants_hole`, or else `find_data`, in these extent numbers and bitmaps.  An
+/// extent without a record is a hole.
+pub(super) fn search<'v>(
+    records: impl Iterator<Item = MetaResult<(u64, &'v [u8])>>,
     from: u64,
     max: usize,
     wants_hole: bool,
 ) -> MetaResult<SearchResult> {
     let mut next = from;
-    for (n, item) in records(v, ino, from / EXTENT_BLOCKS)?.enumerate() {
+    for (n, item) in records.enumerate() {
         if n == max {
             return Ok(SearchResult::Paused(next));
         }

@@ -23,6 +23,7 @@ use super::error::OpResult;
 use super::execution::Execution;
 use super::extent::{self, EXTENT_BYTES};
 use super::inode::{self, Contents, Inode};
+use super::snapshot::Overwrite;
 use super::trim;
 use crate::meta::MetaError;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
@@ -95,7 +96,7 @@ impl Execution<'_, '_> {
             None => inode.ctime = self.time,
         }
         self.kill_priv(ino, &mut inode, what.kill_priv)?;
-        inode::put(self.tx, ino, &inode)?;
+        self.put_inode(ino, &inode)?;
         self.inode_changed(ino, changed);
         Ok(Reply::Attr(inode.attr(ino)))
     }
@@ -103,6 +104,8 @@ impl Execution<'_, '_> {
     /// Zeroes the range and frees the blocks that lie entirely within it.  A partial last block is
     /// freed too if the range reaches the end of the file.
     fn punch(&mut self, ino: InodeNo, inode: &mut Inode, bytes: &Range<u64>) -> OpResult<()> {
+        let copies = self.plan_copies(ino, inode, Overwrite::Clear(bytes.clone()), 0)?;
+        self.make_copies(copies)?;
         let Contents::Backing { size, blocks } = &mut inode.contents else {
             return Err(MetaError::Corrupt("inode").into());
         };
@@ -128,7 +131,13 @@ impl Execution<'_, '_> {
         new: u64,
     ) -> OpResult<()> {
         let plan = self.plan(ino, inode, bytes.clone())?;
+        let cleared = match how {
+            FallocateMode::Zero => bytes.clone(),
+            _ => 0..0,
+        };
+        let copies = self.plan_copies(ino, inode, Overwrite::Clear(cleared), plan.blocks)?;
         self.allocate(ino, inode, &plan)?;
+        self.make_copies(copies)?;
         if bytes.end > new {
             self.cancel_trim(ino)?;
         }

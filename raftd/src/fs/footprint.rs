@@ -25,8 +25,8 @@ use std::borrow::Cow;
 
 impl InodeSet {
     /// The inodes that `op` would change in the state `v`, or on which its result depends.  Quota
-    /// changes touch all inodes.  So does moving a directory: that changes the path of everything
-    /// beneath it, and a file does not record its directory.
+    /// changes and snapshots touch all inodes.  So does moving a directory: that changes the path
+    /// of everything beneath it, and a file does not record its directory.
     pub fn touched(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
         if let Op::Transaction(transaction) = op {
             return InodeSet::touched_by(v, transaction);
@@ -34,6 +34,7 @@ impl InodeSet {
         let named @ [source, target] = named(v, op)?;
         let needs_all = match op {
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } => true,
+            Op::TakeSnapshot { .. } => true,
             Op::Rename { how, .. } => {
                 let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
                 moved.iter().flatten().any(NameRecord::is_dir)

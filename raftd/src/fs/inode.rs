@@ -84,6 +84,20 @@ impl Inode {
         }
     }
 
+    /// An inode that only holds data for snapshots.
+    pub(super) fn hidden(size: u64, blocks: u64, data_version: u64) -> Inode {
+        let contents = Contents::Backing { size, blocks };
+        Inode {
+            nlink: 0,
+            data_version,
+            ..Inode::new(0, contents, Cred::default(), Time::default())
+        }
+    }
+
+    pub fn is_hidden(&self) -> bool {
+        self.mode == 0
+    }
+
     pub fn kind(&self) -> u32 {
         self.mode & S_IFMT
     }
@@ -183,7 +197,8 @@ pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> MetaResult<Vec<(InodeN
 
 /// Loads an inode that a client refers to by number; `Stale` if it no longer exists.
 pub fn load(v: &View<'_>, ino: InodeNo) -> OpResult<Inode> {
-    Ok(get(v, ino)?.ok_or(FsError::Stale)?)
+    let inode = get(v, ino)?.filter(|inode| !inode.is_hidden());
+    Ok(inode.ok_or(FsError::Stale)?)
 }
 
 /// Loads an inode that a directory entry refers to, so that its absence is corruption.
@@ -191,6 +206,7 @@ pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> MetaResult<Inode> {
     get(v, ino)?.ok_or(MetaError::Corrupt("dirent"))
 }
 
+/// Stores an inode.  A change that snapshots must not see needs `Execution::put_inode` instead.
 pub(super) fn put(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
     tx.save(&inode_key(ino), inode, "inode")
 }

@@ -45,6 +45,10 @@ impl InodeSet {
         self.0.iter().cloned().flatten().map(InodeNo)
     }
 
+    pub fn contains(&self, ino: InodeNo) -> bool {
+        self.0.iter().any(|range| range.contains(&ino.0))
+    }
+
     pub fn is_all(&self) -> bool {
         self.0 == [ALL]
     }

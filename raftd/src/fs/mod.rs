@@ -38,6 +38,7 @@
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
 //! | file data | `contents`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `quota`, `overwrite`, `recount` |
+//! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `lock` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `token`, `replace` |
@@ -77,6 +78,7 @@ pub mod replace;
 pub mod revoked;
 pub mod session;
 mod setattr;
+pub mod snapshot;
 pub mod superblock;
 pub mod token;
 pub mod transaction;

@@ -165,7 +165,7 @@ impl Execution<'_, '_> {
         self.sup.extra_records += inode.extra_records();
         self.sup.inline_blocks += blocks;
         self.charge(inode.tree, blocks as i64, 1)?;
-        inode::put(self.tx, ino, inode)?;
+        self.put_inode(ino, inode)?;
         Ok(ino)
     }
 
@@ -178,7 +178,7 @@ impl Execution<'_, '_> {
         lost: Option<InodeNo>,
     ) -> MetaResult<()> {
         dir.touch(self.time);
-        inode::put(self.tx, ino, dir)?;
+        self.put_inode(ino, dir)?;
         self.inode_changed(ino, None);
         self.entry_changed(ino, name, lost);
         Ok(())
@@ -204,7 +204,7 @@ impl Execution<'_, '_> {
         self.sup.extra_records += 1;
         inode.nlink += 1;
         inode.ctime = self.time;
-        inode::put(self.tx, ino, &inode)?;
+        self.put_inode(ino, &inode)?;
         self.inode_changed(ino, None);
         dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?;
         self.put_dir(parent, &mut dir, name, None)?;
@@ -225,7 +225,7 @@ impl Execution<'_, '_> {
         let inode = inode::linked(self.tx, entry.ino)?;
         check_sticky(check, &dir, &inode)?;
         check_removable(&inode, is_rmdir)?;
-        dirent::remove(self.tx, parent, &mut dir, name, &entry)?;
+        self.remove_entry(parent, &mut dir, name, &entry)?;
         if is_rmdir {
             drop_subdir_link(&mut dir);
         }
@@ -248,7 +248,7 @@ impl Execution<'_, '_> {
         if inode.nlink == 0 {
             return self.orphan(ino, &inode);
         }
-        inode::put(self.tx, ino, &inode)
+        self.put_inode(ino, &inode)
     }
 }
 

@@ -20,6 +20,7 @@ use super::payload::Payload;
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
 use common::lock::{LockKind, LockRange};
+use common::snapshot::{Schedule, SnapshotKind};
 use common::transaction::{Transaction, TreePath};
 use common::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
@@ -314,6 +315,33 @@ pub enum Op {
     RevokeToken {
         token: TokenHash,
     },
+    // The variants from here on need cluster version 16.
+    /// Takes a snapshot, whose ID is this entry's log index.  With `pin`, that client of the
+    /// session pins it.
+    TakeSnapshot {
+        name: String,
+        kind: SnapshotKind,
+        pin: Option<u64>,
+    },
+    DropSnapshot {
+        id: u64,
+    },
+    /// Sets or clears the pin of a client of the session.
+    PinSnapshot {
+        id: u64,
+        client: u64,
+        pin: bool,
+    },
+    /// Adds or changes the schedule with this period, or removes it if it keeps nothing.
+    SetSchedule(Schedule),
+    /// Frees more of what dropped snapshots have kept.
+    PurgeSnapshot,
+    /// Makes some of the copies that cutting off this byte range would need.
+    CopyExtents {
+        ino: InodeNo,
+        start: u64,
+        end: u64,
+    },
 }
 
 impl Op {
@@ -341,6 +369,7 @@ impl Op {
                 | Op::Batch { .. }
                 | Op::Stage { .. }
                 | Op::Transaction(_)
+                | Op::TakeSnapshot { .. }
         )
     }
 
@@ -357,6 +386,8 @@ impl Op {
                 | Op::ReleaseOrphans { .. }
                 | Op::ReapOrphans { .. }
                 | Op::Trim
+                | Op::PurgeSnapshot
+                | Op::CopyExtents { .. }
         )
     }
 
@@ -383,6 +414,8 @@ impl Op {
             // The caller examines the operations inside them.
             Op::Speculative { .. } | Op::Batch { .. } => vec![],
             Op::ReleaseOrphans { .. } | Op::ReapOrphans { .. } => vec![],
+            Op::TakeSnapshot { .. } | Op::DropSnapshot { .. } | Op::PinSnapshot { .. } => vec![],
+            Op::SetSchedule(_) | Op::PurgeSnapshot | Op::CopyExtents { .. } => vec![],
             // These name paths; see `footprint`.
             Op::Stage { .. } | Op::Transaction(_) => vec![],
             // Quotas and trimming change no attribute that a user relies on.

@@ -21,7 +21,7 @@
 use super::effects::{Change, DataOp};
 use super::execution::Execution;
 use super::extent::Freed;
-use super::inode::{self, Contents, Inode};
+use super::inode::{self, inode_key, Contents, Inode};
 use super::session;
 use crate::meta::schema::{key, ORPHAN, REAP};
 use crate::meta::{MetaError, MetaResult, View};
@@ -50,7 +50,7 @@ impl Execution<'_, '_> {
         if sessions.is_empty() {
             return self.free(ino, inode);
         }
-        inode::put(self.tx, ino, inode)?;
+        self.put_inode(ino, inode)?;
         self.set_holders(ino, &sessions)?;
         self.notify(Change::Orphan { ino });
         Ok(())
@@ -128,9 +128,17 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Deletes an inode with its data, attributes and locks, and releases its space.
+    /// Deletes an inode with its data, attributes and locks, and releases its space.  If a snapshot
+    /// needs its backing file, a hidden inode takes its place.
     fn free(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
+        self.preserve(ino, &inode_key(ino))?;
+        inode::delete(self.tx, ino)?;
         match inode.contents {
+            Contents::Backing { blocks, .. } if self.has_versions(ino)? => {
+                self.sup.used_blocks = self.decrement(self.sup.used_blocks, blocks);
+                self.charge(inode.tree, -(blocks as i64), 0)?;
+                self.hide(ino, inode)?;
+            }
             Contents::Backing { blocks, .. } => {
                 let freed = self.free_beyond(ino, 0)?;
                 // Release all blocks now, even if some extent records are left to `Op::Trim`.
@@ -149,7 +157,6 @@ impl Execution<'_, '_> {
         self.free_xattrs(ino, inode)?;
         self.charge(inode.tree, 0, -1)?;
         self.free_records(inode.extra_records());
-        inode::delete(self.tx, ino)?;
         self.free_locks(ino)?;
         self.set_holders(ino, &[])?;
         self.sup.used_inodes = self.decrement(self.sup.used_inodes, 1);

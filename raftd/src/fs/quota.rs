@@ -91,7 +91,8 @@ pub fn low_on_space(v: &View<'_>) -> MetaResult<HashSet<TreeNo>> {
 pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
     let sup = superblock::load(v)?;
     let (bytes_free, inodes_free) = sup.free().unwrap_or((UNKNOWN_BYTES, UNKNOWN_INODES));
-    let used = sup.charged_blocks().saturating_mul(BLOCK);
+    let charged = sup.charged_blocks().saturating_mul(BLOCK);
+    let used = charged.saturating_add(sup.snapshots.kept.size());
     let mut statfs = Statfs {
         bytes: used.saturating_add(bytes_free),
         bytes_free,

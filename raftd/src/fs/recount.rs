@@ -46,6 +46,9 @@ impl Execution<'_, '_> {
         let mut trees: BTreeMap<TreeNo, (u64, u64)> = BTreeMap::new();
         for item in self.tx.range(&[], &[INODE])? {
             let inode: Inode = decode(item?.1, "inode")?;
+            if inode.is_hidden() {
+                continue;
+            }
             let backing = match inode.contents {
                 Contents::Backing { blocks, .. } => blocks,
                 _ => 0,
@@ -65,6 +68,7 @@ impl Execution<'_, '_> {
         }
         self.sup = sup;
         self.correct_quotas(&trees)?;
+        self.recount_kept()?;
         self.tx.delete(MISCOUNTED)?;
         self.notify(Change::Recounted);
         Ok(())

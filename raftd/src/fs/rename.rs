@@ -113,10 +113,10 @@ impl Execution<'_, '_> {
 
         let (parent, new_parent, from) = (r.parent, r.new_parent, r.from);
         let (name, new_name) = (r.name, r.new_name);
-        dirent::remove(self.tx, parent, r.get_mut(parent)?, name, &from)?;
+        self.remove_entry(parent, r.get_mut(parent)?, name, &from)?;
         match r.to {
             // Reuse the target's cookie, so that a concurrent readdir sees the name exactly once.
-            Some(to) => dirent::set(self.tx, new_parent, new_name, to.cookie, from.ino, mode)?,
+            Some(to) => self.replace_entry(new_parent, new_name, &to, from.ino, mode)?,
             None => {
                 let new_dir = r.get_mut(new_parent)?;
                 dirent::insert(self.tx, new_parent, new_dir, new_name, from.ino, mode)?;
@@ -151,8 +151,8 @@ impl Execution<'_, '_> {
             }
         }
 
-        dirent::set(self.tx, parent, r.name, from.cookie, to.ino, new_mode)?;
-        dirent::set(self.tx, new_parent, r.new_name, to.cookie, from.ino, mode)?;
+        self.replace_entry(parent, r.name, &from, to.ino, new_mode)?;
+        self.replace_entry(new_parent, r.new_name, &to, from.ino, mode)?;
         if is_dir {
             r.move_dir(from.ino, parent, new_parent)?;
         }
@@ -183,7 +183,7 @@ impl Execution<'_, '_> {
         }
         for (ino, inode) in &mut r.inodes {
             inode.ctime = self.time;
-            inode::put(self.tx, *ino, inode)?;
+            self.put_inode(*ino, inode)?;
             self.inode_changed(*ino, None);
         }
         self.entry_changed(r.parent, r.name, Some(r.from.ino));

@@ -66,7 +66,7 @@ impl Execution<'_, '_> {
         inode.atime = set.atime.map_or(inode.atime, |t| self.at(t));
         inode.mtime = set.mtime.map_or(inode.mtime, |t| self.at(t));
         inode.ctime = self.time;
-        inode::put(self.tx, ino, &inode)?;
+        self.put_inode(ino, &inode)?;
         self.inode_changed(ino, data);
         if inode.uid != owner {
             self.notify(Change::Owner { ino });
@@ -83,8 +83,9 @@ impl Execution<'_, '_> {
                 continue;
             };
             let attr = inode.attr(*ino);
-            if inode.ctime == *ctime && self.time.sec >= atime_due(&attr) {
+            if inode.ctime == *ctime && !inode.is_hidden() && self.time.sec >= atime_due(&attr) {
                 inode.atime = self.time;
+                // Saves no version, or reading the tree would copy it.
                 inode::put(self.tx, *ino, &inode)?;
                 self.inode_changed(*ino, None);
             }

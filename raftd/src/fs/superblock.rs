@@ -22,7 +22,7 @@
 //! only for metadata, which is why `Capacity::inodes` is reported separately.
 
 use crate::meta::schema::SUPERBLOCK;
-use crate::meta::{MetaError, MetaResult, View, WriteView};
+use crate::meta::{decode, encode, MetaError, MetaResult, View, WriteView};
 use common::fs::{FsError, InodeNo, Statfs, BLOCK};
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ const LOW_RECORDS: u64 = 4096;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Superblock {
     pub next_ino: InodeNo,
-    /// Blocks of all backing files.
+    /// Blocks of the backing files of the live tree.
     pub used_blocks: u64,
     pub used_inodes: u64,
     /// Blocks that are charged to users but stored in the metadata: one for each inline file, and
@@ -54,6 +54,48 @@ pub struct Superblock {
     /// No live peer needs the log up to and including this index.
     pub compaction_index: u64,
     pub extents: u64,
+    /// Stored after the other fields, and only if it is not the default.  Without snapshots the
+    /// record is thus the same as in cluster version 15.
+    #[serde(skip)]
+    pub snapshots: SnapshotTotals,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotTotals {
+    /// The ID of the newest snapshot that is not dropped.
+    pub newest: Option<u64>,
+    pub last_slot: u16,
+    /// The number of copies of extents ever made.  Their inode numbers come from it.
+    pub copies: u64,
+    pub kept: Kept,
+}
+
+/// Space that only snapshots need.  It is charged to no quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kept {
+    /// The data blocks of hidden inodes, and the number of those inodes.
+    pub blocks: u64,
+    pub files: u64,
+    /// The size of the versions.
+    pub bytes: u64,
+}
+
+impl Kept {
+    /// The size in bytes, as users see it.
+    pub fn size(&self) -> u64 {
+        self.blocks.saturating_mul(BLOCK).saturating_add(self.bytes)
+    }
+
+    /// Upper estimate of the metadata, in records.  Database pages are at least half full.
+    pub fn records(&self) -> u64 {
+        self.files.saturating_add(self.bytes.div_ceil(BLOCK / 2))
+    }
+
+    pub(super) fn add(&mut self, more: Kept) {
+        self.blocks += more.blocks;
+        self.files += more.files;
+        self.bytes += more.bytes;
+    }
 }
 
 /// How much a disk can hold: bytes of data and metadata, and metadata records.
@@ -73,12 +115,18 @@ impl Superblock {
     pub fn records(&self) -> u64 {
         let extents = self.extents.div_ceil(EXTENTS_PER_RECORD);
         let inodes = self.used_inodes.saturating_add(self.extra_records);
-        inodes.saturating_add(extents)
+        let kept = self.snapshots.kept.records();
+        inodes.saturating_add(extents).saturating_add(kept)
     }
 
     /// Upper estimate of the disk blocks that data and metadata occupy.
     pub fn disk_blocks(&self) -> u64 {
-        self.used_blocks.saturating_add(self.records())
+        self.data_blocks().saturating_add(self.records())
+    }
+
+    /// Blocks of all backing files, including those that only snapshots need.
+    pub fn data_blocks(&self) -> u64 {
+        self.used_blocks.saturating_add(self.snapshots.kept.blocks)
     }
 
     /// The bytes and the records that are left of the capacity; None until a node has reported.
@@ -170,7 +218,15 @@ impl QuotaLimit {
 
 /// The superblock; None before `apply::init`.
 pub(super) fn find(v: &View<'_>) -> MetaResult<Option<Superblock>> {
-    v.load(&[SUPERBLOCK], "superblock")
+    let Some(value) = v.get(&[SUPERBLOCK])? else {
+        return Ok(None);
+    };
+    let decoded = postcard::take_from_bytes::<Superblock>(value);
+    let (mut sup, rest) = decoded.map_err(|_| MetaError::Corrupt("superblock"))?;
+    if !rest.is_empty() {
+        sup.snapshots = decode(rest, "superblock")?;
+    }
+    Ok(Some(sup))
 }
 
 pub fn load(v: &View<'_>) -> MetaResult<Superblock> {
@@ -178,7 +234,12 @@ pub fn load(v: &View<'_>) -> MetaResult<Superblock> {
 }
 
 pub(super) fn save(tx: &mut WriteView<'_>, sup: &Superblock) -> MetaResult<()> {
-    tx.save(&[SUPERBLOCK], sup, "superblock")
+    let mut value = encode(sup, "superblock")?;
+    if sup.snapshots != SnapshotTotals::default() {
+        value.extend(encode(&sup.snapshots, "superblock")?);
+    }
+    tx.put(&[SUPERBLOCK], value);
+    Ok(())
 }
 
 /// Whether the file system is close to its capacity or its global quota.

@@ -276,12 +276,12 @@ impl Execution<'_, '_> {
             }
         }
         inode.nlink = 1;
-        inode::put(self.tx, ino, &inode)?;
+        self.put_inode(ino, &inode)?;
         self.set_holders(ino, &[])?;
         match &old {
             Some((entry, old)) => {
                 check_removable(old, false)?;
-                dirent::set(self.tx, parent, name, entry.cookie, ino, inode.mode)?;
+                self.replace_entry(parent, name, entry, ino, inode.mode)?;
             }
             None => dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?,
         }

@@ -93,6 +93,10 @@ impl Execution<'_, '_> {
             // The blocks were already released when the inode was deleted.
             return self.release_blocks(TreeNo::NONE, &Freed { blocks: 0, ..freed });
         };
+        if inode.is_hidden() {
+            self.uncharge_hidden(ino, &inode)?;
+            return self.hide(ino, &inode);
+        }
         let freed = self.free_beyond(ino, inode.size())?;
         if let Contents::Backing { blocks, .. } = &mut inode.contents {
             *blocks = self.blocks_left(ino, *blocks, &freed)?;

@@ -35,7 +35,7 @@ use common::xattr::{
 
 const RWX: u32 = 0o777;
 
-fn xattr_key(ino: InodeNo, name: &[u8]) -> Vec<u8> {
+pub(super) fn xattr_key(ino: InodeNo, name: &[u8]) -> Vec<u8> {
     [&key(XATTR, ino.0)[..], name].concat()
 }
 
@@ -139,7 +139,7 @@ impl Execution<'_, '_> {
 
     fn finish_xattr_change(&mut self, ino: InodeNo, mut inode: Inode) -> OpResult<Reply> {
         inode.ctime = self.time;
-        inode::put(self.tx, ino, &inode)?;
+        self.put_inode(ino, &inode)?;
         self.inode_changed(ino, None);
         Ok(Reply::Attr(inode.attr(ino)))
     }
@@ -181,6 +181,9 @@ impl Execution<'_, '_> {
         self.free_records(before);
         self.charge(inode.tree, -(before as i64), 0)?;
         inode.xattrs = total;
+        if old.is_some() || value.is_some() {
+            self.preserve(ino, &key)?;
+        }
         match value {
             Some(value) => self.tx.put(&key, value),
             None if old.is_some() => self.tx.delete(&key)?,
@@ -238,6 +241,7 @@ impl Execution<'_, '_> {
         };
         let mut acl = stored(old)?;
         acl.chmod(inode.mode);
+        self.preserve(ino, &key)?;
         // The size is unchanged, so no counter needs updating.
         self.tx.put(&key, acl.encode());
         Ok(())
@@ -314,7 +318,11 @@ impl Execution<'_, '_> {
         if inode.xattrs == 0 {
             return Ok(());
         }
-        self.tx.delete_prefix(&key(XATTR, ino.0))?;
+        for name in names(self.tx, ino)? {
+            let key = xattr_key(ino, &name);
+            self.preserve(ino, &key)?;
+            self.tx.delete(&key)?;
+        }
         self.free_inline(inode.xattr_blocks());
         self.charge(inode.tree, -(inode.xattr_blocks() as i64), 0)
     }

@@ -41,7 +41,7 @@ pub const BLOCK_CHECKSUMS: &[u8] = b"!c";
 
 // Files and directories.
 
-/// The `Superblock`.
+/// The `Superblock`; then its `SnapshotTotals`, if a snapshot was ever taken.
 pub const SUPERBLOCK: u8 = b's';
 /// `ino:8`: an `Inode`.
 pub const INODE: u8 = b'i';
@@ -61,6 +61,20 @@ pub const REAP: &[u8] = b"g";
 /// Alone, a flag: incremental trimming is enabled.  With `ino:8`, a flag: the file has
 /// extents beyond its end, or was deleted and still has extents.
 pub const TRIM: u8 = b'z';
+
+// Snapshots.  `id` is the log index of a snapshot.
+
+/// `id:8`: a `Snapshot`.
+pub const SNAPSHOT: u8 = b'S';
+/// `key NUL id:8`: the record `key` before its first change after snapshot `id`; see
+/// `fs::snapshot::version`.
+pub const VERSION: u8 = b'B';
+/// `id:8 key`, a flag: that version exists.
+pub const VERSIONS_OF: u8 = b'U';
+/// `id:8`: a list of each `TreeQuota` at that snapshot, if there was any.
+pub const SNAPSHOT_QUOTAS: u8 = b'Q';
+/// A list of each `Schedule`.
+pub const SCHEDULES: &[u8] = b"T";
 
 // Space accounting.
 
@@ -166,6 +180,13 @@ pub fn describe(key: &[u8]) -> String {
         LOCKS => format!("inode {n}: locks"),
         ORPHAN => format!("inode {n}: removed"),
         QUOTA => format!("directory {n}: quota"),
+        SNAPSHOT | VERSIONS_OF | SNAPSHOT_QUOTAS => format!("snapshot at index {n}"),
+        VERSION => format!("snapshot: {}", describe_version(key)),
         tag => format!("record {} {n}", tag.escape_ascii()),
     }
+}
+
+/// Names the record of which `key` is a version.
+fn describe_version(key: &[u8]) -> String {
+    describe(key.get(1..key.len().saturating_sub(9)).unwrap_or_default())
 }

@@ -153,6 +153,9 @@ fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
         FsOp::Unlock { ino, .. } => ("unlock", ino),
         FsOp::TestLock { ino, .. } => ("testlock", ino),
         FsOp::Stage { .. } => ("put", InodeNo::ROOT),
+        FsOp::OpenSnapshot(_) | FsOp::SnapshotQuotas { .. } => ("snapshot", InodeNo::ROOT),
+        FsOp::ListTree { dir, .. } => ("readdir", dir),
+        FsOp::SetQuota { ino, .. } => ("quota", ino),
         FsOp::Transaction(_) => ("txn", InodeNo::ROOT),
         FsOp::Release { .. } | FsOp::Accessed { .. } => return None,
     })

@@ -172,7 +172,7 @@ impl Store {
             DataOp::Zero { ino, offset, len } => (*ino, *offset, offset.saturating_add(*len)),
             DataOp::Truncate { ino, size } => (*ino, *size, u64::MAX),
             DataOp::Spill { ino, .. } | DataOp::Remove { ino } => (*ino, 0, u64::MAX),
-            DataOp::Reserve { .. } => return None,
+            DataOp::Reserve { .. } | DataOp::Copy { .. } => return None,
         };
         if from == to {
             return None;
@@ -249,7 +249,7 @@ impl Store {
                 let deleted = self.meta.write().delete(&key(ino));
                 deleted.map_err(io::Error::other)?;
             }
-            DataOp::Reserve { .. } => return Ok(()),
+            DataOp::Reserve { .. } | DataOp::Copy { .. } => return Ok(()),
         }
         self.damage.touch(ino, from, to);
         for (block, marker) in edges.markers.into_iter().flatten() {

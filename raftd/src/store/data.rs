@@ -206,6 +206,7 @@ impl Data {
                 self.reserve(ino, offset, len, blocks)?;
             }
             DataOp::Remove { ino } => self.remove(ino),
+            DataOp::Copy { .. } => return Err(io::ErrorKind::Unsupported.into()),
         }
         Ok(0)
     }

@@ -358,7 +358,7 @@ impl Applier {
         let first = |op: &DataOp| match op {
             DataOp::Write { .. } | DataOp::Spill { .. } | DataOp::Zero { .. } => true,
             DataOp::Truncate { size, .. } => *size > old_size,
-            DataOp::Remove { .. } | DataOp::Reserve { .. } => false,
+            DataOp::Remove { .. } | DataOp::Reserve { .. } | DataOp::Copy { .. } => false,
         };
         let deferred = match before {
             Some(before) if effects.data.iter().any(first) => {

@@ -99,7 +99,7 @@ impl Salvage<'_> {
             DataOp::Write { offset, .. } => (*offset, Some(bytes.len() as u64)),
             DataOp::Zero { offset, len, .. } => (*offset, Some(*len)),
             DataOp::Truncate { size: new, .. } => (size.min(*new), None),
-            DataOp::Reserve { .. } => (0, Some(0)),
+            DataOp::Reserve { .. } | DataOp::Copy { .. } => (0, Some(0)),
         };
         // A file that was lost must not come back with holes in place of its data.
         if !self.may_write || !self.spilled.contains(&ino) && !self.data.exists(ino) {

@@ -1,0 +1,223 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Copying the extents of a backing file before they change, for the snapshots that still read them.
+//!
+//! A hole needs no copy.  It gets an empty version only when data is written into it, so truncating
+//! a huge sparse file stays cheap.
+
+use super::version;
+use super::{referenced, Snapshot};
+use crate::fs::execution::Execution;
+use crate::fs::extent::{self, Bitmap, EXTENT_BYTES};
+use crate::fs::inode::{self, inode_key, Contents, Inode};
+use crate::fs::{superblock, DataOp, OpResult};
+use crate::meta::schema::{key2, EXTENT};
+use crate::meta::{MetaResult, View};
+use common::fs::{FsError, InodeNo};
+use std::ops::Range;
+
+/// Set in the inode number of a copy.  Copies have their own counter, because holders of
+/// delegations predict the ordinary numbers.
+const COPY_BIT: u64 = 1 << 62;
+/// Most copies in one `Op::CopyExtents`.  Each takes two flushes.
+const STEP: usize = 8;
+
+pub fn is_copy(ino: InodeNo) -> bool {
+    ino.0 & COPY_BIT != 0
+}
+
+/// A change to a byte range of a file.
+pub(in crate::fs) enum Overwrite {
+    Write(Range<u64>),
+    /// Zeroes the range or cuts it off.
+    Clear(Range<u64>),
+}
+
+/// The versions of extents that an operation needs, computed before it changes anything.
+#[derive(Default)]
+pub(in crate::fs) struct Copies {
+    ino: InodeNo,
+    snapshot: u64,
+    extents: Vec<OldExtent>,
+}
+
+struct OldExtent {
+    number: u64,
+    /// The bytes that snapshots read, and their blocks.  Without blocks it is a hole.
+    len: u64,
+    bitmap: Bitmap,
+}
+
+/// The end of the first part of `bytes` that one `Op::CopyExtents` can handle, if clearing `bytes`
+/// needs more copies than that.
+pub fn next_to_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult<Option<u64>> {
+    let (Some(newest), Some(inode)) = (superblock::load(v)?.snapshots.newest, inode::get(v, ino)?)
+    else {
+        return Ok(None);
+    };
+    let newest = referenced(v, newest)?;
+    let copies = plan(v, &newest, (ino, &inode), Overwrite::Clear(bytes), STEP + 1)?;
+    Ok(copies.extents.get(STEP).map(|e| e.number * EXTENT_BYTES))
+}
+
+/// The largest size of the file in those snapshots up to `id` that have no older version of this
+/// extent.  It can exceed the size in snapshot `id`, if a hole was cut off in between.
+pub(super) fn visible_size(v: &View<'_>, ino: InodeNo, extent: u64, id: u64) -> MetaResult<u64> {
+    let older = version::last_before(v, &key2(EXTENT, ino.0, extent), id)?;
+    let mut size = 0;
+    for item in version::since(v, &inode_key(ino), older.map_or(0, |id| id + 1))? {
+        let (version_id, old) = item?;
+        size = size.max(version::backing_size(old)?);
+        if version_id >= id {
+            return Ok(size);
+        }
+    }
+    Ok(size.max(version::backing_size(v.get(&inode_key(ino))?)?))
+}
+
+/// Finds up to `max` extents that need a version before `change`.
+fn plan(
+    v: &View<'_>,
+    newest: &Snapshot,
+    (ino, inode): (InodeNo, &Inode),
+    change: Overwrite,
+    max: usize,
+) -> MetaResult<Copies> {
+    let mut copies = Copies {
+        ino,
+        snapshot: newest.id,
+        extents: Vec::new(),
+    };
+    let (Contents::Backing { size, .. }, false) = (&inode.contents, newest.unborn.contains(ino))
+    else {
+        return Ok(copies);
+    };
+    let examine = |number: u64, start: u64| -> MetaResult<Option<OldExtent>> {
+        let base = number * EXTENT_BYTES;
+        if version::first(v, &key2(EXTENT, ino.0, number), newest.id)?.is_some() {
+            return Ok(None);
+        }
+        let visible = visible_size(v, ino, number, newest.id)?;
+        if start.max(base) >= visible {
+            return Ok(None);
+        }
+        let len = visible.min(*size).saturating_sub(base).min(EXTENT_BYTES);
+        let bitmap = extent::bitmap(v, ino, number)?.first_bytes(len);
+        Ok(Some(OldExtent {
+            number,
+            len,
+            bitmap,
+        }))
+    };
+    match change {
+        Overwrite::Write(bytes) => {
+            for number in bytes.start / EXTENT_BYTES..bytes.end.div_ceil(EXTENT_BYTES) {
+                copies.extents.extend(examine(number, bytes.start)?);
+            }
+        }
+        Overwrite::Clear(bytes) if bytes.start < bytes.end.min(*size) => {
+            let end = bytes.end.min(*size).div_ceil(EXTENT_BYTES);
+            for record in extent::records(v, ino, bytes.start / EXTENT_BYTES)? {
+                let number = record?.0;
+                if number >= end || copies.extents.len() == max {
+                    break;
+                }
+                let old = examine(number, bytes.start)?;
+                copies.extents.extend(old.filter(|e| e.bitmap.count() > 0));
+            }
+        }
+        Overwrite::Clear(_) => {}
+    }
+    Ok(copies)
+}
+
+impl Execution<'_, '_> {
+    /// Plans the copies that `change` needs.  Fails unless there is space for them and for `more`
+    /// blocks.  A prediction always fails if it needs one: it could not be sure of the space.
+    pub(in crate::fs) fn plan_copies(
+        &self,
+        ino: InodeNo,
+        inode: &Inode,
+        change: Overwrite,
+        more: u64,
+    ) -> OpResult<Copies> {
+        self.plan_at_most((ino, inode), change, more, usize::MAX)
+    }
+
+    fn plan_at_most(
+        &self,
+        file: (InodeNo, &Inode),
+        change: Overwrite,
+        more: u64,
+        max: usize,
+    ) -> OpResult<Copies> {
+        let Some(newest) = self.sup.snapshots.newest else {
+            return Ok(Copies::default());
+        };
+        let copies = plan(self.tx, &referenced(self.tx, newest)?, file, change, max)?;
+        let sizes = copies.extents.iter().map(|extent| extent.bitmap.count());
+        let (files, blocks) = (sizes.clone().filter(|n| *n > 0).count() as u64, sizes.sum());
+        match (self.options.is_speculative, blocks) {
+            (true, 0u64) => return Ok(Copies::default()),
+            (true, _) => return Err(FsError::NoSpace.into()),
+            (false, 0) => return Ok(copies),
+            (false, _) => {}
+        }
+        self.sup.check_blocks(blocks + files + more)?;
+        self.sup.check_records(files)?;
+        Ok(copies)
+    }
+
+    /// Saves the planned versions, and queues their copies before all other changes to the file.
+    pub(in crate::fs) fn make_copies(&mut self, copies: Copies) -> MetaResult<()> {
+        let mut ops = Vec::new();
+        for old in copies.extents {
+            let record = key2(EXTENT, copies.ino.0, old.number);
+            if old.bitmap.count() == 0 {
+                self.add_version(&record, copies.snapshot, None)?;
+                continue;
+            }
+            let ino = InodeNo(COPY_BIT | self.sup.snapshots.copies);
+            self.sup.snapshots.copies += 1;
+            self.sup.extents += 1;
+            inode::put(self.tx, ino, &Inode::hidden(old.len, old.bitmap.count(), 1))?;
+            self.tx.put(&key2(EXTENT, ino.0, 0), old.bitmap.encode());
+            self.add_version(&record, copies.snapshot, Some(&ino.0.to_be_bytes()))?;
+            ops.push(DataOp::Copy {
+                ino,
+                from: copies.ino,
+                offset: old.number * EXTENT_BYTES,
+                len: old.len,
+            });
+        }
+        self.effects.data.splice(0..0, ops);
+        Ok(())
+    }
+
+    pub(in crate::fs) fn copy_extents(&mut self, ino: InodeNo, bytes: Range<u64>) -> OpResult<()> {
+        let inode = inode::load(self.tx, ino)?;
+        let copies = self.plan_at_most((ino, &inode), Overwrite::Clear(bytes), 0, STEP)?;
+        Ok(self.make_copies(copies)?)
+    }
+
+    /// Deletes a copy whose version is gone.
+    pub(super) fn delete_copy(&mut self, ino: InodeNo) -> MetaResult<()> {
+        inode::delete(self.tx, ino)?;
+        self.tx.delete(&key2(EXTENT, ino.0, 0))?;
+        self.sup.extents = self.decrement(self.sup.extents, 1);
+        self.effects.data.push(DataOp::Remove { ino });
+        Ok(())
+    }
+}

@@ -1,0 +1,151 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The space that snapshots keep: charging it to them, and hiding deleted files.
+
+use super::version::{self, Old};
+use super::{is_copy, list, put, referenced};
+use crate::fs::execution::Execution;
+use crate::fs::inode::{self, inode_key, Inode};
+use crate::fs::superblock::Kept;
+use crate::fs::DataOp;
+use crate::meta::schema::{EXTENT, INODE, VERSION};
+use crate::meta::{decode, number, MetaError, MetaResult, View};
+use common::fs::{InodeNo, BLOCK};
+use std::collections::BTreeMap;
+
+/// The database's overhead for the two records of a version, in bytes.
+const OVERHEAD: usize = 64;
+
+/// The space of a version and, for an extent, of its copy.
+fn version_cost(v: &View<'_>, record: &[u8], old: Old<'_>) -> MetaResult<Kept> {
+    let copy = version::copy_of(old.filter(|_| record.first() == Some(&EXTENT)))?;
+    let mut cost = match copy {
+        Some(ino) => hidden_cost(&inode::get(v, ino)?.ok_or(MetaError::Corrupt("version"))?),
+        None => Kept::default(),
+    };
+    cost.bytes = (2 * record.len() + old.map_or(0, <[u8]>::len) + OVERHEAD) as u64;
+    Ok(cost)
+}
+
+fn hidden_cost(inode: &Inode) -> Kept {
+    Kept {
+        blocks: inode.contents_blocks(),
+        files: 1,
+        bytes: 0,
+    }
+}
+
+/// The snapshot that is charged for a deleted file.
+fn owner(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
+    let last = version::last_before(v, &inode_key(ino), u64::MAX)?;
+    last.ok_or(MetaError::Corrupt("hidden inode"))
+}
+
+impl Execution<'_, '_> {
+    pub(super) fn add_version(&mut self, record: &[u8], id: u64, old: Old<'_>) -> MetaResult<()> {
+        version::put(self.tx, record, id, old);
+        self.charge_kept(id, version_cost(self.tx, record, old)?)
+    }
+
+    pub(super) fn remove_version(&mut self, record: &[u8], id: u64, old: Old) -> MetaResult<()> {
+        version::delete(self.tx, record, id)?;
+        self.uncharge_kept(id, version_cost(self.tx, record, old)?)
+    }
+
+    /// Whether a snapshot may have the inode, which has just been deleted.
+    pub(in crate::fs) fn has_versions(&self, ino: InodeNo) -> MetaResult<bool> {
+        let has_snapshots = self.sup.snapshots.newest.is_some();
+        Ok(has_snapshots && version::first(self.tx, &inode_key(ino), 0)?.is_some())
+    }
+
+    /// Keeps as much of a deleted file as the versions of its inode need, and charges that.  The
+    /// blocks of `inode` must not be charged to anything.
+    pub(in crate::fs) fn hide(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
+        let mut needed = 0;
+        for item in version::since(self.tx, &inode_key(ino), 0)? {
+            needed = version::backing_size(item?.1)?.max(needed);
+        }
+        let size = inode.size().min(needed.next_multiple_of(BLOCK));
+        let freed = self.free_beyond(ino, size)?;
+        self.sup.extents = self.decrement(self.sup.extents, freed.extents);
+        if size == 0 {
+            self.effects.data.push(DataOp::Remove { ino });
+            return inode::delete(self.tx, ino);
+        }
+        let is_cut = size < inode.size();
+        if is_cut {
+            self.effects.data.push(DataOp::Truncate { ino, size });
+        }
+        let blocks = self.blocks_left(ino, inode.contents_blocks(), &freed)?;
+        let hidden = Inode::hidden(size, blocks, inode.data_version + u64::from(is_cut));
+        inode::put(self.tx, ino, &hidden)?;
+        self.charge_kept(owner(self.tx, ino)?, hidden_cost(&hidden))
+    }
+
+    /// Takes back the charge of `hide`, so that it can be called again.
+    pub(in crate::fs) fn uncharge_hidden(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
+        self.uncharge_kept(owner(self.tx, ino)?, hidden_cost(inode))
+    }
+
+    fn charge_kept(&mut self, id: u64, more: Kept) -> MetaResult<()> {
+        let mut snapshot = referenced(self.tx, id)?;
+        snapshot.kept.add(more);
+        self.sup.snapshots.kept.add(more);
+        put(self.tx, &snapshot)
+    }
+
+    fn uncharge_kept(&mut self, id: u64, less: Kept) -> MetaResult<()> {
+        let mut snapshot = referenced(self.tx, id)?;
+        snapshot.kept = self.subtract(snapshot.kept, less);
+        self.sup.snapshots.kept = self.subtract(self.sup.snapshots.kept, less);
+        put(self.tx, &snapshot)
+    }
+
+    fn subtract(&mut self, from: Kept, less: Kept) -> Kept {
+        Kept {
+            blocks: self.decrement(from.blocks, less.blocks),
+            files: self.decrement(from.files, less.files),
+            bytes: self.decrement(from.bytes, less.bytes),
+        }
+    }
+
+    /// Recomputes the kept space of each snapshot, and the total.
+    pub(in crate::fs) fn recount_kept(&mut self) -> MetaResult<()> {
+        let snapshots = list(self.tx)?;
+        let mut kept: BTreeMap<u64, Kept> = BTreeMap::new();
+        for item in self.tx.range(&[], &[VERSION])? {
+            let (record, id, old) = version::parse(item?)?;
+            let cost = version_cost(self.tx, record, old)?;
+            kept.entry(id).or_default().add(cost);
+        }
+        if !snapshots.is_empty() {
+            for item in self.tx.range(&[], &[INODE])? {
+                let (key, value) = item?;
+                let (ino, inode): (_, Inode) = (InodeNo(number(key, 1)?), decode(value, "inode")?);
+                if inode.is_hidden() && !is_copy(ino) {
+                    let id = owner(self.tx, ino)?;
+                    kept.entry(id).or_default().add(hidden_cost(&inode));
+                }
+            }
+        }
+        self.sup.snapshots.kept = Kept::default();
+        for mut snapshot in snapshots {
+            snapshot.kept = kept.remove(&snapshot.id).unwrap_or_default();
+            self.sup.snapshots.kept.add(snapshot.kept);
+            put(self.tx, &snapshot)?;
+        }
+        Ok(())
+    }
+}

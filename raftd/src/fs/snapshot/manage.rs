@@ -1,0 +1,137 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Taking, pinning and dropping snapshots, and setting their schedules.
+
+use super::{get, is_pinned, list, put, quotas, schedules, Pin, Snapshot};
+use crate::fs::execution::Execution;
+use crate::fs::superblock::Kept;
+use crate::fs::{delegation, session, Change, OpResult};
+use crate::meta::schema::{key, SCHEDULES, SNAPSHOT_QUOTAS};
+use common::fs::FsError;
+use common::snapshot::{
+    is_valid_name, Schedule, SnapshotKind, SCHEDULES_MAX, SLOT_MAX, SNAPSHOTS_MAX,
+};
+
+/// Most temporary snapshots.  They have their own limit, so that an export is always possible.
+const TEMPORARY_MAX: usize = 256;
+/// Most pins of one snapshot.
+const PINS_MAX: usize = 256;
+
+impl Execution<'_, '_> {
+    pub(in crate::fs) fn take_snapshot(
+        &mut self,
+        name: &str,
+        kind: SnapshotKind,
+        pin: Option<Pin>,
+    ) -> OpResult<()> {
+        if !is_valid_name(name) {
+            return Err(FsError::Invalid.into());
+        }
+        let all = list(self.tx)?;
+        let present = all.iter().filter(|s| !s.is_dropped);
+        if present.clone().any(|s| s.name == name) {
+            return Err(FsError::Exists.into());
+        }
+        let is_temporary = |kind| kind == SnapshotKind::Temporary;
+        let alike = present.filter(|s| is_temporary(s.kind) == is_temporary(kind));
+        let limit = match is_temporary(kind) {
+            true => TEMPORARY_MAX,
+            false => SNAPSHOTS_MAX,
+        };
+        // Slots are reused as late as possible, because a mount may still know the old inodes.
+        let last = self.sup.snapshots.last_slot;
+        let mut slots = (last + 1..=SLOT_MAX).chain(1..=last);
+        let slot = slots.find(|slot| all.iter().all(|s| s.slot != *slot));
+        let slot = slot.filter(|_| alike.count() < limit);
+        let snapshot = Snapshot {
+            id: self.index,
+            name: name.into(),
+            time: self.time,
+            slot: slot.ok_or(FsError::TooManyLinks)?,
+            kind,
+            pins: Vec::from_iter(pin),
+            is_dropped: false,
+            kept: Kept::default(),
+            unborn: delegation::unallocated(self.tx)?,
+        };
+        put(self.tx, &snapshot)?;
+        let quotas = quotas(self.tx, None)?;
+        if !quotas.is_empty() {
+            let key = key(SNAPSHOT_QUOTAS, snapshot.id);
+            self.tx.save(&key, &quotas, "snapshot quotas")?;
+        }
+        self.sup.snapshots.newest = Some(snapshot.id);
+        self.sup.snapshots.last_slot = snapshot.slot;
+        self.snapshot_changed(snapshot);
+        Ok(())
+    }
+
+    /// Makes a snapshot unreadable.  `purge_snapshot` frees its space afterwards.
+    pub(in crate::fs) fn drop_snapshot(&mut self, id: u64) -> OpResult<()> {
+        let mut snapshot = get(self.tx, id)?.ok_or(FsError::NotFound)?;
+        if is_pinned(self.tx, &snapshot)? {
+            return Err(FsError::Busy.into());
+        }
+        snapshot.is_dropped = true;
+        put(self.tx, &snapshot)?;
+        let newest = list(self.tx)?.into_iter().rfind(|s| !s.is_dropped);
+        self.sup.snapshots.newest = newest.map(|s| s.id);
+        self.snapshot_changed(snapshot);
+        Ok(())
+    }
+
+    pub(in crate::fs) fn pin_snapshot(&mut self, id: u64, pin: Pin, is_set: bool) -> OpResult<()> {
+        let mut snapshot = get(self.tx, id)?.ok_or(FsError::NotFound)?;
+        let live = session::holders(self.tx)?;
+        snapshot.pins.retain(|p| *p != pin && live.contains(&p.0));
+        snapshot.pins.extend(is_set.then_some(pin));
+        if snapshot.pins.len() > PINS_MAX {
+            return Err(FsError::Busy.into());
+        }
+        Ok(put(self.tx, &snapshot)?)
+    }
+
+    /// Fails with `NotFound` if there is no such schedule to remove, and with `TooManyLinks` if
+    /// there would be too many schedules, or they would keep too many snapshots.
+    pub(in crate::fs) fn set_schedule(&mut self, schedule: Schedule) -> OpResult<()> {
+        if schedule.period == 0 {
+            return Err(FsError::Invalid.into());
+        }
+        let mut all = schedules(self.tx)?;
+        let old = all.extract_if(.., |s| s.period == schedule.period).next();
+        match schedule.keep {
+            0 if old.is_none() => return Err(FsError::NotFound.into()),
+            0 => {}
+            _ => all.push(schedule),
+        }
+        let kept: u64 = all.iter().map(|s| u64::from(s.keep)).sum();
+        if all.len() > SCHEDULES_MAX || kept > SNAPSHOTS_MAX as u64 {
+            return Err(FsError::TooManyLinks.into());
+        }
+        all.sort_by_key(|s| s.period);
+        match all.is_empty() {
+            true => Ok(self.tx.delete(SCHEDULES)?),
+            false => Ok(self.tx.save(SCHEDULES, &all, "schedules")?),
+        }
+    }
+
+    fn snapshot_changed(&mut self, snapshot: Snapshot) {
+        self.notify(Change::Snapshot {
+            id: snapshot.id,
+            name: snapshot.name,
+            is_dropped: snapshot.is_dropped,
+        });
+    }
+}

@@ -1,0 +1,159 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Snapshots: read-only states of the whole tree, each taken by one log entry.
+//!
+//! Taking one copies nothing.  The first change of a record after the newest snapshot saves the old
+//! record as a *version*.  A snapshot reads the first version whose ID is at least its own, or else
+//! the live record.  So a read takes one more lookup, however many snapshots there are.
+//!
+//! | Change to a file that a snapshot has | What keeps the old data |
+//! | --- | --- |
+//! | any, to an inline file | the version of the inode |
+//! | append | nothing: the snapshot reads only up to its own size |
+//! | overwrite, truncate, punch | a *copy* of each extent, made once per snapshot |
+//! | delete | the backing file itself |
+//!
+//! Copies and deleted files are *hidden inodes*.  Resync, scrub and repair treat them like any file.
+//!
+//! Invariants:
+//!
+//! - The ID of each version is that of a `Snapshot` record, which is charged for it.
+//! - A copy has exactly one version that names it.  A deleted file stays hidden while a version of
+//!   its inode needs data, and is charged to the newest of those versions.
+//! - A snapshot protects every inode that existed when it was taken, even an orphan that it cannot
+//!   reach.  An older snapshot may have a name for that orphan, and read the same versions.
+//! - Later inodes and directory entries get no versions.  Their numbers and cookies show that they
+//!   are later, so files that come and go between two snapshots leave nothing.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `version` | keys and values of versions; reading records as of a snapshot |
+//! | `tree` | the files of one snapshot |
+//! | `manage` | take, drop, pin, schedules |
+//! | `preserve`, `copy` | saving versions of records; of extents |
+//! | `kept`, `purge` | hidden inodes and space accounting; freeing dropped snapshots |
+
+mod copy;
+mod kept;
+mod manage;
+mod preserve;
+mod purge;
+mod tree;
+mod version;
+
+pub(super) use copy::Overwrite;
+pub use copy::{is_copy, next_to_copy};
+pub use tree::{Location, Tree};
+
+use super::inode_set::InodeSet;
+use super::superblock::Kept;
+use super::{quota, session, superblock};
+use crate::meta::schema::{key, SCHEDULES, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF};
+use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
+use common::fs::{InodeNo, SessionId, Time};
+use common::snapshot::{Schedule, SnapshotKind, TreeQuota};
+use serde::{Deserialize, Serialize};
+
+/// The cluster version that has snapshots.
+pub const SINCE: u16 = 16;
+
+/// A session, and its client that reads the snapshot.
+pub type Pin = (SessionId, u64);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// The index of the log entry that took it.
+    pub id: u64,
+    pub name: String,
+    pub time: Time,
+    /// Distinguishes its inode numbers from those of other snapshots.
+    pub slot: u16,
+    pub kind: SnapshotKind,
+    /// Those of ended and evicted sessions do not count.
+    pub pins: Vec<Pin>,
+    /// It cannot be read any more, and `Op::PurgeSnapshot` is to free its space.
+    pub is_dropped: bool,
+    /// What was changed or removed between this snapshot and the next.
+    pub kept: Kept,
+    /// The inode numbers that were not assigned yet.
+    pub unborn: InodeSet,
+}
+
+/// All snapshots, oldest first, including those that are dropped but not yet purged.
+pub fn list(v: &View<'_>) -> MetaResult<Vec<Snapshot>> {
+    let all = v.range(&[], &[SNAPSHOT])?;
+    all.map(|item| decode(item?.1, "snapshot")).collect()
+}
+
+/// The snapshot with this ID, unless it is dropped.
+pub fn get(v: &View<'_>, id: u64) -> MetaResult<Option<Snapshot>> {
+    let found: Option<Snapshot> = v.load(&key(SNAPSHOT, id), "snapshot")?;
+    Ok(found.filter(|snapshot| !snapshot.is_dropped))
+}
+
+/// The snapshot with this name, unless it is dropped.
+pub fn find(v: &View<'_>, name: &[u8]) -> MetaResult<Option<Snapshot>> {
+    let is_it = |s: &Snapshot| !s.is_dropped && s.name.as_bytes() == name;
+    Ok(list(v)?.into_iter().find(is_it))
+}
+
+/// The schedules, by period.
+pub fn schedules(v: &View<'_>) -> MetaResult<Vec<Schedule>> {
+    Ok(v.load(SCHEDULES, "schedules")?.unwrap_or_default())
+}
+
+/// The quotas at snapshot `id`, or with None those of the live tree.
+pub fn quotas(v: &View<'_>, id: Option<u64>) -> MetaResult<Vec<TreeQuota>> {
+    if let Some(id) = id {
+        let saved = v.load(&key(SNAPSHOT_QUOTAS, id), "snapshot quotas")?;
+        return Ok(saved.unwrap_or_default());
+    }
+    let global = Some(superblock::load(v)?.limit).filter(|limit| *limit != Default::default());
+    let global = global.map(|limit| (InodeNo::ROOT, limit));
+    let trees = quota::list(v)?.into_iter().map(|q| (q.root, q.limit));
+    let all = global.into_iter().chain(trees);
+    let to_quota = |(dir, limit): (_, superblock::QuotaLimit)| TreeQuota {
+        dir,
+        bytes: limit.bytes,
+        inodes: limit.inodes,
+    };
+    Ok(all.map(to_quota).collect())
+}
+
+/// Whether a client of a live session has pinned the snapshot.
+pub fn is_pinned(v: &View<'_>, snapshot: &Snapshot) -> MetaResult<bool> {
+    let live = session::holders(v)?;
+    Ok(snapshot.pins.iter().any(|(s, _)| live.contains(s)))
+}
+
+/// Whether any file or directory has changed since snapshot `id`.  Access times do not count.
+pub fn has_changed_since(v: &View<'_>, id: u64) -> MetaResult<bool> {
+    let first = v.first_number(&key(VERSIONS_OF, id), &[VERSIONS_OF])?;
+    Ok(first.is_some())
+}
+
+pub fn is_purge_due(v: &View<'_>) -> MetaResult<bool> {
+    Ok(list(v)?.iter().any(|snapshot| snapshot.is_dropped))
+}
+
+/// Loads a snapshot that a version or the superblock refers to, so that its absence is corruption.
+fn referenced(v: &View<'_>, id: u64) -> MetaResult<Snapshot> {
+    let found = v.load(&key(SNAPSHOT, id), "snapshot")?;
+    found.ok_or(MetaError::Corrupt("snapshot"))
+}
+
+fn put(tx: &mut WriteView<'_>, snapshot: &Snapshot) -> MetaResult<()> {
+    tx.save(&key(SNAPSHOT, snapshot.id), snapshot, "snapshot")
+}

@@ -1,0 +1,111 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Freeing dropped snapshots in bounded steps, the oldest first.
+//!
+//! Each version passes to the previous snapshot if that one reads it, and is deleted otherwise.  No
+//! file data moves, and the work is proportional to what changed after the dropped snapshot.
+
+use super::copy::visible_size;
+use super::version::{self, Old};
+use super::{list, Snapshot, Tree};
+use crate::fs::dirent::NameRecord;
+use crate::fs::execution::Execution;
+use crate::fs::extent::EXTENT_BYTES;
+use crate::fs::inode;
+use crate::meta::schema::{
+    key, BY_COOKIE, BY_NAME, EXTENT, INODE, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF,
+};
+use crate::meta::{decode, number, MetaError, MetaResult, View};
+use common::fs::{Cookie, InodeNo};
+
+/// Most versions that one entry handles, which takes a few milliseconds.
+const STEP: usize = 128;
+
+/// Whether `snapshot` or an older one reads the version of `record` that has the ID `id`.
+fn is_read(
+    v: &View<'_>,
+    snapshot: &Snapshot,
+    (record, id, old): (&[u8], u64, Old<'_>),
+) -> MetaResult<bool> {
+    let ino = InodeNo(number(record, 1)?);
+    let first = version::first(v, record, snapshot.id)?;
+    if snapshot.unborn.contains(ino) || first.is_some_and(|(own, _)| own < id) {
+        return Ok(false);
+    }
+    let cookie = match record.first().copied().unwrap_or_default() {
+        BY_NAME => decode::<NameRecord>(old.unwrap_or_default(), "dirent")?.cookie,
+        BY_COOKIE => Cookie(number(record, 9)?),
+        EXTENT => {
+            let extent = number(record, 9)?;
+            return Ok(extent * EXTENT_BYTES < visible_size(v, ino, extent, snapshot.id)?);
+        }
+        _ => return Ok(true),
+    };
+    Ok(cookie < Tree::of(v, snapshot.clone()).next_cookie(ino)?)
+}
+
+impl Execution<'_, '_> {
+    pub(in crate::fs) fn purge_snapshot(&mut self) -> MetaResult<()> {
+        let all = list(self.tx)?;
+        let Some(id) = all.iter().find(|s| s.is_dropped).map(|s| s.id) else {
+            return Ok(());
+        };
+        let previous = all.iter().rfind(|s| s.id < id);
+        let prefix = key(VERSIONS_OF, id);
+        let keys = self.tx.range(&[], &prefix)?.take(STEP);
+        let keys = keys.map(|item| Ok(item?.0.get(prefix.len()..).unwrap_or_default().to_vec()));
+        let records: Vec<Vec<u8>> = keys.collect::<MetaResult<_>>()?;
+        for record in &records {
+            self.purge_version(record, id, previous)?;
+        }
+        if records.len() < STEP {
+            self.tx.delete(&key(SNAPSHOT, id))?;
+            self.tx.delete(&key(SNAPSHOT_QUOTAS, id))?;
+        }
+        Ok(())
+    }
+
+    fn purge_version(
+        &mut self,
+        record: &[u8],
+        id: u64,
+        previous: Option<&Snapshot>,
+    ) -> MetaResult<()> {
+        let old = match version::first(self.tx, record, id)? {
+            Some((found, old)) if found == id => old.map(<[u8]>::to_vec),
+            _ => return Err(MetaError::Corrupt("version")),
+        };
+        let (old, tag) = (old.as_deref(), record.first().copied());
+        let heir = match previous {
+            Some(it) if is_read(self.tx, it, (record, id, old))? => Some(it.id),
+            _ => None,
+        };
+        let ino = InodeNo(number(record, 1)?);
+        let hidden = match tag {
+            Some(INODE) => inode::get(self.tx, ino)?.filter(|inode| inode.is_hidden()),
+            _ => None,
+        };
+        if let Some(inode) = &hidden {
+            self.uncharge_hidden(ino, inode)?;
+        }
+        self.remove_version(record, id, old)?;
+        if let Some(heir) = heir {
+            self.add_version(record, heir, old)?;
+        } else if let Some(copy) = version::copy_of(old.filter(|_| tag == Some(EXTENT)))? {
+            self.delete_copy(copy)?;
+        }
+        hidden.map_or(Ok(()), |inode| self.hide(ino, &inode))
+    }
+}
