@@ -20,7 +20,7 @@ use super::session::{unexpected_reply, Answer, Session};
 use common::fs::{Attr, FsError, ReqId, IO_MAX};
 use common::msg::{FsOp, FsRep};
 use common::transaction::Version;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -83,8 +83,6 @@ struct Reads {
     offset: u64,
     /// In file order.
     requested: VecDeque<ReqId>,
-    /// Answers that have overtaken an earlier read, which waits for a repair.
-    early: HashMap<ReqId, Answer>,
 }
 
 impl Reads {
@@ -100,16 +98,10 @@ impl Reads {
         let Some(id) = self.requested.pop_front() else {
             return Ok(None);
         };
-        loop {
-            if let Some(answer) = self.early.remove(&id) {
-                return match answer.result {
-                    Some(Ok(FsRep::Data { .. })) => Ok(Some(answer)),
-                    Some(Err(e)) => Err(Failure::error(e)),
-                    _ => Err(unexpected_reply()),
-                };
-            }
-            let answer = session.receive()?;
-            self.early.insert(answer.id, answer);
+        let answer = session.wait(id)?;
+        match answer.reply()? {
+            FsRep::Data { .. } => Ok(Some(answer)),
+            _ => Err(unexpected_reply()),
         }
     }
 }

@@ -24,6 +24,7 @@ use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, BULK_BUF, FUSED_FRAME
 use common::sys::poll::{self, PollFlags};
 use common::sys::socket::{set_bufs, socketpair};
 use common::transaction::TreePath;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -40,6 +41,11 @@ pub struct Session {
     writer: ImsgWriter<FusedToRaftd>,
     mounts: Vec<CtlMount>,
     last_id: u64,
+    timeout: Duration,
+    /// Results that arrived while `wait` was waiting for another one.
+    early: HashMap<ReqId, Answer>,
+    /// Requests whose results are to be dropped when they arrive.
+    discarded: HashSet<ReqId>,
 }
 
 /// A message about one request.
@@ -55,6 +61,12 @@ impl Answer {
     pub fn data(&self) -> &[u8] {
         self.imsg.bulk()
     }
+
+    /// The reply, or the error of the request as a failure.
+    pub fn reply(&self) -> Outcome<&FsRep> {
+        let result = self.result.as_ref().ok_or_else(unexpected_reply)?;
+        result.as_ref().map_err(Failure::error)
+    }
 }
 
 pub fn unexpected_reply() -> Failure {
@@ -68,13 +80,29 @@ impl Session {
             set_bufs(end.as_fd(), BULK_BUF).map_err(|e| Failure::error(e).at("setsockopt"))?;
         }
         let mounts = attach(socket, theirs)?;
-        let (reader, writer) = Imsgbuf::new(ours, FUSED_FRAME_MAX).into_split();
         Ok(Session {
+            mounts,
+            ..Session::new(ours)
+        })
+    }
+
+    /// A session on a socket whose other end raftd already has.
+    pub fn new(socket: OwnedFd) -> Session {
+        let (reader, writer) = Imsgbuf::new(socket, FUSED_FRAME_MAX).into_split();
+        Session {
             reader,
             writer,
-            mounts,
+            mounts: Vec::new(),
             last_id: 0,
-        })
+            timeout: TIMEOUT,
+            early: HashMap::new(),
+            discarded: HashSet::new(),
+        }
+    }
+
+    /// Sets how long raftd may stay silent.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
     }
 
     /// Translates a path that leads through a mount point of dfsd.conf, and removes extra slashes.
@@ -91,22 +119,35 @@ impl Session {
 
     /// Sends a request with its bulk bytes, without waiting for the answer.
     pub fn send(&mut self, op: FsOp, bulk: Vec<u8>) -> Outcome<ReqId> {
+        let id = self.queue(op, bulk)?;
+        self.flush()?;
+        Ok(id)
+    }
+
+    /// Like `send`, but the request is written with others by the next `send`, `wait` or `receive`.
+    pub fn queue(&mut self, op: FsOp, bulk: Vec<u8>) -> Outcome<ReqId> {
         self.last_id += 1;
         let (id, cred) = (ReqId(self.last_id), Cred::default());
         let request = FusedToRaftd::Req { id, cred, op };
         let composed = self.writer.compose_owned(&request, 0, None, bulk);
         composed.map_err(Failure::error)?;
+        Ok(id)
+    }
+
+    fn flush(&mut self) -> Outcome {
         while !self.writer.write().map_err(write_error)? {
-            let ready = poll::wait(self.reader.as_fd(), PollFlags::POLLOUT, Some(TIMEOUT));
+            let ready = poll::wait(self.reader.as_fd(), PollFlags::POLLOUT, Some(self.timeout));
             if !ready.map_err(Failure::error)? {
                 return Err(Failure::error(NO_ANSWER));
             }
         }
-        Ok(id)
+        Ok(())
     }
 
+    /// The next message on the socket.  It is never one that `wait` has set aside.
     pub fn receive(&mut self) -> Outcome<Answer> {
-        let mut imsg = receive(&mut self.reader)?;
+        self.flush()?;
+        let mut imsg = receive(&mut self.reader, self.timeout)?;
         let (id, result) = match &mut imsg.msg {
             RaftdToFused::Accepted { id, .. } => (*id, None),
             RaftdToFused::Rep { id, result, .. } => {
@@ -117,15 +158,35 @@ impl Session {
         Ok(Answer { id, result, imsg })
     }
 
-    /// Sends a request and waits for its result.  Answers to earlier requests are dropped.
-    pub fn call(&mut self, op: FsOp) -> Outcome<Result<FsRep, FsError>> {
-        let id = self.send(op, Vec::new())?;
+    /// Waits for the result of a request.  The results of others are kept for their own `wait`.
+    pub fn wait(&mut self, id: ReqId) -> Outcome<Answer> {
+        self.flush()?;
+        if let Some(answer) = self.early.remove(&id) {
+            return Ok(answer);
+        }
         loop {
             let answer = self.receive()?;
-            if let Some(result) = answer.result.filter(|_| answer.id == id) {
-                return Ok(result);
+            if answer.result.is_none() || self.discarded.remove(&answer.id) {
+                continue;
             }
+            if answer.id == id {
+                return Ok(answer);
+            }
+            self.early.insert(answer.id, answer);
         }
+    }
+
+    /// Drops the result of a request for which `wait` will not be called.
+    pub fn discard(&mut self, id: ReqId) {
+        if self.early.remove(&id).is_none() {
+            self.discarded.insert(id);
+        }
+    }
+
+    /// Sends a request and waits for its result.
+    pub fn call(&mut self, op: FsOp) -> Outcome<Result<FsRep, FsError>> {
+        let id = self.queue(op, Vec::new())?;
+        self.wait(id)?.result.ok_or_else(unexpected_reply)
     }
 
     /// Resolves `path` after a read barrier, in one state of the file system.
@@ -167,7 +228,7 @@ fn attach(control: &Path, socket: OwnedFd) -> Outcome<Vec<CtlMount>> {
     connection.flush_blocking().map_err(write_error)?;
     let (mut reader, mut mounts) = (connection.into_split().0, Vec::new());
     loop {
-        match receive(&mut reader)?.msg {
+        match receive(&mut reader, TIMEOUT)?.msg {
             CtlRep::Mount(mount) => mounts.push(mount),
             CtlRep::End => return Ok(mounts),
             CtlRep::Error(text) => return Err(Failure::Error(text)),
@@ -177,13 +238,13 @@ fn attach(control: &Path, socket: OwnedFd) -> Outcome<Vec<CtlMount>> {
     }
 }
 
-fn receive<M: Message>(reader: &mut ImsgReader<M>) -> Outcome<Imsg<M>> {
+fn receive<M: Message>(reader: &mut ImsgReader<M>, timeout: Duration) -> Outcome<Imsg<M>> {
     loop {
         if let Some(imsg) = reader.get().map_err(Failure::error)? {
             return Ok(imsg);
         }
         if !reader
-            .wait_readable(Some(TIMEOUT))
+            .wait_readable(Some(timeout))
             .map_err(Failure::error)?
         {
             return Err(Failure::error(NO_ANSWER));
