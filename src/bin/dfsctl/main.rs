@@ -27,6 +27,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backup;
 mod client;
 mod files;
 mod health;

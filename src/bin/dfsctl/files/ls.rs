@@ -154,7 +154,7 @@ fn line(session: &mut Session, format: Format, name: &str, attr: &Attr) -> Outco
 }
 
 /// Writes a backslash as `\\`, and each byte of a control character or of invalid UTF-8 as `\xNN`.
-fn escape(name: &[u8]) -> String {
+pub fn escape(name: &[u8]) -> String {
     let hex = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
     let mut out = String::new();
     for chunk in name.utf8_chunks() {

@@ -26,10 +26,12 @@
 mod commit;
 mod get;
 mod ls;
-mod plan;
-mod report;
+pub mod plan;
+pub mod report;
 mod script;
-mod session;
+pub mod session;
+
+pub use ls::escape;
 
 use crate::client::restrict;
 use common::getopt::getopt;

@@ -32,7 +32,7 @@ pub enum Failure {
     Usage(&'static str),
     /// Nothing has changed.
     Error(String),
-    /// Nothing has changed, because a condition does not hold.
+    /// Nothing has changed, because a condition does not hold; or a copy has listed losses.
     Condition(String),
     /// The transaction may have been committed, or may be later.
     Unknown(String),

@@ -37,6 +37,8 @@ const NO_ANSWER: &str = "raftd does not answer";
 const CLOSED: &str = "connection closed by dfsd";
 
 pub struct Session {
+    /// Offline only: raftd has reported damage that belongs to no particular file.
+    pub has_losses: bool,
     reader: ImsgReader<RaftdToFused>,
     writer: ImsgWriter<FusedToRaftd>,
     mounts: Vec<CtlMount>,
@@ -90,6 +92,7 @@ impl Session {
     pub fn new(socket: OwnedFd) -> Session {
         let (reader, writer) = Imsgbuf::new(socket, FUSED_FRAME_MAX).into_split();
         Session {
+            has_losses: false,
             reader,
             writer,
             mounts: Vec::new(),

@@ -1,0 +1,523 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl export: writes a snapshot, or its difference from another one, as an archive.
+
+use super::archive::{Archive, Body};
+use super::diff::{self, Change, Pair, Step, Walk};
+use super::format::{self, Base, Begin, Fingerprint, BEGIN, BEGIN_MAX, LOST, REMOVED, S_IFSOCK};
+use super::reader::Reader;
+use super::tree::{self, Node, Tree};
+use super::{Target, EXPORT};
+use crate::client::restrict;
+use crate::files::escape;
+use crate::files::plan::UserPath;
+use crate::files::report::{Failure, Outcome, Progress};
+use crate::files::session::Session;
+use crate::output::show_progress;
+use common::getopt::getopt;
+use common::log_warnx;
+use common::transaction::TreePath;
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
+
+/// The walk runs ahead of the output by this many members, or this many bytes of memory.
+const QUEUE_MEMBERS: usize = 256;
+const QUEUE_BYTES: usize = 4 << 20;
+/// The size at which the list of losses is written out as a member, in bytes.
+const LOST_MAX: usize = 1 << 20;
+/// The longest run of zeros between two updates of the progress line, in bytes.
+const ZEROS_MAX: u64 = 1 << 20;
+
+#[derive(Default)]
+struct Options {
+    keeps_going: bool,
+    is_sparse: bool,
+    snapshot: Option<OsString>,
+    base: Option<OsString>,
+}
+
+/// The exported path in the snapshot, and in the base of an increment.
+struct Source {
+    new: Node,
+    old: Option<Node>,
+    /// The last component of the path, which names the only member if it is not a directory.
+    name: Vec<u8>,
+}
+
+/// What must be known about an increment before its first member is written.
+#[derive(Default)]
+struct Survey {
+    base: Fingerprint,
+    /// The size of the list of removed paths, in bytes.
+    removed_size: u64,
+    /// The inodes with several names, of which one is added or modified.
+    changed_links: HashSet<u64>,
+}
+
+/// A member that is yet to be written.
+struct Member {
+    name: Vec<u8>,
+    node: Node,
+    /// The earlier member of which this one is a hard link.
+    first: Option<Vec<u8>>,
+    reader: Option<Reader>,
+    /// The bytes of memory that it takes once its first reads are answered.
+    weight: usize,
+}
+
+struct Export<'a> {
+    session: &'a mut Session,
+    options: &'a Options,
+    source: &'a Source,
+    archive: Archive,
+    progress: Progress,
+    changed_links: HashSet<u64>,
+    /// For each inode with names still to come: its first member, and the number of those names.
+    links: HashMap<u64, (Box<[u8]>, u32)>,
+    /// The unchanged directories above the current entry that are not yet in the increment, each
+    /// with the length of its path.
+    parents: Vec<(usize, Node)>,
+    queue: VecDeque<Member>,
+    /// The sum of the weights in `queue`.
+    weight: usize,
+    /// The lines that are not yet in a `lost` member.
+    lost_lines: String,
+    lost_members: u64,
+    losses: u64,
+}
+
+pub fn main(words: &[OsString], target: &Target) -> Outcome {
+    let (options, path) = parse(words)?;
+    let stdout = io::stdout().as_fd().try_clone_to_owned();
+    let out = File::from(stdout.map_err(|e| Failure::error(e).at("stdout"))?);
+    if out.is_terminal() {
+        return Err(Failure::error(
+            "stdout: is a terminal: redirect the archive",
+        ));
+    }
+    let session = &mut target.attach()?;
+    restrict("stdio");
+    let top = session.tree_path(&path);
+    // The base comes first, so that a mistake in its name takes no snapshot.
+    let base = options.base.as_deref();
+    let base = base
+        .map(|name| Tree::open(session, Some(name)))
+        .transpose()?;
+    let tree = Tree::open(session, options.snapshot.as_deref())?;
+    let source = Source::find(session, &tree, base.as_ref(), &top)?;
+    let own_directory = source.own_directory(session)?;
+    let survey = source.survey(session)?;
+    let begin = Begin {
+        cluster: tree.cluster.clone(),
+        snapshot: tree.name.clone(),
+        index: tree.index,
+        path: top.0,
+        base: base.map(|base| Base {
+            snapshot: base.name,
+            fingerprint: survey.base,
+        }),
+        quotas: Vec::new(),
+    };
+    let mut export = Export {
+        session,
+        options: &options,
+        source: &source,
+        archive: Archive::new(out, own_directory, tree.time),
+        progress: Progress::new(&path, None),
+        changed_links: survey.changed_links,
+        links: HashMap::new(),
+        parents: Vec::new(),
+        queue: VecDeque::new(),
+        weight: 0,
+        lost_lines: String::new(),
+        lost_members: 0,
+        losses: 0,
+    };
+    if let Err(failure) = export.run(&tree, begin, survey.removed_size) {
+        // The members so far may still be of use.  The missing end member marks the failure.
+        let _ = export.archive.flush();
+        return Err(failure);
+    }
+    match export.losses {
+        0 => Ok(()),
+        count => Err(Failure::Condition(format!(
+            "archive is complete except for the losses listed: {count}"
+        ))),
+    }
+}
+
+fn parse(words: &[OsString]) -> Outcome<(Options, UserPath)> {
+    let args = getopt(words.to_vec(), "f:i:kS").ok_or(Failure::Usage(EXPORT))?;
+    let mut options = Options::default();
+    for (option, value) in args.options {
+        match option {
+            'f' if options.snapshot.is_none() => options.snapshot = Some(value),
+            'i' if options.base.is_none() => options.base = Some(value),
+            'k' => options.keeps_going = true,
+            'S' => options.is_sparse = true,
+            _ => return Err(Failure::Usage(EXPORT)),
+        }
+    }
+    match args.operands.as_slice() {
+        [] => Ok((options, UserPath::parse("/")?)),
+        [path] => Ok((options, UserPath::from_os(path)?)),
+        _ => Err(Failure::Usage(EXPORT)),
+    }
+}
+
+impl Source {
+    fn find(
+        session: &mut Session,
+        tree: &Tree,
+        base: Option<&Tree>,
+        path: &TreePath,
+    ) -> Outcome<Source> {
+        let new = tree.get(session, path)?;
+        let in_base = |base: &Tree| match base.find(session, path)? {
+            Some(old) if old.kind() == new.kind() => Ok(old),
+            _ => Err(Failure::error(format!(
+                "{}: not in snapshot {}, or of another type there: make a full export",
+                escape(&path.0),
+                base.name
+            ))),
+        };
+        let old = base.map(in_base).transpose()?;
+        let name = path.names().last().unwrap_or_default().into();
+        Ok(Source { new, old, name })
+    }
+
+    /// A name for the directory of dfsd's own members that the tree and its base do not use.
+    fn own_directory(&self, session: &mut Session) -> Outcome<String> {
+        let mut number = 0;
+        loop {
+            let name = format::own_directory_name(number);
+            let mut is_used = !self.new.attr.is_dir() && self.name == name.as_bytes();
+            let tops = self.old.iter().chain([&self.new]);
+            for top in tops.filter(|top| top.attr.is_dir()) {
+                // A damaged entry is not exported.  The walk reports it, or a failed session.
+                let found = tree::lookup(session, top.attr.ino, name.as_bytes());
+                is_used |= matches!(found, Ok(Some(_)));
+            }
+            if !is_used {
+                return Ok(name);
+            }
+            number += 1;
+        }
+    }
+
+    fn walk(&self, with_data: bool) -> Walk {
+        Walk::new(self.old.clone(), Some(self.new.clone()), with_data)
+    }
+
+    /// The path of the last step of `walk` within the archive.
+    fn path<'a>(&'a self, walk: &'a Walk) -> &'a [u8] {
+        match self.new.attr.is_dir() {
+            true => walk.path(),
+            false => &self.name,
+        }
+    }
+
+    /// Walks the trees of an increment.  An unreadable directory is an error even with -k, because
+    /// the fingerprint or the list of removed paths would be wrong.
+    fn survey(&self, session: &mut Session) -> Outcome<Survey> {
+        let (mut survey, mut walk) = (Survey::default(), self.walk(false));
+        if self.old.is_none() {
+            return Ok(survey);
+        }
+        // The number of removed directories that the walk is in.
+        let mut removed_depth = 0;
+        while let Some(step) = walk.next(session)? {
+            let pair = match step {
+                Step::Entry(pair) => pair,
+                Step::Leave(pair) => {
+                    removed_depth -= usize::from(pair.new.is_none());
+                    continue;
+                }
+                Step::Unreadable(failure) => return Err(failure),
+            };
+            let path = self.path(&walk);
+            if let Some(old) = &pair.old {
+                survey.base.add(path, &old.attr, &old.target, &old.xattrs);
+            }
+            if is_listed_as_removed(&pair) {
+                if removed_depth == 0 {
+                    survey.removed_size += removed_record(path).len() as u64;
+                }
+                removed_depth += usize::from(pair.is_dir());
+            }
+            let is_changed = |new: &&Node| has_links(new) && pair.change() != Change::Unchanged;
+            let changed = pair.new.as_ref().filter(is_changed);
+            survey.changed_links.extend(changed.map(Node::ino));
+        }
+        Ok(survey)
+    }
+}
+
+fn has_links(node: &Node) -> bool {
+    node.attr.nlink > 1 && !node.attr.is_dir()
+}
+
+fn is_listed_as_removed(pair: &Pair) -> bool {
+    pair.new.is_none() && pair.old.as_ref().is_some_and(|old| old.kind() != S_IFSOCK)
+}
+
+fn removed_record(path: &[u8]) -> Vec<u8> {
+    [b"./", path, b"\0"].concat()
+}
+
+fn member_name(path: &[u8], is_dir: bool) -> Vec<u8> {
+    let slash = if is_dir && !path.is_empty() { "/" } else { "" };
+    [b"./", path, slash.as_bytes()].concat()
+}
+
+fn warn(text: &str) {
+    show_progress("");
+    log_warnx!("dfsctl: {text}");
+}
+
+impl Export<'_> {
+    fn run(&mut self, tree: &Tree, mut begin: Begin, removed_size: u64) -> Outcome {
+        if self.session.has_losses {
+            self.record_loss("data directory is damaged: see the messages of the export");
+        }
+        let quotas = diff::quotas(self.session, tree, &self.source.new);
+        match quotas.map_err(|failure| failure.at("quotas")) {
+            Ok(quotas) => begin.quotas = quotas,
+            Err(Failure::Error(text)) if self.options.keeps_going => self.record_loss(&text),
+            Err(failure) => return Err(failure),
+        }
+        let begin = begin.encode();
+        if begin.len() > BEGIN_MAX {
+            return Err(Failure::error("too many quotas: export a smaller tree"));
+        }
+        self.archive.add_own(BEGIN, &begin)?;
+        if self.source.old.is_some() {
+            self.write_removed(removed_size)?;
+        }
+        let mut walk = self.source.walk(self.source.old.is_none());
+        while let Some(step) = walk.next(self.session)? {
+            self.select(&mut walk, step)?;
+            // Emptying half of the queue lets the reads of many files share one system call.
+            if self.queue.len() >= QUEUE_MEMBERS || self.weight >= QUEUE_BYTES {
+                self.drain(QUEUE_MEMBERS / 2, QUEUE_BYTES / 2)?;
+            }
+            if self.lost_lines.len() >= LOST_MAX {
+                self.write_lost()?;
+            }
+        }
+        self.drain(0, 0)?;
+        self.write_lost()?;
+        self.archive.finish(self.losses)
+    }
+
+    /// Walks the trees again, because the list of removed paths may not fit into memory.
+    fn write_removed(&mut self, size: u64) -> Outcome {
+        self.archive.begin_own(REMOVED, size)?;
+        let (mut walk, end) = (self.source.walk(false), self.archive.bytes() + size);
+        while size > 0 {
+            match walk.next(self.session)? {
+                Some(Step::Entry(pair)) if pair.old.is_some() && pair.new.is_some() => {}
+                Some(Step::Entry(pair)) => {
+                    if is_listed_as_removed(&pair) {
+                        self.archive.write(&removed_record(walk.path()))?;
+                    }
+                    walk.skip();
+                }
+                Some(Step::Leave(_)) => {}
+                Some(Step::Unreadable(failure)) => return Err(failure),
+                None => break,
+            }
+        }
+        match self.archive.bytes() == end {
+            true => Ok(()),
+            false => Err(Failure::error("snapshot has changed between two reads")),
+        }
+    }
+
+    /// Queues the members that a step of the walk calls for.
+    fn select(&mut self, walk: &mut Walk, step: Step) -> Outcome {
+        let path = self.source.path(walk);
+        let (change, new) = match step {
+            Step::Entry(pair) => (pair.change(), pair.new),
+            Step::Leave(_) => {
+                self.parents.pop();
+                return Ok(());
+            }
+            Step::Unreadable(Failure::Error(text))
+                if self.options.keeps_going && self.source.old.is_none() =>
+            {
+                self.record_loss(&text);
+                return Ok(());
+            }
+            Step::Unreadable(failure) => return Err(failure),
+        };
+        let Some(node) = new else {
+            self.queue_parents(path)?;
+            walk.skip();
+            return Ok(());
+        };
+        if node.is_uncertain {
+            let name = escape(&member_name(path, false));
+            self.record_loss(&format!("{name}: last change is not known to be committed"));
+        }
+        let is_needed = change != Change::Unchanged
+            || path.is_empty()
+            || self.changed_links.contains(&node.ino());
+        if !is_needed {
+            if node.attr.is_dir() {
+                self.parents.push((path.len(), node));
+            }
+        } else if node.kind() == S_IFSOCK {
+            warn(&format!("./{}: socket not exported", escape(path)));
+        } else {
+            self.queue_parents(path)?;
+            self.queue_member(path, node)?;
+        }
+        Ok(())
+    }
+
+    /// Queues the directories above `path` that are not yet in the increment.  Applying a change
+    /// alters their modification times, which their members then set back.
+    fn queue_parents(&mut self, path: &[u8]) -> Outcome {
+        for (len, node) in std::mem::take(&mut self.parents) {
+            self.queue_member(path.get(..len).unwrap_or(path), node)?;
+        }
+        Ok(())
+    }
+
+    fn queue_member(&mut self, path: &[u8], mut node: Node) -> Outcome {
+        let name = member_name(path, node.attr.is_dir());
+        let first = self.first_link(&name, &node);
+        let (data, mut reader) = (node.data.take(), None);
+        let xattrs = node.xattrs.iter().map(|x| x.0.len() + x.1.len());
+        let mut weight = name.len() + xattrs.sum::<usize>();
+        if node.attr.is_file() && first.is_none() {
+            let opened = Reader::with_data(self.session, &node.attr, data);
+            let reader = reader.insert(opened.map_err(|f| f.at(escape(&name)))?);
+            reader.prefetch(self.session)?;
+            weight += reader.weight();
+        }
+        self.weight += weight;
+        self.queue.push_back(Member {
+            name,
+            node,
+            first,
+            reader,
+            weight,
+        });
+        Ok(())
+    }
+
+    /// The earlier member for the same inode, if there is one.
+    fn first_link(&mut self, name: &[u8], node: &Node) -> Option<Vec<u8>> {
+        if !has_links(node) {
+            return None;
+        }
+        let Some((first, left)) = self.links.get_mut(&node.ino()) else {
+            let names = (name.into(), node.attr.nlink - 1);
+            self.links.insert(node.ino(), names);
+            return None;
+        };
+        let first = first.to_vec();
+        *left -= 1;
+        if *left == 0 {
+            self.links.remove(&node.ino());
+        }
+        Some(first)
+    }
+
+    /// Writes members until the queue is within these limits.
+    fn drain(&mut self, members: usize, weight: usize) -> Outcome {
+        while self.queue.len() > members || self.weight > weight {
+            let Some(member) = self.queue.pop_front() else {
+                break;
+            };
+            self.weight -= member.weight;
+            let (name, node) = (&member.name, &member.node);
+            match (&member.first, member.reader) {
+                (Some(first), _) => self.archive.begin(name, node, Body::Link(first))?,
+                (None, None) => self.archive.begin(name, node, Body::Whole)?,
+                (None, Some(reader)) => self.write_file(name, node, reader)?,
+            }
+            self.progress.update(self.archive.bytes());
+        }
+        Ok(())
+    }
+
+    fn write_file(&mut self, name: &[u8], node: &Node, mut reader: Reader) -> Outcome {
+        let whole = 0..node.attr.size;
+        let has_holes = reader.ranges().first() != Some(&whole) && !whole.is_empty();
+        let is_sparse = self.options.is_sparse && has_holes;
+        let body = match is_sparse {
+            true => Body::Sparse(reader.ranges()),
+            false => Body::Whole,
+        };
+        self.archive.begin(name, node, body)?;
+        if self.options.keeps_going {
+            reader.keep_going();
+        }
+        let mut done = 0;
+        let failed = |failure: Failure| failure.at(escape(name));
+        while let Some((offset, data)) = reader.next(self.session).map_err(failed)? {
+            if !is_sparse {
+                self.write_hole(offset - done)?;
+            }
+            self.archive.write(data)?;
+            self.progress.update(self.archive.bytes());
+            done = offset + data.len() as u64;
+        }
+        if !is_sparse {
+            self.write_hole(whole.end - done)?;
+        }
+        for lost in reader.lost() {
+            let (name, first, last) = (escape(name), lost.start, lost.end - 1);
+            let what = "unreadable: exported as zeros";
+            self.record_loss(&format!("{name}: bytes {first} to {last} {what}"));
+        }
+        Ok(())
+    }
+
+    fn write_hole(&mut self, mut len: u64) -> Outcome {
+        while len > 0 {
+            self.archive.write_zeros(len.min(ZEROS_MAX))?;
+            self.progress.update(self.archive.bytes());
+            len = len.saturating_sub(ZEROS_MAX);
+        }
+        Ok(())
+    }
+
+    fn record_loss(&mut self, line: &str) {
+        warn(line);
+        self.losses += 1;
+        self.lost_lines += line;
+        self.lost_lines.push('\n');
+    }
+
+    fn write_lost(&mut self) -> Outcome {
+        if self.lost_lines.is_empty() {
+            return Ok(());
+        }
+        let mut name = LOST.to_vec();
+        if self.lost_members > 0 {
+            name.extend(format!(".{}", self.lost_members).bytes());
+        }
+        self.lost_members += 1;
+        let lines = std::mem::take(&mut self.lost_lines);
+        self.archive.add_own(&name, lines.as_bytes())
+    }
+}

@@ -1,0 +1,91 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The commands that copy trees: export, import, mirror, snapshot diff and snapshot restore.
+//!
+//! | module              | job                                                      |
+//! | ------------------- | -------------------------------------------------------- |
+//! | `export`, `archive` | choosing the members of an archive; writing them         |
+//! | `import`            | reading an archive                                       |
+//! | `restore`, `mirror` | copying a snapshot to the live tree; to a local one      |
+//! | `format`, `acl`     | the archive format; ACLs as text                         |
+//! | `diff`              | walking one tree or two; snapshot diff                   |
+//! | `tree`, `reader`    | reading names and attributes; reading file data          |
+//! | `writer`            | changing the live tree                                   |
+//! | `offline`           | starting a raftd on the data directory of a stopped node |
+
+mod acl;
+mod archive;
+mod diff;
+mod export;
+mod format;
+mod reader;
+mod tree;
+
+use crate::files::report::{Failure, Outcome};
+use crate::files::session::Session;
+use common::sys::privilege::is_root;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+pub const DIFF: &str = "snapshot diff old [new] [path]";
+pub const EXPORT: &str = "export [-kS] [-f snapshot] [-i base] [path]";
+pub const IMPORT: &str = "import [-i] path";
+pub const MIRROR: &str = "mirror [-f snapshot] path directory";
+pub const RESTORE: &str = "snapshot restore [-n] name path [to]";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command {
+    Diff,
+    Export,
+    Import,
+    Mirror,
+    Restore,
+}
+
+/// Where the file system is.
+pub enum Target {
+    /// The control socket of a running dfsd.
+    Socket(PathBuf),
+    /// The data directory of a stopped node.
+    Directory(PathBuf),
+}
+
+impl Target {
+    /// Opens a session.  The caller then reduces its pledge(2) promises.
+    fn attach(&self) -> Outcome<Session> {
+        if !is_root() {
+            return Err(Failure::error("need root privileges"));
+        }
+        match self {
+            Target::Socket(socket) => Session::open(socket),
+
+            Target::Directory(_directory) => Err(Failure::error("not implemented")),
+        }
+    }
+}
+
+pub fn main(command: Command, words: &[OsString], target: &Target) -> ExitCode {
+    let outcome = match command {
+        Command::Diff => diff::main(words, target),
+        Command::Export => export::main(words, target),
+
+        Command::Import => Err(Failure::error("not implemented")),
+
+        Command::Mirror => Err(Failure::error("not implemented")),
+        Command::Restore => Err(Failure::error("not implemented")),
+    };
+    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+}
