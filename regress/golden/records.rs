@@ -24,6 +24,7 @@ use crate::samples::{hex, Samples};
 use common::ctl::MemberRole;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
+use common::snapshot::{Schedule, SnapshotKind};
 use common::transaction::{Access, Condition, Expect, Step, Transaction, TreePath, Version};
 use common::xattr::{XattrMode, ACL_DEFAULT};
 use raftd::fs::apply::{apply, apply_acknowledged, init};
@@ -475,6 +476,40 @@ fn overwrites(log: &mut Log) {
     log.leader(Op::OverwriteLimit { node, limit: None });
 }
 
+fn snapshots(log: &mut Log) {
+    let s = log.start(1, 11);
+    let ino = log.file(s, "kept");
+    log.entry(Some(s), write(ino, WriteAt::Offset(0)), &[1; 5000]);
+    let (period, keep) = (3600, 24);
+    log.leader(Op::SetSchedule(Schedule { period, keep }));
+    let take = |name: &str, kind, pin| Op::TakeSnapshot {
+        name: name.into(),
+        kind,
+        pin,
+    };
+    let first = log.by(s, take("first", SnapshotKind::Scheduled { period }, None));
+    let id = log.by(s, take("second", SnapshotKind::Temporary, Some(3)));
+    let (start, end) = (0, 5000);
+    log.by(s, Op::CopyExtents { ino, start, end });
+    log.entry(Some(s), write(ino, WriteAt::Offset(1)), &[2; 5000]);
+    let (parent, name, check) = (InodeNo::ROOT, b"kept".to_vec(), PermCheck::Kernel);
+    log.by(
+        s,
+        Op::Unlink {
+            parent,
+            name,
+            check,
+        },
+    );
+    log.by(s, Op::ReleaseOrphans { inodes: vec![ino] });
+    let (client, pin) = (3, false);
+    log.by(s, Op::PinSnapshot { id, client, pin });
+    for id in [id, first] {
+        log.leader(Op::DropSnapshot { id });
+        log.leader(Op::PurgeSnapshot);
+    }
+}
+
 fn token_notes(log: &mut Log) {
     let token = [0x4b; 32];
     let until = Time {
@@ -560,6 +595,7 @@ fn script(log: &mut Log) {
     overwrites(log);
     token_notes(log);
     transactions(log);
+    snapshots(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

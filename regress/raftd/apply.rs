@@ -44,6 +44,8 @@ mod global_delegation;
 mod member;
 mod quota;
 mod revoked;
+mod snapshot;
+mod snapshot_model;
 mod transaction;
 mod trim;
 

@@ -1,0 +1,210 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Snapshots in the state machine: their space, limits and pins, and cases that chance rarely finds.
+
+use super::snapshot_model::Model;
+use super::*;
+use common::snapshot::{Schedule, SnapshotKind, SNAPSHOTS_MAX};
+use raftd::fs::extent::EXTENT_BYTES;
+use raftd::fs::snapshot;
+
+const PAGE: [u8; BLOCK as usize] = [7; BLOCK as usize];
+
+fn take(name: &str, kind: SnapshotKind, pin: Option<u64>) -> Op {
+    let name = name.into();
+    Op::TakeSnapshot { name, kind, pin }
+}
+
+#[test]
+fn an_orphan_is_protected_for_an_older_snapshot() {
+    let mut m = Model::new();
+    let f = m.create("f");
+    m.write(f, 0, &PAGE).unwrap();
+    m.take();
+    m.run(unlink(ROOT, "f"), b"").unwrap();
+    m.take();
+    m.write(f, 0, b"later").unwrap();
+    m.compare();
+    m.release();
+    m.finish();
+}
+
+#[test]
+fn a_hole_that_was_cut_off_stays_a_hole() {
+    let mut m = Model::new();
+    let f = m.create("f");
+    m.run(setattr(f, size(3 * EXTENT_BYTES)), b"").unwrap();
+    m.take();
+    m.run(setattr(f, size(0)), b"").unwrap();
+    let (second, third) = (m.take(), m.take());
+    m.write(f, EXTENT_BYTES, b"later").unwrap();
+    for id in [third, second] {
+        m.compare();
+        m.drop(id);
+        m.purge();
+    }
+    m.finish();
+}
+
+#[test]
+fn appends_and_short_lived_files_keep_no_data() {
+    let mut m = Model::new();
+    let log = m.create("log");
+    m.write(log, 0, &PAGE).unwrap();
+    m.take();
+    m.write(log, BLOCK, &PAGE).unwrap();
+    m.create("first");
+    let kept = m.kept();
+    assert_eq!((kept.blocks, kept.files), (0, 0));
+    let mail = m.create("mail");
+    m.write(mail, 0, &PAGE).unwrap();
+    m.run(unlink(ROOT, "mail"), b"").unwrap();
+    m.release();
+    assert_eq!(m.kept(), kept);
+    // Of a deleted file, only the part that the snapshot has stays.
+    m.run(unlink(ROOT, "log"), b"").unwrap();
+    m.release();
+    assert_eq!((m.kept().blocks, m.kept().files), (1, 1));
+    m.finish();
+}
+
+#[test]
+fn a_purge_takes_several_steps_between_other_changes() {
+    let mut m = Model::new();
+    let files = Vec::from_iter((0..400).map(|n| m.create(&format!("f{n}"))));
+    for f in &files {
+        m.write(*f, BLOCK, b"old").unwrap();
+    }
+    let (first, second) = (m.take(), m.take());
+    for (n, f) in files.iter().enumerate().take(300) {
+        m.write(*f, BLOCK, b"new").unwrap();
+        m.run(unlink(ROOT, &format!("f{n}")), b"").unwrap();
+    }
+    m.release();
+    m.drop(second);
+    for f in &files[300..305] {
+        m.run(Op::PurgeSnapshot, b"").unwrap();
+        assert!(snapshot::is_purge_due(&m.t.meta.read()).unwrap());
+        m.write(*f, BLOCK, b"new").unwrap();
+        m.take();
+        m.compare();
+    }
+    m.drop(first);
+    m.purge();
+    m.finish();
+}
+
+#[test]
+fn a_deleted_file_is_trimmed_while_it_is_hidden() {
+    let mut m = Model::new();
+    let f = m.create("f");
+    m.write(f, BLOCK, b"old").unwrap();
+    m.take();
+    for extent in 1..1500 {
+        m.write(f, extent * EXTENT_BYTES, b"new").unwrap();
+    }
+    m.run(unlink(ROOT, "f"), b"").unwrap();
+    m.release();
+    m.check_space();
+    assert!(m.kept().blocks > 1);
+    m.run(Op::Trim, b"").unwrap();
+    assert_eq!(m.kept().blocks, 1);
+    m.finish();
+}
+
+#[test]
+fn on_a_full_disk_only_copies_fail() {
+    let mut m = Model::new();
+    let f = m.create("f");
+    m.write(f, 0, &PAGE).unwrap();
+    m.take();
+    let (node, bytes, inodes) = (NodeId(1), 0, 0);
+    let full = Op::Capacity {
+        node,
+        bytes,
+        inodes,
+    };
+    m.t.op(full).unwrap();
+    assert_eq!(m.write(f, 0, b"new"), Err(FsError::NoSpace));
+    assert_eq!(m.run(setattr(f, size(0)), b""), Err(FsError::NoSpace));
+    m.run(unlink(ROOT, "f"), b"").unwrap();
+    m.release();
+    m.finish();
+}
+
+#[test]
+fn a_long_truncation_is_prepared_in_steps() {
+    let mut m = Model::new();
+    let ino = m.create("f");
+    for extent in 0..20 {
+        m.write(ino, extent * EXTENT_BYTES + BLOCK, b"old").unwrap();
+    }
+    m.take();
+    let (mut start, end) = (0, u64::MAX);
+    let next = |m: &Model, start| snapshot::next_to_copy(&m.t.meta.read(), ino, start..end);
+    while let Some(after) = next(&m, start).unwrap() {
+        m.run(Op::CopyExtents { ino, start, end }, b"").unwrap();
+        start = after;
+    }
+    assert_eq!(m.kept().files, 16);
+    m.run(setattr(ino, size(0)), b"").unwrap();
+    assert_eq!(m.kept().files, 20);
+    m.finish();
+}
+
+#[test]
+fn names_and_limits() {
+    use SnapshotKind::*;
+    let mut t = Tree::new();
+    for bad in ["", ".", "-f", "a/b", "a b", "ä", &"n".repeat(64)] {
+        assert_eq!(t.op(take(bad, Named, None)), Err(FsError::Invalid));
+    }
+    for n in 0..SNAPSHOTS_MAX {
+        t.op(take(&n.to_string(), Named, None)).unwrap();
+    }
+    let id = t.index;
+    assert_eq!(t.op(take("0", Named, None)), Err(FsError::Exists));
+    assert_eq!(t.op(take("more", Named, None)), Err(FsError::TooManyLinks));
+    t.op(take("export", Temporary, None)).unwrap();
+    t.op(Op::DropSnapshot { id }).unwrap();
+    assert_eq!(t.op(Op::DropSnapshot { id }), Err(FsError::NotFound));
+    t.op(take("255", Named, None)).unwrap();
+    let all = snapshot::list(&t.meta.read()).unwrap();
+    let slots = BTreeSet::from_iter(all.iter().map(|s| s.slot));
+    assert_eq!(slots.len(), SNAPSHOTS_MAX + 2);
+
+    let mut set = |period, keep| t.op(Op::SetSchedule(Schedule { period, keep }));
+    assert_eq!(set(0, 1), Err(FsError::Invalid));
+    assert_eq!(set(1, 0), Err(FsError::NotFound));
+    assert_eq!(set(1, u32::MAX), Err(FsError::TooManyLinks));
+    assert!((1..=4).all(|period| set(period, 64).is_ok()));
+    assert_eq!(set(5, 1), Err(FsError::TooManyLinks));
+    assert!((1..=4).all(|period| set(period, 0).is_ok()));
+    assert_eq!(snapshot::schedules(&t.meta.read()).unwrap(), []);
+}
+
+#[test]
+fn a_pin_lasts_as_long_as_its_session() {
+    let mut m = Model::new();
+    let pinned = take("export", SnapshotKind::Temporary, Some(7));
+    m.run(pinned, b"").unwrap();
+    let id = m.t.index;
+    let pin = |client, pin| Op::PinSnapshot { id, client, pin };
+    m.run(pin(8, true), b"").unwrap();
+    m.run(pin(7, false), b"").unwrap();
+    assert_eq!(m.t.op(Op::DropSnapshot { id }), Err(FsError::Busy));
+    m.t.session(1, 2);
+    m.t.op(Op::DropSnapshot { id }).unwrap();
+}
