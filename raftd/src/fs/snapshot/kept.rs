@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 const OVERHEAD: usize = 64;
 
 /// The space of a version and, for an extent, of its copy.
-fn version_cost(v: &View<'_>, record: &[u8], old: Old<'_>) -> MetaResult<Kept> {
+pub(super) fn version_cost(v: &View<'_>, record: &[u8], old: Old<'_>) -> MetaResult<Kept> {
     let copy = version::copy_of(old.filter(|_| record.first() == Some(&EXTENT)))?;
     let mut cost = match copy {
         Some(ino) => hidden_cost(&inode::get(v, ino)?.ok_or(MetaError::Corrupt("version"))?),
@@ -39,7 +39,7 @@ fn version_cost(v: &View<'_>, record: &[u8], old: Old<'_>) -> MetaResult<Kept> {
     Ok(cost)
 }
 
-fn hidden_cost(inode: &Inode) -> Kept {
+pub(super) fn hidden_cost(inode: &Inode) -> Kept {
     Kept {
         blocks: inode.contents_blocks(),
         files: 1,
@@ -48,7 +48,7 @@ fn hidden_cost(inode: &Inode) -> Kept {
 }
 
 /// The snapshot that is charged for a deleted file.
-fn owner(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
+pub(super) fn owner(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
     let last = version::last_before(v, &inode_key(ino), u64::MAX)?;
     last.ok_or(MetaError::Corrupt("hidden inode"))
 }

@@ -34,7 +34,7 @@ use common::fs::{Cookie, InodeNo};
 const STEP: usize = 128;
 
 /// Whether `snapshot` or an older one reads the version of `record` that has the ID `id`.
-fn is_read(
+pub(super) fn is_read(
     v: &View<'_>,
     snapshot: &Snapshot,
     (record, id, old): (&[u8], u64, Old<'_>),
