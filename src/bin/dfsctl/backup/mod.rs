@@ -30,8 +30,10 @@ mod archive;
 mod diff;
 mod export;
 mod format;
+mod import;
 mod reader;
 mod tree;
+mod writer;
 
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
@@ -82,7 +84,7 @@ pub fn main(command: Command, words: &[OsString], target: &Target) -> ExitCode {
         Command::Diff => diff::main(words, target),
         Command::Export => export::main(words, target),
 
-        Command::Import => Err(Failure::error("not implemented")),
+        Command::Import => import::main(words, target),
 
         Command::Mirror => Err(Failure::error("not implemented")),
         Command::Restore => Err(Failure::error("not implemented")),

@@ -1,0 +1,145 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Separates the tree in an archive from the members that export adds, and checks those.
+
+use super::input::{refused, Input};
+use super::member::{label, names, Member};
+use super::tar::Tar;
+use crate::backup::format::{own_directory, Begin, End, BEGIN, BEGIN_MAX, END, REMOVED};
+use crate::files::report::Outcome;
+
+/// The longest path in the list of removed names.
+const REMOVED_PATH_MAX: usize = 64 << 10;
+
+pub struct Archive<'a> {
+    tar: Tar<'a>,
+    /// None in the archive of another program.
+    pub begin: Option<Begin>,
+    /// The directory of export's members.
+    own: Option<Vec<u8>>,
+    /// A member that was read but not returned yet.
+    pending: Option<Member>,
+    /// The number of members read, and the CRC of all bytes before the last one.
+    members: u64,
+    crc: u32,
+    /// The losses that an export with -k has recorded; known once `next` has returned None.
+    pub lost: u64,
+}
+
+impl<'a> Archive<'a> {
+    pub fn open(input: Input<'a>) -> Outcome<Archive<'a>> {
+        let mut archive = Archive {
+            tar: Tar::new(input)?,
+            begin: None,
+            own: None,
+            pending: None,
+            members: 0,
+            crc: 0,
+            lost: 0,
+        };
+        let first = archive.read_member()?;
+        let own = first.as_ref().and_then(|first| own_directory(&first.path));
+        archive.own = own.map(Vec::from);
+        match first.as_ref().and_then(|first| archive.own_name(first)) {
+            Some(BEGIN) => archive.begin = Some(Begin::decode(&archive.text()?)?),
+            _ => (archive.own, archive.pending) = (None, first),
+        }
+        Ok(archive)
+    }
+
+    /// Calls `remove` with each path that an increment removes.  Call it before `next`.
+    pub fn removals(&mut self, mut remove: impl FnMut(&[u8]) -> Outcome) -> Outcome {
+        self.pending = self.read_member()?;
+        if self.pending.as_ref().and_then(|m| self.own_name(m)) != Some(REMOVED) {
+            return Ok(());
+        }
+        let mut path = Vec::new();
+        while let Some((_, data)) = self.tar.data()? {
+            for piece in data.split_inclusive(|&byte| byte == 0) {
+                path.extend_from_slice(piece);
+                if path.len() > REMOVED_PATH_MAX + 1 {
+                    return Err(refused("a removed path is too long"));
+                }
+                if path.pop_if(|byte| *byte == 0).is_none() {
+                    continue;
+                }
+                if names(&path).map_err(|f| f.at(label(&path)))?.is_empty() {
+                    return Err(refused("it removes its top directory"));
+                }
+                remove(&std::mem::take(&mut path))?;
+            }
+        }
+        match path.is_empty() {
+            true => Ok(()),
+            false => Err(refused("the list of removed paths is damaged")),
+        }
+    }
+
+    /// The next member of the tree; None once the archive has proved complete.
+    pub fn next(&mut self) -> Outcome<Option<Member>> {
+        while let Some(member) = self.read_member()? {
+            match self.own_name(&member) {
+                None => return Ok(Some(member)),
+                Some(END) => return self.check_end().map(|()| None),
+                Some(_) => {}
+            }
+        }
+        match self.own {
+            Some(_) => Err(refused("cut short: its last member is missing")),
+            None => Ok(None),
+        }
+    }
+
+    /// The next bytes of the current member, with their offset in the file.
+    pub fn data(&mut self) -> Outcome<Option<(u64, &[u8])>> {
+        self.tar.data()
+    }
+
+    fn read_member(&mut self) -> Outcome<Option<Member>> {
+        if self.pending.is_some() {
+            return Ok(self.pending.take());
+        }
+        self.members += 1;
+        self.tar.next(&mut self.crc)
+    }
+
+    /// The name of one of export's members.
+    fn own_name<'m>(&self, member: &'m Member) -> Option<&'m [u8]> {
+        member.path.strip_prefix(self.own.as_deref()?)
+    }
+
+    fn text(&mut self) -> Outcome<Vec<u8>> {
+        let mut text = Vec::new();
+        while let Some((_, data)) = self.tar.data()? {
+            text.extend_from_slice(data);
+            if text.len() > BEGIN_MAX {
+                return Err(refused("its description is too long"));
+            }
+        }
+        Ok(text)
+    }
+
+    fn check_end(&mut self) -> Outcome {
+        let end = End::decode(&self.text()?)?;
+        if (end.members, end.crc) != (self.members - 1, self.crc) {
+            return Err(refused("wrong checksum: damaged, or changed after export"));
+        }
+        self.lost = end.lost;
+        match self.read_member()? {
+            Some(_) => Err(refused("members were appended after export")),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Creates the members of an archive below a directory.  They may come in any order, and a later
+//! one replaces an earlier one of the same name.
+
+use super::archive::Archive;
+use super::member::{label, names, Content, Member};
+use super::paths::{Entry, Paths, Type};
+use super::{Omissions, TEMPORARY};
+use crate::backup::writer::{Handle, Kind, Metadata};
+use crate::files::report::Outcome;
+use common::xattr::namespace;
+use std::rc::Rc;
+
+#[derive(Default)]
+pub struct Extracted {
+    /// The metadata of the top directory, if the archive has it.
+    pub top: Option<Metadata>,
+    pub omissions: Omissions,
+    members: u64,
+}
+
+/// Returns when everything is committed and the archive has proved complete.
+pub fn extract(archive: &mut Archive<'_>, paths: &mut Paths<'_>) -> Outcome<Extracted> {
+    let (mut extracted, mut skipped) = (Extracted::default(), 0);
+    while let Some(mut member) = archive.next()? {
+        let xattrs = &mut member.metadata.xattrs;
+        skipped += xattrs
+            .extract_if(.., |(n, _)| namespace(n).is_err())
+            .count();
+        extracted.members += 1;
+        paths.trim()?;
+        add(archive, paths, &member, &mut extracted)?;
+    }
+    if skipped > 0 {
+        let text = format!("extended attributes with unsupported names were left out ({skipped})");
+        extracted.omissions.push(text);
+    }
+    if archive.lost > 0 {
+        let text = format!("the export had met damage (losses: {})", archive.lost);
+        extracted.omissions.push(text);
+    }
+    paths.commit().map(|()| extracted)
+}
+
+fn add(
+    archive: &mut Archive<'_>,
+    paths: &mut Paths<'_>,
+    member: &Member,
+    extracted: &mut Extracted,
+) -> Outcome {
+    let (names, label) = (names(&member.path)?, label(&member.path));
+    let Some((name, parents)) = names.split_last() else {
+        extracted.top = Some(member.metadata.clone());
+        let top = paths.directory(&[])?;
+        paths.defer_metadata(&top, member.metadata.clone(), &label);
+        return Ok(());
+    };
+    paths.writer.set_label(&label);
+    let mut dir = paths.directory(parents)?;
+    let is_dir = member.content == Content::New(Kind::Dir);
+    // Steps on different inodes are not ordered.
+    if !is_dir && paths.is_cached(&dir, name) {
+        paths.writer.flush()?;
+    }
+    let mut old = paths.find(&dir, name)?;
+    // A rename cannot put a directory in the place of a file, nor the reverse.
+    if old
+        .take_if(|old| (old.kind == Type::Dir) != is_dir)
+        .is_some()
+    {
+        paths.commit()?;
+        paths.remove(&names)?;
+        paths.commit()?;
+        dir = paths.directory(parents)?;
+    }
+    if is_dir {
+        let entry = old.map_or_else(|| paths.create_directory(&dir, name), Ok)?;
+        paths.defer_metadata(&entry, member.metadata.clone(), &label);
+        return Ok(());
+    }
+    // The old file may have readers or other names, so it is replaced, not changed.
+    let temporary = || format!("{TEMPORARY}{}.{}", std::process::id(), extracted.members);
+    let temporary = old.as_ref().map(|_| temporary());
+    let first_name = temporary.as_ref().map_or(*name, String::as_bytes);
+    let (handle, kind) = match &member.content {
+        Content::New(kind) => create(archive, paths, member, kind, (&dir.handle, first_name))?,
+        Content::Link(target) => {
+            let file = link_target(paths, target, &label)?;
+            if let Some(old) = &old {
+                if paths.writer.resolve(&old.handle)? == paths.writer.resolve(&file.handle)? {
+                    return Ok(());
+                }
+            }
+            paths.writer.link(&file.handle, &dir.handle, first_name)?;
+            (file.handle.clone(), file.kind)
+        }
+    };
+    if old.is_some() {
+        let (from, to) = ((&dir.handle, first_name), (&dir.handle, *name));
+        paths.writer.rename(&handle, from, to, true)?;
+    }
+    paths.record(&dir, name, handle, kind);
+    Ok(())
+}
+
+fn create(
+    archive: &mut Archive<'_>,
+    paths: &mut Paths<'_>,
+    member: &Member,
+    kind: &Kind,
+    (dir, name): (&Handle, &[u8]),
+) -> Outcome<(Handle, Type)> {
+    let handle = paths.writer.create(dir, name, kind.clone())?;
+    let size = (*kind == Kind::File).then_some(member.size);
+    if size.is_some() {
+        while let Some((offset, data)) = archive.data()? {
+            paths.writer.write(&handle, offset, data)?;
+        }
+    }
+    paths.writer.set_metadata(&handle, &member.metadata, size)?;
+    Ok(match kind {
+        Kind::Symlink(_) => (handle, Type::Symlink),
+        _ => (handle, Type::Other),
+    })
+}
+
+fn link_target(paths: &mut Paths<'_>, target: &[u8], link: &str) -> Outcome<Rc<Entry>> {
+    let label = format!("{link}: hard link to {}", label(target));
+    paths.writer.set_label(label);
+    match paths.resolve(&names(target)?)? {
+        Some(file) if file.kind == Type::Dir => Err(paths.writer.failure("is a directory")),
+        Some(file) => Ok(file),
+        None => Err(paths.writer.failure("not an earlier member")),
+    }
+}

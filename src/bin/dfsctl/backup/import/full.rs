@@ -1,0 +1,117 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Imports a full archive: builds the tree in a staging directory, and renames it once the archive
+//! has proved complete.
+
+use super::archive::Archive;
+use super::extract::{extract, Extracted};
+use super::input::{read_stdin, refused, Input};
+use super::paths::Paths;
+use super::staging::{self, Staging};
+use super::{quota, Omissions};
+use crate::backup::writer::{Entries, Handle, Writer};
+use crate::files::plan::UserPath;
+use crate::files::report::{Failure, Outcome, Progress};
+use crate::files::session::Session;
+use common::fs::{check_name, FsError, InodeNo};
+use common::log_warnx;
+use common::transaction::TreePath;
+
+pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Outcome<Omissions> {
+    let input = Input::new(Box::new(read_stdin), Progress::new(path, None));
+    let mut archive = Archive::open(input)?;
+    if archive.begin.as_ref().is_some_and(|b| b.base.is_some()) {
+        return Err(refused("is an increment: apply it with import -i"));
+    }
+    let full = session.tree_path(path);
+    // The root has no name, and is its own parent.
+    let name = full.names().last().unwrap_or_default();
+    let parent = full.0.strip_suffix(name).unwrap_or_default();
+    let parent = session.stat(&TreePath(parent.into()));
+    let parent = parent.map_err(|failure| failure.at(path))?.ino;
+    let staging_name = staging::name_for(name);
+    check_vacant(writer, parent, name, &staging_name)?;
+
+    let staging = Staging::open(writer, parent, staging_name)?;
+    let built = build(writer, &staging, &mut archive, name);
+    let quotas = archive.begin.take().map(|b| b.quotas).unwrap_or_default();
+    // This erases the progress line.
+    drop(archive);
+    if built.is_err() {
+        writer.abandon();
+    }
+    writer.set_label(path);
+    let of_root = built.as_ref().ok().filter(|_| name.is_empty());
+    let closed = staging.close(writer, of_root.and_then(|(_, it)| it.top.as_ref()));
+    let left = || format!("{} is left in its directory", staging.name);
+    let (top, Extracted { mut omissions, .. }) = built.inspect_err(|_| {
+        if closed.is_err() {
+            log_warnx!(
+                "dfsctl: {path}: {}: the next import to it removes that",
+                left()
+            );
+        }
+    })?;
+    omissions.extend(closed.is_err().then(left));
+    let refused = quota::set(writer, top, &quotas);
+    omissions.extend(
+        refused.unwrap_or_else(|f| vec![format!("quotas are not set: {}", super::text(f))]),
+    );
+    Ok(omissions)
+}
+
+/// Fails if the destination exists or, for the root, has other entries than the staging directory.
+fn check_vacant(writer: &mut Writer, parent: InodeNo, name: &[u8], staging: &str) -> Outcome {
+    if !name.is_empty() {
+        check_name(name).map_err(|e| writer.failure(e))?;
+        return match writer.lookup(&parent.into(), name)? {
+            Some(_) => Err(writer.failure("exists: import to a new path")),
+            None => Ok(()),
+        };
+    }
+    let mut entries = Entries::of(parent);
+    while let Some(entry) = entries.next(writer)? {
+        if entry.name != staging.as_bytes() {
+            return Err(writer.failure(format_args!("{}: import to a new path", FsError::NotEmpty)));
+        }
+    }
+    Ok(())
+}
+
+/// Extracts the archive and moves the tree to its place.  Returns its top directory there.
+fn build(
+    writer: &mut Writer,
+    staging: &Staging,
+    archive: &mut Archive<'_>,
+    name: &[u8],
+) -> Outcome<(InodeNo, Extracted)> {
+    let (label, tree): (_, Handle) = (writer.label(), staging.create_tree(writer)?);
+    let extracted = extract(archive, &mut Paths::new(writer, tree.clone(), None))?;
+    writer.set_label(label);
+    if !name.is_empty() {
+        staging.move_tree(writer, name)?;
+        return Ok((writer.resolve(&tree)?, extracted));
+    }
+    check_vacant(writer, InodeNo::ROOT, name, &staging.name)?;
+    let in_part = |f: Failure| {
+        format!(
+            "{}: imported in part: empty it and try again",
+            super::text(f)
+        )
+    };
+    let moved = staging.move_entries(writer, &tree);
+    moved.map_err(|failure| Failure::Unknown(in_part(failure)))?;
+    Ok((InodeNo::ROOT, extracted))
+}

@@ -1,0 +1,164 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! import -i: applies an increment to the tree that equals its base.
+//!
+//! The archive is first checked and copied to a staged file, which has no name and ends with this
+//! process.  Staging its members instead would change the times in the base, and they could not be
+//! renamed into a directory with a quota.
+
+use super::archive::Archive;
+use super::extract::extract;
+use super::input::{read_stdin, refused, Input};
+use super::member::{label, names};
+use super::paths::Paths;
+use super::{quota, Omissions, TEMPORARY};
+use crate::backup::diff::{self, fingerprint};
+use crate::backup::format::{Base, Quota};
+use crate::backup::tree::Tree;
+use crate::backup::writer::{Handle, Writer};
+use crate::files::plan::UserPath;
+use crate::files::report::{Failure, Outcome, Progress};
+use crate::files::session::{unexpected_reply, Session};
+use common::fs::{Attr, FsError, IO_MAX};
+use common::msg::{FsOp, FsRep};
+use common::transaction::TreePath;
+
+/// An increment that has proved complete.
+struct Staged {
+    file: Attr,
+    size: u64,
+    base: Base,
+    quotas: Vec<Quota>,
+}
+
+pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Outcome<Omissions> {
+    let full = session.tree_path(path);
+    if !Tree::live().get(session, &full)?.attr.is_dir() {
+        return Err(writer.failure(FsError::NotDir));
+    }
+    let staged = stage(writer, path)?;
+    let top = Tree::live().get(session, &full)?;
+    if fingerprint(session, top.clone())? != staged.base.fingerprint {
+        let base = &staged.base.snapshot;
+        let text = format_args!("differs from snapshot {base}, the base of this increment");
+        return Err(writer.failure(text));
+    }
+    if let FsRep::Statfs(room) = call(writer, FsOp::Statfs)? {
+        if room.bytes_free < staged.file.blocks * 512 {
+            return Err(writer.failure("no space left: an increment needs twice its size"));
+        }
+    }
+
+    let snapshot = Tree::take(session, &format!("before-import-{}", std::process::id()))?;
+    let old_top = snapshot.get(session, &full)?;
+    let mut old_quotas = diff::quotas(session, &snapshot, &old_top)?;
+    // The quota of the top may be the administrator's own, or the global one.
+    let has_top = staged.quotas.iter().any(|quota| quota.path.is_empty());
+    old_quotas.retain(|quota| has_top || !quota.path.is_empty());
+    eprintln!("snapshot {} has the previous state", snapshot.name);
+    apply(session, writer, &staged, &top.attr, &old_quotas).map_err(|failure| {
+        writer.abandon();
+        let _ = quota::set(writer, top.attr.ino, &old_quotas);
+        Failure::Unknown(format!(
+            "{}: applied in part: undo it with: dfsctl snapshot restore {} {path}",
+            super::text(failure),
+            snapshot.name
+        ))
+    })
+}
+
+fn call(writer: &mut Writer, op: FsOp) -> Outcome<FsRep> {
+    writer.call(op)?.map_err(|e| writer.failure(e))
+}
+
+/// Copies stdin to a staged file, and checks all of it meanwhile.
+fn stage(writer: &mut Writer, path: &UserPath) -> Outcome<Staged> {
+    // In the root, it counts against no directory's quota.
+    let place = TreePath(format!("/{TEMPORARY}").into());
+    let FsRep::Attr(Attr { ino, .. }) = call(writer, FsOp::Stage { path: place })? else {
+        return Err(unexpected_reply());
+    };
+    let (handle, mut size) = (Handle::from(ino), 0);
+    let copy = |buffer: &mut Vec<u8>| {
+        let (start, len) = (buffer.len(), read_stdin(buffer)?);
+        writer.write(&handle, size, buffer.get(start..).unwrap_or_default())?;
+        size += len as u64;
+        Ok(len)
+    };
+    let mut archive = Archive::open(Input::new(Box::new(copy), Progress::new(path, None)))?;
+    let begin = archive.begin.take();
+    let Some((base, quotas)) = begin.and_then(|begin| Some((begin.base?, begin.quotas))) else {
+        return Err(refused("is not an increment: import it without -i"));
+    };
+    archive.removals(|_| Ok(()))?;
+    while archive.next()?.is_some() {}
+    drop(archive);
+    writer.flush()?;
+    let FsRep::Attr(file) = call(writer, FsOp::Getattr { ino })? else {
+        return Err(unexpected_reply());
+    };
+    Ok(Staged {
+        file,
+        size,
+        base,
+        quotas,
+    })
+}
+
+fn apply(
+    session: &mut Session,
+    writer: &mut Writer,
+    staged: &Staged,
+    top: &Attr,
+    old_quotas: &[Quota],
+) -> Outcome<Omissions> {
+    // Replaced files are freed too late for a tree that is close to its quota.
+    let lift = |quota: &Quota| Quota {
+        path: quota.path.clone(),
+        bytes: 0,
+        inodes: 0,
+    };
+    quota::set(
+        writer,
+        top.ino,
+        &Vec::from_iter(old_quotas.iter().map(lift)),
+    )?;
+
+    let mut offset = 0;
+    let read = |buffer: &mut Vec<u8>| {
+        let len = (staged.size - offset).min(IO_MAX as u64);
+        let (ino, size, end) = (staged.file.ino, len as u32, buffer.len() + len as usize);
+        let id = session.send(FsOp::Read { ino, offset, size }, Vec::new())?;
+        let answer = session.wait(id)?;
+        answer.reply()?;
+        buffer.extend_from_slice(answer.data());
+        // The file lacks the zeros at the end of the archive.
+        buffer.resize(end, 0);
+        offset += len;
+        Ok(len as usize)
+    };
+    let progress = Progress::new(writer.label(), Some(staged.size));
+    let mut archive = Archive::open(Input::new(Box::new(read), progress))?;
+    let mut paths = Paths::new(writer, top.ino.into(), Some(top));
+    archive.removals(|path| {
+        paths.trim()?;
+        paths.writer.set_label(label(path));
+        paths.remove(&names(path)?)
+    })?;
+    paths.commit()?;
+    let mut omissions = extract(&mut archive, &mut paths)?.omissions;
+    omissions.extend(quota::set(writer, top.ino, &staged.quotas)?);
+    writer.publish().map(|()| omissions)
+}
