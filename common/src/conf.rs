@@ -183,7 +183,8 @@ pub struct Mount {
     /// The directory of the replicated file system that appears there.
     pub subtree: PathBuf,
     pub read_only: bool,
-    /// Every request is answered within this time, if only with an error.
+    /// Every request is answered within this time, if only with an error.  The time starts again
+    /// each time that a truncation has copied some extents for a snapshot.
     pub timeout: Duration,
     pub nosuid: bool,
     pub nodev: bool,
@@ -204,6 +205,16 @@ pub struct Mount {
     pub ahead: bool,
     /// Attached at startup, rather than only on request of mount_dfs(8).
     pub auto: bool,
+    /// The mount shows the snapshots instead of the live tree.  It is then `read_only`, `nosuid`,
+    /// `nodev` and `local_lock`.
+    pub snapshots: Option<SnapshotAccess>,
+}
+
+/// The users who may enter the top directory of a snapshot mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotAccess {
+    Root,
+    Public,
 }
 
 impl Mount {
@@ -226,6 +237,7 @@ impl Mount {
             async_close: false,
             ahead: false,
             auto: true,
+            snapshots: None,
         }
     }
 

@@ -421,7 +421,7 @@ pub enum FsOp {
     SnapshotQuotas {
         root: InodeNo,
     },
-    /// For dfsctl only.  A limit of 0 means none.
+    /// For dfsctl only.  A limit of 0 means none; if both are 0, the quota is removed.
     SetQuota {
         ino: InodeNo,
         bytes: u64,
@@ -506,6 +506,10 @@ pub enum RaftdToFused {
     Lost { ino: InodeNo },
     /// Asks for Latencies.
     GetLatencies,
+    /// Whether a snapshot exists.  If so, an overwrite must wait for raftd's answer.
+    HasSnapshots(bool),
+    /// A long request has made progress, so its timeout starts again.
+    Progress { id: ReqId },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -623,5 +627,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::LockLost { .. } => "IMSG_FS_LOCK_LOST",
     RaftdToFused::Lost { .. } => "IMSG_FS_LOST",
     RaftdToFused::GetLatencies => "IMSG_GET_LATENCIES",
+    RaftdToFused::HasSnapshots(..) => "IMSG_FS_HAS_SNAPSHOTS",
+    RaftdToFused::Progress { .. } => "IMSG_FS_PROGRESS",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -97,6 +97,26 @@ pub fn add_mount(p: &mut Parser, draft: &mut Draft, mount: Mount, at: &Location)
     draft.mounts.push((mount, at.clone()));
 }
 
+/// Sets the options that a snapshot mount always has, and reports the options of its block, which
+/// has just been parsed, that contradict them.
+pub fn restrict_snapshot_mount(p: &mut Parser, mount: &mut Mount, at: &Location) {
+    for (name, value, fixed) in [
+        ("ahead", &mut mount.ahead, false),
+        ("local lock", &mut mount.local_lock, true),
+        ("nodev", &mut mount.nodev, true),
+        ("nosuid", &mut mount.nosuid, true),
+        ("read only", &mut mount.read_only, true),
+        ("strict", &mut mount.strict, false),
+    ] {
+        if *value != fixed && p.has_option(name) {
+            let (point, given) = (mount.point.display(), print::yesno(*value));
+            let text = format!("mount {point}: snapshots and \"{name} {given}\": choose one");
+            p.error(at, text);
+        }
+        *value = fixed;
+    }
+}
+
 /// The default listen address of a node without peer statements.
 const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), DEFAULTS.port);
 

@@ -14,13 +14,13 @@
 
 //! The statements and options of dfsd.conf(5).
 
-use super::check::{add_mount, add_peer, Draft};
+use super::check::{add_mount, add_peer, restrict_snapshot_mount, Draft};
 use super::hook;
 use super::lex::Kind;
 use super::parser::{lookup, many, one, Keywords, Location, Parsed, Parser, Rule};
 use super::print;
 use super::value::show;
-use common::conf::{self, Mount, MountId, Peer, Source, DEFAULTS};
+use common::conf::{self, Mount, MountId, Peer, SnapshotAccess, Source, DEFAULTS};
 use common::fs::NodeId;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -103,6 +103,7 @@ const MOUNT_OPTIONS: &[Rule<Mount>] = &[
     one("noexec", |p, m, _| p.yesno(&mut m.noexec)),
     one("nosuid", |p, m, _| p.yesno(&mut m.nosuid)),
     one("read only", |p, m, _| p.yesno(&mut m.read_only)),
+    one("snapshots", snapshots).unreserved(),
     one("strict", |p, m, _| p.yesno(&mut m.strict)),
     one("subtree", |p, m, at| {
         m.subtree = p.directory("subtree", at)?;
@@ -119,7 +120,7 @@ pub const KEYWORDS: Keywords = Keywords {
     is_statement_or_option: |word| {
         lookup(STATEMENTS, word).is_some_and(|rule| rule.is_reserved)
             || lookup(PEER_OPTIONS, word).is_some()
-            || lookup(MOUNT_OPTIONS, word).is_some()
+            || lookup(MOUNT_OPTIONS, word).is_some_and(|rule| rule.is_reserved)
     },
 };
 
@@ -206,6 +207,21 @@ fn mount(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     if p.peek() == Kind::Open {
         p.block("mount", MOUNT_OPTIONS, &mut mount)?;
     }
+    if mount.snapshots.is_some() {
+        restrict_snapshot_mount(p, &mut mount, at);
+    }
     add_mount(p, draft, mount, at);
+    Ok(())
+}
+
+/// Parses `snapshots yes | public | no`.
+fn snapshots(p: &mut Parser, mount: &mut Mount, _: &Location) -> Parsed<()> {
+    if p.take_word("yes") {
+        mount.snapshots = Some(SnapshotAccess::Root);
+    } else if p.take_word("public") {
+        mount.snapshots = Some(SnapshotAccess::Public);
+    } else if !p.take_word("no") {
+        return Err(p.expected("yes, public or no after snapshots"));
+    }
     Ok(())
 }

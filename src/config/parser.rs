@@ -337,6 +337,11 @@ impl Parser {
         self.seen.contains_key(&(TOP_LEVEL, name))
     }
 
+    /// Whether the option has occurred in the last block.
+    pub fn has_option(&self, name: &'static str) -> bool {
+        self.seen.contains_key(&(self.last_scope, name))
+    }
+
     /// Parses the rest of the statement or option that begins with `word`, and reports a duplicate
     /// within `scope` (the top level or one block).  `what` names the kind of rule for messages.
     fn apply_rule<T>(

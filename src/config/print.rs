@@ -14,7 +14,7 @@
 
 //! Formats a configuration for `dfsd -nv`, in a form that parses back to the same.
 
-use common::conf::{Conf, Mount, Peer, Source, DEFAULTS};
+use common::conf::{Conf, Mount, Peer, SnapshotAccess, Source, DEFAULTS};
 use common::hook::{Hook, HookEvent};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -75,7 +75,6 @@ fn print_peer(peer: &Peer) -> String {
 }
 
 fn print_mount(mount: &Mount) -> String {
-    let yesno = |value| if value { "yes" } else { "no" };
     let mut out = format!("\nmount {} {{\n", path(&mount.point));
     out += &format!("\tsubtree {}\n", path(&mount.subtree));
     out += &format!("\tread only {}\n", yesno(mount.read_only));
@@ -93,6 +92,11 @@ fn print_mount(mount: &Mount) -> String {
     out += &format!("\tasync close {}\n", yesno(mount.async_close));
     out += &format!("\tahead {}\n", yesno(mount.ahead));
     out += &format!("\tauto {}\n", yesno(mount.auto));
+    out += match mount.snapshots {
+        Some(SnapshotAccess::Root) => "\tsnapshots yes\n",
+        Some(SnapshotAccess::Public) => "\tsnapshots public\n",
+        None => "",
+    };
     out + "}\n"
 }
 
@@ -112,6 +116,13 @@ fn print_hook(Hook { rule, command }: &Hook) -> String {
         out += &format!("\tlock {}\n", path(lock));
     }
     out + "}\n"
+}
+
+pub fn yesno(value: bool) -> &'static str {
+    match value {
+        true => "yes",
+        false => "no",
+    }
 }
 
 /// Formats an address in the syntax of dfsd.conf.

@@ -42,8 +42,14 @@ use common::msg::FsOp;
 use std::time::{Duration, Instant};
 
 impl State {
-    pub(super) fn kernel_caches_dirs(&self) -> bool {
-        self.cache_mode == CacheMode::Kernel && !self.strict
+    /// Whether the names in `dir` may be cached.  The names of snapshots are not, so that every
+    /// node shows a take or a drop as soon as it has returned.
+    pub(super) fn may_cache_names(&self, dir: InodeNo) -> bool {
+        !(self.strict || (self.shows_snapshots && dir == InodeNo::ROOT))
+    }
+
+    pub(super) fn kernel_caches_listing(&self, dir: InodeNo) -> bool {
+        self.cache_mode == CacheMode::Kernel && self.may_cache_names(dir)
     }
 
     /// The owner against which the kernel has checked the current request.
@@ -132,7 +138,8 @@ impl State {
     pub(super) fn cache_lookup(&mut self, at: Dentry, ino: Option<InodeNo>, index: u64) {
         let Dentry { parent, name } = at;
         let stale = self.changes.name_changed_since(parent, name, index);
-        if self.cache_mode == CacheMode::Fused && !stale && !self.strict && !is_dot(name) {
+        let is_cacheable = !stale && self.may_cache_names(parent) && !is_dot(name);
+        if self.cache_mode == CacheMode::Fused && is_cacheable {
             self.name_cache.put(parent, name, ino);
         }
     }

@@ -62,6 +62,8 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             index,
         } => ops.inval_entry(parent, &name, lost, index),
         RaftdToFused::LowSpace(low_space) => lock(&ops.state).low_space = low_space,
+        RaftdToFused::HasSnapshots(has_any) => lock(&ops.state).has_snapshots = has_any,
+        RaftdToFused::Progress { id } => lock(&ops.state).inflight.postpone(id, ops.deadline()),
         RaftdToFused::Orphan { ino } => ops.on_orphan(ino),
         RaftdToFused::InvalOwner { ino } => ops.inval_owner(ino),
         RaftdToFused::InvalAll { index } => ops.inval_all(index),

@@ -108,6 +108,14 @@ impl Inflight {
         Some(request)
     }
 
+    /// Moves the deadline of a request to a later time, unless the request has timed out.
+    pub fn postpone(&mut self, id: ReqId, deadline: Instant) {
+        if let Some(mut request) = self.remove(id) {
+            request.deadline = deadline;
+            self.reinsert(id, request);
+        }
+    }
+
     /// Whether a mutation of `ino` has timed out and may still be applied.
     pub fn has_late(&self, ino: InodeNo) -> bool {
         self.late.values().any(|op| changed_inode(op) == Some(ino))

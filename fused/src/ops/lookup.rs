@@ -302,7 +302,7 @@ impl Ops {
     /// changed since, and only briefly if the kernel cannot invalidate all names at once.
     pub(super) fn entry_ttl(&self, state: &State, at: Dentry, index: u64) -> Duration {
         let stale = state.changes.name_changed_since(at.parent, at.name, index);
-        if stale || state.strict || state.cache_mode == CacheMode::Fused {
+        if stale || !state.may_cache_names(at.parent) || state.cache_mode == CacheMode::Fused {
             Duration::ZERO
         } else if self.can_inc_epoch() {
             TTL

@@ -188,6 +188,8 @@ struct State {
     cache_mode: CacheMode,
     /// The `strict` mount option: nothing is cached.
     strict: bool,
+    /// The `snapshots` mount option.
+    shows_snapshots: bool,
     inodes: Inodes<Wake>,
     handles: Handles,
     dir_streams: DirStreams,
@@ -209,6 +211,8 @@ struct State {
     quorum: bool,
     /// Space or a quota is nearly used up, so a write waits for raftd before it is acknowledged.
     low_space: bool,
+    /// A snapshot exists, so an overwrite waits for raftd too: it may need space for a copy.
+    has_snapshots: bool,
     statfs: Option<Statfs>,
     /// The total `control_cost` of the pending writes on the control channel.
     control_bytes: u64,
@@ -257,6 +261,7 @@ impl Ops {
             bulk,
             state: Mutex::new(State {
                 strict: mount.strict,
+                shows_snapshots: mount.snapshots.is_some(),
                 inodes: Inodes::new(backing_max),
                 quorum: true,
                 parent_pins,

@@ -51,7 +51,7 @@ impl Ops {
     /// kernel.  Replies with the handle and whether the kernel may cache the listing: remote
     /// changes invalidate it, and the kernel sees local ones itself.
     pub fn opendir(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
-        let cacheable = lock(&self.state).kernel_caches_dirs();
+        let cacheable = lock(&self.state).kernel_caches_listing(ino);
         self.after_inode_notified(ino, Slot::until(self.deadline()), move |ops, done| {
             reply(done.map(|()| (lock(&ops.state).dir_streams.open(ino), cacheable)));
         });
@@ -96,7 +96,7 @@ impl Ops {
                 let mut state = lock(&ops.state);
                 let end = state.dir_streams.end(ino, fh, after, last);
                 entries.retain(|dirent| dirent.next <= end);
-                let at_cached_end = entries.is_empty() && state.kernel_caches_dirs();
+                let at_cached_end = entries.is_empty() && state.kernel_caches_listing(ino);
                 let partial_end = at_cached_end && !state.dir_streams.may_cache(ino, last);
                 drop(state);
                 let entries = ops.dirents_out(ino, entries, size as usize, plus, response.index);

@@ -157,7 +157,7 @@ impl Ops {
     /// Sends a write to raftd, and records it as pending.  It uses the control channel if the inode
     /// has writes pending there, or if it is small and would not overtake a timed-out (`late`)
     /// write on the bulk channel.  On the control channel it is acknowledged at once, unless it is
-    /// synchronous, appends, or space is low or the backlog full.
+    /// synchronous, appends, may need a copy for a snapshot, or space is low or the backlog full.
     fn send_write(
         &self,
         mut state: Locked,
@@ -183,6 +183,7 @@ impl Ops {
             && !sync
             && !append
             && !state.low_space
+            && !(state.has_snapshots && offset < state.kernel_size(ino))
             && state.control_bytes <= UNAPPLIED_MAX;
         state.control_bytes += if on_control { control_cost(len) } else { 0 };
         let (now, later) = match ack_early {
