@@ -204,10 +204,10 @@ impl Client {
     }
 
     /// Replies to a mutation of the directories `dirs`.  Their new attributes are included to save
-    /// the kernel a getattr, except on a `strict` mount, which caches none.
+    /// the kernel a getattr, except for a `strict` mount or dfsctl, which cache none.
     pub(super) fn reply_change(&self, id: ReqId, index: u64, result: FsResult, dirs: &[InodeNo]) {
         let getattr = |dir: &InodeNo| self.getattr_global(*dir).ok();
-        let dirs = match result.is_ok() && !self.conf.strict {
+        let dirs = match result.is_ok() && !self.conf.strict && !self.is_dfsctl() {
             true => dirs.iter().filter_map(getattr).collect(),
             false => Vec::new(),
         };

@@ -12,11 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl as a client, for get, put, ls, rm and txn.
+//! dfsctl as a client, for its file and backup commands.
 //!
 //! It sends the requests of fused, so read barriers, checksums, repair and open files need no
 //! second implementation.  It has no kernel and caches nothing, so it gets no invalidations or
 //! fences, and no other client ever waits for it.  Only root can attach one.
+//!
+//! Its mutations are applied in the order in which it sends them.  Its Fsync is an empty mutation,
+//! and is answered once the mounts of this node show all earlier ones.
 
 use super::channel::Channel;
 use super::{Client, FsResult, Mounts};
@@ -90,7 +93,7 @@ impl Client {
         }
     }
 
-    /// Replies to a committed transaction once the mounts of this node show it.
+    /// Replies to a committed transaction or Fsync once the mounts of this node show it.
     pub(super) fn reply_after_fence(self: Arc<Self>, id: ReqId, index: u64) {
         spawn(async move {
             self.mounts.fence().await;

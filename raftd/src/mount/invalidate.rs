@@ -153,6 +153,9 @@ impl Client {
     /// the inode.  With `own`, this mount made the change and learns of it from the reply.  A
     /// removed directory is held open until the kernel forgets it, as a process may still be in it.
     pub(super) fn push_change(&self, change: &Change, index: u64, own: bool) {
+        if self.conf.snapshots.is_some() {
+            return self.push_snapshot_change(change, index);
+        }
         let is_known = |ino| self.known.lock().has(ino);
         let known = |ino| self.to_local_ino(ino).filter(|_| is_known(ino));
         match change {

@@ -16,6 +16,7 @@
 //!
 //! A write is normally acknowledged when it is queued.  Where space is low it is acknowledged only
 //! when applied, so that write(2) itself reports the error: many programs ignore close(2).
+//! Clients also learn here whether a snapshot exists, so that an overwrite may need space (copy.rs).
 
 use super::{Client, Mounts};
 use crate::env::clock::sleep;
@@ -25,6 +26,7 @@ use crate::store::read_error::fs_error;
 use common::fs::{InodeNo, TreeNo};
 use common::msg::RaftdToFused;
 use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +55,7 @@ impl Mounts {
             if let Ok(found) = self.find_low_space().map_err(fs_error) {
                 self.set_low_space(found);
             }
+            self.update_has_snapshots();
             sleep(POLL_INTERVAL).await;
             if applied.changed().await.is_err() {
                 return;
@@ -71,10 +74,25 @@ impl Mounts {
         }
     }
 
-    /// Tells a new client whether space is low, under the lock so that no update is overtaken.
+    /// Checks whether a snapshot exists, and sends any change to the clients.
+    fn update_has_snapshots(&self) {
+        let sup = superblock::load(&self.store.meta().read());
+        let has_any = sup.is_ok_and(|sup| sup.snapshots.newest.is_some());
+        let _order = self.low_space.lock();
+        if self.has_snapshots.swap(has_any, Ordering::Relaxed) != has_any {
+            for client in self.kernels() {
+                client.push(&RaftdToFused::HasSnapshots(has_any));
+            }
+        }
+    }
+
+    /// Sends a new client the state, under the lock so that no update is overtaken.
     pub(super) fn send_low_space(&self, client: &Client) {
         let low_space = self.low_space.lock();
         client.push(&RaftdToFused::LowSpace(low_space.is_any()));
+        if self.has_snapshots.load(Ordering::Relaxed) {
+            client.push(&RaftdToFused::HasSnapshots(true));
+        }
     }
 
     fn find_low_space(&self) -> Result<LowSpace, MetaError> {

@@ -30,6 +30,8 @@
 //! | `read` | read-only requests |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
+//! | `copy` | mutations that need copies of extents for a snapshot |
+//! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
 //! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
 //! | `invalidate` | cache invalidation and fences |
@@ -39,6 +41,7 @@
 mod atime;
 mod channel;
 mod client;
+mod copy;
 mod dfsctl;
 mod invalidate;
 mod latency;
@@ -53,6 +56,7 @@ mod pending;
 mod read;
 mod request;
 mod slow_log;
+pub mod snapshot;
 mod speculate;
 mod waiting;
 mod write;
@@ -123,6 +127,8 @@ pub struct Mounts {
     evicted: watch::Sender<bool>,
     accesses: Accesses,
     low_space: Mutex<LowSpace>,
+    /// Whether a snapshot exists, as the clients were last told.  Written under `low_space`.
+    has_snapshots: AtomicBool,
     pace: Pace,
     losses: Mutex<Losses>,
 }
@@ -158,6 +164,10 @@ pub struct Client {
     fenced: watch::Sender<u64>,
     /// An acknowledged operation of this mount was lost, and no fsync(2) has failed since.
     has_lost: AtomicBool,
+    /// This dfsctl has proposed to pin a snapshot.
+    has_pins: AtomicBool,
+    /// The ID of the snapshot that each slot in this client's inode numbers means.
+    snapshot_slots: Mutex<HashMap<u16, u64>>,
     /// When speculation last waited in vain for ordinary mutations to end.
     drain_failed_at: Mutex<Option<Instant>>,
     handles: AtomicU64,
@@ -213,6 +223,7 @@ impl Mounts {
             evicted: watch::Sender::new(false),
             accesses: Accesses::default(),
             low_space: Mutex::default(),
+            has_snapshots: AtomicBool::new(false),
             pace: Pace::default(),
             losses: Mutex::default(),
         })
@@ -274,6 +285,9 @@ impl Mounts {
         let id = conf.id;
         let (root, known) = match slot {
             Some(_) => (InodeNo::ROOT.0, KnownInodes::All),
+            None if conf.snapshots.is_some() => {
+                (InodeNo::ROOT.0, KnownInodes::Some(HashSet::new()))
+            }
             None => (0, KnownInodes::Some(HashSet::new())),
         };
         let client = Arc::new_cyclic(|client: &Weak<Client>| Client {
@@ -290,6 +304,8 @@ impl Mounts {
             moved: AtomicU64::new(0),
             fenced: watch::Sender::new(0),
             has_lost: AtomicBool::new(false),
+            has_pins: AtomicBool::new(false),
+            snapshot_slots: Mutex::default(),
             drain_failed_at: Mutex::default(),
             handles: AtomicU64::new(0),
             backlog: Mutex::default(),
@@ -319,10 +335,17 @@ impl Mounts {
         client.backlogged.notify_one();
         let held: Vec<InodeNo> = client.open.lock().drain().map(|(ino, _)| ino).collect();
         held.into_iter().for_each(|ino| self.closed(ino));
+        if client.has_pins.load(Ordering::Relaxed) {
+            spawn(client.clone().unpin_snapshots());
+        }
     }
 
-    /// The inode that is the root of the mount `conf`, whether or not it is attached.
+    /// The inode that is the root of the mount `conf`, whether or not it is attached.  A snapshot
+    /// mount has none in the live tree.
     pub fn root(&self, conf: &Mount) -> Result<InodeNo, OpError> {
+        if conf.snapshots.is_some() {
+            return Err(FsError::ReadOnly.into());
+        }
         let table = self.table.read();
         if let Some(root) = table.get(&conf.id).and_then(|client| client.root()) {
             return Ok(root);
@@ -357,6 +380,9 @@ impl Mounts {
                 open: client.map_or(0, |c| c.handles.load(Ordering::Relaxed)),
                 state: match client {
                     None => MountState::Detached,
+                    Some(_) if conf.snapshots.is_some() && !*self.quorum.borrow() => {
+                        MountState::Serving
+                    }
                     Some(_) if conf.dirty || *self.recovered.borrow() => MountState::Serving,
                     Some(_) => MountState::Starting,
                 },

@@ -141,7 +141,7 @@ impl Client {
     }
 
     /// Proposes one operation, and waits for its log index and result.
-    async fn step(&self, op: Op, deadline: Instant) -> (u64, Outcome) {
+    pub(super) async fn step(&self, op: Op, deadline: Instant) -> (u64, Outcome) {
         let permit = self.mounts.proposer.acquire(0).await;
         let (tx, rx) = oneshot::channel();
         let done = move |index, outcome| drop(tx.send((index, outcome)));

@@ -84,6 +84,13 @@ impl Mounts {
         self.pending.lock().keys().copied().collect()
     }
 
+    /// The size that a file will have after its pending mutations.
+    pub(super) fn pending_size(&self, ino: InodeNo) -> Option<u64> {
+        let size = |entry: &PendingMutations| Some(entry.attr.as_ref()?.size);
+        let pending = self.pending.lock().get(&ino).and_then(size);
+        pending.or_else(|| Some(inode::getattr(&self.view(), ino).ok()?.size))
+    }
+
     pub(super) fn has_pending(&self, ino: InodeNo) -> bool {
         self.pending.lock().contains_key(&ino)
     }

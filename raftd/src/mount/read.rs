@@ -38,10 +38,10 @@ use std::time::Duration;
 /// How long a getattr reply waits for the invalidations that should precede it.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Extents that SEEK_DATA and SEEK_HOLE search under one lock, which blocks apply.
-const SEEK_STEP: usize = 4096;
+pub(super) const SEEK_STEP: usize = 4096;
 
 /// Puts `bytes` into `bulk`, to be sent after the reply, and returns that reply.
-fn data(bytes: impl Into<Bytes>, bulk: &mut Bytes) -> FsRep {
+pub(super) fn data(bytes: impl Into<Bytes>, bulk: &mut Bytes) -> FsRep {
     *bulk = bytes.into();
     let len = bulk.len() as u32;
     FsRep::Data { len }
@@ -55,6 +55,36 @@ pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> FsResult<Attr> 
     match found {
         Err(FsError::NotFound) if is_removed() => Err(FsError::Stale),
         found => found,
+    }
+}
+
+/// Finds the next hole (if `hole`) or data at or after `offset`.  The end of the file counts as a
+/// hole; an `offset` at or beyond it is an error.  `search` examines some extents from a block on,
+/// and also returns the file's size.
+pub(super) fn seek_with(
+    offset: u64,
+    hole: bool,
+    search: impl Fn(u64) -> FsResult<(u64, SearchResult)>,
+) -> FsResult<u64> {
+    let mut from = offset / BLOCK;
+    loop {
+        let (size, found) = search(from)?;
+        if offset >= size {
+            return Err(FsError::NoOffset);
+        }
+        let at = match found {
+            SearchResult::Paused(block) if block.saturating_mul(BLOCK) < size => {
+                from = block;
+                continue;
+            }
+            SearchResult::Found(block) => block.saturating_mul(BLOCK).max(offset),
+            SearchResult::Paused(_) | SearchResult::NotFound => u64::MAX,
+        };
+        return match hole {
+            true => Ok(at.min(size)),
+            false if at >= size => Err(FsError::NoOffset),
+            false => Ok(at),
+        };
     }
 }
 
@@ -462,36 +492,16 @@ impl Client {
         Ok(FsRep::Dirents { entries, last })
     }
 
-    fn statfs(&self) -> FsResult {
+    pub(super) fn statfs(&self) -> FsResult {
         let root = self.to_global_ino(InodeNo::ROOT).unwrap_or(InodeNo::ROOT);
         let statfs = quota::statfs(&self.mounts.view(), root);
         statfs.map(FsRep::Statfs).map_err(fs_error)
     }
 
-    /// Finds the next hole (if `hole`) or data at or after `offset`.  The end of the file counts as
-    /// a hole; an `offset` at or beyond it is an error.
     fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> FsResult {
         let ino = self.to_global_ino(ino)?;
-        let mut from = offset / BLOCK;
-        loop {
-            let (size, found) = self.search(ino, from, hole).map_err(fs_error)?;
-            if offset >= size {
-                return Err(FsError::NoOffset);
-            }
-            let at = match found {
-                SearchResult::Paused(block) if block.saturating_mul(BLOCK) < size => {
-                    from = block;
-                    continue;
-                }
-                SearchResult::Found(block) => block.saturating_mul(BLOCK).max(offset),
-                SearchResult::Paused(_) | SearchResult::NotFound => u64::MAX,
-            };
-            return match hole {
-                true => Ok(FsRep::Offset(at.min(size))),
-                false if at >= size => Err(FsError::NoOffset),
-                false => Ok(FsRep::Offset(at)),
-            };
-        }
+        let search = |from| self.search(ino, from, hole).map_err(fs_error);
+        seek_with(offset, hole, search).map(FsRep::Offset)
     }
 
     /// Searches up to `SEEK_STEP` extents from block `from` on; also returns the file's size.

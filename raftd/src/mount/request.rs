@@ -19,7 +19,7 @@
 
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
-use crate::env::task::spawn;
+use crate::env::task::{block_in_place, spawn};
 use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;
 use bytes::Bytes;
@@ -30,6 +30,7 @@ use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 
 /// A request of fused, with its bulk bytes and the channel on which it arrived.
 pub(super) struct Request {
@@ -48,6 +49,11 @@ pub(super) fn run_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
     }
 }
 
+/// Blocks the channel's thread until the future completes.
+pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
+    block_in_place(|| Handle::current().block_on(future))
+}
+
 impl Client {
     /// Admits a request from fused.  After a start it waits until this node has caught up with the
     /// cluster (`recovered`).  Reads on a `dirty` mount, which accepts stale data, wait only until
@@ -59,6 +65,9 @@ impl Client {
             _ => {}
         }
         let deadline = Instant::now() + self.conf.timeout;
+        if self.is_for_snapshot(&request.op) {
+            return self.serve_snapshot(request.id, request.op, deadline);
+        }
         let recovered = *self.mounts.recovered.borrow();
         // An open for writing must wait for recovery.  Otherwise each write would wait on its own,
         // and they would lose their order.
@@ -114,6 +123,7 @@ impl Client {
     fn route(self: &Arc<Self>, request: Request, deadline: Instant) {
         let id = request.id;
         match request.op {
+            FsOp::Fsync { .. } if self.is_dfsctl() => self.mutate(request, deadline),
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
                 self.serve_sync(id, ino, &request.op, deadline);
             }

@@ -18,9 +18,9 @@
 //! are sent under the proposer's order lock, so that a newer one is never overtaken.
 
 use super::pace::PacedBytes;
+use super::request::wait;
 use super::Client;
 use crate::env::clock::{timeout_at, Instant};
-use crate::env::task::block_in_place;
 use crate::fs::delegation::SPECULATIVE_MAX;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Op};
@@ -33,10 +33,8 @@ use bytes::Bytes;
 use common::fs::{FsError, InodeNo, ReqId, Time};
 use common::msg::{ChannelKind, RaftdToFused};
 use common::{fatal, log_warnx};
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
 
 /// How long speculation waits for the pending ordinary mutations to be applied.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
@@ -55,6 +53,8 @@ pub(super) struct MutationRequest {
     pub sync: bool,
     /// A setattr by the creator of a file that is still open.  It is acknowledged once queued.
     pub early: bool,
+    /// A write below the end of its file while a snapshot exists.  fused does not acknowledge it.
+    pub overwrites: bool,
 }
 
 /// A mutation that was executed speculatively.
@@ -86,11 +86,6 @@ impl ReadPoint {
     pub fn index(&self, scope: impl FnOnce() -> InodeSet) -> u64 {
         self.applied + u64::from(self.is_latest(scope))
     }
-}
-
-/// Blocks the channel's thread until the future completes.
-fn wait<T>(future: impl Future<Output = T>) -> T {
-    block_in_place(|| Handle::current().block_on(future))
 }
 
 /// Whether the committed outcome of an operation matches its prediction.  Ignores the atime and the
@@ -274,8 +269,9 @@ impl Client {
         }
         // Only now: another mount may read at once, and must find the write to wait for.
         self.invalidate_other_mounts(&effects.changes, index);
-        // fused itself acknowledges a small write, unless it appends or space is low.
+        // fused itself acknowledges a small write, unless it appends, `overwrites` or space is low.
         let is_awaited = request.channel == ChannelKind::Bulk
+            || request.overwrites
             || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
             || self.mounts.is_any_low();
         let dirs = cmd.op.dirs();

@@ -120,7 +120,7 @@ impl Unanswered {
 }
 
 /// The name of an operation for the operator, and its inode.  None if it gets no reply.
-fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
+pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
     Some(match *op {
         FsOp::Lookup { parent, .. } | FsOp::LookupPin { parent, .. } => ("lookup", parent),
         FsOp::Walk { dir, .. } => ("lookup", dir),

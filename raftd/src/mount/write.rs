@@ -17,20 +17,20 @@
 
 use super::multi_entry::Remainder;
 use super::pace::PacedBytes;
-use super::request::Request;
+use super::request::{wait, Request};
 use super::speculate::MutationRequest;
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
-use crate::fs::{dirent, Outcome, Reply};
+use crate::fs::{dirent, Delegation, Outcome, Reply};
 use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::session::delegation::RecallKind;
 use crate::store::indirect;
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::ctl::Wait;
-use common::fs::{Cred, FsError, InodeNo};
+use common::fs::{Cred, FsError, InodeNo, NodeId};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -73,7 +73,10 @@ impl Client {
             Ok(op) => op,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
-        let request = MutationRequest {
+        let overwrites = self.mounts.overwrites(&op);
+        // The copy may fail for lack of space, and takes too long to queue many.
+        let waits = waits || (overwrites && self.mounts.needs_copy(&op, bulk.len()));
+        let mut request = MutationRequest {
             id,
             op,
             bulk,
@@ -82,6 +85,7 @@ impl Client {
             opens,
             sync,
             early,
+            overwrites,
         };
         self.mounts.delegations.note_proposal(&request.op);
         if self.try_speculate(&request) {
@@ -94,30 +98,48 @@ impl Client {
             true => Vec::new(),
             false => self.mounts.delegations.conflicting(&request.op),
         };
-        if conflicts.is_empty() {
+        if conflicts.is_empty() && !self.mounts.needs_copy_steps(&request.op) {
             return self.mutate_ordered(request, waits);
         }
-        self.set_step(id, Wait::Delegation(None));
         let client = self.clone();
-        spawn(async move {
-            let delegations = &client.mounts.delegations;
-            let recall = delegations.recall_all(&conflicts, RecallKind::Return, deadline);
-            match recall.await {
+        let work = async move {
+            match client.prepare(&mut request, &conflicts).await {
                 Ok(()) => block_in_place(|| client.mutate_ordered(request, waits)),
                 Err(e) => client.reply(id, 0, Err(e)),
             }
-        });
+        };
+        // A kernel sends nothing that depends on an unacknowledged mutation, but dfsctl does.
+        match self.is_dfsctl() {
+            true => wait(work),
+            false => drop(spawn(work)),
+        }
+    }
+
+    /// Does what must precede the proposal of a mutation: recalls the delegations in `conflicts`,
+    /// and copies extents for a snapshot.
+    async fn prepare(
+        &self,
+        request: &mut MutationRequest,
+        conflicts: &[(NodeId, Delegation)],
+    ) -> FsResult<()> {
+        let delegations = &self.mounts.delegations;
+        let recall = delegations.recall_all(conflicts, RecallKind::Return, request.deadline);
+        self.in_step(request.id, Wait::Delegation(None), recall)
+            .await?;
+        self.copy_extents(request).await
     }
 
     /// Proposes a mutation, or appends it to this mount's backlog if too many are in flight.  Those
     /// from the bulk socket (large writes) keep their order; others overtake the backlog unless
-    /// they depend on it.  fused waits for `Accepted` after a large write, or any write while space
-    /// is low; with `waits` that is not sent, and the caller waits until the write is applied.
+    /// they depend on it.  fused waits for `Accepted` after a large write, one that `overwrites`,
+    /// or any while space is low; with `waits` that is not sent, and the caller waits until the
+    /// write is applied.
     fn mutate_ordered(self: &Arc<Self>, request: MutationRequest, waits: bool) {
         let (op, channel) = (&request.op, request.channel);
         let waits =
             waits || matches!(op, Op::Write { ino, .. } if self.mounts.is_low_on_space(*ino));
-        let expects_accepted = channel == ChannelKind::Bulk || self.mounts.is_any_low();
+        let expects_accepted =
+            channel == ChannelKind::Bulk || request.overwrites || self.mounts.is_any_low();
         let ordered = channel == ChannelKind::Bulk || self.must_keep_order(op);
         let (pending, accepted) = self.track_pending(&request, expects_accepted && !waits);
         let len = request.bulk.len();
@@ -253,7 +275,7 @@ impl Client {
         let (id, op, deadline) = (request.id, request.op, request.deadline);
         self.set_step(id, Wait::Commit);
         let rest = Remainder::of(&op);
-        let (dirs, is_transaction) = (op.dirs(), matches!(op, Op::Transaction(_)));
+        let (dirs, is_fenced) = (op.dirs(), matches!(op, Op::Transaction(_) | Op::Nop));
         let creates = op.entry().filter(|_| self.conf.ahead && op.creates());
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
         let done = move |index, outcome| {
@@ -266,7 +288,7 @@ impl Client {
                 spawn(client.finish(id, rest, deadline, (index, outcome)));
                 return;
             }
-            if is_transaction && outcome == Ok(Reply::Done) {
+            if is_fenced && outcome == Ok(Reply::Done) {
                 return client.reply_after_fence(id, index);
             }
             drop(mutation.paced);
@@ -479,6 +501,15 @@ impl Client {
                 what,
             },
             FsOp::Stage { .. } | FsOp::Transaction(_) => self.to_transaction_op(op)?,
+            FsOp::Fsync { .. } if self.is_dfsctl() => Op::Nop,
+            FsOp::SetQuota { ino, bytes, inodes } if self.is_dfsctl() => match (bytes, inodes) {
+                (0, 0) => Op::DropQuota { ino },
+                _ => Op::SetQuota {
+                    ino,
+                    bytes: Some(bytes),
+                    inodes: Some(inodes),
+                },
+            },
             _ => return Err(FsError::Unsupported),
         })
     }

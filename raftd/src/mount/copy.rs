@@ -1,0 +1,132 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Mutations that make apply copy extents for a snapshot (fs/snapshot/copy.rs).
+//!
+//! A copy needs space and two flushes.  So a write that needs one is not acknowledged before it is
+//! applied, and the copies of a long truncation or fallocate are made first, a few in each entry.
+
+use super::speculate::MutationRequest;
+use super::{Client, FsResult, Mounts};
+use crate::env::clock::Instant;
+use crate::fs::extent::EXTENT_BYTES;
+use crate::fs::inode::Contents;
+use crate::fs::op::{Op, WriteAt};
+use crate::fs::snapshot::{self, Tree};
+use crate::fs::{superblock, OpResult};
+use crate::meta::View;
+use common::ctl::Wait;
+use common::fs::{FallocateMode, FsError, InodeNo, FILE_MAX};
+use common::msg::RaftdToFused;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+/// How often the copies for one mutation are made.  Each new snapshot needs its own.
+const PASSES_MAX: usize = 3;
+
+/// The file and the bytes that `op` cuts off or zeroes.
+fn cleared_by(op: &Op) -> Option<(InodeNo, Range<u64>)> {
+    match op {
+        Op::Setattr { ino, set, .. } => Some((*ino, set.size?..FILE_MAX)),
+        Op::Fallocate { ino, what } if what.how != FallocateMode::Reserve => {
+            let end = what.offset.checked_add(what.len)?;
+            (end <= FILE_MAX).then_some((*ino, what.offset..end))
+        }
+        _ => None,
+    }
+}
+
+/// Whether the newest snapshot reads from the live backing file in an extent that `bytes` changes.
+/// Fails with `Stale` if it does not have the file.
+fn is_shared(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> OpResult<bool> {
+    let newest = superblock::load(v)?.snapshots.newest;
+    let tree = Tree::open(v, newest.ok_or(FsError::Stale)?)?;
+    if let Contents::Backing { .. } = tree.inode(ino)?.contents {
+        for extent in bytes.start / EXTENT_BYTES..bytes.end.div_ceil(EXTENT_BYTES) {
+            let at = tree.locate(ino, extent)?;
+            if at.is_some_and(|at| at.ino == ino && bytes.start < at.offset + at.len) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+impl Mounts {
+    /// Whether `op` writes below the end of its file while a snapshot exists.
+    pub(super) fn overwrites(&self, op: &Op) -> bool {
+        let Op::Write {
+            ino,
+            at: WriteAt::Offset(at),
+            ..
+        } = op
+        else {
+            return false;
+        };
+        let is_inside = || self.pending_size(*ino).is_some_and(|size| *at < size);
+        self.has_snapshots.load(Ordering::Relaxed) && is_inside()
+    }
+
+    /// Whether `op` is a write, of `len` bytes, that needs a copy.
+    pub(super) fn needs_copy(&self, op: &Op, len: usize) -> bool {
+        let Op::Write {
+            ino,
+            at: WriteAt::Offset(at),
+            ..
+        } = op
+        else {
+            return false;
+        };
+        let bytes = *at..at.saturating_add(len as u64);
+        is_shared(&self.store.meta().read(), *ino, bytes).unwrap_or(false)
+    }
+
+    /// Whether `op` needs more copies than one entry should make.
+    pub(super) fn needs_copy_steps(&self, op: &Op) -> bool {
+        cleared_by(op).is_some_and(|(ino, bytes)| self.step_end(ino, bytes).is_some())
+    }
+
+    /// Where the next step ends, if clearing `bytes` needs one.  Apply reports an error.
+    fn step_end(&self, ino: InodeNo, bytes: Range<u64>) -> Option<u64> {
+        snapshot::next_to_copy(&self.store.meta().read(), ino, bytes).ok()?
+    }
+}
+
+impl Client {
+    /// Commits copies until the mutation needs only a few more.  Each step renews its deadline.
+    /// Steps go one at a time, so that the entries of other writers come between them.
+    pub(super) async fn copy_extents(&self, request: &mut MutationRequest) -> FsResult<()> {
+        let (id, Some((ino, bytes))) = (request.id, cleared_by(&request.op)) else {
+            return Ok(());
+        };
+        for _ in 0..PASSES_MAX {
+            let mut start = bytes.start;
+            while let Some(end) = self.mounts.step_end(ino, start..bytes.end) {
+                self.set_step(id, Wait::Commit);
+                let op = Op::CopyExtents { ino, start, end };
+                self.step(op, request.deadline).await.1?;
+                (start, request.deadline) = (end, Instant::now() + self.conf.timeout);
+                self.push(&match self.is_dfsctl() {
+                    true => RaftdToFused::Accepted { id, attr: None },
+                    false => RaftdToFused::Progress { id },
+                });
+            }
+            if !self.mounts.needs_copy_steps(&request.op) {
+                return Ok(());
+            }
+        }
+        // All copies in one entry would stall every node.
+        Err(FsError::Busy)
+    }
+}

@@ -1,0 +1,225 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Serves snapshots to the snapshot mount and to dfsctl.
+//!
+//! A snapshot never changes, so only the lookup of its name needs a read barrier, and no read needs
+//! a quorum.  Clients get no descriptors, because apply moves the data of a snapshot to copies.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `reader`, `list` | the files of one snapshot; pages of a directory for dfsctl |
+//! | `browse` | the snapshot mount: its top directory, subtrees and invalidation |
+//! | `pin` | the snapshots that a dfsctl opens |
+
+mod browse;
+mod list;
+mod pin;
+mod reader;
+
+use super::read::data;
+use super::request::{run_or_spawn, wait};
+use super::waiting::describe;
+use super::{Client, FsResult};
+use crate::env::clock::{timeout_at, Instant};
+use crate::fs::OpResult;
+use crate::meta::{Meta, View};
+use bytes::Bytes;
+use common::ctl::Wait;
+use common::fs::{Attr, FsError, InodeNo, ReqId};
+use common::msg::{FsOp, FsRep};
+use common::snapshot::{encode, split_ino};
+use futures_util::FutureExt;
+use reader::{find_slot, Reader};
+pub use reader::{ReadError, Source};
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+
+/// A reply and its bulk bytes.
+pub type Answer = Result<(FsRep, Bytes), ReadError>;
+
+/// Answers a read-only request about an inode of a snapshot, or with slot 0 of the live tree.
+pub fn answer(source: &impl Source, op: &FsOp) -> Answer {
+    let (of, mut bulk) = (|ino| Reader::new(source, ino), Bytes::new());
+    let reply = match *op {
+        FsOp::Lookup { parent, ref name } => entry(of(parent).lookup(name)?),
+        FsOp::Walk { dir, ref names } => FsRep::Attr(of(dir).walk(names)?),
+        FsOp::Getattr { ino } => FsRep::Attr(of(ino).getattr()?),
+        FsOp::Readlink { ino } => FsRep::Target(of(ino).readlink()?),
+        FsOp::Read { ino, offset, size } => data(of(ino).read(offset, size.into())?, &mut bulk),
+        FsOp::LastByte { ino } => {
+            let size = of(ino).getattr()?.size;
+            let last = of(ino).read(size.saturating_sub(1), 1)?.pop().unwrap_or(0);
+            FsRep::LastByte { size, last }
+        }
+        FsOp::Seek { ino, offset, hole } => FsRep::Offset(of(ino).seek(offset, hole)?),
+        FsOp::Readdir {
+            ino,
+            after,
+            size,
+            plus,
+        } => {
+            let (entries, last) = of(ino).readdir(after, size, plus)?;
+            FsRep::Dirents { entries, last }
+        }
+        FsOp::Getxattr { ino, ref name } => data(of(ino).xattr(name)?, &mut bulk),
+        FsOp::Listxattr { ino } => data(of(ino).xattr_names()?, &mut bulk),
+        FsOp::ListTree {
+            dir,
+            ref after,
+            with_data,
+        } => data(encode(&of(dir).list(after, with_data)?)?, &mut bulk),
+        FsOp::SnapshotQuotas { root } => data(encode(&of(root).quotas()?)?, &mut bulk),
+        _ => return Err(FsError::Unsupported.into()),
+    };
+    Ok((reply, bulk))
+}
+
+fn entry(attr: Attr) -> FsRep {
+    let created = false;
+    FsRep::Entry { attr, created }
+}
+
+impl Source for Client {
+    fn meta(&self) -> &Meta {
+        self.mounts.store.meta()
+    }
+
+    fn read_verified(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
+        // The file may have been overwritten by an entry whose copy the metadata does not show yet.
+        if Client::is_uncertain(self, ino) {
+            return Err(io::Error::other(
+                "changed just before the restart: needs a quorum",
+            ));
+        }
+        self.mounts.store.read_verified(ino, offset, len)
+    }
+
+    /// A slot keeps its meaning for a client until it asks for another snapshot with that slot.
+    fn snapshot_id(&self, v: &View<'_>, slot: u16) -> OpResult<u64> {
+        let mut slots = self.snapshot_slots.lock();
+        match slots.get(&slot) {
+            Some(id) => Ok(*id),
+            // Another connection of this dfsctl has opened it.
+            None if self.is_dfsctl() => Ok(*slots.entry(slot).or_insert(find_slot(v, slot)?)),
+            None => Err(FsError::Stale.into()),
+        }
+    }
+}
+
+impl Client {
+    /// Whether `serve_snapshot` is to answer `op`.
+    pub(super) fn is_for_snapshot(&self, op: &FsOp) -> bool {
+        let has_slot = |(_, ino)| split_ino(ino).0 != 0;
+        match op {
+            _ if !self.is_dfsctl() => self.conf.snapshots.is_some(),
+            FsOp::OpenSnapshot(_) | FsOp::ListTree { .. } | FsOp::SnapshotQuotas { .. } => true,
+            _ => op.is_read_only() && describe(op).is_some_and(has_slot),
+        }
+    }
+
+    pub(super) fn serve_snapshot(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+        if let FsOp::OpenSnapshot(which) = op {
+            // On the channel's thread, so that no pin is proposed after the client is detached.
+            let opened = wait(self.open_snapshot(id, which, deadline));
+            return self.reply(id, self.applied(), opened);
+        }
+        let client = self.clone();
+        run_or_spawn(async move {
+            let needs_barrier = !client.is_dfsctl() && browse::reads_top(&op);
+            let ready = client.wait_readable(id, needs_barrier, deadline).await;
+            // Read the index first: the state may be newer than it, never older.
+            let index = client.applied();
+            let answer = match ready {
+                Ok(()) => client.read_snapshot(id, &op, deadline).await,
+                Err(e) => Err(e),
+            };
+            match answer {
+                Ok((reply, bulk)) => client.reply_with(id, index, Ok(reply), bulk),
+                Err(e) => client.reply(id, index, Err(e)),
+            }
+        });
+    }
+
+    /// Waits until this node has caught up after its start, and if `needs_barrier` for a read
+    /// barrier.  Without a quorum, or on a `dirty` mount, it only has to replay its log.
+    async fn wait_readable(&self, id: ReqId, needs_barrier: bool, until: Instant) -> FsResult<()> {
+        let (mounts, barrier) = (&self.mounts, &self.mounts.read_barrier);
+        if mounts.store.is_witness() {
+            return Err(FsError::Unsupported);
+        }
+        if !self.conf.dirty && (needs_barrier || !*mounts.recovered.borrow()) {
+            let current = async {
+                let mut recovered = mounts.recovered.clone();
+                let recovered = recovered.wait_for(|is| *is).map(drop);
+                timeout_at(until, recovered)
+                    .await
+                    .or(Err(FsError::NoQuorum))?;
+                barrier.wait(until).await
+            };
+            self.in_step(id, Wait::Barrier, self.while_quorum(current))
+                .await?;
+        }
+        if self.applied() < mounts.dirty.committed {
+            barrier.wait_applied(mounts.dirty.committed, until).await?;
+        }
+        self.check_age()
+    }
+
+    /// Runs `work` only while there is a quorum.  Its loss is no error.
+    async fn while_quorum(&self, work: impl Future<Output = FsResult<()>>) -> FsResult<()> {
+        let mut quorum = self.mounts.quorum.clone();
+        tokio::select! {
+            biased;
+            () = quorum.wait_for(|has| !has).map(drop) => Ok(()),
+            result = work => result,
+        }
+    }
+
+    /// Executes a request.  Data that does not verify is read again with apply paused.  If it is
+    /// corrupt, this reports it and waits for its repair, or fails with EIO at the deadline.
+    async fn read_snapshot(
+        &self,
+        id: ReqId,
+        op: &FsOp,
+        until: Instant,
+    ) -> FsResult<(FsRep, Bytes)> {
+        let attempt = || match self.is_dfsctl() {
+            true => answer(self, op),
+            false => self.browse(op),
+        };
+        let (store, mut result) = (&self.mounts.store, attempt());
+        while let Err(ReadError::Unverified { .. }) = result {
+            let repaired = store.damage.repaired.notified();
+            let between = self.in_step(id, Wait::Apply, store.between_entries()).await;
+            result = attempt();
+            let Err(ReadError::Unverified { file, extent }) = result else {
+                break;
+            };
+            if between.is_some() {
+                store.damage.report((file, extent));
+            }
+            drop(between);
+            self.set_step(id, Wait::Repair);
+            if timeout_at(until, repaired).await.is_err() {
+                break;
+            }
+        }
+        result.map_err(|e| match e {
+            ReadError::Failed(e) => e,
+            ReadError::Unverified { .. } => FsError::Io,
+        })
+    }
+}

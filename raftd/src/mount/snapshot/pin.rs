@@ -1,0 +1,129 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The snapshots that a dfsctl opens.  They are pinned until its connection closes.
+
+use super::reader::read_error;
+use crate::env::clock::Instant;
+use crate::fs::op::Op;
+use crate::fs::snapshot::{self, Snapshot};
+use crate::mount::{Client, FsResult};
+use crate::raft::proposer::NO_DEADLINE;
+use crate::session::delegation::RecallKind;
+use common::ctl::Wait;
+use common::fs::{FsError, InodeNo, ReqId};
+use common::msg::FsRep;
+use common::snapshot::{is_valid_name, join_ino, OpenSnapshot, OpenedSnapshot, SnapshotKind};
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+
+impl Client {
+    pub(super) async fn open_snapshot(
+        &self,
+        id: ReqId,
+        which: OpenSnapshot,
+        deadline: Instant,
+    ) -> FsResult {
+        self.wait_readable(id, true, deadline).await?;
+        let snapshot = match which {
+            OpenSnapshot::Existing(name) => {
+                let snapshot = self.find_snapshot(&name)?;
+                let (id, client, pin) = (snapshot.id, self.id.0, true);
+                let op = Op::PinSnapshot { id, client, pin };
+                self.while_quorum(self.commit_pin(op, deadline)).await?;
+                snapshot
+            }
+            OpenSnapshot::New(name) => self.take(id, name, SnapshotKind::Named, deadline).await?,
+            OpenSnapshot::Temporary => {
+                let session = self.mounts.proposer.session().ok_or(FsError::NoQuorum)?;
+                let name = format!("tmp-{session}-{}-{id}", self.id.0);
+                self.take(id, name, SnapshotKind::Temporary, deadline)
+                    .await?
+            }
+        };
+        self.snapshot_slots
+            .lock()
+            .insert(snapshot.slot, snapshot.id);
+        Ok(FsRep::Snapshot(Box::new(OpenedSnapshot {
+            cluster: self.mounts.store.identity().cluster.clone(),
+            name: snapshot.name,
+            index: snapshot.id,
+            time: snapshot.time,
+            root: join_ino(snapshot.slot, InodeNo::ROOT),
+        })))
+    }
+
+    fn find_snapshot(&self, name: &str) -> FsResult<Snapshot> {
+        let found = snapshot::find(&self.mounts.store.meta().read(), name.as_bytes());
+        found.map_err(read_error)?.ok_or(FsError::NotFound)
+    }
+
+    /// Takes and pins a snapshot, for request `id`.
+    async fn take(
+        &self,
+        id: ReqId,
+        name: String,
+        kind: SnapshotKind,
+        deadline: Instant,
+    ) -> FsResult<Snapshot> {
+        if !is_valid_name(&name) {
+            return Err(FsError::Invalid);
+        }
+        if !*self.mounts.quorum.borrow() {
+            return Err(FsError::NoQuorum);
+        }
+        if self.mounts.store.cluster_version() < snapshot::SINCE {
+            return Err(FsError::Unsupported);
+        }
+        let op = Op::TakeSnapshot {
+            name: name.clone(),
+            kind,
+            pin: Some(self.id.0),
+        };
+        let delegations = &self.mounts.delegations;
+        let conflicts = delegations.conflicting(&op);
+        let recall = delegations.recall_all(&conflicts, RecallKind::Return, deadline);
+        self.in_step(id, Wait::Delegation(None), recall).await?;
+        self.in_step(id, Wait::Commit, self.commit_pin(op, deadline))
+            .await?;
+        self.find_snapshot(&name)
+    }
+
+    /// Commits an operation that pins a snapshot.  It may do so even after a timeout.
+    async fn commit_pin(&self, op: Op, deadline: Instant) -> FsResult<()> {
+        self.has_pins.store(true, Ordering::Relaxed);
+        let limit = deadline.saturating_duration_since(Instant::now());
+        self.mounts.proposer.commit(op, limit).await.map(drop)
+    }
+
+    /// Task: removes the pins of a dfsctl that has gone, and drops its temporary snapshots.
+    pub(in crate::mount) async fn unpin_snapshots(self: Arc<Self>) {
+        let (proposer, client) = (&self.mounts.proposer, self.id.0);
+        // The proposals of a session are applied in order, so after this no pin is on its way.
+        let _ = proposer.flush(Instant::now() + NO_DEADLINE).await;
+        let all = snapshot::list(&self.mounts.store.meta().read()).unwrap_or_default();
+        let own = proposer.session().map(|session| (session, client));
+        let is_pinned = |s: &Snapshot| own.is_some_and(|pin| s.pins.contains(&pin));
+        for Snapshot { id, kind, .. } in all.into_iter().filter(is_pinned) {
+            // These fail only if the snapshot is gone, or another client has pinned it too.
+            let pin = false;
+            let _ = proposer
+                .commit(Op::PinSnapshot { id, client, pin }, NO_DEADLINE)
+                .await;
+            if kind == SnapshotKind::Temporary {
+                let _ = proposer.commit(Op::DropSnapshot { id }, NO_DEADLINE).await;
+            }
+        }
+    }
+}
