@@ -336,6 +336,12 @@ impl Peers {
         table.values().map(|p| p.last_index).max().unwrap_or(0)
     }
 
+    /// The highest applied index that any peer has reported.
+    pub fn max_applied(&self) -> u64 {
+        let table = self.table.lock();
+        table.values().map(|p| p.applied).max().unwrap_or(0)
+    }
+
     /// The live peers that have a complete replica, highest applied index first.
     pub fn sources(&self) -> Vec<NodeId> {
         let table = self.table.lock();

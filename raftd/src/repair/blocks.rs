@@ -27,15 +27,16 @@ use crate::env::task::block_in_place;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
+use crate::fs::snapshot::is_copy;
 use crate::metrics::{REPAIRS, REPAIR_FAILURES};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::damage::ExtentId;
 use crate::store::Store;
 use crate::util::invalid;
-use common::checksum::{block_checksum, verify_blocks, UNKNOWN, UNVERIFIED};
+use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
-use common::{log_debug, log_info, log_warnx};
+use common::{log_debug, log_info, log_warn, log_warnx};
 use std::io;
 use std::time::Duration;
 
@@ -94,7 +95,8 @@ pub async fn run(consensus: Consensus) {
             Ok(RepairOutcome::Repaired) => {
                 REPAIRS.add(1);
                 damage.resolve(at);
-                log_info!("inode {ino}: megabyte {extent}: repaired");
+                let file = consensus.store.describe(ino);
+                log_info!("{file}: megabyte {extent}: repaired");
             }
             Ok(RepairOutcome::Retry) => sleep(RETRY_SOON).await,
             Err(e) => {
@@ -216,14 +218,17 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     if local.suspect.is_empty() {
         return Ok(RepairOutcome::Intact);
     }
-    if !local.is_only_unverified() && !is_replaying(store) {
+    // A placeholder (store/copy.rs) is normal after a resync, unless no peer can fill it.
+    let is_placeholder = is_copy(ino) && local.recorded.iter().all(|sum| *sum == BAD);
+    if !local.is_only_unverified() && !is_placeholder && !is_replaying(store) {
         // A block that apply wrote while it was being read only seemed corrupt.
         let between = store.between_entries().await;
         let written = store.damage.written(at);
         let is_corrupt =
             |n: &usize| !written.has(*n) && local.recorded.get(*n) != Some(&UNVERIFIED);
         if between.is_some() && local.suspect.iter().any(is_corrupt) && store.damage.confirm(at) {
-            log_warnx!("inode {ino}: wrong checksum in megabyte {extent}");
+            let file = store.describe(ino);
+            log_warnx!("{file}: wrong checksum in megabyte {extent}");
         }
     }
     let is_single_node = consensus.metrics().membership_config.nodes().count() < 2;
@@ -265,6 +270,9 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             Ok(outcome) => return Ok(outcome),
             Err(e) => last = e,
         }
+    }
+    if is_placeholder && store.damage.age(at) > UNVERIFIED_MAX && store.damage.confirm(at) {
+        log_warn!(last, "{}: cannot fetch", store.describe(ino));
     }
     Err(last)
 }

@@ -23,11 +23,13 @@ use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
+use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
 use crate::meta::{Meta, MetaError};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
-use crate::store::checksum::IN_RECORD;
+use crate::store::checksum::in_record;
+use crate::store::copy::hidden_note;
 use crate::store::{position, Store};
 use crate::util::invalid;
 use bytes::Bytes;
@@ -191,13 +193,17 @@ impl<'a> DataTransfer<'a> {
         let totals = superblock::load(&self.new.read()).map_err(io::Error::other)?;
         self.progress.files.store(0, Relaxed);
         self.progress.blocks.store(0, Relaxed);
-        self.progress.all_files.store(totals.used_inodes, Relaxed);
-        self.progress.all_blocks.store(totals.used_blocks, Relaxed);
+        let files = totals.used_inodes + totals.snapshots.kept.files;
+        self.progress.all_files.store(files, Relaxed);
+        self.progress
+            .all_blocks
+            .store(totals.data_blocks(), Relaxed);
         // After files were deleted, no attempt can get as far as the one that filled the disk.
-        if totals.used_blocks < self.progress.full_at.load(Relaxed) {
+        if totals.data_blocks() < self.progress.full_at.load(Relaxed) {
             self.progress.set_disk_full(false);
         }
-        block_in_place(|| self.free_space())?;
+        let next_copy = InodeNo(COPY_BIT | totals.snapshots.copies);
+        block_in_place(|| self.free_space(next_copy))?;
         let mut in_flight = FuturesOrdered::new();
         loop {
             while in_flight.len() < IN_FLIGHT {
@@ -230,7 +236,8 @@ impl<'a> DataTransfer<'a> {
             self.sync();
             self.commit_checksums(0)
         })?;
-        Ok(self.upto)
+        // An earlier attempt may have fetched newer data, from another peer.
+        Ok(self.upto.max(self.consensus.peers.max_applied()))
     }
 
     /// Whether the cluster is writing, so that the transfer must leave disks and links to it.
@@ -245,14 +252,18 @@ impl<'a> DataTransfer<'a> {
     }
 
     /// Makes room: removes or shortens backing files, in all 256 directories, to match `new`.
-    fn free_space(&mut self) -> io::Result<()> {
+    /// `next_copy` is the first copy (store/copy.rs) that the log after `new` makes.
+    fn free_space(&mut self, next_copy: InodeNo) -> io::Result<()> {
         let data = self.store.data();
         for dir in 0..=u8::MAX {
+            data.remove_new_copy(dir)?;
             for ino in data.inodes(dir)? {
                 let ino = ino?;
                 let inode = inode::get(&self.new.read(), ino).map_err(io::Error::other)?;
                 match inode.map(|inode| inode.contents) {
                     Some(Contents::Backing { size, .. }) => data.shorten(ino, size)?,
+                    // This node has overwritten its source, which an empty file tells the replay.
+                    _ if ino >= next_copy => data.truncate(ino, 0)?,
                     _ => data.remove(ino),
                 }
                 self.unsynced_files += 1;
@@ -366,10 +377,10 @@ impl<'a> DataTransfer<'a> {
     }
 
     /// Copies the block checksums of unchanged files from the old metadata to the new.  Only those
-    /// of the first IN_RECORD blocks are stored there; the rest are in a file that stays in place.
+    /// of the first few blocks are stored there; the rest are in a file that stays in place.
     fn keep_checksums(&self, same: &[InodeNo]) -> io::Result<()> {
         for ino in same {
-            let checksums = self.store.checksums(*ino, 0, IN_RECORD)?;
+            let checksums = self.store.checksums(*ino, 0, in_record(*ino))?;
             if !checksums.is_empty() {
                 self.store.put_checksums(&self.new, *ino, 0, &checksums)?;
             }
@@ -494,8 +505,9 @@ impl<'a> DataTransfer<'a> {
         let checksums: Vec<u32> = (from..from + count).map(checksum).collect();
         let lost = checksums.iter().filter(|sum| **sum == BAD).count();
         if lost > 0 {
+            let file = format!("inode {ino}{}", hidden_note(&self.new, ino));
             log_warnx!(
-                "inode {ino}: {lost} blocks from {from} on: corrupt on all nodes: restore the file"
+                "{file}: {lost} blocks from {from} on: corrupt on all nodes: restore the file"
             );
         }
         checksums

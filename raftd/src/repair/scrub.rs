@@ -24,6 +24,7 @@ use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
+use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
 use crate::meta::digest::DigestSum;
 use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT};
@@ -54,8 +55,7 @@ const UNSYNCED_MAX: usize = 4 << 20;
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let (store, conf) = (&*store, &conf);
     wait_replayed(store).await;
-    let next = superblock::load(&store.meta().read()).map_or(1, |totals| totals.next_ino.0);
-    let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next.max(1)));
+    let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next_ino(store).max(1)));
     // Bytes of new checksums that await a checkpoint.
     let mut unsynced = 0;
     // The first pass is not complete: it skips the inodes before the random one.
@@ -81,7 +81,9 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
         let listed = block_in_place(|| inode::list(&store.meta().read(), first, INODES));
         let Ok(inodes) = listed else {
             // Skip the damaged records; `scrub_metadata` deals with them.
-            from = Some(InodeNo(first.0 + INODES as u64));
+            let next = first.0 + INODES as u64;
+            let is_unused = (next_ino(store)..COPY_BIT).contains(&next);
+            from = Some(InodeNo(if is_unused { COPY_BIT } else { next }));
             sleep(RETRY).await;
             continue;
         };
@@ -93,6 +95,11 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
             }
         }
     }
+}
+
+/// The end of the ordinary inode numbers.  Only the copies for snapshots have higher ones.
+fn next_ino(store: &Store) -> u64 {
+    superblock::load(&store.meta().read()).map_or(1, |totals| totals.next_ino.0)
 }
 
 /// Verifies the Raft log at the configured rate; lagging peers and the next start depend on it.

@@ -130,8 +130,8 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
 }
 
 /// Serves a peer's request for file data, once this node has applied entry `fetch.after`.  The data
-/// are current, so the reply names the last entry whose writes they may include (`upto`).  None if
-/// the request is too large or cannot be served now.
+/// are current, so the reply names an entry that is later than any whose writes they include
+/// (`upto`).  None if the request is too large or cannot be served now.
 pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     let lens = fetch.extents.iter().map(|extent| u64::from(extent.len));
     let exceeds_limits = lens.sum::<u64>() > FETCH_BYTES_MAX || fetch.extents.len() > EXTENTS_MAX;
@@ -143,9 +143,11 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
         for extent in &fetch.extents {
             states.push(read_extent(&store, extent, &mut bytes)?);
         }
+        // The data must include nothing of entry `upto`, for which a repair does not wait: the
+        // peer would then copy that entry's own bytes for a snapshot.
+        let between = store.between_entries_blocking();
         io::Result::Ok(Blocks {
-            // The next entry may be partly applied.
-            upto: applied_index(&store) + 1,
+            upto: applied_index(&store) + 1 + u64::from(between.is_none()),
             states,
             bytes: Payload::new(bytes.into()),
         })

@@ -20,6 +20,7 @@
 //! ```text
 //! key               item                                       digest of
 //! c, d, e, i, q, x  a metadata record (meta/schema.rs)         key and value
+//! B, Q, S, T, U     a record of snapshots                      key and value
 //! | ino:8 extent:8  an allocated extent of a backing file,     key and bytes
 //!                   1 MiB or up to the end of the file
 //! ```
@@ -37,7 +38,9 @@ use crate::fs::extent::{extent_at, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::path;
 use crate::meta::digest::DigestSum;
-use crate::meta::schema::{describe, EXTENT};
+use crate::meta::schema::{
+    describe, EXTENT, QUOTA, SNAPSHOT, SNAPSHOT_QUOTAS, VERSION, VERSIONS_OF,
+};
 use crate::meta::{self, MetaError};
 use crate::peer::wire::{KeyRange, PeerMsg, RangeDigest};
 use crate::raft::Consensus;
@@ -55,7 +58,7 @@ use tokio::sync::{mpsc::Sender, Notify};
 use tokio::task::JoinSet;
 
 /// The tags of the compared records, in key order.
-const TAGS: &[u8] = b"cdeiqx";
+const TAGS: &[u8] = b"BQSTUcdeiqx";
 const CONTENTS: u8 = b'|';
 /// Sorts after every key.
 const END: &[u8] = &[0xff];
@@ -241,8 +244,8 @@ fn extents(
         let (ino, extent) = extent_at(record)?;
         let size = match file {
             Some((last, size)) if last == ino => size,
-            _ => match inode::contents(&v, ino) {
-                Ok(Contents::Backing { size, .. }) => size,
+            _ => match inode::get(&v, ino).map(|inode| Some(inode?.contents)) {
+                Ok(Some(Contents::Backing { size, .. })) => size,
                 // Removed and not yet trimmed, or damaged.
                 _ => 0,
             },
@@ -345,7 +348,7 @@ impl Verify {
         let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
         let paths = paths.await.unwrap_or_default();
         for (key, nodes) in self.recorded.values() {
-            let (nodes, what) = (nodes.clone(), describe_key(key));
+            let (nodes, what) = (nodes.clone(), describe_key(&self.consensus.store, key));
             let reply = CtlRep::Difference(CtlDifference { nodes, what });
             let _ = self.client.send(reply).await;
             if let Some(path) = inode_of(key).and_then(|ino| paths.get(&ino)) {
@@ -361,13 +364,13 @@ impl Verify {
             return;
         }
         // DIFFERENCES_MAX limits these lines, and each is needed.
-        let what = describe_key(&key);
+        let what = describe_key(&self.consensus.store, &key);
         for node in &nodes {
             logit(Priority::Err, format_args!("verify: node {node}: {what}"));
         }
         let mut open = self.differences.keys.lock();
         if open.len() < DIFFERENCES_MAX {
-            open.insert(key.clone());
+            open.insert(key.clone(), what);
         }
         self.differences.added.notify_one();
         self.recorded.insert(file_of(&key), (key, nodes));
@@ -497,16 +500,16 @@ fn data_nodes(consensus: &Consensus) -> BTreeSet<NodeId> {
     members
 }
 
-/// The keys of the differences that verify has found and that still exist.
+/// The differences that verify has found and that still exist: their keys and descriptions.
 #[derive(Default)]
 pub struct Differences {
-    keys: Mutex<BTreeSet<Vec<u8>>>,
+    keys: Mutex<BTreeMap<Vec<u8>, String>>,
     added: Notify,
 }
 
 impl Differences {
     pub fn alarm(&self) -> Option<String> {
-        let first = describe_key(self.keys.lock().first()?);
+        let first = self.keys.lock().values().next()?.clone();
         Some(format!("verify: {first}: not repaired yet"))
     }
 }
@@ -515,7 +518,7 @@ impl Differences {
 /// data for it.  Until then it checks no later key, so that damage beyond repair costs little.
 pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     loop {
-        let Some(key) = differences.keys.lock().first().cloned() else {
+        let Some(key) = differences.keys.lock().keys().next().cloned() else {
             differences.added.notified().await;
             continue;
         };
@@ -551,10 +554,12 @@ fn file_of(key: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The inode that a key belongs to: the 8 bytes after its tag.  A quota's key (`q`) names none.
+/// The inode that a key belongs to, if any: the 8 bytes after its tag.
 fn inode_of(key: &[u8]) -> Option<InodeNo> {
-    let (tag, rest) = key.split_first()?;
-    (*tag != b'q').then_some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?)))
+    match key.strip_prefix(&[VERSION]).unwrap_or(key).split_first()? {
+        (&(QUOTA | SNAPSHOT | SNAPSHOT_QUOTAS | VERSIONS_OF), _) => None,
+        (_, rest) => Some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?))),
+    }
 }
 
 /// Gets the digest of a range from `node`, which may be this one; None if it does not reply.
@@ -607,12 +612,12 @@ fn minority(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
 }
 
 /// Names the record or the byte range that a key stands for, for messages.
-fn describe_key(key: &[u8]) -> String {
+fn describe_key(store: &Store, key: &[u8]) -> String {
     match (key.first(), extent_at(key)) {
         (Some(&CONTENTS), Ok((ino, extent))) => {
             let from = extent.saturating_mul(EXTENT_BYTES);
             let to = from.saturating_add(EXTENT_BYTES - 1);
-            format!("inode {ino}: contents, bytes {from} to {to}")
+            format!("{}: contents, bytes {from} to {to}", store.describe(ino))
         }
         _ => describe(key),
     }

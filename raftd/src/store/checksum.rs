@@ -22,6 +22,8 @@
 //! from 16             data/XX/N.sums, 4 bytes each, big-endian, starting at offset 0
 //! ```
 //!
+//! A copy for a snapshot has all of its checksums in the file, which is synced with it (copy.rs).
+//!
 //! A block has no checksum if it is a hole or predates checksums.  repair/scrub.rs adds missing
 //! checksums, and repair/blocks.rs fetches corrupt blocks from peers.
 //!
@@ -35,6 +37,7 @@ use super::Store;
 use crate::env::file::is_unreadable;
 use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
+use crate::fs::snapshot::is_copy;
 use crate::fs::DataOp;
 use crate::meta::{Meta, MetaError, View, BLOCK_CHECKSUMS};
 use common::checksum::{self, block_checksum, BAD, UNKNOWN, UNVERIFIED};
@@ -42,9 +45,15 @@ use common::fs::{InodeNo, BLOCK};
 use common::{log_warn, log_warnx};
 use std::io;
 
-/// Number of leading blocks whose checksums are in the metadata record.
-pub const IN_RECORD: u64 = 16;
 const SUM_LEN: usize = 4;
+
+/// Number of leading blocks of a file whose checksums are in the metadata record.
+pub fn in_record(ino: InodeNo) -> u64 {
+    match is_copy(ino) {
+        true => 0,
+        false => 16,
+    }
+}
 
 fn key(ino: InodeNo) -> Vec<u8> {
     [BLOCK_CHECKSUMS, &ino.0.to_be_bytes()].concat()
@@ -75,7 +84,7 @@ pub(super) struct Edges {
 }
 
 impl Store {
-    fn checksum_table(&self) -> ChecksumTable<'_> {
+    pub(super) fn checksum_table(&self) -> ChecksumTable<'_> {
         let (meta, data) = (&self.meta, &self.data);
         ChecksumTable { meta, data }
     }
@@ -153,15 +162,18 @@ impl Store {
         self.data.sync_checksums(ino)?;
         self.data.truncate(ino, size)?;
         self.trigger_checkpoint();
-        log_warnx!("inode {ino}: backing file is missing");
+        log_warnx!("{}: backing file is missing", self.describe(ino));
         Ok(())
     }
 
     /// Before `op`, with a payload of `len` bytes, changes a file: verifies its edges, so that new
     /// checksums hide no corruption.  Recreates a missing backing file.  None if no data changes.
     pub(super) fn edges(&self, op: &DataOp, len: u64, is_replay: bool) -> Option<Edges> {
-        // A spill creates the backing file from inline data; it need not exist yet.
-        let needs_file = !matches!(op, DataOp::Spill { .. } | DataOp::Remove { .. });
+        // A spill or a copy creates the backing file; it need not exist yet.
+        let needs_file = !matches!(
+            op,
+            DataOp::Spill { .. } | DataOp::Remove { .. } | DataOp::Copy { .. }
+        );
         if needs_file && !self.data.exists(op.ino()) {
             if let Err(e) = self.recreate_missing(op.ino()) {
                 log_warn!(e, "inode {}: cannot recreate the backing file", op.ino());
@@ -300,16 +312,16 @@ pub(super) struct ChecksumTable<'a> {
 impl ChecksumTable<'_> {
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         let mut found = Vec::new();
-        if from < IN_RECORD {
+        if from < in_record(ino) {
             let meta = self.meta.read();
             let record = record(&meta, ino)?.unwrap_or_default();
             let record = record.chunks(SUM_LEN).map(decode_sum);
             found.extend(record.skip(from as usize).take(count as usize));
         }
-        let (first, end) = (from.max(IN_RECORD), from.saturating_add(count));
+        let (first, end) = (from.max(in_record(ino)), from.saturating_add(count));
         if first < end && self.has_checksum_file(ino) {
             found.resize((first - from) as usize, UNKNOWN);
-            let at = (first - IN_RECORD).saturating_mul(SUM_LEN as u64);
+            let at = (first - in_record(ino)).saturating_mul(SUM_LEN as u64);
             let len = (end - first) as usize * SUM_LEN;
             match self.data.read(checksum_file(ino), at, len) {
                 Ok(bytes) => found.extend(bytes.chunks(SUM_LEN).map(decode_sum)),
@@ -327,8 +339,10 @@ impl ChecksumTable<'_> {
 
     /// Stores the checksums of the blocks from `from` on: in the record, or in the checksum file.
     pub fn put_checksums(&self, ino: InodeNo, from: u64, checksums: &[u32]) -> io::Result<()> {
-        let in_record = IN_RECORD.saturating_sub(from).min(checksums.len() as u64) as usize;
-        let (first, rest) = checksums.split_at(in_record);
+        let count = in_record(ino)
+            .saturating_sub(from)
+            .min(checksums.len() as u64) as usize;
+        let (first, rest) = checksums.split_at(count);
         if !first.is_empty() {
             let mut meta = self.meta.write();
             let mut value = record(&meta, ino)?.unwrap_or_default().to_vec();
@@ -342,7 +356,7 @@ impl ChecksumTable<'_> {
             meta.put(&key(ino), value);
         }
         if !rest.is_empty() {
-            let at = (from.max(IN_RECORD) - IN_RECORD) * SUM_LEN as u64;
+            let at = (from.max(in_record(ino)) - in_record(ino)) * SUM_LEN as u64;
             let bytes: Vec<u8> = rest.iter().flat_map(|sum| sum.to_be_bytes()).collect();
             let blocks = at / BLOCK..(at + bytes.len() as u64).div_ceil(BLOCK);
             self.retry_unreadable(ino, blocks, |file| self.data.write(file, at, &bytes))?;
@@ -355,7 +369,7 @@ impl ChecksumTable<'_> {
         let blocks = size.div_ceil(BLOCK);
         self.clear_checksums(ino, blocks, u64::MAX)?;
         if self.has_checksum_file(ino) {
-            let len = blocks.saturating_sub(IN_RECORD) * SUM_LEN as u64;
+            let len = blocks.saturating_sub(in_record(ino)) * SUM_LEN as u64;
             self.retry_unreadable(ino, [len / BLOCK], |file| self.data.truncate(file, len))?;
         }
         Ok(())
@@ -366,19 +380,22 @@ impl ChecksumTable<'_> {
         if from >= to {
             return Ok(());
         }
-        if from < IN_RECORD {
+        if from < in_record(ino) {
             let mut meta = self.meta.write();
             let value = record(&meta, ino)?.map(<[u8]>::to_vec);
             if let Some(mut value) = value {
-                let end = (to.min(IN_RECORD) as usize * SUM_LEN).min(value.len());
+                let end = (to.min(in_record(ino)) as usize * SUM_LEN).min(value.len());
                 let start = (from as usize * SUM_LEN).min(end);
                 value.get_mut(start..end).unwrap_or_default().fill(0);
                 meta.put(&key(ino), value);
             }
         }
-        if to > IN_RECORD && to < u64::MAX && self.has_checksum_file(ino) {
-            let from = from.max(IN_RECORD) - IN_RECORD;
-            let (at, end) = (from * SUM_LEN as u64, (to - IN_RECORD) * SUM_LEN as u64);
+        if to > in_record(ino) && to < u64::MAX && self.has_checksum_file(ino) {
+            let from = from.max(in_record(ino)) - in_record(ino);
+            let (at, end) = (
+                from * SUM_LEN as u64,
+                (to - in_record(ino)) * SUM_LEN as u64,
+            );
             let edges = [at / BLOCK, end / BLOCK];
             self.retry_unreadable(ino, edges, |file| self.data.zero(file, at, end - at))?;
         }

@@ -20,12 +20,13 @@
 //!
 //! Every operation is physical redo, and may be repeated on a file that already has later changes:
 //! a replay that reaches the last change leaves the same bytes.  Any operation therefore creates
-//! its file if that is missing.
+//! its file if that is missing.  The exception is a copy for a snapshot (../copy.rs).
 //!
 //! Data normally reaches the disk twice, in the log and here.  Large appends are the exception: the
 //! log writes them directly into the backing file (indirect/).  A file may therefore be longer than
 //! its inode says, and is changed only under its `FileGuard`.
 
+mod copy;
 mod ffs;
 
 use super::data_path::{backing_path, checksum_file, dir_of};
@@ -206,6 +207,7 @@ impl Data {
                 self.reserve(ino, offset, len, blocks)?;
             }
             DataOp::Remove { ino } => self.remove(ino),
+            // A copy needs the checksums; see ../copy.rs.
             DataOp::Copy { .. } => return Err(io::ErrorKind::Unsupported.into()),
         }
         Ok(0)

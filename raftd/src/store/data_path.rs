@@ -16,13 +16,16 @@
 //!
 //! ```text
 //! data/XX/N        data of inode N
-//! data/XX/N.sums   its checksums from block 16 on (checksum.rs)
+//! data/XX/N.sums   its checksums from block 16 on, or all for a copy (checksum.rs)
+//! data/XX/new      a copy for a snapshot, until it is durable (copy.rs)
 //!                    N   inode number, hexadecimal without leading zeros
 //!                    XX  low byte of N, two hexadecimal digits
 //! ```
 
 use common::fs::InodeNo;
 use std::path::{Path, PathBuf};
+
+pub(super) const NEW_COPY: &str = "new";
 
 /// This bit, which no inode number has, selects the inode's checksum file.
 const CHECKSUM_BIT: u64 = 1 << 63;

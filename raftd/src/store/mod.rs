@@ -20,7 +20,8 @@
 //! 1. `log_store` appends it to the write-ahead log (`wal`), which syncs it.  The blocks of a large
 //!    append go straight to their backing file (`indirect`).
 //! 2. Once the entry is committed, `state_machine` applies it: to the metadata in memory, and to
-//!    the backing files (`data`) and their checksums (`checksum`) in the page cache.
+//!    the backing files (`data`) and their checksums (`checksum`) in the page cache.  An extent
+//!    that a snapshot needs is first saved durably (`copy`).
 //! 3. `checkpoint` makes both durable up to an index C, after which the log up to C can be purged.
 //!
 //! Two invariants make this safe.  An entry is durable in the local log before it is applied, and
@@ -54,6 +55,7 @@
 
 pub mod checkpoint;
 pub mod checksum;
+pub mod copy;
 mod cow;
 pub mod damage;
 pub mod data;

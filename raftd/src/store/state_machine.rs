@@ -26,6 +26,7 @@
 //!    this step publishes the new one.  Of a write's other records, readers use only the block
 //!    bitmaps, to find holes, where newer ones are harmless; checkpoints wait for the whole entry.
 //!    A shrinking truncation or a removal is visible first, since data beyond the size is not read.
+//!    So is a copy for a snapshot: a reader that finds no file for it repeats between two entries.
 //! 4. Notify the rest of raftd, then openraft.
 //!
 //! A batch (fs/batch.rs) takes steps 2 and 3 once for each of its operations.
@@ -305,6 +306,7 @@ impl Applier {
             Op::Setattr { set, .. } => set.size.is_some(),
             Op::Fallocate { .. } | Op::ReleaseOrphans { .. } | Op::OpenSession { .. } => true,
             Op::Trim | Op::ReapOrphans { .. } | Op::Recount => true,
+            Op::PurgeSnapshot | Op::CopyExtents { .. } => true,
             Op::Transaction(transaction) => transaction.steps.len() > LONG_TRANSACTION,
             _ => false,
         };
@@ -390,7 +392,7 @@ impl Applier {
         for op in ops {
             // Verify the blocks that `op` partly overwrites now: a failed attempt may change them.
             let edges = blocking(self.slow, || store.edges(op, bytes.len() as u64, is_replay));
-            while let Err(e) = self.data_op(op, old_size, &bytes, edges) {
+            while let Err(e) = self.data_op(index, op, old_size, &bytes, edges) {
                 self.report_stall(index, op.ino(), e);
                 cursor.unfinished = true;
                 drop(cursor);
@@ -426,6 +428,7 @@ impl Applier {
     /// Applies `op` to its backing file and checksums, in `block_in_place` if it may be slow.
     fn data_op(
         &mut self,
+        index: u64,
         op: &DataOp,
         old_size: u64,
         bytes: &Bytes,
@@ -436,11 +439,21 @@ impl Applier {
         // Freeing, allocating or copying many blocks takes a while.
         let is_long = match op {
             DataOp::Zero { .. } | DataOp::Reserve { .. } | DataOp::Truncate { .. } => true,
+            DataOp::Copy { .. } => true,
             _ => store.log.indirect().is_marked(op.ino()),
         };
         let is_syncing = store.syncing.load(Ordering::Relaxed);
         let may_block = self.slow || is_long || bytes.len() > BLOCKING_LEN || is_syncing;
         let result = blocking(may_block, || {
+            if let DataOp::Copy {
+                ino,
+                from,
+                offset,
+                len,
+            } = *op
+            {
+                return store.copy(index, ino, from, offset, len);
+            }
             match store.data.apply(op, old_size, bytes)? {
                 0 => {}
                 found => store.trigger.count_indirect(found),
@@ -455,11 +468,12 @@ impl Applier {
     /// free space.  The node lags until the operation succeeds; no client sees the error.
     fn report_stall(&self, index: u64, ino: InodeNo, e: io::Error) {
         block_in_place(|| self.store.data.truncate_dead());
+        let file = self.store.describe(ino);
         if self.store.alarm().is_none() {
-            log_warn!(e, "apply stopped at entry {index}, inode {ino}");
+            log_warn!(e, "apply stopped at entry {index}, {file}");
         }
         let e = reason(&e);
-        let alarm = format!("{APPLY_STOPPED} {index}, inode {ino}: {e}");
+        let alarm = format!("{APPLY_STOPPED} {index}, {file}: {e}");
         self.store.set_alarm(Some(alarm));
     }
 }

@@ -30,7 +30,7 @@ use std::ops::Range;
 
 /// Set in the inode number of a copy.  Copies have their own counter, because holders of
 /// delegations predict the ordinary numbers.
-const COPY_BIT: u64 = 1 << 62;
+pub const COPY_BIT: u64 = 1 << 62;
 /// Most copies in one `Op::CopyExtents`.  Each takes two flushes.
 const STEP: usize = 8;
 

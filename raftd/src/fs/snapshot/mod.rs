@@ -54,7 +54,7 @@ mod tree;
 mod version;
 
 pub(super) use copy::Overwrite;
-pub use copy::{is_copy, next_to_copy};
+pub use copy::{is_copy, next_to_copy, COPY_BIT};
 pub use tree::{Location, Tree};
 
 use super::inode_set::InodeSet;

@@ -1,0 +1,121 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Applies `DataOp::Copy`, which saves an extent for a snapshot before an entry changes it.
+//!
+//! Unlike every other data operation, a copy is not physical redo: after a crash or a resync its
+//! source may already hold later bytes.  Three rules keep those out of a snapshot.
+//!
+//! 1. The copy and its checksums are durable before apply goes on, and the copy gets its name last.
+//!    So if that name is missing, this node has never applied anything after the operation.
+//! 2. A replay keeps a copy that exists.  Its checksums still detect corruption since the crash.
+//! 3. If a resync may have moved the source ahead, it is not read.  The copy is a *placeholder*: a
+//!    hole whose checksums are all BAD, so that repair/blocks.rs fetches it from a peer.
+//!
+//! A block that is corrupt in the source is BAD in the copy, and is repaired in the same way.
+//!
+//! An empty file stands for a copy that was made and then discarded: by a resync, or to free space
+//! after its removal (`Data::truncate_dead`).  Its source is ahead too, so rule 3 applies.
+
+use super::checksum::ChecksumTable;
+use super::Store;
+use crate::env::file::is_unreadable;
+use crate::fs::inode;
+use crate::meta::Meta;
+use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
+use common::fs::{InodeNo, BLOCK};
+use std::io;
+
+/// The text that follows the number of a hidden inode in a message; empty for other inodes.
+pub fn hidden_note(meta: &Meta, ino: InodeNo) -> &'static str {
+    match inode::get(&meta.read(), ino) {
+        Ok(Some(inode)) if inode.is_hidden() => " (kept for a snapshot)",
+        _ => "",
+    }
+}
+
+impl Store {
+    /// Names an inode in a message.  A hidden one has no path, so the name says what it is for.
+    pub fn describe(&self, ino: InodeNo) -> String {
+        format!("inode {ino}{}", hidden_note(&self.meta, ino))
+    }
+
+    /// Makes the copy `ino` for entry `index`, and queues it for repair if it needs one.
+    pub(super) fn copy(
+        &self,
+        index: u64,
+        ino: InodeNo,
+        from: InodeNo,
+        offset: u64,
+        len: u64,
+    ) -> io::Result<()> {
+        let source = (index > self.resync_upto()).then_some((from, offset));
+        self.checksum_table().copy(ino, source, len)?;
+        self.damage.touch(ino, 0, len);
+        let checksums = self.checksums(ino, 0, len.div_ceil(BLOCK))?;
+        if checksums.iter().any(|sum| matches!(*sum, BAD | UNVERIFIED)) {
+            self.damage.report((ino, 0));
+        }
+        Ok(())
+    }
+}
+
+impl ChecksumTable<'_> {
+    /// Durably makes the copy `ino` of `len` bytes, unless it exists.  `source` is a file and an
+    /// offset at a block boundary, or None if that file may be ahead.
+    pub fn copy(&self, ino: InodeNo, source: Option<(InodeNo, u64)>, len: u64) -> io::Result<()> {
+        let found = self.data.file_size(ino)?;
+        if found.unwrap_or(0) == 0 {
+            let (bytes, checksums) = match source.filter(|_| found.is_none()) {
+                Some((from, offset)) => self.read_source(from, offset, len as usize)?,
+                None => (Vec::new(), vec![BAD; len.div_ceil(BLOCK) as usize]),
+            };
+            self.put_checksums(ino, 0, &checksums)?;
+            self.data.create_copy(ino, &bytes, len)?;
+        }
+        // Also for a copy that exists: the last run may have been killed right after the rename.
+        self.data.sync_name(ino);
+        Ok(())
+    }
+
+    /// Reads `len` bytes of a backing file, and returns them with the checksums for their copy.
+    fn read_source(&self, from: InodeNo, at: u64, len: usize) -> io::Result<(Vec<u8>, Vec<u32>)> {
+        let count = len.div_ceil(BLOCK as usize);
+        let mut checksums = self.checksums(from, at / BLOCK, count as u64)?;
+        checksums.resize(count, UNKNOWN);
+        let mut bytes = Vec::with_capacity(len);
+        for sum in &mut checksums {
+            // Read all of the last block too: its checksum covers what was appended since.
+            let mut block = match self
+                .data
+                .read(from, at + bytes.len() as u64, BLOCK as usize)
+            {
+                Err(e) if is_unreadable(&e) || e.kind() == io::ErrorKind::NotFound => Vec::new(),
+                read => read?,
+            };
+            let size = (len - bytes.len()).min(BLOCK as usize);
+            let (is_whole, is_intact) = (block.len() >= size, verify_blocks(&block, &[*sum]));
+            block.resize(size, 0);
+            *sum = match *sum {
+                _ if !is_whole => BAD,
+                _ if is_intact => block_checksum(&block),
+                // A replay could not verify the block.  Without a peer, repair accepts it.
+                UNVERIFIED => UNVERIFIED,
+                _ => BAD,
+            };
+            bytes.extend(block);
+        }
+        Ok((bytes, checksums))
+    }
+}

@@ -1,0 +1,84 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Creates the backing file of a copy atomically and durably; ../copy.rs says why.
+
+use super::Data;
+use crate::env::file::fs::{self, File};
+use crate::env::file::{inodes, open_retrying, sync_dir, FileExt};
+use crate::store::data_path::{checksum_file, dir_of, NEW_COPY};
+use crate::util::ignore_missing;
+use common::fatal;
+use common::fs::{InodeNo, BLOCK};
+use std::io;
+
+impl Data {
+    /// The length of a backing file; None if it does not exist.
+    pub(in crate::store) fn file_size(&self, ino: InodeNo) -> io::Result<Option<u64>> {
+        match fs::metadata(self.path(ino)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => Ok(Some(found?.len())),
+        }
+    }
+
+    /// Creates the file of `ino` with `bytes`, and a hole up to `len`.  It gets its name when it
+    /// and its checksum file are durable.  The caller must then call `sync_name`.
+    pub(in crate::store) fn create_copy(
+        &self,
+        ino: InodeNo,
+        bytes: &[u8],
+        len: u64,
+    ) -> io::Result<()> {
+        self.account_write(bytes.len() as u64)?;
+        self.remove_new_copy(dir_of(ino))?;
+        let new = self.subdir(dir_of(ino)).join(NEW_COPY);
+        let create = || {
+            let file = open_retrying(File::options().write(true).create_new(true), &new)?;
+            write_sparse(&file, bytes)?;
+            file.set_len(len)?;
+            inodes::register()?;
+            file.sync_data()?;
+            self.writable(checksum_file(ino))?.sync_data()?;
+            fs::rename(&new, self.path(ino))
+        };
+        create().inspect_err(|_| drop(fs::remove_file(&new)))
+    }
+
+    /// Makes the name of a backing file durable, or exits: a second sync could not be trusted.
+    pub(in crate::store) fn sync_name(&self, ino: InodeNo) {
+        let dir = self.subdir(dir_of(ino));
+        sync_dir(&dir).unwrap_or_else(|e| fatal!(e, "{}: fsync", dir.display()));
+    }
+
+    /// Removes the unfinished copy that a crash may have left in a subdirectory.  It must not be
+    /// reused: after a power cut in rename(2) on FFS it is a second name of a finished one.
+    pub fn remove_new_copy(&self, dir: u8) -> io::Result<()> {
+        ignore_missing(fs::remove_file(self.subdir(dir).join(NEW_COPY)))
+    }
+}
+
+/// Writes `bytes` to an empty file, except the blocks that are all zeros.
+fn write_sparse(file: &File, bytes: &[u8]) -> io::Result<()> {
+    let has_data = |block: &[u8]| block.iter().any(|byte| *byte != 0);
+    let blocks: Vec<bool> = bytes.chunks(BLOCK as usize).map(has_data).collect();
+    let mut at = 0;
+    for run in blocks.chunk_by(PartialEq::eq) {
+        let end = bytes.len().min(at + run.len() * BLOCK as usize);
+        if run.first() == Some(&true) {
+            file.write_all_at(bytes.get(at..end).unwrap_or_default(), at as u64)?;
+        }
+        at = end;
+    }
+    Ok(())
+}
