@@ -21,12 +21,14 @@ pub mod health;
 pub mod hook;
 pub mod member;
 mod requests;
+pub mod snapshot;
 
 pub use self::requests::{CtlRequest, Wait};
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
 use crate::lock::{LockKind, LockRange};
+use crate::snapshot::Schedule;
 use serde::{Deserialize, Serialize};
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -124,8 +126,15 @@ pub enum CtlReq {
     /// Answered with the oldest unanswered requests of the mounts, and then Omitted.
     ShowRequests,
     /// Answered with a Node for each member and a Problem for each problem in the cluster.
+    /// SnapshotTotals follows if there are snapshots.
     ShowHealth,
     ShowHooks,
+    /// Answered with each Snapshot, oldest first, then each Schedule, then SnapshotTotals.
+    ShowSnapshots,
+    TakeSnapshot(String),
+    DropSnapshot(String),
+    /// Adds or changes the schedule with this period.  To keep 0 snapshots ends it.
+    SetSchedule(Schedule),
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -190,6 +199,7 @@ impl CtlReq {
                 | CtlReq::ShowRequests
                 | CtlReq::ShowHealth
                 | CtlReq::ShowHooks
+                | CtlReq::ShowSnapshots
         )
     }
 }
@@ -285,6 +295,9 @@ pub enum CtlRep {
     Node(health::CtlNode),
     Problem(health::CtlProblem),
     Hook(hook::CtlHook),
+    Snapshot(snapshot::CtlSnapshot),
+    Schedule(Schedule),
+    SnapshotTotals(snapshot::CtlSnapshotTotals),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -635,6 +648,10 @@ message!(CtlReq, 7, {
     CtlReq::ShowRequests => "IMSG_CTL_SHOW_REQUEST",
     CtlReq::ShowHealth => "IMSG_CTL_SHOW_HEALTH",
     CtlReq::ShowHooks => "IMSG_CTL_SHOW_HOOK",
+    CtlReq::ShowSnapshots => "IMSG_CTL_SHOW_SNAPSHOT",
+    CtlReq::TakeSnapshot(..) => "IMSG_CTL_TAKE_SNAPSHOT",
+    CtlReq::DropSnapshot(..) => "IMSG_CTL_DROP_SNAPSHOT",
+    CtlReq::SetSchedule(..) => "IMSG_CTL_SET_SCHEDULE",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -664,4 +681,7 @@ message!(CtlRep, 8, {
     CtlRep::Node(..) => "IMSG_CTL_SHOW_NODE",
     CtlRep::Problem(..) => "IMSG_CTL_SHOW_PROBLEM",
     CtlRep::Hook(..) => "IMSG_CTL_SHOW_HOOK",
+    CtlRep::Snapshot(..) => "IMSG_CTL_SHOW_SNAPSHOT",
+    CtlRep::Schedule(..) => "IMSG_CTL_SHOW_SCHEDULE",
+    CtlRep::SnapshotTotals(..) => "IMSG_CTL_SNAPSHOT_TOTALS",
 });

@@ -35,7 +35,7 @@ pub(super) fn space_needed(store: &Store) -> MetaResult<SpaceNeeded> {
     let statfs = quota::statfs(&meta, InodeNo::ROOT)?;
     let totals = superblock::load(&meta)?;
     Ok(SpaceNeeded {
-        file_data: totals.used_blocks.saturating_mul(BLOCK),
+        file_data: totals.data_blocks().saturating_mul(BLOCK),
         metadata,
         capacity: statfs.bytes,
         // Until a node has reported its capacity, statfs has a placeholder.

@@ -14,6 +14,7 @@
 
 //! The alarms: conditions of this node that need an administrator's attention.
 
+use super::snapshot::SNAPSHOT;
 use super::status::NO_CLUSTER;
 use super::Node;
 use crate::cluster::{health, membership, recover};
@@ -94,6 +95,19 @@ impl Node {
             let remedy = "create it through another mount";
             add(Warning, "subtree", Some(&text), remedy);
         }
+        let schedules = self.schedules.lock().clone();
+        // Every node knows of the limit, but one alarm is enough.
+        let limit = schedules
+            .limit_alarm()
+            .filter(|_| self.consensus.raft.is_leader());
+        add(
+            Warning,
+            SNAPSHOT,
+            limit.as_deref(),
+            "drop some with dfsctl snapshot drop",
+        );
+        let remedy = "free space or keep fewer snapshots, then use dfsctl reload";
+        add(Warning, SNAPSHOT, schedules.shortage.as_deref(), remedy);
         all
     }
 

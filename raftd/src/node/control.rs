@@ -183,6 +183,7 @@ impl Control {
             CtlReq::ShowLog => vec![CtlRep::Log(local.show_log())],
             CtlReq::ShowLocks => records(local.show_locks(), CtlRep::Lock),
             CtlReq::ShowHooks => records(local.show_hooks(), CtlRep::Hook),
+            CtlReq::ShowSnapshots => local.show_snapshots().await.map_err(CtlResult::Refused)?,
             CtlReq::ShowSync => records(local.show_resyncs().await, CtlRep::Sync),
             CtlReq::ShowDiscovery => records(self.discovery.query().await, CtlRep::Source),
             CtlReq::ShowRecoveries => records(local.show_recoveries(), CtlRep::Recovery),
@@ -267,6 +268,9 @@ impl Control {
                 self.change_quota(&path, set).await
             }
             CtlReq::DropQuota(path) => self.change_quota(&path, |ino| Op::DropQuota { ino }).await,
+            CtlReq::TakeSnapshot(name) => return action_reply(local.take_snapshot(name).await),
+            CtlReq::DropSnapshot(name) => return action_reply(local.drop_snapshot(&name).await),
+            CtlReq::SetSchedule(new) => return action_reply(local.set_schedule(new).await),
             CtlReq::Reload => {
                 *local.reload_warning.lock() = None;
                 let reply = self.parent.ask(CtlReq::Reload).await;
@@ -295,7 +299,10 @@ impl Control {
         if let Err(e) = mounts.attach_dfsctl(socket, slot) {
             return refuse(&common::log::reason(&e));
         }
-        let shown = mounts.show(&self.local.conf().mounts).into_iter();
+        // A path in a snapshot mount names nothing in the live tree.
+        let mut live = self.local.conf().mounts;
+        live.retain(|mount| mount.snapshots.is_none());
+        let shown = mounts.show(&live).into_iter();
         shown.map(CtlRep::Mount).chain([CtlRep::End]).collect()
     }
 
@@ -466,6 +473,10 @@ fn needs_cluster(req: &CtlReq) -> bool {
             | CtlReq::DropQuota(_)
             | CtlReq::ShowQuota(_)
             | CtlReq::AttachFiles
+            | CtlReq::ShowSnapshots
+            | CtlReq::TakeSnapshot(_)
+            | CtlReq::DropSnapshot(_)
+            | CtlReq::SetSchedule(_)
     )
 }
 

@@ -79,7 +79,11 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
         let reported = |node| capacity::reported(v, node).ok().flatten().map(part);
         let limit = sup.capacity.map(part);
         let text = format!("file system: {left}, limited by the disk of this node");
-        let remedy = format!("delete files, or enlarge that disk; {}", see("Disk full"));
+        let free = match sup.snapshots.newest {
+            Some(_) => "delete files and drop snapshots",
+            None => "delete files",
+        };
+        let remedy = format!("{free}, or enlarge that disk; {}", see("Disk full"));
         CtlProblem {
             node: nodes.into_iter().find(|node| reported(*node) == limit),
             ..CtlProblem::new(severity, "space", text, remedy)

@@ -18,7 +18,7 @@
 //! apply or the disk, so it is collected on another thread, and omitted if it is late.
 
 use super::prometheus::Exposition;
-use super::Node;
+use super::{snapshot, Node};
 use crate::env::clock::{timeout_at, unix_time, Instant};
 use crate::env::task::spawn_blocking;
 use crate::fs::{dirent, path, quota, superblock};
@@ -208,6 +208,13 @@ impl Node {
             .set_known(statfs.as_ref().map(|statfs| statfs.inodes));
         out.gauge("dfsd_free_inodes", "Free inodes.")
             .set_known(statfs.as_ref().map(|statfs| statfs.inodes_free));
+        let snapshots = snapshot::totals(&meta.read()).ok();
+        out.gauge("dfsd_snapshots", "Named and scheduled snapshots.")
+            .set_known(snapshots.map(|totals| totals.count));
+        out.gauge("dfsd_snapshot_age_seconds", "The age of the newest one.")
+            .set_known(snapshots.and_then(|totals| totals.age));
+        out.gauge("dfsd_snapshot_kept_bytes", "Space that snapshots keep.")
+            .set_known(snapshots.map(|totals| totals.kept_bytes));
         let inodes = superblock::load(&meta.read()).map(|totals| totals.next_ino.0.max(1));
         let progress = inodes.map(|all| SCRUB_INODE.get().min(all) as f64 / all as f64);
         out.gauge("dfsd_scrub_progress_ratio", "The position of the scrub.")

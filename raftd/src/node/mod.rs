@@ -21,6 +21,7 @@
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
+//! | `snapshot` | the snapshot commands, and the figures of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
 //! | `survey` | the reports of all members, and the problems of the cluster |
@@ -37,6 +38,7 @@ pub mod parent;
 mod prometheus;
 mod report;
 mod rpc;
+mod snapshot;
 mod socket;
 mod start;
 mod status;
@@ -53,6 +55,7 @@ use crate::repair::verify;
 use crate::session::delegation::Delegations;
 use crate::session::expiry::Liveness;
 use crate::space::compaction::LogLimit;
+use crate::space::schedule::ScheduleStatus;
 use crate::store::read_error::fs_error;
 use crate::util::Mutex;
 use common::conf::{Conf, MountId};
@@ -83,6 +86,7 @@ pub struct Node {
     differences: Arc<verify::Differences>,
     collectors: metrics::Collectors,
     checks: report::Checks,
+    schedules: Arc<Mutex<ScheduleStatus>>,
     hooks: Arc<hooks::Hooks>,
 }
 
@@ -96,10 +100,11 @@ impl Node {
     }
 
     /// Applies a reloaded configuration; the parent has already refused changes that need a
-    /// restart.  A reload also dismisses the alarm about acknowledged changes that were lost.
+    /// restart.  A reload also dismisses the alarms about lost changes and dropped snapshots.
     pub fn reconf(&self, mut conf: Conf) {
         self.consensus.peers.reconf(&conf.peers);
         self.mounts.clear_loss_alarm();
+        self.schedules.lock().shortage = None;
         self.mounts.slow_log.set_limit(conf.log_slow);
         let me = &self.consensus.peers.me;
         (conf.cluster, conf.node) = (me.cluster.clone(), me.node);

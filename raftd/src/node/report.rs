@@ -23,7 +23,7 @@
 //! - Together with the write probe, the fused of each mount is asked for an answer.
 
 use super::alarm::STALLED;
-use super::{free_space, Node};
+use super::{free_space, snapshot, Node};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{spawn, spawn_blocking};
 use crate::fs::op::Op;
@@ -34,6 +34,7 @@ use common::conf::MountId;
 use common::ctl::health::Severity::{Critical, Warning};
 use common::ctl::health::{CtlProblem, NodeReport};
 use common::ctl::hook::{CtlHook, HookState};
+use common::ctl::snapshot::CtlSnapshotTotals;
 use common::ctl::MountState;
 use common::fs::NodeId;
 use common::log::reason;
@@ -67,6 +68,8 @@ pub struct Inspection {
     pub report: NodeReport,
     /// The problems of the file system, which every node knows equally well.
     pub file_system: Vec<CtlProblem>,
+    /// None if there are no snapshots.
+    pub snapshots: Option<CtlSnapshotTotals>,
 }
 
 /// The positions of a change on its way through this node.
@@ -134,17 +137,21 @@ impl Node {
             }
         });
         // Metadata that cannot be read raises an alarm.
-        let file_system = match self.is_in_service() {
-            true => free_space::file_system_problems(&self.consensus.store.meta().read()),
-            false => Ok(Vec::new()),
-        };
+        let (mut file_system, mut snapshots) = (Vec::new(), None);
+        if self.is_in_service() {
+            file_system = self.overdue_schedules();
+            let meta = self.consensus.store.meta().read();
+            file_system.extend(free_space::file_system_problems(&meta).unwrap_or_default());
+            snapshots = snapshot::totals(&meta).ok();
+        }
         Inspection {
             report: NodeReport {
                 disk: disk.ok(),
                 problems,
                 unreachable: Vec::new(),
             },
-            file_system: file_system.unwrap_or_default(),
+            file_system,
+            snapshots: snapshots.filter(|totals| *totals != CtlSnapshotTotals::default()),
         }
     }
 

@@ -40,6 +40,7 @@ use crate::session::lease::Lease;
 use crate::session::locks::Locks;
 use crate::session::staleness::{self, Staleness};
 use crate::space::compaction::{self, LogLimit};
+use crate::space::schedule::Scheduler;
 use crate::space::{capacity, gc};
 use crate::store::checkpoint::Checkpoint;
 use crate::store::state_machine::StateMachine;
@@ -172,6 +173,7 @@ impl Node {
             differences: Arc::default(),
             collectors: Default::default(),
             checks: Default::default(),
+            schedules: Arc::default(),
             reload_warning: Default::default(),
             hooks,
         });
@@ -189,7 +191,7 @@ impl Node {
         spawn(compaction::advance_compaction_index(consensus(), log_limit));
         spawn(compaction::purge(consensus()));
         spawn(gc::sweep(consensus().store));
-        spawn(gc::run(consensus()));
+        spawn(gc::run(consensus(), Scheduler::new(self.schedules.clone())));
         spawn(reconcile::run(consensus(), conf()));
         spawn(divergence::watch_peers(consensus()));
         spawn(health::send_heartbeats(consensus()));

@@ -15,7 +15,7 @@
 //! Asks all members for their reports, and judges the cluster by them: dfsctl health.
 
 use super::alarm::{see, NOT_MEMBER, RESYNC, STALLED};
-use super::report::{self, NO_QUORUM, NO_WRITE, REPORT_TIMEOUT};
+use super::report::{self, Inspection, NO_QUORUM, NO_WRITE, REPORT_TIMEOUT};
 use super::Node;
 use crate::peer::wire::PeerMsg;
 use common::ctl::health::Severity::{Critical, Notice, Warning};
@@ -66,9 +66,11 @@ impl Member {
 }
 
 impl Node {
-    /// The records of dfsctl health: each member, then all problems, the most severe first.
+    /// The records of dfsctl health: each member, then all problems, the most severe first, then
+    /// the figures of the snapshots.
     pub async fn show_health(self: &Arc<Self>) -> Vec<CtlRep> {
-        let (members, mut problems) = self.survey(true).await;
+        let (members, own) = self.survey(true).await;
+        let mut problems = own.file_system;
         let config = self.consensus.metrics().membership_config;
         problems.extend(judge(
             self.consensus.id(),
@@ -77,7 +79,10 @@ impl Node {
         ));
         problems.sort_by_key(|p| (Reverse(p.severity), p.node));
         let problems = problems.into_iter().map(CtlRep::Problem);
-        members.iter().map(Member::record).chain(problems).collect()
+        let records = members.iter().map(Member::record).chain(problems);
+        records
+            .chain(own.snapshots.map(CtlRep::SnapshotTotals))
+            .collect()
     }
 
     /// The records that dfsctl status adds: each member, then all alarms.
@@ -89,9 +94,9 @@ impl Node {
         members.iter().map(Member::record).chain(alarms).collect()
     }
 
-    /// All members in order of ID, and the problems of the file system.  A node that is no member
+    /// All members in order of ID, and this node's inspection.  A node that is no member
     /// knows only itself.
-    async fn survey(self: &Arc<Self>, probe: bool) -> (Vec<Member>, Vec<CtlProblem>) {
+    async fn survey(self: &Arc<Self>, probe: bool) -> (Vec<Member>, Inspection) {
         let peers = self.consensus.peers.members().into_iter();
         let peers = join_all(peers.map(|id| self.ask(id, probe)));
         let (mut members, own) = tokio::join!(peers, self.report(probe));
@@ -102,10 +107,10 @@ impl Node {
             id: self.consensus.id(),
             is_witness: self.consensus.store.is_witness(),
             answer: Answer::Report,
-            report: own.report,
+            report: own.report.clone(),
         });
         members.sort_by_key(|member| member.id);
-        (members, own.file_system)
+        (members, own)
     }
 
     async fn ask(&self, id: NodeId, probe: bool) -> Member {

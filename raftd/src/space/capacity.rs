@@ -136,7 +136,7 @@ struct Measurement {
     reserve: u64,
     /// Apply was paused between two entries, so the figures belong together.
     is_consistent: bool,
-    /// Bytes of file data in the file system.
+    /// Bytes of file data in the file system and its snapshots.
     file_bytes: u64,
     /// Bytes not used by other programs: file data, log, metadata and free space.  None while
     /// backing files are being removed.
@@ -255,7 +255,7 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
     let bytes = totals.disk_blocks().saturating_mul(BLOCK);
     let bytes = bytes.saturating_add(disk.bytes).saturating_sub(kept);
     let inodes = totals.records().saturating_add(free.inodes);
-    let files = totals.used_blocks.saturating_mul(BLOCK);
+    let files = totals.data_blocks().saturating_mul(BLOCK);
     let ours = files.saturating_add(before).saturating_add(disk.bytes);
     Some(Measurement {
         capacity: Capacity { bytes, inodes },

@@ -17,15 +17,17 @@
 //! The leader proposes the next steps when the previous ones are applied.  Progress is part of the
 //! replicated state, so a new leader continues the work.
 
+use super::schedule::Scheduler;
 use crate::env::clock::{tick, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::op::Op;
-use crate::fs::{orphan, quota, recount, trim};
+use crate::fs::{orphan, quota, recount, snapshot, trim};
 use crate::meta::{MetaError, View};
 use crate::raft::Consensus;
 use crate::store::read_error::fs_error;
 use crate::store::Store;
 use common::log_debug;
+use common::snapshot::SnapshotKind;
 use futures_util::future::join_all;
 use std::iter::repeat_n;
 use std::sync::Arc;
@@ -37,13 +39,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BATCH: u32 = 500;
 /// Trim operations in flight: a commit takes longer than its apply.
 const TRIMS: usize = 8;
+/// Purge operations in flight.  A write may have to wait for all of them.
+const PURGES: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The least time between two recounts, each of which blocks all other operations.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Task: on the leader, commits the steps of background cleanup (`due_ops`) until none is due.
-pub async fn run(consensus: Consensus) {
+/// Task: on the leader, commits the steps of background cleanup (`due_ops`) and the operations of
+/// the `scheduler` until none is due.
+pub async fn run(consensus: Consensus, mut scheduler: Scheduler) {
     let mut recounted: Option<Instant> = None;
     // The state in which there was last nothing to do; it need not be scanned again.
     let mut idle_at = None;
@@ -55,27 +60,37 @@ pub async fn run(consensus: Consensus) {
             true => block_in_place(|| due_ops(&consensus.store.meta().read(), may_recount)),
             false => Ok(Vec::new()),
         };
-        match next.map_err(fs_error) {
-            Ok(ops) if ops.is_empty() => idle_at = leads.then_some(now),
-            Ok(ops) => {
-                if ops.contains(&Op::Recount) {
-                    recounted = Some(Instant::now());
-                }
-                let commits = ops.into_iter().map(|op| consensus.commit(op, TIMEOUT));
-                match join_all(commits).await.into_iter().find_map(Result::err) {
-                    Some(e) => log_debug!("garbage collection: {e}"),
-                    None => continue,
-                }
+        if next.as_ref().is_ok_and(Vec::is_empty) {
+            idle_at = leads.then_some(now);
+        }
+        let mut ops = or_nothing(next);
+        ops.extend(or_nothing(scheduler.next_op(&consensus)));
+        if ops.contains(&Op::Recount) {
+            recounted = Some(Instant::now());
+        }
+        if !ops.is_empty() {
+            let commits = ops.into_iter().map(|op| consensus.commit(op, TIMEOUT));
+            match join_all(commits).await.into_iter().find_map(Result::err) {
+                Some(e) => log_debug!("garbage collection: {e}"),
+                None => continue,
             }
-            Err(e) => log_debug!("garbage collection: {e}"),
         }
         tick(POLL_INTERVAL).await;
     }
 }
 
+/// A corrupt record must not stop the other work.
+fn or_nothing<T: Default>(result: Result<T, MetaError>) -> T {
+    let result = result.map_err(fs_error);
+    result
+        .inspect_err(|e| log_debug!("garbage collection: {e}"))
+        .unwrap_or_default()
+}
+
 /// The next bounded steps of background cleanup, which can be in flight together: freeing the
 /// extents of truncated or deleted files (Trim), releasing unlinked files that ended sessions had
-/// open, counting the usage under a new quota, and recomputing wrong usage counters.
+/// open, counting the usage under a new quota, recomputing wrong usage counters, and removing
+/// snapshots.
 fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     let mut ops = Vec::new();
     // A corrupt trim record must not stop the other work.
@@ -90,6 +105,21 @@ fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     }
     if may_recount && recount::is_due(v)? {
         ops.push(Op::Recount);
+    }
+    ops.extend(or_nothing(snapshot_ops(v)));
+    Ok(ops)
+}
+
+/// Drops the temporary snapshots whose commands have ended, and purges dropped snapshots.
+fn snapshot_ops(v: &View<'_>) -> Result<Vec<Op>, MetaError> {
+    let (all, mut ops) = (snapshot::list(v)?, Vec::new());
+    for s in all.iter().filter(|s| !s.is_dropped) {
+        if s.kind == SnapshotKind::Temporary && !snapshot::is_pinned(v, s)? {
+            ops.push(Op::DropSnapshot { id: s.id });
+        }
+    }
+    if all.iter().any(|s| s.is_dropped) {
+        ops.extend(repeat_n(Op::PurgeSnapshot, PURGES));
     }
     Ok(ops)
 }

@@ -19,7 +19,11 @@
 //! | `capacity` | reports this node's disk through the log, so that all decide ENOSPC alike |
 //! | `compaction` | frees the log that no checkpoint and no peer needs |
 //! | `gc` | frees deleted file data and orphans in small steps |
+//! | `schedule` | takes scheduled snapshots, and drops those that are no longer retained |
+//! | `shortage` | chooses a scheduled snapshot to drop when space is short |
 
 pub mod capacity;
 pub mod compaction;
 pub mod gc;
+pub mod schedule;
+mod shortage;

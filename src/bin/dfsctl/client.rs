@@ -17,11 +17,13 @@
 use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
+use common::ctl::snapshot::{CtlSnapshot, CtlSnapshotTotals};
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
     CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
 };
 use common::imsg::{ImsgError, Imsgbuf};
+use common::snapshot::Schedule;
 use common::sys::pledge::pledge;
 use common::{fatal, log_warnx};
 use std::io;
@@ -63,6 +65,9 @@ pub struct Records {
     pub nodes: Vec<CtlNode>,
     pub problems: Vec<CtlProblem>,
     pub hooks: Vec<CtlHook>,
+    pub snapshots: Vec<CtlSnapshot>,
+    pub schedules: Vec<Schedule>,
+    pub snapshot_totals: Option<CtlSnapshotTotals>,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -113,6 +118,9 @@ pub fn request(
             CtlRep::Node(node) => records.nodes.push(node),
             CtlRep::Problem(problem) => records.problems.push(problem),
             CtlRep::Hook(hook) => records.hooks.push(hook),
+            CtlRep::Snapshot(snapshot) => records.snapshots.push(snapshot),
+            CtlRep::Schedule(schedule) => records.schedules.push(schedule),
+            CtlRep::SnapshotTotals(totals) => records.snapshot_totals = Some(totals),
             CtlRep::Token(token) => return Ok(Reply::Token(token)),
             CtlRep::Error(e) => return Ok(Reply::Error(e)),
             // Only dfsctl lock gets these, and it reads them itself.

@@ -14,10 +14,11 @@
 
 //! dfsctl health: prints the problems of the cluster, and exits like a monitoring plugin.
 
-use crate::client::{self, restrict, Reply};
+use crate::client::{self, restrict, Records, Reply};
 use crate::json;
+use crate::output::{duration, size};
 use crate::watchdog::Watchdog;
-use common::ctl::health::{CtlNode, CtlProblem, Severity};
+use common::ctl::health::{CtlProblem, Severity};
 use common::ctl::CtlReq;
 use common::fs::NodeId;
 use common::log::reason;
@@ -39,8 +40,7 @@ struct Health {
     code: u8,
     /// The first line, after the status.
     summary: String,
-    nodes: Vec<CtlNode>,
-    problems: Vec<CtlProblem>,
+    records: Records,
 }
 
 pub fn main(socket: &Path, as_json: bool) -> ExitCode {
@@ -72,7 +72,7 @@ fn query(socket: &Path) -> Health {
     Health::unknown(
         match client::request(&mut connection, &CtlReq::ShowHealth, |_| ()) {
             Ok(Reply::Records(records)) if !records.nodes.is_empty() => {
-                return Health::new(records.nodes, records.problems)
+                return Health::new(*records)
             }
             Ok(Reply::Error(e)) => e,
             Ok(Reply::Result(result)) => result.to_string(),
@@ -83,22 +83,30 @@ fn query(socket: &Path) -> Health {
 }
 
 impl Health {
-    fn new(nodes: Vec<CtlNode>, problems: Vec<CtlProblem>) -> Health {
+    fn new(records: Records) -> Health {
+        let (nodes, problems) = (&records.nodes, &records.problems);
         let count = |severity| problems.iter().filter(|p| p.severity == severity).count();
         let (critical, warning) = (count(Severity::Critical), count(Severity::Warning));
         let reporting = nodes.iter().filter(|node| node.has_reported).count();
         let all = nodes.len();
+        let mut summary =
+            format!("{critical} critical, {warning} warning, {reporting} of {all} nodes reporting");
+        if let Some(totals) = records.snapshot_totals {
+            summary += &format!(", {} kept by snapshots", size(totals.kept_bytes));
+            summary.extend(
+                totals
+                    .age
+                    .map(|age| format!(", newest {} old", duration(age))),
+            );
+        }
         Health {
             code: match (critical, warning) {
                 (0, 0) => 0,
                 (0, _) => 1,
                 _ => 2,
             },
-            summary: format!(
-                "{critical} critical, {warning} warning, {reporting} of {all} nodes reporting"
-            ),
-            nodes,
-            problems,
+            summary,
+            records,
         }
     }
 
@@ -108,7 +116,10 @@ impl Health {
         let problem = CtlProblem::new(Severity::Critical, kind, text, remedy);
         Health {
             summary: what.into(),
-            ..Health::new(Vec::new(), vec![problem.of(NodeId(0))])
+            ..Health::new(Records {
+                problems: vec![problem.of(NodeId(0))],
+                ..Records::default()
+            })
         }
     }
 
@@ -116,7 +127,7 @@ impl Health {
         Health {
             code: UNKNOWN,
             summary,
-            ..Health::new(Vec::new(), Vec::new())
+            records: Records::default(),
         }
     }
 
@@ -124,10 +135,12 @@ impl Health {
     fn print(&self, as_json: bool) -> u8 {
         let status = STATUS[usize::from(self.code)];
         let text = match as_json {
-            true => json::health(status, &self.summary, &self.nodes, &self.problems),
+            true => json::health(status, &self.summary, &self.records),
             false => {
                 let first = format!("DFSD {}: {}", status.to_uppercase(), self.summary);
-                let lines = [first].into_iter().chain(self.problems.iter().map(line));
+                let lines = [first]
+                    .into_iter()
+                    .chain(self.records.problems.iter().map(line));
                 // To a monitoring system, a bar begins the performance data.
                 let printable = |line: String| escape(&line).replace('|', r"\u{7c}") + "\n";
                 lines.map(printable).collect()

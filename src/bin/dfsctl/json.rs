@@ -19,11 +19,13 @@ use crate::output::{alarms, limit};
 use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
+use common::ctl::snapshot::{CtlSnapshot, CtlSnapshotTotals};
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
     CtlSummary, CtlSync, PeerState, Role,
 };
 use common::fs::NodeId;
+use common::snapshot::Schedule;
 use common::text::is_unprintable;
 use std::fmt::Display;
 
@@ -35,6 +37,11 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowQuota(_) => o.list("quotas", &records.quotas, quota),
         CtlReq::ShowLocks => o.list("locks", &records.locks, lock),
         CtlReq::ShowHooks => o.list("hooks", &records.hooks, hook),
+        CtlReq::ShowSnapshots => {
+            o.list("snapshots", &records.snapshots, snapshot);
+            o.list("schedules", &records.schedules, schedule);
+            snapshot_totals(o, &records.snapshot_totals.unwrap_or_default());
+        }
         CtlReq::Verify => verify(o, records),
         CtlReq::ShowSync => o.list("syncs", &records.syncs, sync),
         CtlReq::ShowTokens => o.list("tokens", &records.tokens, token),
@@ -63,12 +70,17 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
 }
 
 /// Formats the result of dfsctl health as one object on one line.
-pub fn health(status: &str, summary: &str, nodes: &[CtlNode], problems: &[CtlProblem]) -> String {
+pub fn health(status: &str, summary: &str, records: &Records) -> String {
     let reply = object(|o| {
         o.string("status", &status);
         o.string("summary", &summary);
-        o.list("nodes", nodes, node);
-        o.list("problems", problems, problem);
+        o.list("nodes", &records.nodes, node);
+        o.list("problems", &records.problems, problem);
+        let totals = records.snapshot_totals.as_ref();
+        o.nullable(
+            "snapshots",
+            totals.map(|t| object(|o| snapshot_totals(o, t))),
+        );
     });
     reply + "\n"
 }
@@ -206,6 +218,26 @@ fn hook(o: &mut Object, h: &CtlHook) {
     o.nullable("age", h.age);
     o.nullable("result", h.result.as_ref().map(quoted));
     o.string("state", &h.state);
+}
+
+fn snapshot(o: &mut Object, s: &CtlSnapshot) {
+    o.string("name", &s.name);
+    o.plain("time", s.time);
+    o.plain("index", s.index);
+    o.plain("kept_bytes", s.kept_bytes);
+    o.nullable("period", s.period);
+    o.string("state", &s.state);
+}
+
+fn schedule(o: &mut Object, s: &Schedule) {
+    o.plain("period", s.period);
+    o.plain("keep", s.keep);
+}
+
+fn snapshot_totals(o: &mut Object, t: &CtlSnapshotTotals) {
+    o.plain("count", t.count);
+    o.nullable("newest_age", t.age);
+    o.plain("kept_bytes", t.kept_bytes);
 }
 
 fn quota(o: &mut Object, q: &CtlQuota) {

@@ -21,6 +21,7 @@
 //! | `client`         | one request and its reply                     |
 //! | `output`, `json` | replies as tables, and as JSON                |
 //! | `files`          | get, put, ls, rm and txn                      |
+//! | `backup`         | export, import, mirror, diff and restore      |
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
 //! | `health`         | the monitoring plugin                         |
 //! | `watchdog`       | the time limit of a request                   |
@@ -38,6 +39,7 @@ mod output;
 mod parser;
 mod watchdog;
 
+use backup::Target;
 use client::{restrict, Records, Reply};
 use common::conf::DEFAULTS;
 use common::ctl::{CtlReq, CtlResult, CtlVerified};
@@ -46,12 +48,13 @@ use common::{fatal, fatalx, log};
 use output::{print, show_progress};
 use parser::Command;
 use std::ffi::{OsStr, OsString};
+use std::fmt::Display;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use watchdog::Watchdog;
 
-const USAGE: &str = "usage: dfsctl [-hjV] [-s socket] command [argument ...]";
+const USAGE: &str = "usage: dfsctl [-hjV] [-D directory | -s socket] command [argument ...]";
 
 const RECOVER_WARNING: &str = "
 Use this only if a majority of the nodes is permanently lost.  This node becomes
@@ -67,13 +70,9 @@ Type the name of the cluster to go on: ";
 
 fn main() -> ExitCode {
     log::log_init("dfsctl", true, false);
-    // rpath: resolving relative paths.  unix: the control socket.
-    // proc, exec: the command of dfsctl lock.  getpw, sendfd: the file commands.
-    restrict("stdio rpath getpw unix sendfd proc exec");
-
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
-    let (mut socket, mut as_json) = (PathBuf::from(DEFAULTS.socket), false);
-    let Some(args) = getopt(args.clone(), "hjs:V") else {
+    let (mut socket, mut directory, mut as_json) = (None, None, false);
+    let Some(args) = getopt(args.clone(), "D:hjs:V") else {
         if args.iter().any(|arg| arg == "--help") {
             return help();
         }
@@ -82,23 +81,43 @@ fn main() -> ExitCode {
     };
     for (option, value) in args.options {
         match option {
+            'D' => directory = Some(PathBuf::from(value)),
             'h' => return help(),
             'j' => as_json = true,
             'V' => return succeed(concat!("dfsctl ", env!("CARGO_PKG_VERSION"))),
-            _ => socket = value.into(),
+            _ => socket = Some(PathBuf::from(value)),
         }
     }
-    let req = match parser::parse(&args.operands) {
-        Ok(Command::Request(CtlReq::ShowHealth)) => return health::main(&socket, as_json),
-        Ok(Command::Request(req)) => req,
-        Ok(Command::Help) => return help(),
-        Ok(Command::Lock(words)) => return lock::main(words, &socket),
-        Ok(Command::Files(command, words)) => return files::main(command, words, &socket, as_json),
-        Ok(Command::Recover) => confirm_recovery(&socket),
-        Err(invalid) => {
-            eprintln!("{invalid}");
-            return usage_status(args.operands.first().is_some_and(parser::is_health));
+    let usage_error = |message: &dyn Display| {
+        eprintln!("{message}");
+        usage_status(args.operands.first().is_some_and(parser::is_health))
+    };
+    if directory.is_some() && socket.is_some() {
+        return usage_error(&USAGE);
+    }
+    let socket = socket.unwrap_or_else(|| DEFAULTS.socket.into());
+    let command = match parser::parse(&args.operands) {
+        Ok(command) => command,
+        Err(invalid) => return usage_error(&invalid),
+    };
+    // The backup commands restrict themselves: no promise allows chroot(2) or a set-ID mode.
+    if !matches!(command, Command::Backup(..)) {
+        // rpath: resolving relative paths.  unix: the control socket.
+        // proc, exec: the command of dfsctl lock.  getpw, sendfd: the file commands.
+        restrict("stdio rpath getpw unix sendfd proc exec");
+    }
+    let req = match command {
+        Command::Help => return help(),
+        Command::Backup(command, words) => {
+            let target = directory.map_or(Target::Socket(socket), Target::Directory);
+            return backup::main(command, words, &target);
         }
+        _ if directory.is_some() => return usage_error(&"-D: this command needs a running dfsd"),
+        Command::Request(CtlReq::ShowHealth) => return health::main(&socket, as_json),
+        Command::Request(req) => req,
+        Command::Lock(words) => return lock::main(words, &socket),
+        Command::Files(command, words) => return files::main(command, words, &socket, as_json),
+        Command::Recover => confirm_recovery(&socket),
     };
     if as_json && req == CtlReq::ShowMetrics {
         fatalx!("show metrics: has no JSON form: omit -j");

@@ -20,6 +20,7 @@ use common::conf::DEFAULTS;
 use common::ctl::health::CtlNode;
 use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
+use common::ctl::snapshot::{CtlSnapshot, Period, Utc};
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
     CtlSummary, CtlSync, CtlVerified, MemberRole, Role,
@@ -27,6 +28,7 @@ use common::ctl::{
 use common::fatal;
 use common::fs::NodeId;
 use common::lock::LockRange;
+use common::snapshot::Schedule;
 use common::text::is_unprintable;
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
@@ -45,6 +47,7 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowQuota(_) => table(QUOTAS, &records.quotas),
         CtlReq::ShowLocks => table(LOCKS, &records.locks),
         CtlReq::ShowHooks => table(HOOKS, &records.hooks),
+        CtlReq::ShowSnapshots => snapshots(records),
         CtlReq::Verify => verify(records),
         CtlReq::ShowSync => table(SYNCS, &records.syncs),
         CtlReq::ShowTokens => table(TOKENS, &records.tokens),
@@ -212,6 +215,23 @@ const HOOKS: &[Column<CtlHook>] = &[
     ("Result", Left(9), |h| or_dash(h.result)),
     ("State", Left(0), |h| h.state.to_string()),
 ];
+
+const SNAPSHOTS: &[Column<CtlSnapshot>] = &[
+    ("Snapshot", Left(22), |s| visible(&s.name)),
+    ("Time", Left(20), |s| Utc(s.time).to_string()),
+    ("Index", Right(10), |s| s.index.to_string()),
+    // Not rounded, so that the column adds up.
+    ("Kept", Right(13), |s| s.kept_bytes.to_string()),
+    ("State", Left(0), |s| s.state.to_string()),
+];
+
+/// Formats the snapshots, their total, and each schedule as the command that sets it.
+fn snapshots(records: &Records) -> String {
+    let total = records.snapshot_totals.unwrap_or_default().kept_bytes;
+    let schedule = |s: &Schedule| format!("schedule: every {} keep {}\n", Period(s.period), s.keep);
+    let schedules: String = records.schedules.iter().map(schedule).collect();
+    table(SNAPSHOTS, &records.snapshots) + &format!("total: {total:>61}\n{schedules}")
+}
 
 const QUOTAS: &[Column<CtlQuota>] = &[
     ("Directory", Left(32), |q| visible(&q.path)),
@@ -398,7 +418,7 @@ pub fn size(bytes: u64) -> String {
 }
 
 /// Formats seconds as 02:14:07, 1d03h22m or 01w2d03h.
-fn duration(seconds: u64) -> String {
+pub fn duration(seconds: u64) -> String {
     let (sec, min, hour) = (seconds % 60, seconds / 60 % 60, seconds / 3600 % 24);
     match (seconds / (7 * 86400), seconds / 86400 % 7) {
         (0, 0) => format!("{hour:02}:{min:02}:{sec:02}"),

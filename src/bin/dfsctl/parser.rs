@@ -14,12 +14,14 @@
 
 //! The commands of dfsctl(8): their tables, their help, and the parsing of their arguments.
 
-use crate::files;
+use crate::{backup, files};
 use common::conf::DEFAULTS;
+use common::ctl::snapshot::Period;
 use common::ctl::{CtlPath, CtlReq, MemberRole};
 use common::fs::NodeId;
 use common::getopt::getopt;
 use common::log::reason;
+use common::snapshot::{is_valid_name, Schedule};
 use common::text::{escape, parse_size};
 use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, SocketAddr};
@@ -32,6 +34,8 @@ use std::{fmt, io};
 const PATH_MAX: usize = 4096;
 /// Longer than any join token, in bytes.
 const TOKEN_MAX: usize = 1024;
+const NAME_RULE: &str =
+    "invalid name: use up to 63 letters, digits and ._-+:@, beginning with a letter or digit";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command<'a> {
@@ -41,6 +45,8 @@ pub enum Command<'a> {
     Lock(&'a [OsString]),
     /// With the arguments, which files/mod.rs parses.
     Files(files::Command, &'a [OsString]),
+    /// With the arguments, which the modules of backup/ parse.
+    Backup(backup::Command, &'a [OsString]),
     Recover,
 }
 
@@ -64,10 +70,11 @@ enum Action {
     Help,
     Lock,
     Files(files::Command),
+    Backup(backup::Command),
     Recover,
 }
 
-use Action::{Files, Help, Lock, Next, Parse, Recover, Send};
+use Action::{Backup, Files, Help, Lock, Next, Parse, Recover, Send};
 
 const fn keyword(synopsis: &'static str, about: &'static str, action: Action) -> Keyword {
     Keyword {
@@ -116,18 +123,24 @@ const MAIN: Table = &[
     ],
     // Not released yet: new commands go here.
     &[
+        keyword(backup::EXPORT, "write a pax archive to stdout", Backup(backup::Command::Export)),
         keyword(files::GET, "copy a file to stdout", Files(files::Command::Get)),
         keyword("health", "list the problems of the cluster", Send(CtlReq::ShowHealth)),
         keyword("help", "show this list", Help),
+        keyword(backup::IMPORT, "read a pax archive from stdin", Backup(backup::Command::Import)),
         keyword(files::LS, "list files (-l: with versions)", Files(files::Command::Ls)),
+        keyword(backup::MIRROR, "update a copy in a local directory",
+            Backup(backup::Command::Mirror)),
         keyword(files::PUT, "replace a file atomically", Files(files::Command::Put)),
         keyword("revoke id | token", "make a join token invalid", Parse(revoke)),
         keyword(files::RM, "remove a file or empty directory", Files(files::Command::Rm)),
+        keyword("snapshot", "", Next(SNAPSHOT)),
         keyword(files::TXN, "change many paths atomically", Files(files::Command::Txn)),
     ],
 ];
 
 const JOIN: &str = "join [-f] [-l | -w] token";
+const EVERY: &str = "every period keep number";
 const QUOTA: &str = "quota [-d] [-b bytes] [-i inodes] [path]";
 
 #[rustfmt::skip]
@@ -155,9 +168,27 @@ const SHOW: Table = &[
         keyword("hooks", "list the hooks of this node", Send(CtlReq::ShowHooks)),
         keyword("metrics", "print metrics for Prometheus", Send(CtlReq::ShowMetrics)),
         keyword("requests", "list the requests that wait", Send(CtlReq::ShowRequests)),
+        keyword("snapshots", "list the snapshots and schedules", Send(CtlReq::ShowSnapshots)),
         keyword("tokens", "list the valid join tokens", Send(CtlReq::ShowTokens)),
     ],
 ];
+
+/// The part of a synopsis after the word "snapshot".
+const fn subcommand(synopsis: &'static str) -> &'static str {
+    synopsis.split_at("snapshot ".len()).1
+}
+
+// Not released yet.
+#[rustfmt::skip]
+const SNAPSHOT: Table = &[&[
+    keyword(subcommand(backup::DIFF), "list what has changed", Backup(backup::Command::Diff)),
+    keyword("drop name", "remove a snapshot", Parse(|w| name(w).map(CtlReq::DropSnapshot))),
+    keyword(EVERY, "set a schedule (keep 0: end it)", Parse(schedule)),
+    keyword(subcommand(backup::RESTORE), "restore a file or directory",
+        Backup(backup::Command::Restore)),
+    keyword("take name", "take a snapshot of all files",
+        Parse(|w| name(w).map(CtlReq::TakeSnapshot))),
+]];
 
 fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
     table.iter().copied().flatten()
@@ -241,6 +272,7 @@ pub fn parse(mut words: &[OsString]) -> Result<Command<'_>, Invalid> {
             (Help, _) => return Ok(Command::Help),
             (Lock, _) => return Ok(Command::Lock(words)),
             (Files(command), _) => return Ok(Command::Files(*command, words)),
+            (Backup(command), _) => return Ok(Command::Backup(*command, words)),
             (Send(req), []) => return Ok(Command::Request(req.clone())),
             (Recover, []) => return Ok(Command::Recover),
             (Send(_) | Recover, [word, ..]) => return Err(superfluous(word)),
@@ -336,6 +368,28 @@ fn revoke(words: &[OsString]) -> Result<CtlReq, Invalid> {
         }
         // The arguments may be secrets, so the message does not repeat them.
         _ => Err(invalid("usage: dfsctl revoke id | token".into(), &[])),
+    }
+}
+
+/// Parses `words` as exactly one name of a snapshot.
+fn name(words: &[OsString]) -> Result<String, Invalid> {
+    match words {
+        [] => Err(missing("name of the snapshot")),
+        [word] => match word.to_str().filter(|name| is_valid_name(name)) {
+            Some(name) => Ok(name.into()),
+            None => Err(bad(word, NAME_RULE)),
+        },
+        [_, word, ..] => Err(superfluous(word)),
+    }
+}
+
+fn schedule(words: &[OsString]) -> Result<CtlReq, Invalid> {
+    match words {
+        [period, word, keep] if word == "keep" => Ok(CtlReq::SetSchedule(Schedule {
+            period: value::<Period>(period, "not a period from 1s to 366d, such as 15m or 1h")?.0,
+            keep: value(keep, "not a number of snapshots")?,
+        })),
+        _ => Err(invalid(format!("usage: dfsctl snapshot {EVERY}"), &[])),
     }
 }
 
@@ -438,7 +492,7 @@ mod tests {
     /// Fails for a new word that is an abbreviation of an older one.
     #[test]
     fn every_word_can_be_typed() {
-        for (table, _) in RELEASED {
+        for table in [MAIN, LOG, SHOW, SNAPSHOT] {
             for word in keywords(table).map(Keyword::word) {
                 assert_eq!(meaning(word, table), Some(word));
             }

@@ -44,8 +44,10 @@
 //! | `manage` | take, drop, pin, schedules |
 //! | `preserve`, `copy` | saving versions of records; of extents |
 //! | `kept`, `purge` | hidden inodes and space accounting; freeing dropped snapshots |
+//! | `forecast` | how much space dropping would free |
 
 mod copy;
+mod forecast;
 mod kept;
 mod manage;
 mod preserve;
@@ -55,6 +57,7 @@ mod version;
 
 pub(super) use copy::Overwrite;
 pub use copy::{is_copy, next_to_copy, COPY_BIT};
+pub use forecast::{freed_by, kept_by};
 pub use tree::{Location, Tree};
 
 use super::inode_set::InodeSet;

@@ -1,0 +1,95 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Predicts how much space dropping snapshots would free.
+
+use super::kept::{hidden_cost, owner, version_cost};
+use super::purge::is_read;
+use super::{version, Snapshot};
+use crate::fs::inode;
+use crate::fs::superblock::Kept;
+use crate::meta::schema::{key, INODE, VERSIONS_OF};
+use crate::meta::{number, Meta, MetaResult, View};
+use common::fs::{InodeNo, BLOCK};
+
+/// The versions that are examined with one view, which delays apply.
+const SLICE: usize = 128;
+/// The most versions that one forecast examines.
+const VERSIONS_MAX: usize = 100_000;
+
+pub fn kept_by(snapshots: &[Snapshot]) -> Kept {
+    let mut total = Kept::default();
+    snapshots.iter().for_each(|s| total.add(s.kept));
+    total
+}
+
+/// The space that is freed if the consecutive snapshots `dropped` go and `heir`, the one before
+/// them, stays.  Versions beyond the first `VERSIONS_MAX` are presumed to be freed.
+pub fn freed_by(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<Kept> {
+    let (kept, inherited) = (kept_by(dropped), inherited(meta, heir, dropped)?);
+    Ok(Kept {
+        blocks: kept.blocks.saturating_sub(inherited.blocks),
+        files: kept.files.saturating_sub(inherited.files),
+        bytes: kept.bytes.saturating_sub(inherited.bytes),
+    })
+}
+
+fn inherited(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<Kept> {
+    let (Some(first), Some(last)) = (dropped.first(), dropped.last()) else {
+        return Ok(Kept::default());
+    };
+    let mut from = key(VERSIONS_OF, first.id).to_vec();
+    let (mut total, prefix_len) = (Kept::default(), from.len());
+    for _ in 0..VERSIONS_MAX / SLICE {
+        let v = meta.read();
+        let mut next = None;
+        for item in v.range(&from, &[VERSIONS_OF])?.take(SLICE) {
+            let key = item?.0;
+            let (id, record) = (number(key, 1)?, key.get(prefix_len..).unwrap_or_default());
+            if id > last.id {
+                return Ok(total);
+            }
+            total.add(needed_by(&v, heir, record, id)?);
+            next = Some([key, &[0]].concat());
+        }
+        let Some(next) = next else {
+            break;
+        };
+        from = next;
+    }
+    Ok(total)
+}
+
+/// The part of the charge for the version of `record` with this `id` that `heir` needs.
+fn needed_by(v: &View<'_>, heir: &Snapshot, record: &[u8], id: u64) -> MetaResult<Kept> {
+    let old = version::find(v, record, id)?.value();
+    let mut needed = match is_read(v, heir, (record, id, old))? {
+        true => version_cost(v, record, old)?,
+        false => Kept::default(),
+    };
+    let ino = InodeNo(number(record, 1)?);
+    if record.first() != Some(&INODE) || heir.unborn.contains(ino) {
+        return Ok(needed);
+    }
+    if let Some(hidden) = inode::get(v, ino)?.filter(|inode| inode.is_hidden()) {
+        if owner(v, ino)? == id {
+            // A file that has grown since is cut to the size that `heir` reads.
+            let size = version::backing_size(version::find(v, record, heir.id)?.value())?;
+            let mut cost = hidden_cost(&hidden);
+            cost.blocks = cost.blocks.min(size.div_ceil(BLOCK));
+            needed.add(cost);
+        }
+    }
+    Ok(needed)
+}
