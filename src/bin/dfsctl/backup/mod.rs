@@ -31,7 +31,9 @@ mod diff;
 mod export;
 mod format;
 mod import;
+mod mirror;
 mod reader;
+mod restore;
 mod tree;
 mod writer;
 
@@ -46,7 +48,7 @@ pub const DIFF: &str = "snapshot diff old [new] [path]";
 pub const EXPORT: &str = "export [-kS] [-f snapshot] [-i base] [path]";
 pub const IMPORT: &str = "import [-i] path";
 pub const MIRROR: &str = "mirror [-f snapshot] path directory";
-pub const RESTORE: &str = "snapshot restore [-n] name path [to]";
+pub const RESTORE: &str = "snapshot restore [-dn] name path [to]";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -86,8 +88,8 @@ pub fn main(command: Command, words: &[OsString], target: &Target) -> ExitCode {
 
         Command::Import => import::main(words, target),
 
-        Command::Mirror => Err(Failure::error("not implemented")),
-        Command::Restore => Err(Failure::error("not implemented")),
+        Command::Mirror => mirror::main(words, target),
+        Command::Restore => restore::main(words, target),
     };
     outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
 }

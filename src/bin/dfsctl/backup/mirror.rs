@@ -1,0 +1,120 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl mirror: makes a local directory equal to a directory of a snapshot.
+//!
+//! | module   | job                                                          |
+//! | -------- | ------------------------------------------------------------ |
+//! | `own`    | claiming and locking the directory; the completion marker    |
+//! | `prune`  | first pass: removing what the snapshot does not have         |
+//! | `update` | second pass: writing what differs                            |
+//! | `state`  | the list of files that the last complete run has left        |
+//! | `cursor` | the current local directory of a pass, and its sorted names  |
+//!
+//! Removals come first, so that their space is free for the rest.  Both passes look at the local
+//! tree itself, so they also repair what an interrupted run or another program has left.
+//!
+//! This runs as root in directories that users may change meanwhile.  The process is confined to
+//! the mirror, names each file relative to an open directory, and prepares new files in `.dfsd`.
+//! It makes no pledge(2), under which chmod(2) would drop the set-ID and sticky bits.
+
+mod cursor;
+mod own;
+mod prune;
+mod state;
+mod update;
+
+use super::tree::Tree;
+use super::{Target, MIRROR};
+use crate::client::{self, Reply};
+use crate::files::escape;
+use crate::files::plan::UserPath;
+use crate::files::report::{Failure, Outcome};
+use crate::files::session::unexpected_reply;
+use crate::watchdog::Watchdog;
+use common::ctl::{CtlReq, CtlSummary};
+use common::fs::FsError;
+use common::getopt::getopt;
+use own::{Mirror, Source};
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+pub fn main(words: &[OsString], target: &Target) -> Outcome {
+    let args = getopt(words.to_vec(), "f:").ok_or(Failure::Usage(MIRROR))?;
+    let [path, directory] = args.operands.as_slice() else {
+        return Err(Failure::Usage(MIRROR));
+    };
+    let Target::Socket(socket) = target else {
+        return Err(Failure::error("mirror needs a running dfsd: omit -D"));
+    };
+    let (path, directory) = (UserPath::from_os(path)?, Label(directory.into()));
+    let mut session = target.attach()?;
+    let path = session.tree_path(&path);
+    let name = args.options.last().map(|(_, name)| name.as_os_str());
+    let tree = Tree::open(&mut session, name)?;
+    let root = tree.get(&mut session, &path)?;
+    if !root.attr.is_dir() {
+        return Err(Failure::error(FsError::NotDir).at(escape(&path.0)));
+    }
+    let summary = summary(socket)?;
+    let source = Source {
+        name: format!("{}:{}", tree.cluster, escape(&path.0)),
+        applied: summary.applied,
+    };
+
+    let at_top = |e| directory.failure(b"", e);
+    let mirror = Mirror::begin(&directory.0, &source).map_err(at_top)?;
+    prune::prune(&mut session, &root, &mirror, &directory)?;
+    let omitted = update::update(&mut session, &root, &mirror, &directory)?;
+    mirror.finish(&tree).map_err(at_top)?;
+    match omitted {
+        0 => Ok(()),
+        _ => Err(Failure::Condition("complete except for the above".into()).at(directory.of(b""))),
+    }
+}
+
+fn summary(socket: &Path) -> Outcome<CtlSummary> {
+    let req = CtlReq::ShowSummary;
+    let _watchdog = Watchdog::for_request(&req, socket);
+    let mut connection = client::connect(socket).map_err(Failure::error)?;
+    match client::request(&mut connection, &req, |_| ()).map_err(Failure::error)? {
+        Reply::Records(records) => records.summary.ok_or_else(unexpected_reply),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+/// The directory as the user has named it, for messages.
+struct Label(PathBuf);
+
+impl Label {
+    /// The printable name of `path`, which is relative to the directory.
+    fn of(&self, path: &[u8]) -> String {
+        let top = escape(self.0.as_os_str().as_bytes());
+        match path {
+            [] => top,
+            _ => format!("{}/{}", top.trim_end_matches('/'), escape(path)),
+        }
+    }
+
+    fn failure(&self, path: &[u8], error: io::Error) -> Failure {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        let mut text = common::log::reason(&error);
+        if matches!(error.kind(), StorageFull | QuotaExceeded) {
+            text += ": the mirror is incomplete: free some local space and run it again";
+        }
+        Failure::Error(text).at(self.of(path))
+    }
+}

@@ -1,0 +1,103 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Moves through a local tree of any depth with one descriptor, and lists directories of any size
+//! in order.
+
+use common::fs::InodeNo;
+use common::sys::dir::{Dir, Inode};
+use std::collections::BinaryHeap;
+use std::io;
+
+/// The most names of one directory that are in memory.  A larger directory is read repeatedly.
+const BATCH: usize = 50_000;
+
+pub struct Cursor {
+    pub dir: Dir,
+    /// The directories above `dir`, from the top.
+    above: Vec<InodeNo>,
+}
+
+/// The error for a file that another program has moved or replaced.
+pub fn moved() -> io::Error {
+    io::Error::other("changed by another program: run the mirror again")
+}
+
+impl Cursor {
+    pub fn new(top: &Dir) -> io::Result<Cursor> {
+        let (dir, above) = (top.open_dir(b".")?, Vec::new());
+        Ok(Cursor { dir, above })
+    }
+
+    pub fn is_at_top(&self) -> bool {
+        self.above.is_empty()
+    }
+
+    pub fn descend(&mut self, name: &[u8]) -> io::Result<()> {
+        let child = self.dir.open_dir(name)?;
+        self.above.push(Inode::Open(&self.dir.0).stat()?.ino);
+        self.dir = child;
+        Ok(())
+    }
+
+    /// Returns to the directory of the last `descend`.  At the top it does nothing.
+    pub fn ascend(&mut self) -> io::Result<()> {
+        if let Some(ino) = self.above.pop() {
+            self.dir = self.dir.open_dir(b"..")?;
+            if Inode::Open(&self.dir.0).stat()?.ino != ino {
+                return Err(moved());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The names of one directory, in bytewise order.
+#[derive(Default)]
+pub struct Names {
+    /// The next names, in reverse order.
+    batch: Vec<Vec<u8>>,
+    /// The greatest name of the latest batch.
+    after: Vec<u8>,
+    is_last_batch: bool,
+}
+
+impl Names {
+    /// Returns the next name, unless it is greater than `limit`.
+    pub fn next(&mut self, dir: &Dir, limit: Option<&[u8]>) -> io::Result<Option<Vec<u8>>> {
+        if self.batch.is_empty() && !self.is_last_batch {
+            self.read(dir)?;
+        }
+        let is_due = |name: &mut Vec<u8>| limit.is_none_or(|limit| name.as_slice() <= limit);
+        Ok(self.batch.pop_if(is_due))
+    }
+
+    fn read(&mut self, dir: &Dir) -> io::Result<()> {
+        let mut least = BinaryHeap::<Vec<u8>>::new();
+        dir.for_each_name(|name| {
+            let fits = least.len() < BATCH || least.peek().is_some_and(|last| name < &last[..]);
+            if fits && name > &self.after[..] {
+                least.push(name.into());
+            }
+            if least.len() > BATCH {
+                least.pop();
+            }
+        })?;
+        self.is_last_batch = least.len() < BATCH;
+        self.after = least.peek().cloned().unwrap_or_default();
+        self.batch = least.into_sorted_vec();
+        self.batch.reverse();
+        Ok(())
+    }
+}

@@ -1,0 +1,207 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The directory of a mirror, and the subdirectory `.dfsd` in which the mirror keeps its own files.
+
+use crate::backup::tree::Tree;
+use common::ctl::snapshot::Utc;
+use common::sys::dir::{confine, Dir, Inode};
+use common::sys::file::syncfs;
+use common::sys::mount::{mounts, FSTYPE};
+use common::xattr::ACL_DEFAULT;
+use std::ffi::{CStr, OsStr};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+pub const OWN: &[u8] = b".dfsd";
+/// The root of a local file system may have this directory, which fsck(8) needs.
+pub const LOST_FOUND: &[u8] = b"lost+found";
+/// The file that is being prepared.
+pub const NEW: &CStr = c"new";
+/// What the directory is a mirror of.  An empty file accepts any source.
+const SOURCE: &str = "source";
+const SOURCE_MAX: u64 = 64 << 10;
+/// The completion marker.
+const END: &str = "end";
+
+/// A locked mirror, to which the process is confined.  `.dfsd` is the working directory.
+pub struct Mirror {
+    pub top: Dir,
+    own: Dir,
+    /// Whether one call can sync the entire local file system.
+    has_syncfs: bool,
+}
+
+pub struct Source {
+    /// The name of the cluster and the path, in one line.
+    pub name: String,
+    /// The log index of the node.  It tells a cluster from a new, empty one of the same name.
+    pub applied: u64,
+}
+
+impl Mirror {
+    /// Checks that `path` is empty or a mirror of `source`, and removes its completion marker.
+    pub fn begin(path: &Path, source: &Source) -> io::Result<Mirror> {
+        let top = confine(&locate(path)?)?;
+        if !top.try_lock()? {
+            return Err(io::Error::other("another dfsctl mirror is running there"));
+        }
+        let own = claim(&top, source)?;
+        own.make_current()?;
+        Inode::Open(&own.0).set_xattr(ACL_DEFAULT, None)?;
+        remove_if_present(END.as_ref())?;
+        remove_if_present(new_path())?;
+        let has_syncfs = syncfs(&top.0).transpose()?.is_some();
+        let mirror = Mirror {
+            top,
+            own,
+            has_syncfs,
+        };
+        mirror.put(SOURCE, &format!("{}\n{}\n", source.name, source.applied))?;
+        mirror.top.0.sync_all()?;
+        Ok(mirror)
+    }
+
+    /// Syncs a file or directory, unless `sync_all` will.
+    pub fn sync(&self, file: &File) -> io::Result<()> {
+        match self.has_syncfs {
+            true => Ok(()),
+            false => file.sync_all(),
+        }
+    }
+
+    pub fn sync_all(&self) -> io::Result<()> {
+        syncfs(&self.top.0).unwrap_or(Ok(()))
+    }
+
+    /// Writes the completion marker.  Everything else must be on the disk.
+    pub fn finish(self, tree: &Tree) -> io::Result<()> {
+        let (name, index, time) = (&tree.name, tree.index, Utc(tree.time.sec));
+        self.put(
+            END,
+            &format!("snapshot {name}\nindex {index}\ntime {time}\n"),
+        )
+    }
+
+    /// Replaces a file in `.dfsd` atomically and durably.
+    fn put(&self, name: &str, text: &str) -> io::Result<()> {
+        let mut file = File::create_new(new_path())?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(new_path(), name)?;
+        self.own.0.sync_all()
+    }
+}
+
+impl Drop for Mirror {
+    /// Frees the space of a partial file.  The next run does so if this fails.
+    fn drop(&mut self) {
+        let _ = fs::remove_file(new_path());
+    }
+}
+
+pub fn new_path() -> &'static Path {
+    Path::new(OsStr::from_bytes(NEW.to_bytes()))
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+/// Resolves `path`, checks it against the mount table, and creates the directory if it is missing.
+fn locate(path: &Path) -> io::Result<PathBuf> {
+    let path = match (path.canonicalize(), path.parent(), path.file_name()) {
+        (Err(e), Some(parent), Some(name)) if e.kind() == io::ErrorKind::NotFound => {
+            Path::new(".").join(parent).canonicalize()?.join(name)
+        }
+        (found, ..) => found?,
+    };
+    let table = mounts()?;
+    let above = table.iter().filter(|mount| path.starts_with(&mount.point));
+    let nearest = above.max_by_key(|mount| mount.point.as_os_str().len());
+    if nearest.is_some_and(|mount| mount.fstype == FSTYPE) {
+        return Err(io::Error::other(
+            "is on a mount of dfsd: choose a local file system",
+        ));
+    }
+    let mut points = table.iter().map(|mount| &mount.point);
+    if let Some(point) = points.find(|point| **point != path && point.starts_with(&path)) {
+        let text = format!("contains the mount point {}", point.display());
+        return Err(io::Error::other(text));
+    }
+    match DirBuilder::new().mode(0o700).create(&path) {
+        Ok(()) => File::open(path.join(".."))?.sync_all()?,
+        Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
+        Err(e) => return Err(e),
+    }
+    Ok(path)
+}
+
+/// Opens `.dfsd`, or creates it in an empty directory.
+fn claim(top: &Dir, source: &Source) -> io::Result<Dir> {
+    let foreign = || io::Error::other("is not empty and not a mirror: choose an empty directory");
+    match top.stat(OWN)? {
+        None if is_unused(top)? => top.mkdir(OWN)?,
+        Some(attr) if attr.is_dir() => {}
+        _ => return Err(foreign()),
+    }
+    let own = top.open_dir(OWN)?;
+    let attr = Inode::Open(&own.0).stat()?;
+    if attr.uid != 0 || attr.mode & 0o077 != 0 {
+        return Err(foreign());
+    }
+    match own.stat(SOURCE.as_bytes())? {
+        None if is_unused(top)? => {}
+        None => return Err(foreign()),
+        Some(_) => {
+            let mut text = String::new();
+            let file = own.open_file(SOURCE.as_bytes())?;
+            file.take(SOURCE_MAX).read_to_string(&mut text)?;
+            check_source(&text, source)?;
+        }
+    }
+    Ok(own)
+}
+
+/// Whether the directory has nothing but `.dfsd` and an empty lost+found.
+fn is_unused(top: &Dir) -> io::Result<bool> {
+    let mut is_unused = true;
+    top.for_each_name(|name| is_unused &= name == OWN || (name == LOST_FOUND && is_spare(top)))?;
+    Ok(is_unused)
+}
+
+/// Whether lost+found is an empty directory.
+pub fn is_spare(top: &Dir) -> bool {
+    let (dir, mut is_empty) = (top.open_dir(LOST_FOUND), true);
+    let listed = dir.and_then(|dir| dir.for_each_name(|_| is_empty = false));
+    listed.is_ok() && is_empty
+}
+
+fn check_source(text: &str, source: &Source) -> io::Result<()> {
+    let mut lines = text.lines();
+    let (name, applied) = (lines.next(), lines.next().and_then(|n| n.parse().ok()));
+    let problem = match name {
+        Some(name) if name != source.name => format!("is a mirror of {name}, not {}", source.name),
+        _ if applied > Some(source.applied) => "is newer than the cluster".into(),
+        _ => return Ok(()),
+    };
+    let text = format!("{problem}: to overwrite it, empty its file .dfsd/{SOURCE}");
+    Err(io::Error::other(text))
+}

@@ -1,0 +1,116 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Removes each local name that the snapshot lacks, or has with another file type.
+
+use super::cursor::{Cursor, Names};
+use super::own::{is_spare, Mirror, LOST_FOUND, OWN};
+use super::Label;
+use crate::backup::diff::{Pair, Step, Walk};
+use crate::backup::tree::Node;
+use crate::files::report::Outcome;
+use crate::files::session::Session;
+use common::fs::S_IFMT;
+use std::io;
+
+struct Prune {
+    cursor: Cursor,
+    /// The remaining local names of each directory from the top to the cursor.
+    levels: Vec<Names>,
+}
+
+pub fn prune(session: &mut Session, root: &Node, mirror: &Mirror, label: &Label) -> Outcome {
+    let cursor = Cursor::new(&mirror.top).map_err(|e| label.failure(b"", e))?;
+    let levels = vec![Names::default()];
+    let mut prune = Prune { cursor, levels };
+    let mut walk = Walk::new(None, Some(root.clone()), false);
+    while let Some(step) = walk.next(session)? {
+        let done = match step {
+            Step::Entry(Pair {
+                new: Some(node), ..
+            }) if !walk.path().is_empty() => prune.entry(&mut walk, &node),
+            Step::Entry(_) => Ok(()),
+            Step::Leave(_) => prune.leave(),
+            Step::Unreadable(failure) => return Err(failure),
+        };
+        done.map_err(|e| label.failure(walk.path(), e))?;
+    }
+    Ok(())
+}
+
+impl Prune {
+    fn entry(&mut self, walk: &mut Walk, node: &Node) -> io::Result<()> {
+        let name = walk.name();
+        let local = match self.remove_before(Some(name))? && walk.path() != OWN {
+            true => self.cursor.dir.stat(name)?,
+            false => None,
+        };
+        match local {
+            Some(local) if local.mode & S_IFMT != node.kind() => self.remove(name.into())?,
+            Some(local) if local.is_dir() => {
+                self.levels.push(Names::default());
+                return self.cursor.descend(name);
+            }
+            _ => {}
+        }
+        walk.skip();
+        Ok(())
+    }
+
+    fn leave(&mut self) -> io::Result<()> {
+        self.remove_before(None)?;
+        self.levels.pop();
+        self.cursor.ascend()
+    }
+
+    /// Removes the remaining names before `limit`, or all.  Returns whether `limit` exists.
+    fn remove_before(&mut self, limit: Option<&[u8]>) -> io::Result<bool> {
+        while let Some(names) = self.levels.last_mut() {
+            let Some(name) = names.next(&self.cursor.dir, limit)? else {
+                break;
+            };
+            if Some(&name[..]) == limit {
+                return Ok(true);
+            }
+            let stays = self.cursor.is_at_top()
+                && (name == OWN || (name == LOST_FOUND && is_spare(&self.cursor.dir)));
+            if !stays {
+                self.remove(name)?;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Removes a file, or a directory with all that is below it.
+    fn remove(&mut self, name: Vec<u8>) -> io::Result<()> {
+        let (cursor, mut entered, mut next) = (&mut self.cursor, Vec::new(), Some(name));
+        loop {
+            if let Some(name) = next {
+                if cursor.dir.stat(&name)?.is_some_and(|attr| attr.is_dir()) {
+                    cursor.descend(&name)?;
+                    entered.push((name, Names::default()));
+                } else {
+                    cursor.dir.unlink(&name)?;
+                }
+            } else if let Some((name, _)) = entered.pop() {
+                cursor.ascend()?;
+                cursor.dir.rmdir(&name)?;
+            }
+            let Some((_, names)) = entered.last_mut() else {
+                return Ok(());
+            };
+            next = names.next(&cursor.dir, None)?;
+        }
+    }
+}

@@ -1,0 +1,340 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Creates or replaces each local file that differs from the snapshot, and sets its attributes.
+
+use super::cursor::{moved, Cursor};
+use super::own::{new_path, Mirror, NEW, OWN};
+use super::state::{History, State};
+use super::Label;
+use crate::backup::diff::{Pair, Step, Walk};
+use crate::backup::format::S_IFSOCK;
+use crate::backup::reader::Reader;
+use crate::backup::tree::Node;
+use crate::backup::writer::is_zero;
+use crate::files::escape;
+use crate::files::report::{Failure, Outcome, Progress};
+use crate::files::session::Session;
+use common::fs::{Attr, InodeNo, BLOCK, IO_MAX, S_IFMT};
+use common::log::reason;
+use common::log_warnx;
+use common::sys::dir::{mknod, Inode};
+use common::sys::file::next_data;
+use common::xattr::CAPABILITY;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{symlink, FileExt};
+
+struct Update<'a> {
+    session: &'a mut Session,
+    mirror: &'a Mirror,
+    label: &'a Label,
+    walk: Walk,
+    cursor: Cursor,
+    state: State,
+    /// For each source inode with several names, the position of its first name in the new state.
+    first_names: BTreeMap<u64, u64>,
+    /// The local inodes with several names that already stand for a source inode.
+    taken: BTreeSet<InodeNo>,
+    progress: Progress,
+    /// The bytes copied or compared.
+    bytes: u64,
+    /// The number of names and attributes that could not be stored.
+    omitted: u64,
+}
+
+enum Error {
+    Local(io::Error),
+    Source(Failure),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Error {
+        Error::Local(error)
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Error {
+        Error::Source(failure)
+    }
+}
+
+/// Returns the number of omissions, each of which has been reported.  The result is on the disk.
+pub fn update(session: &mut Session, root: &Node, mirror: &Mirror, label: &Label) -> Outcome<u64> {
+    let at_top = |e| label.failure(b"", e);
+    let state = State::open().map_err(at_top)?;
+    let mut update = Update {
+        session,
+        mirror,
+        label,
+        walk: Walk::new(None, Some(root.clone()), state.is_first_run()),
+        cursor: Cursor::new(&mirror.top).map_err(at_top)?,
+        state,
+        first_names: BTreeMap::new(),
+        taken: BTreeSet::new(),
+        progress: Progress::new(label.of(b""), None),
+        bytes: 0,
+        omitted: 0,
+    };
+    while let Some(step) = update.walk.next(update.session)? {
+        let done = match step {
+            Step::Entry(Pair { new: Some(it), .. }) => update.entry(&it),
+            Step::Leave(Pair { new: Some(it), .. }) => update.leave(&it),
+            Step::Unreadable(failure) => return Err(failure),
+            _ => Ok(()),
+        };
+        let path = update.walk.path();
+        done.map_err(|error| match error {
+            Error::Local(e) => label.failure(path, e),
+            Error::Source(failure) => failure.at(format_args!("reading {}", escape(path))),
+        })?;
+    }
+    mirror.sync_all().map_err(at_top)?;
+    update.state.commit().map_err(at_top)?;
+    Ok(update.omitted)
+}
+
+impl Update<'_> {
+    fn omit(&mut self, why: &str) {
+        self.omitted += 1;
+        log_warnx!("dfsctl: {}: {why}", self.label.of(self.walk.path()));
+    }
+
+    fn entry(&mut self, node: &Node) -> Result<(), Error> {
+        if self.walk.path().is_empty() || node.kind() == S_IFSOCK {
+            return Ok(());
+        }
+        if self.walk.path() == OWN {
+            self.omit("not copied: the mirror needs this name");
+            self.walk.skip();
+            return Ok(());
+        }
+        let name = self.walk.name().to_vec();
+        let local = self.cursor.dir.stat(&name)?;
+        if node.attr.is_dir() {
+            if local.is_none() {
+                self.cursor.dir.mkdir(&name)?;
+            }
+            return Ok(self.cursor.descend(&name)?);
+        }
+        if let Some(&first) = self.first_names.get(&node.ino()) {
+            return Ok(self.link(first, local)?);
+        }
+        let omitted = self.omitted;
+        let kept = match local {
+            Some(local) => self.keep(node, local)?,
+            None => None,
+        };
+        let local = match kept {
+            Some(local) => local,
+            None => self.replace(node)?,
+        };
+        let is_exact = self.omitted == omitted;
+        let position = self.state.add(self.walk.path(), node, &local, is_exact)?;
+        if node.attr.nlink > 1 {
+            self.first_names.insert(node.ino(), position);
+        }
+        if local.nlink > 1 {
+            self.taken.insert(local.ino);
+        }
+        Ok(())
+    }
+
+    /// A directory gets its attributes last, since its entries change its time.
+    fn leave(&mut self, node: &Node) -> Result<(), Error> {
+        let dir = self.cursor.dir.0.try_clone()?;
+        self.set_attributes(Inode::Open(&dir), node)?;
+        self.mirror.sync(&dir)?;
+        Ok(self.cursor.ascend()?)
+    }
+
+    /// Makes the current name a link to the file at the position `first` of the state.
+    fn link(&mut self, first: u64, local: Option<Attr>) -> io::Result<()> {
+        let (path, ino) = self.state.added(first)?;
+        if local.is_some_and(|local| local.ino.0 == ino) {
+            return Ok(());
+        }
+        let mut names = path.split(|byte| *byte == b'/');
+        let (name, mut cursor) = (names.next_back(), Cursor::new(&self.mirror.top)?);
+        names.try_for_each(|name| cursor.descend(name))?;
+        cursor.dir.link_out(name.unwrap_or_default(), NEW)?;
+        if Inode::Named(NEW).stat()?.ino.0 != ino {
+            return Err(moved());
+        }
+        self.cursor.dir.move_in(NEW, self.walk.name())
+    }
+
+    /// Keeps the local file if it has the data of `node`, and returns its final attributes.
+    fn keep(&mut self, node: &Node, local: Attr) -> Result<Option<Attr>, Error> {
+        if self.taken.contains(&local.ino) {
+            return Ok(None);
+        }
+        let history = self.state.history(self.walk.path(), node, &local);
+        if history == History::Unchanged {
+            return Ok(Some(local));
+        }
+        if !local.is_file() || !node.attr.is_file() || local.size != node.attr.size {
+            return Ok(None);
+        }
+        let file = self.cursor.dir.open_file(self.walk.name())?;
+        let (inode, opened) = (Inode::Open(&file), Inode::Open(&file).stat()?);
+        if opened.ino != local.ino {
+            return Err(moved().into());
+        }
+        // Its other names may belong to another file of the snapshot, or lie outside the mirror.
+        let is_shared = opened.nlink > 1 && history == History::Unknown;
+        if (is_shared && !has_attributes(inode, node)?) || !self.has_data(&file, node)? {
+            return Ok(None);
+        }
+        self.set_attributes(inode, node)?;
+        self.mirror.sync(&file)?;
+        Ok(Some(inode.stat()?))
+    }
+
+    fn has_data(&mut self, file: &File, node: &Node) -> Result<bool, Error> {
+        let (mut reader, mut end) = (Reader::new(self.session, node)?, 0);
+        while let Some((offset, data)) = reader.next(self.session)? {
+            if !has_only_zeros(file, end, offset)? || read(file, offset, data.len())? != data {
+                reader.cancel(self.session);
+                return Ok(false);
+            }
+            end = offset + data.len() as u64;
+            self.count(data.len());
+        }
+        Ok(has_only_zeros(file, end, node.attr.size)?)
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.bytes += bytes as u64;
+        self.progress.update(self.bytes);
+    }
+
+    /// Prepares a copy of `node` in `.dfsd`, renames it into place and returns its attributes.
+    fn replace(&mut self, node: &Node) -> Result<Attr, Error> {
+        if node.attr.is_file() {
+            let (file, mut end) = (File::create_new(new_path())?, 0);
+            let mut reader = Reader::new(self.session, node)?;
+            while let Some((offset, data)) = reader.next(self.session)? {
+                end = write_sparse(&file, offset, data)?.unwrap_or(end);
+                self.count(data.len());
+            }
+            if end < node.attr.size {
+                file.set_len(node.attr.size)?;
+            }
+            self.set_attributes(Inode::Open(&file), node)?;
+            self.mirror.sync(&file)?;
+            self.cursor.dir.move_in(NEW, self.walk.name())?;
+            return Ok(Inode::Open(&file).stat()?);
+        }
+        match node.attr.is_symlink() {
+            true => symlink(OsStr::from_bytes(&node.target), new_path())?,
+            false => mknod(NEW, node.attr.mode, node.attr.rdev)?,
+        }
+        self.set_attributes(Inode::Named(NEW), node)?;
+        let local = Inode::Named(NEW).stat()?;
+        self.cursor.dir.move_in(NEW, self.walk.name())?;
+        Ok(local)
+    }
+
+    /// Changes only what differs, so that backup programs see no new ctime otherwise.  The order
+    /// matters: chown(2) clears set-ID bits and capabilities, and an ACL changes the mode.
+    fn set_attributes(&mut self, inode: Inode<'_>, node: &Node) -> io::Result<()> {
+        let (local, attr) = (inode.stat()?, &node.attr);
+        let is_given_away = (local.uid, local.gid) != (attr.uid, attr.gid);
+        if is_given_away {
+            inode.chown(attr.uid, attr.gid)?;
+        }
+        let changes = xattr_changes(inode, node)?;
+        for (name, value) in &changes {
+            // Local file systems have lower limits, and one user's file must not stop the mirror.
+            if let Err(e) = inode.set_xattr(name, *value) {
+                self.omit(&format!("attribute {}: {}", escape(name), reason(&e)));
+            }
+        }
+        let may_differ = is_given_away || !changes.is_empty();
+        let mode = if may_differ {
+            inode.stat()?.mode
+        } else {
+            local.mode
+        };
+        if mode != attr.mode && !attr.is_symlink() {
+            inode.chmod(attr.mode & !S_IFMT)?;
+        }
+        if local.mtime != attr.mtime {
+            inode.set_times(attr.atime, attr.mtime)?;
+        }
+        Ok(())
+    }
+}
+
+fn has_attributes(inode: Inode<'_>, node: &Node) -> io::Result<bool> {
+    let key = |attr: &Attr| (attr.mode, attr.uid, attr.gid, attr.mtime);
+    Ok(key(&inode.stat()?) == key(&node.attr) && xattr_changes(inode, node)?.is_empty())
+}
+
+/// The name of an extended attribute and its new value; None removes it.
+type XattrChange<'a> = (Vec<u8>, Option<&'a [u8]>);
+
+fn xattr_changes<'a>(inode: Inode<'_>, node: &'a Node) -> io::Result<Vec<XattrChange<'a>>> {
+    let mut local = BTreeMap::from_iter(inode.xattrs()?);
+    let differing = (node.xattrs.iter())
+        .filter(|(name, value)| local.remove(name).as_ref() != Some(value))
+        .map(|(name, value)| (name.clone(), Some(&value[..])));
+    let differing = Vec::from_iter(differing);
+    // A security module labels every local file, and its labels cannot be removed.
+    let is_label = |name: &[u8]| name.starts_with(b"security.") && name != CAPABILITY;
+    let extra = local.into_keys().filter(|name| !is_label(name));
+    Ok(extra.map(|name| (name, None)).chain(differing).collect())
+}
+
+fn read(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    let mut data = vec![0; len];
+    file.read_exact_at(&mut data, offset)?;
+    Ok(data)
+}
+
+/// Whether the bytes from `start` to `end` are all zero.
+fn has_only_zeros(file: &File, mut start: u64, end: u64) -> io::Result<bool> {
+    while start < end {
+        let Some(offset) = next_data(file, start).filter(|offset| *offset < end) else {
+            break;
+        };
+        start = end.min(offset + IO_MAX as u64);
+        if !is_zero(&read(file, offset, (start - offset) as usize)?) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Writes `data` except for its blocks of zeros.  Returns the end of the last write.
+fn write_sparse(file: &File, mut offset: u64, mut data: &[u8]) -> io::Result<Option<u64>> {
+    let mut end = None;
+    while let Some(first) = data.chunks(BLOCK as usize).next() {
+        let is_hole = is_zero(first);
+        let blocks = data.chunks(BLOCK as usize);
+        let alike = blocks.take_while(|block| is_zero(block) == is_hole);
+        let (run, rest) = data.split_at(alike.map(<[u8]>::len).sum());
+        if !is_hole {
+            file.write_all_at(run, offset)?;
+            end = Some(offset + run.len() as u64);
+        }
+        (offset, data) = (offset + run.len() as u64, rest);
+    }
+    Ok(end)
+}

@@ -1,0 +1,232 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl snapshot restore: makes a live file or directory equal to one of a snapshot.
+//!
+//! | module    | job                                                        |
+//! | --------- | ---------------------------------------------------------- |
+//! | `decide`  | which live files can stay                                  |
+//! | `execute` | the changes to the live tree                               |
+//!
+//! It first takes a snapshot of its own, and works off the difference between the two with ordinary
+//! operations.  Restoring that snapshot therefore undoes it, and no state is left to recover after
+//! an interruption: the next run sees a smaller difference.
+
+mod decide;
+mod execute;
+
+use super::diff::{Pair, Step, Walk};
+use super::tree::{Node, Tree};
+use super::{Target, RESTORE};
+use crate::client::restrict;
+use crate::files::escape;
+use crate::files::plan::UserPath;
+use crate::files::report::{Failure, Outcome};
+use crate::files::session::Session;
+use common::ctl::snapshot::Utc;
+use common::fs::FsError;
+use common::getopt::getopt;
+use common::transaction::TreePath;
+use decide::{Decider, Verdict};
+use std::ffi::OsString;
+use std::io::{self, BufWriter, Write};
+use std::time::SystemTime;
+
+/// What to restore, and where.
+struct Job {
+    snapshot: Tree,
+    from: TreePath,
+    /// None if `to` is to be removed.
+    source: Option<Node>,
+    to: TreePath,
+}
+
+/// What a tree has on the way to `Job::to`.
+struct Place {
+    /// The last directory above it that exists, and the number of names in its path.
+    parent: Node,
+    depth: usize,
+    found: Option<Node>,
+}
+
+pub fn main(words: &[OsString], target: &Target) -> Outcome {
+    let args = getopt(words.to_vec(), "dn").ok_or(Failure::Usage(RESTORE))?;
+    let has = |letter| args.options.iter().any(|(option, _)| *option == letter);
+    let (name, from, to) = match args.operands.as_slice() {
+        [name, path] => (name, path, path),
+        [name, path, to] if !has('d') => (name, path, to),
+        _ => return Err(Failure::Usage(RESTORE)),
+    };
+    if !matches!(target, Target::Socket(_)) {
+        return Err(Failure::error("restore needs a running dfsd: omit -D"));
+    }
+    let (from, typed) = (UserPath::from_os(from)?, UserPath::from_os(to)?);
+    restrict("stdio unix sendfd");
+    let (mut session, for_writing) = (target.attach()?, target.attach()?);
+    restrict("stdio");
+
+    let (from, to) = (session.tree_path(&from), session.tree_path(&typed));
+    let snapshot = Tree::open(&mut session, Some(name))?;
+    let source = snapshot.find(&mut session, &from)?;
+    if source.is_none() && !has('d') {
+        let text = format!("not found in snapshot {}", snapshot.name);
+        return Err(Failure::error(text).at(escape(&from.0)));
+    }
+    let job = Job {
+        snapshot,
+        from,
+        source,
+        to,
+    };
+    // A mistake is found before it costs a snapshot.
+    let place = job.place(&mut session, &Tree::live())?;
+    if has('n') {
+        return job.list(&mut session, place);
+    }
+    let before = take_before(&mut session)?;
+    let place = job.place(&mut session, &before)?;
+    let undo = job.undo_command(&session, &before, &place, &typed);
+    writeln!(io::stdout(), "to undo: {undo}").map_err(stdout_error)?;
+    execute::execute(&mut session, for_writing, &job, &before, place)
+}
+
+fn stdout_error(error: io::Error) -> Failure {
+    Failure::error(error).at("stdout")
+}
+
+/// Takes the snapshot before-restore-TIME, with a further number if that name is in use.
+fn take_before(session: &mut Session) -> Outcome<Tree> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let stem = format!("before-restore-{}", Utc(now.as_secs() as i64).compact());
+    let (mut name, mut number) = (stem.clone(), 1);
+    loop {
+        match Tree::take(session, &name) {
+            Err(failure) if failure == Failure::error(FsError::Exists).at(&name) => number += 1,
+            taken => return taken,
+        }
+        name = format!("{stem}.{number}");
+    }
+}
+
+/// The path that consists of the first `count` names of `path`.
+fn prefix(path: &TreePath, count: usize) -> TreePath {
+    let names = Vec::from_iter(path.names().take(count));
+    TreePath([&b"/"[..], &names.join(&b'/')].concat())
+}
+
+/// Appends a relative path, which may be empty.
+fn join(path: &TreePath, below: &[u8]) -> Vec<u8> {
+    match (&path.0[..], below) {
+        (path, []) => path.into(),
+        (b"/", _) => [b"/", below].concat(),
+        (path, _) => [path, b"/", below].concat(),
+    }
+}
+
+/// Quotes `word` for sh(1), if it needs that.
+fn quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
+    match word.chars().all(is_plain) {
+        true => word.into(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+impl Job {
+    fn depth(&self) -> usize {
+        self.to.names().count()
+    }
+
+    fn place(&self, session: &mut Session, tree: &Tree) -> Outcome<Place> {
+        let (mut parent, mut depth) = (tree.get(session, &prefix(&self.to, 0))?, 0);
+        while depth + 1 < self.depth() {
+            let path = prefix(&self.to, depth + 1);
+            match tree.find(session, &path)? {
+                Some(node) if node.attr.is_dir() => (parent, depth) = (node, depth + 1),
+                Some(_) => return Err(Failure::error("not a directory").at(escape(&path.0))),
+                None => break,
+            }
+        }
+        let found = tree.find(session, &self.to)?;
+        // Unlike cp(1), this never restores into `to`, and a user who expects that must not lose it.
+        let is_dir = |node: &Option<Node>| node.as_ref().map(|node| node.attr.is_dir());
+        if self.from != self.to
+            && is_dir(&found) == Some(true)
+            && is_dir(&self.source) != Some(true)
+        {
+            let text = "is a directory: give the full new path of the file";
+            return Err(Failure::error(text).at(escape(&self.to.0)));
+        }
+        Ok(Place {
+            parent,
+            depth,
+            found,
+        })
+    }
+
+    /// The numbers of names in the paths of the directories above `to` that must be created.
+    fn missing_parents(&self, place: &Place) -> std::ops::Range<usize> {
+        match self.source {
+            Some(_) => place.depth + 1..self.depth(),
+            None => 0..0,
+        }
+    }
+
+    fn undo_command(
+        &self,
+        session: &Session,
+        before: &Tree,
+        place: &Place,
+        typed: &UserPath,
+    ) -> String {
+        let top = prefix(&self.to, place.depth + 1);
+        // The path in the tree would be misread if it happened to begin with a mount point.
+        let as_typed = typed.as_path().ancestors().filter_map(|path| path.to_str());
+        let mut as_typed = as_typed.filter_map(|path| UserPath::parse(path).ok());
+        let path = match as_typed.find(|path| session.tree_path(path) == top) {
+            Some(path) => quote(path.as_str()),
+            None => quote(&String::from_utf8_lossy(&top.0)),
+        };
+        let option = if place.found.is_none() { "-d " } else { "" };
+        format!("dfsctl snapshot restore {option}{} {path}", before.name)
+    }
+
+    /// Prints what `execute` would change, in the format of snapshot diff.
+    fn list(&self, session: &mut Session, place: Place) -> Outcome {
+        let mut out = BufWriter::new(io::stdout().lock());
+        let mut print = |sign, path: &[u8]| writeln!(out, "{sign} {}", escape(path));
+        for count in self.missing_parents(&place) {
+            print('+', &prefix(&self.to, count).0).map_err(stdout_error)?;
+        }
+        let mut walk = Walk::new(place.found, self.source.clone(), false);
+        let mut decider = Decider::default();
+        while let Some(step) = walk.next(session)? {
+            let sign = match step {
+                Step::Entry(Pair { new: None, .. }) => '-',
+                Step::Entry(Pair { old: None, .. }) => '+',
+                Step::Entry(Pair {
+                    old: Some(old),
+                    new: Some(new),
+                }) => match decider.decide(session, &old, &new)? {
+                    Verdict::Keep => continue,
+                    _ => 'M',
+                },
+                Step::Leave(_) => continue,
+                Step::Unreadable(failure) => return Err(failure),
+            };
+            print(sign, &join(&self.to, walk.path())).map_err(stdout_error)?;
+        }
+        out.flush().map_err(stdout_error)
+    }
+}

@@ -1,0 +1,149 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Decides whether a live file can stand for a file of the snapshot.
+//!
+//! A restored file is a new inode, so inode numbers and data versions prove equality only until
+//! the first restore.  After it, files of the same size and time are compared.
+
+use crate::backup::reader::Reader;
+use crate::backup::tree::Node;
+use crate::backup::writer::is_zero;
+use crate::files::report::Outcome;
+use crate::files::session::Session;
+use common::fs::BLOCK;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Keep,
+    /// Keep the inode, but change its attributes.
+    Adjust,
+    Replace,
+}
+
+/// Keeps hard links exact: each inode of the snapshot gets one live inode of its own.
+#[derive(Default)]
+pub struct Decider {
+    /// The live inode for each inode of the snapshot that has several names.
+    links: BTreeMap<u64, u64>,
+    /// The live inodes that stand for a file of the snapshot, and might be chosen for another.
+    taken: BTreeSet<u64>,
+}
+
+impl Decider {
+    /// `old` is the live file and `new` that of the snapshot.  They have the same type.
+    pub fn decide(&mut self, session: &mut Session, old: &Node, new: &Node) -> Outcome<Verdict> {
+        let key = |node: &Node| {
+            (
+                node.attr.mode,
+                node.attr.uid,
+                node.attr.gid,
+                node.attr.mtime,
+            )
+        };
+        let verdict = match key(old) == key(new) && old.xattrs == new.xattrs {
+            true => Verdict::Keep,
+            false => Verdict::Adjust,
+        };
+        if new.attr.is_dir() {
+            return Ok(verdict);
+        }
+        match self.linked(new.ino()) {
+            Some(ino) if ino == old.ino() => return Ok(Verdict::Keep),
+            Some(_) => return Ok(Verdict::Replace),
+            None if self.is_taken(old.ino()) => return Ok(Verdict::Replace),
+            None => {}
+        }
+        let (is_same, is_shared) = (old.ino() == new.ino(), old.attr.nlink > 1);
+        // Adjusting an unrelated inode would also change the files under its other names.
+        let may_stay = (is_same && old.attr.data_version == new.attr.data_version)
+            || ((verdict == Verdict::Keep || !is_shared) && has_same_data(session, old, new)?);
+        if !may_stay {
+            return Ok(Verdict::Replace);
+        }
+        if !is_same || is_shared {
+            self.take(old.ino());
+        }
+        if new.attr.nlink > 1 {
+            self.link(new.ino(), old.ino());
+        }
+        Ok(verdict)
+    }
+
+    pub fn linked(&self, source: u64) -> Option<u64> {
+        self.links.get(&source).copied()
+    }
+
+    pub fn link(&mut self, source: u64, live: u64) {
+        self.links.insert(source, live);
+    }
+
+    pub fn is_taken(&self, live: u64) -> bool {
+        self.taken.contains(&live)
+    }
+
+    pub fn take(&mut self, live: u64) {
+        self.taken.insert(live);
+    }
+}
+
+/// A file with another size or time is taken to differ, without reading it.
+fn has_same_data(session: &mut Session, old: &Node, new: &Node) -> Outcome<bool> {
+    let key = |node: &Node| (node.attr.size, node.attr.mtime, node.attr.rdev);
+    if key(old) != key(new) || old.target != new.target {
+        return Ok(false);
+    }
+    if !new.attr.is_file() {
+        return Ok(true);
+    }
+    let (mut old, mut new) = (Blocks::new(session, old)?, Blocks::new(session, new)?);
+    loop {
+        let block = old.next(session)?;
+        let is_equal = block == new.next(session)?;
+        if !is_equal || block.is_none() {
+            old.reader.cancel(session);
+            new.reader.cancel(session);
+            return Ok(is_equal);
+        }
+    }
+}
+
+/// The blocks of a file that are not all zero, each with its offset.
+struct Blocks {
+    reader: Reader,
+    ready: VecDeque<(u64, Vec<u8>)>,
+}
+
+impl Blocks {
+    fn new(session: &mut Session, node: &Node) -> Outcome<Blocks> {
+        let (reader, ready) = (Reader::new(session, node)?, VecDeque::new());
+        Ok(Blocks { reader, ready })
+    }
+
+    fn next(&mut self, session: &mut Session) -> Outcome<Option<(u64, Vec<u8>)>> {
+        while self.ready.is_empty() {
+            let Some((offset, data)) = self.reader.next(session)? else {
+                break;
+            };
+            let blocks = (offset..)
+                .step_by(BLOCK as usize)
+                .zip(data.chunks(BLOCK as usize));
+            let blocks = blocks.filter(|(_, block)| !is_zero(block));
+            self.ready
+                .extend(blocks.map(|(at, block)| (at, block.into())));
+        }
+        Ok(self.ready.pop_front())
+    }
+}

@@ -1,0 +1,406 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The changes of a restore.  A first pass removes names, so that their quota is free for the
+//! second, which writes.  Existing directories are kept, since mounts and programs may be in them.
+
+use super::decide::{Decider, Verdict};
+use super::{join, prefix, Job, Place};
+use crate::backup::diff::{quotas, Pair, Step, Walk};
+use crate::backup::reader::Reader;
+use crate::backup::tree::{Node, Tree};
+use crate::backup::writer::{Handle, Kind, Metadata, Writer};
+use crate::files::escape;
+use crate::files::report::{Failure, Outcome, Progress};
+use crate::files::session::Session;
+use common::fs::{FsError, InodeNo, S_IFLNK, S_IFREG};
+use common::log_warnx;
+use common::msg::{FsOp, FsRep};
+use common::transaction::TreePath;
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// The most temporary names between two waits for the writer.
+const BATCH: usize = 2048;
+
+/// The limits of bytes and inodes, by absolute path.
+type Quotas = HashMap<Vec<u8>, (u64, u64)>;
+
+struct Restore<'a> {
+    session: &'a mut Session,
+    writer: Writer,
+    job: &'a Job,
+    decider: Decider,
+    /// The quotas in the snapshot, and those that were set before the restore.
+    quotas: Quotas,
+    live_quotas: Quotas,
+    /// The temporary names that may still exist, each with its directory.
+    temporary: Vec<(Handle, Vec<u8>)>,
+    /// The copies of files with several names that `decider` does not know yet, by source inode.
+    copies: HashMap<u64, Handle>,
+    progress: Progress,
+    bytes: u64,
+}
+
+/// A live directory that the walk is in.
+struct Level {
+    dir: Handle,
+    /// Whether its entries have changed, and with them its time.
+    is_touched: bool,
+}
+
+pub fn execute(
+    session: &mut Session,
+    for_writing: Session,
+    job: &Job,
+    before: &Tree,
+    place: Place,
+) -> Outcome {
+    let mut restore = Restore {
+        quotas: quotas_of(session, &job.snapshot)?,
+        live_quotas: quotas_of(session, before)?,
+        session,
+        writer: Writer::new(for_writing),
+        job,
+        decider: Decider::default(),
+        temporary: Vec::new(),
+        copies: HashMap::new(),
+        progress: Progress::new(escape(&job.to.0), None),
+        bytes: 0,
+    };
+    restore.run(&place).map_err(|failure| {
+        // If this fails too, the next run removes the temporary files.
+        let _ = restore.clean_up();
+        match failure {
+            Failure::Error(text) | Failure::Condition(text) | Failure::Unknown(text) => {
+                Failure::Error(format!(
+                    "{text}: the restore is incomplete: repeat or undo it"
+                ))
+            }
+            usage => usage,
+        }
+    })
+}
+
+/// The quotas of directories.  That of the entire file system is never restored.
+fn quotas_of(session: &mut Session, tree: &Tree) -> Outcome<Quotas> {
+    let top = TreePath("/".into());
+    let root = tree.get(session, &top)?;
+    let all = quotas(session, tree, &root)?.into_iter();
+    let all = all.filter(|quota| !quota.path.is_empty());
+    Ok(all
+        .map(|quota| (join(&top, &quota.path), (quota.bytes, quota.inodes)))
+        .collect())
+}
+
+/// The live inode that a node of the snapshot before-restore shows.
+fn live(node: &Node) -> Handle {
+    InodeNo(node.ino()).into()
+}
+
+fn metadata(node: &Node) -> Metadata {
+    Metadata {
+        mode: node.attr.mode,
+        uid: node.attr.uid,
+        gid: node.attr.gid,
+        atime: node.attr.atime,
+        mtime: node.attr.mtime,
+        xattrs: node.xattrs.clone(),
+    }
+}
+
+impl Restore<'_> {
+    fn run(&mut self, place: &Place) -> Outcome {
+        let mut parent = live(&place.parent);
+        for count in self.job.missing_parents(place) {
+            parent = self.create_parent(&parent, &prefix(&self.job.to, count))?;
+        }
+        if place.found.is_some() {
+            self.remove_extra(&parent, place)?;
+        }
+        self.write_missing(parent, place)?;
+        self.writer.publish()
+    }
+
+    /// The name of the current step in its directory.  Later errors begin with its path.
+    fn name(&mut self, walk: &Walk) -> Vec<u8> {
+        self.writer
+            .set_label(escape(&join(&self.job.to, walk.path())));
+        match walk.path() {
+            [] => self.job.to.names().last().unwrap_or_default().into(),
+            _ => walk.name().into(),
+        }
+    }
+
+    /// Creates a directory above the restored path, like the one in the snapshot if there is one.
+    fn create_parent(&mut self, dir: &Handle, path: &TreePath) -> Outcome<Handle> {
+        let name = path.names().last().unwrap_or_default();
+        self.writer.set_label(escape(&path.0));
+        let model = self.job.snapshot.find(self.session, path);
+        let model = model.ok().flatten().filter(|node| node.attr.is_dir());
+        let model = model.unwrap_or_else(|| {
+            let mut plain = Node::default();
+            (plain.attr.mode, plain.attr.mtime) = (0o755, self.job.snapshot.time);
+            plain
+        });
+        // A repeated restore leaves existing parents alone, so this one must appear complete.
+        let temporary = self.temporary_name(dir, name, &model, true)?;
+        let new = self.writer.create(dir, &temporary, Kind::Dir)?;
+        self.writer.set_metadata(&new, &metadata(&model), None)?;
+        self.set_quota(&new, &path.0, &path.0)?;
+        self.writer
+            .rename(&new, (dir, &temporary), (dir, name), false)?;
+        self.flush()?;
+        Ok(new)
+    }
+
+    fn remove_extra(&mut self, parent: &Handle, place: &Place) -> Outcome {
+        let mut walk = Walk::new(place.found.clone(), self.job.source.clone(), false);
+        let mut dirs = vec![parent.clone()];
+        while let Some(step) = walk.next(self.session)? {
+            match step {
+                Step::Entry(Pair { old, new }) => match (old, new, dirs.last()) {
+                    (Some(old), Some(_), _) if old.attr.is_dir() => dirs.push(live(&old)),
+                    (Some(old), None, Some(dir)) => {
+                        let (name, is_dir) = (self.name(&walk), old.attr.is_dir());
+                        self.writer.remove(dir, &name, InodeNo(old.ino()), is_dir)?;
+                        walk.skip();
+                    }
+                    _ => walk.skip(),
+                },
+                Step::Leave(_) => drop(dirs.pop()),
+                Step::Unreadable(failure) => return Err(failure),
+            }
+        }
+        self.flush()
+    }
+
+    fn write_missing(&mut self, dir: Handle, place: &Place) -> Outcome {
+        let (old, new) = (place.found.clone(), self.job.source.clone());
+        let mut walk = Walk::new(old, new, place.found.is_none());
+        let is_touched = false;
+        let mut levels = vec![Level { dir, is_touched }];
+        while let Some(step) = walk.next(self.session)? {
+            match step {
+                Step::Entry(pair) => {
+                    let Some(level) = levels.last_mut() else {
+                        break;
+                    };
+                    let entered = self.entry(level, &mut walk, &pair)?;
+                    levels.extend(entered.map(|dir| Level { dir, is_touched }));
+                }
+                Step::Leave(pair) => {
+                    if let (Some(level), Some(new)) = (levels.pop(), &pair.new) {
+                        self.leave(&level, &walk, pair.old.as_ref(), new)?;
+                    }
+                }
+                Step::Unreadable(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores one name in `level`.  Returns the live directory if the walk is to enter one.
+    fn entry(
+        &mut self,
+        level: &mut Level,
+        walk: &mut Walk,
+        pair: &Pair,
+    ) -> Outcome<Option<Handle>> {
+        let name = self.name(walk);
+        let (new, verdict) = match (&pair.old, &pair.new) {
+            (_, None) => {
+                level.is_touched = true;
+                walk.skip();
+                return Ok(None);
+            }
+            (Some(old), Some(_)) if old.attr.is_dir() => return Ok(Some(live(old))),
+            (None, Some(new)) if new.attr.is_dir() => {
+                level.is_touched = true;
+                return self.writer.create(&level.dir, &name, Kind::Dir).map(Some);
+            }
+            (Some(old), Some(new)) if !self.copies.contains_key(&new.ino()) => {
+                (new, self.decider.decide(self.session, old, new)?)
+            }
+            (_, Some(new)) => (new, Verdict::Replace),
+        };
+        match (verdict, &pair.old) {
+            (Verdict::Keep, _) => {}
+            (Verdict::Adjust, Some(old)) => {
+                self.writer.set_metadata(&live(old), &metadata(new), None)?
+            }
+            (_, old) => {
+                level.is_touched = true;
+                let dir = &level.dir;
+                let temporary = self.temporary_name(dir, &name, new, walk.path().is_empty())?;
+                let file = self.prepare(dir, &temporary, new, walk)?;
+                self.writer
+                    .rename(&file, (dir, &temporary), (dir, &name), old.is_some())?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// A directory gets its attributes last, since its entries change its time.  So does its
+    /// quota, which may have been set below the usage.
+    fn leave(&mut self, level: &Level, walk: &Walk, old: Option<&Node>, new: &Node) -> Outcome {
+        self.name(walk);
+        let is_equal = match old {
+            Some(old) => self.decider.decide(self.session, old, new)? == Verdict::Keep,
+            None => false,
+        };
+        if !is_equal || level.is_touched {
+            self.writer.set_metadata(&level.dir, &metadata(new), None)?;
+        }
+        let [from, to] = [&self.job.from, &self.job.to].map(|top| join(top, walk.path()));
+        // Another inode may be the work of an interrupted restore.
+        let is_recreated = old.is_none_or(|old| {
+            old.ino() != new.ino() && to != b"/" && !self.live_quotas.contains_key(&to)
+        });
+        match is_recreated {
+            true => self.set_quota(&level.dir, &from, &to),
+            false => Ok(()),
+        }
+    }
+
+    /// Gives `dir`, at the path `to`, the quota that the snapshot has at `from`, if any.
+    fn set_quota(&mut self, dir: &Handle, from: &[u8], to: &[u8]) -> Outcome {
+        let Some(&(bytes, inodes)) = self.quotas.get(from) else {
+            return Ok(());
+        };
+        self.flush()?;
+        let (ino, to) = (self.writer.resolve(dir)?, escape(to));
+        match self.writer.call(FsOp::SetQuota { ino, bytes, inodes })? {
+            Ok(_) => {}
+            Err(FsError::CrossTree) => {
+                log_warnx!("dfsctl: {to}: quota not restored: quotas cannot be nested")
+            }
+            Err(e) => return Err(Failure::error(e).at(format_args!("{to}: quota"))),
+        }
+        Ok(())
+    }
+
+    /// Returns the name under which `node` is prepared, which is the same in every run.  The first
+    /// pass has removed what an earlier run has left, except `is_outside` the restored directory.
+    fn temporary_name(
+        &mut self,
+        dir: &Handle,
+        name: &[u8],
+        node: &Node,
+        is_outside: bool,
+    ) -> Outcome<Vec<u8>> {
+        if self.temporary.len() >= BATCH {
+            self.flush()?;
+        }
+        let mut hasher = DefaultHasher::new();
+        (self.job.snapshot.index, node.ino(), name).hash(&mut hasher);
+        let temporary = format!(".dfsd-restore-{:016x}", hasher.finish()).into_bytes();
+        if is_outside {
+            self.remove_if_present(dir, &temporary)?;
+            self.flush()?;
+        }
+        self.temporary.push((dir.clone(), temporary.clone()));
+        Ok(temporary)
+    }
+
+    /// Creates a copy of `node` under the name `name`, or a link to the file that stands for it.
+    fn prepare(&mut self, dir: &Handle, name: &[u8], node: &Node, walk: &Walk) -> Outcome<Handle> {
+        let known = self
+            .decider
+            .linked(node.ino())
+            .map(|ino| InodeNo(ino).into());
+        if let Some(file) = known.or_else(|| self.copies.get(&node.ino()).cloned()) {
+            self.writer.link(&file, dir, name)?;
+            return Ok(file);
+        }
+        if self.relink(dir, name, node)? {
+            let file = live(node);
+            self.writer.set_metadata(&file, &metadata(node), None)?;
+            return Ok(file);
+        }
+        let (kind, rdev) = (node.kind(), node.attr.rdev);
+        let kind = match kind {
+            S_IFREG => Kind::File,
+            S_IFLNK => Kind::Symlink(node.target.clone()),
+            _ => Kind::Special { kind, rdev },
+        };
+        let file = self.writer.create(dir, name, kind)?;
+        let size = node.attr.is_file().then_some(node.attr.size);
+        if size.is_some() {
+            let at_source = |f: Failure| f.at(escape(&join(&self.job.from, walk.path())));
+            let mut reader = Reader::new(self.session, node).map_err(at_source)?;
+            while let Some((offset, data)) = reader.next(self.session).map_err(at_source)? {
+                self.writer.write(&file, offset, data)?;
+                self.bytes += data.len() as u64;
+                self.progress.update(self.bytes);
+            }
+        }
+        self.writer.set_metadata(&file, &metadata(node), size)?;
+        if node.attr.nlink > 1 {
+            self.copies.insert(node.ino(), file.clone());
+        }
+        Ok(file)
+    }
+
+    /// Links the original inode of `node` again, if that has lost a name but still has its data.
+    /// Returns whether it has done so.
+    fn relink(&mut self, dir: &Handle, name: &[u8], node: &Node) -> Outcome<bool> {
+        let ino = InodeNo(node.ino());
+        if node.attr.nlink < 2 || self.job.from != self.job.to || self.decider.is_taken(ino.0) {
+            return Ok(false);
+        }
+        let Ok(FsRep::Attr(attr)) = self.session.call(FsOp::Getattr { ino })? else {
+            return Ok(false);
+        };
+        let has_lost_name = (1..node.attr.nlink).contains(&attr.nlink);
+        if !has_lost_name || attr.data_version != node.attr.data_version {
+            return Ok(false);
+        }
+        // This fails across quotas, or if a queued rename has just taken the last name.
+        let (parent, name) = (self.writer.resolve(dir)?, name.into());
+        let is_linked = self.writer.call(FsOp::Link { ino, parent, name })?.is_ok();
+        if is_linked {
+            self.decider.take(ino.0);
+            self.decider.link(ino.0, ino.0);
+        }
+        Ok(is_linked)
+    }
+
+    /// Waits until all changes are committed.
+    fn flush(&mut self) -> Outcome {
+        self.writer.flush()?;
+        self.temporary.clear();
+        for (source, file) in self.copies.drain() {
+            self.decider.link(source, self.writer.resolve(&file)?.0);
+        }
+        Ok(())
+    }
+
+    fn remove_if_present(&mut self, dir: &Handle, name: &[u8]) -> Outcome {
+        match self.writer.lookup(dir, name)? {
+            Some(attr) => self.writer.remove(dir, name, attr.ino, attr.is_dir()),
+            None => Ok(()),
+        }
+    }
+
+    /// Removes the temporary files after a failure.
+    fn clean_up(&mut self) -> Outcome {
+        self.writer.abandon();
+        for (dir, name) in std::mem::take(&mut self.temporary) {
+            // The directory may never have been created.
+            let _ = self.remove_if_present(&dir, &name);
+        }
+        self.writer.publish()
+    }
+}
