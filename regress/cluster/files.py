@@ -65,3 +65,9 @@ def local(name, data):
     with open(f"{CLUSTER}/{name}", "wb") as file:
         file.write(data)
     return f"{CLUSTER}/{name}"
+
+
+def inodes(top):
+    """The inode number of each path below a directory."""
+    paths = (os.path.join(at, name) for at, dirs, files in os.walk(top) for name in dirs + files)
+    return {os.path.relpath(path, top): os.lstat(path).st_ino for path in paths}
