@@ -27,6 +27,7 @@
 
 mod acl;
 mod archive;
+mod before;
 mod diff;
 mod export;
 mod format;

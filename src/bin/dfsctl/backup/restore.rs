@@ -26,6 +26,7 @@
 mod decide;
 mod execute;
 
+use super::before::take_before;
 use super::diff::{Pair, Step, Walk};
 use super::tree::{Node, Tree};
 use super::{Target, RESTORE};
@@ -34,14 +35,11 @@ use crate::files::escape;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
-use common::ctl::snapshot::Utc;
-use common::fs::FsError;
 use common::getopt::getopt;
 use common::transaction::TreePath;
 use decide::{Decider, Verdict};
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
-use std::time::SystemTime;
 
 /// What to restore, and where.
 struct Job {
@@ -94,7 +92,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     if has('n') {
         return job.list(&mut session, place);
     }
-    let before = take_before(&mut session)?;
+    let before = take_before(&mut session, "restore")?;
     let place = job.place(&mut session, &before)?;
     let undo = job.undo_command(&session, &before, &place, &typed);
     writeln!(io::stdout(), "to undo: {undo}").map_err(stdout_error)?;
@@ -103,20 +101,6 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
 
 fn stdout_error(error: io::Error) -> Failure {
     Failure::error(error).at("stdout")
-}
-
-/// Takes the snapshot before-restore-TIME, with a further number if that name is in use.
-fn take_before(session: &mut Session) -> Outcome<Tree> {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let stem = format!("before-restore-{}", Utc(now.as_secs() as i64).compact());
-    let (mut name, mut number) = (stem.clone(), 1);
-    loop {
-        match Tree::take(session, &name) {
-            Err(failure) if failure == Failure::error(FsError::Exists).at(&name) => number += 1,
-            taken => return taken,
-        }
-        name = format!("{stem}.{number}");
-    }
 }
 
 /// The path that consists of the first `count` names of `path`.

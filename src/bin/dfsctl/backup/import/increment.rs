@@ -24,6 +24,7 @@ use super::input::{read_stdin, refused, Input};
 use super::member::{label, names};
 use super::paths::Paths;
 use super::{quota, Omissions, TEMPORARY};
+use crate::backup::before::take_before;
 use crate::backup::diff::{self, fingerprint};
 use crate::backup::format::{Base, Quota};
 use crate::backup::tree::Tree;
@@ -61,7 +62,7 @@ pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Ou
         }
     }
 
-    let snapshot = Tree::take(session, &format!("before-import-{}", std::process::id()))?;
+    let snapshot = take_before(session, "import")?;
     let old_top = snapshot.get(session, &full)?;
     let mut old_quotas = diff::quotas(session, &snapshot, &old_top)?;
     // The quota of the top may be the administrator's own, or the global one.
