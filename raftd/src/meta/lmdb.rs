@@ -105,17 +105,42 @@ impl Lmdb {
             })
         });
         let db = created?.commit().ok_or(MetaError::Corrupt("database"))?;
-        Ok(Lmdb {
+        Ok(Lmdb::new(env, db, flush, dir, map_size.max(begin)))
+    }
+
+    /// Opens an existing database without writing to any file.  Every commit fails.
+    #[allow(unsafe_code)]
+    pub fn open_read_only(dir: &Path) -> MetaResult<Lmdb> {
+        let mut options = EnvOpenOptions::new().read_txn_without_tls();
+        // LMDB enlarges the map to the size of the database.
+        options.map_size(HEAD).max_dbs(1);
+        // SAFETY: LMDB's lock is not needed and the file does not change under the map, because the
+        // caller has locked the data directory.
+        let env = unsafe {
+            options.flags(EnvFlags::READ_ONLY | EnvFlags::NO_LOCK);
+            options.open(dir)
+        }?;
+        let opened = env.open_databases_and_commit(env.read_txn()?, |opener, txn| {
+            let db = opener.open_database::<Bytes, Bytes>(txn, Some(RECORDS))?;
+            Ok::<_, MetaError>(db.map_or(CommitOrAbort::Abort(()), CommitOrAbort::Commit))
+        });
+        let db = opened?.commit().ok_or(MetaError::Corrupt("database"))?;
+        let flush = flush::fsync(env.try_clone_inner_file()?);
+        Ok(Lmdb::new(env, db, flush, dir, 0))
+    }
+
+    fn new(env: Env<WithoutTls>, db: RecordDb, flush: Flush, dir: &Path, map_size: usize) -> Lmdb {
+        Lmdb {
             idle: Mutex::default(),
             db,
             env,
             flush,
             path: dir.join("data.mdb"),
-            map_size: map_size.max(begin),
+            map_size,
             damaged: Mutex::default(),
             broken: AtomicBool::new(false),
             lost: pages::LostKeys::default(),
-        })
+        }
     }
 
     /// Computes the state digest from the stored checksums of all replicated records.

@@ -54,7 +54,7 @@ pub fn add_checksums(dir: &Path) -> MetaResult<()> {
 }
 
 /// Copies a database of format 1 to a new one in `copy`.  False if there was nothing to convert.
-fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
+pub fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
     let len = match fs::metadata(dir.join(FILE)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
         found => found?.len() as usize,
@@ -78,7 +78,7 @@ fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
         WITHOUT_CHECKSUMS => {}
         found => return Err(MetaError::Format { found }),
     }
-    fs::create_dir(copy)?;
+    fs::create_dir_all(copy)?;
     copy_records(&old, &txn, &Meta::open(copy, MAP_SIZE)?)?;
     Ok(true)
 }

@@ -110,13 +110,22 @@ impl Meta {
         Meta::open_as(dir, map_size, WRITE_MAP)
     }
 
-    /// Opens the store, checks its format, and loads or recomputes its digest.
+    /// Opens an existing store without changing its files.  Writes stay in memory.
+    pub fn open_read_only(dir: &Path) -> MetaResult<Meta> {
+        Meta::new(Lmdb::open_read_only(dir)?)
+    }
+
     fn open_as(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Meta> {
+        Meta::new(Lmdb::open(dir, map_size, write_map)?)
+    }
+
+    /// Checks the format of the database, and loads or recomputes its digest.
+    fn new(lmdb: Lmdb) -> MetaResult<Meta> {
         let meta = Meta {
             layers: FairLock::default(),
             bytes: AtomicUsize::new(0),
             export: Exporter::default(),
-            lmdb: Lmdb::open(dir, map_size, write_map)?,
+            lmdb,
         };
         match decode_format(meta.get_checkpointed(FORMAT_KEY)?.as_deref())? {
             FORMAT => {}

@@ -33,6 +33,7 @@
 //!           3 W + 16        two trees, 5 W + 8 bytes each.  The first begins with the
 //!                           page size; the second has the tree of each named database.
 //!                           A tree ends in the number of its root.
+//!          14 W + 32     W  the number of the commit
 //! ```
 //!
 //! Pages 0 and 1 describe the last two commits.
@@ -192,6 +193,19 @@ impl Pages {
     /// The root pages of the last two commits; None where a meta page is unreadable.
     pub fn roots(&self) -> [Option<usize>; 2] {
         [0, 1].map(|number| self.root_in(int(&self.page(number)?, TREES + 2 * TREE - W, W)?))
+    }
+
+    /// The root page that LMDB would use: that of the later commit.  None if a meta page is damaged.
+    pub fn current_root(&self) -> Option<usize> {
+        let commit = |number| {
+            let page = self.page(number)?;
+            int(&page, TREES + 2 * TREE + W, W).filter(|_| int(&page, HEAD, 4) == Some(MAGIC))
+        };
+        let [first, second] = self.roots();
+        match commit(0)? < commit(1)? {
+            true => second,
+            false => first,
+        }
     }
 
     /// Searches the file for the root pages of earlier commits, without using the meta pages.  Most

@@ -36,6 +36,8 @@
 
 mod migrate;
 
+pub(crate) use self::migrate::FIRST_COMPLETE_FORMAT;
+
 use self::migrate::OLDEST_FORMAT;
 use super::key;
 use super::known_peers::StoreId;
@@ -62,7 +64,7 @@ const LAST_FORMAT: u32 = 12;
 const TITLE: &str = "dfsd data directory";
 pub(crate) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
-const LOCK: &str = "lock";
+pub(crate) const LOCK: &str = "lock";
 /// How long to wait for the lock.  A raftd whose parent was killed may still be exiting.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL: Duration = Duration::from_millis(20);
@@ -150,19 +152,23 @@ fn names(dir: &Path) -> Result<Vec<String>, StoreError> {
     }
 }
 
-/// Locks the data directory with flock(2), waiting briefly for a previous raftd to exit.
+/// Locks the data directory, and creates its lock file if necessary.
 fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
     let path = dir.join(LOCK);
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false);
-    let mut file = options.open(&path).map_err(at(&path))?;
+    lock_with(dir, options.open(&path).map_err(at(&path))?)
+}
+
+/// Locks the open lock file of `dir` with flock(2), waiting briefly for a previous raftd to exit.
+pub(crate) fn lock_with(dir: &Path, mut file: File) -> Result<Flock<File>, StoreError> {
     let end = Instant::now() + LOCK_TIMEOUT;
     loop {
         file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => return Ok(lock),
             Err((file, Errno::EWOULDBLOCK)) if Instant::now() < end => file,
             Err((_, Errno::EWOULDBLOCK)) => return Err(StoreError::InUse(dir.to_owned())),
-            Err((_, e)) => return Err(StoreError::Io(path, e.into())),
+            Err((_, e)) => return Err(StoreError::Io(dir.join(LOCK), e.into())),
         };
         sleep_blocking(LOCK_POLL);
     }
@@ -197,8 +203,8 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     file::sync_dir(dir).map_err(at(dir))
 }
 
-/// Reads the identity file and checks it as `claim` describes.  Migrates an older format.
-fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, StoreError> {
+/// Reads the identity file.  Fails if this release cannot open its format.
+pub(crate) fn load(dir: &Path) -> Result<StoreIdentity, StoreError> {
     let path = &dir.join(IDENTITY);
     let mut text = String::new();
     let file = File::open(path).map_err(at(path))?;
@@ -211,6 +217,12 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, Store
     if !(OLDEST_FORMAT..=FORMAT).contains(&found.format) {
         return Err(StoreError::Format(dir.to_owned(), found.format));
     }
+    Ok(found)
+}
+
+/// Reads the identity file and checks it as `claim` describes.  Migrates an older format.
+fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, StoreError> {
+    let found = load(dir)?;
     let mut identity = found.clone();
     identity.format = found.format.max(LAST_FORMAT);
     if found.node == NodeId(0) {
@@ -225,7 +237,7 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, Store
     }
     migrate::run(dir, found.format)?;
     if identity != found {
-        identity.save(dir).map_err(at(path))?;
+        identity.save(dir).map_err(at(&dir.join(IDENTITY)))?;
     }
     Ok(identity)
 }

@@ -65,16 +65,20 @@ impl Resync {
         }
     }
 
+    /// Reads the marker, if there is one.
+    pub fn load(dir: &Path) -> io::Result<Option<Resync>> {
+        let parse = |text: String| Resync::parse(&text).ok_or(io::ErrorKind::InvalidData);
+        let text = file::read_optional(&dir.join(MARK))?;
+        Ok(text.map(parse).transpose()?)
+    }
+
     /// Reads the marker, if there is one.  If the copy is complete, also installs the new metadata.
     pub fn of(dir: &Path) -> io::Result<Option<Resync>> {
-        let Some(text) = file::read_optional(&dir.join(MARK))? else {
-            return Ok(None);
-        };
-        let found = Resync::parse(&text).ok_or(io::ErrorKind::InvalidData)?;
-        if let Resync::Complete(_) = found {
+        let found = Resync::load(dir)?;
+        if let Some(Resync::Complete(_)) = found {
             replace_meta(dir)?;
         }
-        Ok(Some(found))
+        Ok(found)
     }
 
     /// Writes the marker durably.

@@ -50,7 +50,7 @@ pub struct DamagedLog {
     /// One beyond the last entry, whether it is readable or not.
     next: u64,
     /// One beyond the last entry that is known to be committed.
-    committed: u64,
+    pub committed: u64,
     /// The highest term of any vote or entry.
     pub term: u64,
     /// Damage follows the last entry, or nothing was read: there may have been more.

@@ -19,6 +19,7 @@
 //! older one that is whole is preferred if the log reaches as far from there.
 
 use super::next;
+use crate::fs::apply;
 use crate::fs::fsck::{import_stray, Notes, Subject};
 use crate::meta::digest::DigestSum;
 use crate::meta::pages::{LostKeys, Pages, WalkResult};
@@ -42,6 +43,8 @@ pub struct Database {
     walked: WalkResult,
     /// It has every record of the file system.
     pub is_complete: bool,
+    /// It is complete, no page is damaged, and it is the commit that LMDB would open.
+    is_current: bool,
     /// The last entry applied to this database, and the last one that the log can add.
     pub position: Option<LogId>,
     pub last_replayable: Option<LogId>,
@@ -50,16 +53,25 @@ pub struct Database {
 impl Database {
     /// Picks the candidate from which `log` replays furthest, among all databases in `dir`.
     pub fn choose(dir: &Path, log: &DamagedLog) -> io::Result<Database> {
+        let mut names = vec!["meta", "meta.bad"];
+        if crate::store::datadir::resync::is_complete(dir) {
+            names.push("meta.new");
+        }
+        Database::choose_among(dir, &names, log)
+    }
+
+    /// Like `choose`, among the databases in the subdirectories `names`.
+    pub fn choose_among(
+        dir: &Path,
+        names: &[&'static str],
+        log: &DamagedLog,
+    ) -> io::Result<Database> {
         let mut best = Database {
             is_complete: true,
             last_replayable: log.last_replayable(None),
             ..Database::default()
         };
-        let mut names = vec!["meta", "meta.bad"];
-        if crate::store::datadir::resync::is_complete(dir) {
-            names.push("meta.new");
-        }
-        for name in names {
+        for &name in names {
             let Some(pages) = Pages::open(&dir.join(name))?.map(Rc::new) else {
                 continue;
             };
@@ -80,11 +92,12 @@ impl Database {
     }
 
     /// Orders candidates: by how far the log replays from them, then intact first, then newest.
-    fn rank(&self) -> (u64, bool, u64) {
+    fn rank(&self) -> (u64, bool, u64, bool) {
         // If no entry can be applied, a few records rank above the empty state.
         let has_records = self.source.is_some() && !self.is_complete;
         let last_replayable = next(self.last_replayable).max(u64::from(has_records));
-        (last_replayable, self.is_complete, next(self.position))
+        let position = next(self.position);
+        (last_replayable, self.is_complete, position, self.is_current)
     }
 
     /// Examines the LMDB commit at page `root` as a candidate.  It is complete if its records add
@@ -118,6 +131,7 @@ impl Database {
         let is_complete = position.is_some() && digest_matches.unwrap_or(!is_located);
         // Entries can be applied only if the key ranges of all lost records are known.
         let can_replay = position.is_some() && (is_complete || is_located);
+        let is_current = is_complete && walked.lost.0.is_empty() && root == pages.current_root();
         if is_complete {
             walked.lost = LostKeys::default();
         } else if position.is_none() {
@@ -134,12 +148,24 @@ impl Database {
             source: Some((name, pages, root)),
             walked,
             is_complete,
+            is_current,
             position,
         })
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.source.is_none()
+    /// Opens the copy in `dir` that `copy_to` has made.
+    pub fn open_copy(&self, dir: &Path, map_size: usize) -> Result<Meta, MetaError> {
+        let meta = Meta::open(dir, map_size)?;
+        if self.source.is_none() {
+            apply::init(&mut meta.write())?;
+        }
+        Ok(meta)
+    }
+
+    /// The subdirectory in which LMDB can safely read this candidate, if there is one.
+    pub fn in_place(&self) -> Option<&'static str> {
+        let (name, ..) = self.source.as_ref().filter(|_| self.is_current)?;
+        Some(name)
     }
 
     pub fn lost(&self) -> &LostKeys {

@@ -40,6 +40,7 @@ use std::path::{Path, PathBuf};
 
 const MARK: &str = "salvage";
 const BEGUN: &str = "begun\n";
+pub const STAGED_META: &str = "meta.salvaged";
 /// The subdirectories that a salvage replaces, and those that it only renames.
 const PARTS: [&str; 2] = ["wal", "meta"];
 const QUARANTINE_PARTS: [&str; 3] = ["wal.bad", "meta.bad", "meta.new"];
@@ -76,7 +77,7 @@ impl Stage<'_> {
     }
 
     pub fn meta(&self) -> PathBuf {
-        staged(self.0, "meta")
+        self.0.join(STAGED_META)
     }
 
     pub fn discard(&self) -> io::Result<()> {
@@ -118,6 +119,11 @@ impl Stage<'_> {
 
 fn mark(dir: &Path) -> io::Result<Option<String>> {
     file::read_optional(&dir.join(MARK))
+}
+
+/// Whether a salvage was interrupted, so that its parts may not belong together.
+pub fn is_unfinished(dir: &Path) -> io::Result<bool> {
+    Ok(mark(dir)?.is_some())
 }
 
 /// Completes an installation that was interrupted.  Returns its report if it has one.

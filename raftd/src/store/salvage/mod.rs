@@ -26,10 +26,14 @@
 //!
 //! The next start continues as after dfsctl recover (datadir/recover.rs).  Steps 3 and 4 change
 //! backing files only with -S, and in ways that can be repeated.
+//!
+//! An offline export (offline.rs) takes the same steps in memory, and installs nothing.
 
 mod database;
 mod files;
 mod install;
+pub mod offline;
+mod overlay;
 mod replay;
 
 pub(super) use install::{finish, rebuild_log};
@@ -124,54 +128,23 @@ fn build(
 ) -> Result<String, StoreError> {
     let files = dir.join("data");
     Data::create(&files).map_err(at(&files))?;
-    let read = |name| DamagedLog::read(&dir.join(name), &files, 0).map_err(at(dir));
-    let (used, quarantined) = (read("wal")?, read("wal.bad")?);
-    // The log that replaced a damaged one says nothing about losses until it has entries.
-    let is_quarantined = !matches!(quarantine::load(dir), Ok(None));
-    let (log_name, log) = match is_quarantined && used.from(quarantined.end()).next().is_none() {
-        true => ("wal.bad", quarantined),
-        false => ("wal", used),
-    };
+    let (log_name, log) = read_log(dir)?;
     let database = Database::choose(dir, &log).map_err(at(dir))?;
     if may_write {
         stage.begin().map_err(at(dir))?;
         log.remove_unused().map_err(at(dir))?;
     }
-    let open = || {
-        let meta = Meta::open(&stage.meta(), opts.map_size)?;
-        if database.is_empty() {
-            fs::apply::init(&mut meta.write())?;
-        }
-        Ok::<_, MetaError>(meta)
-    };
     database.copy_to(&Meta::open(&stage.meta(), opts.map_size)?)?;
-    // An entry that fails is half applied, so a first pass finds the last one that does not.
-    let mut trial = open()?;
-    trial.set_lost(database.lost().clone());
-    let last = replay::trial(&trial, &log, database.position, database.last_replayable);
-    drop(trial);
+    let open = || database.open_copy(&stage.meta(), opts.map_size);
+    let last = replay::trial(open()?, &log, &database);
 
-    let meta = open()?;
+    let meta = &open()?;
     let data = Data::open(&files, opts.open_files, log.indirect.clone()).map_err(at(&files))?;
     data.keep_reserve(false);
-    let (meta, data, sec) = (&meta, &data, unix_time().as_secs() as i64);
-    let mut salvage = Salvage {
-        meta,
-        data,
-        checksums: ChecksumTable { meta, data },
-        log: &log,
-        may_write,
-        is_complete: database.is_complete && !log.is_open_ended && next(last) == log.end(),
-        time: Time { sec, nsec: 0 },
-        notes: Notes::new(),
-        dead: checkpoint::load_dead(meta).into_iter().flatten().collect(),
-        spilled: BTreeSet::new(),
-    };
-    salvage.replay(next(database.position)..next(last))?;
-    database.add_strays(meta, &mut salvage.notes)?;
-    let highest = salvage.match_files()?;
-    let unlinked = fsck::run(meta, &mut salvage.notes, salvage.time, highest)?;
-    salvage.dead.extend(unlinked);
+    let mut salvage = Salvage::new(meta, &data, &log, &database, last);
+    salvage.may_write = may_write;
+    salvage.replay(next(database.position)..next(last), |_| Ok(()))?;
+    salvage.repair(&database)?;
     salvage.note_lost_entries(next(last));
 
     let mut report = format!("node {} of cluster {}\n", identity.node, identity.cluster);
@@ -200,6 +173,18 @@ fn build(
         recover::save(dir, &other_nodes(dir, meta, identity.node)?).map_err(at(dir))?;
     }
     Ok(report)
+}
+
+/// Reads the current log or the quarantined one.  Returns it with the name of its directory.
+fn read_log(dir: &Path) -> Result<(&'static str, DamagedLog), StoreError> {
+    let read = |name| DamagedLog::read(&dir.join(name), &dir.join("data"), 0).map_err(at(dir));
+    let (used, quarantined) = (read("wal")?, read("wal.bad")?);
+    // The log that replaced a damaged one says nothing about losses until it has entries.
+    let is_quarantined = !matches!(quarantine::load(dir), Ok(None));
+    match is_quarantined && used.from(quarantined.end()).next().is_none() {
+        true => Ok(("wal.bad", quarantined)),
+        false => Ok(("wal", used)),
+    }
 }
 
 /// Commits the database as of entry `id`, with `node` as the only member.
@@ -251,7 +236,39 @@ fn describe_log(name: &str, log: &DamagedLog, applied: u64) -> String {
     }
 }
 
-impl Salvage<'_> {
+impl<'a> Salvage<'a> {
+    /// Begins a dry run on `meta`, which contains `database`.  `last` is the last entry to apply.
+    fn new(
+        meta: &'a Meta,
+        data: &'a Data,
+        log: &'a DamagedLog,
+        database: &Database,
+        last: Option<LogId>,
+    ) -> Salvage<'a> {
+        let sec = unix_time().as_secs() as i64;
+        Salvage {
+            meta,
+            data,
+            checksums: ChecksumTable { meta, data },
+            log,
+            may_write: false,
+            is_complete: database.is_complete && !log.is_open_ended && next(last) == log.end(),
+            time: Time { sec, nsec: 0 },
+            notes: Notes::new(),
+            dead: checkpoint::load_dead(meta).into_iter().flatten().collect(),
+            spilled: BTreeSet::new(),
+        }
+    }
+
+    /// Steps 4 and 5, after the replay.
+    fn repair(&mut self, database: &Database) -> Result<(), MetaError> {
+        database.add_strays(self.meta, &mut self.notes)?;
+        let highest = self.match_files()?;
+        let unlinked = fsck::run(self.meta, &mut self.notes, self.time, highest)?;
+        self.dead.extend(unlinked);
+        Ok(())
+    }
+
     /// A line for each note, sorted by path.
     fn listing(&self) -> String {
         let inodes = self.notes.iter().filter_map(|(subject, _)| match subject {

@@ -14,32 +14,44 @@
 
 //! Applies the entries that a salvage keeps, and lists those that it cannot apply.
 
+use super::database::Database;
 use super::{next, Salvage};
 use crate::fs::fsck::Subject;
 use crate::fs::op::Op;
-use crate::fs::{apply, batch, footprint, inode, DataOp};
-use crate::meta::{Meta, MetaError};
+use crate::fs::payload::Payload;
+use crate::fs::{apply, batch, footprint, inode, DataOp, Effects};
+use crate::meta::{Meta, MetaResult};
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::{EntryPayload, LogId};
 use common::fs::BLOCK;
 use std::io;
 use std::ops::Range;
 
-/// Applies an entry to the metadata.  Calls `each` for every change of a backing file, with the
-/// file's previous size and the payload.
+/// One operation of a log entry, after it was applied to the metadata.
+pub struct Step<'a> {
+    pub index: u64,
+    /// Its position within the entry.
+    pub number: usize,
+    pub effects: &'a Effects,
+    pub payload: &'a Payload,
+    /// The previous size of the file that it writes or resizes.
+    old_size: u64,
+}
+
+/// Applies an entry to the metadata, and calls `each` after each of its operations.
 fn apply(
     meta: &Meta,
     log: &DamagedLog,
     index: u64,
-    mut each: impl FnMut(&DataOp, u64, &[u8]) -> io::Result<()>,
-) -> Result<LogId, MetaError> {
+    mut each: impl FnMut(&Step<'_>) -> MetaResult<()>,
+) -> MetaResult<LogId> {
     let entry = log.entry(index)?;
     let EntryPayload::Normal(cmd) = entry.payload else {
         return Ok(entry.log_id);
     };
-    for (cmd, delegation) in cmd.steps()? {
+    for (number, (cmd, delegation)) in cmd.steps()?.into_iter().enumerate() {
         let mut tx = meta.write();
-        let size = match cmd.op {
+        let old_size = match cmd.op {
             Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
                 inode::get(&tx, ino)?.map_or(0, |inode| inode.size())
             }
@@ -50,33 +62,42 @@ fn apply(
             None => apply::apply(&mut tx, index, &cmd)?,
         };
         drop(tx);
-        for op in &effects.data {
-            each(op, size, &cmd.payload.bytes()?)?;
-        }
+        each(&Step {
+            index,
+            number,
+            effects: &effects,
+            payload: &cmd.payload,
+            old_size,
+        })?;
     }
     Ok(entry.log_id)
 }
 
-/// The last entry after `after` that can be applied.  The caller must discard `meta` afterwards.
-pub fn trial(
-    meta: &Meta,
-    log: &DamagedLog,
-    after: Option<LogId>,
-    last_replayable: Option<LogId>,
-) -> Option<LogId> {
-    let indexes = next(after)..next(last_replayable);
-    let applied = indexes.map_while(|index| apply(meta, log, index, |_, _, _| Ok(())).ok());
-    applied.last().or(after)
+/// The last entry that can be applied to `database`, which `meta` contains.  An entry that fails is
+/// half applied, so this first pass discards its changes.
+pub fn trial(mut meta: Meta, log: &DamagedLog, database: &Database) -> Option<LogId> {
+    meta.set_lost(database.lost().clone());
+    let indexes = next(database.position)..next(database.last_replayable);
+    let applied = indexes.map_while(|index| apply(&meta, log, index, |_| Ok(())).ok());
+    applied.last().or(database.position)
 }
 
 impl Salvage<'_> {
     /// Applies these entries to the salvaged metadata and, unless in a dry run, the backing files.
-    pub(super) fn replay(&mut self, indexes: Range<u64>) -> Result<(), MetaError> {
+    /// Calls `each` after every operation.
+    pub(super) fn replay(
+        &mut self,
+        indexes: Range<u64>,
+        mut each: impl FnMut(&Step<'_>) -> MetaResult<()>,
+    ) -> MetaResult<()> {
         let (meta, log) = (self.meta, self.log);
         for index in indexes {
             log.indirect.set_applied(index.saturating_sub(1));
-            apply(meta, log, index, |op, size, bytes| {
-                self.change(op, size, bytes)
+            apply(meta, log, index, |step| {
+                for op in &step.effects.data {
+                    self.change(op, step.old_size, &step.payload.bytes()?)?;
+                }
+                each(step)
             })?;
         }
         log.indirect.set_applied(u64::MAX);

@@ -35,7 +35,7 @@ use std::path::Path;
 /// The format of the first release.
 pub(super) const OLDEST_FORMAT: u32 = 5;
 /// From this format on, only the number in `identity` changes.
-const FIRST_COMPLETE_FORMAT: u32 = 10;
+pub(crate) const FIRST_COMPLETE_FORMAT: u32 = 10;
 
 /// Durably adds what a directory of the given format lacks.
 pub(super) fn run(dir: &Path, format: u32) -> Result<(), StoreError> {

@@ -1,0 +1,262 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The files of a stopped node, for an offline export.  The data directory is only read.
+//!
+//! The log is replayed in memory: above the database (meta/), and above the backing files
+//! (overlay.rs).  That cannot spoil the node, so it includes the entries that are not known to be
+//! committed.  After a crash those often have the last acknowledged writes.
+//!
+//! A database that is damaged or of format 1 cannot be read in place.  It is copied to the staging
+//! directory of a salvage and repaired there, as in a dry run.
+
+use super::database::Database;
+use super::install::{self, Stage, STAGED_META};
+use super::overlay::{DataOverlay, PayloadId};
+use super::replay::{self, Step};
+use super::{describe_log, next, read_log, Salvage};
+use crate::env::file::fs::File;
+use crate::env::file::{Disk, Flock};
+use crate::fs::{dirent, Change};
+use crate::meta::{migrate, Meta, MetaResult, MAP_SIZE};
+use crate::store::checksum::ChecksumTable;
+use crate::store::data::Data;
+use crate::store::datadir::identity::{self, FIRST_COMPLETE_FORMAT, IDENTITY, LOCK};
+use crate::store::datadir::resync::Resync;
+use crate::store::log_store::remains::DamagedLog;
+use crate::store::StoreError;
+use common::fs::{InodeNo, NodeId};
+use common::log::reason;
+use std::collections::HashSet;
+use std::error::Error;
+use std::fmt::Display;
+use std::io;
+use std::path::Path;
+
+/// The least free bytes for a copy of the database.  LMDB dies by a signal if it cannot begin one.
+const FREE_MIN: u64 = 32 << 20;
+const KEEP_GOING: &str = "use -k to export what is left, or see \"Salvage\" in dfsd(8)";
+
+/// Errors are messages for the administrator.
+type Outcome<T> = Result<T, Box<dyn Error>>;
+
+pub struct OfflineStore {
+    meta: Meta,
+    data: Data,
+    log: DamagedLog,
+    overlay: DataOverlay,
+    /// The index of the last entry that was replayed.
+    pub index: u64,
+    /// The index of the first entry that is not known to be committed.
+    pub first_uncertain: u64,
+    /// The inodes that the entries from `first_uncertain` on have changed.
+    pub uncertain: HashSet<InodeNo>,
+    /// Lines about the damage to the log and the database.  Empty if nothing is lost by it.
+    pub losses: String,
+    _lock: Option<Flock<File>>,
+}
+
+impl OfflineStore {
+    /// Locks the data directory and replays its log.  Fails on damage that loses anything, unless
+    /// `keep_going`.
+    pub fn open(dir: &Path, keep_going: bool) -> Outcome<OfflineStore> {
+        let format = format(dir, keep_going)?;
+        let lock = lock(dir)?;
+        if install::is_unfinished(dir)? {
+            return Err("a salvage was interrupted: run dfsd -S again".into());
+        }
+        let (log_name, log) = read_log(dir)?;
+        let mut scratch = Scratch { dir, stage: None };
+        let database = match format < FIRST_COMPLETE_FORMAT && scratch.convert()? {
+            true => Database::choose_among(dir, &[STAGED_META], &log)?,
+            false => Database::choose(dir, &log)?,
+        };
+        if !database.is_complete && !keep_going {
+            return Err(format!("the metadata are damaged: {KEEP_GOING}").into());
+        }
+        let in_place = database.in_place();
+        if in_place.is_none() {
+            scratch.copy(&database)?;
+        }
+        let open = || match in_place {
+            Some(name) => Meta::open_read_only(&dir.join(name)),
+            None => database.open_copy(&dir.join(STAGED_META), MAP_SIZE),
+        };
+        let last = replay::trial(open()?, &log, &database);
+        // The last entry whose effects the backing files may have from a peer.
+        let resynced = match Resync::load(dir) {
+            Ok(None) => 0,
+            Ok(Some(Resync::Complete(upto) | Resync::Upto(upto))) => upto,
+            Ok(Some(Resync::Begun)) | Err(_) => u64::MAX,
+        };
+
+        let (meta, mut overlay) = (open()?, DataOverlay::default());
+        let data = Data::open(&dir.join("data"), 0, log.indirect.clone());
+        let data = data.map_err(|e| format!("data: {}", reason(&e)))?;
+        let mut salvage = Salvage::new(&meta, &data, &log, &database, last);
+        let is_mixed = resynced >= next(last).max(1);
+        let is_lossy = is_mixed || !salvage.is_complete;
+        if is_lossy && !keep_going {
+            let cause = match salvage.is_complete {
+                true => "a resync is unfinished",
+                false => "the log is damaged or missing",
+            };
+            return Err(format!("{cause}: {KEEP_GOING}").into());
+        }
+        let mut uncertain = HashSet::new();
+        let disk = ChecksumTable {
+            meta: &meta,
+            data: &data,
+        };
+        salvage.replay(next(database.position)..next(last), |step| {
+            let Step { index, number, .. } = *step;
+            let id = PayloadId {
+                index,
+                step: number,
+            };
+            let payload = (id, u64::from(step.payload.len));
+            for op in &step.effects.data {
+                overlay.apply(&disk, op, payload, index <= resynced)?;
+            }
+            match index < log.committed {
+                true => Ok(()),
+                false => note_changed(&meta, &step.effects.changes, &mut uncertain),
+            }
+        })?;
+
+        let mut losses = String::new();
+        if is_lossy {
+            if in_place.is_none() {
+                salvage.repair(&database).map_err(no_scratch)?;
+            }
+            salvage.note_lost_entries(next(last));
+            losses += &format!("database: {database}\n");
+            losses += &describe_log(log_name, &log, next(last));
+            losses += &salvage.listing();
+            if is_mixed {
+                losses += "resync: unfinished\n";
+            }
+            losses += "files that have changed since, also in snapshots, may have later data\n";
+        }
+        Ok(OfflineStore {
+            index: next(last).saturating_sub(1),
+            first_uncertain: log.committed.max(next(database.position)),
+            meta,
+            data,
+            log,
+            overlay,
+            uncertain,
+            losses,
+            _lock: lock,
+        })
+    }
+
+    pub fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    /// Reads `len` bytes of a file that is not inline.  None if they are corrupt or missing.
+    pub fn read(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
+        let (meta, data) = (&self.meta, &self.data);
+        let disk = ChecksumTable { meta, data };
+        self.overlay.read(&disk, &self.log, ino, offset, len)
+    }
+}
+
+/// The format of the directory.  Fails unless that has the files of a cluster.
+fn format(dir: &Path, keep_going: bool) -> Outcome<u32> {
+    if ![IDENTITY, "wal"].iter().any(|name| dir.join(name).exists()) {
+        return Err("not a dfsd data directory".into());
+    }
+    match identity::load(dir) {
+        Ok(found) if found.is_witness => Err("a witness has no file data: use another node".into()),
+        Ok(found) if found.node == NodeId(0) => Err("in no cluster".into()),
+        Ok(found) => Ok(found.format),
+        Err(StoreError::Format(_, found)) => Err(format!("format {found} is not supported").into()),
+        Err(_) if keep_going => Ok(identity::FORMAT),
+        Err(_) => Err("the file identity is damaged or missing: use -k to ignore that".into()),
+    }
+}
+
+/// Locks the directory.  One without a lock file is a copy that no raftd has used.
+fn lock(dir: &Path) -> Outcome<Option<Flock<File>>> {
+    let file = match File::open(dir.join(LOCK)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file.map_err(|e| format!("{LOCK}: {}", reason(&e)))?,
+    };
+    match identity::lock_with(dir, file) {
+        Err(StoreError::InUse(_)) => Err("in use: stop dfsd, or export without -D".into()),
+        locked => Ok(Some(locked?)),
+    }
+}
+
+/// Adds the inodes of these changes to `changed`: for a name, its directory and its file.
+fn note_changed(meta: &Meta, changes: &[Change], changed: &mut HashSet<InodeNo>) -> MetaResult<()> {
+    for change in changes {
+        match change {
+            Change::Inode { ino, .. } => changed.extend([*ino]),
+            Change::Entry { parent, name, .. } => {
+                changed.insert(*parent);
+                changed.extend(dirent::find(&meta.read(), *parent, name)?.map(|entry| entry.ino));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The place for a copy of the database.  It is created on first use, and unlinked on drop: the
+/// open database stays readable.
+struct Scratch<'a> {
+    dir: &'a Path,
+    stage: Option<Stage<'a>>,
+}
+
+impl Scratch<'_> {
+    fn create(&mut self) -> io::Result<()> {
+        if Disk::of(self.dir)?.free < FREE_MIN {
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        }
+        self.stage = Some(Stage::new(self.dir)?);
+        Ok(())
+    }
+
+    /// Copies a database of format 1, in the current format.  False if there is no such database.
+    fn convert(&mut self) -> Outcome<bool> {
+        self.create().map_err(no_scratch)?;
+        let (old, new) = (self.dir.join("meta"), self.dir.join(STAGED_META));
+        match migrate::convert(&old, &new) {
+            Err(e) if !e.is_damage() => Err(no_scratch(e)),
+            converted => Ok(converted?),
+        }
+    }
+
+    fn copy(&mut self, database: &Database) -> Outcome<()> {
+        self.create().map_err(no_scratch)?;
+        let copy = Meta::open(&self.dir.join(STAGED_META), MAP_SIZE).map_err(no_scratch)?;
+        database.copy_to(&copy).map_err(no_scratch)
+    }
+}
+
+impl Drop for Scratch<'_> {
+    fn drop(&mut self) {
+        // What is left does no harm, and the next use removes it.
+        let _ = self.stage.as_ref().map(Stage::discard);
+    }
+}
+
+fn no_scratch(e: impl Display) -> Box<dyn Error> {
+    let advice = "copy the directory to a writable file system with free space, and export that";
+    format!("cannot convert or repair the metadata: {}: {advice}", reason(&e)).into()
+}
