@@ -17,14 +17,20 @@
 //! A directory entry is restored from either of its two records.  A directory whose inode is lost
 //! gets a new one, an inode without a name gets one in lost+found, and any other name whose inode
 //! is lost is removed.  Sessions, locks and delegations are dropped, and all counters recomputed.
+//!
+//! The caller first removes the snapshots that a loss affects (snapshots.rs).  For the others, each
+//! inode that is corrected gets a version, as after any change.
+
+pub mod snapshots;
 
 use super::dirent::{self, decode_listed, name_key, NameRecord, FIRST_COOKIE};
+use super::execution::{ExecOptions, Execution};
 use super::extent::{self, Allocation};
 use super::inode::{self, kind_bits, Contents, Inode};
 use super::op::{Command, Op};
 use super::payload::Payload;
 use super::quota::Quota;
-use super::{apply, superblock};
+use super::{apply, superblock, trim, Effects};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
     key, key2, BY_COOKIE, BY_NAME, EXTENT, INODE, QUOTA, QUOTA_SCAN, SUPERBLOCK, XATTR,
@@ -35,7 +41,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Tags of the records that are kept (see `meta::schema`).  All others are deleted.
-const DURABLE_TAGS: &[u8] = b"!sidcexqazjpbR";
+const DURABLE_TAGS: &[u8] = b"!sidcexqazjpbRSBUQT";
 /// Records that are read at a time, and bytes of changes that are kept in memory.
 const BATCH: usize = 1000;
 const OVERLAY_MAX: usize = 16 << 20;
@@ -68,9 +74,44 @@ fn for_each(
         };
         from = [last, &[0][..]].concat();
         batch.iter().try_for_each(|(key, value)| each(key, value))?;
-        if meta.overlay_bytes() > OVERLAY_MAX && meta.freeze() {
-            meta.commit_frozen()?;
-        }
+        flush(meta)?;
+    }
+}
+
+/// Commits the changes if they take too much memory.
+fn flush(meta: &Meta) -> MetaResult<()> {
+    match meta.overlay_bytes() > OVERLAY_MAX && meta.freeze() {
+        true => meta.commit_frozen(),
+        false => Ok(()),
+    }
+}
+
+/// Runs a part of the state machine outside any log entry.
+fn execute(
+    tx: &mut WriteView<'_>,
+    change: impl FnOnce(&mut Execution<'_, '_>) -> MetaResult<()>,
+) -> MetaResult<Effects> {
+    let mut exec = Execution {
+        sup: superblock::load(tx)?,
+        tx,
+        index: 0,
+        time: Time::default(),
+        effects: Effects::default(),
+        extent_budget: trim::STEP,
+        miscounted: false,
+        options: ExecOptions::default(),
+    };
+    change(&mut exec)?;
+    superblock::save(exec.tx, &exec.sup)?;
+    Ok(exec.effects)
+}
+
+/// Stores a corrected inode without changing what snapshots see.
+fn put_inode(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
+    let has_snapshots = superblock::find(tx)?.is_some_and(|sup| sup.snapshots.newest.is_some());
+    match has_snapshots && !inode.is_hidden() {
+        true => execute(tx, |exec| exec.put_inode(ino, inode)).map(drop),
+        false => inode::put(tx, ino, inode),
     }
 }
 
@@ -100,7 +141,7 @@ pub fn set_size(tx: &mut WriteView<'_>, ino: InodeNo, size: u64, time: Time) -> 
     let mut inode = inode::get(tx, ino)?.unwrap_or(placeholder(S_IFREG, time));
     inode.contents = Contents::Backing { size, blocks: 0 };
     extent::free(tx, ino, size.div_ceil(BLOCK)..u64::MAX, usize::MAX)?;
-    inode::put(tx, ino, &inode)
+    put_inode(tx, ino, &inode)
 }
 
 /// Marks the blocks of this byte range as allocated.
@@ -323,7 +364,11 @@ impl Fsck<'_> {
 
     /// Recreates `ino` as a directory that only root can access, unless it is a directory already.
     fn ensure_dir(&mut self, tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
-        if inode::get(tx, ino)?.is_some_and(|inode| inode.is_dir()) {
+        let contents = inode::get(tx, ino)?.map(|inode| inode.contents);
+        if let Some(Contents::Directory { cookie, .. }) = contents {
+            // Cookies are not reused: a snapshot tells later entries from its own by them.
+            let dir = self.dirs.entry(ino).or_default();
+            dir.last_cookie = dir.last_cookie.max(cookie.0.saturating_sub(1));
             return Ok(());
         }
         self.note(ino, "owner, mode and times lost");
@@ -351,6 +396,9 @@ impl Fsck<'_> {
     fn adopt_unnamed(&mut self) -> MetaResult<Vec<InodeNo>> {
         let (meta, mut unnamed, mut unlinked) = (self.meta, Vec::new(), Vec::new());
         for_each_inode(meta, |ino, inode| {
+            if inode.is_hidden() {
+                return Ok(());
+            }
             self.last = self.last.max(ino.0);
             let dir = self.dirs.get(&ino);
             let is_named = self.links.contains_key(&ino) || dir.is_some_and(|d| d.name.is_some());
@@ -402,7 +450,9 @@ impl Fsck<'_> {
     /// Corrects the link, block, entry and extended attribute counts of an inode.
     fn count(&mut self, ino: InodeNo, old: Inode) -> MetaResult<()> {
         let (mut new, mut tx) = (old.clone(), self.meta.write());
-        new.nlink = self.links.get(&ino).copied().unwrap_or(1);
+        if !old.is_hidden() {
+            new.nlink = self.links.get(&ino).copied().unwrap_or(1);
+        }
         match &mut new.contents {
             Contents::Backing { blocks, .. } => *blocks = extent::count(&tx, ino)?,
             Contents::Directory { entries, .. } => {
@@ -425,7 +475,7 @@ impl Fsck<'_> {
         }
         match new == old {
             true => Ok(()),
-            false => inode::put(&mut tx, ino, &new),
+            false => put_inode(&mut tx, ino, &new),
         }
     }
 

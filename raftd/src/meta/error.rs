@@ -47,6 +47,12 @@ pub enum MetaError {
 }
 
 impl MetaError {
+    /// The error of reading a record that a salvage could not copy.
+    pub(super) fn lost(key: &[u8]) -> MetaError {
+        let (key, cause) = (key.to_vec(), None);
+        MetaError::Damaged { key, cause }
+    }
+
     /// Whether the error means that the database is corrupt.
     pub fn is_damage(&self) -> bool {
         match self {

@@ -216,7 +216,7 @@ impl Lmdb {
     /// neighbors are intact and in order, since a corrupt key can mislead LMDB's search.
     fn stored<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         if self.lost.has(key) {
-            return Err(MetaError::Corrupt("record"));
+            return Err(MetaError::lost(key));
         }
         let before = match self.db.get_lower_than_or_equal_to(txn, key) {
             Ok(Some((found, stored))) if found == key => return Ok(Some(stored)),

@@ -83,7 +83,7 @@ impl<'m> View<'m> {
     pub fn range(&self, from: &[u8], prefix: &[u8]) -> MetaResult<Scan<'_>> {
         let first = from.max(prefix);
         if self.lmdb.lost.intersects(first, prefix) {
-            return Err(MetaError::Corrupt("record"));
+            return Err(MetaError::lost(first));
         }
         if !first.is_empty() {
             // The first record of the range could be hiding there under a corrupt key.

@@ -162,6 +162,11 @@ impl Database {
         Ok(meta)
     }
 
+    /// Whether `lost` covers all replicated records that are missing.
+    pub fn is_loss_known(&self) -> bool {
+        self.is_complete || self.lost().intersects(SHARED, b"")
+    }
+
     /// The subdirectory in which LMDB can safely read this candidate, if there is one.
     pub fn in_place(&self) -> Option<&'static str> {
         let (name, ..) = self.source.as_ref().filter(|_| self.is_current)?;
@@ -213,6 +218,18 @@ impl Database {
         });
         done
     }
+}
+
+/// Whether `dir` has a database with any replicated record.
+pub fn has_records(dir: &Path) -> io::Result<bool> {
+    let Some(pages) = Pages::open(dir)? else {
+        return Ok(false);
+    };
+    let mut found = false;
+    for root in pages.roots() {
+        pages.walk(root, &mut |key, _| found |= key >= SHARED);
+    }
+    Ok(found)
 }
 
 impl fmt::Display for Database {

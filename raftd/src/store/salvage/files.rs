@@ -16,14 +16,18 @@
 //!
 //! Backing files are written in place, so they can be newer than the salvaged metadata, and their
 //! earlier bytes are gone.  Such files are kept as found, get new checksums, and are listed in the
-//! report.  A file without an inode gets one.
+//! report.  A file without an inode gets one, unless it is a copy.
+//!
+//! A hidden inode keeps its size and is not reported: snapshots.rs has removed the snapshots that
+//! read a wrong part of its file.
 
 use super::Salvage;
 use crate::env::file::fs::File;
 use crate::env::file::is_unreadable;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::fsck::{self, Subject};
-use crate::fs::inode::{self, Contents};
+use crate::fs::inode::{self, Contents, Inode};
+use crate::fs::snapshot::is_copy;
 use crate::meta::MetaError;
 use crate::store::data_path::checksum_file;
 use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
@@ -35,13 +39,17 @@ const DIFFERS: &str = "data is newer or corrupt, kept as found";
 
 impl Salvage<'_> {
     /// Corrects the salvaged metadata wherever it disagrees with the backing files.  Returns the
-    /// highest inode number that has a backing file or is known to be removed.
+    /// highest inode number that has a backing file or is known to be removed, copies aside.
     pub(super) fn match_files(&mut self) -> Result<InodeNo, MetaError> {
-        let mut highest = self.dead.last().copied().unwrap_or(InodeNo::ROOT);
+        let highest = self.dead.iter().rfind(|ino| !is_copy(**ino));
+        let mut highest = highest.copied().unwrap_or(InodeNo::ROOT);
         for dir in 0..=u8::MAX {
             for ino in self.data.inodes(dir)? {
                 let ino = ino?;
-                if self.data.exists(ino) {
+                if is_copy(ino) {
+                    // `check` takes back those that have an inode.
+                    self.dead.insert(ino);
+                } else if self.data.exists(ino) {
                     highest = highest.max(ino);
                     self.adopt(ino)?;
                 }
@@ -49,13 +57,15 @@ impl Salvage<'_> {
         }
         let meta = self.meta;
         fsck::for_each_inode(meta, |ino, inode| match inode.contents {
-            Contents::Backing { size, .. } if inode.nlink > 0 => self.check(ino, size),
+            Contents::Backing { .. } if inode.nlink > 0 || inode.is_hidden() => {
+                self.check(ino, &inode)
+            }
             _ => Ok(()),
         })?;
         Ok(highest)
     }
 
-    fn open(&self, ino: InodeNo) -> io::Result<(File, u64)> {
+    pub(super) fn open(&self, ino: InodeNo) -> io::Result<(File, u64)> {
         let file = File::from(self.data.open_read(ino)?);
         let len = file.metadata()?.len();
         Ok((file, len))
@@ -65,6 +75,37 @@ impl Salvage<'_> {
     /// has lost nothing, they belong to indirect writes that were never applied.
     fn has_surplus(&self, ino: InodeNo) -> bool {
         self.is_complete && self.log.indirect.is_marked(ino)
+    }
+
+    /// The length that a backing file of `len` bytes has after the salvage.
+    pub(super) fn kept_len(&self, ino: InodeNo, inode: &Inode, len: u64) -> u64 {
+        match inode.is_hidden() {
+            true => inode.size(),
+            false if self.has_surplus(ino) => len.min(inode.size()),
+            false => len,
+        }
+    }
+
+    /// Calls `each` for the extents below `len` that have a record in the metadata or data in `file`.
+    pub(super) fn for_each_extent(
+        &self,
+        ino: InodeNo,
+        file: &File,
+        len: u64,
+        mut each: impl FnMut(u64, Bitmap) -> Result<(), MetaError>,
+    ) -> Result<(), MetaError> {
+        let mut from = 0;
+        loop {
+            let known = extent::extents(&self.meta.read(), ino, from, 1)?.pop();
+            let written = next_data(file, from * EXTENT_BYTES).map(|at| at / EXTENT_BYTES);
+            let recorded = known.map(|(extent, _)| extent);
+            let extent = written.into_iter().chain(recorded).min();
+            let Some(extent) = extent.filter(|extent| *extent < len.div_ceil(EXTENT_BYTES)) else {
+                return Ok(());
+            };
+            each(extent, known.filter(|(of, _)| *of == extent).unwrap_or_default().1)?;
+            from = extent + 1;
+        }
     }
 
     /// Handles a backing file whose inode has inline data, or is lost but not known to be removed.
@@ -87,14 +128,13 @@ impl Salvage<'_> {
         fsck::set_size(&mut self.meta.write(), ino, len, self.time)
     }
 
-    /// Compares an inode of `size` bytes with its backing file, which wins.  If the file is
-    /// missing, deletes the inode.  A dry run looks only for missing files, except those that a
-    /// real replay would have created (`spilled`).
-    fn check(&mut self, ino: InodeNo, size: u64) -> Result<(), MetaError> {
+    /// Compares an inode with its backing file, which wins.  If the file is missing, deletes the
+    /// inode.  A dry run reads no data, and expects no file that a real replay would have created.
+    fn check(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
         if !self.may_write && self.spilled.contains(&ino) {
             return Ok(());
         }
-        let (file, mut len) = match self.open(ino) {
+        let (file, found) = match self.open(ino) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 self.dead.insert(ino);
                 return fsck::remove(&mut self.meta.write(), ino);
@@ -103,35 +143,39 @@ impl Salvage<'_> {
         };
         self.dead.remove(&ino);
         if !self.may_write {
-            return Ok(());
+            return self.cover_data(ino, inode, &file);
         }
-        if self.has_surplus(ino) {
-            len = len.min(size);
+        let len = self.kept_len(ino, inode, found);
+        if len != found {
+            self.data.truncate(ino, len)?;
         }
-        self.data.shorten(ino, len)?;
-        let mut differs = len != size;
+        let mut differs = len != inode.size();
         if differs {
             fsck::set_size(&mut self.meta.write(), ino, len, self.time)?;
         }
         self.checksums.truncate_checksums(ino, len)?;
-        // Visit each extent that has a record in the metadata or data in the file; skip holes.
-        let mut from = 0;
-        loop {
-            let known = extent::extents(&self.meta.read(), ino, from, 1)?.pop();
-            let written = next_data(&file, from * EXTENT_BYTES).map(|at| at / EXTENT_BYTES);
-            let recorded = known.map(|(extent, _)| extent);
-            let extent = written.into_iter().chain(recorded).min();
-            let Some(extent) = extent.filter(|extent| *extent < len.div_ceil(EXTENT_BYTES)) else {
-                break;
-            };
-            let bitmap = known.filter(|(of, _)| *of == extent).unwrap_or_default().1;
+        self.for_each_extent(ino, &file, len, |extent, bitmap| {
             differs |= self.check_extent(ino, extent, bitmap, len)?;
-            from = extent + 1;
-        }
-        if differs {
+            Ok(())
+        })?;
+        if differs && !inode.is_hidden() {
             self.notes.insert((Subject::Inode(ino), DIFFERS));
         }
         Ok(())
+    }
+
+    /// In a dry run: if a file has lost extent records, allocates each extent that has data.  An
+    /// offline export would take them for holes.
+    fn cover_data(&self, ino: InodeNo, inode: &Inode, file: &File) -> Result<(), MetaError> {
+        let (size, blocks) = (inode.size(), inode.contents_blocks());
+        if self.is_complete || blocks > 0 && blocks == extent::count(&self.meta.read(), ino)? {
+            return Ok(());
+        }
+        self.for_each_extent(ino, file, size, |extent, _| {
+            let start = extent * EXTENT_BYTES;
+            let bytes = start..size.min(start + EXTENT_BYTES);
+            fsck::allocate(&mut self.meta.write(), ino, bytes)
+        })
     }
 
     /// Recomputes the block checksums of one extent from the bytes on disk, and marks blocks that

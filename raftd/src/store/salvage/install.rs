@@ -16,8 +16,9 @@
 //! ones are renamed, never removed.
 //!
 //! ```text
-//! salvage          text, one line:
-//!                    begun    backing files are being changed: only a salvage may run
+//! salvage          text; the first line is one of these:
+//!                    begun    backing files are being changed: only a salvage may run; each
+//!                             further line is the ID of a snapshot that it must remove
 //!                    log N    wal.salvaged is complete and replaces wal
 //!                    all N    meta.salvaged and the report are complete too
 //! wal.salvaged/    the new log
@@ -35,6 +36,7 @@ use crate::store::types::{EntryPayload, Vote};
 use crate::util::ignore_missing;
 use common::fs::NodeId;
 use common::log_warnx;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -86,8 +88,16 @@ impl Stage<'_> {
     }
 
     /// Writes the marker that keeps the node from starting until a salvage is complete.
-    pub fn begin(&self) -> io::Result<()> {
-        file::replace(self.0, MARK, 0o644, BEGUN.as_bytes())
+    pub fn begin(&self, removed_snapshots: &BTreeSet<u64>) -> io::Result<()> {
+        let ids = removed_snapshots.iter().map(|id| format!("{id}\n"));
+        let text: String = [BEGUN.to_owned()].into_iter().chain(ids).collect();
+        file::replace(self.0, MARK, 0o644, text.as_bytes())
+    }
+
+    /// The snapshots that an interrupted salvage has decided to remove.
+    pub fn removed_snapshots(&self) -> io::Result<BTreeSet<u64>> {
+        let text = mark(self.0)?.unwrap_or_default();
+        Ok(text.lines().filter_map(|id| id.parse().ok()).collect())
     }
 
     /// Saves the report and installs the staged log and database.
@@ -128,7 +138,7 @@ pub fn is_unfinished(dir: &Path) -> io::Result<bool> {
 
 /// Completes an installation that was interrupted.  Returns its report if it has one.
 pub fn resume(dir: &Path) -> io::Result<Option<String>> {
-    let Some(text) = mark(dir)?.filter(|text| text != BEGUN) else {
+    let Some(text) = mark(dir)?.filter(|text| !text.starts_with(BEGUN)) else {
         return Ok(None);
     };
     let (is_all, number) = parse(&text)?;

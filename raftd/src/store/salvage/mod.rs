@@ -20,7 +20,8 @@
 //! 2. Copy the valid records to a new database.
 //! 3. Apply entries up to the first that is damaged or needs a lost record (replay.rs).  Later
 //!    entries are unsafe: their inode numbers could mean other files.
-//! 4. Make the inodes agree with the backing files (files.rs).
+//! 4. Remove the snapshots that a loss affects (snapshots.rs).  Make the inodes agree with the
+//!    backing files (files.rs).
 //! 5. Make directory entries and counters consistent (fs/fsck.rs).
 //! 6. Install the new database and an empty log (install.rs).
 //!
@@ -35,6 +36,7 @@ mod install;
 pub mod offline;
 mod overlay;
 mod replay;
+mod snapshots;
 
 pub(super) use install::{finish, rebuild_log};
 
@@ -42,12 +44,14 @@ use super::checksum::ChecksumTable;
 use super::data::Data;
 use super::datadir::identity::{self, StoreIdentity};
 use super::datadir::known_peers::{KnownPeers, StoreId};
+use super::datadir::resync::Resync;
 use super::datadir::{quarantine, recover};
 use super::log_store::remains::DamagedLog;
 use super::types::{self, LogId, StoredMembership, Vote};
 use super::{at, checkpoint, StoreError, StoreOptions};
 use crate::env::clock::unix_time;
 use crate::fs::fsck::{self, Notes, Subject};
+use crate::fs::snapshot::is_copy;
 use crate::fs::{self, member, path};
 use crate::meta::{self, Meta, MetaError};
 use common::fs::{InodeNo, NodeId, Time};
@@ -80,6 +84,8 @@ struct Salvage<'a> {
     may_write: bool,
     /// Nothing is lost: the database was whole, and all of the log is applied.
     is_complete: bool,
+    /// The entries up to this one may find later data in the backing files, from a resync.
+    resynced: u64,
     time: Time,
     notes: Notes,
     /// The inodes that are removed, and those that got a backing file during the replay.
@@ -131,7 +137,8 @@ fn build(
     let (log_name, log) = read_log(dir)?;
     let database = Database::choose(dir, &log).map_err(at(dir))?;
     if may_write {
-        stage.begin().map_err(at(dir))?;
+        let removed = stage.removed_snapshots().map_err(at(dir))?;
+        stage.begin(&removed).map_err(at(dir))?;
         log.remove_unused().map_err(at(dir))?;
     }
     database.copy_to(&Meta::open(&stage.meta(), opts.map_size)?)?;
@@ -141,10 +148,12 @@ fn build(
     let meta = &open()?;
     let data = Data::open(&files, opts.open_files, log.indirect.clone()).map_err(at(&files))?;
     data.keep_reserve(false);
-    let mut salvage = Salvage::new(meta, &data, &log, &database, last);
+    let mut salvage = Salvage::new(dir, meta, &data, &log, &database, last);
     salvage.may_write = may_write;
     salvage.replay(next(database.position)..next(last), |_| Ok(()))?;
-    salvage.repair(&database)?;
+    database.add_strays(meta, &mut salvage.notes)?;
+    salvage.check_snapshots(dir, stage, &database, next(last))?;
+    salvage.repair()?;
     salvage.note_lost_entries(next(last));
 
     let mut report = format!("node {} of cluster {}\n", identity.node, identity.cluster);
@@ -184,6 +193,15 @@ fn read_log(dir: &Path) -> Result<(&'static str, DamagedLog), StoreError> {
     match is_quarantined && used.from(quarantined.end()).next().is_none() {
         true => Ok(("wal.bad", quarantined)),
         false => Ok(("wal", used)),
+    }
+}
+
+/// The last entry whose effects a resync may have put into the backing files; u64::MAX if unknown.
+fn resynced(dir: &Path) -> u64 {
+    match Resync::load(dir) {
+        Ok(None) => 0,
+        Ok(Some(Resync::Complete(upto) | Resync::Upto(upto))) => upto,
+        Ok(Some(Resync::Begun)) | Err(_) => u64::MAX,
     }
 }
 
@@ -239,6 +257,7 @@ fn describe_log(name: &str, log: &DamagedLog, applied: u64) -> String {
 impl<'a> Salvage<'a> {
     /// Begins a dry run on `meta`, which contains `database`.  `last` is the last entry to apply.
     fn new(
+        dir: &Path,
         meta: &'a Meta,
         data: &'a Data,
         log: &'a DamagedLog,
@@ -246,6 +265,11 @@ impl<'a> Salvage<'a> {
         last: Option<LogId>,
     ) -> Salvage<'a> {
         let sec = unix_time().as_secs() as i64;
+        let resynced = match resynced(dir) {
+            // A node that only waits for a peer has none of its data.
+            u64::MAX if !database::has_records(&dir.join("meta.new")).unwrap_or(true) => 0,
+            upto => upto,
+        };
         Salvage {
             meta,
             data,
@@ -253,6 +277,7 @@ impl<'a> Salvage<'a> {
             log,
             may_write: false,
             is_complete: database.is_complete && !log.is_open_ended && next(last) == log.end(),
+            resynced,
             time: Time { sec, nsec: 0 },
             notes: Notes::new(),
             dead: checkpoint::load_dead(meta).into_iter().flatten().collect(),
@@ -260,13 +285,16 @@ impl<'a> Salvage<'a> {
         }
     }
 
-    /// Steps 4 and 5, after the replay.
-    fn repair(&mut self, database: &Database) -> Result<(), MetaError> {
-        database.add_strays(self.meta, &mut self.notes)?;
+    /// Makes the metadata agree with the backing files, and then consistent.
+    fn repair(&mut self) -> Result<(), MetaError> {
         let highest = self.match_files()?;
         let unlinked = fsck::run(self.meta, &mut self.notes, self.time, highest)?;
         self.dead.extend(unlinked);
-        Ok(())
+        // Apply would take a leftover file for a copy that it has made.
+        match self.dead.last().filter(|ino| is_copy(**ino)) {
+            Some(copy) => fsck::snapshots::reserve(self.meta, *copy),
+            None => Ok(()),
+        }
     }
 
     /// A line for each note, sorted by path.

@@ -25,15 +25,14 @@ use super::database::Database;
 use super::install::{self, Stage, STAGED_META};
 use super::overlay::{DataOverlay, PayloadId};
 use super::replay::{self, Step};
-use super::{describe_log, next, read_log, Salvage};
+use super::{describe_log, next, read_log, resynced, Salvage};
 use crate::env::file::fs::File;
 use crate::env::file::{Disk, Flock};
-use crate::fs::{dirent, Change};
+use crate::fs::{dirent, fsck, Change};
 use crate::meta::{migrate, Meta, MetaResult, MAP_SIZE};
 use crate::store::checksum::ChecksumTable;
 use crate::store::data::Data;
 use crate::store::datadir::identity::{self, FIRST_COMPLETE_FORMAT, IDENTITY, LOCK};
-use crate::store::datadir::resync::Resync;
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::StoreError;
 use common::fs::{InodeNo, NodeId};
@@ -69,8 +68,9 @@ pub struct OfflineStore {
 
 impl OfflineStore {
     /// Locks the data directory and replays its log.  Fails on damage that loses anything, unless
-    /// `keep_going`.
-    pub fn open(dir: &Path, keep_going: bool) -> Outcome<OfflineStore> {
+    /// `keep_going`.  A repair of the database removes the snapshots, so with `is_for_snapshot` there
+    /// is none, and reading a lost record fails.
+    pub fn open(dir: &Path, keep_going: bool, is_for_snapshot: bool) -> Outcome<OfflineStore> {
         let format = format(dir, keep_going)?;
         let lock = lock(dir)?;
         if install::is_unfinished(dir)? {
@@ -94,18 +94,16 @@ impl OfflineStore {
             None => database.open_copy(&dir.join(STAGED_META), MAP_SIZE),
         };
         let last = replay::trial(open()?, &log, &database);
-        // The last entry whose effects the backing files may have from a peer.
-        let resynced = match Resync::load(dir) {
-            Ok(None) => 0,
-            Ok(Some(Resync::Complete(upto) | Resync::Upto(upto))) => upto,
-            Ok(Some(Resync::Begun)) | Err(_) => u64::MAX,
-        };
 
-        let (meta, mut overlay) = (open()?, DataOverlay::default());
+        let (mut meta, mut overlay) = (open()?, DataOverlay::default());
+        if is_for_snapshot {
+            meta.set_lost(database.lost().clone());
+        }
         let data = Data::open(&dir.join("data"), 0, log.indirect.clone());
         let data = data.map_err(|e| format!("data: {}", reason(&e)))?;
-        let mut salvage = Salvage::new(&meta, &data, &log, &database, last);
-        let is_mixed = resynced >= next(last).max(1);
+        let mut salvage = Salvage::new(dir, &meta, &data, &log, &database, last);
+        let ahead_upto = salvage.resynced;
+        let is_mixed = resynced(dir) >= next(last).max(1);
         let is_lossy = is_mixed || !salvage.is_complete;
         if is_lossy && !keep_going {
             let cause = match salvage.is_complete {
@@ -127,7 +125,7 @@ impl OfflineStore {
             };
             let payload = (id, u64::from(step.payload.len));
             for op in &step.effects.data {
-                overlay.apply(&disk, op, payload, index <= resynced)?;
+                overlay.apply(&disk, op, payload, index <= ahead_upto)?;
             }
             match index < log.committed {
                 true => Ok(()),
@@ -137,8 +135,11 @@ impl OfflineStore {
 
         let mut losses = String::new();
         if is_lossy {
-            if in_place.is_none() {
-                salvage.repair(&database).map_err(no_scratch)?;
+            if in_place.is_none() && !is_for_snapshot {
+                let repaired = database.add_strays(&meta, &mut salvage.notes);
+                let hidden = repaired.and_then(|()| fsck::snapshots::remove_all(&meta));
+                salvage.dead.extend(hidden.map_err(no_scratch)?);
+                salvage.repair().map_err(no_scratch)?;
             }
             salvage.note_lost_entries(next(last));
             losses += &format!("database: {database}\n");

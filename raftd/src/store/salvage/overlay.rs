@@ -147,7 +147,6 @@ impl DataOverlay {
             DataOp::Copy {
                 from, offset, len, ..
             } => {
-                let len = u64::from(len);
                 // The source is overwritten only after its copy exists.
                 let pieces = match disk.data.exists(ino) {
                     true => Pieces::of(Source::File(ino), len),

@@ -15,7 +15,7 @@
 //! Applies the entries that a salvage keeps, and lists those that it cannot apply.
 
 use super::database::Database;
-use super::{next, Salvage};
+use super::{next, snapshots, Salvage};
 use crate::fs::fsck::Subject;
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
@@ -24,6 +24,7 @@ use crate::meta::{Meta, MetaResult};
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::{EntryPayload, LogId};
 use common::fs::BLOCK;
+use common::snapshot::SnapshotKind;
 use std::io;
 use std::ops::Range;
 
@@ -34,7 +35,7 @@ pub struct Step<'a> {
     pub number: usize,
     pub effects: &'a Effects,
     pub payload: &'a Payload,
-    /// The previous size of the file that it writes or resizes.
+    /// The previous size of the file that it writes or resizes; u64::MAX if it makes none grow.
     old_size: u64,
 }
 
@@ -55,7 +56,7 @@ fn apply(
             Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
                 inode::get(&tx, ino)?.map_or(0, |inode| inode.size())
             }
-            _ => 0,
+            _ => u64::MAX,
         };
         let (_, effects) = match delegation {
             Some(delegation) => apply::apply_acknowledged(&mut tx, index, &cmd, delegation)?,
@@ -95,7 +96,7 @@ impl Salvage<'_> {
             log.indirect.set_applied(index.saturating_sub(1));
             apply(meta, log, index, |step| {
                 for op in &step.effects.data {
-                    self.change(op, step.old_size, &step.payload.bytes()?)?;
+                    self.change(op, step)?;
                 }
                 each(step)
             })?;
@@ -104,13 +105,23 @@ impl Salvage<'_> {
         Ok(())
     }
 
-    /// Redoes `op` on a backing file of `size` bytes, and drops the checksums of the changed
+    /// Redoes `op` on a backing file, and drops the checksums of the changed
     /// blocks, which are recomputed later.  A dry run only notes created and removed files.
-    fn change(&mut self, op: &DataOp, size: u64, bytes: &[u8]) -> io::Result<()> {
-        let ino = op.ino();
+    fn change(&mut self, op: &DataOp, step: &Step<'_>) -> io::Result<()> {
+        let (ino, size, bytes) = (op.ino(), step.old_size, &step.payload.bytes()?);
         let (offset, len) = match op {
             DataOp::Remove { .. } => {
                 self.dead.insert(ino);
+                return Ok(());
+            }
+            DataOp::Copy {
+                from, offset, len, ..
+            } => {
+                self.spilled.insert(ino);
+                if self.may_write {
+                    let source = (step.index > self.resynced).then_some((*from, *offset));
+                    self.checksums.copy(ino, source, *len)?;
+                }
                 return Ok(());
             }
             DataOp::Spill { .. } => {
@@ -120,7 +131,7 @@ impl Salvage<'_> {
             DataOp::Write { offset, .. } => (*offset, Some(bytes.len() as u64)),
             DataOp::Zero { offset, len, .. } => (*offset, Some(*len)),
             DataOp::Truncate { size: new, .. } => (size.min(*new), None),
-            DataOp::Reserve { .. } | DataOp::Copy { .. } => (0, Some(0)),
+            DataOp::Reserve { .. } => (0, Some(0)),
         };
         // A file that was lost must not come back with holes in place of its data.
         if !self.may_write || !self.spilled.contains(&ino) && !self.data.exists(ino) {
@@ -176,6 +187,9 @@ impl Salvage<'_> {
                     self.notes
                         .insert((Subject::Name(parent, name), "rename from here lost"));
                     (Subject::Name(new_parent, new_name), "rename to here lost")
+                }
+                Op::TakeSnapshot { name, kind, .. } if kind != SnapshotKind::Temporary => {
+                    (snapshots::subject(&name), "creation lost")
                 }
                 Op::Write { ino, .. }
                 | Op::Setattr { ino, .. }
