@@ -23,8 +23,8 @@ from pathlib import Path
 
 # From the top.  Modules of one layer do not import each other.
 LAYERS = {
-    "raftd/src": "node > repair > cluster space mount > session > raft > peer > store > fs"
-    " > meta > metrics > env > util",
+    "raftd/src": "node > offline > repair > cluster space mount > session > raft > peer"
+    " > store > fs > meta > metrics > env > util",
     "fused/src": "kernel > ops > state > raftd parent > util",
     "common/src": "",
     "src": "",

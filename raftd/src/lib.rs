@@ -23,6 +23,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `node` | owns all services; start and shutdown; control socket; health, metrics, hooks |
+//! | `offline` | instead of `node`: serves dfsctl from the data directory of a stopped node |
 //! | `repair` | resync (snapshot transfer), block repair, scrub, verify |
 //! | `cluster`, `space`, `mount` | membership; compaction and disk capacity; requests of fused |
 //! | `session` | this node's lease, file locks and write delegation |
@@ -132,6 +133,7 @@ pub mod meta;
 pub mod metrics;
 pub mod mount;
 pub mod node;
+pub mod offline;
 pub mod peer;
 pub mod raft;
 pub mod repair;

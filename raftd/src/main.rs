@@ -15,23 +15,27 @@
 //! raftd: consensus, the store and the network.  See lib.rs for an overview.
 //!
 //! dfsd(8) executes it and passes it its sockets.  It runs as _dfsd, chrooted to the data
-//! directory; it never mounts, and never opens a file outside.
+//! directory; it never mounts, and never opens a file outside.  dfsctl(8) executes it for an
+//! offline export.
 
 #![forbid(unsafe_code)]
 
 use common::msg::{RaftdToParent, PARENT_FRAME_MAX};
+use common::sys::privilege;
 use common::{fatal, fatalx, log_info, proc, sys};
 use raftd::cluster::discovery::Discovery;
-use raftd::env::file::inodes;
+use raftd::env::file::{inodes, MetadataExt};
 use raftd::node::control::Control;
 use raftd::node::parent::{self, Parent, ParentChannel, Startup};
 use raftd::node::Node;
 use raftd::peer::handshake::{LocalNode, NO_NODE_ID};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::datadir::crash;
+use raftd::store::salvage::offline::OfflineStore;
 use raftd::store::{self, Store, StoreOptions};
+use std::ffi::OsString;
 use std::io::{self, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::UnixListener;
@@ -52,8 +56,8 @@ const WORKERS_MAX: usize = 4;
 /// Backing files that a salvage keeps open.
 const SALVAGE_FILES: usize = 16;
 
-/// Runs an offline salvage (-s), or else the daemon: receives its configuration and sockets from
-/// the parent, drops privileges, opens the data directory and serves until told to stop.
+/// Runs a salvage (-s), an offline export (-o), or else the daemon: receives its configuration and
+/// sockets from the parent, drops privileges, opens the data directory and serves until told to stop.
 fn main() {
     sys::memory::limit_arenas();
     let args: Vec<_> = std::env::args_os().skip(1).collect();
@@ -62,6 +66,7 @@ fn main() {
         [flag, data, cluster] if flag == "-s" => {
             salvage(Path::new(data), Some(&cluster.to_string_lossy()))
         }
+        [flag, data, options @ ..] if flag == "-o" => offline(Path::new(data), options),
         _ => {}
     }
     let (debug, verbose) = flags();
@@ -125,6 +130,44 @@ fn salvage(data: &Path, cluster: Option<&str>) -> ! {
         Err(e) if e.kind() != io::ErrorKind::BrokenPipe => fatal!(e, "stdout"),
         _ => common::log::exit(0),
     }
+}
+
+/// Serves dfsctl -D (offline.rs).  The options are -k to go on past damage, and -f if a snapshot is
+/// to be read.
+fn offline(data: &Path, options: &[OsString]) -> ! {
+    common::log::log_init("raftd", true, false);
+    let has = |option: &str| options.iter().any(|given| given == option);
+    let opened = match confine_as_owner(data) {
+        Ok(()) => OfflineStore::open(Path::new("/"), has("-k"), has("-f")),
+        Err(e) => Err(e.into()),
+    };
+    let line = match &opened {
+        Ok(store) if store.losses.is_empty() => "ready".into(),
+        Ok(store) => {
+            let _ = io::stderr().write_all(store.losses.as_bytes());
+            "losses".into()
+        }
+        Err(e) => common::log::reason(e),
+    };
+    let socket = writeln!(io::stdout(), "{line}");
+    let socket = socket.and_then(|()| io::stdin().as_fd().try_clone_to_owned());
+    // dfsctl reports all failures, and may close the socket at any time.
+    let served = opened.and_then(|store| Ok(raftd::offline::serve(&store, socket?)?));
+    common::log::exit(i32::from(served.is_err()))
+}
+
+/// Changes root to `data` and gives up the network.  Becomes the directory's owner, because a rescue
+/// system may have no user _dfsd, or another ID for it.
+fn confine_as_owner(data: &Path) -> io::Result<()> {
+    if !privilege::is_root() {
+        return Err(io::Error::other("need root privileges"));
+    }
+    privilege::chroot(data)?;
+    let dir = raftd::env::file::fs::metadata("/")?;
+    let (uid, gid) = (dir.uid(), dir.gid());
+    privilege::become_user(privilege::User { uid, gid })?;
+    privilege::no_new_privs()?;
+    sys::pledge::pledge_child("stdio rpath wpath cpath flock", None).map(drop)
 }
 
 /// Parses the arguments; returns whether -d and -v were given.

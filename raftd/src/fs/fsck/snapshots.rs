@@ -20,7 +20,7 @@
 
 use super::{execute, flush, for_each, for_each_inode};
 use crate::fs::extent::EXTENT_BYTES;
-use crate::fs::snapshot::{self, is_copy, Snapshot, Tree};
+use crate::fs::snapshot::{self, is_copy, Snapshot, Tree, COPY_BIT};
 use crate::fs::{inode, orphan, superblock, DataOp, Effects, OpError};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
@@ -180,7 +180,6 @@ pub fn reserve(meta: &Meta, copy: InodeNo) -> MetaResult<()> {
     superblock::save(&mut tx, &sup)
 }
 
-/// The inode number of a copy, without the high bit that marks it.
 fn copy_number(copy: InodeNo) -> u64 {
-    copy.0 & u64::MAX >> 2
+    copy.0 & !COPY_BIT
 }

@@ -103,7 +103,10 @@ impl Salvage<'_> {
             let Some(extent) = extent.filter(|extent| *extent < len.div_ceil(EXTENT_BYTES)) else {
                 return Ok(());
             };
-            each(extent, known.filter(|(of, _)| *of == extent).unwrap_or_default().1)?;
+            each(
+                extent,
+                known.filter(|(of, _)| *of == extent).unwrap_or_default().1,
+            )?;
             from = extent + 1;
         }
     }

@@ -28,8 +28,9 @@ use super::replay::{self, Step};
 use super::{describe_log, next, read_log, resynced, Salvage};
 use crate::env::file::fs::File;
 use crate::env::file::{Disk, Flock};
-use crate::fs::{dirent, fsck, Change};
-use crate::meta::{migrate, Meta, MetaResult, MAP_SIZE};
+use crate::fs::fsck::{self, Notes, Subject};
+use crate::fs::{dirent, Change};
+use crate::meta::{migrate, Meta, MAP_SIZE};
 use crate::store::checksum::ChecksumTable;
 use crate::store::data::Data;
 use crate::store::datadir::identity::{self, FIRST_COMPLETE_FORMAT, IDENTITY, LOCK};
@@ -51,17 +52,16 @@ const KEEP_GOING: &str = "use -k to export what is left, or see \"Salvage\" in d
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 pub struct OfflineStore {
-    meta: Meta,
+    pub cluster: String,
+    pub meta: Meta,
     data: Data,
     log: DamagedLog,
     overlay: DataOverlay,
     /// The index of the last entry that was replayed.
     pub index: u64,
-    /// The index of the first entry that is not known to be committed.
-    pub first_uncertain: u64,
-    /// The inodes that the entries from `first_uncertain` on have changed.
+    /// The live inodes that are changed by entries that are not known to be committed.
     pub uncertain: HashSet<InodeNo>,
-    /// Lines about the damage to the log and the database.  Empty if nothing is lost by it.
+    /// Lines about the losses that no read or listing shows.
     pub losses: String,
     _lock: Option<Flock<File>>,
 }
@@ -71,7 +71,7 @@ impl OfflineStore {
     /// `keep_going`.  A repair of the database removes the snapshots, so with `is_for_snapshot` there
     /// is none, and reading a lost record fails.
     pub fn open(dir: &Path, keep_going: bool, is_for_snapshot: bool) -> Outcome<OfflineStore> {
-        let format = format(dir, keep_going)?;
+        let (format, cluster) = identify(dir, keep_going)?;
         let lock = lock(dir)?;
         if install::is_unfinished(dir)? {
             return Err("a salvage was interrupted: run dfsd -S again".into());
@@ -99,6 +99,10 @@ impl OfflineStore {
         if is_for_snapshot {
             meta.set_lost(database.lost().clone());
         }
+        if keep_going {
+            // Restore lost subdirectories as empty ones, if possible.
+            let _ = Data::create(&dir.join("data"));
+        }
         let data = Data::open(&dir.join("data"), 0, log.indirect.clone());
         let data = data.map_err(|e| format!("data: {}", reason(&e)))?;
         let mut salvage = Salvage::new(dir, &meta, &data, &log, &database, last);
@@ -112,7 +116,7 @@ impl OfflineStore {
             };
             return Err(format!("{cause}: {KEEP_GOING}").into());
         }
-        let mut uncertain = HashSet::new();
+        let (mut uncertain, mut notes) = (HashSet::new(), Notes::new());
         let disk = ChecksumTable {
             meta: &meta,
             data: &data,
@@ -127,12 +131,17 @@ impl OfflineStore {
             for op in &step.effects.data {
                 overlay.apply(&disk, op, payload, index <= ahead_upto)?;
             }
-            match index < log.committed {
-                true => Ok(()),
-                false => note_changed(&meta, &step.effects.changes, &mut uncertain),
+            if index >= log.committed {
+                for change in &step.effects.changes {
+                    note_uncertain(&meta, change, &mut uncertain, &mut notes);
+                }
             }
+            Ok(())
         })?;
 
+        if !is_for_snapshot {
+            salvage.notes = notes;
+        }
         let mut losses = String::new();
         if is_lossy {
             if in_place.is_none() && !is_for_snapshot {
@@ -144,15 +153,15 @@ impl OfflineStore {
             salvage.note_lost_entries(next(last));
             losses += &format!("database: {database}\n");
             losses += &describe_log(log_name, &log, next(last));
-            losses += &salvage.listing();
             if is_mixed {
                 losses += "resync: unfinished\n";
             }
             losses += "files that have changed since, also in snapshots, may have later data\n";
         }
+        losses += &salvage.listing();
         Ok(OfflineStore {
             index: next(last).saturating_sub(1),
-            first_uncertain: log.committed.max(next(database.position)),
+            cluster,
             meta,
             data,
             log,
@@ -163,10 +172,6 @@ impl OfflineStore {
         })
     }
 
-    pub fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
     /// Reads `len` bytes of a file that is not inline.  None if they are corrupt or missing.
     pub fn read(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
         let (meta, data) = (&self.meta, &self.data);
@@ -175,17 +180,17 @@ impl OfflineStore {
     }
 }
 
-/// The format of the directory.  Fails unless that has the files of a cluster.
-fn format(dir: &Path, keep_going: bool) -> Outcome<u32> {
+/// The format and the cluster of the directory.  Fails unless it has the files of a cluster.
+fn identify(dir: &Path, keep_going: bool) -> Outcome<(u32, String)> {
     if ![IDENTITY, "wal"].iter().any(|name| dir.join(name).exists()) {
         return Err("not a dfsd data directory".into());
     }
     match identity::load(dir) {
         Ok(found) if found.is_witness => Err("a witness has no file data: use another node".into()),
         Ok(found) if found.node == NodeId(0) => Err("in no cluster".into()),
-        Ok(found) => Ok(found.format),
+        Ok(found) => Ok((found.format, found.cluster)),
         Err(StoreError::Format(_, found)) => Err(format!("format {found} is not supported").into()),
-        Err(_) if keep_going => Ok(identity::FORMAT),
+        Err(_) if keep_going => Ok((identity::FORMAT, String::new())),
         Err(_) => Err("the file identity is damaged or missing: use -k to ignore that".into()),
     }
 }
@@ -202,19 +207,21 @@ fn lock(dir: &Path) -> Outcome<Option<Flock<File>>> {
     }
 }
 
-/// Adds the inodes of these changes to `changed`: for a name, its directory and its file.
-fn note_changed(meta: &Meta, changes: &[Change], changed: &mut HashSet<InodeNo>) -> MetaResult<()> {
-    for change in changes {
-        match change {
-            Change::Inode { ino, .. } => changed.extend([*ino]),
-            Change::Entry { parent, name, .. } => {
-                changed.insert(*parent);
-                changed.extend(dirent::find(&meta.read(), *parent, name)?.map(|entry| entry.ino));
+/// Notes a change that is not known to be committed: its inodes or, if no listing has any of them,
+/// a remark.
+fn note_uncertain(meta: &Meta, change: &Change, inodes: &mut HashSet<InodeNo>, notes: &mut Notes) {
+    match change {
+        Change::Inode { ino, .. } => inodes.extend([*ino]),
+        Change::Entry { parent, name, .. } => {
+            let entry = dirent::lookup(&meta.read(), *parent, name).ok();
+            inodes.extend(entry.iter().map(|entry| entry.ino).chain([*parent]));
+            if entry.is_none() && *parent == InodeNo::ROOT {
+                let name = Subject::Name(*parent, name.clone());
+                notes.insert((name, "removal is not known to be committed"));
             }
-            _ => {}
         }
+        _ => {}
     }
-    Ok(())
 }
 
 /// The place for a copy of the database.  It is created on first use, and unlinked on drop: the
@@ -259,5 +266,9 @@ impl Drop for Scratch<'_> {
 
 fn no_scratch(e: impl Display) -> Box<dyn Error> {
     let advice = "copy the directory to a writable file system with free space, and export that";
-    format!("cannot convert or repair the metadata: {}: {advice}", reason(&e)).into()
+    format!(
+        "cannot convert or repair the metadata: {}: {advice}",
+        reason(&e)
+    )
+    .into()
 }

@@ -33,6 +33,7 @@ use crate::fs::fsck::{self, Subject};
 use crate::fs::inode::Contents;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, is_copy};
+use crate::fs::superblock;
 use crate::meta::schema::SNAPSHOT;
 use crate::meta::MetaResult;
 use crate::store::types::EntryPayload;
@@ -61,7 +62,10 @@ impl Salvage<'_> {
         next: u64,
     ) -> MetaResult<()> {
         let mut all = snapshot::list(&self.meta.read())?;
-        if database.lost().intersects(&[SNAPSHOT], &[SNAPSHOT]) {
+        let sup = superblock::load(&self.meta.read());
+        let were_taken = sup.is_ok_and(|sup| sup.snapshots != Default::default());
+        let is_cut = database.lost().intersects(&[SNAPSHOT], &[SNAPSHOT]);
+        if were_taken && (is_cut || !database.is_loss_known()) {
             let unnamed = Subject::Other("snapshots that are not listed".into());
             self.notes.insert((unnamed, "lost, if there were any"));
         }
@@ -92,11 +96,7 @@ impl Salvage<'_> {
     }
 
     /// Removes the snapshots whose data may have changed, and returns their IDs.
-    fn remove_damaged(
-        &mut self,
-        stage: &Stage<'_>,
-        next: u64,
-    ) -> MetaResult<BTreeSet<u64>> {
+    fn remove_damaged(&mut self, stage: &Stage<'_>, next: u64) -> MetaResult<BTreeSet<u64>> {
         self.dead.extend(snapshots::end_sessions(self.meta)?);
         let mut ids = stage.removed_snapshots()?;
         if self.resynced >= next || !self.is_complete && self.has_later_copy()? {

@@ -19,7 +19,7 @@ use super::diff::{self, Change, Pair, Step, Walk};
 use super::format::{self, Base, Begin, Fingerprint, BEGIN, BEGIN_MAX, LOST, REMOVED, S_IFSOCK};
 use super::reader::Reader;
 use super::tree::{self, Node, Tree};
-use super::{Target, EXPORT};
+use super::{offline, Target, EXPORT};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
@@ -110,7 +110,11 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
             "stdout: is a terminal: redirect the archive",
         ));
     }
-    let session = &mut target.attach()?;
+    let is_for_snapshot = options.snapshot.is_some() || options.base.is_some();
+    let session = &mut match target {
+        Target::Directory(dir) => offline::open(dir, options.keeps_going, is_for_snapshot)?,
+        Target::Socket(_) => target.attach()?,
+    };
     restrict("stdio");
     let top = session.tree_path(&path);
     // The base comes first, so that a mistake in its name takes no snapshot.
@@ -293,7 +297,7 @@ fn warn(text: &str) {
 impl Export<'_> {
     fn run(&mut self, tree: &Tree, mut begin: Begin, removed_size: u64) -> Outcome {
         if self.session.has_losses {
-            self.record_loss("data directory is damaged: see the messages of the export");
+            self.record_loss("data directory: see the other messages of the export");
         }
         let quotas = diff::quotas(self.session, tree, &self.source.new);
         match quotas.map_err(|failure| failure.at("quotas")) {

@@ -33,6 +33,7 @@ mod export;
 mod format;
 mod import;
 mod mirror;
+mod offline;
 mod reader;
 mod restore;
 mod tree;
@@ -76,8 +77,7 @@ impl Target {
         }
         match self {
             Target::Socket(socket) => Session::open(socket),
-
-            Target::Directory(_directory) => Err(Failure::error("not implemented")),
+            Target::Directory(directory) => offline::open(directory, false, true),
         }
     }
 }
