@@ -30,7 +30,7 @@ use bytes::Bytes;
 use common::fs::{FsError, InodeNo, Time};
 use common::imsg::Imsgbuf;
 use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
-use common::snapshot::{decode, encode, join_ino, OpenSnapshot, OpenedSnapshot, TreePage};
+use common::snapshot::{join_ino, OpenSnapshot, OpenedSnapshot};
 use std::io;
 use std::os::fd::OwnedFd;
 
@@ -41,6 +41,10 @@ impl Source for OfflineStore {
 
     fn read_verified(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
         self.read(ino, offset, len)
+    }
+
+    fn is_uncertain(&self, ino: InodeNo) -> bool {
+        self.uncertain.contains(&ino)
     }
 }
 
@@ -55,8 +59,13 @@ pub fn serve(store: &OfflineStore, socket: OwnedFd) -> io::Result<()> {
             Ok((reply, bulk)) => (Ok(reply), bulk),
             Err(e) => (Err(e), Bytes::new()),
         };
-        let index = store.index;
-        let reply = RaftdToFused::Rep { id, index, result };
+        let (index, dirs) = (store.index, Vec::new());
+        let reply = RaftdToFused::Rep {
+            id,
+            index,
+            result,
+            dirs,
+        };
         let composed = channel.compose(&reply, 0, None, &bulk);
         composed.map_err(io::Error::other)?;
         channel.flush_blocking()?;
@@ -69,20 +78,10 @@ fn respond(store: &OfflineStore, op: &FsOp) -> Result<(FsRep, Bytes), FsError> {
         let opened = open_snapshot(store, which)?;
         return Ok((FsRep::Snapshot(Box::new(opened)), Bytes::new()));
     }
-    let (reply, bulk) = answer(store, op).map_err(|e| match e {
+    answer(store, op).map_err(|e| match e {
         ReadError::Failed(e) => e,
         ReadError::Unverified { .. } => FsError::Io,
-    })?;
-    if !matches!(op, FsOp::ListTree { .. }) || store.uncertain.is_empty() {
-        return Ok((reply, bulk));
-    }
-    let mut page: TreePage = decode(&bulk)?;
-    for file in page.entries.iter_mut().flat_map(|entry| &mut entry.file) {
-        file.is_uncertain = store.uncertain.contains(&file.attr.ino);
-    }
-    let bulk = Bytes::from(encode(&page)?);
-    let len = bulk.len() as u32;
-    Ok((FsRep::Data { len }, bulk))
+    })
 }
 
 /// Nothing changes here, so the live tree serves as a temporary snapshot.
