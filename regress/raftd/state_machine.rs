@@ -56,6 +56,7 @@ use tokio::runtime::Runtime;
 
 mod batch;
 mod checksum;
+mod copy;
 mod dir;
 mod indirect;
 mod meta_damage;
