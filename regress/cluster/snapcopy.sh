@@ -1,0 +1,65 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# snapcopy.sh: an overwrite or a truncation that has no space for its copy fails by itself, and
+# not at close.  It changes nothing, and works again once the snapshot is dropped.
+
+# shellcheck source=regress/lib.sh
+. "$(dirname "$0")/../lib.sh"
+export PYTHONPATH="$TOP/regress/cluster"
+cluster_up 1 -g 'reserve 64M'
+disks_up 640
+mount_more 1 "$CLUSTER/snap" "snapshots yes"
+
+lockers 120 <<'EOF' || fail "see above"
+from files import does
+MIB = 1 << 20
+path = f"{A}/file"
+
+def free_extents():
+    st = os.statvfs(A)
+    return st.f_bavail * st.f_frsize // MIB
+
+def first_bytes(file):
+    with open(file, "rb", buffering=0) as opened:
+        return b"".join(os.pread(opened.fileno(), 1, n * MIB) for n in range(extents))
+
+# Space does not count as low, and all the writes together are small.
+extents = free_extents() * 2 // 3
+put(path, b"o" * (extents * MIB))
+does(1, "snapshot", "take", "old")
+check(64 < free_extents() < extents, free_extents())
+fd, written = os.open(path, os.O_WRONLY), 0
+def overwrite_all():
+    global written
+    while written < extents:
+        os.pwrite(fd, b"n", written * MIB)
+        written += 1
+fails(errno.ENOSPC, overwrite_all)
+os.fsync(fd)
+os.close(fd)
+want = b"n" * written + b"o" * (extents - written)
+same(first_bytes(path), want)
+
+fails(errno.ENOSPC, os.truncate, path, 0)
+fails(errno.ENOSPC, os.open, path, os.O_WRONLY | os.O_TRUNC)
+same(subprocess.run(["fallocate", "-p", "-l", "1G", path], capture_output=True).returncode, 1)
+same(first_bytes(path), want)
+same(first_bytes(f"{CLUSTER}/snap/old/file"), b"o" * extents)
+
+does(1, "snapshot", "drop", "old")
+os.truncate(path, 0)
+eventually(lambda: free_extents() > extents)
+EOF
