@@ -13,7 +13,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# healthold.sh: dfsctl health and status with a peer of the last release, which cannot report.
+# healthold.sh: health, status and snapshots with a peer of the last release, which cannot report.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -30,5 +30,12 @@ upgrade 2
 reports 1 0 "DFSD OK: 0 critical, 0 warning, 2 of 3 nodes reporting$" \
     "notice: node 3: older release: .* unknown: run dfsctl status on it"
 dfsctl 1 status | grep -q '^  *-  *-  *3  -$' || fail "$(dfsctl 1 status)"
+refused 1 "upgrade all members" snapshot take early
+refused 2 "upgrade all members" snapshot drop early
+refused 2 "upgrade all members" snapshot every 1h keep 1
+refused 1 "upgrade" export
+dfsctl 1 show snapshots | grep -q '^total:  *0$' || fail "$(dfsctl 1 show snapshots)"
 upgrade 3
 all_well 1
+must_within "$LIMIT" dfsctl 3 snapshot take late
+reports 1 0 "DFSD OK: .* reporting, 0B kept by snapshots, newest .* old$"

@@ -101,6 +101,12 @@ becomes(1, rf'dfsd_quota_limit_bytes{{path="/a\"\\\\n\\u{{1b}}",inode="{ino}"}}'
 os.rename(A.encode() + b"/" + names[0], A.encode() + b"/plain")
 becomes(1, f'dfsd_quota_limit_inodes{{path="/plain",inode="{ino}"}}', lambda n: n == 9)
 
+# Only a snapshot has an age.
+check("dfsd_snapshot_age_seconds" not in scrape(1))
+run(1, "snapshot", "take", "s")
+same(scrape(1)["dfsd_snapshots"], 1)
+run(1, "snapshot", "drop", "s")
+
 # Root is not needed.  The socket admits group 0.
 os.chmod(f"{CLUSTER}/n1", 0o755)
 copy = shutil.copy(f"{BIN}/dfsctl", CLUSTER)
