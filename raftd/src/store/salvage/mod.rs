@@ -42,6 +42,7 @@ pub(super) use install::{finish, rebuild_log};
 
 use super::checksum::ChecksumTable;
 use super::data::Data;
+use super::data_path::checksum_file;
 use super::datadir::identity::{self, StoreIdentity};
 use super::datadir::known_peers::{KnownPeers, StoreId};
 use super::datadir::resync::Resync;
@@ -270,6 +271,9 @@ impl<'a> Salvage<'a> {
             u64::MAX if !database::has_records(&dir.join("meta.new")).unwrap_or(true) => 0,
             upto => upto,
         };
+        // The list also has checksum files, whose numbers must not be taken for those of inodes.
+        let dead = checkpoint::load_dead(meta).into_iter().flatten();
+        let dead = dead.filter(|ino| *ino != checksum_file(*ino)).collect();
         Salvage {
             meta,
             data,
@@ -280,7 +284,7 @@ impl<'a> Salvage<'a> {
             resynced,
             time: Time { sec, nsec: 0 },
             notes: Notes::new(),
-            dead: checkpoint::load_dead(meta).into_iter().flatten().collect(),
+            dead,
             spilled: BTreeSet::new(),
         }
     }
