@@ -109,17 +109,8 @@ impl Lmdb {
     }
 
     /// Opens an existing database without writing to any file.  Every commit fails.
-    #[allow(unsafe_code)]
     pub fn open_read_only(dir: &Path) -> MetaResult<Lmdb> {
-        let mut options = EnvOpenOptions::new().read_txn_without_tls();
-        // LMDB enlarges the map to the size of the database.
-        options.map_size(HEAD).max_dbs(1);
-        // SAFETY: LMDB's lock is not needed and the file does not change under the map, because the
-        // caller has locked the data directory.
-        let env = unsafe {
-            options.flags(EnvFlags::READ_ONLY | EnvFlags::NO_LOCK);
-            options.open(dir)
-        }?;
+        let env = open_env_read_only(dir)?;
         let opened = env.open_databases_and_commit(env.read_txn()?, |opener, txn| {
             let db = opener.open_database::<Bytes, Bytes>(txn, Some(RECORDS))?;
             Ok::<_, MetaError>(db.map_or(CommitOrAbort::Abort(()), CommitOrAbort::Commit))
@@ -288,6 +279,20 @@ pub(super) fn open_env(
     // SAFETY: the file must not change under the map.  The data directory is on a local disk, and
     // raftd owns and locks it; LMDB has its own lock too.
     Ok(unsafe { options.open(dir) }?)
+}
+
+/// Opens an existing environment without writing to any file, not even to the lock file.
+#[allow(unsafe_code)]
+pub(super) fn open_env_read_only(dir: &Path) -> MetaResult<Env<WithoutTls>> {
+    let mut options = EnvOpenOptions::new().read_txn_without_tls();
+    // LMDB enlarges the map to the size of the database.
+    options.map_size(HEAD).max_dbs(1);
+    // SAFETY: LMDB's lock is not needed and the file does not change under the map, because the
+    // caller has locked the data directory.
+    Ok(unsafe {
+        options.flags(EnvFlags::READ_ONLY | EnvFlags::NO_LOCK);
+        options.open(dir)
+    }?)
 }
 
 pub(super) fn decode_format(value: Option<&[u8]>) -> MetaResult<u32> {

@@ -22,7 +22,7 @@
 //! The original is only read, so the release that wrote it can open it until that rename.
 
 use super::digest::DigestSum;
-use super::lmdb::{decode_format, open_env, RecordDb, HEAD, WRITE_MAP};
+use super::lmdb::{decode_format, open_env_read_only, RecordDb};
 use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
 use super::{digest_of, Meta, MetaError, MetaResult, MAP_SIZE};
 use crate::env::file::{fs, sync_dir};
@@ -56,10 +56,13 @@ pub fn add_checksums(dir: &Path) -> MetaResult<()> {
 /// Copies a database of format 1 to a new one in `copy`.  False if there was nothing to convert.
 pub fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
     let len = match fs::metadata(dir.join(FILE)) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
-        found => found?.len() as usize,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
+        found => found?.len(),
     };
-    let env = open_env(dir, len.max(1).next_multiple_of(HEAD), WRITE_MAP)?;
+    if len == 0 {
+        return Ok(false);
+    }
+    let env = open_env_read_only(dir)?;
     let opened = env.open_databases_and_commit(env.read_txn()?, |opener, txn| {
         let db = opener.open_database::<Bytes, Bytes>(txn, None)?;
         Ok::<_, MetaError>(db.map_or(CommitOrAbort::Abort(()), CommitOrAbort::Commit))
@@ -118,6 +121,7 @@ fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> MetaResult<()> {
 #[cfg(test)]
 mod tests {
     use super::super::flush::{durably, fsync};
+    use super::super::lmdb::{open_env, WRITE_MAP};
     use super::super::tests::Dir;
     use super::*;
     use std::collections::BTreeMap;

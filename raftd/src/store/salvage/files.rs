@@ -29,6 +29,7 @@ use crate::fs::fsck::{self, Subject};
 use crate::fs::inode::{self, Contents, Inode};
 use crate::fs::snapshot::is_copy;
 use crate::meta::MetaError;
+use crate::store::data::Data;
 use crate::store::data_path::checksum_file;
 use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
@@ -37,22 +38,32 @@ use std::io;
 
 const DIFFERS: &str = "data is newer or corrupt, kept as found";
 
+/// The inode numbers of all backing files.  An offline export does not restore a lost subdirectory.
+pub(super) fn backing_files(data: &Data) -> impl Iterator<Item = io::Result<InodeNo>> + '_ {
+    (0..=u8::MAX).flat_map(|dir| {
+        let (files, error) = match data.inodes(dir) {
+            Ok(files) => (Some(files), None),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => (None, None),
+            Err(e) => (None, Some(Err(e))),
+        };
+        files.into_iter().flatten().chain(error)
+    })
+}
+
 impl Salvage<'_> {
     /// Corrects the salvaged metadata wherever it disagrees with the backing files.  Returns the
     /// highest inode number that has a backing file or is known to be removed, copies aside.
     pub(super) fn match_files(&mut self) -> Result<InodeNo, MetaError> {
         let highest = self.dead.iter().rfind(|ino| !is_copy(**ino));
         let mut highest = highest.copied().unwrap_or(InodeNo::ROOT);
-        for dir in 0..=u8::MAX {
-            for ino in self.data.inodes(dir)? {
-                let ino = ino?;
-                if is_copy(ino) {
-                    // `check` takes back those that have an inode.
-                    self.dead.insert(ino);
-                } else if self.data.exists(ino) {
-                    highest = highest.max(ino);
-                    self.adopt(ino)?;
-                }
+        for ino in backing_files(self.data) {
+            let ino = ino?;
+            if is_copy(ino) {
+                // `check` takes back those that have an inode.
+                self.dead.insert(ino);
+            } else if self.data.exists(ino) {
+                highest = highest.max(ino);
+                self.adopt(ino)?;
             }
         }
         let meta = self.meta;

@@ -99,11 +99,9 @@ impl OfflineStore {
         if is_for_snapshot {
             meta.set_lost(database.lost().clone());
         }
-        if keep_going {
-            // Restore lost subdirectories as empty ones, if possible.
-            let _ = Data::create(&dir.join("data"));
-        }
-        let data = Data::open(&dir.join("data"), 0, log.indirect.clone());
+        // `dir` stands in for a lost data/, because it has no backing files either.
+        let files = Some(dir.join("data")).filter(|files| !keep_going || files.exists());
+        let data = Data::open(files.as_deref().unwrap_or(dir), 0, log.indirect.clone());
         let data = data.map_err(|e| format!("data: {}", reason(&e)))?;
         let mut salvage = Salvage::new(dir, &meta, &data, &log, &database, last);
         let ahead_upto = salvage.resynced;

@@ -24,6 +24,7 @@
 //! | a readable lost entry drops a snapshot, after which nothing protects its data | that one |
 
 use super::database::Database;
+use super::files::backing_files;
 use super::install::Stage;
 use super::{resynced, Salvage};
 use crate::env::file::is_unreadable;
@@ -122,12 +123,10 @@ impl Salvage<'_> {
 
     /// Whether there is a copy that a lost entry has made.
     fn has_later_copy(&self) -> MetaResult<bool> {
-        for dir in 0..=u8::MAX {
-            for ino in self.data.inodes(dir)? {
-                let ino = ino?;
-                if is_copy(ino) && !snapshots::is_assigned(&self.meta.read(), ino)? {
-                    return Ok(true);
-                }
+        for ino in backing_files(self.data) {
+            let ino = ino?;
+            if is_copy(ino) && !snapshots::is_assigned(&self.meta.read(), ino)? {
+                return Ok(true);
             }
         }
         Ok(false)

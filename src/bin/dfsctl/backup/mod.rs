@@ -70,14 +70,12 @@ pub enum Target {
 }
 
 impl Target {
-    /// Opens a session.  The caller then reduces its pledge(2) promises.
+    /// Opens a session with the running dfsd.  The caller then reduces its pledge(2) promises.
     fn attach(&self) -> Outcome<Session> {
-        if !is_root() {
-            return Err(Failure::error("need root privileges"));
-        }
         match self {
+            Target::Directory(_) => Err(Failure::error("-D: this command needs a running dfsd")),
+            Target::Socket(_) if !is_root() => Err(Failure::error("need root privileges")),
             Target::Socket(socket) => Session::open(socket),
-            Target::Directory(directory) => offline::open(directory, false, true),
         }
     }
 }
@@ -86,9 +84,7 @@ pub fn main(command: Command, words: &[OsString], target: &Target) -> ExitCode {
     let outcome = match command {
         Command::Diff => diff::main(words, target),
         Command::Export => export::main(words, target),
-
         Command::Import => import::main(words, target),
-
         Command::Mirror => mirror::main(words, target),
         Command::Restore => restore::main(words, target),
     };

@@ -28,6 +28,10 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// A failing disk can take minutes to give up on a read.
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Executes raftd for `directory`, and waits until it has replayed the log, however long that takes.
 /// raftd/src/offline.rs describes its side.  raftd exits when the session is dropped.  Past damage
@@ -52,6 +56,7 @@ pub fn open(directory: &Path, keep_going: bool, is_for_snapshot: bool) -> Outcom
     let text = match raftd.stdout.take().and_then(first_line) {
         Some(line) if line == "ready" || line == "losses" => {
             let mut session = Session::new(ours);
+            session.set_timeout(TIMEOUT);
             session.has_losses = line == "losses";
             return Ok(session);
         }

@@ -35,6 +35,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(40);
 const NO_ANSWER: &str = "raftd does not answer";
 const CLOSED: &str = "connection closed by dfsd";
+const LOCK_EXPIRED: &str = "lock expired: this node had no quorum";
 
 pub struct Session {
     /// Offline only: raftd has reported damage that belongs to no particular file.
@@ -156,6 +157,7 @@ impl Session {
             RaftdToFused::Rep { id, result, .. } => {
                 (*id, Some(std::mem::replace(result, Ok(FsRep::Done))))
             }
+            RaftdToFused::LockLost { .. } => return Err(Failure::error(LOCK_EXPIRED)),
             _ => return Err(unexpected_reply()),
         };
         Ok(Answer { id, result, imsg })
