@@ -39,8 +39,8 @@ def extract(program, archive, into=None):
     same(done.returncode, 0, program, done.stderr)
     return into
 
-def equal(source, copy, *ignored):
-    same(trees.differences(source, copy, ("own", *ignored)), [])
+def equal(source, copy, *ignored, known=()):
+    same([line for line in trees.differences(source, copy, ("own", *ignored)) if line not in known], [])
 
 def members(archive):
     return tarfile.open(fileobj=io.BytesIO(archive))
@@ -57,8 +57,8 @@ def diff(*words):
 # A full archive.
 T = f"{A}/t"
 trees.make(T)
-does(1, "quota", "/t/quiet/sub", "1G", "50")
-does(1, "quota", "/", "8G", "0")
+does(1, "quota", "-b", "1G", "-i", "50", "/t/quiet/sub")
+does(1, "quota", "-i", "1M", "/")
 does(1, "snapshot", "take", "one")
 done = attempt(1, "export", "-f", "one", "/t")
 same((done.returncode, done.stderr), (0, b"dfsctl: ./special/socket: socket not exported\n"))
@@ -71,11 +71,18 @@ same(re.findall(b"quota .*", member(full, ".dfsd/begin")), [b"quota 1073741824 5
 equal(T, extract(GNU_TAR, full), "holes")
 by_gnu = extract(GNU_TAR, sparse)
 equal(T, by_gnu)
-equal(T, extract(BSDTAR, full), "holes", "top")
-equal(T, extract(BSDTAR, sparse), "top")
-for part in ("data", "special"):
-    copy = extract(["pax", "-r", "-pe"], does(1, "export", f"/t/{part}"))
-    equal(f"{T}/{part}", copy, "holes", "nsec", "top")
+# libarchive reads the time -1.25 as -1 + 0.25.
+misread = ["b'times/before': mtime: -1250000000 != -750000000"]
+equal(T, extract(BSDTAR, full), "holes", "top", known=misread)
+equal(T, extract(BSDTAR, sparse), "top", known=misread)
+# pax takes only the two paths from an extended header, and complains about a long attribute.
+by_pax = tempfile.mkdtemp(dir=CLUSTER)
+done = subprocess.run(["pax", "-r", "-pe"], input=full, cwd=by_pax, capture_output=True)
+check(done.stderr in (b"", b"pax: Extended header record length 934 is out of range\n"), done.stderr)
+equal(T, by_pax, "holes", "nsec", "top", "xattrs", "acls", known=[
+    "b'owners/3000000000': owner: (3000000000, 3000001) != (65534, 65534)",
+    "b'times/before': mtime: -2 != 0", "b'times/late': mtime: 9000000000 != 0"])
+equal(f"{T}/data", extract(["pax", "-r", "-pe"], does(1, "export", "/t/data")), "holes", "nsec", "top")
 
 # Differences and increments.
 same(diff("one"), [])

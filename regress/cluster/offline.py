@@ -11,15 +11,20 @@
 # ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
 # WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
 """offline.py command argument ...: the parts of offline.sh and salvagesnap.sh that need Python."""
 
 import ast
+import glob
 import hashlib
 import os
 import random
 import re
+import signal
 import sys
 import tarfile
+from pathlib import Path
 
 MIB = 1 << 20
 
@@ -81,6 +86,21 @@ def churn(directory, seed):
         os.close(fd)
 
 
+def write_alone(text, path, *followers):
+    """Stops the processes of the followers, and writes before the leader notices that."""
+    fd = os.open(path, os.O_WRONLY)
+    for pid in followers:
+        os.kill(int(pid), signal.SIGSTOP)
+    threads = [Path(name) for pid in followers for name in glob.glob(f"/proc/{pid}/task/*/stat")]
+    while not all(") T " in thread.read_text() for thread in threads):
+        os.sched_yield()
+    os.write(fd, text.encode())
+
+
+def has_text(text, *paths):
+    assert any(text.encode() in Path(path).read_bytes() for path in paths)
+
+
 def flip(text, *paths):
     """Changes the case of each occurrence of the text in these files, so that it can be undone."""
     count = 0
@@ -99,5 +119,5 @@ def zero_pages(text, path):
             os.pwrite(f.fileno(), bytes(4096), match.start() // 4096 * 4096)
 
 
-COMMANDS = (members, extract, has_listing, churn, flip, zero_pages)
+COMMANDS = (members, extract, has_listing, churn, write_alone, has_text, flip, zero_pages)
 {command.__name__: command for command in COMMANDS}[sys.argv[1]](*sys.argv[2:])

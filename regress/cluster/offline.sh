@@ -12,6 +12,7 @@
 # WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
 # offline.sh: dfsctl -D export gives the same archive as a running node, after a clean stop
 # and after kill -9, and changes nothing.  It refuses what it cannot export, stops at damage,
 # and with -k goes on and names the losses.  It reads the directories of earlier releases.
@@ -23,12 +24,18 @@ cluster_up 3
 out=$CLUSTER/archive
 says=$CLUSTER/says
 py() { python3 -B "$TOP/regress/cluster/offline.py" "$@"; }
-# offline STATUS ARGUMENT...: exports $db, which must end with a status that matches STATUS.
+# The names in $db, and once more the files that were written after the stamp.
+state() { find "$db" -name tmp -prune -o -print -type f -newer "$CLUSTER/stamp" -print 2>&1 | sort; }
+# offline STATUS ARGUMENT...: exports $db.  That must end with a status that matches STATUS, and
+# change nothing.
 offline() {
 	status=$1
 	shift
+	touch "$CLUSTER/stamp"
+	state >"$CLUSTER/state"
 	"$BIN/dfsctl" -D "$db" export "$@" >"$out" 2>"$says"
 	echo $? | grep -qx "$status" || fail "export $*: not status $status: $(cat "$says")"
+	state | diff "$CLUSTER/state" - || fail "export $*: has changed the directory"
 }
 said() { grep -q "$1" "$says" || fail "not \"$1\" but: $(cat "$says")"; }
 # online NAME ARGUMENT...: saves the archive of a running node, and its list of members.
@@ -65,14 +72,17 @@ must_within "$LIMIT" is_applied 1
 ctl stop 3 || fail "stop"
 
 db=$CLUSTER/n3/db
-file_sums "$db" >"$CLUSTER/before"
 offline 0 -S
 same_as live
 offline 0 -S -f old
 cmp "$out" "$CLUSTER/old.tar" || fail "the snapshot differs"
 offline 1 -f other
 said "other: no such snapshot"
-file_sums "$db" | diff "$CLUSTER/before" - || fail "the export has changed the directory"
+for words in "import /new" "snapshot diff old" status; do
+	# shellcheck disable=SC2086
+	"$BIN/dfsctl" -D "$db" $words </dev/null 2>"$says" && fail "-D $words"
+	said "needs a running dfsd"
+done
 
 # read_only STATUS ARGUMENT...: like offline, in a private read-only mount where there are any.
 read_only() {
@@ -103,6 +113,12 @@ py extract "$out" ./large | tail -c +4097 >"$CLUSTER/rest"
 tail -c +4097 "$top/large" | cmp - "$CLUSTER/rest" || fail "more than one block is lost"
 py flip ROTTEN-BLOCK "$large" || fail "flip"
 mv "$CLUSTER/missing" "$missing" || fail "mv"
+mv "$db/data" "$CLUSTER/data" || fail "mv"
+offline 1
+said "data: No such file"
+offline 2 -k /large
+said "large: bytes 0 to"
+mv "$CLUSTER/data" "$db/data" || fail "mv"
 
 # Damaged metadata.  While the log is complete, it replaces them.
 cp -p "$db/meta/data.mdb" "$CLUSTER/data.mdb" || fail "cp"
@@ -120,8 +136,11 @@ offline 2 -kS -f old
 same_as old
 cp -p "$CLUSTER/data.mdb" "$db/meta/data.mdb" || fail "cp"
 py zero_pages rotten-record "$db/meta/data.mdb" || fail "zero"
+mv "${missing%/*}" "$CLUSTER/missing" || fail "mv"
 offline 2 -k
+mv "$CLUSTER/missing" "${missing%/*}" || fail "mv"
 said "^/small: lost"
+said "^/missing: lost"
 py extract "$out" ./large | cmp - "$top/large" || fail "a file whose inode is lost"
 
 # A missing log, an unfinished resync, a witness, a later format, and other directories.
@@ -167,6 +186,8 @@ echo logged-entry >"$top/churn/logged" || fail "write"
 py churn "$top/churn" 4 || fail "churn"
 online new -f new /churn
 online live /churn
+echo 2 >"$top/last" || fail "write"
+must_within "$LIMIT" is_applied 2
 writer w "$top/w"
 writer_goes_on w 20
 ctl kill 1 2 3 || fail "kill"
@@ -179,18 +200,30 @@ cmp "$out" "$CLUSTER/new.tar" || fail "the snapshot differs"
 offline "[02]" /w
 { mkdir "$CLUSTER/w" && tar -xf "$out" -C "$CLUSTER/w"; } || fail "tar"
 writer_kept w "$CLUSTER/w" || fail "synced files are lost"
+
+# With an earlier checkpoint, the backing files are ahead.  Then an entry after it is damaged.
+db=$CLUSTER/n3/db
+{ mv "$db/meta/data.mdb" "$CLUSTER/last.mdb" && cp -p "$CLUSTER/data.mdb" "$db/meta"; } || fail "cp"
+offline "[02]" /churn
+same_as live
+py flip logged-entry "$db"/wal/[0-9]* || fail "flip"
+offline 1 /churn
+said "log is damaged or missing: use -k"
+offline 2 -k /tree
+said "^log: entries .* are lost"
+said "^/churn/a: later changes may be lost"
+said "^/w/.*: creation lost"
+py members "$out" | grep -q "^'./data/70000' " || fail "an intact file is missing"
+{ py flip LOGGED-ENTRY "$db"/wal/[0-9]* && mv "$CLUSTER/last.mdb" "$db/meta/data.mdb"; } || fail "mv"
 { ctl start 1 2 3 && ctl wait 1 2 3; } || fail "start"
 
 # The last entry of the leader overwrites a file of a snapshot, and is never committed.
 lead=$(leader)
 db=$CLUSTER/n$lead/db
-(
-	trap - EXIT
-	exec 5<>"$(mnt "$lead")/large"
-	# shellcheck disable=SC2046
-	ctl pause $(others "$lead") && printf UNCOMMITTED-WRITE >&5
-) 2>/dev/null &
-must_within "$LIMIT" grep -rq UNCOMMITTED-WRITE "$db/wal"
+followers=$(for n in $(others "$lead"); do ctl pids "$n" | sed -n 's/^raftd //p'; done)
+# shellcheck disable=SC2086
+py write_alone UNCOMMITTED-WRITE "$(mnt "$lead")/large" $followers 2>/dev/null &
+must_within "$LIMIT" py has_text UNCOMMITTED-WRITE "$db"/wal/[0-9]*
 ctl kill 1 2 3 || fail "kill"
 wait $!
 offline 2 /large
@@ -214,8 +247,6 @@ for fixture in 5-1 12-1; do
 	python3 -m tarfile -e "$TOP/regress/formats/$fixture.tar.xz" "$CLUSTER/fixture" ||
 	    fail "$fixture: unpack"
 	chown -R 12345:12345 "$db" || fail "chown"
-	file_sums "$db" | grep -v lock.mdb >"$CLUSTER/before"
 	offline "[02]" -S
 	py has_listing "$out" "$TOP/regress/formats/$fixture.ok" || fail "$fixture: differs"
-	file_sums "$db" | grep -v lock.mdb | diff "$CLUSTER/before" - || fail "$fixture: changed"
 done

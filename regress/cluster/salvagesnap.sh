@@ -12,6 +12,7 @@
 # WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
 # salvagesnap.sh: a salvage keeps each snapshot exactly as it was, or removes and reports it.
 # The database is destroyed; a copy is corrupt; the log is lost, after appends and after an
 # overwrite; a record is lost.
@@ -26,7 +27,7 @@ report=$CLUSTER/report
 py() { python3 -B "$TOP/regress/cluster/offline.py" "$@"; }
 start() { { ctl start 1 && ctl wait 1; } || fail "start"; }
 run_salvage() { DFSD_LIBEXEC=$BIN "$BIN/dfsd" -d -f "$(ctl conf 1)" "$@" >"$report"; }
-salvage() { { run_salvage -S test && cat "$report"; } || fail "salvage"; }
+salvage() { { run_salvage -S demo && cat "$report"; } || fail "salvage"; }
 reported() { grep -q "^$1" "$report" || fail "not reported: $1"; }
 take() {
 	dfsctl 1 snapshot take "$1" || fail "take"
@@ -69,7 +70,7 @@ tree_sum "$top" >"$CLUSTER/want" || fail "sum"
 ctl kill 1 || fail "kill"
 exec 5<&-
 rm "$db/meta/data.mdb" || fail "rm"
-must_within "$LIMIT" run_salvage -S test
+must_within "$LIMIT" run_salvage -S demo
 reported "state: .* this node has lost nothing"
 start
 kept one
@@ -81,7 +82,7 @@ ctl stop 1 || fail "stop"
 # shellcheck disable=SC2046
 py flip only-in-one $(copies) || fail "flip"
 mkdir "$db/recover.new" || fail "mkdir"
-run_salvage -S test && fail "the salvage is not interrupted"
+run_salvage -S demo && fail "the salvage is not interrupted"
 rmdir "$db/recover.new" || fail "rmdir"
 salvage
 start
