@@ -267,12 +267,6 @@ impl Listing {
         }
     }
 
-    /// The next entry.  Damage is an error.
-    pub fn next(&mut self, session: &mut Session) -> Outcome<Option<(Vec<u8>, Node)>> {
-        self.fill(session)?.map_err(|d| Failure::error(d.error))?;
-        Ok(self.pop())
-    }
-
     /// Makes the next entry, if there is one, available to `peek` and `pop`.
     pub fn fill(&mut self, session: &mut Session) -> Outcome<Result<(), Damage>> {
         while self.head.is_none() {
