@@ -50,6 +50,7 @@ same_as() {
 	py members "$out" | grep -v "${2:-^$}" >"$CLUSTER/got"
 	grep -v "${2:-^$}" "$CLUSTER/$1" | diff - "$CLUSTER/got" || fail "differs from $1"
 }
+# shellcheck disable=SC2012
 backing() { echo "$db"/data/*/"$(printf %x "$(ls -i "$(mnt 1)/$1" | awk '{ print $1 }')")"; }
 is_applied() { [ "$(cat "$(mnt 3)/last")" = "$1" ]; }
 

@@ -132,6 +132,7 @@ start
 removed four
 is_gone "$top/lost+found" || fail "a hidden file is in lost+found"
 echo new >"$top/new" || fail "write"
+# shellcheck disable=SC2012
 [ "$(ls -i "$top/new" | awk '{ print $1 }')" -lt 1000000 ] || fail "a copy has raised inode numbers"
 take five
 overwrite overwritten once-more
