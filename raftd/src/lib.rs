@@ -24,7 +24,7 @@
 //! | --- | --- |
 //! | `node` | owns all services; start and shutdown; control socket; health, metrics, hooks |
 //! | `offline` | instead of `node`: serves dfsctl from the data directory of a stopped node |
-//! | `repair` | resync (snapshot transfer), block repair, scrub, verify |
+//! | `repair` | resync, block repair, scrub, verify |
 //! | `cluster`, `space`, `mount` | membership; compaction and disk capacity; requests of fused |
 //! | `session` | this node's lease, file locks and write delegation |
 //! | `raft` | `Consensus`: proposals, read barriers, leader and read leases |
@@ -81,6 +81,7 @@
 //!    from the leader, and ENOSPC from capacities in the log.  If a node's disk refuses a committed
 //!    entry, that node stalls; the result does not change.
 //! 4. Replay is idempotent: the result is the same however much had reached the backing files.
+//!    A copy for a snapshot is therefore durable before its source changes (`store::copy`).
 //! 5. Each proposal is executed at most once, and in its session's order.  A retry after a change
 //!    of leader is recognized by its sequence number; a timeout never means "not done".
 //! 6. Log records are chained by checksums.  A torn tail is cut off; a record that was durable and
@@ -113,12 +114,20 @@
 //! | recovered | has passed its first read barrier since the start |
 //! | delegation | a node's exclusive right to change a set of inodes; *recalled* by others |
 //! | speculative | executed under a delegation, and not yet committed |
-//! | checkpoint | applied state made durable; to openraft, a snapshot |
+//! | checkpoint | applied state made durable; openraft calls it a snapshot |
 //! | compaction index | the index up to which no member needs the log |
-//! | resync | replacing a node's state with a snapshot from a peer |
+//! | resync | replacing a node's state with that of a peer (Raft's snapshot transfer) |
 //! | state digest | a checksum of all metadata; nodes whose digests differ have *diverged* |
 //! | backing file, extent | the local file with the data of one inode; 1 MiB of it |
 //! | orphan | an inode without links that may still be open |
+//! | snapshot | a read-only state of the whole tree that users take (`fs::snapshot`) |
+//! | version | what a record was before its first change after a snapshot |
+//! | copy | an extent's old data, saved for snapshots in a backing file of its own |
+//! | placeholder | a copy that a node could not make after a resync, and fetches from a peer |
+//! | hidden inode | a copy, or a deleted file whose data a snapshot needs; it has no name |
+//! | kept | the space that only snapshots need |
+//! | drop, purge | to make a snapshot unreadable; to free its space afterwards, in steps |
+//! | pin | a client's claim on a snapshot, which cannot be dropped meanwhile |
 //! | voter, learner, witness | a member that votes; one that does not; a voter without file data |
 //! | store ID | the random identity of one data directory |
 //! | cluster version | the newest protocol version that all members support and the log may use |

@@ -45,7 +45,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         return Err("a witness has no file data: recover on another node".into());
     }
     if !store.is_resyncing() && store.resync_upto() > 0 {
-        // A snapshot transfer (resync) counts as complete only after a checkpoint.
+        // A resync counts as complete only after a checkpoint.
         store.trigger_checkpoint();
         let _ = wait_until(|| store.resync_upto() == 0).await;
     }

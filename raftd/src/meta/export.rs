@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads all records of one checkpoint, over several calls, for a snapshot transfer or the scrub.
+//! Reads all records of one checkpoint, over several calls, for a resync or the scrub.
 
 use super::error::MetaResult;
 use super::lmdb::{Lmdb, ReadTxn};

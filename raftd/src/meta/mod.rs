@@ -35,7 +35,7 @@
 //! | `overlay`, `key`, `lock` | the in-memory layers, their key type and their lock |
 //! | `lmdb`, `flush` | the database file, verified reads, durable commits |
 //! | `record`, `digest` | checksums of one record; the digest of all records |
-//! | `export` | reading a whole checkpoint, for snapshots and the scrub |
+//! | `export` | reading a whole checkpoint, for a resync or the scrub |
 //! | `migrate` | conversion from format 1 |
 //! | `pages` | reading a damaged file without LMDB, for salvage |
 //! | `error` | `MetaError`; encoding and decoding of values |
@@ -319,8 +319,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Opens a read transaction on the last checkpoint, identified by `number`, for a snapshot
-    /// transfer or the scrub.  Returns false if a peer is still reading another such export.
+    /// Opens a read transaction on the last checkpoint, identified by `number`, for a resync or
+    /// the scrub.  Returns false if a peer is still reading another such export.
     pub fn begin_export(&self, number: u64) -> MetaResult<bool> {
         off_runtime(|| {
             let _no_resize = self.layers.shared();

@@ -87,7 +87,7 @@ fn retire_store(peers: &Peers, node: NodeId, store: u64) {
 
 /// At the start: rebuilds the peer table, and the list of lost data directories that must be
 /// refused, from the last checkpoint and from a forced recovery that is not committed yet.  If the
-/// records are unreadable and another voter exists, restarts raftd to fetch a snapshot (a resync).
+/// records are unreadable and another voter exists, restarts raftd for a resync.
 pub(super) fn restore_members(peers: &Peers) {
     let store = &peers.me.store;
     let read = || {

@@ -191,7 +191,7 @@ impl Node {
             .set_known(resync.map(|resync| resync.all_bytes));
         out.counter("dfsd_resync_failures_total", "Failed attempts to resync.")
             .set(RESYNC_FAILURES.get());
-        out.counter("dfsd_resyncs_served_total", "Snapshots opened for peers.")
+        out.counter("dfsd_resyncs_served_total", "Resyncs of peers served.")
             .set(RESYNCS_SERVED.get());
     }
 

@@ -56,7 +56,7 @@ impl Handler for Arc<Node> {
 }
 
 /// Whether this node lacks the state to answer `msg`: it has lost its Raft state and waits to
-/// rejoin, is receiving a snapshot (a resync), or is a witness, which stores no file data.
+/// rejoin, is in a resync, or is a witness, which stores no file data.
 fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
         PeerMsg::Ping | PeerMsg::RollbackCheck | PeerMsg::Report { .. } => false,
@@ -73,7 +73,7 @@ fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
 
 /// Serves one request of a peer.  Slow requests get a task of their own, so that they do not hold
 /// up the connection.  LogGone and Diverged are the leader's notices that this node needs a
-/// snapshot, and have no reply.  An error closes the connection.
+/// resync, and have no reply.  An error closes the connection.
 async fn route(
     node: &Arc<Node>,
     inbound: &mut Inbound,

@@ -132,7 +132,7 @@ impl Node {
                 peers.warn_not_member(peer.id);
             }
         }
-        // A node that receives a snapshot applies nothing, so its proposals would never complete.
+        // A node in a resync applies nothing, so its proposals would never complete.
         if !is_resyncing {
             spawn(proposer.clone().run());
         }
@@ -183,7 +183,7 @@ impl Node {
     }
 
     /// Starts the maintenance tasks.  Repair and scrub need a complete local copy, so they do not
-    /// run while this node receives a snapshot (`is_resyncing`).
+    /// run during a resync.
     fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
         let (consensus, conf) = (|| self.consensus.clone(), || self.conf.subscribe());
         spawn(capacity::report_capacity(consensus(), conf()));
@@ -219,9 +219,9 @@ impl Node {
         });
     }
 
-    /// Starts the tasks that ask the parent to restart raftd: before and after a snapshot transfer
-    /// (resync), and when the cluster has removed this node.  `abandon` first reports the changes
-    /// that were acknowledged but not committed as possibly lost.
+    /// Starts the tasks that ask the parent to restart raftd: before and after a resync, and
+    /// when the cluster has removed this node.  `abandon` first reports the changes that were
+    /// acknowledged but not committed as possibly lost.
     pub fn watch_for_restart(self: &Arc<Self>, parent: &Arc<Parent>) {
         let (node, to) = (self.clone(), parent.clone());
         spawn(async move {
@@ -289,7 +289,7 @@ async fn start_raft(
     let raft = raft.unwrap_or_else(|e| fatal!(e, "raft"));
     raft.runtime_config().elect(false);
     // All nodes listed in dfsd.conf write the same first entry, so they can start in any order.  A
-    // node that joined with a token gets a snapshot and the log from its peers instead.
+    // node that joined with a token gets its state and the log from its peers instead.
     match raft.is_initialized().await {
         Ok(true) => {}
         Ok(false) if conf.node == NO_NODE_ID || store.is_resyncing() => {}

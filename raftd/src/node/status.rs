@@ -102,7 +102,7 @@ impl Node {
         let last = m.last_log_index.unwrap_or(0);
         let is_member = m.membership_config.nodes().any(|(node, _)| *node == id);
         let is_voter = m.membership_config.voter_ids().any(|node| node == id);
-        // A joining node learns the Raft membership only with its first snapshot.
+        // A joining node learns the Raft membership only with its first resync.
         let is_joining =
             self.consensus.store.is_resyncing() && m.membership_config.nodes().count() == 0;
         let matched = match &view {
@@ -146,14 +146,14 @@ impl Node {
         }
     }
 
-    /// The progress of the snapshot transfer (resync) to this node, if there is one.
+    /// The progress of the resync of this node, if there is one.
     pub fn show_local_resync(&self) -> Option<CtlSync> {
         let is_resyncing = self.consensus.store.is_resyncing();
         let seconds = self.started.elapsed().as_secs();
         is_resyncing.then(|| self.resync_progress.show(self.consensus.id(), seconds))
     }
 
-    /// The progress of the snapshot transfers (resyncs) to this node and to all peers that reply.
+    /// The progress of the resyncs of this node and of all peers that reply.
     pub async fn show_resyncs(&self) -> Vec<CtlSync> {
         let peers = self.consensus.peers.nodes().into_keys();
         let replies = peers.map(|id| async move {

@@ -27,7 +27,7 @@
 //!
 //! ```text
 //! control  votes, heartbeats, pings, ReadIndex requests, recalls
-//! entries  messages with payloads: appends, proposals, snapshot data
+//! entries  messages with payloads: appends, proposals, resync data
 //! ```
 
 use super::frame::Conn;

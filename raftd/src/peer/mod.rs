@@ -118,7 +118,7 @@ struct Peer {
     digest: Option<Digest>,
     /// The peer's digest differed from this node's at the same log index.
     diverged: bool,
-    /// The peer is receiving a snapshot at this index, and will need the log that follows it.
+    /// The peer is resyncing to the checkpoint at this index, and will need the log after it.
     resync: Option<u64>,
     /// The last logged reason why the peer is down, so that it is not logged again.
     down_reason: Option<String>,
@@ -146,7 +146,7 @@ pub struct PeerView {
     pub last_index: u64,
     /// The highest applied index that the peer has reported.
     pub applied: u64,
-    /// The index of the snapshot that the peer is receiving; Some(0) while that is unknown.
+    /// The index of the checkpoint that the peer is receiving; Some(0) while that is unknown.
     pub resync: Option<u64>,
     pub is_witness: bool,
 }
@@ -314,18 +314,18 @@ impl Peers {
         }
     }
 
-    /// Retains the log for a peer that is served a snapshot: all of it until it reports the index.
-    pub fn note_snapshot_served(&self, id: NodeId) {
+    /// Retains the log for a peer that begins a resync: all of it until it reports the index.
+    pub fn note_resync_served(&self, id: NodeId) {
         self.update(id, |peer| peer.resync = Some(0));
     }
 
-    /// While this node receives a snapshot (a resync): its log index, or 0 if not known yet.
+    /// During a resync of this node: the checkpoint's log index, or 0 if not known yet.
     pub fn resync_index(&self) -> Option<u64> {
         let is_resyncing = self.me.store.is_resyncing();
         is_resyncing.then(|| self.resync_index.load(Ordering::Relaxed))
     }
 
-    /// Sets the index of the incoming snapshot, after which peers retain the log; 0 retains all.
+    /// Sets the index of the incoming checkpoint, after which peers retain the log; 0 retains all.
     pub fn set_resync_index(&self, at: u64) {
         self.resync_index.store(at, Ordering::Relaxed);
     }
@@ -352,7 +352,7 @@ impl Peers {
         sources.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Records that the log is no longer retained for the peer, which now needs a snapshot.
+    /// Records that the log is no longer retained for the peer, which now needs a resync.
     pub fn mark_needs_resync(&self, id: NodeId) {
         let label = match self.table.lock().get_mut(&id) {
             Some(peer) if !peer.needs_resync => {

@@ -102,8 +102,8 @@ pub enum PeerMsg {
         from: Vote,
         first: u64,
     },
-    /// Asks for metadata records of a snapshot, starting at the key `from`.  `snapshot` is None in
-    /// the first request, which opens one (repair/resync.rs).
+    /// Asks for metadata records of a checkpoint, starting at the key `from`.  `snapshot`, the ID
+    /// of its export, is None in the first request, which opens one (repair/resync.rs).
     SnapshotRequest {
         snapshot: Option<u64>,
         from: Vec<u8>,
@@ -320,7 +320,7 @@ pub struct Pong {
     pub quorum_rtt: Option<Duration>,
     /// Its state digest as of the last applied entry.
     pub digest: Option<Digest>,
-    /// It is receiving a snapshot at this index, and will need the log that follows it.
+    /// It is resyncing to the checkpoint at this index, and will need the log that follows it.
     pub resync: Option<u64>,
 }
 

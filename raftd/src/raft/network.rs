@@ -449,8 +449,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         self.request_vote(msg, option).await
     }
 
-    /// Sends no snapshot, but tells the follower that the entries it lacks are purged, and fails.
-    /// The follower then fetches a snapshot itself (a resync).  openraft retries, and this succeeds
+    /// Sends no state, but tells the follower that the entries it lacks are purged, and fails.
+    /// The follower then fetches the state itself (a resync).  openraft retries, and this succeeds
     /// once the follower has reached `snapshot`, which stands for the start of the log.
     async fn full_snapshot(
         &mut self,

@@ -15,12 +15,12 @@
 //! Detects and repairs damage to this node's copy of the file system.
 //!
 //! A corrupt block is fetched from a peer.  Corrupt or diverged metadata, and a log that ends
-//! before the entries the leader still has, are repaired by a resync (snapshot transfer).
+//! before the entries the leader still has, are repaired by a resync.
 //!
 //! | Module | Job |
 //! | --- | --- |
 //! | `resync`, `resync_data` | when to resync, and the transfer of metadata; then of file data |
-//! | `source` | serves snapshots and blocks to peers |
+//! | `source` | serves checkpoints and blocks to peers |
 //! | `blocks` | repairs blocks that failed their checksum |
 //! | `scrub` | reads everything in the background to find damage |
 //! | `divergence` | resyncs a node whose state digest differs from the majority's |

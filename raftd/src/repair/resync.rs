@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Resync: replaces this node's state with a snapshot from a peer.
+//! Resync: replaces this node's state with that of a peer.
 //!
 //! A node resyncs when it is new, when the entries that it lacks have been compacted, and when its
 //! metadata are corrupt or have diverged.
@@ -74,7 +74,7 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
 }
 
 /// Returns when the leader has compacted entries that this node lacks, and a peer can serve a
-/// snapshot.  Without such a peer, the local copy may be the last one and must stay.
+/// resync.  Without such a peer, the local copy may be the last one and must stay.
 async fn wait_log_gone(consensus: &Consensus) {
     let peers = &consensus.peers;
     peers.log_gone.notified().await;
@@ -103,7 +103,7 @@ async fn retry(mut operation: impl FnMut() -> io::Result<()>) {
     }
 }
 
-/// Copies a snapshot from the peers, starting over with backoff after each error.  Then records on
+/// Copies the state of the peers, starting over with backoff after each error.  Then records on
 /// disk that it is complete, and the last entry whose writes the data may include (`upto`).
 async fn resync(consensus: &Consensus, progress: &Progress) {
     let mut logged = String::new();
@@ -164,7 +164,7 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
                 let cause = format!("node {node}: busy serving another resync");
                 return Err(io::Error::other(cause));
             }
-            // The peer keeps the snapshot open for longer than a reconnection takes.
+            // The peer keeps the checkpoint open for longer than a reconnection takes.
             Err(_) if tries < TRIES => {
                 tries += 1;
                 sleep(RETRY).await;

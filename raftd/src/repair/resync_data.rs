@@ -142,7 +142,7 @@ pub(super) struct DataTransfer<'a> {
     progress: &'a Progress,
     new: Meta,
     /// The metadata are as of this entry.  File data are as of entries from there to `upto`.
-    snapshot_index: u64,
+    meta_index: u64,
     upto: u64,
     /// The inode at which the search for stale files continues; None when it is finished.
     next: Option<InodeNo>,
@@ -162,7 +162,7 @@ impl<'a> DataTransfer<'a> {
             store: &consensus.store,
             progress,
             new,
-            snapshot_index: 0,
+            meta_index: 0,
             upto: 0,
             next: Some(InodeNo(0)),
             files: VecDeque::new(),
@@ -174,19 +174,19 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Fetches and syncs the extents that differ from the snapshot's, pausing while the cluster is
+    /// Fetches and syncs the extents that differ from those of `new`, pausing while the cluster is
     /// busy.  The peers send current data, so this returns the last log entry whose writes they may
     /// include; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
         debug_assert!(self.store.is_resyncing(), "files change outside the log");
-        self.snapshot_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
+        self.meta_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
         // A lagging peer may have less than this node had.
-        if Some(self.snapshot_index) < self.store.checkpointed().index() {
-            let cause = "the snapshot is older than the local state";
+        if Some(self.meta_index) < self.store.checkpointed().index() {
+            let cause = "the peer's checkpoint is older than the local state";
             return Err(io::Error::other(cause));
         }
-        self.consensus.peers.set_resync_index(self.snapshot_index);
-        self.upto = self.snapshot_index;
+        self.consensus.peers.set_resync_index(self.meta_index);
+        self.upto = self.meta_index;
         if self.store.is_witness() {
             return Ok(self.upto);
         }
@@ -212,7 +212,7 @@ impl<'a> DataTransfer<'a> {
                     break;
                 }
                 let fetch = Fetch {
-                    after: self.snapshot_index,
+                    after: self.meta_index,
                     extents: requested.iter().map(|r| r.extent.clone()).collect(),
                 };
                 self.requests += 1;
@@ -227,8 +227,8 @@ impl<'a> DataTransfer<'a> {
             if self.is_busy() {
                 sleep(PAUSE * started.elapsed().as_millis() as u32).await;
             }
-            if self.consensus.peers.compaction_index() > self.snapshot_index {
-                let cause = "the log after the snapshot was compacted: starting over";
+            if self.consensus.peers.compaction_index() > self.meta_index {
+                let cause = "the log after the peer's checkpoint was compacted: starting over";
                 return Err(io::Error::other(cause));
             }
         }
@@ -340,7 +340,7 @@ impl<'a> DataTransfer<'a> {
         Ok(file)
     }
 
-    /// Compares a batch of the snapshot's inodes, starting at `from`, with the old metadata, and
+    /// Compares a batch of the new inodes, starting at `from`, with the old metadata, and
     /// queues the files whose data must be fetched.  Unchanged files keep their data and checksums.
     fn find_stale_files(&mut self, from: InodeNo) -> Result<(), MetaError> {
         let inodes = inode::list(&self.new.read(), from, INODES)?;

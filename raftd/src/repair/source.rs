@@ -50,20 +50,20 @@ pub fn block_hash(block: &[u8]) -> BlockSum {
     digest.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
-/// Returns one part of a snapshot, beginning at key `from`, for peer `to`.  Without a `snapshot`
-/// ID, opens a new snapshot first.  None if the peer must try again later.
+/// Returns one part of a checkpoint, beginning at key `from`, for peer `to`.  Without the ID of an
+/// `export`, opens a new one first.  None if the peer must try again later.
 pub async fn serve_metadata(
     consensus: &Consensus,
     to: NodeId,
-    snapshot: Option<u64>,
+    export: Option<u64>,
     from: Vec<u8>,
 ) -> Option<Records> {
-    let snapshot = match snapshot {
-        Some(snapshot) => snapshot,
+    let export = match export {
+        Some(export) => export,
         None => begin_export(consensus, to).await?,
     };
     let store = consensus.store.clone();
-    let read = spawn_blocking(move || pack(store.meta(), snapshot, &from));
+    let read = spawn_blocking(move || pack(store.meta(), export, &from));
     ok_or_warn(read.await.ok()?)?
 }
 
@@ -71,13 +71,13 @@ fn ok_or_warn<T>(result: Result<T, impl Display>) -> Option<T> {
     result.inspect_err(|e| log_warn!(e, "resync")).ok()
 }
 
-/// Opens a metadata snapshot for peer `to`, and returns its random ID; None on timeout or while
-/// another peer reads one.  The peer will need the log after the snapshot.  From now on that is
+/// Opens a metadata export for peer `to`, and returns its random ID; None on timeout or while
+/// another peer reads one.  The peer will need the log after the export.  From now on that is
 /// retained, but the purge of any committed entry may already be decided, so this first waits for a
 /// checkpoint at the current commit index.
 async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     let (raft, leases, store) = (&consensus.raft, &consensus.leases, &consensus.store);
-    consensus.peers.note_snapshot_served(to);
+    consensus.peers.note_resync_served(to);
     let index = read_index::read_index(raft, leases).await.unwrap_or(0);
     let index = index.max(store.committed());
     let mut checkpoints = store.checkpoints();
@@ -96,10 +96,10 @@ async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
 }
 
 /// Encodes records from key `from` on, up to `PART_BYTES`.  Each is its key length and value length
-/// (4 bytes each, little-endian), its key and its value.  None if the snapshot is closed.
-fn pack(meta: &Meta, snapshot: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
+/// (4 bytes each, little-endian), its key and its value.  None if the export is closed.
+fn pack(meta: &Meta, export: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
     let (mut records, mut next) = (Vec::with_capacity(PART_BYTES), None);
-    let is_open = meta.read_export(snapshot, from, |key, value| {
+    let is_open = meta.read_export(export, from, |key, value| {
         if !records.is_empty() && records.len() + key.len() + value.len() > PART_BYTES {
             next = Some(key.to_vec());
             return false;
@@ -112,7 +112,7 @@ fn pack(meta: &Meta, snapshot: u64, from: &[u8]) -> Result<Option<Records>, Meta
     })?;
     let records = Payload::new(records.into());
     Ok(is_open.then_some(Records {
-        snapshot,
+        snapshot: export,
         next,
         records,
     }))

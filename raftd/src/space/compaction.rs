@@ -153,7 +153,7 @@ impl PeerLag {
 
 /// The highest index up to which no peer needs the log; None unless this node leads and reaches a
 /// majority.  If the log exceeds `limit` bytes, dead peers and those that do not catch up are
-/// ignored, and marked as needing a snapshot (`needs_resync`).
+/// ignored, and marked as needing a resync (`needs_resync`).
 fn unneeded_index(
     consensus: &Consensus,
     limit: u64,
@@ -184,7 +184,7 @@ fn unneeded_index(
     let needed = |(id, matched): (&NodeId, &Option<LogId>)| {
         let index = matched.map_or(0, |id| id.index);
         match peers.view(*id).filter(|_| *id != peers.me.node) {
-            // A peer in a resync needs the log after its snapshot; all if that is unknown (0).
+            // A peer in a resync needs the log after its checkpoint; all if that is unknown (0).
             Some(view) if view.needs_resync && index + 1 < first => {
                 let has = match view.resync {
                     Some(0) => first.saturating_sub(1),

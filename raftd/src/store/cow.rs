@@ -16,8 +16,8 @@
 //!
 //! Such a file system writes changed blocks to a new place, and btrfs frees an old extent only when
 //! none of it is in use.  On btrfs new files are therefore created with the no-copy attribute.
-//! Overwrites still take space after a snapshot and in files that were created without it, so the
-//! cluster also limits them (fs/overwrite.rs).
+//! Overwrites still take space after a btrfs or ZFS snapshot and in files that were created without
+//! it, so the cluster also limits them (fs/overwrite.rs).
 
 use crate::env::file::fs::{remove_file, File};
 use crate::env::file::Disk;

@@ -162,7 +162,7 @@ impl Markers {
     }
 
     /// Opens the log for a database at `position`.  Tries to rebuild a damaged log that no peer can
-    /// replace, performs a pending forced recovery, and aligns the log with a new snapshot.
+    /// replace, performs a pending forced recovery, and aligns the log with a completed resync.
     fn open_log(&self, opts: &StoreOptions, position: &Position) -> Result<LogStore, StoreError> {
         let (wal, node) = (self.dir.join("wal"), self.identity.node);
         let mut opts = opts.log.clone();
@@ -184,25 +184,25 @@ impl Markers {
             log = open()?;
         }
         let is_empty = log.recovered().vote.is_none() && log.recovered().last.is_none();
-        let snapshot = match self.resync {
+        let resynced = match self.resync {
             Some(Resync::Complete(_)) => position.last_applied,
             _ => None,
         };
-        let has_state = position.last_applied.is_some() && snapshot.is_none();
+        let has_state = position.last_applied.is_some() && resynced.is_none();
         let has_voted = has_state || self.known_peers.has_other_voter(node);
         if is_empty && has_voted && !self.lost_state {
             return Err(StoreError::LogGone(wal));
         }
-        let Some(applied) = snapshot else {
+        let Some(applied) = resynced else {
             return Ok(log);
         };
-        // Continue after the snapshot, and drop entries that conflict with it.
+        // Continue after the new state, and drop entries that conflict with it.
         log.follow(applied).map_err(at(&wal))?;
         drop(log);
         open()
     }
 
-    /// Updates the marker files once the log and the database are open: notes that a snapshot is
+    /// Updates the marker files once the log and the database are open: notes that a resync is
     /// installed, or schedules one if the node has lost its log.  `is_static` means that peers know
     /// this node from dfsd.conf, so that it keeps its node ID and takes its new store ID at once.
     pub fn finish(&mut self, is_static: bool) -> Result<(), StoreError> {

@@ -591,7 +591,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, _: &CheckpointMeta, _: CheckpointMark) -> io::Result<()> {
-        let text = "install snapshot: not supported: resync transfers snapshots";
+        let text = "install snapshot: not supported: a resync transfers the state";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 

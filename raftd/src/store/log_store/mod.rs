@@ -104,7 +104,7 @@ impl LogStore {
         })
     }
 
-    /// Makes the log continue after `applied`, the last entry of an installed snapshot.  If the log
+    /// Makes the log continue after `applied`, the last entry of a completed resync.  If the log
     /// lacks that entry, all its entries are discarded.
     pub fn follow(&self, applied: LogId) -> io::Result<()> {
         let has = |log_index: &LogIndex| {
