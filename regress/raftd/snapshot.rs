@@ -42,6 +42,22 @@ fn an_orphan_is_protected_for_an_older_snapshot() {
 }
 
 #[test]
+fn an_orphan_is_not_kept_for_a_later_snapshot() {
+    let mut m = Model::new();
+    let f = m.create("f");
+    m.write(f, 0, &PAGE).unwrap();
+    let first = m.take();
+    m.run(unlink(ROOT, "f"), b"").unwrap();
+    m.take();
+    m.release();
+    m.compare();
+    m.drop(first);
+    m.purge();
+    assert_eq!(m.kept(), Default::default());
+    m.finish();
+}
+
+#[test]
 fn a_hole_that_was_cut_off_stays_a_hole() {
     let mut m = Model::new();
     let f = m.create("f");

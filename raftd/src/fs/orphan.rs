@@ -48,6 +48,7 @@ impl Execution<'_, '_> {
         debug_assert_eq!(inode.nlink, 0, "an orphan has no name");
         let sessions = session::holders(self.tx)?;
         if sessions.is_empty() {
+            self.preserve(ino, &inode_key(ino))?;
             return self.free(ino, inode);
         }
         self.put_inode(ino, inode)?;
@@ -129,9 +130,9 @@ impl Execution<'_, '_> {
     }
 
     /// Deletes an inode with its data, attributes and locks, and releases its space.  If a snapshot
-    /// needs its backing file, a hidden inode takes its place.
+    /// needs its backing file, a hidden inode takes its place.  The inode gets no version: a
+    /// snapshot that was taken after it lost its last name cannot reach it.
     fn free(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
-        self.preserve(ino, &inode_key(ino))?;
         inode::delete(self.tx, ino)?;
         match inode.contents {
             Contents::Backing { blocks, .. } if self.has_versions(ino)? => {
