@@ -160,6 +160,28 @@ fn on_a_full_disk_only_copies_fail() {
     m.finish();
 }
 
+/// Each copy takes two inodes of the local disk, and apply stalls if there is none.
+#[test]
+fn copies_fit_the_free_inodes() {
+    const FREE: u64 = 21;
+    let mut m = Model::new();
+    let files = Vec::from_iter((0..FREE).map(|n| m.create(&format!("f{n}"))));
+    for f in &files {
+        m.write(*f, 0, &PAGE).unwrap();
+    }
+    m.take();
+    let used = superblock::load(&m.t.meta.read()).unwrap().records();
+    let nearly_full = Op::Capacity {
+        node: NodeId(1),
+        bytes: 1 << 30,
+        inodes: used + FREE,
+    };
+    m.t.op(nearly_full).unwrap();
+    let written = files.iter().filter(|f| m.write(**f, 0, b"new").is_ok());
+    assert!((FREE / 3..=FREE / 2).contains(&(written.count() as u64)));
+    m.finish();
+}
+
 #[test]
 fn a_long_truncation_is_prepared_in_steps() {
     let mut m = Model::new();

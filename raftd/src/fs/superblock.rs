@@ -76,19 +76,23 @@ pub struct Kept {
     /// The data blocks of hidden inodes, and the number of those inodes.
     pub blocks: u64,
     pub files: u64,
-    /// The size of the versions.
+    /// The size of the versions, and of the checksum files of copies.
     pub bytes: u64,
 }
 
 impl Kept {
+    /// The `bytes` that count as one record.  Database pages are at least half full.
+    pub(super) const RECORD_BYTES: u64 = BLOCK / 2;
+
     /// The size in bytes, as users see it.
     pub fn size(&self) -> u64 {
         self.blocks.saturating_mul(BLOCK).saturating_add(self.bytes)
     }
 
-    /// Upper estimate of the metadata, in records.  Database pages are at least half full.
+    /// Upper estimate of the metadata, in records.
     pub fn records(&self) -> u64 {
-        self.files.saturating_add(self.bytes.div_ceil(BLOCK / 2))
+        self.files
+            .saturating_add(self.bytes.div_ceil(Kept::RECORD_BYTES))
     }
 
     pub(super) fn add(&mut self, more: Kept) {

@@ -31,7 +31,7 @@ use std::ops::Range;
 /// Set in the inode number of a copy.  Copies have their own counter, because holders of
 /// delegations predict the ordinary numbers.
 pub const COPY_BIT: u64 = 1 << 62;
-/// Most copies in one `Op::CopyExtents`.  Each takes two flushes.
+/// Most copies in one `Op::CopyExtents`.  Each takes three flushes.
 const STEP: usize = 8;
 
 pub fn is_copy(ino: InodeNo) -> bool {
@@ -175,8 +175,9 @@ impl Execution<'_, '_> {
             (false, 0) => return Ok(copies),
             (false, _) => {}
         }
-        self.sup.check_blocks(blocks + files + more)?;
-        self.sup.check_records(files)?;
+        // A copy and its checksum file are one record each.
+        self.sup.check_blocks(blocks + 2 * files + more)?;
+        self.sup.check_records(2 * files)?;
         Ok(copies)
     }
 

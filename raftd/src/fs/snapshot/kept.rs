@@ -31,11 +31,13 @@ const OVERHEAD: usize = 64;
 /// The space of a version and, for an extent, of its copy.
 pub(super) fn version_cost(v: &View<'_>, record: &[u8], old: Old<'_>) -> MetaResult<Kept> {
     let copy = version::copy_of(old.filter(|_| record.first() == Some(&EXTENT)))?;
-    let mut cost = match copy {
-        Some(ino) => hidden_cost(&inode::get(v, ino)?.ok_or(MetaError::Corrupt("version"))?),
-        None => Kept::default(),
-    };
-    cost.bytes = (2 * record.len() + old.map_or(0, <[u8]>::len) + OVERHEAD) as u64;
+    let mut cost = Kept::default();
+    if let Some(ino) = copy {
+        cost = hidden_cost(&inode::get(v, ino)?.ok_or(MetaError::Corrupt("version"))?);
+        // Its checksum file takes a second inode of the local disk.
+        cost.bytes = Kept::RECORD_BYTES;
+    }
+    cost.bytes += (2 * record.len() + old.map_or(0, <[u8]>::len) + OVERHEAD) as u64;
     Ok(cost)
 }
 
