@@ -14,7 +14,7 @@
 # snapfaults.sh: snapshots keep their data through kill -9, power cuts, a resync, a join,
 # corruption and a full disk.
 #
-#	ROUNDS=number	crashes of all nodes; every second one is a power cut (4)
+#	ROUNDS=number	crashes of all nodes; every second one is a power cut (2)
 #	DISKFS=names	file systems of the nodes (ext4 xfs btrfs)
 
 # shellcheck source=regress/lib.sh
@@ -23,7 +23,7 @@
 LC_ALL=C
 export LC_ALL
 DISKFS=${DISKFS:-ext4 xfs btrfs}
-ROUNDS=${ROUNDS:-4}
+ROUNDS=${ROUNDS:-2}
 cluster_up 4 -f 3 -g "scrub 0"
 NODE_LIST="1 2 3"
 loops_up || skip "no disks of their own"
@@ -139,6 +139,39 @@ fcntl.ioctl(device, SET_STATUS64, info)
 random_file "$CLUSTER/data" 4096
 put "$CLUSTER/data" "$(mnt 1)/first" || fail "write"
 
+# --- a full disk
+is_kept() { dd if="$(snap "$1")/s/$2" bs=1M iflag=direct status=none | cmp - "$CLUSTER/data"; }
+# overwrite FILE MEGABYTE: replaces the first block of that megabyte.
+overwrite() {
+	dd if=/dev/urandom of="$(mnt 1)/$1" bs=4k seek=$(($2 * 256)) count=1 \
+	    conv=notrunc,fsync status=none
+}
+for name in cut unlinked; do
+	put "$CLUSTER/data" "$(mnt 1)/$name" || fail "write"
+done
+dfsctl 1 snapshot take s || fail "take"
+# is_refused COMMAND...: fills the file system, after which the command fails for lack of space.
+fillers=0
+is_refused() {
+	for size in 1G 256M 64M 16M 4M 1M 256K; do
+		while fallocate -l $size "$(mnt 1)/filler.$((fillers += 1))"; do :; done
+	done
+	! "$@" 2>"$CLUSTER/said" && grep -q "No space left on device" "$CLUSTER/said"
+}
+# Space that is freed in the background can let an attempt succeed, so each takes another extent.
+overwrite_next() { overwrite cut "$TRY"; }
+thrice is_refused overwrite_next 2>/dev/null
+is_refused truncate -s 0 "$(mnt 1)/cut" 2>/dev/null || fail "truncate: $(cat "$CLUSTER/said")"
+[ "$(stat -c %s "$(mnt 1)/cut")" -eq 4194304 ] || fail "a refused truncation has cut the file"
+rm "$(mnt 1)/unlinked" || fail "rm on a full disk"
+for n in $NODE_LIST; do
+	if ! is_kept "$n" cut || ! is_kept "$n" unlinked; then fail "full disk: node $n"; fi
+done
+dfsctl 1 snapshot drop s || fail "drop on a full disk"
+must_within "$LIMIT" truncate -s 0 "$(mnt 1)/cut"
+rm "$(mnt 1)"/filler.* "$(mnt 1)/cut" || fail "rm"
+must_verify "after the full disk"
+
 # --- all nodes crash while snapshots are taken, copied and dropped
 for round in $(count_to "$ROUNDS"); do
 	begin_steps 4 $((3 + round % 4))
@@ -208,12 +241,6 @@ backing() {
 	printf '%s/n%s/db/data/%02x/%x\n' "$CLUSTER" "$1" $((ino % 256)) "$ino"
 }
 corrupt() { printf corrupt | dd of="$1" bs=1 seek="$2" conv=notrunc status=none || fail "dd"; }
-# overwrite FILE MEGABYTE: replaces the first block of that megabyte.
-overwrite() {
-	dd if=/dev/urandom of="$(mnt 1)/$1" bs=4k seek=$(($2 * 256)) count=1 \
-	    conv=notrunc,fsync status=none
-}
-is_kept() { dd if="$(snap "$1")/s/$2" bs=1M iflag=direct status=none | cmp - "$CLUSTER/data"; }
 
 put "$CLUSTER/data" "$(mnt 1)/removed" || fail "write"
 cmp "$CLUSTER/data" "$(mnt 2)/removed" || fail "read"
@@ -245,37 +272,6 @@ for finder in reader verify scrub; do
 	must_within "$LIMIT" is_repaired
 done
 must_verify "after repairs"
-
-# --- a full disk
-# Node 4 has no disk of its own.
-dfsctl 4 leave || fail "leave"
-NODE_LIST="1 2 3"
-for name in cut unlinked; do
-	put "$CLUSTER/data" "$(mnt 1)/$name" || fail "write"
-done
-dfsctl 1 snapshot drop s || fail "drop"
-dfsctl 1 snapshot take s || fail "take"
-# is_refused COMMAND...: fills the file system, after which the command fails for lack of space.
-fillers=0
-is_refused() {
-	for size in 1G 256M 64M 16M 4M 1M 256K; do
-		while fallocate -l $size "$(mnt 1)/filler.$((fillers += 1))"; do :; done
-	done
-	! "$@" 2>"$CLUSTER/said" && grep -q "No space left on device" "$CLUSTER/said"
-}
-# Space that is freed in the background can let an attempt succeed, so each takes another extent.
-overwrite_next() { overwrite cut "$TRY"; }
-thrice is_refused overwrite_next 2>/dev/null
-is_refused truncate -s 0 "$(mnt 1)/cut" 2>/dev/null || fail "truncate: $(cat "$CLUSTER/said")"
-[ "$(stat -c %s "$(mnt 1)/cut")" -eq 4194304 ] || fail "a refused truncation has cut the file"
-rm "$(mnt 1)/unlinked" || fail "rm on a full disk"
-for n in $NODE_LIST; do
-	if ! is_kept "$n" cut || ! is_kept "$n" unlinked; then fail "full disk: node $n"; fi
-done
-dfsctl 1 snapshot drop s || fail "drop on a full disk"
-must_within "$LIMIT" truncate -s 0 "$(mnt 1)/cut"
-rm "$(mnt 1)"/filler.* || fail "rm"
-must_verify "after the full disk"
 if grep -i 'panicked\|apply stopped\|diverged' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

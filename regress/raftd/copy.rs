@@ -331,39 +331,75 @@ fn file_data(node: &Node) -> BTreeMap<InodeNo, Vec<u8>> {
     inodes.into_iter().filter_map(read).collect()
 }
 
-#[test]
-fn power_cuts_between_takes_copies_and_drops() {
-    const LEN: u64 = 400;
-    for seed in 1..=2 {
-        let (clean_dir, dir) = (Dir::new("copy"), Dir::new("copy"));
-        let (mut clean, mut node) = (Node::open(&clean_dir.0), Node::open(&dir.0));
-        let (mut saved, mut r) = (BTreeMap::new(), Random::new(seed));
-        for at in (0..LEN).step_by(20) {
-            clean.run(entries_with_snapshots(seed, at..at + 20));
-            node.run(entries_with_snapshots(seed, at..at + 20));
-            match r.below(4) {
-                0 => {
-                    node.checkpoint();
-                    saved = save(&dir.0);
-                    continue;
-                }
-                1 => node.store.data().truncate_dead(),
-                _ => {}
+/// Runs each part of a log, takes a checkpoint or cuts the power after it, and compares the files
+/// with those of a node that never crashes.  Returns how many copies were made.
+fn run_with_power_cuts(seed: u64, parts: impl Iterator<Item = Vec<Entry>>) -> u64 {
+    let (clean_dir, dir) = (Dir::new("copy"), Dir::new("copy"));
+    let (mut clean, mut node) = (Node::open(&clean_dir.0), Node::open(&dir.0));
+    let (mut saved, mut r) = (BTreeMap::new(), Random::new(seed));
+    for part in parts {
+        clean.run(part.clone());
+        node.run(part);
+        match r.below(4) {
+            0 => {
+                node.checkpoint();
+                saved = save(&dir.0);
             }
-            drop(node);
-            // Copies are durable.
-            let files = save(&dir.0).into_iter();
-            saved.extend(files.filter(|(ino, _)| is_copy(InodeNo(*ino))));
-            lose(&dir.0, &saved, &mut r);
-            node = Node::open(&dir.0);
-            let files = file_data(&node);
-            assert!(files == file_data(&clean), "seed {seed}, entry {at}");
-            assert!(files.keys().all(|ino| marked(&node, *ino, BAD).is_empty()));
+            1 => node.store.data().truncate_dead(),
+            _ => {}
         }
-        node.checkpoint();
-        let inodes = file_data(&node).into_keys().map(|ino| ino.0);
-        assert!(inodes.eq(backing_files(&dir.0).into_keys()));
-        // Fails if the entries have made no copy.
-        last_copy(&dir.0);
+        drop(node);
+        // Copies are durable.
+        let files = save(&dir.0).into_iter();
+        saved.extend(files.filter(|(ino, _)| is_copy(InodeNo(*ino))));
+        lose(&dir.0, &saved, &mut r);
+        node = Node::open(&dir.0);
+        let (files, end) = (file_data(&node), node.end());
+        assert!(files == file_data(&clean), "seed {seed}, entry {end}");
+        assert!(files.keys().all(|ino| marked(&node, *ino, BAD).is_empty()));
+        let digest = |node: &Node| node.store.meta().read().digest();
+        assert_eq!(digest(&node), digest(&clean));
+    }
+    node.checkpoint();
+    let inodes = file_data(&node).into_keys().map(|ino| ino.0);
+    assert!(inodes.eq(backing_files(&dir.0).into_keys()));
+    let totals = raftd::fs::superblock::load(&node.store.meta().read());
+    totals.unwrap().snapshots.copies
+}
+
+#[test]
+fn power_cuts_between_random_entries() {
+    let run = |seed| {
+        let part = |at| entries_with_snapshots(seed, at..at + 20);
+        run_with_power_cuts(seed, (0..400).step_by(20).map(part))
+    };
+    let copies: u64 = (1..=2).map(run).sum();
+    assert!(copies >= 10, "only {copies} extents were copied");
+}
+
+#[test]
+fn a_power_cut_after_each_step_of_taking_and_dropping() {
+    let (old, at) = (Random::new(1).bytes(9 * BLOCK), WriteAt::Offset(100));
+    let (first, second, inodes) = (FIRST + 2, FIRST + 4, vec![INO]);
+    let steps: [(Op, &[u8]); 13] = [
+        (create("f"), b""),
+        (write(INO, WriteAt::End), &old),
+        (take("first"), b""),
+        (write(INO, at), &old),
+        (take("second"), b""),
+        (resize(INO, 5000), b""),
+        (write(INO, at), b"new"),
+        (unlink("f"), b""),
+        (Op::ReleaseOrphans { inodes }, b""),
+        (Op::DropSnapshot { id: second }, b""),
+        (Op::PurgeSnapshot, b""),
+        (Op::DropSnapshot { id: first }, b""),
+        (Op::PurgeSnapshot, b""),
+    ];
+    for seed in 1..=3 {
+        let steps = (FIRST..).zip(steps.clone());
+        let steps = steps.map(|(index, (op, bytes))| vec![normal(index, op, bytes)]);
+        let parts = [head()].into_iter().chain(steps);
+        assert_eq!(run_with_power_cuts(seed, parts), 2);
     }
 }
