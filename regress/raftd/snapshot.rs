@@ -183,6 +183,35 @@ fn copies_fit_the_free_inodes() {
 }
 
 #[test]
+fn full_metadata_takes_only_the_versions_of_removals() {
+    let mut m = Model::new();
+    let [old, saved, _] = ["old", "saved", "other"].map(|name| m.create(name));
+    let id = m.take();
+    let new = m.create("new");
+    m.run(setattr(saved, size(0)), b"").unwrap();
+    let (node, bytes, inodes) = (NodeId(1), u64::MAX, 0);
+    let full = Op::Capacity {
+        node,
+        bytes,
+        inodes,
+    };
+    m.t.op(full).unwrap();
+    assert_eq!(m.run(setattr(old, size(0)), b""), Err(FsError::NoSpace));
+    assert_eq!(m.write(old, 0, b"inline"), Err(FsError::NoSpace));
+    for ino in [saved, new] {
+        m.run(setattr(ino, size(0)), b"").unwrap();
+    }
+    m.run(unlink(ROOT, "old"), b"").unwrap();
+    m.release();
+    m.compare();
+    // The first snapshot needs space for removing the four inodes that are left.
+    m.drop(id);
+    let first = m.run(take("first", SnapshotKind::Named, None), b"");
+    assert_eq!(first, Err(FsError::NoSpace));
+    m.finish();
+}
+
+#[test]
 fn a_long_truncation_is_prepared_in_steps() {
     let mut m = Model::new();
     let ino = m.create("f");

@@ -40,6 +40,7 @@ impl Execution<'_, '_> {
     ) -> OpResult<Reply> {
         let proposer = session.ok_or(FsError::Invalid);
         let owner = |mount, id| proposer.map(|session| LockOwner { session, mount, id });
+        self.check_versions(op)?;
         match op {
             // Only the leader creates these.  A session could end itself with them.
             Op::OpenSession { .. }

@@ -29,6 +29,9 @@ use serde::{Deserialize, Serialize};
 /// This many extent records fill half a database page, the cost assumed for an inode.
 const EXTENTS_PER_RECORD: u64 = 32;
 
+/// Removing this many files of a snapshot adds about one block of versions, with the longest names.
+const REMOVALS_PER_RECORD: u64 = 4;
+
 /// Free bytes below which space counts as low.  Most file systems have more, and it covers what all
 /// nodes can write before they notice.
 pub const LOW_SPACE: u64 = 64 << 20;
@@ -131,6 +134,17 @@ impl Superblock {
     /// Blocks of all backing files, including those that only snapshots need.
     pub fn data_blocks(&self) -> u64 {
         self.used_blocks.saturating_add(self.snapshots.kept.blocks)
+    }
+
+    /// The records by which the metadata grows if all files are removed while a snapshot has them.
+    /// Removal must not fail, so each node leaves them out of its capacity while a snapshot exists.
+    pub fn removal_reserve(&self) -> u64 {
+        self.used_inodes.saturating_add(self.extra_records) / REMOVALS_PER_RECORD
+    }
+
+    /// Whether the `removal_reserve` is set aside already, or there is space for it.
+    pub fn has_space_for_snapshot(&self) -> bool {
+        self.snapshots.newest.is_some() || self.check_records(self.removal_reserve()).is_ok()
     }
 
     /// The bytes and the records that are left of the capacity; None until a node has reported.

@@ -43,6 +43,7 @@ impl Node {
         let done = self.consensus.commit(op, QUOTA_TIMEOUT).await;
         done.map_err(|e| match e {
             FsError::Exists => "snapshot exists: drop it, or use another name".into(),
+            FsError::NoSpace => "file system full: delete files first".into(),
             FsError::TooManyLinks => format!("limit of {SNAPSHOTS_MAX} reached: drop a snapshot"),
             e => explain(e),
         })
@@ -107,7 +108,7 @@ impl Node {
         let problems = status.overdue().map(|(period, delay)| {
             let delay = delay.as_secs();
             let text = format!("schedule every {period}: snapshot overdue for {delay} s");
-            let remedy = "check the quorum, and the clocks of the nodes";
+            let remedy = "check the quorum, the free space, and the clocks of the nodes";
             CtlProblem::new(Severity::Warning, SNAPSHOT, text, remedy)
         });
         problems.collect()

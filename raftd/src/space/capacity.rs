@@ -224,7 +224,8 @@ impl PressureDetector {
 }
 
 /// Measures the bytes and inodes that the local disk can hold for the file system: what it uses,
-/// plus the free space less the reserve and the room for copies of indirect writes.
+/// plus the free space less the reserve, the room for copies of indirect writes, and that for
+/// removing the files of a snapshot.
 async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Measurement> {
     let store = &consensus.store;
     let is_cow = store.data().is_cow();
@@ -243,10 +244,13 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
     let limits = overwrite::load(&store.meta().read()).ok()?;
     let reserve = limits::reserve(conf.borrow().reserve, disk.all);
     let indirect = store.log().indirect().bytes();
-    let kept = reserve.saturating_add(disk.reserve_deficit + indirect);
+    let has_snapshots = totals.snapshots.newest.is_some();
+    let removals = u64::from(has_snapshots) * totals.removal_reserve().saturating_mul(BLOCK);
+    let kept = reserve.saturating_add(disk.reserve_deficit + indirect + removals);
     // Metadata may use half of the reserve, so that a full disk still takes new names.
     let grows = map.growth.min(disk.bytes.saturating_sub(reserve / 2));
-    let metadata = map.free.saturating_add(grows).saturating_sub(map.needed);
+    let needed = map.needed.saturating_add(removals);
+    let metadata = map.free.saturating_add(grows).saturating_sub(needed);
     let free = Capacity {
         bytes: disk.bytes.saturating_sub(kept),
         inodes: disk.inodes.min(metadata / BLOCK),

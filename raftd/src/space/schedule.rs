@@ -24,6 +24,7 @@ use crate::env::clock::{unix_time, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
+use crate::fs::superblock;
 use crate::meta::{MetaResult, View};
 use crate::raft::Consensus;
 use crate::util::Mutex;
@@ -175,7 +176,7 @@ impl Scheduler {
                 }
             }
             // Longer periods come first, so that a short one cannot starve them.
-            if is_due && !is_full {
+            if is_due && !is_full && superblock::load(v)?.has_space_for_snapshot() {
                 let pin = None;
                 take = Some(Op::TakeSnapshot { name, kind, pin });
             }

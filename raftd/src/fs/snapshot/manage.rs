@@ -45,6 +45,10 @@ impl Execution<'_, '_> {
             return Err(FsError::Exists.into());
         }
         let is_temporary = |kind| kind == SnapshotKind::Temporary;
+        // An export must be possible on a full disk too.
+        if !is_temporary(kind) && !self.sup.has_space_for_snapshot() {
+            return Err(FsError::NoSpace.into());
+        }
         let alike = present.filter(|s| is_temporary(s.kind) == is_temporary(kind));
         let limit = match is_temporary(kind) {
             true => TEMPORARY_MAX,

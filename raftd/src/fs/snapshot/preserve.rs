@@ -18,11 +18,37 @@ use super::{referenced, version, Snapshot, Tree};
 use crate::fs::dirent::{self, name_key, NameRecord};
 use crate::fs::execution::Execution;
 use crate::fs::inode::{self, inode_key, Inode};
+use crate::fs::op::Op;
+use crate::fs::OpResult;
 use crate::meta::schema::{key2, BY_COOKIE};
 use crate::meta::MetaResult;
 use common::fs::InodeNo;
 
 impl Execution<'_, '_> {
+    /// Fails with `NoSpace` if the metadata is full and `op` would add versions.  Removals may use
+    /// `Superblock::removal_reserve`, and operations that add a name make their own check.
+    pub(in crate::fs) fn check_versions(&self, op: &Op) -> OpResult<()> {
+        let (Some(id), Err(full)) = (self.sup.snapshots.newest, self.sup.check_records(1)) else {
+            return Ok(());
+        };
+        let needs_version = match *op {
+            Op::Setattr { ino, .. }
+            | Op::Write { ino, .. }
+            | Op::Fallocate { ino, .. }
+            | Op::SetXattr { ino, .. }
+            | Op::RemoveXattr { ino, .. } => {
+                !referenced(self.tx, id)?.unborn.contains(ino)
+                    && version::first(self.tx, &inode_key(ino), id)?.is_none()
+            }
+            Op::Rename { .. } => true,
+            _ => false,
+        };
+        match needs_version {
+            true => Err(full.into()),
+            false => Ok(()),
+        }
+    }
+
     pub(in crate::fs) fn put_inode(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         self.preserve(ino, &inode_key(ino))?;
         inode::put(self.tx, ino, inode)
