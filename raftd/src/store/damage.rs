@@ -26,6 +26,8 @@ use tokio::sync::Notify;
 /// Bounds of the delay between two attempts to repair one extent.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
+/// After this many failed repairs of a corrupt extent, a backup no longer waits for it.
+const FAILURES_MAX: u32 = 4;
 
 /// An inode, and the number of an extent (EXTENT_BYTES) within it.
 pub type ExtentId = (InodeNo, u64);
@@ -55,6 +57,8 @@ struct SuspectExtent {
     written: WrittenBlocks,
     /// Repair has read it and found a checksum mismatch.
     is_corrupt: bool,
+    /// Repairs that have failed since it was found corrupt.
+    failures: u32,
     since: Instant,
     /// When it was last reported, and when repair tries it next.
     reported: Instant,
@@ -67,6 +71,7 @@ impl SuspectExtent {
         SuspectExtent {
             written: WrittenBlocks::default(),
             is_corrupt: false,
+            failures: 0,
             since: now,
             reported: now,
             due: now,
@@ -81,7 +86,7 @@ pub struct DamageMap {
     /// The extent that is being scrubbed, and whether apply has written to it meanwhile.
     scrubbed: Mutex<Option<(ExtentId, bool)>>,
     pub reported: Notify,
-    /// Notified when an extent leaves the queue, so that waiting reads can retry.
+    /// Notified when an extent leaves the queue or proves unrepairable, for waiting reads.
     pub repaired: Notify,
 }
 
@@ -111,7 +116,17 @@ impl DamageMap {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
             let pause = (extent.reported.elapsed() / 16).clamp(RETRY_MIN, RETRY_MAX);
             extent.due = Instant::now() + pause;
+            extent.failures = extent.failures.saturating_add(extent.is_corrupt.into());
+            if extent.failures == FAILURES_MAX {
+                self.repaired.notify_waiters();
+            }
         }
+    }
+
+    /// Whether repeated attempts have found no good copy of a corrupt extent.
+    pub fn is_unrepairable(&self, at: ExtentId) -> bool {
+        let extents = self.extents.lock();
+        extents.get(&at).is_some_and(|e| e.failures >= FAILURES_MAX)
     }
 
     /// Marks a reported extent as corrupt.  Returns true the first time.
