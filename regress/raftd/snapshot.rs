@@ -263,6 +263,17 @@ fn names_and_limits() {
 }
 
 #[test]
+fn inode_numbers_must_leave_room_for_the_slot() {
+    let mut t = Tree::new();
+    let mut sup = superblock::load(&t.meta.read()).unwrap();
+    sup.next_ino = InodeNo(1 << 48);
+    let key = [raftd::meta::schema::SUPERBLOCK];
+    t.meta.write().save(&key, &sup, "superblock").unwrap();
+    let taken = t.op(take("s", SnapshotKind::Named, None));
+    assert_eq!(taken, Err(FsError::TooBig));
+}
+
+#[test]
 fn a_pin_lasts_as_long_as_its_session() {
     let mut m = Model::new();
     let pinned = take("export", SnapshotKind::Temporary, Some(7));
