@@ -23,6 +23,7 @@ cluster_up 1
 mount_more 1 "$CLUSTER/snap" "snapshots yes"
 
 lockers 300 <<'EOF' || fail "see above"
+import resource
 import shutil
 import trees
 from files import attempt, command, does, inodes, refuses
@@ -97,6 +98,27 @@ for target in (OUTSIDE, "../outside", ".dfsd"):
     shutil.rmtree(f"{SRC}/swap")
 same((os.listdir(OUTSIDE), get(f"{OUTSIDE}/f")), (["f"], b"outside"))
 
+# A hard link outside the mirror, as from cp -l, keeps its data and mode.
+for change in (overwrite, lambda path: os.chmod(path, 0o600)):
+    os.link(f"{M}/rotten", f"{CLUSTER}/linked")
+    before = get(f"{CLUSTER}/linked"), os.stat(f"{CLUSTER}/linked").st_mode
+    change(f"{SRC}/rotten")
+    mirror()
+    same((get(f"{CLUSTER}/linked"), os.stat(f"{CLUSTER}/linked").st_mode), before)
+    os.unlink(f"{CLUSTER}/linked")
+
+# A file that is too large for the local file system does not stop the mirror.
+def limit_size():
+    signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (64 * MIB, 64 * MIB))
+put(f"{SRC}/huge", b"")
+os.truncate(f"{SRC}/huge", 65 * MIB)
+put(f"{SRC}/later", b"later")
+done = subprocess.run(command(1, "mirror", "/t", M), preexec_fn=limit_size, capture_output=True)
+check(done.returncode == 2 and b"/huge: not copied: File too large" in done.stderr, done)
+same(get(f"{M}/later"), b"later")
+os.unlink(f"{SRC}/huge")
+
 # A path longer than PATH_MAX, with a hard link to its end.
 fd = os.open(SRC, os.O_RDONLY)
 for _ in range(30):
@@ -133,9 +155,15 @@ check(before.items() <= inodes(f"{M}/many").items())
 before = stamps()
 os.makedirs(f"{CLUSTER}/untarred/.dfsd", mode=0o700)
 put(f"{CLUSTER}/untarred/f", b"")
+os.makedirs(f"{CLUSTER}/hidden/.dfsd", mode=0o700)
+put(f"{CLUSTER}/hidden/.dfsd/end", b"")
+shutil.copytree(f"{M}/.dfsd", f"{CLUSTER}/copied/.dfsd")
+put(f"{CLUSTER}/copied/f", b"")
 for message, *words in [
         ("is not empty and not a mirror", "/t", OUTSIDE),
         ("is not empty and not a mirror", "/t", f"{CLUSTER}/untarred"),
+        ("is not empty and not a mirror", "/t", f"{CLUSTER}/hidden"),
+        ("is a copy of a mirror", "/t", f"{CLUSTER}/copied"),
         (":/t, not ", "/t/many", M),
         ("is on a mount of dfsd", "/t", f"{A}/new"),
         ("No such file or directory", "/t", f"{CLUSTER}/no/parent"),
@@ -145,8 +173,9 @@ for message, *words in [
         ("no such snapshot", "-f", "never", "/t", M),
         ("usage", "/t")]:
     refuses(1, message, 1, "mirror", *words)
-name = get(f"{M}/.dfsd/source").splitlines()[0]
-put(f"{M}/.dfsd/source", name + b"\n999999999\n", os.O_TRUNC)
+check(all(there(f"{CLUSTER}/{name}") for name in ("untarred/f", "hidden/.dfsd/end", "copied/f")))
+name, _, identity = get(f"{M}/.dfsd/source").splitlines()
+put(f"{M}/.dfsd/source", b"\n".join([name, b"999999999", identity]), os.O_TRUNC)
 refuses(1, "is newer than the cluster", 1, "mirror", "/t", M)
 same((changed_since(before), os.listdir(OUTSIDE), there(f"{A}/new")), (set(), ["f"], False))
 equal()

@@ -177,6 +177,29 @@ pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(256).all(is_zero)
 }
 
+/// Splits the bytes at `offset` of a file at its blocks of zeros.  Returns the parts between those,
+/// each with its offset and at most `IO_MAX` long.
+pub fn data_runs(offset: u64, data: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    let (mut start, mut end) = (0, 0);
+    std::iter::from_fn(move || {
+        while end < data.len() {
+            let room = BLOCK - (offset + end as u64) % BLOCK;
+            let block = data.get(end..data.len().min(end + room as usize))?;
+            let is_hole = is_zero(block);
+            if start < end && (is_hole || end - start + block.len() > IO_MAX) {
+                break;
+            }
+            end += block.len();
+            if is_hole {
+                start = end;
+            }
+        }
+        let start = std::mem::replace(&mut start, end);
+        let run = data.get(start..end).filter(|run| !run.is_empty())?;
+        Some((offset + start as u64, run))
+    })
+}
+
 impl Writer {
     pub fn new(session: Session) -> Writer {
         Writer {
@@ -242,38 +265,22 @@ impl Writer {
     }
 
     /// Writes to a part of a file that is still a hole.  Blocks of zeros are left as holes.
-    pub fn write(&mut self, file: &Handle, mut offset: u64, mut data: &[u8]) -> Outcome {
-        let mut run = Vec::new();
-        while !data.is_empty() {
-            let room = (BLOCK - offset % BLOCK) as usize;
-            let (block, rest) = data.split_at(room.min(data.len()));
-            let is_hole = is_zero(block);
-            if is_hole || run.len() + block.len() > IO_MAX {
-                self.write_run(file, offset, std::mem::take(&mut run))?;
-            }
-            if !is_hole {
-                run.extend_from_slice(block);
-            }
-            (offset, data) = (offset + block.len() as u64, rest);
+    pub fn write(&mut self, file: &Handle, offset: u64, data: &[u8]) -> Outcome {
+        for (offset, run) in data_runs(offset, data) {
+            let run = run.to_vec();
+            self.queue([file], When::AllExist, run.len(), move |[ino]| {
+                let write = FsOp::Write {
+                    ino,
+                    offset,
+                    len: run.len() as u32,
+                    append: false,
+                    kill_priv: KillPriv::No,
+                    sync: true,
+                };
+                vec![(write, run)]
+            })?;
         }
-        self.write_run(file, offset, run)
-    }
-
-    fn write_run(&mut self, file: &Handle, end: u64, run: Vec<u8>) -> Outcome {
-        if run.is_empty() {
-            return Ok(());
-        }
-        self.queue([file], When::AllExist, run.capacity(), move |[ino]| {
-            let write = FsOp::Write {
-                ino,
-                offset: end - run.len() as u64,
-                len: run.len() as u32,
-                append: false,
-                kill_priv: KillPriv::No,
-                sync: true,
-            };
-            vec![(write, run)]
-        })
+        Ok(())
     }
 
     /// Gives the inode exactly this metadata, after its earlier steps.  A new file needs its

@@ -32,7 +32,8 @@ pub const OWN: &[u8] = b".dfsd";
 pub const LOST_FOUND: &[u8] = b"lost+found";
 /// The file that is being prepared.
 pub const NEW: &CStr = c"new";
-/// What the directory is a mirror of.  An empty file accepts any source.
+/// Three lines: `Source::name`, `Source::applied` and the `identity` of the directory.  An empty
+/// file accepts any.
 const SOURCE: &str = "source";
 const SOURCE_MAX: u64 = 64 << 10;
 /// The completion marker.
@@ -71,7 +72,8 @@ impl Mirror {
             own,
             has_syncfs,
         };
-        mirror.put(SOURCE, &format!("{}\n{}\n", source.name, source.applied))?;
+        let (Source { name, applied }, identity) = (source, identity(&mirror.top, &mirror.own)?);
+        mirror.put(SOURCE, &format!("{name}\n{applied}\n{identity}\n"))?;
         mirror.top.0.sync_all()?;
         Ok(mirror)
     }
@@ -118,7 +120,7 @@ pub fn new_path() -> &'static Path {
     Path::new(OsStr::from_bytes(NEW.to_bytes()))
 }
 
-fn remove_if_present(path: &Path) -> io::Result<()> {
+pub fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -167,17 +169,24 @@ fn claim(top: &Dir, source: &Source) -> io::Result<Dir> {
     if attr.uid != 0 || attr.mode & 0o077 != 0 {
         return Err(foreign());
     }
-    match own.stat(SOURCE.as_bytes())? {
-        None if is_unused(top)? => {}
-        None => return Err(foreign()),
-        Some(_) => {
-            let mut text = String::new();
-            let file = own.open_file(SOURCE.as_bytes())?;
-            file.take(SOURCE_MAX).read_to_string(&mut text)?;
-            check_source(&text, source)?;
-        }
+    if own.stat(SOURCE.as_bytes())?.is_some() {
+        let mut text = String::new();
+        let file = own.open_file(SOURCE.as_bytes())?;
+        file.take(SOURCE_MAX).read_to_string(&mut text)?;
+        check_source(&text, source, &identity(top, &own)?)?;
+        return Ok(own);
     }
-    Ok(own)
+    // A first run may have been killed while it wrote that file.
+    let mut is_new = is_unused(top)?;
+    own.for_each_name(|name| is_new &= name == NEW.to_bytes())?;
+    is_new.then_some(own).ok_or_else(foreign)
+}
+
+/// Tells a mirror from a copy of it, which may be in use for something else.  Device numbers are
+/// left out, because a reboot can change them.
+fn identity(top: &Dir, own: &Dir) -> io::Result<String> {
+    let ino = |dir: &Dir| Inode::Open(&dir.0).stat().map(|attr| attr.ino.0);
+    Ok(format!("{} {}", ino(top)?, ino(own)?))
 }
 
 /// Whether the directory has nothing but `.dfsd` and an empty lost+found.
@@ -194,11 +203,12 @@ pub fn is_spare(top: &Dir) -> bool {
     listed.is_ok() && is_empty
 }
 
-fn check_source(text: &str, source: &Source) -> io::Result<()> {
+fn check_source(text: &str, source: &Source, identity: &str) -> io::Result<()> {
     let mut lines = text.lines();
     let (name, applied) = (lines.next(), lines.next().and_then(|n| n.parse().ok()));
     let problem = match name {
         Some(name) if name != source.name => format!("is a mirror of {name}, not {}", source.name),
+        Some(_) if lines.next() != Some(identity) => "is a copy of a mirror".into(),
         _ if applied > Some(source.applied) => "is newer than the cluster".into(),
         _ => return Ok(()),
     };

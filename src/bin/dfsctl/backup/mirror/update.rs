@@ -15,18 +15,19 @@
 //! Creates or replaces each local file that differs from the snapshot, and sets its attributes.
 
 use super::cursor::{moved, Cursor};
-use super::own::{new_path, Mirror, NEW, OWN};
+use super::own::{new_path, remove_if_present, Mirror, NEW, OWN};
 use super::state::{History, State};
 use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::format::S_IFSOCK;
 use crate::backup::reader::Reader;
 use crate::backup::tree::Node;
-use crate::backup::writer::is_zero;
+use crate::backup::writer::{data_runs, is_zero};
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::Session;
-use common::fs::{Attr, InodeNo, BLOCK, IO_MAX, S_IFMT};
+use crate::output::show_progress;
+use common::fs::{Attr, InodeNo, IO_MAX, S_IFMT};
 use common::log::reason;
 use common::log_warnx;
 use common::sys::dir::{mknod, Inode};
@@ -36,6 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
+use std::io::ErrorKind::{FileTooLarge, InvalidFilename, TooManyLinks};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{symlink, FileExt};
 
@@ -112,6 +114,7 @@ pub fn update(session: &mut Session, root: &Node, mirror: &Mirror, label: &Label
 impl Update<'_> {
     fn omit(&mut self, why: &str) {
         self.omitted += 1;
+        show_progress("");
         log_warnx!("dfsctl: {}: {why}", self.label.of(self.walk.path()));
     }
 
@@ -132,6 +135,20 @@ impl Update<'_> {
             }
             return Ok(self.cursor.descend(&name)?);
         }
+        match self.file(node, local) {
+            // Local file systems have lower limits, and one user's file must not stop the mirror.
+            Err(Error::Local(e))
+                if matches!(e.kind(), FileTooLarge | InvalidFilename | TooManyLinks) =>
+            {
+                self.omit(&format!("not copied: {}", reason(&e)));
+                Ok(remove_if_present(new_path())?)
+            }
+            done => done,
+        }
+    }
+
+    /// Updates a name that is not a directory.
+    fn file(&mut self, node: &Node, local: Option<Attr>) -> Result<(), Error> {
         if let Some(&first) = self.first_names.get(&node.ino()) {
             return Ok(self.link(first, local)?);
         }
@@ -197,7 +214,8 @@ impl Update<'_> {
             return Err(moved().into());
         }
         // Its other names may belong to another file of the snapshot, or lie outside the mirror.
-        let is_shared = opened.nlink > 1 && history == History::Unknown;
+        let is_shared =
+            opened.nlink > 1 && (history == History::Unknown || opened.nlink > node.attr.nlink);
         if (is_shared && !has_attributes(inode, node)?) || !self.has_data(&file, node)? {
             return Ok(None);
         }
@@ -227,14 +245,13 @@ impl Update<'_> {
     /// Prepares a copy of `node` in `.dfsd`, renames it into place and returns its attributes.
     fn replace(&mut self, node: &Node) -> Result<Attr, Error> {
         if node.attr.is_file() {
-            let (file, mut end) = (File::create_new(new_path())?, 0);
+            let file = File::create_new(new_path())?;
+            // A file that is too large fails here, before any of it is requested.
+            file.set_len(node.attr.size)?;
             let mut reader = Reader::new(self.session, node)?;
             while let Some((offset, data)) = reader.next(self.session)? {
-                end = write_sparse(&file, offset, data)?.unwrap_or(end);
+                data_runs(offset, data).try_for_each(|(at, run)| file.write_all_at(run, at))?;
                 self.count(data.len());
-            }
-            if end < node.attr.size {
-                file.set_len(node.attr.size)?;
             }
             self.set_attributes(Inode::Open(&file), node)?;
             self.mirror.sync(&file)?;
@@ -261,7 +278,6 @@ impl Update<'_> {
         }
         let changes = xattr_changes(inode, node)?;
         for (name, value) in &changes {
-            // Local file systems have lower limits, and one user's file must not stop the mirror.
             if let Err(e) = inode.set_xattr(name, *value) {
                 self.omit(&format!("attribute {}: {}", escape(name), reason(&e)));
             }
@@ -320,21 +336,4 @@ fn has_only_zeros(file: &File, mut start: u64, end: u64) -> io::Result<bool> {
         }
     }
     Ok(true)
-}
-
-/// Writes `data` except for its blocks of zeros.  Returns the end of the last write.
-fn write_sparse(file: &File, mut offset: u64, mut data: &[u8]) -> io::Result<Option<u64>> {
-    let mut end = None;
-    while let Some(first) = data.chunks(BLOCK as usize).next() {
-        let is_hole = is_zero(first);
-        let blocks = data.chunks(BLOCK as usize);
-        let alike = blocks.take_while(|block| is_zero(block) == is_hole);
-        let (run, rest) = data.split_at(alike.map(<[u8]>::len).sum());
-        if !is_hole {
-            file.write_all_at(run, offset)?;
-            end = Some(offset + run.len() as u64);
-        }
-        (offset, data) = (offset + run.len() as u64, rest);
-    }
-    Ok(end)
 }
