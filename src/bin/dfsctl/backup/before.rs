@@ -34,3 +34,14 @@ pub fn take_before(session: &mut Session, command: &str) -> Outcome<Tree> {
         name = format!("{stem}.{number}");
     }
 }
+
+/// The command that returns `path` to its state in `before`, for sh(1).
+pub fn undo_command(before: &Tree, path: &str, existed: bool) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
+    let path = match path.chars().all(is_plain) {
+        true => path.into(),
+        false => format!("'{}'", path.replace('\'', r"'\''")),
+    };
+    let option = if existed { "" } else { "-d " };
+    format!("dfsctl snapshot restore {option}{} {path}", before.name)
+}

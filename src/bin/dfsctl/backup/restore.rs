@@ -26,7 +26,7 @@
 mod decide;
 mod execute;
 
-use super::before::take_before;
+use super::before::{take_before, undo_command};
 use super::diff::{Pair, Step, Walk};
 use super::tree::{Node, Tree};
 use super::{Target, RESTORE};
@@ -66,9 +66,6 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
         [name, path, to] if !has('d') => (name, path, to),
         _ => return Err(Failure::Usage(RESTORE)),
     };
-    if !matches!(target, Target::Socket(_)) {
-        return Err(Failure::error("restore needs a running dfsd: omit -D"));
-    }
     let (from, typed) = (UserPath::from_os(from)?, UserPath::from_os(to)?);
     restrict("stdio unix sendfd");
     let (mut session, for_writing) = (target.attach()?, target.attach()?);
@@ -115,15 +112,6 @@ fn join(path: &TreePath, below: &[u8]) -> Vec<u8> {
         (path, []) => path.into(),
         (b"/", _) => [b"/", below].concat(),
         (path, _) => [path, b"/", below].concat(),
-    }
-}
-
-/// Quotes `word` for sh(1), if it needs that.
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
-    match word.chars().all(is_plain) {
-        true => word.into(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 
@@ -179,11 +167,10 @@ impl Job {
         let as_typed = typed.as_path().ancestors().filter_map(|path| path.to_str());
         let mut as_typed = as_typed.filter_map(|path| UserPath::parse(path).ok());
         let path = match as_typed.find(|path| session.tree_path(path) == top) {
-            Some(path) => quote(path.as_str()),
-            None => quote(&String::from_utf8_lossy(&top.0)),
+            Some(path) => path.as_str().into(),
+            None => String::from_utf8_lossy(&top.0).into_owned(),
         };
-        let option = if place.found.is_none() { "-d " } else { "" };
-        format!("dfsctl snapshot restore {option}{} {path}", before.name)
+        undo_command(before, &path, place.found.is_some())
     }
 
     /// Prints what `execute` would change, in the format of snapshot diff.

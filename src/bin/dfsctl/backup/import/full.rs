@@ -105,13 +105,7 @@ fn build(
         return Ok((writer.resolve(&tree)?, extracted));
     }
     check_vacant(writer, InodeNo::ROOT, name, &staging.name)?;
-    let in_part = |f: Failure| {
-        format!(
-            "{}: imported in part: empty it and try again",
-            super::text(f)
-        )
-    };
-    let moved = staging.move_entries(writer, &tree);
-    moved.map_err(|failure| Failure::Unknown(in_part(failure)))?;
+    let moved = staging.move_entries(writer, &tree).map_err(super::text);
+    moved.map_err(|text| Failure::Unknown(text + ": imported in part: empty it and try again"))?;
     Ok((InodeNo::ROOT, extracted))
 }

@@ -23,8 +23,8 @@ use super::extract::extract;
 use super::input::{read_stdin, refused, Input};
 use super::member::{label, names};
 use super::paths::Paths;
-use super::{quota, Omissions, TEMPORARY};
-use crate::backup::before::take_before;
+use super::{quota, text, Omissions, TEMPORARY};
+use crate::backup::before::{take_before, undo_command};
 use crate::backup::diff::{self, fingerprint};
 use crate::backup::format::{Base, Quota};
 use crate::backup::tree::Tree;
@@ -53,8 +53,8 @@ pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Ou
     let top = Tree::live().get(session, &full)?;
     if fingerprint(session, top.clone())? != staged.base.fingerprint {
         let base = &staged.base.snapshot;
-        let text = format_args!("differs from snapshot {base}, the base of this increment");
-        return Err(writer.failure(text));
+        let why = format_args!("differs from snapshot {base}, the base of this increment");
+        return Err(writer.failure(why));
     }
     if let FsRep::Statfs(room) = call(writer, FsOp::Statfs)? {
         if room.bytes_free < staged.file.blocks * 512 {
@@ -73,9 +73,9 @@ pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Ou
         writer.abandon();
         let _ = quota::set(writer, top.attr.ino, &old_quotas);
         Failure::Unknown(format!(
-            "{}: applied in part: undo it with: dfsctl snapshot restore {} {path}",
-            super::text(failure),
-            snapshot.name
+            "{}: applied in part: undo it with: {}",
+            text(failure),
+            undo_command(&snapshot, path.as_str(), true)
         ))
     })
 }

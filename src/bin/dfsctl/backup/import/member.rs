@@ -19,6 +19,7 @@ use crate::backup::writer::{Kind, Metadata};
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use common::fs::{check_name, FsError, Time, FILE_MAX};
+use common::xattr::{XATTRS_MAX, XATTR_LIST_MAX, XATTR_SIZE_MAX};
 use std::collections::BTreeMap;
 use tar_core::parse::ParsedEntry;
 use tar_core::{EntryType, PaxExtensions, SparseEntry, HEADER_SIZE};
@@ -226,6 +227,7 @@ fn metadata<'r>(
             _ => xattrs.extend(record_xattr(key, value)?),
         }
     }
+    check_xattrs(&xattrs)?;
     // The largest number means "no change" to chown(2), and Linux cannot show it.
     let id = |id| {
         let valid = u32::try_from(id).ok().filter(|&id| id != u32::MAX);
@@ -239,4 +241,25 @@ fn metadata<'r>(
         mtime,
         xattrs: xattrs.into_iter().collect(),
     })
+}
+
+/// Applies the limits of raftd, which would refuse the attributes slowly, one by one.
+fn check_xattrs(xattrs: &BTreeMap<Vec<u8>, Vec<u8>>) -> Outcome {
+    let names: usize = xattrs.keys().map(Vec::len).sum();
+    let values = || xattrs.values().map(Vec::len);
+    let sizes = [
+        ("a value", values().max().unwrap_or(0), XATTR_SIZE_MAX),
+        ("names", names + xattrs.len(), XATTR_LIST_MAX),
+        (
+            "a total",
+            names + values().sum::<usize>(),
+            XATTRS_MAX as usize,
+        ),
+    ];
+    match sizes.iter().find(|(_, size, limit)| size > limit) {
+        Some((what, _, limit)) => Err(Failure::Error(format!(
+            "extended attributes with {what} of more than {limit} bytes"
+        ))),
+        None => Ok(()),
+    }
 }

@@ -55,8 +55,14 @@ impl Staging {
         let private = found.filter(|a| a.is_dir() && a.uid == 0 && a.mode & 0o077 == 0);
         let in_the_way = || writer.failure(format_args!("{name} is in the way: remove it"));
         let ino = private.ok_or_else(in_the_way)?.ino;
+        let dir = Handle::from(ino);
+        let staging = Staging { parent, name, dir };
+        staging.remove_tree(writer).map(|()| staging)
+    }
+
+    fn lock(&self, writer: &mut Writer) -> Outcome {
         let lock = FsOp::Lock {
-            ino,
+            ino: writer.resolve(&self.dir)?,
             owner: 0,
             pid: std::process::id(),
             range: LockRange::WHOLE,
@@ -67,9 +73,7 @@ impl Staging {
             FsError::WouldBlock => writer.failure("another import to this path is running"),
             e => writer.failure(e),
         })?;
-        let dir = Handle::from(ino);
-        let staging = Staging { parent, name, dir };
-        staging.remove_tree(writer).map(|()| staging)
+        Ok(())
     }
 
     pub fn create_tree(&self, writer: &mut Writer) -> Outcome<Handle> {
@@ -113,7 +117,9 @@ impl Staging {
         writer.publish()
     }
 
+    /// Takes the lock each time: if that has expired, the tree may belong to another import.
     fn remove_tree(&self, writer: &mut Writer) -> Outcome {
+        self.lock(writer)?;
         if let Some(tree) = writer.lookup(&self.dir, self.name.as_bytes())? {
             writer.remove(&self.dir, self.name.as_bytes(), tree.ino, tree.is_dir())?;
         }

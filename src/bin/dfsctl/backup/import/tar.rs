@@ -18,7 +18,7 @@ use super::input::{refused, Input};
 use super::member::{Defaults, Member};
 use crate::backup::reader::RANGES_MAX;
 use crate::backup::writer::is_zero;
-use crate::files::report::{Failure, Outcome};
+use crate::files::report::Outcome;
 use common::fs::IO_MAX;
 use std::collections::VecDeque;
 use tar_core::parse::{Limits, ParseError, ParseEvent, Parser};
@@ -168,7 +168,7 @@ fn check_start(bytes: &[u8]) -> Outcome {
         (None, _) if bytes.is_empty() => "the input is empty".into(),
         (None, _) => "cut short, or not in tar format".into(),
     };
-    Err(Failure::Error(format!("archive: {text}")))
+    Err(refused(text))
 }
 
 fn header_at(bytes: &[u8], at: usize) -> Option<&Header> {
