@@ -12,8 +12,9 @@
 # WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
 # import.sh: dfsctl import rebuilds a tree in another cluster, from export's archives and increments
-# and from those of other programs.  A bad archive, a full disk or kill -9 leaves nothing behind.
+# and from those of other programs.  A bad archive, a full disk or kill -9 loses nothing.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -24,7 +25,7 @@ cluster_up 2 -f 0 -g 'reserve 64M'
 [ "$(uname -s)" = Linux ] || skip "needs tmpfs"
 trap disks_down EXIT
 mkdir -p "$CLUSTER/n2/db" || exit 1
-DISKFS=tmpfs disk_mount 2 640 || skip "no tmpfs"
+DISKFS=tmpfs disk_mount 2 512 || skip "no tmpfs"
 ctl start 1 2 || fail "start"
 for n in 1 2; do
 	dfsctl $n init "cluster$n" >/dev/null && ctl wait $n || fail "init"
@@ -32,12 +33,14 @@ done
 mount_more 1 "$CLUSTER/snap" "snapshots yes"
 
 lockers 300 <<'END' || fail "see above"
-import gzip, io, pty, shutil, tarfile, threading
+import gzip, io, pty, shlex, shutil, tarfile, threading
 import trees
-from files import attempt, command, does, listing, refuses, used
+from files import attempt, command, does, listing, local, refuses, used
 from tarfile import DIRTYPE, LNKTYPE, SYMTYPE
 os.umask(0o022)
 MIB, SNAP = 1 << 20, f"{CLUSTER}/snap"
+# However a name in a bad archive is resolved, it stays below CLUSTER.
+os.chdir(B)
 
 def equal(a, b, *ignored):
     same(trees.differences(a, b, ignored)[:20], [])
@@ -49,6 +52,12 @@ def quotas(node):
 def snapshots():
     return [s["name"] for s in json.loads(does(2, "-j", "show", "snapshots"))["snapshots"]]
 
+def drop_snapshots():
+    for name in snapshots():
+        check(name.startswith("before-"), name)
+        does(2, "snapshot", "drop", name)
+    eventually(lambda: not snapshots())
+
 def member(name, kind=tarfile.REGTYPE, data=b"", format=tarfile.PAX_FORMAT, **fields):
     info = tarfile.TarInfo(name)
     info.type, info.size = kind, len(data)
@@ -59,6 +68,9 @@ def member(name, kind=tarfile.REGTYPE, data=b"", format=tarfile.PAX_FORMAT, **fi
 def tar(*members):
     return b"".join(members) + bytes(1024)
 
+def xattrs(count, size):
+    return {f"SCHILY.xattr.user.{n}": "x" * size for n in range(count)}
+
 def offsets(archive):
     """Where the headers of each member begin."""
     return [info.offset for info in tarfile.open(fileobj=io.BytesIO(archive))]
@@ -67,9 +79,13 @@ def state():
     # A failed import changes the version of the directory in which it has staged.
     return [entry for entry in listing(2) if entry["name"] != "/in"], snapshots(), quotas(2)
 
-def rejects(message, archive, *words):
+def is_clean():
+    """No staged file or unlinked inode is left."""
+    return used(2)[1] == 1 + len({entry["version"] for entry in listing(2)})
+
+def rejects(message, archive, *words, before=None):
     """The import fails, and changes nothing."""
-    before = state()
+    before = before or state()
     refuses(1, message, 2, "import", *(words or ["/in/new"]), data=archive)
     same(state(), before, message)
 
@@ -83,6 +99,9 @@ def start(path, archive):
 
 print("an export during an untar, into a new cluster")
 trees.make(f"{A}/t")
+# The longest kind of path that ustar has.
+os.makedirs(f"{A}/t/long/{'d' * 70}/{'e' * 70}")
+put(f"{A}/t/long/{'d' * 70}/{'e' * 70}/{'f' * 99}", b"long")
 for path in ("/q", "/t/quiet"):
     os.makedirs(A + path, exist_ok=True)
     does(1, "quota", "-b", "8M", "-i", "50", path)
@@ -143,18 +162,15 @@ print("an increment that exceeds a quota can be undone")
 does(1, "quota", "-d", "/t/empty")
 does(1, "snapshot", "take", "s3")
 put(f"{A}/t/empty/large", os.urandom(2 * MIB))
-does(2, "import", "/q/e", data=does(1, "export", "-f", "s3", "/t/empty"))
+does(2, "import", "/q/it's", data=does(1, "export", "-f", "s3", "/t/empty"))
 does(2, "quota", "-b", "6M", "/q")
-done = attempt(2, "import", "-i", "/q/e", data=does(1, "export", "-i", "s3", "/t/empty"))
+done = attempt(2, "import", "-i", "/q/it's", data=does(1, "export", "-i", "s3", "/t/empty"))
 check(done.returncode == 3 and b"quota exceeded: applied in part" in done.stderr, done)
-does(2, *done.stderr.decode().split("undo it with: dfsctl ")[1].split())
-equal(f"{SNAP}/s3/t/empty", f"{B}/q/e")
+does(2, *shlex.split(done.stderr.decode().split("undo it with: dfsctl ")[1]))
+equal(f"{SNAP}/s3/t/empty", f"{B}/q/it's")
 does(2, "quota", "-b", "0", "/q")
 refuses(2, "quotas cannot nest", 2, "import", "/q/n", data=does(1, "export", "-f", "s0", "/t/quiet"))
-for name in snapshots():
-    check(name.startswith("before-"), name)
-    does(2, "snapshot", "drop", name)
-eventually(lambda: not snapshots())
+drop_snapshots()
 
 print("archives of other programs")
 # New files must inherit neither the group nor the ACL of this directory.
@@ -167,10 +183,12 @@ for words, top, ignored in (
     ("tar -S --format=pax --xattrs --acls", "", ()),
     ("tar -S --format=pax --sparse-version=0.1", "data", ()),
     ("tar -S --format=oldgnu -V label", "data", PLAIN),
-    ("tar --format=gnu", "", PLAIN),
+    ("tar", "", PLAIN),
     ("tar --format=v7", "gone", PLAIN),
     ("bsdtar --format=pax", "", ()),
-    ("pax -w -d -x ustar", "data", PLAIN),
+    ("bsdtar", "", ("nsec",)),
+    ("pax -w -d", "data", PLAIN),
+    ("pax -w -d", "long", PLAIN),
 ):
     words, source = words.split(), f"{CLUSTER}/snap/s0/t/{top}"
     if not shutil.which(words[0]):
@@ -182,7 +200,7 @@ for words, top, ignored in (
     archive = subprocess.run(words, cwd=source, input=names, capture_output=True, check=True).stdout
     does(2, "import", "/in/t", data=archive)
     # GNU tar records no hard links to a FIFO, and bsdtar writes the time -1.25 as -2.75.
-    known = "fifo2': first name" if words[0] == "tar" else "-1250000000 != -2750000000"
+    known = "fifo2': first name" if words[0] == "tar" else "before': mtime"
     lines = trees.differences(source, f"{B}/in/t", ignored)
     same([line for line in lines if known not in line][:20], [], words)
     shutil.rmtree(f"{B}/in/t")
@@ -195,7 +213,7 @@ does(2, "import", "/in/t", data=tar(
     member("a//b/./c", data=b"new"), member("a/b/c", LNKTYPE, linkname="./a/b/c"),
     member("a", DIRTYPE, mode=0o500, mtime=5), member("a/d"),
     member("dir/sub/f"), member("dir", data=b"file"),
-    member("link", SYMTYPE, linkname="/in"), member("link", DIRTYPE), member("link/f"),
+    member("link", SYMTYPE, linkname=f"{B}/in"), member("link", DIRTYPE), member("link/f"),
     # As from 8 GiB on, only the pax header has the size.
     member("sparse", pax_headers={**sparse, "size": "513"}) + b"1\n8192\n1\n".ljust(512, b"\0") + b"s" * 512,
 ))
@@ -211,7 +229,7 @@ acl = {"SCHILY.acl.default": "user::rwx,user:5:r--,group::---,mask::r--,other::-
 does(2, "import", "/in/t", data=tar(
     member("a", DIRTYPE, mode=0o2755, gid=3, mtime=5, pax_headers=acl),
     member("a/old", data=b"1"), member("a/kept", data=b"2"),
-    *(member(f"fill/{n}", DIRTYPE, pax_headers={"SCHILY.xattr.user.x": "x" * 65000}) for n in range(150)),
+    *(member(f"fill/{n}", DIRTYPE, pax_headers=xattrs(1, 65000)) for n in range(150)),
     member("a/new"), member("a/old", data=b"3"), member("link", LNKTYPE, linkname="a/kept"),
 ))
 same((os.stat(f"{T}/a").st_mtime, os.stat(f"{T}/a/new").st_gid, os.listxattr(f"{T}/a/new")), (5, 0, []))
@@ -222,8 +240,9 @@ shutil.rmtree(T)
 
 print("bad archives")
 own = does(1, "export", "/t/was-file")
-good, out = member("d/good", data=b"1"), member("out", SYMTYPE, linkname="/in")
+good, out = member("d/good", data=b"1"), member("out", SYMTYPE, linkname=f"{B}/in")
 huge = member("x", tarfile.XHDTYPE, size=1 << 32, format=tarfile.GNU_FORMAT)
+before = state()
 for message, archive in (
     ("the input is empty", b""),
     ("not in tar format", b"text" * 999),
@@ -239,14 +258,14 @@ for message, archive in (
     ("header at byte 1024: only zeros", tar(good, bytes(512), good)),
     ("header at byte 1024: damaged", tar(good, good.replace(b"good", b"Good"))),
     ("with .. is not allowed", tar(good, member("d/../../x"))),
-    ("absolute name", tar(good, member("/in/x"))),
+    ("absolute name", tar(good, member(f"{B}/in/x"))),
     ("NUL byte", tar(member("x", pax_headers={"path": "a\0b"}))),
     ("name too long", tar(member("x" * 256))),
     ("\\x1b: leads through a symbolic link", tar(out, member("out/\x1b"))),
     ("d/good/x: not a directory", tar(good, member("d/good/x"))),
-    ("must be a directory", tar(member(".", SYMTYPE, linkname="/"))),
-    ("hard link to /another: an absolute name", tar(member("x", LNKTYPE, linkname="/another"))),
-    ("with .. is not allowed", tar(member("x", LNKTYPE, linkname="../../../another"))),
+    ("must be a directory", tar(member(".", SYMTYPE, linkname=B))),
+    ("/another: an absolute name", tar(member("x", LNKTYPE, linkname=f"{B}/another"))),
+    ("with .. is not allowed", tar(member("x", LNKTYPE, linkname="../../another"))),
     ("leads through a symbolic link", tar(out, member("x", LNKTYPE, linkname="out/f"))),
     ("not an earlier member", tar(member("x", LNKTYPE, linkname="d/good"), good)),
     ("is a directory", tar(good, member("x", LNKTYPE, linkname="d"))),
@@ -259,9 +278,13 @@ for message, archive in (
     ("invalid size", tar(member("x", pax_headers={"size": "-1"}))),
     ("out of range", tar(member("x", uid=1 << 32))),
     ("member type M", tar(member("x", b"M"))),
-    ("x: value too long", tar(member("x", pax_headers={"SCHILY.xattr.user.x": "x" * 70000}))),
+    ("x: name too long", tar(member("x", SYMTYPE, linkname="x" * 5000))),
+    ("a value of more than", tar(member("x", pax_headers=xattrs(1, 3 * MIB)))),
+    ("names of more than", tar(member("x", pax_headers=xattrs(9000, 1)))),
+    ("a total of more than", tar(member("x", pax_headers=xattrs(20, 60000)))),
+    ("no such user", tar(member("x", pax_headers={"SCHILY.acl.access": "user:no one:r--"}))),
 ):
-    rejects(message, archive)
+    rejects(message, archive, before=before)
 master, slave = pty.openpty()
 done = subprocess.run(command(2, "import", "/in/new"), stdin=slave, capture_output=True, check=False)
 check(done.returncode == 1 and b"is a terminal" in done.stderr, done)
@@ -279,7 +302,7 @@ eventually(lambda: not shown(2))
 does(2, "import", "/in/k", data=tar(good))
 same((os.listdir(f"{B}/in"), os.listdir(f"{B}/in/k")), (["k"], ["d"]))
 shutil.rmtree(f"{B}/in/k")
-os.symlink("/t", f"{B}/in/{left}")
+os.symlink(f"{B}/t", f"{B}/in/{left}")
 rejects("is in the way", tar(good), "/in/k")
 os.unlink(f"{B}/in/{left}")
 # Another program takes the name meanwhile.
@@ -288,13 +311,57 @@ os.mkdir(f"{B}/in/k")
 process.communicate(tar())
 same((process.returncode, os.listdir(f"{B}/in"), os.listdir(f"{B}/in/k")), (1, ["k"], []))
 
+print("kill -9 while an increment is checked, and while it is applied")
+os.mkdir(f"{A}/w")
+put(f"{A}/w/kept", b"old")
+does(1, "quota", "-i", "999", "/w")
+does(1, "snapshot", "take", "w0")
+put(f"{A}/w/kept", b"new")
+for n in range(24):
+    put(f"{A}/w/{n}", b"x" * MIB)
+does(1, "snapshot", "take", "w1")
+increment = does(1, "export", "-f", "w1", "-i", "w0", "/w")
+does(2, "import", "/w", data=does(1, "export", "-f", "w0", "/w"))
+before = state()
+with subprocess.Popen(command(2, "import", "-i", "/w"), stdin=subprocess.PIPE) as process:
+    process.stdin.write(increment[:20 * MIB])
+    process.stdin.flush()
+    process.kill()
+same(state(), before)
+eventually(is_clean)
+with open(local("increment", increment), "rb") as file, \
+     subprocess.Popen(command(2, "import", "-i", "/w"), stdin=file, stderr=subprocess.PIPE) as process:
+    name = process.stderr.readline().split()[1]
+    eventually(lambda: there(f"{B}/w/0"))
+    process.kill()
+eventually(is_clean)
+does(2, "snapshot", "restore", name, "/w")
+equal(f"{SNAP}/w0/w", f"{B}/w")
+does(2, "import", "-i", "/w", data=increment)
+equal(f"{SNAP}/w1/w", f"{B}/w")
+same(quotas(2)["/w"], quotas(1)["/w"])
+shutil.rmtree(f"{B}/w")
+does(2, "import", "/w", data=does(1, "export", "-f", "w0", "/w"))
+drop_snapshots()
+
 print("a full quota and a full disk")
 does(2, "quota", "-i", "20", "/in")
 rejects("quota exceeded", tar(*(member(f"{n % 9}/{n}") for n in range(99))))
 does(2, "quota", "-d", "/in")
-room = os.statvfs(B)
-size = room.f_bavail * room.f_frsize + 8 * MIB
-rejects("large: no space left", member("large", size=size) + b"x" * size)
-# No staged file or unlinked inode is left either.
-eventually(lambda: used(2)[1] == 1 + len({entry["version"] for entry in listing(2)}))
+# This leaves room for the increment, but not for its files as well.
+eventually(is_clean)
+does(2, "quota", "-b", str(used(2)[0] + 36 * MIB), "/")
+rejects("needs twice its size", increment, "-i", "/w")
+does(2, "quota", "-b", "0", "/")
+endless = member("large", size=1 << 40)
+for head, *words in ((endless, "/in/new"), (increment[:offsets(increment)[2]] + endless, "-i", "/w")):
+    before = state()
+    with subprocess.Popen(["sh", "-c", 'cat "$0"; exec yes', local("head", head)], stdout=subprocess.PIPE) as feeder:
+        done = subprocess.run(command(2, "import", *words), stdin=feeder.stdout, capture_output=True)
+    check(done.returncode == 1 and done.stderr.endswith(b": no space left\n"), done)
+    same(state(), before)
+    eventually(is_clean)
+    # The space is free again.
+    eventually(lambda: attempt(2, "put", "/in/k/f", data=b"x" * 4 * MIB).returncode == 0)
+    does(2, "rm", "/in/k/f")
 END

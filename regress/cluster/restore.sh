@@ -19,7 +19,7 @@
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 export PYTHONPATH="$TOP/regress/cluster"
-cluster_up 3
+cluster_up 2
 mount_more 1 "$CLUSTER/snap" "snapshots yes"
 mount_more 2 "$CLUSTER/web" 'subtree "/web"'
 
@@ -49,7 +49,7 @@ def equal(snapshot, path, to=None):
 
 def quotas():
     found = json.loads(does(1, "-j", "quota"))["quotas"]
-    return {quota["path"]: quota["bytes"] for quota in found if quota["path"] != "/"}
+    return {quota["path"]: quota["limit_bytes"] for quota in found if quota["path"] != "/"}
 
 def leftovers(path):
     return [name for name in os.listdir(path) if name.startswith(".dfsd-restore-")]

@@ -106,7 +106,8 @@ def make(top):
     t.link("links/a/one", "links/z/one", "links/one")
     t.link("links/a/two", "links/z/two")
     t.link(DEEP + b"/file", "links/z/deep")
-    for name, target in (("file", "a/one"), ("dir", "a"), ("out", "/nowhere"), ("long", "y/" * 200)):
+    outside = os.path.abspath(t("../nowhere"))
+    for name, target in (("file", "a/one"), ("dir", "a"), ("out", outside), ("long", "y/" * 200)):
         os.symlink(target, t(f"links/to-{name}"))
 
     os.mkfifo(t("special/fifo"), 0o640)
