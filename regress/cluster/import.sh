@@ -28,7 +28,8 @@ mkdir -p "$CLUSTER/n2/db" || exit 1
 DISKFS=tmpfs disk_mount 2 512 || skip "no tmpfs"
 ctl start 1 2 || fail "start"
 for n in 1 2; do
-	dfsctl $n init "cluster$n" >/dev/null && ctl wait $n || fail "init"
+	dfsctl $n init "cluster$n" >/dev/null || fail "init"
+	ctl wait $n || fail "not current"
 done
 mount_more 1 "$CLUSTER/snap" "snapshots yes"
 
