@@ -24,6 +24,7 @@ mod health;
 
 use common::conf::MountId;
 use common::ctl::hook::{CtlHook, HookState};
+use common::ctl::snapshot::{CtlSnapshot, CtlSnapshotTotals, SnapshotState};
 use common::ctl::{
     CtlAttach, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRep, CtlReq,
     CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, MemberRole, MountState, PeerState,
@@ -33,6 +34,7 @@ use common::fs::{FsError, InodeNo, NodeId};
 use common::hook::{HookEvent, HookResult};
 use common::imsg::Imsgbuf;
 use common::lock::{LockKind, LockRange};
+use common::snapshot::Schedule;
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -312,6 +314,31 @@ fn hooks() -> Vec<CtlRep> {
     vec![CtlRep::Hook(new), CtlRep::Hook(failed)]
 }
 
+fn snapshots() -> Vec<CtlRep> {
+    let snapshot = |name: &str, index, kept_bytes, period, state| {
+        CtlRep::Snapshot(CtlSnapshot {
+            name: name.into(),
+            time: 1_798_261_200,
+            index,
+            kept_bytes,
+            period,
+            state,
+        })
+    };
+    let (named, hourly) = ("before-restore-20261226T050000Z", "1h-20261226T0500Z");
+    let (period, keep) = (3600, 24);
+    vec![
+        snapshot(named, 40112, 1 << 29, None, SnapshotState::Ready),
+        snapshot(hourly, 48007, 1032, Some(period), SnapshotState::InUse),
+        CtlRep::Schedule(Schedule { period, keep }),
+        CtlRep::SnapshotTotals(CtlSnapshotTotals {
+            count: 2,
+            age: Some(61),
+            kept_bytes: (1 << 29) + 1032,
+        }),
+    ]
+}
+
 fn status(summary: CtlSummary) -> Vec<CtlRep> {
     let mut records = vec![CtlRep::Summary(summary)];
     records.extend(peers());
@@ -340,6 +367,7 @@ fn table_output() {
         ("show sync", CtlReq::ShowSync, ended(syncs())),
         ("show discovery", CtlReq::ShowDiscovery, ended(sources())),
         ("show hooks", CtlReq::ShowHooks, ended(hooks())),
+        ("show snapshots", CtlReq::ShowSnapshots, ended(snapshots())),
         ("show recoveries", CtlReq::ShowRecoveries, ended(Vec::new())),
         (
             "verify",

@@ -216,21 +216,23 @@ const HOOKS: &[Column<CtlHook>] = &[
     ("State", Left(0), |h| h.state.to_string()),
 ];
 
-const SNAPSHOTS: &[Column<CtlSnapshot>] = &[
-    ("Snapshot", Left(22), |s| visible(&s.name)),
-    ("Time", Left(20), |s| Utc(s.time).to_string()),
-    ("Index", Right(10), |s| s.index.to_string()),
-    // Not rounded, so that the column adds up.
-    ("Kept", Right(13), |s| s.kept_bytes.to_string()),
-    ("State", Left(0), |s| s.state.to_string()),
-];
-
 /// Formats the snapshots, their total, and each schedule as the command that sets it.
 fn snapshots(records: &Records) -> String {
+    let names = records.snapshots.iter().map(|s| s.name.len());
+    let width = names.fold(22, usize::max);
+    let columns: &[Column<CtlSnapshot>] = &[
+        ("Snapshot", Left(width), |s| visible(&s.name)),
+        ("Time", Left(20), |s| Utc(s.time).to_string()),
+        ("Index", Right(10), |s| s.index.to_string()),
+        // Not rounded, so that the column adds up.
+        ("Kept", Right(13), |s| s.kept_bytes.to_string()),
+        ("State", Left(0), |s| s.state.to_string()),
+    ];
     let total = records.snapshot_totals.unwrap_or_default().kept_bytes;
+    let total = format!("{:width$} {total:>45}\n", "total:");
     let schedule = |s: &Schedule| format!("schedule: every {} keep {}\n", Period(s.period), s.keep);
     let schedules: String = records.schedules.iter().map(schedule).collect();
-    table(SNAPSHOTS, &records.snapshots) + &format!("total: {total:>61}\n{schedules}")
+    table(columns, &records.snapshots) + &total + &schedules
 }
 
 const QUOTAS: &[Column<CtlQuota>] = &[
