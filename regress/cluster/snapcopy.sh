@@ -37,10 +37,12 @@ def first_bytes(file):
         return b"".join(os.pread(opened.fileno(), 1, n * MIB) for n in range(extents))
 
 # Space does not count as low, and all the writes together are small.
-extents = free_extents() * 2 // 3
-put(path, b"o" * (extents * MIB))
+extents = 0
+while extents < free_extents() + 64:
+    put(path, b"o" * (4 * MIB), os.O_APPEND)
+    extents += 4
 does(1, "snapshot", "take", "old")
-check(64 < free_extents() < extents, free_extents())
+check(64 < free_extents() < extents, free_extents(), extents)
 fd, written = os.open(path, os.O_WRONLY), 0
 def overwrite_all():
     global written
