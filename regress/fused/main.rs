@@ -250,6 +250,7 @@ impl Fused {
             local_lock: false,
             async_close: false,
             ahead: !options.strict,
+            snapshots: None,
             auto: true,
         };
         let mut send = |msg, fd| parent.compose(&msg, 0, fd, &[]).unwrap();

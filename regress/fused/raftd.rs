@@ -144,7 +144,12 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Lock { .. } => "lock",
         FsOp::Unlock { .. } => "unlock",
         FsOp::TestLock { .. } => "test lock",
-        FsOp::Stage { .. } | FsOp::Transaction(_) => panic!("only dfsctl sends {op:?}"),
+        FsOp::Stage { .. }
+        | FsOp::Transaction(_)
+        | FsOp::OpenSnapshot(_)
+        | FsOp::ListTree { .. }
+        | FsOp::SnapshotQuotas { .. }
+        | FsOp::SetQuota { .. } => panic!("only dfsctl sends {op:?}"),
     }
 }
 
@@ -1355,7 +1360,12 @@ impl State {
                 }
             }
             FsOp::Release { .. } | FsOp::Accessed { .. } => return Err(FsError::Invalid),
-            FsOp::Stage { .. } | FsOp::Transaction(_) => return Err(FsError::NoPermission),
+            FsOp::Stage { .. }
+            | FsOp::Transaction(_)
+            | FsOp::OpenSnapshot(_)
+            | FsOp::ListTree { .. }
+            | FsOp::SnapshotQuotas { .. }
+            | FsOp::SetQuota { .. } => return Err(FsError::NoPermission),
         })
     }
 }

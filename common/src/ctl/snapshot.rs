@@ -47,7 +47,9 @@ impl FromStr for Period {
 
 impl fmt::Display for Period {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut exact = UNITS.into_iter().filter(|(_, unit)| self.0 % unit == 0);
+        let mut exact = UNITS
+            .into_iter()
+            .filter(|(_, unit)| self.0.is_multiple_of(*unit));
         let (letter, unit) = exact.next().unwrap_or(('s', 1));
         write!(f, "{}{letter}", self.0 / unit)
     }

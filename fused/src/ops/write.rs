@@ -179,11 +179,13 @@ impl Ops {
         let on_control =
             active.control_writes > 0 || (write.data.len() <= SMALL_PAYLOAD_MAX && !late);
         active.control_writes += u32::from(on_control);
+        // An overwrite may need a copy for a snapshot, and so fail for lack of space.
+        let may_copy = state.has_snapshots && offset < state.kernel_size(ino);
         let ack_early = on_control
             && !sync
             && !append
             && !state.low_space
-            && !(state.has_snapshots && offset < state.kernel_size(ino))
+            && !may_copy
             && state.control_bytes <= UNAPPLIED_MAX;
         state.control_bytes += if on_control { control_cost(len) } else { 0 };
         let (now, later) = match ack_early {

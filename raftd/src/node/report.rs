@@ -94,7 +94,7 @@ impl Node {
         let deadline = Instant::now() + timeout;
         let node = self.clone();
         let inspection = self.checks.inspection.join(|done| {
-            spawn_blocking(move || done.send(Some(node.inspect())));
+            spawn_blocking(move || drop(done.send(Some(node.inspect()))));
         });
         let (write, hung_mounts) = match probe {
             true => tokio::join!(self.probe(deadline), self.hung_mounts(deadline)),

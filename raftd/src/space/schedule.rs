@@ -131,10 +131,11 @@ impl Scheduler {
                 return MetaResult::Ok(op);
             };
             let cause = "less than a tenth of the file system is free";
-            let alarm = Some(format!("snapshot {}: dropped: {cause}", victim.name));
+            let alarm = format!("snapshot {}: dropped: {cause}", victim.name);
             // A failed proposal is repeated.
-            if std::mem::replace(&mut self.status.lock().shortage, alarm.clone()) != alarm {
-                log_warnx!("{}", alarm.unwrap_or_default());
+            let previous = self.status.lock().shortage.replace(alarm.clone());
+            if previous.as_ref() != Some(&alarm) {
+                log_warnx!("{alarm}");
             }
             Ok(Some(Op::DropSnapshot { id: victim.id }))
         })?;
@@ -209,7 +210,10 @@ fn covers(time: i64, period: u64, number: u64) -> bool {
 /// The name of the snapshot for the period with this number, such as `1h-20261226T0500Z`.
 fn name(period: u64, number: u64) -> String {
     let start = Utc((number * period) as i64).compact();
-    match start.strip_suffix("00Z").filter(|_| period % 60 == 0) {
+    match start
+        .strip_suffix("00Z")
+        .filter(|_| period.is_multiple_of(60))
+    {
         Some(minute) => format!("{}-{minute}Z", Period(period)),
         None => format!("{}-{start}", Period(period)),
     }

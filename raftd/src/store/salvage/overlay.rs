@@ -29,6 +29,7 @@ use bytes::Bytes;
 use common::checksum::{verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use std::cell::RefCell;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -167,16 +168,17 @@ impl DataOverlay {
 
     /// The pieces of a file.  They begin as the backing file, with its size at the checkpoint.
     fn pieces(&mut self, disk: &ChecksumTable<'_>, ino: InodeNo) -> MetaResult<&mut Pieces> {
-        if !self.files.contains_key(&ino) {
-            let record = disk.meta.get_checkpointed(&inode_key(ino))?;
-            let inode = record.map(|record| decode::<Inode>(&record, "inode"));
-            let size = match inode.transpose()?.map(|inode| inode.contents) {
-                Some(Contents::Backing { size, .. }) => size,
-                _ => 0,
-            };
-            self.files.insert(ino, Pieces::of(Source::File(ino), size));
-        }
-        Ok(self.files.entry(ino).or_default())
+        let vacant = match self.files.entry(ino) {
+            Entry::Occupied(known) => return Ok(known.into_mut()),
+            Entry::Vacant(vacant) => vacant,
+        };
+        let record = disk.meta.get_checkpointed(&inode_key(ino))?;
+        let inode = record.map(|record| decode::<Inode>(&record, "inode"));
+        let size = match inode.transpose()?.map(|inode| inode.contents) {
+            Some(Contents::Backing { size, .. }) => size,
+            _ => 0,
+        };
+        Ok(vacant.insert(Pieces::of(Source::File(ino), size)))
     }
 
     /// Reads `len` bytes of a file.  None if they are corrupt, unreadable or missing.
