@@ -333,7 +333,7 @@ impl Export<'_> {
     fn write_removed(&mut self, size: u64) -> Outcome {
         self.archive.begin_own(REMOVED, size)?;
         let (mut walk, end) = (self.source.walk(false), self.archive.bytes() + size);
-        while size > 0 {
+        while self.archive.bytes() < end {
             match walk.next(self.session)? {
                 Some(Step::Entry(pair)) if pair.old.is_some() && pair.new.is_some() => {}
                 Some(Step::Entry(pair)) => {
