@@ -29,8 +29,15 @@ from pathlib import Path
 MIB = 1 << 20
 
 
-def digest(data):
-    return hashlib.sha256(data).hexdigest()[:16]
+def digest(tar, member):
+    """Of a huge sparse file, only the parts that are not holes count."""
+    if not member.isreg():
+        return ""
+    file, total = tar.extractfile(member), hashlib.sha256()
+    for offset, size in member.sparse if member.size > 100 * MIB else [(0, member.size)]:
+        file.seek(offset)
+        total.update(file.read(size))
+    return total.hexdigest()[:16]
 
 
 def files(archive):
@@ -38,7 +45,7 @@ def files(archive):
     with tarfile.open(archive) as tar:
         for member in tar:
             if not member.name.startswith(".dfsd/"):
-                yield member, digest(tar.extractfile(member).read() if member.isreg() else b"")
+                yield member, digest(tar, member)
 
 
 def members(archive):
@@ -119,5 +126,6 @@ def zero_pages(text, path):
             os.pwrite(f.fileno(), bytes(4096), match.start() // 4096 * 4096)
 
 
+signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 COMMANDS = (members, extract, has_listing, churn, write_alone, has_text, flip, zero_pages)
 {command.__name__: command for command in COMMANDS}[sys.argv[1]](*sys.argv[2:])
