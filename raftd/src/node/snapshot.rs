@@ -44,6 +44,9 @@ impl Node {
         done.map_err(|e| match e {
             FsError::Exists => "snapshot exists: drop it, or use another name".into(),
             FsError::NoSpace => "file system full: delete files first".into(),
+            FsError::TooBig => {
+                "inode numbers exceed 48 bits: copy the files to a new cluster".into()
+            }
             FsError::TooManyLinks => format!("limit of {SNAPSHOTS_MAX} reached: drop a snapshot"),
             e => explain(e),
         })
