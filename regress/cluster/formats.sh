@@ -40,11 +40,17 @@ for n in $NODE_LIST; do
 done
 verify
 
+# A snapshot keeps old files through the changes and the crash below.
+exported() { dfsctl "$1" export -S -f upgraded >"$CLUSTER/$2" || fail "node $1: export"; }
+must_within "$LIMIT" dfsctl 1 snapshot take upgraded
+exported 1 before.tar
+
 # Old files can be changed, and the locks of the killed processes are gone.
 old=$(mnt 1)/checkpointed
 cat "$old/size70001" "$old/size1537" >"$CLUSTER/want" || fail "read"
 cat "$old/size1537" >>"$old/size70001" || fail "append"
 cp "$CLUSTER/want" "$old/inherits/new" || fail "create"
+echo overwritten >"$old/sparse" || fail "overwrite"
 rm -r "$(mnt 1)/replayed" || fail "remove"
 dfsctl 1 lock -w "$LIMIT" "$(mnt 1)/held/locked" true || fail "lock"
 synced "$old/size70001"
@@ -56,6 +62,8 @@ for n in $NODE_LIST; do
 	for file in size70001 inherits/new; do
 		cmp "$CLUSTER/want" "$(mnt "$n")/checkpointed/$file" || fail "node $n: $file"
 	done
+	exported "$n" after.tar
+	cmp "$CLUSTER/before.tar" "$CLUSTER/after.tar" || fail "node $n: the snapshot differs"
 	dfsctl "$n" -j status | grep -q '"alarm":null' || fail "$(dfsctl "$n" status)"
 done
 verify

@@ -36,11 +36,25 @@ def first_bytes(file):
     with open(file, "rb", buffering=0) as opened:
         return b"".join(os.pread(opened.fileno(), 1, n * MIB) for n in range(extents))
 
-# Space does not count as low, and all the writes together are small.
-extents = 0
-while extents < free_extents() + 64:
+def leaves_free(most):
+    """Takes any excess.  True once there has been none for a few reports of the disk."""
+    excess = free_extents() - most
+    if excess > 0:
+        os.posix_fallocate(filler, os.fstat(filler).st_size, excess * MIB)
+    calm.append(excess <= 0)
+    time.sleep(0.5)
+    return calm[-4:] == [True] * 4
+
+extents = 160
+for _ in range(extents // 4):
     put(path, b"o" * (4 * MIB), os.O_APPEND)
-    extents += 4
+# The restart frees the space that the log has set aside for those writes.
+for command in "stop", "start", "wait":
+    ctl(command, 1)
+
+# Space does not count as low, and all the writes together are small.
+filler, calm = os.open(f"{A}/filler", os.O_WRONLY | os.O_CREAT), []
+eventually(lambda: leaves_free(96))
 does(1, "snapshot", "take", "old")
 check(64 < free_extents() < extents, free_extents(), extents)
 fd, written = os.open(path, os.O_WRONLY), 0
