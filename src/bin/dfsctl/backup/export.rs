@@ -317,8 +317,9 @@ impl Export<'_> {
         while let Some(step) = walk.next(self.session)? {
             self.select(&mut walk, step)?;
             // Emptying half of the queue lets the reads of many files share one system call.
-            if self.queue.len() >= QUEUE_MEMBERS || self.weight >= QUEUE_BYTES {
-                self.drain(QUEUE_MEMBERS / 2, QUEUE_BYTES / 2)?;
+            match self.queue.len() >= QUEUE_MEMBERS || self.weight >= QUEUE_BYTES {
+                true => self.drain(QUEUE_MEMBERS / 2, QUEUE_BYTES / 2)?,
+                false => self.drain(QUEUE_MEMBERS, QUEUE_BYTES)?,
             }
             if self.lost_lines.len() >= LOST_MAX {
                 self.write_lost()?;
@@ -445,9 +446,14 @@ impl Export<'_> {
         Some(first)
     }
 
-    /// Writes members until the queue is within these limits.
+    /// Writes members until the queue is within these limits, and then those that need no more
+    /// reads, so that writing overlaps with raftd's work on the next page.
     fn drain(&mut self, members: usize, weight: usize) -> Outcome {
-        while self.queue.len() > members || self.weight > weight {
+        let is_complete = |member: &Member| member.reader.as_ref().is_none_or(Reader::is_complete);
+        while self.queue.len() > members
+            || self.weight > weight
+            || self.queue.front().is_some_and(is_complete)
+        {
             let Some(member) = self.queue.pop_front() else {
                 break;
             };

@@ -98,6 +98,11 @@ impl Reader {
         whole + self.requested_bytes() as usize + size_of_val(self.ranges())
     }
 
+    /// Whether `next` needs nothing more from raftd.
+    pub fn is_complete(&self) -> bool {
+        self.requested.is_empty() && self.position.0 == self.ranges.len()
+    }
+
     fn requested_bytes(&self) -> u64 {
         self.requested.iter().map(|(_, r)| r.end - r.start).sum()
     }
