@@ -128,7 +128,10 @@ pub struct TreeQuota {
 
 /// Encodes a `TreePage` or a list of `TreeQuota` as the bulk bytes of a reply.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, FsError> {
-    postcard::to_stdvec(value).map_err(|_| FsError::Io)
+    // A buffer that grows would copy the file data in a page several times.
+    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let encoded = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
+    encoded.map_err(|_| FsError::Io)
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FsError> {

@@ -58,7 +58,8 @@ impl<S: Source> Reader<'_, S> {
         for file in files.filter(|file| with_data && is_small_file(&file.attr)) {
             if file.data.len() as u64 != file.attr.size {
                 // After a failure dfsctl sends a Read, which has the data repaired.
-                let read = Reader::new(self.source, file.attr.ino).read(0, file.attr.size);
+                let read =
+                    Reader::new(self.source, file.attr.ino).read_extent(0, 0, file.attr.size);
                 file.data = read.unwrap_or_default();
             }
         }

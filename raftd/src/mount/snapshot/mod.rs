@@ -212,6 +212,10 @@ impl Client {
                 store.damage.report((file, extent));
             }
             drop(between);
+            // A backup may have to pass much damage, and cannot wait for each block.
+            if self.is_dfsctl() && store.damage.is_unrepairable((file, extent)) {
+                break;
+            }
             self.set_step(id, Wait::Repair);
             if timeout_at(until, repaired).await.is_err() {
                 break;

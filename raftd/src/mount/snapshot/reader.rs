@@ -230,7 +230,6 @@ impl<'s, S: Source> Reader<'s, S> {
             let (extent, skip) = (at / EXTENT_BYTES, at % EXTENT_BYTES);
             let len = (end - at).min(EXTENT_BYTES - skip);
             let mut part = self.read_extent(extent, skip, len)?;
-            part.resize(len as usize, 0);
             match bytes.is_empty() {
                 true => bytes = part,
                 false => bytes.append(&mut part),
@@ -240,8 +239,15 @@ impl<'s, S: Source> Reader<'s, S> {
         Ok(bytes)
     }
 
-    /// Reads up to `len` bytes of an extent, after its first `skip`.  Those omitted are zeros.
-    fn read_extent(&self, extent: u64, skip: u64, len: u64) -> Result<Vec<u8>, ReadError> {
+    /// Reads `len` bytes of an extent of a file with a backing file, after its first `skip`.
+    pub fn read_extent(&self, extent: u64, skip: u64, len: u64) -> Result<Vec<u8>, ReadError> {
+        let mut bytes = self.read_stored(extent, skip, len)?;
+        bytes.resize(len as usize, 0);
+        Ok(bytes)
+    }
+
+    /// Like `read_extent`, but omits final zeros that are not stored.
+    fn read_stored(&self, extent: u64, skip: u64, len: u64) -> Result<Vec<u8>, ReadError> {
         let locate = || self.with_tree(|tree| tree.locate(self.ino, extent));
         let Some(at) = locate()?.filter(|at| at.len > skip) else {
             return Ok(Vec::new());
