@@ -147,6 +147,12 @@ impl Superblock {
         self.snapshots.newest.is_some() || self.check_records(self.removal_reserve()).is_ok()
     }
 
+    /// Whether inode numbers leave room for the slot of a snapshot.  Only a salvage can have raised
+    /// them too far.
+    pub fn fits_slots(&self) -> bool {
+        common::snapshot::split_ino(self.next_ino).0 == 0
+    }
+
     /// The bytes and the records that are left of the capacity; None until a node has reported.
     pub(super) fn free(&self) -> Option<(u64, u64)> {
         let Capacity { bytes, inodes } = self.capacity?;

@@ -39,8 +39,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BATCH: u32 = 500;
 /// Trim operations in flight: a commit takes longer than its apply.
 const TRIMS: usize = 8;
-/// Purge operations in flight.  A write may have to wait for all of them.
-const PURGES: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The least time between two recounts, each of which blocks all other operations.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
@@ -118,8 +116,9 @@ fn snapshot_ops(v: &View<'_>) -> Result<Vec<Op>, MetaError> {
             ops.push(Op::DropSnapshot { id: s.id });
         }
     }
+    // One step at a time, because a write may have to wait for all that are in flight.
     if all.iter().any(|s| s.is_dropped) {
-        ops.extend(repeat_n(Op::PurgeSnapshot, PURGES));
+        ops.push(Op::PurgeSnapshot);
     }
     Ok(ops)
 }

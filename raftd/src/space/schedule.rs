@@ -25,6 +25,7 @@ use crate::env::task::block_in_place;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::fs::superblock;
+use crate::fs::superblock::Superblock;
 use crate::meta::{MetaResult, View};
 use crate::raft::Consensus;
 use crate::util::Mutex;
@@ -177,7 +178,8 @@ impl Scheduler {
                 }
             }
             // Longer periods come first, so that a short one cannot starve them.
-            if is_due && !is_full && superblock::load(v)?.has_space_for_snapshot() {
+            let can_take = |sup: Superblock| sup.has_space_for_snapshot() && sup.fits_slots();
+            if is_due && !is_full && can_take(superblock::load(v)?) {
                 let pin = None;
                 take = Some(Op::TakeSnapshot { name, kind, pin });
             }

@@ -21,7 +21,7 @@ use crate::fs::{delegation, session, Change, OpResult};
 use crate::meta::schema::{key, SCHEDULES, SNAPSHOT_QUOTAS};
 use common::fs::FsError;
 use common::snapshot::{
-    is_valid_name, split_ino, Schedule, SnapshotKind, SCHEDULES_MAX, SLOT_MAX, SNAPSHOTS_MAX,
+    is_valid_name, Schedule, SnapshotKind, SCHEDULES_MAX, SLOT_MAX, SNAPSHOTS_MAX,
 };
 
 /// Most temporary snapshots.  They have their own limit, so that an export is always possible.
@@ -39,8 +39,7 @@ impl Execution<'_, '_> {
         if !is_valid_name(name) {
             return Err(FsError::Invalid.into());
         }
-        // Inode numbers must leave room for the slot.  Only a salvage can have raised them so far.
-        if split_ino(self.sup.next_ino).0 != 0 {
+        if !self.sup.fits_slots() {
             return Err(FsError::TooBig.into());
         }
         let all = list(self.tx)?;
@@ -71,6 +70,7 @@ impl Execution<'_, '_> {
             kind,
             pins: Vec::from_iter(pin),
             is_dropped: false,
+            purged: Vec::new(),
             kept: Kept::default(),
             unborn: delegation::unallocated(self.tx)?,
         };

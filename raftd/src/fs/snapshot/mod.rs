@@ -88,6 +88,9 @@ pub struct Snapshot {
     pub pins: Vec<Pin>,
     /// It cannot be read any more, and `Op::PurgeSnapshot` is to free its space.
     pub is_dropped: bool,
+    /// The key of the record whose version was purged last.  A scan from the start would pass the
+    /// tombstones of all earlier ones.
+    pub purged: Vec<u8>,
     /// What was changed or removed between this snapshot and the next.
     pub kept: Kept,
     /// The inode numbers that were not assigned yet.

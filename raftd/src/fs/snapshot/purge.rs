@@ -19,7 +19,7 @@
 
 use super::copy::visible_size;
 use super::version::{self, Old};
-use super::{list, Snapshot, Tree};
+use super::{list, put, referenced, Snapshot, Tree};
 use crate::fs::dirent::NameRecord;
 use crate::fs::execution::Execution;
 use crate::fs::extent::EXTENT_BYTES;
@@ -30,8 +30,8 @@ use crate::meta::schema::{
 use crate::meta::{decode, number, MetaError, MetaResult, View};
 use common::fs::{Cookie, InodeNo};
 
-/// Most versions that one entry handles, which takes a few milliseconds.
-const STEP: usize = 128;
+/// Most versions that one entry handles, which takes one or two milliseconds.
+const STEP: usize = 64;
 
 /// Whether `snapshot` or an older one reads the version of `record` that has the ID `id`.
 pub(super) fn is_read(
@@ -59,22 +59,26 @@ pub(super) fn is_read(
 impl Execution<'_, '_> {
     pub(in crate::fs) fn purge_snapshot(&mut self) -> MetaResult<()> {
         let all = list(self.tx)?;
-        let Some(id) = all.iter().find(|s| s.is_dropped).map(|s| s.id) else {
+        let Some(&Snapshot { id, ref purged, .. }) = all.iter().find(|s| s.is_dropped) else {
             return Ok(());
         };
         let previous = all.iter().rfind(|s| s.id < id);
         let prefix = key(VERSIONS_OF, id);
-        let keys = self.tx.range(&[], &prefix)?.take(STEP);
+        // A dropped snapshot gets no new versions: it is neither the newest nor an heir.
+        let from = [prefix.as_slice(), purged].concat();
+        let keys = self.tx.range(&from, &prefix)?.take(STEP);
         let keys = keys.map(|item| Ok(item?.0.get(prefix.len()..).unwrap_or_default().to_vec()));
-        let records: Vec<Vec<u8>> = keys.collect::<MetaResult<_>>()?;
+        let mut records: Vec<Vec<u8>> = keys.collect::<MetaResult<_>>()?;
         for record in &records {
             self.purge_version(record, id, previous)?;
         }
         if records.len() < STEP {
             self.tx.delete(&key(SNAPSHOT, id))?;
-            self.tx.delete(&key(SNAPSHOT_QUOTAS, id))?;
+            return self.tx.delete(&key(SNAPSHOT_QUOTAS, id));
         }
-        Ok(())
+        let mut snapshot = referenced(self.tx, id)?;
+        snapshot.purged = records.pop().unwrap_or_default();
+        put(self.tx, &snapshot)
     }
 
     fn purge_version(
