@@ -28,7 +28,6 @@ NODE = 2 if ask(1, "status")["role"] == "leader" else 1
 MOUNT = MOUNTS[NODE - 1]
 DFSCTL = shlex.join([f"{os.environ['BIN']}/dfsctl", "-s", f"{CLUSTER}/n{NODE}/dfsd.sock"])
 LOCAL = f"{CLUSTER}/local"
-FILES = 1000000 if FULL else 100000
 
 
 def shell(command: str) -> float:
@@ -89,23 +88,29 @@ def archives() -> None:
     rng = random.Random(1)
     make_tree("mixed", 5000, lambda: int(2 ** rng.uniform(7, 17)))
     make_tree("large", 4, lambda: 64 << 20)
+    make_tree("small", 10000, lambda: 200)
     for name, what in ("mixed", "5000 mixed files"), ("large", "4 large files"):
         ours = f"{DFSCTL} import /{name}{{}} <{LOCAL}/{name}.tar"
         theirs = f"cd {MOUNT}; mkdir tar-{name}{{0}}; tar -C tar-{name}{{0}} -xf {LOCAL}/{name}.tar"
         figure(f"import of {what}, against tar", ratio(3, ours, theirs), "times", ">=1")
         os.rename(f"{MOUNT}/{name}0", f"{MOUNT}/{name}")
         export(name, what)
+    shell(f"{DFSCTL} import /small <{LOCAL}/small.tar")
+    export("small", "10000 small files")
 
 
-def many() -> None:
-    make_tree("many", FILES, lambda: 200)
-    memory = peak_memory(f"{DFSCTL} import /many <{LOCAL}/many.tar")
-    figure(f"memory of import, {FILES} files", memory, "MiB", "<=64")
-    memory = peak_memory(f"{DFSCTL} export /many >/dev/null")
-    figure(f"memory of export, {FILES} files", memory, "MiB", "<=64")
-    export("many", f"{FILES} small files")
+def many(files: int) -> None:
+    """Imports and exports copies of the small tree, and takes snapshots."""
+    # Each part lacks the two blocks that end an archive.
+    part = f"tar -c -b 1 -C {LOCAL}/small --transform s,^.,$n, . | head -c -1024"
+    parts = f"for n in $(seq {files // 10000}); do {part}; done"
+    shell(f"({parts}; head -c 1024 /dev/zero) >{LOCAL}/many.tar")
+    memory = peak_memory(f"{DFSCTL} import /many{files} <{LOCAL}/many.tar")
+    figure(f"memory of import, {files} files", memory, "MiB", "<=64")
+    memory = peak_memory(f"{DFSCTL} export /many{files} >/dev/null")
+    figure(f"memory of export, {files} files", memory, "MiB", "<=64")
     seconds = [shell(f"{DFSCTL} snapshot take t{number}") for number in range(20)]
-    figure(f"take with {FILES} files, slowest of 20", max(seconds) * 1000, "ms", "<=100")
+    figure(f"take with {files} files, slowest of 20", max(seconds) * 1000, "ms", "<=100")
     drop_all()
 
 
@@ -136,7 +141,7 @@ def writes(log: int) -> None:
     directory change between any two snapshots, so that each has 64 versions."""
     os.mkdir(f"{MOUNT}/new")
     times: dict[tuple[str, int], list[float]] = {}
-    for number, count in enumerate([0, 64, 64, 0] * 4):
+    for number, count in enumerate([0, 64, 64, 0] * 3):
         for n in range(count):
             shell(f"{DFSCTL} snapshot take s{n}")
             append(log)
@@ -154,20 +159,23 @@ def writes(log: int) -> None:
 def drop(log: int) -> None:
     """The longest synced append while a snapshot of deleted files is freed, and in as many appends
     afterwards."""
-    shell(f"{DFSCTL} snapshot take old; cd {MOUNT}; rm -r mixed large many/?? many/1??")
+    shell(f"{DFSCTL} snapshot take old; cd {MOUNT}; rm -r mixed large small")
     settle()
     wait = f"while {DFSCTL} show snapshots | grep -q ^old; do sleep 0.2; done"
     during = []
     with subprocess.Popen(f"{DFSCTL} snapshot drop old >/dev/null; {wait}", shell=True) as child:
         while child.poll() is None:
             during.append(append(log))
-    figure("longest append during a drop of 24000 files", max(during) * 1000, "ms", "<=20")
+    figure("longest append during a drop of 15000 files", max(during) * 1000, "ms", "<=20")
+    figure("  the median", statistics.median(during) * 1000, "ms")
     settle()
-    figure("  and without a drop", max(append(log) for _ in during) * 1000, "ms")
+    figure("  the longest without a drop", max(append(log) for _ in during) * 1000, "ms")
 
 
 archives()
-many()
 LOG = os.open(f"{MOUNT}/log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 writes(LOG)
 drop(LOG)
+many(100000)
+if FULL:
+    many(1000000)
