@@ -249,7 +249,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         sums: local.hashes.clone(),
     }];
     let fetch = Fetch { after, extents };
-    let mut last = no_source();
+    let (mut last, mut answered) = (no_source(), vec![consensus.id()]);
     for node in consensus.peers.sources() {
         let blocks = match request(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
             Ok(PeerMsg::FetchRep(blocks)) => blocks,
@@ -270,7 +270,13 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             Ok(outcome) => return Ok(outcome),
             Err(e) => last = e,
         }
+        answered.push(node);
     }
+    let is_witness = |id| consensus.peers.view(id).is_some_and(|peer| peer.is_witness);
+    let metrics = consensus.metrics();
+    let mut members = metrics.membership_config.nodes().map(|(id, _)| *id);
+    let have_all_answered = members.all(|id| answered.contains(&id) || is_witness(id));
+    store.damage.note_no_copy(at, have_all_answered);
     if is_placeholder && store.damage.age(at) > UNVERIFIED_MAX && store.damage.confirm(at) {
         log_warn!(last, "{}: cannot fetch", store.describe(ino));
     }

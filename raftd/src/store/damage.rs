@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 /// Bounds of the delay between two attempts to repair one extent.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// After this many failed repairs of a corrupt extent, a backup no longer waits for it.
+/// After this many futile repairs in a row, a backup no longer waits for the extent.
 const FAILURES_MAX: u32 = 4;
 
 /// An inode, and the number of an extent (EXTENT_BYTES) within it.
@@ -57,7 +57,7 @@ struct SuspectExtent {
     written: WrittenBlocks,
     /// Repair has read it and found a checksum mismatch.
     is_corrupt: bool,
-    /// Repairs that have failed since it was found corrupt.
+    /// Consecutive repairs in which every member with data answered, and none had a good copy.
     failures: u32,
     since: Instant,
     /// When it was last reported, and when repair tries it next.
@@ -116,7 +116,17 @@ impl DamageMap {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
             let pause = (extent.reported.elapsed() / 16).clamp(RETRY_MIN, RETRY_MAX);
             extent.due = Instant::now() + pause;
-            extent.failures = extent.failures.saturating_add(extent.is_corrupt.into());
+        }
+    }
+
+    /// Counts a repair that found no good copy.  Unless all members with data have answered, a
+    /// later one may find one.
+    pub fn note_no_copy(&self, at: ExtentId, have_all_answered: bool) {
+        if let Some(extent) = self.extents.lock().get_mut(&at) {
+            extent.failures = match have_all_answered && extent.is_corrupt {
+                true => extent.failures.saturating_add(1),
+                false => 0,
+            };
             if extent.failures == FAILURES_MAX {
                 self.repaired.notify_waiters();
             }
@@ -191,6 +201,22 @@ impl DamageMap {
             let first = from.saturating_sub(begin) / BLOCK;
             let last = (to - begin).min(EXTENT_BYTES - 1) / BLOCK;
             found.written.add(first..=last);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_extent_is_unrepairable_only_if_all_members_have_answered() {
+        let (damage, at) = (DamageMap::default(), (InodeNo(2), 0));
+        damage.report(at);
+        damage.confirm(at);
+        for have_all_answered in [false, true, false] {
+            (0..FAILURES_MAX).for_each(|_| damage.note_no_copy(at, have_all_answered));
+            assert_eq!(damage.is_unrepairable(at), have_all_answered);
         }
     }
 }
