@@ -212,6 +212,42 @@ fn full_metadata_takes_only_the_versions_of_removals() {
 }
 
 #[test]
+fn an_export_cannot_let_removals_overflow_a_full_disk() {
+    let mut m = Model::new();
+    let names = Vec::from_iter((0..140).map(|n| format!("f{n}")));
+    for name in &names {
+        let set = Op::SetXattr {
+            ino: m.create(name),
+            name: b"user.large".into(),
+            how: XattrMode::Any,
+            cred: USER,
+            check: PermCheck::Kernel,
+        };
+        m.run(set, &[1; 64 << 10]).unwrap();
+    }
+    let (node, bytes, inodes) = (NodeId(1), u64::MAX, 0);
+    let full = Op::Capacity {
+        node,
+        bytes,
+        inodes,
+    };
+    m.t.op(full).unwrap();
+    let export = take("export", SnapshotKind::Temporary, Some(7));
+    m.run(export, b"").unwrap();
+    let id = m.t.index;
+    let named = m.run(take("named", SnapshotKind::Named, None), b"");
+    assert_eq!(named, Err(FsError::NoSpace), "nothing is set aside");
+    for (part, is_dropped) in names.chunks(70).zip([false, true]) {
+        for name in part {
+            m.run(unlink(ROOT, name), b"").unwrap();
+        }
+        m.release();
+        assert_eq!(m.t.op(Op::DropSnapshot { id }).is_ok(), is_dropped);
+    }
+    m.finish();
+}
+
+#[test]
 fn a_long_truncation_is_prepared_in_steps() {
     let mut m = Model::new();
     let ino = m.create("f");

@@ -142,11 +142,6 @@ impl Superblock {
         self.used_inodes.saturating_add(self.extra_records) / REMOVALS_PER_RECORD
     }
 
-    /// Whether the `removal_reserve` is set aside already, or there is space for it.
-    pub fn has_space_for_snapshot(&self) -> bool {
-        self.snapshots.newest.is_some() || self.check_records(self.removal_reserve()).is_ok()
-    }
-
     /// Whether inode numbers leave room for the slot of a snapshot.  Only a salvage can have raised
     /// them too far.
     pub fn fits_slots(&self) -> bool {

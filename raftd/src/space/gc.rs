@@ -108,11 +108,11 @@ fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     Ok(ops)
 }
 
-/// Drops the temporary snapshots whose commands have ended, and purges dropped snapshots.
+/// Drops the temporary snapshots that are unused or threaten a full disk, and purges dropped ones.
 fn snapshot_ops(v: &View<'_>) -> Result<Vec<Op>, MetaError> {
     let (all, mut ops) = (snapshot::list(v)?, Vec::new());
     for s in all.iter().filter(|s| !s.is_dropped) {
-        if s.kind == SnapshotKind::Temporary && !snapshot::is_pinned(v, s)? {
+        if s.kind == SnapshotKind::Temporary && snapshot::may_drop(v, s)? {
             ops.push(Op::DropSnapshot { id: s.id });
         }
     }

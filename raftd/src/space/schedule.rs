@@ -178,7 +178,7 @@ impl Scheduler {
                 }
             }
             // Longer periods come first, so that a short one cannot starve them.
-            let can_take = |sup: Superblock| sup.has_space_for_snapshot() && sup.fits_slots();
+            let can_take = |sup: Superblock| snapshot::has_space(&all, &sup) && sup.fits_slots();
             if is_due && !is_full && can_take(superblock::load(v)?) {
                 let pin = None;
                 take = Some(Op::TakeSnapshot { name, kind, pin });

@@ -14,7 +14,7 @@
 
 //! Taking, pinning and dropping snapshots, and setting their schedules.
 
-use super::{get, is_pinned, list, put, quotas, schedules, Pin, Snapshot};
+use super::{get, has_space, list, may_drop, put, quotas, schedules, Pin, Snapshot};
 use crate::fs::execution::Execution;
 use crate::fs::superblock::Kept;
 use crate::fs::{delegation, session, Change, OpResult};
@@ -49,7 +49,7 @@ impl Execution<'_, '_> {
         }
         let is_temporary = |kind| kind == SnapshotKind::Temporary;
         // An export must be possible on a full disk too.
-        if !is_temporary(kind) && !self.sup.has_space_for_snapshot() {
+        if !is_temporary(kind) && !has_space(&all, &self.sup) {
             return Err(FsError::NoSpace.into());
         }
         let alike = present.filter(|s| is_temporary(s.kind) == is_temporary(kind));
@@ -89,7 +89,7 @@ impl Execution<'_, '_> {
     /// Makes a snapshot unreadable.  `purge_snapshot` frees its space afterwards.
     pub(in crate::fs) fn drop_snapshot(&mut self, id: u64) -> OpResult<()> {
         let mut snapshot = get(self.tx, id)?.ok_or(FsError::NotFound)?;
-        if is_pinned(self.tx, &snapshot)? {
+        if !may_drop(self.tx, &snapshot)? {
             return Err(FsError::Busy.into());
         }
         snapshot.is_dropped = true;

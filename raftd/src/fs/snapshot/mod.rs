@@ -61,7 +61,7 @@ pub use forecast::{freed_by, kept_by};
 pub use tree::{Location, Tree};
 
 use super::inode_set::InodeSet;
-use super::superblock::Kept;
+use super::superblock::{Kept, Superblock};
 use super::{quota, session, superblock};
 use crate::meta::schema::{key, SCHEDULES, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
@@ -71,6 +71,10 @@ use serde::{Deserialize, Serialize};
 
 /// The cluster version that has snapshots.
 pub const SINCE: u16 = 16;
+
+/// On a full disk, the most bytes of versions that a temporary snapshot may keep without a
+/// `removal_reserve`.  They come out of the reserve of each node.
+const UNRESERVED_MAX: u64 = 8 << 20;
 
 /// A session, and its client that reads the snapshot.
 pub type Pin = (SessionId, u64);
@@ -142,6 +146,26 @@ pub fn quotas(v: &View<'_>, id: Option<u64>) -> MetaResult<Vec<TreeQuota>> {
 pub fn is_pinned(v: &View<'_>, snapshot: &Snapshot) -> MetaResult<bool> {
     let live = session::holders(v)?;
     Ok(snapshot.pins.iter().any(|(s, _)| live.contains(s)))
+}
+
+/// Whether the `removal_reserve` was free when the snapshots began.  A temporary snapshot does not
+/// check that, so that an export is possible on a full disk.
+fn has_reserve(all: &[Snapshot]) -> bool {
+    let is_lasting = |s: &Snapshot| !s.is_dropped && s.kind != SnapshotKind::Temporary;
+    all.iter().any(is_lasting)
+}
+
+/// Whether the `removal_reserve` is set aside already for `all` snapshots, or is free.
+pub fn has_space(all: &[Snapshot], sup: &Superblock) -> bool {
+    has_reserve(all) || sup.check_records(sup.removal_reserve()).is_ok()
+}
+
+/// Whether the snapshot is not pinned, or removals under it threaten to fill the disks.
+pub fn may_drop(v: &View<'_>, snapshot: &Snapshot) -> MetaResult<bool> {
+    let overflows = snapshot.kept.bytes > UNRESERVED_MAX
+        && superblock::load(v)?.check_records(1).is_err()
+        && !has_reserve(&list(v)?);
+    Ok(overflows || !is_pinned(v, snapshot)?)
 }
 
 /// Whether any file or directory has changed since snapshot `id`.  Access times do not count.
