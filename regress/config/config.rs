@@ -148,7 +148,7 @@ fn shipped_example() {
     let lines = text.lines().map(|l| if is_option(l) { &l[1..] } else { l });
     dir.put("dfsd.conf", lines.collect::<Vec<_>>().join("\n"));
     let printed = prints(&dir, "dfsd.conf", &[]);
-    assert_eq!(printed.matches("mount ").count(), 3);
+    assert_eq!(printed.matches("mount ").count(), 4);
 }
 
 /// The lines between .Bd and .Ed, as the reader sees them.
