@@ -18,7 +18,7 @@
 //! replicated state, so a new leader continues the work.
 
 use super::schedule::Scheduler;
-use crate::env::clock::{tick, Instant};
+use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::op::Op;
 use crate::fs::{orphan, quota, recount, snapshot, trim};
@@ -67,10 +67,17 @@ pub async fn run(consensus: Consensus, mut scheduler: Scheduler) {
             recounted = Some(Instant::now());
         }
         if !ops.is_empty() {
+            let purge_began = ops.contains(&Op::PurgeSnapshot).then(Instant::now);
             let commits = ops.into_iter().map(|op| consensus.commit(op, TIMEOUT));
             match join_all(commits).await.into_iter().find_map(Result::err) {
                 Some(e) => log_debug!("garbage collection: {e}"),
-                None => continue,
+                None => {
+                    // A purge can be long, and leaves half of the time to clients.
+                    if let Some(began) = purge_began {
+                        sleep(began.elapsed().min(POLL_INTERVAL)).await;
+                    }
+                    continue;
+                }
             }
         }
         tick(POLL_INTERVAL).await;
