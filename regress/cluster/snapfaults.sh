@@ -1,3 +1,4 @@
+#!/bin/sh
 # Copyright (c) 2026 The dfsd authors
 #
 # Permission to use, copy, modify, and distribute this software for any
