@@ -133,6 +133,7 @@ MODCARGO_CRATES +=	syn	2.0.119	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	syn	3.0.10	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	synchronoise	1.0.1	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	synstructure	0.14.0	# MIT
+MODCARGO_CRATES +=	tar-core	0.1.0	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	thiserror	2.0.21	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	thiserror-impl	2.0.21	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	tinystr	0.8.5	# Unicode-3.0
