@@ -136,6 +136,13 @@ finally:
 changer.join()
 ctl("wait", 1, 2, 3)
 
+# The paused holder may have lost changes, which the next fsync on its mount must then report.
+try:
+    put(f"{A}/synced", b"")
+except OSError as e:
+    same(e.errno, errno.EIO)
+    check(logged(1, r"tree\d"), "EIO without lost changes")
+
 # Ten lines, and then a count.  A new limit ends the minute early.
 same(logged(1, "slow request"), [], "the log is off")
 for n in range(25):
