@@ -320,6 +320,27 @@ loops_up() {
 	ctl start $NODE_LIST && ctl wait $NODE_LIST || fail "start"
 }
 
+# power_cut N: the device shrinks to one sector, so that no further write reaches the disk.
+power_cut() {
+	device=/dev/$(cat "$CLUSTER/loop.$1")
+	limit_size "$device" 512 || fail "power cut"
+	must_within "$LIMIT" umount "$CLUSTER/n$1/db"
+	limit_size "$device" 0 || fail "power on"
+	must_within "$LIMIT" mount -o noatime "$device" "$CLUSTER/n$1/db"
+}
+
+# limit_size DEVICE BYTES: sets lo_sizelimit of a loop device; 0 is no limit.
+limit_size() {
+	python3 -c '
+import fcntl, os, struct, sys
+SET_STATUS64, GET_STATUS64 = 0x4C04, 0x4C05
+device, info = os.open(sys.argv[1], os.O_RDWR), bytearray(232)
+fcntl.ioctl(device, GET_STATUS64, info)
+struct.pack_into("Q", info, 32, int(sys.argv[2]))
+fcntl.ioctl(device, SET_STATUS64, info)
+' "$1" "$2"
+}
+
 # is_swept N: its log has nothing in backing files, nor copies from there.
 is_swept() { ! ls "$CLUSTER/n$1/db/wal" | grep -qE '^(file|copy)\.'; }
 

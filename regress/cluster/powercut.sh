@@ -76,28 +76,6 @@ END
 steps() { python3 -B "$CLUSTER/steps.py" "$1" "$(mnt "$2")/$3" "$CLUSTER/notes.$3"; }
 has_steps() { [ "$(wc -l <"$CLUSTER/notes.$1")" -ge "$2" ]; }
 
-# power_cut N: the device shrinks to one sector, so that no further write reaches the disk.
-power_cut() {
-	db=$CLUSTER/n$1/db
-	device=/dev/$(cat "$CLUSTER/loop.$1")
-	limit_size "$device" 512 || fail "power cut"
-	must_within "$LIMIT" umount "$db"
-	limit_size "$device" 0 || fail "power on"
-	must_within "$LIMIT" mount -o noatime "$device" "$db"
-}
-
-# limit_size DEVICE BYTES: sets lo_sizelimit of a loop device; 0 is no limit.
-limit_size() {
-	python3 -c '
-import fcntl, os, struct, sys
-SET_STATUS64, GET_STATUS64 = 0x4C04, 0x4C05
-device, info = os.open(sys.argv[1], os.O_RDWR), bytearray(232)
-fcntl.ioctl(device, GET_STATUS64, info)
-struct.pack_into("Q", info, 32, int(sys.argv[2]))
-fcntl.ioctl(device, SET_STATUS64, info)
-' "$1" "$2"
-}
-
 for round in $(count_to "$ROUNDS"); do
 	[ $((round % 3)) -ne 2 ] || ctl kill 3 || fail "kill"
 	pids=

@@ -116,27 +116,7 @@ restart() {
 }
 must_verify() { dfsctl 1 verify || fail "verify $1"; }
 
-# power_cut N: the device shrinks to one sector, so that no further write reaches the disk.
-power_cut() {
-	device=/dev/$(cat "$CLUSTER/loop.$1")
-	limit_size "$device" 512 || fail "power cut"
-	must_within "$LIMIT" umount "$CLUSTER/n$1/db"
-	limit_size "$device" 0 || fail "power on"
-	must_within "$LIMIT" mount -o noatime "$device" "$CLUSTER/n$1/db"
-}
-# limit_size DEVICE BYTES: sets lo_sizelimit of a loop device; 0 is no limit.
-limit_size() {
-	python3 -c '
-import fcntl, os, struct, sys
-SET_STATUS64, GET_STATUS64 = 0x4C04, 0x4C05
-device, info = os.open(sys.argv[1], os.O_RDWR), bytearray(232)
-fcntl.ioctl(device, GET_STATUS64, info)
-struct.pack_into("Q", info, 32, int(sys.argv[2]))
-fcntl.ioctl(device, SET_STATUS64, info)
-' "$1" "$2"
-}
-
-# A resync fetches this file first, so that the others change meanwhile.
+# A resync fetches this file first, so that the later files change meanwhile.
 random_file "$CLUSTER/data" 4096
 put "$CLUSTER/data" "$(mnt 1)/first" || fail "write"
 

@@ -18,8 +18,8 @@
 //! gets a new one, an inode without a name gets one in lost+found, and any other name whose inode
 //! is lost is removed.  Sessions, locks and delegations are dropped, and all counters recomputed.
 //!
-//! The caller first removes the snapshots that a loss affects (snapshots.rs).  For the others, each
-//! inode that is corrected gets a version, as after any change.
+//! The caller first removes the snapshots that a loss affects (snapshots.rs).  The remaining
+//! snapshots get a version of each inode that is corrected, as after any change.
 
 pub mod snapshots;
 

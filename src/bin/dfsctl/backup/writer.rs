@@ -422,7 +422,7 @@ impl Writer {
         self.call(FsOp::Fsync { ino: InodeNo::ROOT }).map(drop)
     }
 
-    /// After a failure: drops the unsent steps and waits for the others, so that the caller can
+    /// After a failure: drops the unsent steps and waits for the sent ones, so that the caller can
     /// clean up.  If raftd does not answer, every later call fails.
     pub fn abandon(&mut self) {
         self.unsent.clear();
