@@ -153,7 +153,7 @@ for n in $NODE_LIST; do
 done
 must_within "$LIMIT" all_current
 for n in $NODE_LIST; do
-	must_within "$LIMIT" not_alarmed "$n"
+	wait_until "$LIMIT" not_alarmed "$n" || fail "node $n: $(alarmed "$n")"
 done
 # What is there is whole, and can be changed.
 for n in $NODE_LIST; do

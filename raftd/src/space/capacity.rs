@@ -139,7 +139,7 @@ struct Measurement {
     /// Bytes of file data in the file system and its snapshots.
     file_bytes: u64,
     /// Bytes not used by other programs: file data, log, metadata and free space.  None while
-    /// backing files are being removed.
+    /// backing files or log segments are being removed.
     ours: Option<u64>,
     /// Bytes written to backing files since the start.
     written: u64,
@@ -179,6 +179,8 @@ struct PressureDetector {
     extremes: Option<(u64, u64)>,
     /// `Measurement::ours` and `written` of the last measurement that had both.
     last: (u64, u64),
+    /// The loss of `ours` that was exceeded when the current pressure began, if in this run.
+    threshold: Option<u64>,
     /// Consecutive measurements with little free space and without `ours`.
     inexact: u32,
 }
@@ -200,9 +202,11 @@ impl PressureDetector {
 
     /// Whether other programs have filled the disk.  Pressure begins when it is nearly full and the
     /// space left to dfsd (`ours`) has fallen from its peak by more than the file data have grown.
-    /// It ends when there is free space again and apply is not stalled (`is_consistent`).
+    /// It ends when apply is not stalled (`is_consistent`) and there is free space again, or that
+    /// loss has been returned: the file system may use the returned space at once, and some local
+    /// file systems count the blocks of a removed file as free only later.
     fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
-        let mut others_took_more = false;
+        let (mut exceeded, mut is_returned) = (None, false);
         if let Some(ours) = disk.ours {
             let (most, least) = self.extremes.unwrap_or((ours, disk.file_bytes));
             // Space that vanishes as files are overwritten was not taken by other programs.
@@ -213,13 +217,16 @@ impl PressureDetector {
             let (most, least) = (most.max(ours), least.min(disk.file_bytes));
             self.extremes = Some((most, least));
             // The margin allows for the inexactness of both figures.
-            others_took_more = most - ours > disk.file_bytes - least + superblock::LOW_SPACE / 4;
+            let threshold = disk.file_bytes - least + superblock::LOW_SPACE / 4;
+            exceeded = (most - ours > threshold).then_some(threshold);
+            is_returned = self.threshold.is_some_and(|began| most - ours <= began);
         }
         let free = disk.free.bytes;
-        match was_active {
-            true => free < superblock::LOW_SPACE || !disk.is_consistent,
-            false => free < superblock::LOW_SPACE / 2 && others_took_more,
+        if was_active {
+            return !disk.is_consistent || free < superblock::LOW_SPACE && !is_returned;
         }
+        self.threshold = exceeded.filter(|_| free < superblock::LOW_SPACE / 2);
+        self.threshold.is_some()
     }
 }
 
@@ -236,8 +243,14 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
     // Pause apply: an entry's blocks are counted before they are written.
     let between = store.between_entries().await;
     let own_bytes = || store.log_and_meta_bytes();
-    let measured = || io::Result::Ok((own_bytes()?, store.data().free_space()?, own_bytes()?));
-    let (before, disk, after) = measured().inspect_err(|e| log_warn!(e, "disk")).ok()?;
+    let measured = || {
+        let before = own_bytes()?;
+        // A segment loses its name some time before its blocks are free.
+        let is_freeing = store.log().stats().is_removing;
+        let disk = store.data().free_space()?;
+        io::Result::Ok((before, disk, !is_freeing && own_bytes()? == before))
+    };
+    let (before, disk, is_exact) = measured().inspect_err(|e| log_warn!(e, "disk")).ok()?;
     let map = store.meta().space();
     let map = map.inspect_err(|e| log_warn!(e, "metadata")).ok()?;
     let totals = superblock::load(&store.meta().read()).ok()?;
@@ -267,7 +280,7 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
         reserve,
         is_consistent: between.is_some(),
         file_bytes: files,
-        ours: (before == after && store.data().is_reclaimed()).then_some(ours),
+        ours: (is_exact && store.data().is_reclaimed()).then_some(ours),
         written: store.data().written(),
         budget: is_cow.then(|| overwrite_budget(disk.bytes.saturating_sub(indirect), reserve)),
         limits,
@@ -383,6 +396,8 @@ mod tests {
         assert!(!active(40, Some(930), 500, false) && active(0, Some(930), 500, false));
         assert!(active(0, Some(930), 530, true) && active(63, Some(930), 500, true));
         assert!(!active(64, Some(930), 499, true) && active(0, Some(930), 530, false));
+        // The space comes back, and the file system has used it by the next measurement.
+        assert!(active(0, None, 600, true) && !active(0, Some(1000), 600, true));
     }
 
     #[test]

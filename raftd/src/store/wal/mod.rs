@@ -293,6 +293,8 @@ pub struct WalStats {
     pub no_space: bool,
     /// Writes are waiting for disk space.
     pub stalled: bool,
+    /// A segment file is being unlinked.
+    pub is_removing: bool,
 }
 
 #[derive(Default)]
@@ -450,6 +452,7 @@ impl Wal {
             spare: self.pool.ready() as u64,
             no_space: counters.no_space.load(Ordering::Relaxed),
             stalled: counters.stalled.load(Ordering::Relaxed),
+            is_removing: self.pool.is_removing(),
         }
     }
 }

@@ -191,6 +191,7 @@ pub(super) struct SegmentPool {
     /// The target number of spares.
     wanted: usize,
     damaged: AtomicBool,
+    removing: AtomicBool,
 }
 
 #[derive(Default)]
@@ -221,6 +222,7 @@ impl SegmentPool {
             changed: Condvar::new(),
             wanted: wanted(dir, size)?,
             damaged: AtomicBool::new(false),
+            removing: AtomicBool::new(false),
         }))
     }
 
@@ -447,7 +449,14 @@ impl SegmentPool {
     }
 
     pub fn remove(&self, id: SegmentId) -> io::Result<()> {
-        fs::remove_file(self.files.path(id))
+        self.removing.store(true, Ordering::SeqCst);
+        let removed = fs::remove_file(self.files.path(id));
+        self.removing.store(false, Ordering::SeqCst);
+        removed
+    }
+
+    pub fn is_removing(&self) -> bool {
+        self.removing.load(Ordering::SeqCst)
     }
 
     /// Gives a file a new ID and salt.  Removes it instead if it has another size or a second name.
