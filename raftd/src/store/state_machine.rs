@@ -218,7 +218,7 @@ impl Applier {
             index,
             ..Applied::default()
         };
-        let mut bytes = ENTRY_COST;
+        let (mut bytes, mut is_purge) = (ENTRY_COST, false);
         match entry.payload {
             EntryPayload::Blank => self.save_position(entry.log_id, None),
             EntryPayload::Membership(membership) => {
@@ -227,6 +227,7 @@ impl Applier {
             }
             EntryPayload::Normal(cmd) => {
                 bytes += u64::from(cmd.payload.len);
+                is_purge = matches!(cmd.op, Op::PurgeSnapshot);
                 cursor = self
                     .apply_command(cursor, &store, entry.log_id, cmd, &mut applied)
                     .await;
@@ -236,7 +237,11 @@ impl Applier {
         store.log.indirect().set_applied(index);
         store.digests.record(index, store.meta.read().digest());
         drop(cursor);
-        store.trigger.count(bytes, store.meta.overlay_bytes());
+        let overlay = store.meta.overlay_bytes();
+        store.trigger.count(bytes, overlay);
+        if is_purge {
+            store.trigger.count_purge(overlay);
+        }
         Ok(applied)
     }
 
