@@ -130,7 +130,7 @@ pub struct TreeQuota {
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, FsError> {
     // A buffer that grows would copy the file data in a page several times.
     let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
-    let encoded = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
+    let encoded = size.and_then(|size| postcard::to_io(value, Vec::with_capacity(size)));
     encoded.map_err(|_| FsError::Io)
 }
 

@@ -63,6 +63,18 @@ pub fn read_uncached(_fd: impl AsFd, _buf: &mut [u8], _offset: u64) -> Option<io
     None
 }
 
+/// Enlarges the buffer of `fd` to `bytes`, if it is a smaller pipe and the system allows that.
+#[cfg(target_os = "linux")]
+pub fn enlarge_pipe(fd: impl AsFd, bytes: i32) {
+    use nix::fcntl::{fcntl, FcntlArg};
+    if fcntl(&fd, FcntlArg::F_GETPIPE_SZ).is_ok_and(|size| size < bytes) {
+        let _ = fcntl(&fd, FcntlArg::F_SETPIPE_SZ(bytes));
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn enlarge_pipe(_fd: impl AsFd, _bytes: i32) {}
+
 /// Returns the first offset at or after `offset` that may hold data; None if only holes follow.
 #[cfg(target_os = "linux")]
 pub fn next_data(fd: impl AsFd, offset: u64) -> Option<u64> {

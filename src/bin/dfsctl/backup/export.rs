@@ -38,6 +38,8 @@ use std::os::fd::AsFd;
 /// The walk runs ahead of the output by this many members, or this many bytes of memory.
 const QUEUE_MEMBERS: usize = 256;
 const QUEUE_BYTES: usize = 4 << 20;
+/// With the default size of a pipe, dfsctl and its reader mostly wait for each other.
+const PIPE_BYTES: i32 = 256 << 10;
 /// The size at which the list of losses is written out as a member, in bytes.
 const LOST_MAX: usize = 1 << 20;
 /// The longest run of zeros between two updates of the progress line, in bytes.
@@ -110,6 +112,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
             "stdout: is a terminal: redirect the archive",
         ));
     }
+    common::sys::file::enlarge_pipe(&out, PIPE_BYTES);
     let is_for_snapshot = options.snapshot.is_some() || options.base.is_some();
     let session = &mut match target {
         Target::Directory(dir) => offline::open(dir, options.keeps_going, is_for_snapshot)?,
