@@ -179,8 +179,8 @@ struct PressureDetector {
     extremes: Option<(u64, u64)>,
     /// `Measurement::ours` and `written` of the last measurement that had both.
     last: (u64, u64),
-    /// The loss of `ours` that was exceeded when the current pressure began, if in this run.
-    threshold: Option<u64>,
+    /// The value of `ours` that ends the current pressure, if this incarnation saw it begin.
+    ends_at: Option<u64>,
     /// Consecutive measurements with little free space and without `ours`.
     inexact: u32,
 }
@@ -202,11 +202,10 @@ impl PressureDetector {
 
     /// Whether other programs have filled the disk.  Pressure begins when it is nearly full and the
     /// space left to dfsd (`ours`) has fallen from its peak by more than the file data have grown.
-    /// It ends when apply is not stalled (`is_consistent`) and there is free space again, or that
-    /// loss has been returned: the file system may use the returned space at once, and some local
-    /// file systems count the blocks of a removed file as free only later.
+    /// It ends when apply is not stalled (`is_consistent`) and there is free space again, or
+    /// `ours` is well above the value at which it began: new files may take the space at once.
     fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
-        let (mut exceeded, mut is_returned) = (None, false);
+        let mut ends_at = None;
         if let Some(ours) = disk.ours {
             let (most, least) = self.extremes.unwrap_or((ours, disk.file_bytes));
             // Space that vanishes as files are overwritten was not taken by other programs.
@@ -217,16 +216,17 @@ impl PressureDetector {
             let (most, least) = (most.max(ours), least.min(disk.file_bytes));
             self.extremes = Some((most, least));
             // The margin allows for the inexactness of both figures.
-            let threshold = disk.file_bytes - least + superblock::LOW_SPACE / 4;
-            exceeded = (most - ours > threshold).then_some(threshold);
-            is_returned = self.threshold.is_some_and(|began| most - ours <= began);
+            let begins_at =
+                most.saturating_sub(disk.file_bytes - least + superblock::LOW_SPACE / 4);
+            ends_at = (ours < begins_at).then_some(begins_at + superblock::LOW_SPACE / 8);
         }
         let free = disk.free.bytes;
         if was_active {
+            let is_returned = self.ends_at.is_some() && disk.ours >= self.ends_at;
             return !disk.is_consistent || free < superblock::LOW_SPACE && !is_returned;
         }
-        self.threshold = exceeded.filter(|_| free < superblock::LOW_SPACE / 2);
-        self.threshold.is_some()
+        self.ends_at = ends_at.filter(|_| free < superblock::LOW_SPACE / 2);
+        self.ends_at.is_some()
     }
 }
 
@@ -245,7 +245,7 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
     let own_bytes = || store.log_and_meta_bytes();
     let measured = || {
         let before = own_bytes()?;
-        // A segment loses its name some time before its blocks are free.
+        // A segment is unlinked some time before its blocks are freed.
         let is_freeing = store.log().stats().is_removing;
         let disk = store.data().free_space()?;
         io::Result::Ok((before, disk, !is_freeing && own_bytes()? == before))
@@ -396,8 +396,9 @@ mod tests {
         assert!(!active(40, Some(930), 500, false) && active(0, Some(930), 500, false));
         assert!(active(0, Some(930), 530, true) && active(63, Some(930), 500, true));
         assert!(!active(64, Some(930), 499, true) && active(0, Some(930), 530, false));
-        // The space comes back, and the file system has used it by the next measurement.
-        assert!(active(0, None, 600, true) && !active(0, Some(1000), 600, true));
+        // The space comes back, first in part, and new files have taken it by each measurement.
+        assert!(active(0, None, 600, true) && active(0, Some(956), 600, true));
+        assert!(!active(0, Some(1000), 600, true));
     }
 
     #[test]

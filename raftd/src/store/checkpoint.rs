@@ -85,9 +85,9 @@ const PURGE_POLL: Duration = Duration::from_millis(20);
 /// A checkpoint is due at this size of the overlay.  A commit also needs memory for a second
 /// overlay and for LMDB's dirty pages.
 const OVERLAY_BYTES: usize = 8 << 20;
-/// The same while a dropped snapshot is purged.  A large commit delays the flushes of the log, and
-/// clients should not pay that much for background work.
-const PURGE_OVERLAY_BYTES: usize = 512 << 10;
+/// A checkpoint is due at this size of the overlay while a dropped snapshot is purged.  A large
+/// commit delays the flushes of the log, which background work should avoid.
+const SNAPSHOT_PURGE_OVERLAY_BYTES: usize = 512 << 10;
 /// The longest time that an applied entry waits for a checkpoint.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// Delay between commit attempts on a full disk.
@@ -131,8 +131,8 @@ impl Trigger {
     }
 
     /// Counts an applied step of a snapshot's purge, in addition to `count`.
-    pub(super) fn count_purge(&self, overlay: usize) {
-        if overlay >= PURGE_OVERLAY_BYTES {
+    pub(super) fn count_snapshot_purge(&self, overlay: usize) {
+        if overlay >= SNAPSHOT_PURGE_OVERLAY_BYTES {
             self.set_due();
         }
     }

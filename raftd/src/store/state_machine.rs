@@ -240,7 +240,7 @@ impl Applier {
         let overlay = store.meta.overlay_bytes();
         store.trigger.count(bytes, overlay);
         if is_purge {
-            store.trigger.count_purge(overlay);
+            store.trigger.count_snapshot_purge(overlay);
         }
         Ok(applied)
     }

@@ -469,11 +469,13 @@ impl SegmentPool {
         let stat = file.metadata()?;
         // A power cut in rename(2) leaves both names on FFS; the other may be in use.
         if stat.len() != self.size || stat.nlink() > 1 {
+            drop(file);
             self.remove(old)?;
             return Ok(None);
         }
         // Writes to a segment must not need space, and the no-copy attribute cannot be added later.
         if lacks_nocow(&file, &self.files.dir) && self.has_space_for_new() {
+            drop(file);
             self.remove(old)?;
             return self.create(id).map(Some);
         }
