@@ -114,6 +114,8 @@ restart() {
 		must_within "$LIMIT" is_serving "$n" "$(snap "$n")"
 	done
 }
+# has_files NODE COUNT: the node has that many backing files.
+has_files() { [ "$(find "$CLUSTER/n$1/db/data" -type f ! -name '*.sums' | wc -l)" -eq "$2" ]; }
 must_verify() { dfsctl 1 verify || fail "verify $1"; }
 
 # A resync fetches this file first, so that the later files change meanwhile.
@@ -151,6 +153,12 @@ done
 dfsctl 1 snapshot drop s || fail "drop on a full disk"
 must_within "$LIMIT" truncate -s 0 "$(mnt 1)/cut"
 rm "$(mnt 1)"/filler.* "$(mnt 1)/cut" || fail "rm"
+# The space returns in the background, once each node has unlinked its backing files.
+for n in $NODE_LIST; do
+	must_within "$LIMIT" has_files "$n" 1
+done
+has_space() { [ "$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')" -ge 1024 ]; }
+must_within "$LIMIT" has_space
 must_verify "after the full disk"
 
 # --- all nodes crash while snapshots are taken, copied and dropped
@@ -212,8 +220,7 @@ is_purged() { dfsctl 1 -j show snapshots | grep -q '"snapshots":\[\]'; }
 must_within "$LIMIT" is_purged
 ctl stop 2 || fail "stop"
 restart 2
-has_files() { [ "$(find "$CLUSTER/n2/db/data" -type f ! -name '*.sums' | wc -l)" -eq "$1" ]; }
-must_within "$LIMIT" has_files 3
+must_within "$LIMIT" has_files 2 3
 
 # --- corruption
 # backing N FILE: the backing file of a live file.
