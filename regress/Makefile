@@ -50,9 +50,10 @@ setup-test:
 test: setup-test $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
 
 # Everything that "make test" leaves out.  The checks that only compile, in directories
-# of their own, run beside the cluster scripts, which mostly wait.
+# of their own, run beside the cluster scripts, which mostly wait.  The scripts use
+# tmpfs here, because many nodes on one disk spend much of their time in flushes.
 full: setup packages-install
-	@BESIDE="$(MAKE) openbsd packages-source" $(MAKE) cluster-rest
+	@TMPFS=$${TMPFS:-yes} BESIDE="$(MAKE) openbsd packages-source" $(MAKE) cluster-rest
 
 # What the scripts do at length; some hours with two processors.  For the other
 # mode: OPTIONS="ahead yes" make thorough.

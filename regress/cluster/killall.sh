@@ -18,6 +18,8 @@
 # every change of names and attributes that had returned, and the trees are
 # equal.  The leader comes back first, and does not lead on in its old term: the
 # others may have entries of that which its own disk has not.
+#
+# Needs a disk.
 
 . "$(dirname "$0")/../lib.sh"
 ROUNDS=${ROUNDS:-2}

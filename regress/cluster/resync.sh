@@ -16,6 +16,8 @@
 # resync.sh: a node that was away for longer than any log is kept takes the tree of
 # the others, while these write, and wherever it is killed in that.  It fetches what
 # has changed and not what it has.
+#
+# Needs a disk.
 
 DFSD_DEAD_AFTER=2
 export DFSD_DEAD_AFTER

@@ -18,6 +18,8 @@
 #
 #	ROUNDS=number	bits (6)
 #	SEED=number	which
+#
+# Needs a disk.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_join 3 -g "scrub 1G"

@@ -18,6 +18,8 @@
 # attribute that was changed with its checksums.  When that inode is used, the nodes
 # notice by themselves that they differ; the odd one does not lead, and takes the tree
 # of the others.
+#
+# Needs a disk.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3 -g "scrub 0"

@@ -17,6 +17,8 @@
 # has changed is named in the message log, whether it is found at the start or when
 # another node needs it, and the node is taken in again by the others, without help.
 # It is also found where nobody reads.  What a crash tore at the end of the log is cut, and the node catches up.
+#
+# Needs a disk.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3
