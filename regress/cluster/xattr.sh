@@ -16,6 +16,8 @@
 # xattr.sh: extended attributes and ACLs, set on one node and in force on the
 # others, and still there when all nodes were killed; and what goes with modes:
 # the umask, set-id bits, groups.
+#
+# Needs a disk.
 
 . "$(dirname "$0")/../lib.sh"
 [ "$(uname -s)" = Linux ] || skip "the kernel asks for no attributes"
