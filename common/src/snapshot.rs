@@ -92,10 +92,17 @@ pub struct OpenedSnapshot {
 /// A part of a directory, in the order of the names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TreePage {
-    /// May be empty even if more pages follow.
-    pub entries: Vec<TreeEntry>,
     /// The name after which the next page begins; None at the end.
     pub next: Option<Vec<u8>>,
+    /// May be empty even if more pages follow.
+    pub entries: Vec<TreeEntry>,
+}
+
+impl TreePage {
+    /// Decodes only `next`, so that the next page can be requested before the entries are copied.
+    pub fn decode_next(page: &[u8]) -> Result<Option<Vec<u8>>, FsError> {
+        decode(page)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

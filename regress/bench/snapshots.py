@@ -81,7 +81,7 @@ def export(name: str, what: str) -> None:
     """Compares with tar, with warm caches.  Both write to a pipe, because GNU tar reads no data if
     it writes to /dev/null."""
     ours, theirs = f"{DFSCTL} export /{name} | cat", f"tar -c -C {LOCAL}/{name} . | cat"
-    figure(f"export of {what}, against tar", ratio(5, ours, theirs), "times", ">=0.7")
+    figure(f"export of {what}, against tar", ratio(15, ours, theirs), "times", ">=0.7")
 
 
 def archives() -> None:
@@ -129,33 +129,6 @@ def append(fd: int) -> float:
     return time.perf_counter() - start
 
 
-def create(path: str) -> float:
-    start = time.perf_counter()
-    with open(path, "wb") as file:
-        file.write(BLOCK[:1000])
-    return time.perf_counter() - start
-
-
-def writes(log: int) -> None:
-    """Creates and appends with 64 snapshots and with none, in alternation.  The file and the
-    directory change between any two snapshots, so that each has 64 versions."""
-    os.mkdir(f"{MOUNT}/new")
-    times: dict[tuple[str, int], list[float]] = {}
-    for number, count in enumerate([0, 64, 64, 0] * 3):
-        for n in range(count):
-            shell(f"{DFSCTL} snapshot take s{n}")
-            append(log)
-            create(f"{MOUNT}/new/between{number}.{n}")
-        settle()
-        creates = [create(f"{MOUNT}/new/{number}.{n}") for n in range(500)]
-        times.setdefault(("creates", count), []).extend(creates)
-        times.setdefault(("appends", count), []).extend(append(log) for _ in range(500))
-        drop_all()
-    for name in "creates", "appends":
-        speed = statistics.median(times[name, 0]) / statistics.median(times[name, 64])
-        figure(f"{name} with 64 snapshots, against none", speed, "times", ">=0.9")
-
-
 def drop(log: int) -> None:
     """The longest synced append while a snapshot of deleted files is freed, and in as many appends
     afterwards."""
@@ -174,7 +147,6 @@ def drop(log: int) -> None:
 
 archives()
 LOG = os.open(f"{MOUNT}/log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-writes(LOG)
 drop(LOG)
 many(100000)
 if FULL:

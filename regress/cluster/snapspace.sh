@@ -62,8 +62,8 @@ def settle():
     eventually(lambda: taken[-1] not in names())
 
 taken = []
-eventually(lambda: len(os.listdir(f"{CLUSTER}/n1/db/wal")) >= 3)
-eventually(lambda: space()[0] < 512 * MB)
+# Even the first report leaves out the reserve and the three segments that the log will have.
+check(space()[0] <= (512 - 4 * 64) * MB, space())
 part = space()[0] // 8
 
 # The file "shared" is in all snapshots.  Each other file is in two scheduled ones only.

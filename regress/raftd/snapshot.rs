@@ -182,6 +182,31 @@ fn copies_fit_the_free_inodes() {
     m.finish();
 }
 
+/// A writer must not be able to use that space before the nodes have measured their disks again.
+#[test]
+fn the_first_snapshot_sets_space_aside_at_once() {
+    let mut m = Model::new();
+    for n in 0..39 {
+        m.create(&format!("f{n}"));
+    }
+    let capacity = Op::Capacity {
+        node: NodeId(1),
+        bytes: 1 << 30,
+        inodes: 1000,
+    };
+    m.t.op(capacity).unwrap();
+    let free = |m: &Model| {
+        let fs = statfs(&m.t.meta.read(), ROOT).unwrap();
+        (fs.bytes_free, fs.inodes_free)
+    };
+    let (bytes, inodes) = free(&m);
+    let id = m.take();
+    assert_eq!(free(&m), (bytes - 40 * 1024, inodes - 10));
+    m.drop(id);
+    assert_eq!(free(&m), (bytes, inodes));
+    m.finish();
+}
+
 #[test]
 fn full_metadata_takes_only_the_versions_of_removals() {
     let mut m = Model::new();

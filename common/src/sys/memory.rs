@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Keeps the resident set small after a burst, by returning free heap memory and the pages of
-//! mapped files.  Does nothing on OpenBSD, whose allocator returns memory by itself.
+//! Tunes the allocator, and keeps the resident set small by returning free heap memory and the pages
+//! of mapped files.  Does nothing on OpenBSD, whose allocator returns memory by itself.
 
 /// Limits the number of arenas.  glibc adds one whenever threads contend, and memory freed in one
 /// arena cannot be reused in another.
@@ -23,6 +23,18 @@ pub fn limit_arenas() {
     unsafe {
         const ARENAS: libc::c_int = 2;
         libc::mallopt(libc::M_ARENA_MAX, ARENAS);
+    }
+}
+
+/// Keeps up to 8 MiB of free heap.  By default glibc returns large buffers to the system at once,
+/// so a stream of them costs a fault for each page.
+pub fn keep_buffers() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: mallopt takes two integers; a refusal changes nothing.
+    unsafe {
+        const BYTES: libc::c_int = 8 << 20;
+        libc::mallopt(libc::M_MMAP_THRESHOLD, BYTES);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, BYTES);
     }
 }
 

@@ -137,7 +137,7 @@ impl Superblock {
     }
 
     /// The records by which the metadata grows if all files are removed while a snapshot has them.
-    /// Removal must not fail, so each node leaves them out of its capacity while a snapshot exists.
+    /// Removal must not fail, so they are set aside while a snapshot exists.
     pub fn removal_reserve(&self) -> u64 {
         self.used_inodes.saturating_add(self.extra_records) / REMOVALS_PER_RECORD
     }
@@ -148,16 +148,26 @@ impl Superblock {
         common::snapshot::split_ino(self.next_ino).0 == 0
     }
 
+    /// The capacity without the `removal_reserve` that is set aside; None until a node has reported.
+    pub fn usable(&self) -> Option<Capacity> {
+        let Capacity { bytes, inodes } = self.capacity?;
+        let aside = self.snapshots.newest.map_or(0, |_| self.removal_reserve());
+        Some(Capacity {
+            bytes: bytes.saturating_sub(aside.saturating_mul(BLOCK)),
+            inodes: inodes.saturating_sub(aside),
+        })
+    }
+
     /// The bytes and the records that are left of the capacity; None until a node has reported.
     pub(super) fn free(&self) -> Option<(u64, u64)> {
-        let Capacity { bytes, inodes } = self.capacity?;
+        let Capacity { bytes, inodes } = self.usable()?;
         let bytes = bytes.saturating_sub(self.disk_blocks().saturating_mul(BLOCK));
         Some((bytes, inodes.saturating_sub(self.records())))
     }
 
     /// Fails with `NoSpace` if this many more data blocks would exceed the capacity.
     pub(super) fn check_blocks(&self, blocks: u64) -> Result<(), FsError> {
-        let capacity = self.capacity.map_or(u64::MAX, |r| r.bytes / BLOCK);
+        let capacity = self.usable().map_or(u64::MAX, |r| r.bytes / BLOCK);
         if blocks > 0 && self.disk_blocks().saturating_add(blocks) > capacity {
             return Err(FsError::NoSpace);
         }
@@ -166,7 +176,7 @@ impl Superblock {
 
     /// Fails with `NoSpace` if this many more metadata records would exceed the capacity.
     pub(super) fn check_records(&self, more: u64) -> Result<(), FsError> {
-        let capacity = self.capacity.map_or(u64::MAX, |r| r.inodes);
+        let capacity = self.usable().map_or(u64::MAX, |r| r.inodes);
         if more > 0 && self.records().saturating_add(more) > capacity {
             return Err(FsError::NoSpace);
         }

@@ -65,10 +65,13 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     let (mut reported, mut reported_pressure) = (None, None);
     let mut detector = PressureDetector::default();
     let mut overwrites = LimitReporter::default();
+    let mut log_to_come = u64::MAX;
     loop {
         let (session, start) = (consensus.proposer.session(), traffic(&consensus));
+        // A new node is still creating its spare segments.  Later ones are mostly recycled.
+        log_to_come = log_to_come.min(consensus.store.log().unallocated());
         let disk = match session {
-            Some(_) => measure(&consensus, &conf).await,
+            Some(_) => measure(&consensus, &conf, log_to_come).await,
             None => None,
         };
         let step = disk.as_ref().and_then(Measurement::step);
@@ -231,9 +234,13 @@ impl PressureDetector {
 }
 
 /// Measures the bytes and inodes that the local disk can hold for the file system: what it uses,
-/// plus the free space less the reserve, the room for copies of indirect writes, and that for
-/// removing the files of a snapshot.
-async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Measurement> {
+/// plus the free space less the reserve, the room for copies of indirect writes, and the `log_to_come`
+/// bytes.
+async fn measure(
+    consensus: &Consensus,
+    conf: &watch::Receiver<Conf>,
+    log_to_come: u64,
+) -> Option<Measurement> {
     let store = &consensus.store;
     let is_cow = store.data().is_cow();
     if is_cow {
@@ -257,13 +264,10 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
     let limits = overwrite::load(&store.meta().read()).ok()?;
     let reserve = limits::reserve(conf.borrow().reserve, disk.all);
     let indirect = store.log().indirect().bytes();
-    let has_snapshots = totals.snapshots.newest.is_some();
-    let removals = u64::from(has_snapshots) * totals.removal_reserve().saturating_mul(BLOCK);
-    let kept = reserve.saturating_add(disk.reserve_deficit + indirect + removals);
+    let kept = reserve.saturating_add(disk.reserve_deficit + indirect + log_to_come);
     // Metadata may use half of the reserve, so that a full disk still takes new names.
     let grows = map.growth.min(disk.bytes.saturating_sub(reserve / 2));
-    let needed = map.needed.saturating_add(removals);
-    let metadata = map.free.saturating_add(grows).saturating_sub(needed);
+    let metadata = map.free.saturating_add(grows).saturating_sub(map.needed);
     let free = Capacity {
         bytes: disk.bytes.saturating_sub(kept),
         inodes: disk.inodes.min(metadata / BLOCK),

@@ -53,7 +53,7 @@ impl Shortage {
         let sup = superblock::load(v)?;
         let before = std::mem::replace(&mut self.last, sup);
         if sup.snapshots.kept.blocks < before.snapshots.kept.blocks {
-            let capacity = before.capacity.map(|capacity| (Instant::now(), capacity));
+            let capacity = before.usable().map(|capacity| (Instant::now(), capacity));
             self.capacities.extend(capacity);
         }
         let is_recent = |(at, _): &(Instant, _)| at.elapsed() < RECLAIM_TIME;
@@ -71,7 +71,7 @@ impl Shortage {
     pub fn victim(&mut self, meta: &Meta) -> MetaResult<Option<Snapshot>> {
         let sup = self.last;
         let Some(now) = sup
-            .capacity
+            .usable()
             .filter(|c| matters(&sup, *c, sup.snapshots.kept))
         else {
             return Ok(None);

@@ -157,7 +157,9 @@ fn has_reserve(all: &[Snapshot]) -> bool {
 
 /// Whether the `removal_reserve` is set aside already for `all` snapshots, or is free.
 pub fn has_space(all: &[Snapshot], sup: &Superblock) -> bool {
-    has_reserve(all) || sup.check_records(sup.removal_reserve()).is_ok()
+    // Under a temporary snapshot it is set aside, but may not have been free.
+    let more = sup.snapshots.newest.map_or(sup.removal_reserve(), |_| 1);
+    has_reserve(all) || sup.check_records(more).is_ok()
 }
 
 /// Whether the snapshot is not pinned, or removals under it threaten to fill the disks.

@@ -249,6 +249,8 @@ impl<'s, S: Source> Reader<'s, S> {
     /// Like `read_extent`, but omits final zeros that are not stored.
     fn read_stored(&self, extent: u64, skip: u64, len: u64) -> Result<Vec<u8>, ReadError> {
         let locate = || self.with_tree(|tree| tree.locate(self.ino, extent));
+        let digest = || self.source.meta().read().digest();
+        let before = digest();
         let Some(at) = locate()?.filter(|at| at.len > skip) else {
             return Ok(Vec::new());
         };
@@ -257,7 +259,8 @@ impl<'s, S: Source> Reader<'s, S> {
         let read = self.source.read_verified(ino, offset + skip, len);
         let read = read.inspect_err(|e| log_warn!(e, "inode {ino}: read"));
         let read = read.map_err(|_| FsError::Io)?;
-        let is_unmoved = locate()? == Some(at);
+        // The digest covers all metadata, and is much cheaper than the lookups.
+        let is_unmoved = (before.is_some() && digest() == before) || locate()? == Some(at);
         let read = read.filter(|bytes| is_unmoved && bytes.len() == len);
         read.ok_or(ReadError::Unverified {
             file: ino,

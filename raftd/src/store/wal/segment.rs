@@ -391,7 +391,7 @@ impl SegmentPool {
     /// The disk space that the spares which are created at once have yet to take.
     pub fn unallocated(&self) -> u64 {
         let missing = self.wanted.min(SPARES_MIN).saturating_sub(self.ready());
-        let begun = fs::metadata(self.files.dir.join(NEW)).map_or(0, |stat| stat.len());
+        let begun = fs::metadata(self.files.dir.join(NEW)).map_or(0, |stat| stat.blocks() * 512);
         (missing as u64 * self.size).saturating_sub(begun)
     }
 

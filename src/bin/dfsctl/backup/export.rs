@@ -113,6 +113,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
         ));
     }
     common::sys::file::enlarge_pipe(&out, PIPE_BYTES);
+    common::sys::memory::keep_buffers();
     let is_for_snapshot = options.snapshot.is_some() || options.base.is_some();
     let session = &mut match target {
         Target::Directory(dir) => offline::open(dir, options.keeps_going, is_for_snapshot)?,

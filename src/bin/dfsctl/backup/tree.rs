@@ -329,11 +329,13 @@ impl Listing {
         if let Some(Err(e)) = answer.result {
             return Ok(Err(e));
         }
+        self.next_page = TreePage::decode_next(answer.data()).map_err(|_| unexpected_reply())?;
+        self.request_page(session)?;
         let page: TreePage = snapshot::decode(answer.data()).map_err(|_| unexpected_reply())?;
         let files = page.entries.iter().flat_map(|entry| &entry.file);
         self.subdirs = (files.filter(|f| f.attr.is_dir()).map(|f| f.attr.ino)).collect();
-        (self.entries, self.next_page) = (page.entries.into(), page.next);
-        self.request_page(session).map(Ok)
+        self.entries = page.entries.into();
+        Ok(Ok(()))
     }
 
     /// Requests the first page of the next subdirectory, for `take_child`.
