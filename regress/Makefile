@@ -26,7 +26,7 @@ QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
 # to the source tree.
 RUST =	. ./lib.sh && find_cargo && cd ..
 
-.PHONY: all setup setup-test build demo test regress full thorough ahead bench
+.PHONY: all setup setup-test build demo test regress full thorough ahead kernels bench
 .PHONY: fmt lint man semantics walls openbsd install packages clippy unit before
 .PHONY: packages-source packages-install cluster cluster-quick cluster-rest openbsd-kit clean
 .NOTPARALLEL:
@@ -83,6 +83,11 @@ thorough: setup
 # The cluster scripts once more, with early acknowledgement; half an hour.
 ahead: setup before
 	OPTIONS="ahead yes" sh cluster/run
+
+# The POSIX and coherence scripts on Debian's own kernel, under qemu; about an hour.
+kernels:
+	@sh ./setup kernels
+	@sh ./kernels
 
 # Not every system packages rustfmt and clippy with its compiler.
 fmt:

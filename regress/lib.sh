@@ -225,6 +225,27 @@ mount_more() {
 }
 is_serving() { dfsctl "$1" show mounts | grep -q "^$2 .* serving$" && mount | grep -q " on $2 "; }
 
+# private_programs: the nodes run copies of the programs, in $CLUSTER/bin, which a script may replace.
+private_programs() {
+	mkdir -m 755 "$CLUSTER/bin" || exit 1
+	(cd "$BIN" && install -m 755 dfsd dfsctl mount_dfs raftd fused "$CLUSTER/bin") || exit 1
+	BIN=$CLUSTER/bin
+	# shellcheck disable=SC2086
+	ctl stop $NODE_LIST && ctl start $NODE_LIST && ctl wait $NODE_LIST || fail "start"
+}
+
+# Whether a new fused can take over the mount of a killed one: from Linux 6.9.
+takes_over() {
+	[ "$(uname -s)" = Linux ] && uname -r | awk -F. '{ exit $1 * 1000 + $2 < 6009 }'
+}
+
+# raftd_fails N: kills raftd, and its successor cannot open the data directory, which ends dfsd.
+raftd_fails() {
+	chmod u-r,go-r "$CLUSTER/n$1/db/identity" && ctl kill -r "$1" &&
+	    wait_until "$LIMIT" has_no_parent "$1" && chmod u+r "$CLUSTER/n$1/db/identity"
+}
+has_no_parent() { ! ctl pids "$1" | grep -q '^parent '; }
+
 # Runs at the end of the script.  KEEP=yes leaves a failed cluster's files.
 cluster_down() {
 	cluster_rc=$?

@@ -111,6 +111,10 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         self.chan = None;
     }
 
+    pub fn is_open(&self) -> bool {
+        self.chan.is_some()
+    }
+
     pub fn kill(&self) {
         // This fails only if the child no longer exists.
         let _ = proc::kill(self.pid, Signal::SIGKILL);

@@ -12,19 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The lookup process of a mount, needed only on OpenBSD.  It opens the directories that fused
-//! names, so that the kernel caches their vnodes (fused/src/state/dotdot.rs), and keeps the latest
-//! ones open, so that they stay cached.
+//! The lookup process of a mount; for Linux see linux.rs.  On OpenBSD it opens the directories that
+//! fused names, so that the kernel caches their vnodes (fused/src/state/dotdot.rs), and keeps the
+//! latest ones open, so that they stay cached.
 //!
 //! It runs as root in order to traverse any directory, but is pledged to reading.  It reports only
 //! that it is done, never what it saw, and exits with its fused.
 
+mod linux;
+
 use crate::child::channel_pair;
 use crate::covered::open_dir;
 use common::proc::setproctitle;
+use common::sys::mount::LOSES_PARENTS;
 use common::sys::pledge::pledge;
 use common::sys::process::fork_call;
 use common::sys::rlimit::raise_nofile;
+use common::sys::signal::{self, Signal};
+use common::sys::title;
 use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -45,15 +50,23 @@ const SOCKET_BUF: usize = 128 << 10;
 const OPEN_MAX: usize = 64;
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Forks the lookup process for the mount at `point`.  Returns a socket that takes one relative
-/// path on each line, and answers each with an empty line.
+/// Forks the lookup process for the mount at `point`.  Returns its socket, which on OpenBSD takes
+/// one relative path on each line, and answers each with an empty line.
 pub fn start(point: &Path) -> io::Result<OwnedFd> {
     let (ours, theirs) = channel_pair(SOCKET_BUF)?;
     let theirs = UnixStream::from(theirs);
     theirs.set_nonblocking(false)?;
-    theirs.set_read_timeout(Some(IDLE))?;
+    theirs.set_read_timeout(LOSES_PARENTS.then_some(IDLE))?;
     fork_call(Some(theirs.into()), || {
         setproctitle(&format!("lookup {}", point.display()));
+        title::set_name(c"lookup");
+        // Like the other children; the parent's handlers would write to a closed descriptor.
+        for signal in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
+            let _ = signal::ignore(signal);
+        }
+        if !LOSES_PARENTS {
+            return linux::serve(point);
+        }
         let ready = raise_nofile(4 * OPEN_MAX as u64).and_then(|_| pledge("stdio rpath", None));
         ready.map_or(1, |()| serve(point))
     })?;

@@ -45,11 +45,14 @@
 //!   apart from name resolution and fixed-format messages from its children.
 //! - raftd names a mount by ID only.  Paths and options come from dfsd.conf.
 //! - It never accesses a mounted point, not even with stat(2): that could block on fused.
-//! - Programs must not write to the local disk in place of the cluster.  So a mount whose
-//!   fused is lost stays attached, and the covered directory is immutable.
+//! - A mount outlives raftd, fused and, at dfsctl restart, the parent's own program.  For that the
+//!   parent holds its FUSE device and its shared memory, but reads neither.
+//! - Programs must not write to the local disk in place of the cluster.  So a mount that
+//!   no fused can take over stays attached, and the covered directory is immutable.
 //!
-//! Terms: a *dead mount* is attached but has no fused, so every access fails.  To *abort* a
-//! mount is to make it dead.  The *covered directory* is the local directory under a mount.
+//! Terms: a *dead mount* is attached but has lost its FUSE connection, so every access fails.  To
+//! *abort* a mount is to make it dead.  The *covered directory* is the local directory under a
+//! mount.  A *successor* is a fused that takes over the live mount of an earlier one.
 
 #![forbid(unsafe_code)]
 
@@ -73,7 +76,7 @@ use common::sys::signal::Signals;
 use common::sys::socket::socketpair;
 use common::sys::{daemon, release};
 use common::{fatal, fatalx, log, log_info};
-use parent::{Options, Parent};
+use parent::{Inherited, Options, Parent};
 
 enum Mode {
     Serve,
@@ -138,12 +141,27 @@ fn salvage(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
     }
 }
 
+/// After dfsctl restart, returns what the previous parent has passed on, and continues with its
+/// configuration file and log.  This process is a daemon already, so stderr may lead nowhere.
+fn inherit(options: &mut Options) -> Option<Inherited> {
+    let inherited = Inherited::take().transpose()?;
+    log::log_init("dfsd", options.debug, log::log_verbose());
+    let inherited = inherited.unwrap_or_else(|e| fatalx!("{e}"));
+    log::log_setverbose(inherited.verbose);
+    options.file.clone_from(&inherited.file);
+    Some(inherited)
+}
+
 fn main() {
     if std::env::args_os().nth(1).is_some_and(|a| a == hook::FLAG) {
         hook::main();
     }
     log::log_init("dfsd", true, false);
     let (mut options, mode) = parse_args();
+    let inherited = match mode {
+        Mode::Serve => inherit(&mut options),
+        _ => None,
+    };
     let Ok(conf) = config::load(&options.file, &options.macros) else {
         std::process::exit(1);
     };
@@ -160,8 +178,10 @@ fn main() {
         salvage(&conf, cluster.as_deref(), options.debug);
     }
 
-    log::log_init("dfsd", options.debug, log::log_verbose());
-    if !options.debug {
+    if inherited.is_none() {
+        log::log_init("dfsd", options.debug, log::log_verbose());
+    }
+    if !options.debug && inherited.is_none() {
         // daemon() changes the working directory, and a reload reads the file again.
         let file = std::path::absolute(&options.file);
         options.file = file.unwrap_or_else(|e| fatal!(e, "{}", options.file.display()));
@@ -174,7 +194,7 @@ fn main() {
 
     let signals = Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]);
     let signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));
-    match Parent::start(options, conf, user) {
+    match Parent::start(options, conf, user, inherited) {
         Ok(parent) => parent.run(signals),
         Err(e) => fatalx!("{e}"),
     }

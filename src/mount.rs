@@ -20,16 +20,21 @@ use common::conf::Mount;
 use common::fs::IO_MAX;
 use common::log::reason;
 use common::log_warnx;
-use common::proc::Pid;
+use common::proc::{setproctitle, Pid};
 use common::sys::mount::{self, MountEntry, MountFlags, FSTYPE};
-use std::os::fd::BorrowedFd;
+use common::sys::poll::{self, PollFlags};
+use common::sys::process::fork_call;
+use common::sys::socket::socketpair;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io};
 
 pub use common::sys::mount::detaches_dead;
 
 /// The most mounts that `detach` removes from one point, so that it always terminates.
 const STACKED_MAX: u32 = 64;
+const STATFS_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mounted {
@@ -162,6 +167,24 @@ pub fn begin_detach(point: &Path) -> io::Result<Option<Pid>> {
     }
     let pid = mount::spawn_unmount(&resolve_parent(point)?)?;
     Ok(Some(Pid::from_raw(pid)))
+}
+
+/// Starts a helper process that calls statfs(2) on `point` until the returned socket is closed.
+/// That wakes the device readers of a fused that hands over.  The last call awaits its successor.
+pub fn keep_calling_statfs(point: &Path) -> io::Result<OwnedFd> {
+    let (ours, theirs) = socketpair()?;
+    fork_call(Some(theirs), || {
+        setproctitle("statfs");
+        let stdin = io::stdin();
+        loop {
+            let _ = mount::statfs(point);
+            let is_closed = poll::wait(stdin.as_fd(), PollFlags::POLLIN, Some(STATFS_INTERVAL));
+            if is_closed.unwrap_or(true) {
+                return 0;
+            }
+        }
+    })?;
+    Ok(ours)
 }
 
 /// Aborts the FUSE connection of dfsd's mount at `point`, which stays attached as a dead mount.

@@ -20,14 +20,14 @@ use common::proc::DFSD_USER;
 use common::sys::mount::FUSE_DEVICE;
 use common::sys::pledge::{unveil, unveil_lock};
 use common::sys::privilege::User;
-use common::sys::{bind, socket};
+use common::sys::{bind, shared, socket};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{chown, DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The chroot of each fused.
 pub const EMPTY: &str = "/var/empty";
@@ -67,6 +67,18 @@ pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
     fs::set_permissions(path, mode).map_err(|e| describe("chmod", e))?;
     socket::listen(&fd).map_err(|e| describe("listen", e))?;
     Ok(fd)
+}
+
+/// The name that shared memory has for a moment, on a system where it is a file.
+fn scratch(conf: &Conf) -> PathBuf {
+    let mut path = conf.socket.clone().into_os_string();
+    path.push(".shm");
+    path.into()
+}
+
+/// Creates the memory for raftd's journal or for the mirror of a mount.
+pub fn shared_memory(conf: &Conf) -> Result<OwnedFd, String> {
+    shared::create(&scratch(conf)).map_err(|e| format!("shared memory: {}", reason(&e)))
 }
 
 /// Creates /var/empty, the chroot of fused, or checks that only root can put files there.
@@ -109,13 +121,14 @@ pub fn restrict(conf: &Conf, debug: bool) -> io::Result<()> {
     unveil(Path::new("/"), "r")?;
     // The socket is removed at exit.
     unveil(&conf.socket, "rwc")?;
+    unveil(&scratch(conf), "rwc")?;
     for device in [FUSE_DEVICE, "/dev/null"] {
         unveil(Path::new(device), "rw")?;
     }
     for program in ["raftd", "fused"] {
         unveil(&crate::libexec::path(program, debug), "rx")?;
     }
-    // A reload may add the first hook.
+    // For the hook processes and for dfsctl restart.
     if let Some(dfsd) = crate::libexec::dfsd() {
         unveil(dfsd, "rx")?;
     }

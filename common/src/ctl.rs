@@ -135,6 +135,9 @@ pub enum CtlReq {
     DropSnapshot(String),
     /// Adds or changes the schedule with this period.  To keep 0 snapshots ends it.
     SetSchedule(Schedule),
+    /// Runs the installed programs under the same mounts.  After Ok the connection stays open until
+    /// this raftd exits.  A newer dfsctl sends it, so its encoding and its replies never change.
+    Restart,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -635,6 +638,7 @@ message!(CtlReq, 7, {
     CtlReq::Recover(..) => "IMSG_CTL_RECOVER",
     CtlReq::LogVerbose(..) => "IMSG_CTL_LOG_VERBOSE",
     CtlReq::Reload => "IMSG_CTL_RELOAD",
+    CtlReq::Restart => "IMSG_CTL_RESTART",
     CtlReq::Stop => "IMSG_CTL_STOP",
     CtlReq::Mount(..) => "IMSG_CTL_MOUNT",
     CtlReq::Umount(..) => "IMSG_CTL_UMOUNT",

@@ -253,10 +253,16 @@ pub struct Imsgbuf<Tx, Rx> {
 impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
     /// Takes a connected stream socket; queues the version frame.  `max_frame` applies both ways.
     pub fn new(fd: OwnedFd, max_frame: usize) -> Self {
+        Self::with_version(fd, max_frame, IMSG_VERSION)
+    }
+
+    /// Like `new`, but announces and accepts the `version` of another build.  Only for messages
+    /// whose encoding is the same there.
+    pub fn with_version(fd: OwnedFd, max_frame: usize, version: u32) -> Self {
         let socket = Arc::new(fd);
         let max_frame = max_frame.min(!FD_MARK as usize);
-        let w = ImsgWriter::new(Arc::clone(&socket), max_frame);
-        let r = ImsgReader::new(socket, max_frame);
+        let w = ImsgWriter::new(Arc::clone(&socket), max_frame, version);
+        let r = ImsgReader::new(socket, max_frame, version);
         Imsgbuf { r, w }
     }
 

@@ -23,6 +23,7 @@
 //! | `imsg`                | framing and descriptor passing for both, as in imsg_init(3) |
 //! | `conf`                | the parsed configuration, its defaults and limits           |
 //! | `hook`                | the configuration of hooks; messages of the hook processes  |
+//! | `lookup`              | messages between fused and the lookup process on Linux      |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
 //! | `transaction`         | conditions and changes that are committed together          |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
@@ -62,6 +63,7 @@ pub mod hook;
 pub mod imsg;
 pub mod lock;
 pub mod log;
+pub mod lookup;
 pub mod msg;
 pub mod proc;
 pub mod snapshot;

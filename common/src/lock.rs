@@ -24,11 +24,27 @@ pub struct LockRange {
 }
 
 impl LockRange {
-    /// The whole file, as locked by flock(2), or by fcntl(2) with length 0.
-    pub const WHOLE: LockRange = LockRange {
-        start: 0,
-        end: i64::MAX as u64,
-    };
+    /// The whole file, as locked by fcntl(2) with length 0.  No such lock extends further.
+    pub const WHOLE: LockRange = LockRange::new(0, i64::MAX as u64);
+    /// The byte that flock(2) locks.  It lies beyond `WHOLE`, so the two kinds do not conflict.
+    pub const FLOCK: LockRange = LockRange::new(1 << 63, 1 << 63);
+    /// Conflicts with both kinds, as the lock of `dfsctl lock` does.
+    pub const WHOLE_AND_FLOCK: LockRange = LockRange::new(0, LockRange::FLOCK.end);
+    /// The byte that a mount locks, shared, while it executes the file.
+    pub const EXEC: LockRange = LockRange::new(u64::MAX, u64::MAX);
+    pub const ALL: LockRange = LockRange::new(0, u64::MAX);
+
+    pub const fn new(start: u64, end: u64) -> LockRange {
+        LockRange { start, end }
+    }
+
+    /// The bytes of the file that a lock on this range stands for.
+    pub fn in_file(self) -> LockRange {
+        match self.overlaps(&LockRange::FLOCK) {
+            true => LockRange::WHOLE,
+            false => self,
+        }
+    }
 
     pub fn is_valid(&self) -> bool {
         self.start <= self.end

@@ -27,14 +27,15 @@
 //!   dfsctl --FusedToRaftd--> raftd    for files, over one channel; see CtlReq::AttachFiles
 //! ```
 
-use crate::conf::{Conf, Mount, MountId, Peer, Secret};
-use crate::ctl::{CtlAttach, CtlResult};
+mod parent;
+
+pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
+
 use crate::fs::{
     Attr, Cookie, Cred, Dirent, Fallocate, FsError, InodeNo, KillPriv, ReqId, SetAttr, Statfs,
-    IO_MAX,
+    Time, IO_MAX,
 };
 use crate::histogram::Latencies;
-use crate::hook::HookRule;
 use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::snapshot::{OpenSnapshot, OpenedSnapshot};
@@ -52,6 +53,32 @@ pub enum ChannelKind {
     Bulk,
 }
 
+/// Identifies one kernel mount for as long as it lives, across restarts of all processes.  It is
+/// the mount's ID in the lock table, where the numbers from 2^63 on belong to dfsctl and hooks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct MountKey(pub u64);
+
+impl MountKey {
+    pub const FIRST: MountKey = MountKey(1 << 32);
+}
+
+/// Something that a mount got before it connected, and still relies on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Claim {
+    /// The kernel knows the inode.
+    Known(InodeNo),
+    /// The inode has this many pins.
+    Pinned(InodeNo, u32),
+    /// The owner has requested locks on the inode, and with `holds` relies on at least one.
+    Lock {
+        ino: InodeNo,
+        owner: u64,
+        holds: bool,
+    },
+    /// Repeats `RaftdToFused::SnapshotSlot`.
+    SnapshotSlot { slot: u16, id: u64 },
+}
+
 /// Largest frame between parent and children.
 pub const PARENT_FRAME_MAX: usize = 16384;
 /// Largest frame between fused and raftd: a full WRITE or READ and its header.
@@ -65,93 +92,6 @@ pub const BULK_BUF: usize = 4 << 20;
 /// fused reports up to this many reads of backing files, once they have taken this long.
 pub const DISK_READS_MAX: usize = 64;
 pub const DISK_READ_INTERVAL: Duration = Duration::from_millis(100);
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum ParentToRaftd {
-    /// Begins a configuration, which takes effect at ReconfEnd.  Its `peers` and `mounts` are
-    /// empty, and follow as messages of their own.
-    ReconfConf(Conf),
-    ReconfPeer(Peer),
-    ReconfMount(Mount),
-    ReconfEnd,
-    /// Sent before Startup, if the cluster has static peers.
-    Secret(Secret),
-    /// raftd's end of a channel to the fused of this mount.  [fd]
-    SocketIpc {
-        mount: MountId,
-        channel: ChannelKind,
-    },
-    /// The bound socket for peers; raftd listens.  [fd]
-    Listener,
-    /// The bound control socket; raftd listens.  [fd]
-    ControlFd,
-    /// The socket of the next discovery source: a multicast socket, or one to its process.  [fd]
-    SourceFd,
-    /// Everything has been sent: start serving.
-    Startup,
-    LogVerbose(bool),
-    /// The answer to a Ctl* message, for raftd to pass to that control client.
-    CtlResult {
-        client: u32,
-        result: CtlResult,
-    },
-    /// Like CtlResult, for a failure with a message for the user.
-    CtlError {
-        client: u32,
-        text: String,
-    },
-    /// All mounts that should be attached and are not.  Sent when that changes.
-    LostMounts(Vec<MountId>),
-    /// raftd's end of a channel to a new hook process.  Sent after Startup.  [fd]
-    HookFd {
-        rule: HookRule,
-        timeout: std::time::Duration,
-        pid: u32,
-    },
-    /// A reload has changed or removed the hook of this name.
-    HookRemoved(String),
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum RaftdToParent {
-    /// The store is open and the control socket answers.
-    Ready,
-    /// The new configuration is in force.
-    ReconfDone,
-    /// Asks the parent to restart raftd and all mounts.
-    Restart,
-    /// Forwards CtlReq::Reload.  The parent answers each Ctl* message with CtlResult or CtlError.
-    CtlReload { client: u32 },
-    /// Forwards CtlReq::Stop.
-    CtlStop { client: u32 },
-    /// Forwards CtlReq::LogVerbose.
-    CtlLogVerbose { client: u32, verbose: bool },
-    /// Forwards CtlReq::Mount.
-    CtlMount { client: u32, mount: CtlAttach },
-    /// Forwards CtlReq::Umount.
-    CtlUmount { client: u32, mount: MountId },
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum ParentToFused {
-    ReconfMount(Mount),
-    /// fused's end of a channel to raftd.  [fd]
-    SocketIpc {
-        channel: ChannelKind,
-    },
-    /// The FUSE device, mounted.  [fd]
-    FuseFd,
-    /// The socket to the mount's lookup process.  [fd]
-    LookupFd,
-    Startup,
-    LogVerbose(bool),
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum FusedToParent {
-    /// The kernel's INIT is answered; the mount serves.
-    Ready,
-}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum FusedToRaftd {
@@ -178,6 +118,22 @@ pub enum FusedToRaftd {
     Latencies(Box<Latencies>),
     /// The reads of backing files that take long.  Sent whenever that list changes.
     DiskReads(Vec<DiskRead>),
+    /// Answers AwaitUnlocks.
+    Unlocked { number: u64 },
+    /// Every connection begins, on the control channel, with any number of Claims, then a Retry for
+    /// each unanswered request in its order, then Resume.
+    Claims(Vec<Claim>),
+    /// Repeats a Req, or with `seen` a ReqByPath, that was first sent at this time on the boot
+    /// clock.  A mutation that has been executed is only answered.
+    Retry {
+        id: ReqId,
+        cred: Cred,
+        op: FsOp,
+        seen: Option<u64>,
+        sent: Duration,
+    },
+    /// `seen` is where the count of ReqByPath stands.  Answered with Resumed.
+    Resume { seen: u64 },
 }
 
 /// An unfinished read of a backing file by fused.
@@ -191,7 +147,8 @@ pub struct DiskRead {
 /// A file system operation.  Inode numbers are mount-local: the root of the subtree is 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FsOp {
-    /// Looks up a name, which may be "." or "..".
+    /// Looks up a name, which may be "." or "..".  "." also finds an inode of any type that the
+    /// mount has not seen, for a file handle.
     Lookup {
         parent: InodeNo,
         name: Vec<u8>,
@@ -274,9 +231,10 @@ pub enum FsOp {
         name: Vec<u8>,
         new_parent: InodeNo,
         new_name: Vec<u8>,
-        /// RENAME_NOREPLACE, RENAME_EXCHANGE.
+        /// RENAME_NOREPLACE, RENAME_EXCHANGE, RENAME_WHITEOUT.
         no_replace: bool,
         exchange: bool,
+        whiteout: bool,
     },
     /// Opens the inode and pins it: it survives being unlinked until a matching Release.
     Open {
@@ -427,9 +385,52 @@ pub enum FsOp {
         bytes: u64,
         inodes: u64,
     },
+    /// Creates and opens a file without a name, as O_TMPFILE does.  Answered with Entry.
+    Tmpfile {
+        parent: InodeNo,
+        mode: u32,
+        umask: u32,
+    },
+    /// Answered with BirthTime.
+    BirthTime {
+        ino: InodeNo,
+    },
+    /// Answered with Target: the path of a directory below the root of the mount.
+    DirPath {
+        ino: InodeNo,
+    },
 }
 
 impl FsOp {
+    /// Whether it changes the file system, and so needs a writable mount and a quorum.  Locks,
+    /// syncs, releases and access time updates are exempt: they are sent from any mount.
+    pub fn is_mutation(&self) -> bool {
+        let is_exempt = matches!(
+            self,
+            FsOp::Release { .. }
+                | FsOp::WaitPending { .. }
+                | FsOp::Close { .. }
+                | FsOp::Fsync { .. }
+                | FsOp::Accessed { .. }
+                | FsOp::Lock { .. }
+                | FsOp::Unlock { .. }
+                | FsOp::TestLock { .. }
+        );
+        !is_exempt && !self.is_read_only()
+    }
+
+    /// The inode that has got a pin, if the operation has succeeded with `rep`.
+    pub fn pinned(&self, rep: &FsRep) -> Option<InodeNo> {
+        match (self, rep) {
+            (FsOp::Open { ino, .. }, _) => Some(*ino),
+            (
+                FsOp::LookupPin { .. } | FsOp::Create { .. } | FsOp::Tmpfile { .. },
+                FsRep::Entry { attr, .. },
+            ) => Some(attr.ino),
+            _ => None,
+        }
+    }
+
     /// Whether the operation is answered from this node's state and needs no log entry.
     pub fn is_read_only(&self) -> bool {
         matches!(
@@ -438,7 +439,9 @@ impl FsOp {
                 | FsOp::Lookup { .. }
                 | FsOp::LookupPin { .. }
                 | FsOp::Walk { .. }
+                | FsOp::DirPath { .. }
                 | FsOp::Getattr { .. }
+                | FsOp::BirthTime { .. }
                 | FsOp::Readlink { .. }
                 | FsOp::Read { .. }
                 | FsOp::Checksums { .. }
@@ -483,7 +486,7 @@ pub enum RaftdToFused {
         index: u64,
     },
     /// The inode has a new owner.  The kernel checks permissions against its cached owner until it
-    /// looks the name up again, so fused must force that lookup.
+    /// fetches the attributes again, so fused must force that.
     InvalOwner { ino: InodeNo },
     /// The directory was removed, but programs may still be in it or have it open.  raftd has
     /// pinned it; fused sends Release when the kernel forgets it.
@@ -510,6 +513,12 @@ pub enum RaftdToFused {
     HasSnapshots(bool),
     /// A long request has made progress, so its timeout starts again.
     Progress { id: ReqId },
+    /// Asks for Unlocked once the locks on the inode whose files have been closed are released.
+    AwaitUnlocks { ino: InodeNo, number: u64 },
+    /// raftd has caught up and serves this connection.  Like InvalAll, and counts as a lost name.
+    Resumed { index: u64 },
+    /// In this mount's inode numbers, `slot` now means the snapshot with this ID.
+    SnapshotSlot { slot: u16, id: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -553,51 +562,9 @@ pub enum FsRep {
     Aborted(Abort),
     /// Answers OpenSnapshot.
     Snapshot(Box<OpenedSnapshot>),
+    /// The time at which the inode was created, if that is recorded.
+    BirthTime(Option<Time>),
 }
-
-message!(ParentToRaftd, 1, {
-    ParentToRaftd::ReconfConf(..) => "IMSG_RECONF_CONF",
-    ParentToRaftd::ReconfPeer(..) => "IMSG_RECONF_PEER",
-    ParentToRaftd::ReconfMount(..) => "IMSG_RECONF_MOUNT",
-    ParentToRaftd::Secret(..) => "IMSG_SECRET",
-    ParentToRaftd::ReconfEnd => "IMSG_RECONF_END",
-    ParentToRaftd::SocketIpc { .. } => "IMSG_SOCKET_IPC",
-    ParentToRaftd::Listener => "IMSG_LISTENER",
-    ParentToRaftd::ControlFd => "IMSG_CONTROLFD",
-    ParentToRaftd::SourceFd => "IMSG_SOURCE_FD",
-    ParentToRaftd::Startup => "IMSG_STARTUP",
-    ParentToRaftd::LogVerbose(..) => "IMSG_LOG_VERBOSE",
-    ParentToRaftd::CtlResult { .. } => "IMSG_CTL_RESULT",
-    ParentToRaftd::CtlError { .. } => "IMSG_CTL_ERROR",
-    ParentToRaftd::LostMounts(..) => "IMSG_LOST_MOUNTS",
-    ParentToRaftd::HookFd { .. } => "IMSG_HOOK_FD",
-    ParentToRaftd::HookRemoved(..) => "IMSG_HOOK_REMOVED",
-}, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
-   | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. });
-
-message!(RaftdToParent, 2, {
-    RaftdToParent::Ready => "IMSG_READY",
-    RaftdToParent::ReconfDone => "IMSG_RECONF_DONE",
-    RaftdToParent::Restart => "IMSG_RESTART",
-    RaftdToParent::CtlReload { .. } => "IMSG_CTL_RELOAD",
-    RaftdToParent::CtlStop { .. } => "IMSG_CTL_STOP",
-    RaftdToParent::CtlLogVerbose { .. } => "IMSG_CTL_LOG_VERBOSE",
-    RaftdToParent::CtlMount { .. } => "IMSG_CTL_MOUNT",
-    RaftdToParent::CtlUmount { .. } => "IMSG_CTL_UMOUNT",
-});
-
-message!(ParentToFused, 3, {
-    ParentToFused::ReconfMount(..) => "IMSG_RECONF_MOUNT",
-    ParentToFused::SocketIpc { .. } => "IMSG_SOCKET_IPC",
-    ParentToFused::FuseFd => "IMSG_FUSE_FD",
-    ParentToFused::LookupFd => "IMSG_LOOKUP_FD",
-    ParentToFused::Startup => "IMSG_STARTUP",
-    ParentToFused::LogVerbose(..) => "IMSG_LOG_VERBOSE",
-}, fd: ParentToFused::SocketIpc { .. } | ParentToFused::FuseFd | ParentToFused::LookupFd);
-
-message!(FusedToParent, 4, {
-    FusedToParent::Ready => "IMSG_READY",
-});
 
 message!(FusedToRaftd, 5, {
     FusedToRaftd::Req { .. } => "IMSG_FS_REQ",
@@ -608,7 +575,12 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::CancelLock { .. } => "IMSG_FS_LOCK_CANCEL",
     FusedToRaftd::Latencies(..) => "IMSG_LATENCIES",
     FusedToRaftd::DiskReads(..) => "IMSG_DISK_READS",
+    FusedToRaftd::Unlocked { .. } => "IMSG_FS_UNLOCKED",
+    FusedToRaftd::Claims(..) => "IMSG_FS_CLAIMS",
+    FusedToRaftd::Retry { .. } => "IMSG_FS_RETRY",
+    FusedToRaftd::Resume { .. } => "IMSG_FS_RESUME",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
+   | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::ReqByPath { op: FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
 message!(RaftdToFused, 6, {
@@ -629,5 +601,8 @@ message!(RaftdToFused, 6, {
     RaftdToFused::GetLatencies => "IMSG_GET_LATENCIES",
     RaftdToFused::HasSnapshots(..) => "IMSG_FS_HAS_SNAPSHOTS",
     RaftdToFused::Progress { .. } => "IMSG_FS_PROGRESS",
+    RaftdToFused::AwaitUnlocks { .. } => "IMSG_FS_AWAIT_UNLOCKS",
+    RaftdToFused::Resumed { .. } => "IMSG_FS_RESUMED",
+    RaftdToFused::SnapshotSlot { .. } => "IMSG_FS_SNAPSHOT_SLOT",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

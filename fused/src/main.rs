@@ -40,7 +40,7 @@
 //! # Invariants
 //!
 //! 1. Every request has a deadline, so no program hangs if raftd or the quorum is lost.  Only a
-//!    wait for a lock is unbounded, and a signal can interrupt it (`ops::inflight`).
+//!    wait for a lock is unbounded (`ops::inflight`).  Signals end both (`ops::interrupt`).
 //! 2. A read waits for the earlier pending writes that it overlaps (`state::pending`).
 //! 3. A synchronous write is acknowledged only after it is applied.  If any other write fails
 //!    later, the next write, fsync or close on its handle reports the error (`ops::write`).
@@ -54,6 +54,8 @@
 //!    ESTALE if the kernel may have followed a stale dentry (`ops::open`).
 //! 8. No mutation is sent from a read-only mount or without a quorum (`ops::request`).
 //! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::read`).
+//! 10. A request is kept until raftd responds, and repeated after a reconnect (`raftd::ledger`).
+//! 11. What the kernel holds is in the mirror before it gets the reply (`state::mirror`).
 //!
 //! # Glossary
 //!
@@ -72,6 +74,7 @@
 //! | stale dentry  | a name in the kernel's cache that a remote change removed or replaced       |
 //! | pin           | a reference that keeps an inode (in raftd) or a vnode (on OpenBSD) alive    |
 //! | cache mode    | whether the kernel (Linux) or fused (OpenBSD) caches names and attributes   |
+//! | successor     | the fused that takes over a mount from its *predecessor*                    |
 //! | pid           | the ID of the calling thread in a FUSE request; 0 if the kernel cannot tell |
 
 #![forbid(unsafe_code)]
@@ -83,8 +86,11 @@ mod raftd;
 mod state;
 mod util;
 
+use crate::ops::Ops;
+use crate::parent::{Order, ParentReader, ParentSender};
 use crate::state::dotdot::ParentPins;
-use crate::util::linger;
+use crate::state::mirror;
+use crate::util::{linger, spawn};
 use common::imsg::Imsgbuf;
 use common::log::{exit, use_timer_thread};
 use common::msg::{FusedToParent, PARENT_FRAME_MAX};
@@ -92,10 +98,12 @@ use common::proc::{child_init, child_ready, drop_privileges, setproctitle};
 use common::sys::pending::Processes;
 use common::sys::pledge::pledge_child;
 use common::sys::rlimit::raise_nofile;
-use common::{fatal, fatalx, log_debug, sys};
+use common::{fatal, fatalx, log_debug, log_warn, sys};
 use std::fs::File;
+use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// An empty directory.  The parent creates it if the system has none.
@@ -125,6 +133,29 @@ fn log_panics(what: &'static str) {
     }));
 }
 
+/// Exits before Ready, so that the parent replaces the mount.
+fn refuse_takeover(point: &str, why: &io::Error) -> ! {
+    log_warn!(why, "mount {point}: cannot take over");
+    exit(1)
+}
+
+/// Starts the thread that reads the parent's messages.
+fn follow_orders(mut orders: ParentReader, ops: Arc<Ops>, parent: ParentSender) {
+    spawn("parent", move || loop {
+        match parent::next_order(&mut orders) {
+            Order::Connect(sockets) => ops.connect(sockets, &parent),
+            Order::HandOver => {
+                let (ops, parent) = (ops.clone(), parent.clone());
+                spawn("handover", move || {
+                    kernel::hand_over(&ops);
+                    parent.send(&FusedToParent::HandedOver);
+                    exit(0)
+                });
+            }
+        }
+    });
+}
+
 fn main() {
     sys::memory::limit_arenas();
     let (mut debug, mut verbose) = (false, false);
@@ -143,52 +174,52 @@ fn main() {
     if let Err(e) = drop_privileges(Path::new(CHROOT), debug) {
         fatal!(e, "fused");
     }
-    // stdio: the device, the sockets, threads, the log.  recvfd: the descriptors from the parent,
-    // and backing files from raftd.  raftd has already logged whether a sandbox is available.
+    let mut parent = Imsgbuf::new(fd, PARENT_FRAME_MAX);
+    parent.allow_fdpass();
+    if let Err(e) = parent.flush_blocking() {
+        fatal!(e, "dfsd: cannot send");
+    }
+    let (mut orders, parent) = parent.into_split();
+    let (setup, parent) = (parent::receive(&mut orders), ParentSender::new(parent));
+    let point = setup.mount.point.display().to_string();
+    setproctitle(&point);
+    let inheritance = setup.mirror.and_then(|(object, is_successor)| {
+        mirror::open(object, is_successor).unwrap_or_else(|e| refuse_takeover(&point, &e))
+    });
+    let replay = inheritance
+        .as_ref()
+        .map(kernel::InitReplay::new)
+        .transpose();
+    let replay = replay.unwrap_or_else(|e| refuse_takeover(&point, &e));
+
+    // stdio: the device, the sockets, threads, the log.  recvfd: new sockets from the parent, and
+    // backing files from raftd.  raftd has already logged whether a sandbox is available.
     let proc_fd = processes.as_ref().map(AsFd::as_fd);
     if let Err(e) = pledge_child("stdio recvfd", proc_fd) {
         fatal!(e, "pledge");
     }
     use_timer_thread();
 
-    let mut parent = Imsgbuf::new(fd, PARENT_FRAME_MAX);
-    parent.allow_fdpass();
-    if let Err(e) = parent.flush_blocking() {
-        fatal!(e, "dfsd: cannot send");
-    }
-    let setup = parent::receive(&mut parent);
-    let point = setup.mount.point.display().to_string();
-    setproctitle(&point);
-    let (reader, mut parent) = parent.into_split();
-    parent::start(reader);
-
-    let (control, control_reader) = raftd::RaftdChannel::new(setup.control);
-    let (bulk, bulk_reader) = raftd::RaftdChannel::new(setup.bulk);
     let backing_max = nofile.saturating_sub(NOFILE_OWN) as usize;
     let readers = kernel::reader_count(&setup.device);
     let parent_pins = ParentPins::new(setup.lookups.map(File::from));
-    let ops = ops::Ops::new(
-        setup.mount,
-        control,
-        bulk,
-        backing_max,
-        readers,
-        processes,
-        parent_pins,
-    );
-    ops::start(&ops, [control_reader, bulk_reader]);
+    let ops = Ops::new(setup.mount, backing_max, readers, processes, parent_pins);
+    if let Some(Err(e)) = inheritance.as_ref().map(|facts| ops.take_over(facts)) {
+        refuse_takeover(&point, &e);
+    }
+    ops::start(&ops);
+    follow_orders(orders, ops.clone(), parent.clone());
     // fuser panics on the first message of a kernel older than OpenBSD 8.0.
     log_panics("FUSE device: unknown protocol");
-    let serve = kernel::open(setup.device, &ops).unwrap_or_else(|e| fatal!(e, "FUSE device"));
+    let serve =
+        kernel::open(setup.device, replay, &ops).unwrap_or_else(|e| fatal!(e, "FUSE device"));
     log_panics("panic");
+    drop(inheritance);
+    // Only now, since invalidations depend on the cache mode.
+    ops.connect(setup.sockets, &parent);
 
     child_ready(debug);
-    if let Err(e) = parent.compose(&FusedToParent::Ready, 0, None, &[]) {
-        fatal!(e, "dfsd: cannot queue message");
-    }
-    if let Err(e) = parent.flush_blocking() {
-        fatal!(e, "dfsd: cannot send");
-    }
+    parent.send(&FusedToParent::Ready);
     if let Err(e) = serve() {
         fatal!(e, "mount {point}");
     }

@@ -12,53 +12,93 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The channel from the parent, dfsd: configuration and descriptors at start, log level later.
+//! The channel to the parent, dfsd: configuration and descriptors, then its orders.
 
-use crate::util::{linger, spawn};
+use crate::util::{linger, lock};
 use common::conf::Mount;
-use common::imsg::{ImsgReader, Imsgbuf, Message};
+use common::imsg::{ImsgReader, ImsgWriter, Message};
 use common::log::log_setverbose;
 use common::msg::{ChannelKind, FusedToParent, ParentToFused};
 use common::{fatal, fatalx};
 use std::fmt::Display;
 use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex};
 
-pub type Parent = Imsgbuf<FusedToParent, ParentToFused>;
+pub type ParentReader = ImsgReader<ParentToFused>;
+
+#[derive(Clone)]
+pub struct ParentSender(Arc<Mutex<ImsgWriter<FusedToParent>>>);
+
+impl ParentSender {
+    pub fn new(writer: ImsgWriter<FusedToParent>) -> ParentSender {
+        ParentSender(Arc::new(Mutex::new(writer)))
+    }
+
+    /// If the parent is gone, the thread that reads from it exits.
+    pub fn send(&self, msg: &FusedToParent) {
+        let mut writer = lock(&self.0);
+        if let Err(e) = writer.compose(msg, 0, None, &[]) {
+            fatal!(e, "dfsd: cannot queue message");
+        }
+        let _ = writer.flush_blocking();
+    }
+}
+
+/// Asks the parent for new channels when it is dropped.
+pub struct Reconnect(pub ParentSender);
+
+impl Drop for Reconnect {
+    fn drop(&mut self) {
+        self.0.send(&FusedToParent::Reconnect);
+    }
+}
 
 /// What the parent sends before `Startup`.
 pub struct Setup {
     pub mount: Mount,
-    pub control: OwnedFd,
-    pub bulk: OwnedFd,
+    /// The control and bulk channels to raftd.
+    pub sockets: [OwnedFd; 2],
     pub device: OwnedFd,
-    /// The socket to the lookup process (state/dotdot.rs); OpenBSD only.
+    /// The socket to the lookup process.
     pub lookups: Option<OwnedFd>,
+    /// The memory for the mirror, and whether a predecessor has used it.
+    pub mirror: Option<(OwnedFd, bool)>,
 }
 
-pub fn receive(parent: &mut Parent) -> Setup {
+/// What the parent asks for later.
+pub enum Order {
+    Connect([OwnedFd; 2]),
+    HandOver,
+}
+
+pub fn receive(parent: &mut ParentReader) -> Setup {
     let (mut mount, mut control, mut bulk, mut device) = (None, None, None, None);
-    let mut lookups = None;
+    let (mut lookups, mut mirror) = (None, None);
     loop {
         let mut imsg = received(parent.recv_blocking()).unwrap_or_else(|| exit_lost_parent());
-        match &imsg.msg {
-            ParentToFused::ReconfMount(conf) => mount = Some(conf.clone()),
+        match imsg.msg {
+            ParentToFused::ReconfMount(conf) => mount = Some(conf),
             ParentToFused::SocketIpc { channel } => match channel {
                 ChannelKind::Control => control = Some(received(imsg.take_fd())),
                 ChannelKind::Bulk => bulk = Some(received(imsg.take_fd())),
             },
             ParentToFused::FuseFd => device = Some(received(imsg.take_fd())),
             ParentToFused::LookupFd => lookups = Some(received(imsg.take_fd())),
-            ParentToFused::LogVerbose(verbose) => log_setverbose(*verbose),
+            ParentToFused::MirrorFd { is_successor } => {
+                mirror = Some((received(imsg.take_fd()), is_successor));
+            }
+            ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToFused::Startup => break,
+            ParentToFused::HandOver => unexpected(&imsg.msg),
         }
     }
     match (mount, control, bulk, device) {
         (Some(mount), Some(control), Some(bulk), Some(device)) => Setup {
             mount,
-            control,
-            bulk,
+            sockets: [control, bulk],
             device,
             lookups,
+            mirror,
         },
         _ => fatalx!("dfsd: startup message before all descriptors: exiting"),
     }
@@ -73,13 +113,27 @@ fn exit_lost_parent() -> ! {
     fatalx!("dfsd: parent process is gone: exiting")
 }
 
-/// Starts the thread that reads the parent's messages.  fused exits when the parent does.
-pub fn start(mut reader: ImsgReader<ParentToFused>) {
-    spawn("parent", move || loop {
-        let imsg = received(reader.recv_blocking()).unwrap_or_else(|| exit_lost_parent());
+fn unexpected(msg: &ParentToFused) -> ! {
+    fatalx!("dfsd: unexpected message {}: exiting", msg.name())
+}
+
+/// Waits for the parent's next order.  fused exits when the parent does.
+pub fn next_order(parent: &mut ParentReader) -> Order {
+    let (mut control, mut bulk) = (None, None);
+    loop {
+        let mut imsg = received(parent.recv_blocking()).unwrap_or_else(|| exit_lost_parent());
         match imsg.msg {
             ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
-            other => fatalx!("dfsd: unexpected message {}: exiting", other.name()),
+            ParentToFused::HandOver => return Order::HandOver,
+            ParentToFused::SocketIpc { channel } => match channel {
+                ChannelKind::Control => control = Some(received(imsg.take_fd())),
+                ChannelKind::Bulk => bulk = Some(received(imsg.take_fd())),
+            },
+            other => unexpected(&other),
         }
-    });
+        (control, bulk) = match (control, bulk) {
+            (Some(control), Some(bulk)) => return Order::Connect([control, bulk]),
+            incomplete => incomplete,
+        };
+    }
 }

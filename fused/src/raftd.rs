@@ -15,87 +15,116 @@
 //! The sockets to raftd.  Sending never blocks: what a socket does not accept is queued, and a
 //! writer thread sends it later.  ops/dispatch.rs reads the other direction.
 
-use crate::util::{linger, lock, spawn, wait, wait_timeout};
+mod ledger;
+mod payload;
+
+use crate::util::{lock, spawn, wait, wait_timeout};
+use common::fatal;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
-use common::msg::{FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
+use common::msg::{Claim, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
 use common::sys::poll::{self, PollFlags};
-use common::{fatal, log_info};
+use ledger::Ledger;
+use payload::Payload;
+pub use payload::SMALL_PAYLOAD_MAX;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Instant;
 
-/// Payloads up to this size are copied into the send queue and may use the control channel.
-pub const SMALL_PAYLOAD_MAX: usize = 16384;
-/// The number of buffers that are kept for reuse by larger payloads.
-const SPARE_PAYLOADS: usize = 4;
 /// WRITE requests are throttled while this many bytes are queued.
 const QUEUED_MAX: usize = 32 << 20;
+/// The claims in one message.
+const CLAIMS_MAX: usize = 4096;
 
-/// The sending half of one socket to raftd.
+type Writer = ImsgWriter<FusedToRaftd>;
+pub type Reader = ImsgReader<RaftdToFused>;
+
+/// The sending half of one channel to raftd.  Without a socket, requests only enter the ledger.
+#[derive(Default)]
 pub struct RaftdChannel {
-    socket: Arc<OwnedFd>,
-    writer: Mutex<ImsgWriter<FusedToRaftd>>,
+    writer: Mutex<Option<Writer>>,
     /// Wakes the writer thread when data is left in the queue.
     queued: Condvar,
     /// Signalled when the queue is below `QUEUED_MAX`.
     drained: Condvar,
-    spare: Arc<Mutex<Vec<Vec<u8>>>>,
+    /// Shared by both channels, and locked after their writers.
+    ledger: Arc<Mutex<Ledger>>,
 }
 
-pub type Reader = ImsgReader<RaftdToFused>;
-
-/// A copy of the data of a large WRITE.  When it is dropped, its buffer returns to the pool.
-struct Payload {
-    bytes: Vec<u8>,
-    spare: Arc<Mutex<Vec<Vec<u8>>>>,
+fn queued_bytes(writer: &Option<Writer>) -> usize {
+    writer.as_ref().map_or(0, Writer::queued_bytes)
 }
 
-impl AsRef<[u8]> for Payload {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
+fn compose(writer: &mut Writer, msg: &FusedToRaftd, payload: Payload) {
+    let composed = match payload.as_ref().is_empty() {
+        true => writer.compose(msg, 0, None, &[]),
+        false => writer.compose_owned(msg, 0, None, payload),
+    };
+    composed.unwrap_or_else(|e| fatal!(e, "raftd: cannot queue message"));
+}
+
+fn split(socket: OwnedFd) -> (Reader, Writer) {
+    let mut imsgbuf = Imsgbuf::new(socket, FUSED_FRAME_MAX);
+    imsgbuf.allow_fdpass();
+    let (reader, writer) = imsgbuf.into_split();
+    if let Err(e) = reader.set_blocking() {
+        fatal!(e, "raftd: cannot set up the socket");
     }
+    (reader, writer)
 }
 
-impl Drop for Payload {
-    fn drop(&mut self) {
-        let mut spare = lock(&self.spare);
-        if spare.len() < SPARE_PAYLOADS {
-            spare.push(std::mem::take(&mut self.bytes));
-        }
+/// Gives the control and bulk channels new sockets, and returns their receiving halves.  The
+/// `claims`, the pins and the unanswered requests precede all other messages.
+pub fn connect(
+    channels: [&RaftdChannel; 2],
+    sockets: [OwnedFd; 2],
+    mut claims: Vec<Claim>,
+    seen: u64,
+) -> [Reader; 2] {
+    let [(control_reader, mut control), (bulk_reader, bulk)] = sockets.map(split);
+    let [mut to_control, mut to_bulk] = channels.map(|channel| lock(&channel.writer));
+    let [channel, _] = channels;
+    let ledger = channel.ledger();
+    claims.extend(ledger.claims());
+    for claims in claims.chunks(CLAIMS_MAX) {
+        compose(
+            &mut control,
+            &FusedToRaftd::Claims(claims.to_vec()),
+            Payload::new(&[]),
+        );
     }
-}
-
-pub fn exit_lost_raftd() -> ! {
-    linger();
-    // Not logged as fatal: raftd also restarts after init, join and resync.  The dead mount then
-    // fails every call with ENOTCONN, so nothing is written to the directory below it.
-    log_info!("fused: raftd has exited: stopping");
-    common::log::exit(1)
+    for (retry, payload) in ledger.retries() {
+        compose(&mut control, retry, payload.clone());
+    }
+    compose(
+        &mut control,
+        &FusedToRaftd::Resume { seen },
+        Payload::new(&[]),
+    );
+    (*to_control, *to_bulk) = (Some(control), Some(bulk));
+    for channel in channels {
+        channel.queued.notify_one();
+        channel.drained.notify_all();
+    }
+    [control_reader, bulk_reader]
 }
 
 impl RaftdChannel {
-    /// Sets up a socket to raftd and starts its writer thread.  Also returns the receiving half.
-    pub fn new(socket: OwnedFd) -> (Arc<RaftdChannel>, Reader) {
-        let mut imsgbuf = Imsgbuf::new(socket, FUSED_FRAME_MAX);
-        imsgbuf.allow_fdpass();
-        // Send the protocol version, which `Imsgbuf::new` has queued.
-        if imsgbuf.write().is_err() {
-            exit_lost_raftd();
-        }
-        let (reader, writer) = imsgbuf.into_split();
-        if let Err(e) = reader.set_blocking() {
-            fatal!(e, "raftd: cannot set up the socket");
-        }
-        let channel = Arc::new(RaftdChannel {
-            socket: writer.socket(),
-            writer: Mutex::new(writer),
-            queued: Condvar::new(),
-            drained: Condvar::new(),
-            spare: Arc::default(),
-        });
-        let drain = channel.clone();
-        spawn("writer", move || drain.drain());
-        (channel, reader)
+    /// Creates the control and bulk channels, and starts their writer threads.
+    pub fn pair() -> [Arc<RaftdChannel>; 2] {
+        let ledger = Arc::<Mutex<Ledger>>::default();
+        [ledger.clone(), ledger].map(|ledger| {
+            let channel = Arc::new(RaftdChannel {
+                ledger,
+                ..RaftdChannel::default()
+            });
+            let drain = channel.clone();
+            spawn("writer", move || drain.drain());
+            channel
+        })
+    }
+
+    pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        lock(&self.ledger)
     }
 
     pub fn send(&self, msg: &FusedToRaftd) {
@@ -104,43 +133,27 @@ impl RaftdChannel {
 
     /// Queues `msg` and `payload`, and sends them at once unless the writer thread is at work.
     pub fn send_with(&self, msg: &FusedToRaftd, payload: &[u8]) {
-        let mut writer = lock(&self.writer);
-        let idle = writer.queued_bytes() == 0;
-        let composed = match payload.len() <= SMALL_PAYLOAD_MAX {
-            true => writer.compose(msg, 0, None, payload),
-            false => writer.compose_owned(msg, 0, None, self.payload(payload)),
-        };
-        if let Err(e) = composed {
-            fatal!(e, "raftd: cannot queue message");
-        }
-        if !idle {
+        let payload = Payload::new(payload);
+        let mut connected = lock(&self.writer);
+        self.ledger().note_sent(msg, &payload);
+        let Some(writer) = connected.as_mut() else {
             return;
+        };
+        let idle = writer.queued_bytes() == 0;
+        compose(writer, msg, payload);
+        if idle && !write(&mut connected) {
+            self.queued.notify_one();
         }
-        match writer.write() {
-            Ok(true) => (),
-            Ok(false) => self.queued.notify_one(),
-            // Exit from another thread: this one may have to answer the kernel during `linger`.
-            Err(_) => spawn("lost", || exit_lost_raftd()),
-        }
-    }
-
-    /// Copies `data` into a buffer from the pool, to save an allocation for each large WRITE.
-    fn payload(&self, data: &[u8]) -> Payload {
-        let spare = self.spare.clone();
-        let mut bytes = lock(&spare).pop().unwrap_or_default();
-        bytes.clear();
-        bytes.extend_from_slice(data);
-        Payload { bytes, spare }
     }
 
     pub fn has_capacity(&self) -> bool {
-        lock(&self.writer).queued_bytes() < QUEUED_MAX
+        queued_bytes(&lock(&self.writer)) < QUEUED_MAX
     }
 
     /// Waits until the send queue is below `QUEUED_MAX`.  Returns false at `deadline`.
     pub fn wait_capacity(&self, deadline: Instant) -> bool {
         let mut writer = lock(&self.writer);
-        while writer.queued_bytes() >= QUEUED_MAX {
+        while queued_bytes(&writer) >= QUEUED_MAX {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return false;
@@ -154,20 +167,33 @@ impl RaftdChannel {
     fn drain(&self) {
         let mut writer = lock(&self.writer);
         loop {
-            while writer.queued_bytes() == 0 {
+            let waiting = writer.as_ref().filter(|writer| writer.queued_bytes() > 0);
+            let Some(socket) = waiting.map(Writer::socket) else {
                 writer = wait(&self.queued, writer);
-            }
+                continue;
+            };
             drop(writer);
-            if poll::wait(self.socket.as_fd(), PollFlags::POLLOUT, None).is_err() {
-                exit_lost_raftd();
+            if let Err(e) = poll::wait(socket.as_fd(), PollFlags::POLLOUT, None) {
+                fatal!(e, "raftd: poll");
             }
             writer = lock(&self.writer);
-            if writer.write().is_err() {
-                exit_lost_raftd();
-            }
-            if writer.queued_bytes() < QUEUED_MAX {
+            write(&mut writer);
+            if queued_bytes(&writer) < QUEUED_MAX {
                 self.drained.notify_all();
             }
         }
     }
+}
+
+/// Sends what the socket takes, and returns whether nothing is left.  An error ends the connection.
+fn write(connected: &mut Option<Writer>) -> bool {
+    let Some(writer) = connected else {
+        return true;
+    };
+    let written = writer.write();
+    if written.is_err() {
+        let _ = writer.shutdown();
+        *connected = None;
+    }
+    written.unwrap_or(true)
 }

@@ -253,7 +253,8 @@ async fn run(
     let checkpoint = Checkpoint::start(store.clone()).unwrap_or_else(|e| fatal!(e, "checkpoint"));
     let local =
         LocalNode::new(&startup.conf, store, startup.secret).unwrap_or_else(|e| fatal!(e, "key"));
-    let node = Node::start(startup.conf, local, incarnation).await;
+    let (journal, live) = (startup.journal, &startup.live_mounts);
+    let node = Node::start(startup.conf, local, incarnation, journal, live).await;
     let discovery = Discovery::start(&node.consensus.peers, node.conf(), startup.sources);
     let clients = Control::new(node.clone(), parent.clone(), discovery, part);
     if !node.consensus.store.is_expelled() {

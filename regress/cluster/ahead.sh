@@ -126,9 +126,16 @@ node=$(others "$(leader)" | head -n 1)
 other=$(others "$node" | head -n 1)
 
 # Its fused is killed: nothing that was closed is lost.
+ends_or_has() { ! kill -0 "$MAKER" || maker_has "$@"; }
 for round in 1 2 3; do
 	maker "$node" "mount$round"
 	ctl kill -f "$node"
+	if takes_over; then
+		# It gets an error only if a change was in progress.
+		must_within "$LIMIT" ends_or_has "mount$round" \
+		    $(($(cat "$CLUSTER/mount$round.closed") + 300))
+		kill "$MAKER" 2>/dev/null
+	fi
 	wait "$MAKER" && fail "fused killed: the writer has ended"
 	maker_kept "$other" "mount$round" closed || fail "see above"
 	# What the kernel knows of the dead mount it still tells.

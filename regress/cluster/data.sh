@@ -181,12 +181,6 @@ for p in at("from"):
 fails(errno.EINVAL, os.copy_file_range, fd, fd, 100, 0, 50)
 os.close(fd)
 os.close(to)
-
-# What is refused: no file without a name, and no name that stands for none.
-fails(errno.EOPNOTSUPP, os.open, A, os.O_TMPFILE | os.O_RDWR, 0o600)
-put(f"{A}/white", b"w")
-fails(errno.EINVAL, renameat2, f"{A}/white", f"{A}/out", 4)
-check(there(f"{A}/white") and not there(f"{A}/out"))
 EOP
 
 python3 -B "$TOP/regress/cluster/nodes.py" 120 <<'EOP' || fail "times of access"

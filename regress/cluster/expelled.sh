@@ -24,10 +24,11 @@ cluster_up 3 -o "timeout 3"
 recover() { echo demo | dfsctl "$1" recover; }
 has_alarm() { dfsctl "$1" status | grep "^alarm: removed from the cluster"; }
 can_write() { put "$CLUSTER/data" "$(mnt "$1")/$2"; }
-# Whether the mount is back since the node last started or stopped serving.
+# Whether the mount is there, and raftd is back since the node last started or stopped serving.
 is_mounted() {
-	awk '/^--- start|stopping service/ { is = 0 } /: serving$/ { is = 1 }
-	    END { exit !is }' "$(ctl log "$1")"
+	awk '/^--- start|stopping service/ { is = 0 } /^ready$/ { is = 1 }
+	    /^--- start/ { up = 0 } /: serving$/ { up = 1 }
+	    END { exit !(is && up) }' "$(ctl log "$1")"
 }
 have_stopped() {
 	for n in 1 2; do

@@ -41,6 +41,10 @@ def family(node):
 
 
 def kill(pids):
+    # A parent that still runs would start another raftd.
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGSTOP)
     for pid in pids:
         # Those that are left end by themselves, too.
         with contextlib.suppress(ProcessLookupError):

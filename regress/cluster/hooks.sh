@@ -200,6 +200,8 @@ kill_process() { kill -KILL "$(process_of long)"; }
 ends kill_process
 becomes long failures 1
 ends ctl kill -r 1
+ctl wait 1 || fail "not current"
+ends raftd_fails 1
 must_within "$LIMIT" has quorum 0
 must_within "$LIMIT" is_dead "$(cat "$CLUSTER/n1/pid")"
 ctl start 1 || fail "start"

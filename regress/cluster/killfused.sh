@@ -115,9 +115,14 @@ for round in 1 2 3; do
 	all_go_on "$SERVE_LIMIT" "fused killed"
 done
 
-# dfsd ends with raftd, and the mount is dead.
+# fused waits for the next raftd.
 old=$(pid_of 1 fused)
 ctl kill -r 1 || give_up "kill raftd"
+all_go_on "$LIMIT" "raftd restarted"
+[ "$(pid_of 1 fused)" = "$old" ] || give_up "raftd: fused was replaced"
+
+# dfsd ends with a raftd that fails, and the mount is dead.
+(LIMIT=$SERVE_LIMIT && raftd_fails 1) || give_up "raftd: dfsd goes on"
 wait_until "$SERVE_LIMIT" node_gone || give_up "raftd: dfsd goes on"
 wait_until "$SERVE_LIMIT" dead_mount || give_up "raftd: no dead mount"
 wait_until "$SERVE_LIMIT" no_process "$old" || give_up "raftd: fused goes on"

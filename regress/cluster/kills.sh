@@ -75,10 +75,23 @@ end() {
 	must_trees_equal .
 }
 
-# raftd of the leader: its dfsd ends with an error and leaves a dead mount,
+# raftd of the leader: its dfsd starts another, and open files stay open.
+begin restart "$(leader)"
+echo open >"$(mnt "$victim")/open"
+exec 5<"$(mnt "$victim")/open"
+ctl kill -r "$victim" || fail "kill raftd"
+others_go_on
+ctl wait "$victim" || fail "restart: node $victim: not current"
+grep -q 'lost child: raftd' "$(ctl log "$victim")" ||
+    fail "restart: no lost child in the log"
+read -r line <&5 && [ "$line" = open ] || fail "restart: the open file is lost"
+exec 5<&-
+end
+
+# The next raftd fails: its dfsd ends with an error and leaves a dead mount,
 # which the next start replaces.
 begin raftd "$(leader)"
-ctl kill -r "$victim" || fail "kill raftd"
+raftd_fails "$victim" || fail "raftd: dfsd goes on"
 must_within "$LIMIT" node_gone "$victim"
 must_within "$LIMIT" dead_mount "$victim"
 tail -n 20 "$(ctl log "$victim")" | grep -q 'lost child: raftd' ||
@@ -105,7 +118,11 @@ leads_on() {
 	[ "$(pid_of "$victim" raftd)" = "$raftd" ] || fail "fused: raftd was restarted"
 	grep -q "lost child: fused $(mnt "$victim")" "$(ctl log "$victim")" ||
 	    fail "fused: no lost child in the log"
-	read -r line <&5 && fail "a file open before reads $line"
+	if takes_over; then
+		read -r line <&5 && [ "$line" = open ] || fail "fused: the open file is lost"
+	else
+		read -r line <&5 && fail "a file open before reads $line"
+	fi
 	exec 5<&-
 	is_leader "$victim"
 	led=$?

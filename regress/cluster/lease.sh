@@ -46,7 +46,7 @@ for how in "process", "fused":
     if how == "process":
         holder.end()
     else:
-        ctl("kill", "-f", long)
+        replace_mount(long)
     same(waiter.answer(), "ok", how)
     end_all()
     eventually(lambda: not shown(other))

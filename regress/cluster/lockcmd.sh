@@ -179,9 +179,7 @@ must_within "$LIMIT" holds 1
 ctl kill -r 1 || fail "kill raftd"
 must_within "$LIMIT" ended 1 $EX_SOFTWARE
 must_within "$LIMIT" is_there "$CLUSTER/term.1"
-has_ended() { [ -z "$(ctl pids 1)" ]; }
-must_within "$LIMIT" has_ended
-ctl start 1 && ctl wait 1 || fail "start"
+ctl wait 1 || fail "not current"
 exits 0 2 lock -w 30 /d/f true
 # shellcheck disable=SC2086
 wait $JOBS

@@ -23,6 +23,8 @@ import struct
 import subprocess
 
 TOP, BIN = os.environ["TOP"], os.environ["BIN"]
+# Whether a new fused can take over the mount of a killed one.
+TAKES_OVER = sys.platform == "linux" and tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 9)
 
 
 def ctl(*words):
@@ -37,6 +39,25 @@ def die(node):
     """All at once: a raftd that outlives its fused would still unlock."""
     ctl("pause", node)
     ctl("kill", node)
+
+
+def force_remount(node):
+    """Aborts the node's first mount, whatever is open in it, and attaches a new one."""
+    def is_detached():
+        table = subprocess.check_output(dfsctl(node, "show", "mounts"), text=True)
+        return re.search(rf"^{re.escape(point)} .* detached$", table, re.M)
+    point = MOUNTS[node - 1]
+    subprocess.run(["umount", "-i", "-n", "-c", "-f", "-l", point], check=True)
+    eventually(is_detached)
+    subprocess.run([f"{BIN}/mount_dfs", "-s", f"{CLUSTER}/n{node}/dfsd.sock", point], check=True)
+
+
+def replace_mount(node):
+    """The mount ends with its fused, unless the kernel lets another take it over."""
+    if TAKES_OVER:
+        force_remount(node)
+    else:
+        ctl("kill", "-f", node)
 
 
 def leader():
@@ -159,6 +180,9 @@ class Locker:
 
     def do_close(self):
         os.close(self.fd)
+
+    def do_dup(self):
+        os.close(os.dup(self.fd))
 
     def do_reopen(self, path):
         """Another descriptor, closed at once: that unlocks what fcntl locked."""

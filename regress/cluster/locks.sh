@@ -58,11 +58,10 @@ a2.leave()
 b.must("lock", "ex", 0, 0, True)
 b.must("lock", "un")
 
-# --- flock, which shares the space of fcntl
+# --- flock; lockkinds.sh compares it with fcntl
 a.must("flock", "sh")
 b.must("flock", "sh")
 c.must("flock", "ex", want="EAGAIN")
-c.must("lock", "ex", want="EAGAIN")
 c.must("lock", "sh")
 a.must("reopen", f"{A}/f")
 eventually(lambda: len(holders(2)) == 3)
@@ -77,16 +76,6 @@ a.must("flock", "ex")
 b.must("flock", "sh", want="EAGAIN")
 a.must("close")
 b.must("flock", "ex", True)
-b.must("flock", "un")
-# Even in one process; and whoever wants more of a shared lock may have to go.
-b.must("flock", "ex")
-b.must("lock", "ex", want="EAGAIN")
-b.must("flock", "sh")
-c.must("flock", "sh")
-must_wait(b, "flock", "ex", True)
-c.must("flock", "ex", True, want="EDEADLK")
-c.must("flock", "un")
-same(b.answer(), "ok")
 b.must("flock", "un")
 # Of an open file description.
 a.leave()
@@ -153,6 +142,7 @@ same((done.returncode, done.stdout), (0, b"ok\n"))
 same(b.answer(), "EIO")
 check(subprocess.run(dfsctl(3, "cancel", str(number)), stderr=subprocess.DEVNULL).returncode == 1)
 # --- signals end a wait, or start it again
+a.must("flock", "ex")
 must_wait(b, "flock_once", False)
 os.kill(b.pid, signal.SIGUSR1)
 same(b.answer(), "EINTR")
@@ -164,7 +154,7 @@ for _ in range(3):
     eventually(lambda: [w["number"] for w in waiters(1, b.pid)] not in ([], [first]))
     first = waiters(1, b.pid)[0]["number"]
     same(len(waiters(1)), 1)
-a.must("lock", "un")
+a.must("flock", "un")
 same(b.answer(), "ok")
 b.must("flock", "un")
 # A process that is killed while it waits is gone, and nobody waits behind it.
@@ -184,13 +174,13 @@ a.leave()
 
 # A signal sends him back behind those who came after him.
 a, b, c = (Locker(path) for path in at("f"))
-a.must("lock", "ex")
+a.must("flock", "ex")
 must_wait(b, "flock_once", True)
 must_wait(c, "flock", "ex", True)
 first = waiters(1, b.pid)[0]["number"]
 os.kill(b.pid, signal.SIGUSR1)
 eventually(lambda: [w["number"] for w in waiters(1, b.pid)] not in ([], [first]))
-a.must("lock", "un")
+a.must("flock", "un")
 same(c.answer(), "ok")
 check(b.is_silent())
 c.must("flock", "un")
@@ -230,24 +220,24 @@ eventually(lambda: not shown(1))
 EOP
 
 lockers 200 <<'EOP' || fail "counter"
-put(f"{A}/count", b"0")
-everywhere("count")
+for name in "count0", "count1":
+    put(f"{A}/{name}", b"0")
+    everywhere(name)
 EACH = 34
 
 def count(i):
-    fd = os.open(f"{MOUNTS[i % 3]}/count", os.O_RDWR)
+    fds = [os.open(f"{MOUNTS[i % 3]}/count{kind}", os.O_RDWR) for kind in (0, 1)]
     for j in range(EACH):
-        lock = fcntl.lockf if (i + j) % 2 else fcntl.flock
+        fd, lock = fds[(i + j) % 2], (fcntl.flock, fcntl.lockf)[(i + j) % 2]
         lock(fd, fcntl.LOCK_EX)
         now = int(os.pread(fd, 20, 0))
         os.pwrite(fd, str(now + 1).encode(), 0)
         lock(fd, fcntl.LOCK_UN)
-    os.close(fd)
     return True
 
 processes(9, count)
-for path in at("count"):
-    same(int(get(path)), 9 * EACH, path)
+for path in at("count0") + at("count1"):
+    same(int(get(path)), 9 * EACH // 2, path)
 EOP
 
 lockers 240 <<'EOP' || fail "leader killed"
@@ -363,22 +353,22 @@ for n in range(3):
     waiter.leave()
     eventually(lambda: not shown(3))
 
-# fused
+# the mount
 holder, waiter = Locker(f"{B}/f"), Locker(f"{C}/f")
 holder.must("flock", "ex")
 eventually(lambda: holders(3))
 fence()
 must_wait(waiter, "flock", "ex", True)
-ctl("kill", "-f", 2)
+replace_mount(2)
 same(waiter.answer(), "ok")
 eventually(lambda: holders(3)[0]["pid"] == waiter.pid)
 fence()
 holder.end()
-# A waiter whose fused is killed waits no more, and takes nothing.
+# A waiter whose mount ends waits no more, and takes nothing.
 eventually(lambda: opens(f"{B}/f"))
 other = Locker(f"{B}/f")
 must_wait(other, "flock", "ex", True)
-ctl("kill", "-f", 2)
+replace_mount(2)
 check(other.answer() in ("ENOTCONN", "ECONNABORTED"))
 eventually(lambda: not waiters(3))
 other.end()

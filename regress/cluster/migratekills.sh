@@ -25,9 +25,11 @@ mkdir "$CLUSTER/bin" || exit 1
 ln -s "$BIN/dfsd" "$BIN/dfsctl" "$BIN/fused" "$CLUSTER/bin/" || exit 1
 
 # start_and_kill CALL N: raftd is killed before it makes that system call for the Nth time.
+# Its successor fails, so that dfsd ends and the data directory stays as it is.
 start_and_kill() {
 	cat >"$CLUSTER/bin/raftd" <<-END
 	#!/bin/sh
+	[ ! -s "$CLUSTER/trace" ] || exit 1
 	exec $(command -v strace) -o "$CLUSTER/trace" -e trace=$1 \\
 	    -e inject=$1:signal=KILL:when=$2 "$BIN/raftd" "\$@"
 	END

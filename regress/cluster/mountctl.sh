@@ -149,6 +149,12 @@ umount "$M" || fail "umount"
 detached() { dfsctl 1 show mounts | grep -q "^$M .* detached$"; }
 must_within "$LIMIT" detached
 mount_dfs "$M" || fail "mount_dfs after umount"
+# Also before fused has exited.
+for n in 1 2 3 4 5; do
+	must_within "$LIMIT" umount "$M"
+	mount_dfs "$M" || fail "mount_dfs right after umount"
+	mount | grep -q " on $M " || fail "not mounted right after umount"
+done
 
 # --- show
 table() { dfsctl 1 "$@" >"$CLUSTER/out" || fail "$*: exit status $?"; }

@@ -117,7 +117,7 @@ for victim in $follow $lead; do
 	for what in -f -r "" -f ""; do
 		# shellcheck disable=SC2086
 		ctl kill $what "$victim" || fail "kill $what $victim"
-		if [ "$what" != -f ]; then
+		if [ -z "$what" ]; then
 			must_within "$LIMIT" node_gone "$victim"
 			ctl start "$victim" || fail "start"
 		fi

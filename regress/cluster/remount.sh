@@ -13,8 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# remount.sh: when raftd restarts for init and join, its mounts are replaced in order:
-# no fused is lost, and no dead mount is left, also where those cannot be unmounted.
+# remount.sh: when raftd restarts for init and join, its mounts and their fused stay,
+# and no dead mount is left, also where those cannot be unmounted.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 2 -f 0
@@ -27,10 +27,13 @@ dfsctl 1 status >"$CLUSTER/status"
 grep -q "in no cluster" "$CLUSTER/status" || fail "$(cat "$CLUSTER/status")"
 grep -E "no quorum|version" "$CLUSTER/status" && fail "status before init"
 
+fuseds() { for n in 1 2; do ctl pids "$n" | grep '^fused '; done; }
+before=$(fuseds)
 dfsctl 1 init prod || fail "init"
 echo hello >"$(mnt 1)/file" || fail "write"
 dfsctl 2 join "$(dfsctl 1 token)" || fail "join"
 [ "$(cat "$(mnt 2)/file")" = hello ] || fail "read"
+[ "$(fuseds)" = "$before" ] || fail "a fused was replaced"
 
 for n in 1 2; do
 	grep -E "fatal|lost child" "$(ctl log "$n")" && fail "node $n: see above"

@@ -27,7 +27,7 @@ lockers 300 <<'EOF' || fail "see above"
 import shlex
 import shutil
 import trees
-from files import attempt, command, does, inodes, refuses
+from files import attempt, command, does, inodes, refuses, used
 SNAP, WEB, MIB = f"{CLUSTER}/snap", f"{CLUSTER}/web", 1 << 20
 
 def take(name):
@@ -53,6 +53,17 @@ def quotas():
 
 def leftovers(path):
     return [name for name in os.listdir(path) if name.startswith(".dfsd-restore-")]
+
+# A removed directory keeps its quota until it is freed, 100 ms later.  A snapshot that is taken in
+# between must stay usable.  A loaded machine may miss that interval, hence the rounds.
+for name in ("orphan1", "orphan2", "orphan3"):
+    os.makedirs(f"{A}/removed/limited")
+    does(1, "quota", "-b", "8M", "/removed/limited")
+    shutil.rmtree(f"{A}/removed")
+    take(name)
+    eventually(lambda: used(1)[1] == 1)
+    restore(name, "/")
+    does(1, "export", "-f", name)
 
 # rm -rf.
 trees.make(f"{A}/t")

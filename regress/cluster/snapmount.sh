@@ -226,7 +226,7 @@ processes(4, race)
 # A long truncation copies in many entries, and outlasts the timeout.  The write after it stays.
 put(f"{A}/long", old)
 with open(f"{A}/long", "r+b", buffering=0) as file:
-    for extent in range(12, 200):
+    for extent in range(12, 32):
         os.pwrite(file.fileno(), b"sparse", extent * MIB)
 long = hash(get(f"{A}/long"))
 take("long")

@@ -21,6 +21,7 @@
 #[path = "../built.rs"]
 mod built;
 mod health;
+mod restart;
 
 use common::conf::MountId;
 use common::ctl::hook::{CtlHook, HookState};

@@ -23,6 +23,7 @@ mod built;
 #[path = "dir.rs"]
 mod dir;
 mod kernel;
+mod restart;
 
 use common::sys::mount::detaches_dead;
 use dir::{
@@ -55,6 +56,36 @@ fn skip(test: &str) -> bool {
 
 fn start(dir: &Dir) -> Running {
     Running::start(dir.dfsd_with(&bin()))
+}
+
+/// Installs a raftd and a fused in the test's directory, and returns it.  This fused fails once at
+/// its start if there is a file `refuse`.
+fn install_children(dir: &Dir) -> &Path {
+    if !dir.path.join("fused").exists() {
+        let (refuse, fused) = (dir.path.join("refuse"), bin().join("fused"));
+        let (refuse, fused) = (refuse.display(), fused.display());
+        let script =
+            format!("#!/bin/sh\nrm '{refuse}' 2>/dev/null && exit 1\nexec '{fused}' \"$@\"\n");
+        let script = dir.put("script", &script);
+        copy_program(script.to_str().expect("UTF-8"), &dir.path.join("fused"));
+        std::os::unix::fs::symlink(bin().join("raftd"), dir.path.join("raftd")).expect("symlink");
+    }
+    &dir.path
+}
+
+/// Like `start_current`, with the programs of `install_children`.
+fn start_installed(dir: &Dir) -> Running {
+    let mut dfsd = Running::start(dir.dfsd_with(install_children(dir)));
+    dfsd.wait_for("serving");
+    wait_current(dir);
+    dfsd
+}
+
+/// Kills a fused of `install_children`, and makes its successor fail as on an old kernel.
+fn lose_mount(dir: &Dir, dfsd: &mut Running, fused: u32) {
+    dir.put("refuse", "");
+    kill(fused, "KILL");
+    dfsd.wait_for("cannot be taken over: replacing it");
 }
 
 /// Starts dfsd, and waits until the mount serves and the node is current.
@@ -183,25 +214,22 @@ fn has_device(pid: u32) -> bool {
 }
 
 #[test]
-fn fused_lost() {
-    if skip("fused_lost") {
+fn fused_lost_without_takeover() {
+    if skip("fused_lost_without_takeover") {
         return;
     }
     let dir = Dir::new("fused");
-    let mut dfsd = start_current(&dir);
+    let mut dfsd = start_installed(&dir);
     let raftd = one(dfsd.children("raftd"));
     let file = dir.mnt().join("file");
     fs::write(&file, "still here").expect("write");
 
     let fused = one(dfsd.children("fused"));
-    kill(fused, "KILL");
-    let line = dfsd.wait_for("lost child");
+    lose_mount(&dir, &mut dfsd, fused);
     let name = dir.mnt();
-    assert_eq!(
-        line,
-        format!("lost child: fused {} terminated; signal 9", name.display())
-    );
-    // The parent reserves the next FUSE device: see State::Lost in src/parent/mounts.rs.
+    let line = format!("lost child: fused {} terminated; signal 9", name.display());
+    assert!(dfsd.log.contains(&line));
+    // The parent reserves the next FUSE device: see State::Lost in src/parent/slot.rs.
     if Path::new("/proc/self/fd").exists() {
         wait_until("the device is open", || has_device(dfsd.pid()));
     }
@@ -220,11 +248,10 @@ fn fused_and_parent_lost() {
         return;
     }
     let dir = Dir::new("both");
-    let mut dfsd = start_current(&dir);
+    let mut dfsd = start_installed(&dir);
     fs::write(dir.mnt().join("file"), "still here").expect("write");
-    let raftd = one(dfsd.children("raftd"));
-    kill(one(dfsd.children("fused")), "KILL");
-    dfsd.wait_for("lost child");
+    let (raftd, fused) = (one(dfsd.children("raftd")), one(dfsd.children("fused")));
+    lose_mount(&dir, &mut dfsd, fused);
     dfsd.signal("KILL");
     dfsd.wait();
     wait_ended(&dir, &[raftd]);
@@ -234,20 +261,29 @@ fn fused_and_parent_lost() {
     assert_eq!(text, b"still here");
 }
 
+/// Kills a raftd of `install_children`, and makes the next one exit with an error, which ends dfsd.
+fn fail_raftd(dir: &Dir, dfsd: &mut Running) {
+    let (raftd, saved) = (dir.path.join("raftd"), dir.path.join("saved"));
+    fs::rename(&raftd, &saved).expect("rename");
+    copy_program("/usr/bin/false", &raftd);
+    kill(one(dfsd.children("raftd")), "KILL");
+    dfsd.wait_for("lost child: raftd exited abnormally; status 1");
+    assert_eq!(dfsd.wait().code(), Some(1));
+    fs::rename(&saved, &raftd).expect("rename");
+}
+
 #[test]
-fn raftd_lost() {
-    if skip("raftd_lost") {
+fn raftd_fails() {
+    if skip("raftd_fails") {
         return;
     }
     let dir = Dir::new("raftd");
     let file = dir.mnt().join("file");
     {
-        let mut dfsd = start_current(&dir);
+        let mut dfsd = start_installed(&dir);
         fs::write(&file, "still here").expect("write");
         let fused = one(dfsd.children("fused"));
-        kill(one(dfsd.children("raftd")), "KILL");
-        dfsd.wait_for("lost child: raftd terminated; signal 9");
-        assert_eq!(dfsd.wait().code(), Some(1));
+        fail_raftd(&dir, &mut dfsd);
         wait_until("the end of fused", || !runs(fused));
     }
     assert!(!dir.socket().exists());

@@ -31,7 +31,7 @@ fn skip(test: &str) -> bool {
 
 /// Starts dfsd under strace with these options.
 fn start_traced(dir: &Dir, options: &[&str]) -> Running {
-    let dfsd = dir.dfsd_with(&bin());
+    let dfsd = dir.dfsd_with(install_children(dir));
     let mut strace = Command::new("strace");
     // dfsd stays our child.
     strace.args(["-D", "-qq", "-o"]);
@@ -100,7 +100,8 @@ fn a_failed_remount_is_retried_automatically() {
     dfsd.wait_for("serving");
     wait_current(&dir);
     fs::write(dir.mnt().join("file"), "still here").expect("write");
-    kill(one(dfsd.children("fused")), "KILL");
+    let fused = one(dfsd.children("fused"));
+    lose_mount(&dir, &mut dfsd, fused);
     for _ in 0..2 {
         dfsd.wait_for("mount: Invalid argument");
     }
@@ -153,13 +154,13 @@ fn dead_mounts_are_not_unmounted() {
     dfsd.wait_for("serving");
     wait_current(&dir);
     fs::write(&file, "still here").expect("write");
-    kill(one(dfsd.children("fused")), "KILL");
+    let fused = one(dfsd.children("fused"));
+    lose_mount(&dir, &mut dfsd, fused);
     dfsd.wait_for("replacing a dead mount");
     dfsd.wait_for("serving");
     assert_eq!(fs::read(&file).expect("read"), b"still here");
     assert_eq!((count_mounts(&mnt), unmounted(&dir)), (2, 0));
-    kill(one(dfsd.children("raftd")), "KILL");
-    assert_eq!(dfsd.wait().code(), Some(1));
+    fail_raftd(&dir, &mut dfsd);
     assert_eq!((count_mounts(&mnt), unmounted(&dir)), (2, 0));
 
     let mut dfsd = start_traced(&dir, &options);
@@ -189,7 +190,8 @@ fn mounted_below_a_symbolic_link() {
     dfsd.wait_for("serving");
     wait_current(&dir);
     fs::write(below.join("file"), "still here").expect("write");
-    kill(one(dfsd.children("fused")), "KILL");
+    let fused = one(dfsd.children("fused"));
+    lose_mount(&dir, &mut dfsd, fused);
     dfsd.wait_for("replacing a dead mount");
     dfsd.wait_for("serving");
     assert_eq!(fs::read(mnt.join("file")).expect("read"), b"still here");
@@ -214,9 +216,10 @@ fn fused_lost_while_unmounting() {
     );
     dfsd.wait_for("serving");
     let fused = one(dfsd.children("fused"));
+    let lookups = dfsd.children("dfsd");
     std::thread::scope(|s| {
         let umount = s.spawn(|| mount_dfs(&dir, &["-u", mnt.to_str().expect("UTF-8")]));
-        wait_until("the process for it", || !dfsd.children("dfsd").is_empty());
+        wait_until("the process for it", || dfsd.children("dfsd") != lookups);
         kill(fused, "KILL");
         must(umount.join().expect("umount"), 0, "");
     });
@@ -321,8 +324,7 @@ fn device_number_reuse_unmounts_no_other_mount() {
     let came_between = others.iter().any(|other| {
         let mut fused = dfsd.children("fused");
         fused.retain(|pid| title(*pid) == format!("fused: {mnt}"));
-        kill(one(fused), "KILL");
-        dfsd.wait_for("lost child");
+        lose_mount(&dir, &mut dfsd, one(fused));
         must(mount_dfs(&dir, &[other]), 0, "");
         dfsd.wait_for(&format!("mount {mnt}: serving"));
         between(other)
@@ -339,36 +341,11 @@ fn device_number_reuse_unmounts_no_other_mount() {
             let (_, point, _, data) = (string(), string(), string(), string());
             let fd = data.split(['=', ',']).nth(1).expect("fd=");
             devices.mount(fd, point);
-        } else if call.starts_with("umount2(") {
+        } else if call.starts_with("umount2(") && call.ends_with("= 0") {
             devices.unmount(string());
-        } else if call.contains("si_status=SIGKILL") {
+        } else if call.contains("si_status=1,") {
+            // The successor has failed, so the parent closes the device.
             devices.fused_lost(mnt);
         }
     }
-}
-
-/// `dfsctl init` restarts raftd, which replaces the mount.  The second open of the FUSE device is
-/// the one for that replacement.
-#[test]
-fn a_failed_remount_at_a_restart_is_retried() {
-    if skip("a_failed_remount_at_a_restart_is_retried") {
-        return;
-    }
-    let dir = Dir::new("restart");
-    let conf = dir.conf();
-    let mut lines: Vec<&str> = conf.split_inclusive('\n').collect();
-    lines.retain(|line| !matches!(line.split(' ').next(), Some("cluster" | "node" | "peer")));
-    dir.put("conf", &lines.concat());
-    let inject = "inject=openat:error=ENFILE:when=2";
-    let mut dfsd = start_traced(&dir, &["-P", "/dev/fuse", "-e", inject]);
-    wait_until("the control socket", || {
-        dfsctl(&dir, &["show", "mounts"]).status.success()
-    });
-    let init = dfsctl(&dir, &["init", "test"]);
-    assert!(init.status.success(), "{}", text(&init));
-    dfsd.wait_for("FUSE device: Too many open files in system");
-    dfsd.wait_for("serving");
-    wait_current(&dir);
-    fs::write(dir.mnt().join("file"), "").expect("write");
-    assert_eq!(count_mounts(&dir.mnt()), 1);
 }

@@ -19,7 +19,6 @@
 use crate::raftd::Mode;
 use crate::{forbid_spawn, mount, output, wait_until, Mount, Options};
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::thread;
 
@@ -34,9 +33,10 @@ fn clear_dir_cache(m: &Mount) {
 /// invalidation, like a local change whose thread has not run since its reply.
 fn check_overlap(m: &Mount, file: &File, change: impl FnOnce()) {
     let _no_spawn = forbid_spawn();
+    // Not `File::metadata`, which first asks raftd for the birth time.
     let state = || {
-        let meta = file.metadata().unwrap();
-        (meta.len(), meta.mtime(), meta.mtime_nsec())
+        let stat = nix::sys::stat::fstat(file).unwrap();
+        (stat.st_size, stat.st_mtime, stat.st_mtime_nsec)
     };
     let asked = m.raftd.asked("getattr");
     m.raftd.set_mode(Mode::Silent);

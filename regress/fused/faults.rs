@@ -156,6 +156,23 @@ fn a_failed_write_is_reported_once() {
 }
 
 #[test]
+fn a_file_with_an_unreported_write_error_gets_no_new_name() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    let f = File::create(m.path("f")).unwrap();
+    let other = File::open(m.path("f")).unwrap();
+    m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
+    f.write_all_at(b"new", 0).unwrap();
+    let _ = other.sync_all();
+    m.raftd.set_mode(Mode::Apply);
+    let link = || fs::hard_link(m.path("f"), m.path("published"));
+    assert_eq!(errno(link()), Errno::ENOSPC);
+    assert_eq!(errno(f.sync_all()), Errno::ENOSPC);
+    link().unwrap();
+}
+
+#[test]
 fn a_synchronous_write_returns_its_own_error() {
     let Some(m) = mount(Options::default()) else {
         return;
@@ -389,13 +406,18 @@ fn a_killed_fused_leaves_no_hang() {
 }
 
 #[test]
-fn exits_when_raftd_does() {
+fn asks_for_new_channels_when_raftd_exits() {
     let Some(mut m) = mount(Options::default()) else {
         return;
     };
     m.raftd.hang_up();
+    let asked = m.fused.parent.as_mut().unwrap().recv_blocking().unwrap();
+    assert!(matches!(
+        asked.unwrap().msg,
+        common::msg::FusedToParent::Reconnect
+    ));
+    m.close_parent();
     assert_eq!(m.wait_exit().code(), Some(1));
-    assert_eq!(errno(fs::metadata(m.path(""))), Errno::ENOTCONN);
 }
 
 #[test]

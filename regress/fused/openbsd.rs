@@ -417,10 +417,10 @@ fn no_vnode_is_created_during_exit() {
         assert!(look(b"known\0").is_ok());
         m.raftd.chmod("new", 0o600);
         m.raftd.fence();
-        match raftd_exits {
-            true => m.raftd.hang_up(),
-            false => m.fused.parent = None,
+        if raftd_exits {
+            m.raftd.hang_up();
         }
+        m.fused.parent = None;
         wait_until("the end", || look(b"known\0") == Err(Errno::ENXIO));
         assert_eq!(m.getattr(new).unwrap().size, 4);
         assert_eq!(m.fused.wait_exit().code(), Some(1));

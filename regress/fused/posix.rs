@@ -349,7 +349,6 @@ fn renames_with_flags() {
     fs::write(&b, b"b").unwrap();
     let rename = |flags| renameat2(AT_FDCWD, &a, AT_FDCWD, &b, flags);
     assert_eq!(rename(RenameFlags::RENAME_NOREPLACE), Err(Errno::EEXIST));
-    assert_eq!(rename(RenameFlags::RENAME_WHITEOUT), Err(Errno::EINVAL));
     rename(RenameFlags::RENAME_EXCHANGE).unwrap();
     assert_eq!(fs::read(&a).unwrap(), b"b");
     assert_eq!(fs::read(&b).unwrap(), b"a");

@@ -114,6 +114,7 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Lookup { .. } => "lookup",
         FsOp::LookupPin { .. } => "lookup hold",
         FsOp::Walk { .. } => "walk",
+        FsOp::DirPath { .. } => "path",
         FsOp::Getattr { .. } => "getattr",
         FsOp::Setattr { .. } => "setattr",
         FsOp::Readlink { .. } => "readlink",
@@ -132,6 +133,8 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::WaitPending { .. } | FsOp::Close { .. } | FsOp::Fsync { .. } => "fsync",
         FsOp::Readdir { .. } => "readdir",
         FsOp::Statfs => "statfs",
+        FsOp::Tmpfile { .. } => "tmpfile",
+        FsOp::BirthTime { .. } => "birth time",
         FsOp::Getxattr { .. } => "getxattr",
         FsOp::Listxattr { .. } => "listxattr",
         FsOp::Setxattr { .. } => "setxattr",
@@ -231,6 +234,9 @@ impl MockRaftd {
                 FusedToRaftd::CancelLock { .. } => {}
                 FusedToRaftd::Latencies(_) => panic!("nobody asked for latencies"),
                 FusedToRaftd::DiskReads(_) => {}
+                FusedToRaftd::Claims(_) | FusedToRaftd::Resume { .. } => {}
+                FusedToRaftd::Retry { .. } => panic!("there was no earlier connection"),
+                FusedToRaftd::Unlocked { .. } => panic!("nobody asked for unlocks"),
             }
             self.changed.notify_all();
         }
@@ -668,6 +674,7 @@ impl MockRaftd {
             new_name,
             no_replace: false,
             exchange: false,
+            whiteout: false,
         };
         self.apply_remote(op, &[], quietly);
     }
@@ -1043,6 +1050,7 @@ impl State {
             new_name,
             no_replace,
             exchange,
+            whiteout: false,
         } = op
         else {
             return Err(FsError::Invalid);
@@ -1360,6 +1368,8 @@ impl State {
                 }
             }
             FsOp::Release { .. } | FsOp::Accessed { .. } => return Err(FsError::Invalid),
+            FsOp::Tmpfile { .. } | FsOp::DirPath { .. } => return Err(FsError::Unsupported),
+            FsOp::BirthTime { .. } => FsRep::BirthTime(None),
             FsOp::Stage { .. }
             | FsOp::Transaction(_)
             | FsOp::OpenSnapshot(_)

@@ -524,6 +524,41 @@ fn token_notes(log: &mut Log) {
     log.leader(Op::RevokeToken { token });
 }
 
+fn tmpfiles(log: &mut Log) {
+    let s = log.start(1, 99);
+    let ino = superblock::load(&log.meta.read()).unwrap().next_ino;
+    let (parent, cred, name) = (InodeNo::ROOT, Default::default(), b"linked".to_vec());
+    let (mode, umask) = (0o666, 0o022);
+    let tmpfile = Op::Tmpfile {
+        parent,
+        mode,
+        umask,
+        cred,
+    };
+    log.by(s, tmpfile);
+    let link = Op::Link {
+        ino,
+        parent,
+        name,
+        cred,
+    };
+    log.by(s, link);
+}
+
+fn whiteouts(log: &mut Log) {
+    let s = log.start(1, 100);
+    let (no_replace, cred) = (true, Default::default());
+    let rename = Op::Rename {
+        parent: InodeNo::ROOT,
+        name: "linked".into(),
+        new_parent: InodeNo::ROOT,
+        new_name: "uncovered".into(),
+        how: RenameHow::Whiteout { no_replace, cred },
+        check: PermCheck::Kernel,
+    };
+    log.by(s, rename);
+}
+
 fn transactions(log: &mut Log) {
     let s = log.start(1, 10);
     let path = |text: &str| TreePath(text.into());
@@ -596,6 +631,8 @@ fn script(log: &mut Log) {
     token_notes(log);
     transactions(log);
     snapshots(log);
+    tmpfiles(log);
+    whiteouts(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

@@ -284,6 +284,11 @@ fn rename(parent: InodeNo, name: &str, new_parent: InodeNo, new_name: &str) -> O
     rename_how(parent, name, new_parent, new_name, RenameHow::Replace)
 }
 
+fn whiteout(no_replace: bool) -> RenameHow {
+    let cred = Cred::default();
+    RenameHow::Whiteout { no_replace, cred }
+}
+
 fn rename_how(
     parent: InodeNo,
     name: &str,
@@ -2216,7 +2221,9 @@ impl Script {
                     RenameHow::Replace,
                     RenameHow::NoReplace,
                     RenameHow::Exchange,
-                ][self.rng.below(4) as usize],
+                    whiteout(false),
+                    whiteout(true),
+                ][self.rng.below(6) as usize],
                 check,
             },
             27..=29 => Op::Setattr {

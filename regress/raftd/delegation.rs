@@ -180,7 +180,7 @@ fn random_log(seed: u64, level: u16) -> (Vec<Node>, Vec<Entry>) {
     let (mut nodes, mut log) = (nodes_of(level), Vec::new());
     let mut scripts = [1, 2, 3].map(|n| Script::new(3 * seed + n));
     let mut dice = Rng(seed);
-    for step in 1..=12_000 {
+    for step in 1..=16_000 {
         let n = dice.below(3) as usize;
         let (node, script) = (&mut nodes[n], &mut scripts[n]);
         match dice.below(10) {

@@ -90,6 +90,22 @@ pub fn check_invariants(v: &View<'_>, inodes: &BTreeMap<InodeNo, Inode>) {
 }
 
 #[test]
+fn a_whiteout_is_charged() {
+    let mut t = Tree::new();
+    let d = t.make(mkdir(ROOT, "d"));
+    t.op(set(d, 5, 3)).unwrap();
+    let f = t.make(create(d, "f"));
+    t.op(rename_how(d, "f", d, "g", whiteout(true))).unwrap();
+    assert_eq!((used(&t, d), t.lookup(d, "g").unwrap().ino), ((0, 3), f));
+    let before = dump(&t.meta.read());
+    assert_eq!(t.op(rename_how(d, "g", d, "h", whiteout(false))), Err(Over));
+    assert!(before == dump(&t.meta.read()), "a refusal left a trace");
+    t.op(unlink(d, "f")).unwrap();
+    assert_eq!(used(&t, d), (0, 2));
+    check_invariants_of(&t);
+}
+
+#[test]
 fn limits_are_exact() {
     let mut t = Tree::new();
     let d = t.make(mkdir(ROOT, "d"));

@@ -57,6 +57,33 @@ fn an_orphan_is_not_kept_for_a_later_snapshot() {
     m.finish();
 }
 
+/// A removed directory keeps its quota until it is freed, which saves no version of its inode.
+#[test]
+fn the_quota_of_a_removed_directory_is_not_listed() {
+    let mut m = Model::new();
+    let [stays, goes] = ["stays", "goes"].map(|name| {
+        let ino = attr_of(m.run(mkdir(ROOT, name), b"")).ino;
+        let (bytes, inodes) = (Some(BLOCK), None);
+        m.run(Op::SetQuota { ino, bytes, inodes }, b"").unwrap();
+        ino
+    });
+    let before = m.take();
+    m.run(rmdir(ROOT, "goes"), b"").unwrap();
+    let after = m.take();
+    let check = |m: &Model| {
+        let v = m.t.meta.read();
+        let open = |id| snapshot::Tree::open(&v, id).unwrap();
+        let dirs = |t: snapshot::Tree| Vec::from_iter(t.quotas().unwrap().iter().map(|q| q.dir));
+        assert_eq!(dirs(open(before)), [stays, goes]);
+        assert_eq!(dirs(open(after)), [stays]);
+        assert_eq!(dirs(snapshot::Tree::live(&v)), [stays]);
+    };
+    check(&m);
+    m.release();
+    check(&m);
+    m.finish();
+}
+
 #[test]
 fn a_hole_that_was_cut_off_stays_a_hole() {
     let mut m = Model::new();
@@ -281,7 +308,7 @@ fn a_long_truncation_is_prepared_in_steps() {
     }
     m.take();
     let (mut start, end) = (0, u64::MAX);
-    let next = |m: &Model, start| snapshot::next_to_copy(&m.t.meta.read(), ino, start..end);
+    let next = |m: &Model, start| snapshot::next_to_copy(&m.t.meta.read(), ino, start..end, 8);
     while let Some(after) = next(&m, start).unwrap() {
         m.run(Op::CopyExtents { ino, start, end }, b"").unwrap();
         start = after;

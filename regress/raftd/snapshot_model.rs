@@ -296,6 +296,9 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
         4 => link(ino, dir, name),
         5 | 6 => unlink(dir, name),
         7 => rmdir(dir, name),
+        8 if inodes.iter().filter(|(_, i)| i.nlink > 0).count() < 9 => {
+            rename_how(dir, name, other, new_name, whiteout(false))
+        }
         8 | 9 => rename(dir, name, other, new_name),
         10 => rename_how(dir, name, other, new_name, RenameHow::Exchange),
         11 => setattr(any, chmod(rng.below(0o777) as u32)),

@@ -121,7 +121,7 @@ impl HookSlot {
 impl Parent {
     /// Whether there is a raftd that new hook processes can serve.
     fn may_start_hooks(&self) -> bool {
-        self.stop == Stop::No && self.restart.is_none()
+        self.stop == Stop::No && self.restart.is_none() && self.is_raftd_running()
     }
 
     /// Brings the processes in line with the configuration.  Unchanged hooks are left alone.

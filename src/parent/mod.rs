@@ -12,27 +12,45 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The parent's state and event loop: startup, the restart of raftd, and shutdown.
+//! The parent's state and event loop: startup and shutdown.
+//!
+//! | module               | job                                                        |
+//! | -------------------- | ---------------------------------------------------------- |
+//! | `raftd`, `report`    | messages from raftd; telling it about the mounts           |
+//! | `respawn`            | starting raftd, and starting it again                      |
+//! | `slot`, `mounts`     | the state of a mount; attaching and detaching it           |
+//! | `fused`              | starting a fused, its messages, and its successor          |
+//! | `hooks`              | the hook processes                                         |
+//! | `reload`             | SIGHUP and dfsctl reload                                   |
+//! | `restart`, `inherit` | dfsctl restart; what one parent passes to the next         |
 
+mod fused;
 mod hooks;
-mod lost_mounts;
+mod inherit;
 mod mounts;
 mod raftd;
 mod reload;
+mod report;
+mod respawn;
+mod restart;
+mod slot;
+
+pub use inherit::Inherited;
 
 use crate::child::Child;
 use crate::setup::{self, EMPTY};
 use crate::{config, discover, mount};
 use common::conf::{Conf, Mount, MountId, Secret};
 use common::log::{self, reason};
-use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
-use common::proc::{self, Exit};
+use common::msg::{MountKey, ParentToRaftd, RaftdToParent};
+use common::proc;
 use common::sys::daemon;
 use common::sys::poll::{PollFd, PollFlags};
 use common::sys::privilege::User;
 use common::sys::signal::{Signal, Signals};
 use common::{fatal, log_info, log_warn, log_warnx};
-use mounts::Slot;
+use respawn::{raftd_descriptors, RaftdState};
+use slot::Slot;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
@@ -54,18 +72,23 @@ pub struct Options {
 
 /// The phase of a shutdown.
 #[derive(PartialEq)]
-enum Stop {
+pub enum Stop {
     No,
     /// Waiting, since this time, for the mounts to be detached and their fused processes to exit.
     Mounts(Instant),
-    /// Waiting for raftd to exit; its channel is closed.  It is killed at this time.
-    Raftd(Instant),
+    /// Waiting for raftd to exit; its channel is closed.
+    Raftd,
 }
 
 pub struct Parent {
     options: Options,
     conf: Conf,
     raftd: Child<ParentToRaftd, RaftdToParent>,
+    raftd_state: RaftdState,
+    /// The pause after the next crash of raftd, if that comes soon after its start.
+    raftd_backoff: Duration,
+    /// The memory in which each raftd leaves its journal for the next.
+    journal: OwnedFd,
     /// The cluster secret as read at startup, kept for a restart of raftd.
     secret: Option<Secret>,
     /// The sockets of the discovery sources, kept for a restart of raftd.
@@ -78,35 +101,23 @@ pub struct Parent {
     added: Vec<MountId>,
     /// The lost mounts, as last sent to the running raftd.
     lost_mounts: Vec<MountId>,
+    /// The live mounts, as last sent to the running raftd.
+    live_mounts: Option<Vec<MountKey>>,
+    /// The key for the next mount(2).
+    next_key: MountKey,
     /// The ID for the next mount that a reload adds.  IDs are never reused.
     next_mount: u32,
     /// The reloads that are not complete, oldest first.
     reloads: Vec<reload::Reload>,
     hooks: Vec<hooks::HookSlot>,
     stop: Stop,
-    /// Set while raftd is exiting for a restart: the time at which it is killed.
-    restart: Option<Instant>,
-    /// raftd's ends of the channels to mounts started during a restart, for the next raftd.
-    pending_channels: Vec<(MountId, ChannelKind, OwnedFd)>,
+    /// Set during dfsctl restart.
+    restart: Option<restart::Restart>,
+    pending_channels: BTreeMap<MountId, fused::PendingChannels>,
 }
 
-/// Messages for raftd, each with the descriptor that it carries.
-type Messages = Vec<(ParentToRaftd, Option<OwnedFd>)>;
-
-/// Prepares the sockets that raftd cannot obtain without root.
-fn raftd_sockets(conf: &Conf, sources: &[OwnedFd]) -> Result<Messages, String> {
-    let copies: Vec<_> = sources.iter().map(OwnedFd::try_clone).collect();
-    let listener = setup::listener(conf.listen)?;
-    let control = setup::control_socket(&conf.socket)?;
-    let mut sockets = vec![
-        (ParentToRaftd::Listener, Some(listener)),
-        (ParentToRaftd::ControlFd, Some(control)),
-    ];
-    for copy in copies {
-        let copy = copy.map_err(|e| format!("dup: {}", reason(&e)))?;
-        sockets.push((ParentToRaftd::SourceFd, Some(copy)));
-    }
-    Ok(sockets)
+fn dup(fd: &OwnedFd) -> Result<OwnedFd, String> {
+    fd.try_clone().map_err(|e| format!("dup: {}", reason(&e)))
 }
 
 fn remove_socket(conf: &Conf) {
@@ -118,11 +129,17 @@ fn remove_socket(conf: &Conf) {
 impl Parent {
     /// Prepares directories and sockets, then starts raftd and the automatic mounts.  raftd comes
     /// first, so that no mount is attached if it cannot be executed.
-    pub fn start(options: Options, conf: Conf, user: User) -> Result<Parent, String> {
+    pub fn start(
+        options: Options,
+        conf: Conf,
+        user: User,
+        inherited: Option<Inherited>,
+    ) -> Result<Parent, String> {
         setup::check_running(&conf.socket)?;
         setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
         setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
-        for m in conf.mounts.iter().filter(|m| m.auto) {
+        // After dfsctl restart, one bad mount point must not end the other mounts.
+        for m in conf.mounts.iter().filter(|m| m.auto && inherited.is_none()) {
             mount::check(&m.point).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
         }
         let sources = discover::start(&conf).map_err(|e| format!("discover: {}", reason(&e)))?;
@@ -131,32 +148,54 @@ impl Parent {
             0 | 1 => None,
             _ => config::read_secret(&options.file, &conf.data)?,
         };
-        let sockets = raftd_sockets(&conf, &sources)?;
+        let journal = match inherited.as_ref().filter(|i| i.has_same_store(&conf)) {
+            Some(inherited) => dup(&inherited.journal)?,
+            None => setup::shared_memory(&conf)?,
+        };
+        let descriptors = raftd_descriptors(&conf, &sources, &journal, None)?;
         setup::restrict(&conf, options.debug).map_err(|e| format!("unveil: {}", reason(&e)))?;
 
         let raftd = Child::start("raftd", options.debug).inspect_err(|_| remove_socket(&conf))?;
         let slot = |m: &Mount| (m.id, Slot::new(&m.point));
         let mut parent = Parent {
             raftd,
+            raftd_state: RaftdState::Running {
+                since: Instant::now(),
+            },
+            raftd_backoff: Duration::ZERO,
+            journal,
             secret,
             sources,
             ready: false,
-            starter_waits: !options.debug,
+            starter_waits: !options.debug && inherited.is_none(),
             mounts: conf.mounts.iter().map(slot).collect(),
             added: Vec::new(),
             lost_mounts: Vec::new(),
+            live_mounts: None,
+            next_key: inherited.as_ref().map_or(MountKey::FIRST, |i| i.next_key),
             next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
             reloads: Vec::new(),
             hooks: Vec::new(),
             stop: Stop::No,
             restart: None,
-            pending_channels: Vec::new(),
+            pending_channels: BTreeMap::new(),
             options,
             conf,
         };
-        parent.send_startup(sockets);
-        let auto = |m: &Mount| m.auto.then_some(m.id);
-        let ids: Vec<MountId> = parent.conf.mounts.iter().filter_map(auto).collect();
+        let replaced = inherited.map_or(Vec::new(), |inherited| parent.adopt(inherited));
+        parent.send_startup(descriptors);
+        parent.resume_mounts();
+        let is_wanted = |m: &&Mount| {
+            let is_idle = |slot: &Slot| slot.is_detached() && !slot.is_dismissed;
+            (m.auto || replaced.contains(&m.id)) && parent.mounts.get(&m.id).is_some_and(is_idle)
+        };
+        let ids: Vec<_> = parent
+            .conf
+            .mounts
+            .iter()
+            .filter(is_wanted)
+            .map(|m| m.id)
+            .collect();
         for id in ids {
             // A failure is logged, and does not affect the other mounts.
             let _ = parent.mount_start(id);
@@ -167,7 +206,10 @@ impl Parent {
 
     /// The event loop: handles signals, messages from raftd and each fused, and timers.
     pub fn run(mut self, mut signals: Signals) -> ! {
+        // Children of the previous parent may have exited before the handler was installed.
+        self.reap();
         loop {
+            self.report_mounts();
             self.wait(&signals);
             for signal in signals.take() {
                 match signal {
@@ -184,7 +226,6 @@ impl Parent {
             self.flush();
             self.run_timers();
             self.finish_reloads();
-            self.report_lost_mounts();
         }
     }
 
@@ -212,14 +253,18 @@ impl Parent {
 
     fn deadline(&self) -> Option<Instant> {
         let stop = match self.stop {
-            Stop::No => None,
+            Stop::No | Stop::Raftd => None,
             Stop::Mounts(since) => Some(since + STOP_MOUNTS_LIMIT),
-            Stop::Raftd(kill_at) => Some(kill_at),
         };
+        let others = [
+            stop,
+            self.raftd_deadline(),
+            self.hooks_deadline(),
+            self.reload_deadline(),
+            self.restart_deadline(),
+        ];
         let mounts = self.mounts.values().filter_map(Slot::deadline);
-        let reload = self.reload_deadline();
-        let children = mounts.chain(self.hooks_deadline());
-        children.chain(stop).chain(self.restart).chain(reload).min()
+        mounts.chain(others.into_iter().flatten()).min()
     }
 
     fn flush(&mut self) {
@@ -229,111 +274,43 @@ impl Parent {
         }
     }
 
-    /// Advances the mounts' timers, a restart and a shutdown.  In the last two, raftd's channel is
-    /// closed once the mounts have stopped, which makes it exit.  It is killed if it is late.
+    /// Advances the children's timers, a restart and a shutdown.  In a shutdown, raftd's channel is
+    /// closed once the mounts have stopped.
     fn run_timers(&mut self) {
         let now = Instant::now();
         self.mount_timers(now);
-        self.update_hooks();
-        if self.restart.is_some() && !self.mounts.values().any(Slot::is_stopping) {
-            self.raftd.close();
-        }
-        let kill_if_late = |kill_at: &mut Instant| {
-            if *kill_at <= now {
-                *kill_at = now + STOP_LIMIT;
-                log_warnx!("raftd: did not exit in time: killing it");
-                self.raftd.kill();
-            }
-        };
-        self.restart.iter_mut().for_each(kill_if_late);
-        match &mut self.stop {
-            Stop::No => (),
-            Stop::Mounts(since) => {
-                let detached = self.mounts.values().all(Slot::is_detached);
-                if detached || *since + STOP_MOUNTS_LIMIT <= now {
-                    if !detached {
-                        log_warnx!("mounts: not detached in time: stopping without them");
-                    }
-                    self.raftd.close();
-                    self.stop = Stop::Raftd(*since + STOP_LIMIT);
+        self.advance_restart();
+        if let Stop::Mounts(since) = self.stop {
+            let detached = self.mounts.values().all(Slot::is_detached);
+            if detached || since + STOP_MOUNTS_LIMIT <= now {
+                if !detached {
+                    log_warnx!("mounts: not detached in time: stopping without them");
                 }
+                self.close_raftd(since + STOP_LIMIT);
+                self.stop = Stop::Raftd;
             }
-            Stop::Raftd(kill_at) => kill_if_late(kill_at),
         }
+        self.raftd_timer();
+        self.update_hooks();
     }
 
     fn reap(&mut self) {
         while let Some((pid, exit)) = proc::reap() {
-            if pid == self.raftd.pid {
+            if pid == self.raftd.pid && !self.is_raftd_down() {
                 self.raftd_exited(exit);
             }
             self.hook_exited(pid, exit);
-            let _ = self.fused_exited(pid, exit) || self.unmount_exited(pid, exit);
+            self.fused_exited(pid, Some(exit));
+            self.unmount_exited(pid, exit);
         }
-    }
-
-    /// Sends a new raftd its configuration and sockets, and tells it to start.
-    fn send_startup(&mut self, sockets: Messages) {
-        self.send_config();
-        if let Some(secret) = self.secret.clone() {
-            self.raftd.send(ParentToRaftd::Secret(secret), None);
-        }
-        for (msg, socket) in sockets {
-            self.raftd.send(msg, socket);
-        }
-        self.raftd.send(ParentToRaftd::Startup, None);
-    }
-
-    /// Begins a restart that raftd has requested, for example after init, join or a resync.  The
-    /// mounts are replaced first, so that no fused sees raftd disappear.  `run_timers` closes the
-    /// channel to raftd once the old fused processes have exited.
-    fn restart(&mut self) {
-        self.restart = Some(Instant::now() + STOP_LIMIT);
-        self.close_hooks();
-        for id in self.mount_ids(Slot::is_running) {
-            self.mount_stop(id, true);
-        }
-    }
-
-    /// Starts a new raftd after a requested restart, and gives it the sockets of the new mounts.
-    fn respawn_raftd(&mut self) -> Result<(), String> {
-        let sockets = raftd_sockets(&self.conf, &self.sources)?;
-        self.raftd = Child::start("raftd", self.options.debug)?;
-        (self.ready, self.restart) = (false, None);
-        // Their clients were connected to the old raftd.
-        self.reloads.clear();
-        self.lost_mounts.clear();
-        self.send_startup(sockets);
-        self.pass_channels();
-        self.mounts.values_mut().for_each(Slot::retry_now);
-        Ok(())
-    }
-
-    /// Starts raftd again if it asked for a restart, and otherwise exits.  The dead mounts stay
-    /// attached, so that nothing writes to the covered directories.
-    fn raftd_exited(&mut self, exit: Exit) {
-        self.close_hooks();
-        if let Stop::Raftd(_) = self.stop {
-            if exit != Exit::Exited(0) {
-                log_warnx!("raftd {exit}");
-            }
-            self.exit(0);
-        }
-        // A fused that is not killed here notices the closed channel and exits cleanly.
-        if mount::detaches_dead() && self.restart.is_none() {
-            self.mounts.values().for_each(Slot::kill);
-        }
-        if self.restart.is_some() || exit == Exit::Exited(proc::RESTART) {
-            match self.respawn_raftd() {
-                Ok(()) => return log_info!("raftd: restarting"),
-                Err(e) => log_warnx!("{e}"),
-            }
-        }
-        log_warnx!("lost child: raftd {exit}");
-        self.exit(1)
     }
 
     fn exit(&mut self, code: i32) -> ! {
+        // Close the FUSE devices and the channels, or programs would wait while the hooks finish.
+        self.mounts.clear();
+        if let RaftdState::Down { control, .. } = &mut self.raftd_state {
+            *control = None;
+        }
         // The control socket has closed with raftd.  A new one keeps the next dfsd from starting
         // during the last runs of the hooks.
         let listen = || setup::control_socket(&self.conf.socket);
@@ -350,7 +327,7 @@ impl Parent {
 
     /// Begins a shutdown.  The mounts stop first, while raftd can still accept their writes.
     fn stop(&mut self) {
-        if self.stop != Stop::No {
+        if self.stop != Stop::No || !self.cancel_restart() {
             return;
         }
         self.stop = Stop::Mounts(Instant::now());

@@ -14,12 +14,13 @@
 
 //! The parent's side of the channel to raftd, which authorizes control requests before forwarding.
 
-use super::{Parent, Stop};
+use super::{Parent, Stop, STOP_LIMIT};
 use common::conf::Conf;
 use common::ctl::CtlResult;
 use common::imsg::Message;
 use common::msg::{ParentToFused, ParentToRaftd, RaftdToParent};
 use common::{fatalx, log, log_info};
+use std::time::Instant;
 
 impl Parent {
     /// Sends the configuration in several messages.  raftd adopts it at ReconfEnd.
@@ -58,13 +59,14 @@ impl Parent {
                 }
                 RaftdToParent::Ready => fatalx!("dispatch_raftd: unexpected {}", msg.name()),
                 RaftdToParent::ReconfDone => self.reconf_done(),
-                RaftdToParent::Restart if stopping || self.restart.is_some() => {}
-                RaftdToParent::Restart => self.restart(),
+                RaftdToParent::Restart if stopping => {}
+                RaftdToParent::Restart => self.close_raftd(Instant::now() + STOP_LIMIT),
                 RaftdToParent::CtlStop { client } => {
                     self.answer(client, CtlResult::Ok);
                     self.stop();
                 }
                 RaftdToParent::CtlReload { client }
+                | RaftdToParent::CtlRestart { client }
                 | RaftdToParent::CtlLogVerbose { client, .. }
                 | RaftdToParent::CtlMount { client, .. }
                 | RaftdToParent::CtlUmount { client, .. }
@@ -72,6 +74,15 @@ impl Parent {
                 {
                     self.answer(client, CtlResult::Failed);
                 }
+                RaftdToParent::CtlReload { client }
+                | RaftdToParent::CtlRestart { client }
+                | RaftdToParent::CtlMount { client, .. }
+                | RaftdToParent::CtlUmount { client, .. }
+                    if self.restart.is_some() =>
+                {
+                    self.answer(client, CtlResult::Busy);
+                }
+                RaftdToParent::CtlRestart { client } => self.ctl_restart(client),
                 RaftdToParent::CtlReload { client } => self.reload(Some(client)),
                 RaftdToParent::CtlLogVerbose { client, verbose } => {
                     self.log_verbose(verbose);

@@ -15,7 +15,7 @@
 //! Reloads dfsd.conf while dfsd runs.  The new configuration is adopted entirely or not at all.
 //! A control client is answered once the mounts that its reload starts serve or have failed.
 
-use super::mounts::Slot;
+use super::slot::Slot;
 use super::{Parent, Stop};
 use crate::config;
 use common::conf::{Conf, Mount, MountId};
@@ -42,7 +42,8 @@ pub struct Reload {
 impl Parent {
     /// Handles SIGHUP, or a reload request of the control client `client`.
     pub fn reload(&mut self, client: Option<u32>) {
-        if self.stop != Stop::No {
+        // During dfsctl restart, the next parent reads the file anyway.
+        if self.stop != Stop::No || self.restart.is_some() {
             return;
         }
         let conf = match self.new_config() {

@@ -14,10 +14,7 @@
 
 //! The receiving half of a channel: splits the stream into frames and decodes them.
 
-use super::{
-    check_attachments, Header, Imsg, ImsgError, Message, IMSG_HEADER_SIZE, IMSG_VERSION,
-    TYPE_VERSION,
-};
+use super::{check_attachments, Header, Imsg, ImsgError, Message, IMSG_HEADER_SIZE, TYPE_VERSION};
 use crate::sys::poll::{wait, PollFlags};
 use crate::sys::socket;
 use std::collections::VecDeque;
@@ -159,8 +156,8 @@ impl Decoder {
     }
 }
 
-/// Checks that a channel's first frame announces the protocol version of this build.
-fn check_version(frame: &Frame) -> Result<(), ImsgError> {
+/// Checks that a channel's first frame announces the protocol version `ours`.
+fn check_version(frame: &Frame, ours: u32) -> Result<(), ImsgError> {
     let payload = frame.bytes.get(IMSG_HEADER_SIZE..).unwrap_or(&[]);
     let Ok(bytes) = <[u8; 4]>::try_from(payload) else {
         return Err(ImsgError::NoVersion);
@@ -168,7 +165,7 @@ fn check_version(frame: &Frame) -> Result<(), ImsgError> {
     if frame.header.typ != TYPE_VERSION || frame.header.fd_mark {
         return Err(ImsgError::NoVersion);
     }
-    let (ours, theirs) = (IMSG_VERSION, u32::from_le_bytes(bytes));
+    let theirs = u32::from_le_bytes(bytes);
     if theirs != ours {
         return Err(ImsgError::Version { ours, theirs });
     }
@@ -209,19 +206,21 @@ pub enum ReadStatus {
 pub struct ImsgReader<Rx> {
     socket: Arc<OwnedFd>,
     decoder: Decoder,
+    version: u32,
     versioned: bool,
     buf: Vec<u8>,
     rx: PhantomData<fn() -> Rx>,
 }
 
 impl<Rx: Message> ImsgReader<Rx> {
-    pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize) -> Self {
+    pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize, version: u32) -> Self {
         ImsgReader {
             socket,
             decoder: Decoder {
                 max_frame,
                 ..Decoder::default()
             },
+            version,
             versioned: false,
             buf: vec![0; max_frame.clamp(IMSG_HEADER_SIZE, READ_SIZE)],
             rx: PhantomData,
@@ -288,7 +287,7 @@ impl<Rx: Message> ImsgReader<Rx> {
             if self.versioned {
                 return decode(frame).map(Some);
             }
-            check_version(&frame)?;
+            check_version(&frame, self.version)?;
             self.versioned = true;
         }
     }

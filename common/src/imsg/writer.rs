@@ -14,9 +14,7 @@
 
 //! The sending half of a channel: encodes messages and queues them for the socket.
 
-use super::{
-    check_attachments, Header, ImsgError, Message, IMSG_HEADER_SIZE, IMSG_VERSION, TYPE_VERSION,
-};
+use super::{check_attachments, Header, ImsgError, Message, IMSG_HEADER_SIZE, TYPE_VERSION};
 use crate::sys::poll::{wait, PollFlags};
 use crate::sys::socket;
 use std::collections::VecDeque;
@@ -65,7 +63,7 @@ pub struct ImsgWriter<Tx> {
 
 impl<Tx: Message> ImsgWriter<Tx> {
     /// Creates the sending half, and queues the first frame, which has the protocol version.
-    pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize) -> Self {
+    pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize, version: u32) -> Self {
         let mut writer = ImsgWriter {
             socket,
             max_frame,
@@ -76,7 +74,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
             queued: 0,
             tx: PhantomData,
         };
-        writer.send_version();
+        writer.send_version(version);
         writer
     }
 
@@ -154,7 +152,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         self.queue.push_back(out);
     }
 
-    fn send_version(&mut self) {
+    fn send_version(&mut self, version: u32) {
         let header = Header {
             typ: TYPE_VERSION,
             len: IMSG_HEADER_SIZE + 4,
@@ -163,7 +161,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
             pid: self.pid,
         };
         let mut head = header.encode().to_vec();
-        head.extend_from_slice(&IMSG_VERSION.to_le_bytes());
+        head.extend_from_slice(&version.to_le_bytes());
         self.enqueue(head, None, 0, None);
     }
 

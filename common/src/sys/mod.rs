@@ -35,6 +35,7 @@ pub mod file;
 pub mod fskind;
 #[cfg(target_os = "linux")]
 mod landlock;
+pub mod lookup;
 pub mod memory;
 pub mod mount;
 pub mod pending;
@@ -51,6 +52,7 @@ pub mod rlimit;
     any(target_arch = "x86_64", target_arch = "aarch64")
 ))]
 mod seccomp;
+pub mod shared;
 pub mod signal;
 pub mod socket;
 pub mod syslog;

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The FUSE device, mount(2), unmount(2) and the mount table, for the parent.  Nothing here sends a
-//! request to a mount, which would block on its fused.
+//! The FUSE device, mount(2), unmount(2) and the mount table, for the parent.  Only `statfs` sends
+//! a request to a mount, which blocks on its fused.
 
 #[cfg(not(target_os = "openbsd"))]
 use nix::mount::{mount, MntFlags, MsFlags};
@@ -67,10 +67,22 @@ pub struct MountEntry {
     pub source: String,
 }
 
-/// Opens a new instance of the FUSE device.  fused must end up with the only descriptor, or the
-/// kernel does not notice when it dies.
+/// Sends STATFS to the mount at `point` and waits for the answer.  Only for a helper process.
+pub fn statfs(point: &Path) -> io::Result<()> {
+    Ok(nix::sys::statfs::statfs(point).map(drop)?)
+}
+
+/// Opens a new instance of the FUSE device.  While any descriptor for it is open, the kernel does
+/// not notice that fused has died, and requests wait.
 pub fn fuse_open() -> io::Result<OwnedFd> {
     super::process::open_device(FUSE_DEVICE)
+}
+
+/// Makes `target` another descriptor of `device`, as dup2(2) does.
+pub fn fuse_dup(device: BorrowedFd<'_>, target: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: `target` stays open, and keeps its owner.
+    nix::Error::result(unsafe { libc::dup2(device.as_raw_fd(), target.as_raw_fd()) })?;
+    Ok(())
 }
 
 #[cfg(target_os = "openbsd")]

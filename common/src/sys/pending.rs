@@ -12,10 +12,22 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads from /proc what a FUSE request does not say about the calling thread: its pending signals
-//! and its supplementary groups.  Linux only.
+//! Reads from /proc what a FUSE request does not say about the calling thread: its pending signals,
+//! its IDs and its supplementary groups.  Linux only.
 
+use crate::fs::Cred;
 use std::os::fd::{AsFd, BorrowedFd};
+
+/// The most urgent of a thread's pending signals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PendingSignal {
+    /// It ends the process.
+    Fatal,
+    /// SIGINT or SIGTERM, with a handler.
+    Termination,
+    /// Any other signal, or none.
+    Other,
+}
 
 /// A private, read-only mount of /proc.
 #[cfg(not(target_os = "openbsd"))]
@@ -57,15 +69,27 @@ impl Processes {
         (done == 0).then_some(Processes(fd))
     }
 
-    /// Whether the thread has a pending signal that it does not block; false if /proc hides it.
-    pub fn has_signal(&self, thread: u32) -> bool {
-        self.status(thread)
-            .is_some_and(|status| has_signal(&status))
+    /// Classifies the thread's pending signals; None if /proc hides them.
+    pub fn signal(&self, thread: u32) -> Option<PendingSignal> {
+        signal(&self.status(thread)?)
     }
 
     /// Returns the thread's supplementary groups; None if /proc hides them.
     pub fn groups(&self, thread: u32) -> Option<Vec<u32>> {
         groups(&self.status(thread)?)
+    }
+
+    /// Returns the thread's file system user and group ID.  None if /proc hides them, and for a
+    /// kernel thread, which acts for others.
+    pub fn cred(&self, thread: u32) -> Option<Cred> {
+        cred(&self.status(thread)?)
+    }
+
+    /// Whether every thread of the machine is visible: no PID namespace or mount option hides one.
+    pub fn shows_all(&self) -> bool {
+        const KTHREADD: u32 = 2;
+        let status = self.status(KTHREADD);
+        status.is_some_and(|status| field(&status, "Kthread") == Some("1"))
     }
 
     fn status(&self, thread: u32) -> Option<String> {
@@ -96,11 +120,19 @@ impl Processes {
         None
     }
 
-    pub fn has_signal(&self, _: u32) -> bool {
+    pub fn signal(&self, _: u32) -> Option<PendingSignal> {
         match *self {}
     }
 
     pub fn groups(&self, _: u32) -> Option<Vec<u32>> {
+        match *self {}
+    }
+
+    pub fn cred(&self, _: u32) -> Option<Cred> {
+        match *self {}
+    }
+
+    pub fn shows_all(&self) -> bool {
         match *self {}
     }
 }
@@ -113,32 +145,51 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 }
 
 #[cfg(not(target_os = "openbsd"))]
+fn cred(status: &str) -> Option<Cred> {
+    let id = |name| field(status, name)?.split_whitespace().nth(3)?.parse().ok();
+    let (uid, gid) = (id("Uid")?, id("Gid")?);
+    (field(status, "Kthread") != Some("1")).then_some(Cred { uid, gid })
+}
+
+#[cfg(not(target_os = "openbsd"))]
 fn groups(status: &str) -> Option<Vec<u32>> {
     let groups = field(status, "Groups")?.split_whitespace();
     groups.map(|group| group.parse().ok()).collect()
 }
 
-/// Whether the text of /proc/PID/status shows a pending signal that the thread does not block.  A
-/// process-wide signal counts only for a single-threaded process, since another thread may take it.
-/// A fatal signal is still seen: the kernel then gives every thread a SIGKILL.
+/// Classifies the pending, unblocked signals in the text of /proc/PID/status.  A signal that has
+/// killed the process stays pending while that exits.
 #[cfg(not(target_os = "openbsd"))]
-fn has_signal(status: &str) -> bool {
-    let signals = |name| field(status, name).and_then(|v| u64::from_str_radix(v, 16).ok());
-    let (Some(own), Some(shared), Some(blocked)) =
-        (signals("SigPnd"), signals("ShdPnd"), signals("SigBlk"))
-    else {
-        return false;
-    };
-    let pending = match field(status, "Threads") {
-        Some("1") => own | shared,
-        _ => own,
-    };
-    pending & !blocked != 0
+fn signal(status: &str) -> Option<PendingSignal> {
+    use libc::{SIGCHLD, SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH};
+    let signals = |name| u64::from_str_radix(field(status, name)?, 16).ok();
+    let mask = |all: &[i32]| all.iter().fold(0_u64, |mask, n| mask | 1 << (n - 1));
+    let harmless = mask(&[SIGCHLD, SIGCONT, SIGURG, SIGWINCH]);
+    let stopping = mask(&[SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU]);
+    let pending = signals("SigPnd")? | signals("ShdPnd")?;
+    let pending = pending & !signals("SigBlk")? & !signals("SigIgn")?;
+    Some(
+        if pending & !(signals("SigCgt")? | harmless | stopping) != 0 {
+            PendingSignal::Fatal
+        } else if pending & mask(&[libc::SIGINT, libc::SIGTERM]) != 0 {
+            PendingSignal::Termination
+        } else {
+            PendingSignal::Other
+        },
+    )
 }
 
 #[cfg(all(test, not(target_os = "openbsd")))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parses_file_system_ids() {
+        let status = "Uid:\t1\t2\t3\t4\nGid:\t5\t6\t7\t8\n";
+        assert_eq!(cred(status), Some(Cred { uid: 4, gid: 8 }));
+        assert_eq!(cred(&format!("{status}Kthread:\t1\n")), None);
+        assert_eq!(cred("Uid:\t1\t2\t3\t4\n"), None);
+    }
 
     #[test]
     fn parses_supplementary_groups() {
@@ -150,28 +201,28 @@ mod tests {
     }
 
     #[test]
-    fn detects_pending_unblocked_signals() {
-        let status = |threads, own, shared, blocked| {
-            format!(
-                "Name:\tx\nThreads:\t{threads}\nSigQ:\t1/2\nSigPnd:\t{own:016x}\n\
-                 ShdPnd:\t{shared:016x}\nSigBlk:\t{blocked:016x}\nSigIgn:\t{:016x}\n",
-                u64::MAX
-            )
-        };
-        for (threads, own, shared, blocked, want) in [
-            (1, 0, 0, 0, false),
-            (1, 2, 0, 0, true),
-            (1, 0, 2, 0, true),
-            (1, 0, 2, 2, false),
-            (1, 2, 4, 2, true),
-            (2, 0, 2, 0, false),
-            (2, 0x100, 2, 0, true),
+    fn classifies_pending_signals() {
+        use PendingSignal::{Fatal, Other, Termination};
+        let signals = [libc::SIGINT, libc::SIGKILL, libc::SIGALRM, libc::SIGURG];
+        let [int, kill, alarm, urgent] = signals.map(|n| 1_u64 << (n - 1));
+        for (own, shared, blocked, caught, want) in [
+            (0, 0, 0, 0, Other),
+            (kill, alarm, 0, alarm, Fatal),
+            (0, kill, 0, 0, Fatal),
+            (0, alarm, 0, 0, Fatal),
+            (0, alarm, 0, alarm, Other),
+            (urgent, 0, 0, 0, Other),
+            (0, int, int, 0, Other),
+            (urgent, int, 0, int, Termination),
         ] {
-            let text = status(threads, own, shared, blocked);
-            assert_eq!(has_signal(&text), want, "{text}");
+            let text = format!(
+                "Name:\tx\nSigQ:\t1/2\nSigPnd:\t{own:016x}\nShdPnd:\t{shared:016x}\n\
+                 SigBlk:\t{blocked:016x}\nSigIgn:\t0\nSigCgt:\t{caught:016x}\n"
+            );
+            assert_eq!(signal(&text), Some(want), "{text}");
         }
-        assert!(!has_signal("SigPnd:\t1\nSigBlk:\t0\n"));
-        assert!(!has_signal("SigPnd:\tx\nShdPnd:\t1\nSigBlk:\t0\n"));
+        assert_eq!(signal("SigPnd:\t1\nSigBlk:\t0\n"), None);
+        assert_eq!(signal("SigPnd:\tx\nShdPnd:\t1\nSigBlk:\t0\n"), None);
     }
 
     #[test]
@@ -185,8 +236,9 @@ mod tests {
         let Some(processes) = Processes::open() else {
             return;
         };
-        assert!(!processes.has_signal(std::process::id()));
-        assert!(!processes.has_signal(0), "no such process");
+        let signal = processes.signal(std::process::id());
+        assert_eq!(signal, Some(PendingSignal::Other));
+        assert_eq!(processes.signal(0), None, "no such process");
         let open = |path: &str, flags| openat(&processes.0, path, flags, Mode::empty());
         let read = |path: &str| open(path, OFlag::O_RDONLY);
         let own = |what: &str| read(&format!("{}/{what}", std::process::id()));

@@ -12,16 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! fork(2) and exec(2), and the channel and the log socket that a child inherits.
+//! fork(2) and exec(2), and the descriptors that a child or the next parent inherits.
 
 use super::syslog::{self, NewChild};
 use nix::errno::Errno;
-use nix::fcntl::{fcntl, FcntlArg, OFlag};
+use nix::fcntl::{fcntl, FcntlArg, FdFlag, OFlag};
+use nix::sys::signal::{sigaction, SaFlags, SigAction, SigHandler, SigSet, Signal};
 use nix::sys::socket::{getsockopt, sockopt, SockType};
 use nix::sys::stat::{fstat, SFlag};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
-use std::ffi::{c_char, c_int, CString};
+use std::ffi::{c_char, c_int, CString, OsString};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -105,6 +106,55 @@ pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Re
             }
         }
     }
+}
+
+/// Replaces this process with the program at `path`, which gets `args` including `argv[0]`, the
+/// additional `variables` and the descriptors `keep`.  SIGHUP is ignored until it installs a
+/// handler.  Returns only on failure; the caller must then close `keep`.
+pub fn exec(
+    path: &Path,
+    args: &[OsString],
+    variables: Vec<(String, String)>,
+    keep: &[BorrowedFd<'_>],
+) -> io::Error {
+    let try_exec = || -> io::Result<std::convert::Infallible> {
+        let path = CString::new(path.as_os_str().as_bytes())?;
+        let args = args.iter().map(|arg| CString::new(arg.as_bytes()));
+        let args = args.collect::<Result<Vec<_>, _>>()?;
+        let added = variables.into_iter().map(|(n, v)| (n.into(), v.into()));
+        let mut environment = Vec::new();
+        for (name, value) in std::env::vars_os().chain(added) {
+            environment.push(CString::new(
+                [name.as_bytes(), b"=", value.as_bytes()].concat(),
+            )?);
+        }
+        for fd in keep {
+            fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        }
+        let ignore = SigAction::new(SigHandler::SigIgn, SaFlags::empty(), SigSet::empty());
+        // SAFETY: no handler is installed.
+        let previous = unsafe { sigaction(Signal::SIGHUP, &ignore) }?;
+        let Err(e) = nix::unistd::execve(&path, &args, &environment);
+        // SAFETY: this restores the action that was in force before.
+        unsafe { sigaction(Signal::SIGHUP, &previous) }?;
+        Err(e.into())
+    };
+    let Err(e) = try_exec();
+    e
+}
+
+/// Returns a descriptor that `exec` has kept open, set to close-on-exec.  Fails if it has that flag
+/// already, and so was opened by this program or taken before.
+pub fn take_inherited(fd: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: fcntl on a number is harmless whether or not it is open.
+    let flags = Errno::result(unsafe { libc::fcntl(fd, libc::F_GETFD) })?;
+    if fd <= libc::STDERR_FILENO || flags & libc::FD_CLOEXEC != 0 {
+        return Err(Errno::EBADF.into());
+    }
+    // SAFETY: the descriptor is open, and by the check above nothing else owns it.
+    let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+    fcntl(&fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
+    Ok(fd)
 }
 
 /// Moves `fd` to a number of 10 or more, clear of those that a new child assigns with dup2(2).

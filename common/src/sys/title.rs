@@ -122,3 +122,11 @@ mod os {
         }
     }
 }
+
+/// Sets the name that pgrep(1) matches, so that a forked helper is not taken for the daemon.
+pub fn set_name(name: &std::ffi::CStr) {
+    #[cfg(target_os = "linux")]
+    let _ = nix::sys::prctl::set_name(name);
+    #[cfg(not(target_os = "linux"))]
+    let _ = name;
+}

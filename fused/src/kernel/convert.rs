@@ -15,6 +15,7 @@
 //! Converts between fuser's types and those of `ops`, and wraps fuser's replies in callbacks.
 
 use super::serial::Serial;
+use crate::ops::interrupt::Call;
 use crate::ops::locks::LockIn;
 use crate::ops::lookup::{is_dot, EntryOut};
 use crate::ops::open::OpenOut;
@@ -25,8 +26,9 @@ use common::fs::{Attr, Cred, Dirent, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR,
 use common::histogram::RequestClass;
 use common::lock::{LockKind, LockRange};
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyData,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request, TimeOrNow,
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyStatx, ReplyXattr, Request,
+    StatxAttr, TimeOrNow,
 };
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -40,12 +42,15 @@ pub(super) const F_RDLCK: i32 = 0;
 pub(super) const F_WRLCK: i32 = 1;
 pub(super) const F_UNLCK: i32 = 2;
 
-/// The caller's credentials.  Only idmapped mounts omit them, and those are not negotiated.
-pub(super) fn cred(req: &Request) -> Cred {
-    Cred {
-        uid: req.uid().unwrap_or(u32::MAX),
-        gid: req.gid().unwrap_or(u32::MAX),
-    }
+/// The caller's credentials, unless the session allows idmapped mounts (ops/cred.rs).
+pub(super) fn sent_cred(req: &Request) -> Option<Cred> {
+    let (uid, gid) = (req.uid()?, req.gid()?);
+    Some(Cred { uid, gid })
+}
+
+pub(super) fn call(req: &Request) -> Call {
+    let (id, pid) = (req.request_id().0, req.pid());
+    Call { id, pid }
 }
 
 pub(super) fn inode(ino: INodeNo) -> InodeNo {
@@ -163,6 +168,24 @@ pub(super) fn entry_reply(class: RequestClass, reply: ReplyEntry) -> Reply<Entry
 pub(super) fn attr_reply(class: RequestClass, reply: ReplyAttr) -> Reply<AttrOut> {
     let send = |reply: ReplyAttr, out: AttrOut| reply.attr(&out.ttl, &file_attr(&out.attr));
     callback(class, reply, ReplyAttr::error, send)
+}
+
+pub(super) fn statx_reply(reply: ReplyStatx) -> Reply<(AttrOut, Option<Time>)> {
+    let send = |reply: ReplyStatx, (out, birth): (AttrOut, Option<Time>)| {
+        let mut statx = StatxAttr::from(file_attr(&out.attr));
+        statx.btime = birth.map(system_time);
+        reply.statx(&out.ttl, &statx);
+    };
+    callback(RequestClass::Getattr, reply, ReplyStatx::error, send)
+}
+
+pub(super) fn create_reply(reply: ReplyCreate) -> Reply<(EntryOut, OpenOut)> {
+    let send = |reply: ReplyCreate, (entry, opened): (EntryOut, OpenOut)| {
+        let (attr, ttl) = (file_attr(&entry.attr), entry.attr_ttl.min(entry.entry_ttl));
+        let (fh, flags) = (FileHandle(opened.fh.0), open_flags(&opened));
+        reply.created(&ttl, &attr, Generation(0), fh, flags);
+    };
+    callback(RequestClass::Create, reply, ReplyCreate::error, send)
 }
 
 pub(super) fn empty_reply(class: RequestClass, reply: ReplyEmpty) -> Reply<()> {

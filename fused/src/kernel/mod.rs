@@ -16,23 +16,26 @@
 //! the fuser crate or knows the kernel's message formats.
 
 mod convert;
+mod handover;
 mod notify;
 mod raw;
 mod requests;
 mod serial;
 
 use self::convert::S_IFCHR;
+pub use self::handover::{hand_over, InitReplay};
 use self::notify::start_notifying;
 use self::requests::Device;
 use crate::ops::Ops;
-use crate::state::CacheMode;
+use crate::state::{mirror, CacheMode};
 use crate::util::{spawn, MUST_LINGER};
 use common::fs::{IO_MAX, S_IFMT};
 use common::log_debug;
-use fuser::{Config, InitFlags, KernelConfig, Session, SessionACL};
+use common::sys::mount::fuse_dup;
+use fuser::{Config, InitFlags, KernelConfig, Session, SessionACL, Version};
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::Ordering;
 use std::sync::{mpsc, Arc};
 use std::time::Duration;
@@ -42,6 +45,9 @@ const READERS: usize = 4;
 const MAX_BACKGROUND: u16 = 512;
 /// FUSE_MIN_READ_BUFFER: what a read of the device needs besides room for the longest WRITE.
 const READ_MIN: usize = 8192;
+/// The minor protocol versions of Linux 6.2 and 6.16.
+const EXPIRE_ONLY_SINCE: u32 = 38;
+const LARGE_READDIR_SINCE: u32 = 44;
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many threads should read `device`.  fuser supports several only on Linux, and only if the
@@ -55,9 +61,13 @@ pub fn reader_count(device: &OwnedFd) -> usize {
     }
 }
 
-/// Answers the kernel's INIT, and starts the notifier threads on Linux.  Returns a function that
-/// serves requests until the unmount.
-pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::Result<()>> {
+/// Answers the kernel's INIT, or its `replay`, and starts the notifier threads on Linux.  Returns a
+/// function that serves requests until the unmount.
+pub fn open(
+    device: OwnedFd,
+    replay: Option<InitReplay>,
+    ops: &Arc<Ops>,
+) -> io::Result<impl FnOnce() -> io::Result<()>> {
     let raw = Arc::new(File::from(device.try_clone()?));
     let fs = Device {
         ops: ops.clone(),
@@ -67,8 +77,18 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
     let mut config = Config::default();
     config.acl = SessionACL::All;
     config.n_threads = Some(ops.device_readers);
-    let session = Session::from_fd(fs, device, SessionACL::All, config)?;
+    let (source, resender) = match replay {
+        Some(replay) => (replay.socket, Some(replay.resender)),
+        None => (device, None),
+    };
+    let session = Session::from_fd(fs, source, SessionACL::All, config)?;
+    mirror::begin();
+    if let Some(resender) = resender {
+        fuse_dup(raw.as_fd(), session.as_fd())?;
+        resender.resend(&raw)?;
+    }
     let cache_mode = ops.cache_mode();
+    ops.start_lookups();
     if cache_mode == CacheMode::Kernel {
         start_notifying(ops, &raw);
     }
@@ -80,6 +100,7 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
 
 /// Handles INIT, and chooses the cache mode.  Returns whether FUSE_HANDLE_KILLPRIV_V2 is on.
 fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
+    handover::save_init(config);
     // Ask for each feature separately, since the kernel may lack some.  FUSE_ATOMIC_O_TRUNC is left
     // out: it would truncate a file before the kernel checks whether it is being executed.
     let wanted = [
@@ -93,10 +114,15 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
         // A link's target never changes, and inode numbers are never reused.
         InitFlags::FUSE_CACHE_SYMLINKS,
+        match ops.has_file_handles() {
+            true => InitFlags::FUSE_EXPORT_SUPPORT,
+            false => InitFlags::FUSE_NO_EXPORT_SUPPORT,
+        },
     ];
+    let idmap = ops.allows_idmap().then_some(InitFlags::FUSE_ALLOW_IDMAP);
     let locks = [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS];
     let locks = locks.into_iter().filter(|_| ops.shares_locks());
-    for capability in wanted.into_iter().chain(locks) {
+    for capability in wanted.into_iter().chain(locks).chain(idmap) {
         if config.add_capabilities(capability).is_err() {
             log_debug!("kernel: {capability:?} not supported: continuing without it");
         }
@@ -113,6 +139,15 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         false => CacheMode::Fused,
     };
     ops.set_cache_mode(cache_mode);
+    let maps_direct = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+    if cache_mode == CacheMode::Kernel && !config.capabilities().contains(maps_direct) {
+        ops.set_cannot_map_direct();
+    }
+    let Version(_, minor) = config.kernel_abi();
+    ops.can_expire
+        .store(minor >= EXPIRE_ONLY_SINCE, Ordering::Relaxed);
+    ops.has_large_readdir
+        .store(minor >= LARGE_READDIR_SINCE, Ordering::Relaxed);
     if cache_mode == CacheMode::Fused {
         MUST_LINGER.store(true, Ordering::Relaxed);
         serial::enable();

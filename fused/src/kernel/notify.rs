@@ -14,9 +14,9 @@
 
 //! The notifier threads, which send the queued invalidations (state/invalidate.rs) to Linux.
 
-use super::raw::{inc_epoch, inval_entry, inval_inode, prune, store_last_byte};
+use super::raw::{expire_entry, inval_entry, inval_inode, prune, store_last_byte};
 use crate::ops::Ops;
-use crate::state::invalidate::EntryWork;
+use crate::state::invalidate::{EntryWork, NO_NAME};
 use crate::util::spawn;
 use common::fs::InodeNo;
 use common::{log_debug, log_warn};
@@ -28,12 +28,6 @@ use std::sync::Arc;
 /// Probes for optional notifications and starts one thread for inodes and one for names.  Each can
 /// block in the kernel: the first on a page under I/O, the second on a locked directory.
 pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
-    match inc_epoch(raw) {
-        Ok(()) => ops.can_inc_epoch.store(true, Ordering::Relaxed),
-        Err(e) => {
-            log_debug!("kernel: no FUSE_NOTIFY_INC_EPOCH ({e}): names are cached for 1 s only")
-        }
-    }
     match prune(raw, &[]) {
         Ok(()) => ops.can_prune.store(true, Ordering::Relaxed),
         Err(e) => log_debug!("kernel: no FUSE_NOTIFY_PRUNE ({e}): unused inodes stay in memory"),
@@ -57,7 +51,7 @@ fn notify_inode(ops: &Ops, raw: &File) {
         result = store_last_byte(raw, ino, size, last);
     }
     let not_found = result.is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
-    let must_retry = not_found && ino != InodeNo::ROOT && ops.is_known(ino);
+    let must_retry = not_found && ino != InodeNo::ROOT && ops.take_retry(ino);
     let deferred = ops.invalidations.inode_done(ino, inval, must_retry);
     ops.notified(ino);
     ops.resume_replies(deferred);
@@ -65,16 +59,20 @@ fn notify_inode(ops: &Ops, raw: &File) {
 
 /// Sends the next `EntryWork` to the kernel, and resumes the replies that waited for it.
 fn notify_entry(ops: &Ops, raw: &File) {
+    // ENOENT only means that the name is not cached.
+    let drop_name = |parent: InodeNo, name: &[u8]| drop(inval_entry(raw, parent, name));
+    let expire_name = |parent: InodeNo, name: &[u8]| drop(expire_entry(raw, parent, name));
     match ops.invalidations.next_entry() {
-        EntryWork::Epoch(times) => {
-            // Without epochs, names expire by themselves after `SHORT_TTL`.
-            if ops.can_inc_epoch() {
-                if let Err(e) = inc_epoch(raw) {
-                    log_warn!(e, "kernel: cannot invalidate cached names");
+        EntryWork::ExpireAll(times) => {
+            // FUSE_NOTIFY_INC_EPOCH would be faster, but it drops the names.
+            if ops.can_expire() {
+                for (parent, name) in ops.expire_names() {
+                    expire_name(parent, &name);
                 }
             }
-            ops.names_dropped(&vec![None; times]);
+            ops.names_expired(times);
         }
+        EntryWork::Owner(ino) => ops.refresh_owner(ino, expire_name),
         EntryWork::Prune(count) => {
             if let Err(e) = prune(raw, &ops.prune_candidates(count)) {
                 log_warn!(e, "kernel: cannot prune unused inodes");
@@ -82,13 +80,24 @@ fn notify_entry(ops: &Ops, raw: &File) {
             }
         }
         EntryWork::Entry { parent, name, lost } => {
-            // ENOENT only means that the name is not cached.  Either way the kernel first waits for
-            // running readers of the directory, so no stale entry is added to its cache afterwards.
-            let _ = inval_entry(raw, parent, &name);
+            let stale = ops.stale_target(parent, &name);
+            for ino in lost
+                .iter()
+                .chain(stale.iter().filter(|ino| !lost.contains(ino)))
+            {
+                ops.follow_rename(*ino, drop_name);
+            }
+            // Either way the kernel first waits for running readers of the directory, so no stale
+            // entry is added to its cache afterwards.
+            let is_stale = ops.take_stale_name(parent, &name);
+            drop_name(parent, if is_stale { &name } else { NO_NAME });
+            // A lookup may have replaced the stale dentry before the kernel dropped it.
+            if let Some(ino) = ops.cached_target(parent, &name).filter(|_| is_stale) {
+                ops.restore_dentry(ino);
+            }
             if ops.take_listed(parent) {
                 let _ = inval_inode(raw, parent, Some(0));
             }
-            let lost: Vec<_> = lost.into_iter().map(Some).collect();
             ops.names_dropped(&lost);
         }
     }

@@ -18,10 +18,10 @@
 //! | offset | size | field                                                             |
 //! | ------ | ---- | ----------------------------------------------------------------- |
 //! |      0 |    4 | length of the message                                             |
-//! |      4 |    4 | code: 2 INVAL_INODE, 3 INVAL_ENTRY, 4 STORE, 8 INC_EPOCH, 9 PRUNE |
+//! |      4 |    4 | code: 2 INVAL_INODE, 3 INVAL_ENTRY, 4 STORE, 7 RESEND, 9 PRUNE    |
 //! |      8 |    8 |                                                                 0 |
 //! |     16 |    8 | 2, 4: inode; 3: parent; 9: number of inodes (4 bytes)             |
-//! |     24 |    8 | 2, 4: offset (2: -1 for attributes only); 3: length of the name   |
+//! |     24 |    8 | 2, 4: offset (2: -1 for attributes only); 3: name length, flags   |
 //! |     32 |    8 | 2, 4: length (2: 0 for all)                                       |
 //! |     32 |    . | 3: name, NUL; 9: the inodes, 8 bytes each                         |
 //! |     40 |    . | 4: data                                                           |
@@ -41,18 +41,23 @@
 
 use super::convert::dirent_attr;
 use crate::ops::readdir::DirentOut;
+use crate::ops::Ops;
 use common::fs::{InodeNo, BLOCK};
 use fuser::ReplyDirectoryPlus;
 use std::fs::File;
 use std::io::{self, IoSlice, Write as _};
+use std::sync::atomic::Ordering;
 
 /// The smallest READDIR buffer of any kernel.
-pub(super) const READDIR_MIN: usize = 4096;
+const READDIR_MIN: usize = 4096;
+/// The buffer size of readdir(3).
+const READDIR_SIZE: u32 = 32768;
 const NOTIFY_INVAL_INODE: i32 = 2;
 const NOTIFY_INVAL_ENTRY: i32 = 3;
 const NOTIFY_STORE: i32 = 4;
-const NOTIFY_INC_EPOCH: i32 = 8;
+const NOTIFY_RESEND: i32 = 7;
 const NOTIFY_PRUNE: i32 = 9;
+const EXPIRE_ONLY: u32 = 1;
 const OUT_HEADER: usize = 16;
 
 /// Replies to READDIRPLUS when some entries lack attributes because of pending changes, and returns
@@ -159,19 +164,29 @@ pub(super) fn store_last_byte(raw: &File, ino: InodeNo, size: u64, last: u8) -> 
     inval_inode(raw, ino, Some(at))
 }
 
+/// Drops a dentry, and detaches the file systems that are mounted at or below it.
 pub(super) fn inval_entry(raw: &File, parent: InodeNo, name: &[u8]) -> io::Result<()> {
+    notify_name(raw, parent, name, 0)
+}
+
+/// Makes the kernel look a name up at its next use.  Before Linux 6.2 this would drop it instead.
+pub(super) fn expire_entry(raw: &File, parent: InodeNo, name: &[u8]) -> io::Result<()> {
+    notify_name(raw, parent, name, EXPIRE_ONLY)
+}
+
+fn notify_name(raw: &File, parent: InodeNo, name: &[u8], flags: u32) -> io::Result<()> {
     debug_assert!(is_notifier());
     let mut body = Vec::with_capacity(16 + name.len() + 1);
     put_u64(&mut body, &[parent.0]);
-    put_u32(&mut body, &[name.len() as u32, 0]);
+    put_u32(&mut body, &[name.len() as u32, flags]);
     body.extend_from_slice(name);
     body.push(0);
     send(raw, NOTIFY_INVAL_ENTRY, 0, &body)
 }
 
-/// Invalidates all of the kernel's cached names.
-pub(super) fn inc_epoch(raw: &File) -> io::Result<()> {
-    send(raw, NOTIFY_INC_EPOCH, 0, &[])
+/// Asks the kernel to send all requests again that were read and not answered.
+pub(super) fn resend(raw: &File) -> io::Result<()> {
+    send(raw, NOTIFY_RESEND, 0, &[])
 }
 
 /// Asks the kernel to evict those of `inodes` that no program uses.
@@ -181,6 +196,15 @@ pub(super) fn prune(raw: &File, inodes: &[InodeNo]) -> io::Result<()> {
     put_u64(&mut body, &[0]);
     inodes.iter().for_each(|ino| put_u64(&mut body, &[ino.0]));
     send(raw, NOTIFY_PRUNE, 0, &body)
+}
+
+/// How many bytes of entries to request from raftd: the size of the kernel's buffer, since entries
+/// that do not fit are read again.  Linux 6.16 enlarged it from one page.
+pub(super) fn readdir_size(ops: &Ops) -> u32 {
+    match ops.has_large_readdir.load(Ordering::Relaxed) {
+        true => READDIR_SIZE,
+        false => READDIR_MIN as u32,
+    }
 }
 
 #[cfg(test)]

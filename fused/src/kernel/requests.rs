@@ -17,24 +17,28 @@
 //! a `Serial`, because OpenBSD cannot take concurrent replies.
 //!
 //! fuser answers ENOSYS to the requests that are not implemented here, and Linux then stops sending
-//! them and falls back or returns EOPNOTSUPP: TMPFILE, STATX, POLL, INTERRUPT (see
-//! ops/interrupt.rs) and COPY_FILE_RANGE.  A copy could not be one log entry anyway, because the
-//! source may have changed by the time of a replay.  ACCESS is not sent, as the kernel checks
-//! permissions.  All that OpenBSD sends is implemented.  flock(2) arrives in `setlk`, as a lock on
-//! the whole file.
+//! them and falls back or returns EOPNOTSUPP: POLL and COPY_FILE_RANGE.  A copy could not be one
+//! log entry anyway, because the source may have changed by the time of a replay.  ACCESS is not
+//! sent, as the kernel checks permissions.  All that OpenBSD sends is implemented.
 //!
 //! fuser also answers ENOSYS to a request that it cannot parse.  It ends the session at a truncated
 //! header, and panics if the length in a header, a WRITE or an IOCTL is wrong.
 
+mod device;
+mod ioctl;
+
+pub(super) use self::device::Device;
 use super::convert::{
-    attr_reply, callback, cred, data_reply, dentry, empty_reply, entry_reply, errno, file_attr,
+    attr_reply, call, callback, create_reply, data_reply, dentry, empty_reply, entry_reply, errno,
     file_pos, file_type, has_attr, inode, lock_in, open_flags, reply_dirents, set_time,
-    xattr_reply, F_RDLCK, F_UNLCK, F_WRLCK,
+    statx_reply, xattr_reply, F_RDLCK, F_UNLCK, F_WRLCK,
 };
+use super::handover::{is_resent, stop_if_asked};
 use super::negotiate;
-use super::raw::{send_partial_end, send_raw_dirents, READDIR_MIN};
+use super::raw::{readdir_size, send_partial_end, send_raw_dirents};
 use super::serial::{self, Serial};
-use crate::ops::lookup::EntryOut;
+use crate::ops::abandon::Changed;
+use crate::ops::interrupt::CallKind;
 use crate::ops::open::OpenOut;
 use crate::ops::readdir::{DirentOut, ReaddirOut};
 use crate::ops::write::WriteIn;
@@ -43,39 +47,17 @@ use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFRE
 use common::histogram::RequestClass as Class;
 use common::lock::{LockInfo, LockKind, LockRange};
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig,
+    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, IoctlFlags, KernelConfig,
     LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
-    ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow,
+    WriteFlags,
 };
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::SystemTime;
-
-/// The buffer size of readdir(3).
-const READDIR_SIZE: u32 = 32768;
-
-pub(super) struct Device {
-    pub ops: Arc<Ops>,
-    /// A duplicate of the device, for the replies in raw.rs.
-    pub raw: Arc<File>,
-    /// The kernel marks each WRITE that must clear the set-user-ID and set-group-ID bits.
-    pub killpriv_v2: bool,
-}
-
-impl Device {
-    /// Identifies the thread behind a synchronous request.  Also tells `Ops` of it, because a new
-    /// request proves that the kernel has processed the thread's previous reply.
-    fn caller(&self, req: &Request) -> Caller {
-        self.ops.note_request(req.pid());
-        let (cred, pid) = (cred(req), req.pid());
-        Caller { cred, pid }
-    }
-}
 
 impl Filesystem for Device {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
@@ -88,10 +70,17 @@ impl Filesystem for Device {
         serial::close();
     }
 
+    fn interrupt(&self, _req: &Request, request_id: RequestId) -> Result<(), Errno> {
+        self.ops.interrupt(request_id.0);
+        Ok(())
+    }
+
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        self.ops
-            .lookup(caller, at, entry_reply(Class::Lookup, reply));
+        let reply = self
+            .ops
+            .interruptible(call(req), entry_reply(Class::Lookup, reply));
+        self.ops.lookup(caller, at, reply);
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
@@ -100,7 +89,21 @@ impl Filesystem for Device {
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let reply = attr_reply(Class::Getattr, reply);
+        let reply = self.ops.interruptible(call(req), reply);
         self.ops.getattr(self.caller(req), inode(ino), reply);
+    }
+
+    fn statx(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        _fh: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        let reply = self.ops.interruptible(call(req), statx_reply(reply));
+        self.ops.statx(self.caller(req), inode(ino), reply);
     }
 
     fn setattr(
@@ -132,16 +135,21 @@ impl Filesystem for Device {
             kill_priv: KillPriv::No,
         };
         let (caller, fh, reply) = (
-            self.caller(req),
+            self.verified_caller(req),
             fh.map(|fh| Fh(fh.0)),
             attr_reply(Class::Setattr, reply),
         );
+        let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
         self.ops.setattr(caller, inode(ino), fh, set, reply);
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        self.ops
-            .readlink(cred(req), inode(ino), data_reply(Class::Getattr, reply));
+        let reply = self.ops.interruptible_data(
+            call(req),
+            CallKind::Read,
+            data_reply(Class::Getattr, reply),
+        );
+        self.ops.readlink(self.caller(req), inode(ino), reply);
     }
 
     fn mknod(
@@ -152,12 +160,13 @@ impl Filesystem for Device {
         mode: u32,
         umask: u32,
         rdev: u32,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let (caller, at) = (self.creator(req, owner), dentry(parent, name));
         let reply = entry_reply(Class::Create, reply);
-        self.ops.mknod(caller, at, (mode, umask), rdev, reply);
+        let run = |reply| self.ops.mknod(caller, at, (mode, umask), rdev, reply);
+        self.once(req, Changed::name(at), reply, run);
     }
 
     fn mkdir(
@@ -167,25 +176,28 @@ impl Filesystem for Device {
         name: &OsStr,
         mode: u32,
         umask: u32,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let (caller, at) = (self.creator(req, owner), dentry(parent, name));
         let mode = (S_IFDIR | mode & 0o7777, umask);
-        self.ops
-            .mkdir(caller, at, mode, entry_reply(Class::Create, reply));
+        let reply = entry_reply(Class::Create, reply);
+        let run = |reply| self.ops.mkdir(caller, at, mode, reply);
+        self.once(req, Changed::name(at), reply, run);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        self.ops
-            .unlink(caller, at, empty_reply(Class::Remove, reply));
+        let reply = empty_reply(Class::Remove, reply);
+        let run = |reply| self.ops.unlink(caller, at, reply);
+        self.once(req, Changed::name(at), reply, run);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        self.ops
-            .rmdir(caller, at, empty_reply(Class::Remove, reply));
+        let reply = empty_reply(Class::Remove, reply);
+        let run = |reply| self.ops.rmdir(caller, at, reply);
+        self.once(req, Changed::name(at), reply, run);
     }
 
     fn symlink(
@@ -194,13 +206,14 @@ impl Filesystem for Device {
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let (caller, at) = (self.creator(req, owner), dentry(parent, name));
         let target = target.as_os_str().as_bytes();
-        self.ops
-            .symlink(caller, at, target, entry_reply(Class::Create, reply));
+        let reply = entry_reply(Class::Create, reply);
+        let run = |reply| self.ops.symlink(caller, at, target, reply);
+        self.once(req, Changed::name(at), reply, run);
     }
 
     fn rename(
@@ -216,13 +229,15 @@ impl Filesystem for Device {
     ) {
         let (from, to) = (dentry(parent, name), dentry(newparent, newname));
         let (caller, reply) = (self.caller(req), empty_reply(Class::Rename, reply));
-        self.ops.rename(caller, from, to, flags.bits(), reply);
+        let run = |reply| self.ops.rename(caller, from, to, flags.bits(), reply);
+        self.once(req, Changed::name(from).and_name(to), reply, run);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        self.ops
-            .link(caller, inode(ino), at, entry_reply(Class::Create, reply));
+        let reply = entry_reply(Class::Create, reply);
+        let run = |reply| self.ops.link(caller, inode(ino), at, reply);
+        self.once(req, Changed::name(at), reply, run);
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
@@ -234,6 +249,7 @@ impl Filesystem for Device {
                 reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
             },
         );
+        let reply = self.ops.interruptible(call(req), reply);
         self.ops.open(self.caller(req), inode(ino), flags.0, reply);
     }
 
@@ -252,6 +268,10 @@ impl Filesystem for Device {
         let at = file_pos(ino, fh, offset);
         // Linux sends a lock owner only with direct reads.
         let buffered = lock_owner.is_none();
+        let kind = match buffered {
+            true => CallKind::PageRead,
+            false => CallKind::Read,
+        };
         let (ops, reply) = (self.ops.clone(), data_reply(Class::Read, reply));
         let reply: DataReply = match buffered {
             false => reply,
@@ -262,7 +282,8 @@ impl Filesystem for Device {
                 reply(result);
             }),
         };
-        self.ops.read(cred(req), at, size, buffered, reply);
+        let reply = self.ops.interruptible_data(call(req), kind, reply);
+        self.ops.read(self.cred(req), at, size, buffered, reply);
     }
 
     /// `mapped` is writeback from the page cache; `kills` says that set-ID bits must be cleared.  A
@@ -285,11 +306,11 @@ impl Filesystem for Device {
         }
         let kills = match self.killpriv_v2 {
             true => write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
-            false => !mapped && cred(req).uid != 0,
+            false => !mapped && self.cred(req).uid != 0,
         };
         let at = file_pos(ino, fh, offset);
         // Not `self.caller`: the thread need not be waiting for this WRITE.
-        let (cred, pid) = (cred(req), req.pid());
+        let (cred, pid) = (self.cred(req), req.pid());
         let write = WriteIn {
             at,
             data,
@@ -308,7 +329,13 @@ impl Filesystem for Device {
                 reply.send(|reply| reply.error(errno(e)));
             }
         });
-        self.ops.write(cred, write, reply);
+        let (changed, run) = (Changed::inode(at.ino), |reply| {
+            self.ops.write(cred, write, reply)
+        });
+        match flags.0 & libc::O_APPEND != 0 && !mapped {
+            true => self.once(req, changed, reply, run),
+            false => run(self.mutation(req, changed, reply)),
+        }
     }
 
     fn flush(
@@ -320,6 +347,8 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         let (caller, fh, reply) = (self.caller(req), Fh(fh.0), empty_reply(Class::Close, reply));
+        let (kind, changed) = (CallKind::Close, Changed::default());
+        let reply = self.ops.interruptible_as(call(req), kind, changed, reply);
         self.ops.flush(caller, inode(ino), fh, lock_owner.0, reply);
     }
 
@@ -339,10 +368,12 @@ impl Filesystem for Device {
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
         let reply = empty_reply(Class::Fsync, reply);
-        self.ops.fsync(cred(req), inode(ino), Fh(fh.0), reply);
+        let file = (inode(ino), Fh(fh.0));
+        let reply = self.ops.interruptible_fsync(call(req), file, reply);
+        self.ops.fsync(self.cred(req), inode(ino), Fh(fh.0), reply);
     }
 
-    fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         let reply = callback(
             Class::Open,
             reply,
@@ -354,6 +385,7 @@ impl Filesystem for Device {
                 reply.opened(FileHandle(fh.0), flags);
             },
         );
+        let reply = self.ops.interruptible_opendir(call(req), inode(ino), reply);
         self.ops.opendir(inode(ino), reply);
     }
 
@@ -385,7 +417,8 @@ impl Filesystem for Device {
         };
         let reply = callback(Class::Readdir, reply, ReplyDirectory::error, send);
         let (at, size) = (file_pos(ino, fh, at), readdir_size(&self.ops));
-        self.ops.readdir(cred(req), at, size, false, reply);
+        let reply = self.ops.interruptible(call(req), reply);
+        self.ops.readdir(self.cred(req), at, size, false, reply);
     }
 
     /// `Ops` has counted a lookup for each entry with attributes; that is undone for unsent ones.
@@ -419,7 +452,8 @@ impl Filesystem for Device {
             Err(e) => reply.send(|reply| reply.error(errno(e))),
         });
         let (at, size) = (file_pos(ino, fh, offset), readdir_size(&self.ops));
-        self.ops.readdir(cred(req), at, size, true, entries);
+        let reply = self.ops.interruptible(call(req), entries);
+        self.ops.readdir(self.cred(req), at, size, true, reply);
     }
 
     fn fallocate(
@@ -432,8 +466,9 @@ impl Filesystem for Device {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (caller, reply) = (self.caller(req), empty_reply(Class::Other, reply));
+        let (caller, reply) = (self.verified_caller(req), empty_reply(Class::Other, reply));
         let at = file_pos(ino, fh, offset);
+        let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
         self.ops.fallocate(caller, at, length, mode, reply);
     }
 
@@ -448,12 +483,13 @@ impl Filesystem for Device {
     ) {
         let reply = callback(Class::Other, reply, ReplyLseek::error, ReplyLseek::offset);
         let ino = inode(ino);
-        self.ops.lseek(cred(req), ino, offset, whence, reply);
+        let reply = self.ops.interruptible(call(req), reply);
+        self.ops.lseek(self.cred(req), ino, offset, whence, reply);
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.ops
-            .fsyncdir(cred(req), inode(ino), empty_reply(Class::Fsync, reply));
+        let reply = self.mutation(req, Changed::default(), empty_reply(Class::Fsync, reply));
+        self.ops.fsyncdir(self.cred(req), inode(ino), reply);
     }
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
@@ -467,7 +503,9 @@ impl Filesystem for Device {
                 reply.statfs(blocks, free, free, files, ffree, bsize, namelen, bsize);
             },
         );
-        self.ops.statfs(cred(req), reply);
+        let reply = self.ops.interruptible(call(req), reply);
+        self.ops.statfs(self.cred(req), reply);
+        stop_if_asked();
     }
 
     fn getlk(
@@ -497,7 +535,8 @@ impl Filesystem for Device {
             reply.locked(found.range.start, end, typ, found.pid);
         };
         let reply = callback(Class::Lock, reply, ReplyLock::error, send);
-        self.ops.test_lock(cred(req), lock_in, reply);
+        let reply = self.ops.interruptible(call(req), reply);
+        self.ops.test_lock(self.cred(req), lock_in, reply);
     }
 
     fn setlk(
@@ -513,15 +552,28 @@ impl Filesystem for Device {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let (owner, reply) = (lock_owner.0, empty_reply(Class::Lock, reply));
-        match lock_in(file_pos(ino, fh, start), end, owner, pid, typ) {
-            Some(lock_in) => self.ops.lock(self.caller(req), lock_in, sleep, reply),
-            None if typ == F_UNLCK => {
-                let (pid, range) = (self.caller(req).pid, LockRange { start, end });
-                self.ops.unlock(pid, inode(ino), owner, range, reply);
-            }
-            None => reply(Err(nix::errno::Errno::EINVAL)),
-        }
+        let at = file_pos(ino, fh, start);
+        self.set_lock(req, (at, end), (lock_owner.0, pid), typ, sleep, reply);
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        _lock_owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        // The lock may cover more than its own byte, in a cluster with older nodes.
+        let range = match typ {
+            F_UNLCK => LockRange::WHOLE_AND_FLOCK,
+            _ => LockRange::FLOCK,
+        };
+        let at = file_pos(ino, fh, range.start);
+        self.set_lock(req, (at, range.end), (fh.0, pid), typ, sleep, reply);
     }
 
     fn setxattr(
@@ -534,32 +586,36 @@ impl Filesystem for Device {
         position: u32,
         reply: ReplyEmpty,
     ) {
-        let (ino, name, reply) = (
-            inode(ino),
-            name.as_bytes(),
-            empty_reply(Class::Setattr, reply),
-        );
-        self.ops
-            .setxattr(self.caller(req), ino, name, value, flags, position, reply);
+        let (caller, ino, name) = (self.verified_caller(req), inode(ino), name.as_bytes());
+        let (ops, reply) = (&self.ops, empty_reply(Class::Setattr, reply));
+        let run = |reply| ops.setxattr(caller, ino, name, value, flags, position, reply);
+        self.once(req, Changed::inode(ino), reply, run);
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let (caller, name, reply) = (self.caller(req), name.as_bytes(), xattr_reply(size, reply));
+        let reply = self
+            .ops
+            .interruptible_data(call(req), CallKind::Read, reply);
         self.ops.getxattr(caller, inode(ino), name, size, reply);
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let (caller, reply) = (self.caller(req), xattr_reply(size, reply));
+        let (caller, reply) = (self.verified_caller(req), xattr_reply(size, reply));
+        let reply = self
+            .ops
+            .interruptible_data(call(req), CallKind::Read, reply);
         self.ops.listxattr(caller, inode(ino), size, reply);
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, name, reply) = (
-            self.caller(req),
+            self.verified_caller(req),
             name.as_bytes(),
             empty_reply(Class::Setattr, reply),
         );
-        self.ops.removexattr(caller, inode(ino), name, reply);
+        let run = |reply| self.ops.removexattr(caller, inode(ino), name, reply);
+        self.once(req, Changed::inode(inode(ino)), reply, run);
     }
 
     fn create(
@@ -571,28 +627,55 @@ impl Filesystem for Device {
         umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
-        let send = |reply: ReplyCreate, (entry, opened): (EntryOut, OpenOut)| {
-            let (attr, ttl) = (file_attr(&entry.attr), entry.attr_ttl.min(entry.entry_ttl));
-            let (fh, flags) = (FileHandle(opened.fh.0), open_flags(&opened));
-            reply.created(&ttl, &attr, Generation(0), fh, flags);
+        let reply = create_reply(reply);
+        let (caller, at) = (self.creator(req, owner), dentry(parent, name));
+        let kind = match flags & libc::O_EXCL {
+            0 => CallKind::Repeatable,
+            _ if is_resent(req) => return reply(Err(nix::errno::Errno::EIO)),
+            _ => CallKind::Mutation,
         };
-        let reply = callback(Class::Create, reply, ReplyCreate::error, send);
+        let reply = self
+            .ops
+            .interruptible_as(call(req), kind, Changed::name(at), reply);
         let reply = move |_: &Ops, result| reply(result);
-        let (caller, at) = (self.caller(req), dentry(parent, name));
         let mode = (S_IFREG | mode & 0o7777, umask);
         self.ops.create(caller, at, mode, flags, reply);
     }
-}
 
-/// How many bytes of entries to request from raftd: the size of the kernel's buffer, since entries
-/// that do not fit are read again.  Linux 6.16 enlarged it from one page; that version is
-/// recognized by its support for FUSE_NOTIFY_INC_EPOCH.
-fn readdir_size(ops: &Ops) -> u32 {
-    match ops.can_inc_epoch() {
-        true => READDIR_SIZE,
-        false => READDIR_MIN as u32,
+    fn tmpfile(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let (caller, reply) = (self.creator(req, owner), create_reply(reply));
+        let reply = self.ops.interruptible(call(req), reply);
+        let (parent, mode) = (inode(parent), (mode, umask));
+        self.ops.tmpfile(caller, parent, mode, flags, reply);
+    }
+
+    fn ioctl(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        command: u32,
+        input: &[u8],
+        size: u32,
+        reply: ReplyIoctl,
+    ) {
+        Serial::new(Class::Other, reply).send(|reply| match ioctl::answer(command, input, size) {
+            Ok(output) => reply.ioctl(0, output),
+            Err(e) => reply.error(e),
+        });
     }
 }

@@ -21,13 +21,31 @@
 use crate::state::latency;
 use crate::util::lock;
 use common::histogram::RequestClass;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Mutex;
 use std::time::Instant;
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
 /// Held while a reply is written.  True after `close`.
 static CLOSED: Mutex<bool> = Mutex::new(false);
+
+static LOCK_REQUESTS: AtomicUsize = AtomicUsize::new(0);
+static OTHER_REQUESTS: AtomicUsize = AtomicUsize::new(0);
+
+fn counter(class: RequestClass) -> &'static AtomicUsize {
+    match class {
+        RequestClass::Lock => &LOCK_REQUESTS,
+        _ => &OTHER_REQUESTS,
+    }
+}
+
+/// The numbers of lock requests and of other requests whose replies are not written yet.
+pub fn unanswered() -> (usize, usize) {
+    (
+        LOCK_REQUESTS.load(Ordering::SeqCst),
+        OTHER_REQUESTS.load(Ordering::SeqCst),
+    )
+}
 
 /// Serializes all later replies.  Call it before the first request.
 pub fn enable() {
@@ -49,6 +67,7 @@ pub struct Serial<R> {
 
 impl<R> Serial<R> {
     pub fn new(class: RequestClass, reply: R) -> Serial<R> {
+        counter(class).fetch_add(1, Ordering::SeqCst);
         Serial {
             reply: Some(reply),
             class,
@@ -82,5 +101,6 @@ impl<R> Serial<R> {
 impl<R> Drop for Serial<R> {
     fn drop(&mut self) {
         self.finish(drop);
+        counter(self.class).fetch_sub(1, Ordering::SeqCst);
     }
 }

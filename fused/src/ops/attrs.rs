@@ -16,7 +16,9 @@
 
 use super::errno::errno;
 use super::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
+use super::revalidate::Resolution;
 use super::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, Slot, State};
+use crate::state::handle::Unapplied;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{Attr, Cred, Fh, FsError, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR};
@@ -35,7 +37,17 @@ pub struct PendingSetattr {
     ino: InodeNo,
     pid: u32,
     fh: Option<Fh>,
-    pub(super) reply: Option<Reply<AttrOut>>,
+    reply: Option<Reply<AttrOut>>,
+    unapplied: Option<Unapplied>,
+}
+
+impl PendingSetattr {
+    /// Takes the reply, to send it before the change is applied.
+    pub(super) fn acknowledge(&mut self) -> Option<Reply<AttrOut>> {
+        self.unapplied
+            .get_or_insert_with(|| Unapplied::new(self.ino, self.fh));
+        self.reply.take()
+    }
 }
 
 impl State {
@@ -57,6 +69,22 @@ impl State {
             Some(recorded) => (recorded.clone(), FIRST_GETATTR_TIMEOUT),
             None => (removed_dir_attr(ino), FALLBACK_TIMEOUT),
         })
+    }
+
+    /// Updates the caches after this mount's SETATTR has resulted in `attr`, at log `index`.
+    pub(super) fn note_setattr(&mut self, attr: &Attr, index: u64) {
+        if let Some(inode) = self.inodes.get(attr.ino) {
+            inode.version = Some(attr.data_version);
+        }
+        self.inodes.invalidate_checksums(attr.ino, Some(attr.size));
+        self.resized_index = self.resized_index.max(index);
+        self.local_inode_change(attr.ino, None, index);
+    }
+
+    /// The open handle with which thread `pid` has created `ino`.
+    pub(super) fn creating_handle(&mut self, pid: u32, ino: InodeNo) -> Option<Fh> {
+        let created = self.inodes.if_active(ino)?.created_by?;
+        self.handles.created_by(created, ino, pid)
     }
 
     /// The attributes last sent for directory `ino`, or else those of a removed directory.
@@ -153,7 +181,7 @@ impl Ops {
             };
             let strict = state.strict;
             drop(state);
-            let out = out.map_err(|e| ops.errno_noting_retry(pid, e));
+            let out = out.map_err(|e| ops.errno_noting_retry(pid, ino, e));
             // The kernel may still cache older attributes and serve the next stat(2) from them, so
             // wait for queued invalidations.  Wait only briefly: this reply is correct either way.
             if strict {
@@ -187,13 +215,31 @@ impl Ops {
         out
     }
 
-    /// Handles SETATTR: chmod, chown, truncate and utimes.  Before sending it to raftd, rejects a
-    /// truncation after a lost lock, skips one with which Linux undoes a failed WRITE, and returns
-    /// ESTALE if the kernel may have followed a stale dentry.
+    /// Handles SETATTR: chmod, chown, truncate and utimes.  Returns ESTALE if the kernel may have
+    /// followed a stale dentry.  Only ftruncate(2) comes with a handle.
     pub fn setattr(
         &self,
         caller: Caller,
         ino: InodeNo,
+        fh: Option<Fh>,
+        set: SetAttr,
+        reply: Reply<AttrOut>,
+    ) {
+        if fh.is_some() {
+            return self.send_setattr(caller, (ino, Resolution::Verified), fh, set, reply);
+        }
+        self.check_path(caller.pid, ino, move |ops, checked| match checked {
+            Ok(resolution) => ops.send_setattr(caller, (ino, resolution), fh, set, reply),
+            Err(e) => reply(Err(ops.errno_noting_retry(caller.pid, ino, e))),
+        });
+    }
+
+    /// Sends a SETATTR to raftd.  Rejects a truncation after a lost lock instead, and skips one with
+    /// which Linux undoes a failed WRITE.
+    fn send_setattr(
+        &self,
+        caller: Caller,
+        (ino, resolution): (InodeNo, Resolution),
         fh: Option<Fh>,
         mut set: SetAttr,
         reply: Reply<AttrOut>,
@@ -210,9 +256,7 @@ impl Ops {
         let mut state = lock(&self.state);
         // The thread that created the file is answered before the change is applied, also if it
         // uses a path, as tar does.  Its close reports a failure.
-        let active = state.inodes.if_active(ino);
-        let created = active.and_then(|active| active.created_by);
-        let creator = created.and_then(|fh| state.handles.created_by(fh, ino, pid));
+        let creator = state.creating_handle(pid, ino);
         let early = creator.is_some() && !set_size;
         let fh = if early { creator } else { fh };
         let owner = state.kernel_uid(ino);
@@ -236,18 +280,16 @@ impl Ops {
                 return self.skip_rollback(cred, ino, size, e, reply);
             }
         }
-        let resolution = match state.check_path(&self.mount, pid, ino, &op) {
-            Ok(resolution) => resolution,
-            Err(e) => {
-                drop(state);
-                return reply(Err(errno(e)));
-            }
-        };
+        if let Some(e) = state.local_refusal(&self.mount, &op) {
+            drop(state);
+            return reply(Err(errno(e)));
+        }
         let setattr = PendingSetattr {
             ino,
             pid,
             fh,
             reply: Some(reply),
+            unapplied: None,
         };
         // Reads wait for a pending change of the size.
         let range = if set_size { 0..u64::MAX } else { 0..0 };
@@ -289,41 +331,34 @@ impl Ops {
         let attr = match response.result {
             Ok(rep) => attr_of(rep),
             Err(e) => {
-                match e {
-                    FsError::Stale => state.estale.begin(setattr.pid, Instant::now()),
-                    FsError::Moved => state.estale.begin_moved(setattr.pid, Instant::now()),
-                    _ => (),
-                }
+                self.note_failure(&mut state, setattr.pid, &[ino], e);
                 return self.fail_mutation(state, ino, setattr.fh, e, setattr.reply, ready);
             }
         };
-        if let Some(inode) = state.inodes.get(ino) {
-            inode.version = Some(attr.data_version);
-        }
-        state.inodes.invalidate_checksums(ino, Some(attr.size));
-        state.resized_index = state.resized_index.max(response.index);
-        state.local_inode_change(ino, None, response.index);
+        state.note_setattr(&attr, response.index);
         let out = state.attr_out_of_mutation(attr, response.index);
         state.inodes.drop_if_unused(ino);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
-        lock(&self.state).estale.end(setattr.pid);
+        lock(&self.state).end_retry(setattr.pid);
         if let Some(reply) = setattr.reply {
             reply(Ok(out));
         }
     }
 
-    pub fn readlink(&self, cred: Cred, ino: InodeNo, reply: DataReply) {
+    pub fn readlink(&self, Caller { cred, pid }: Caller, ino: InodeNo, reply: DataReply) {
         if lock(&self.state).take_atime_due(&self.mount, ino) {
             self.send_oneway(FsOp::Accessed { ino });
         }
-        self.request(cred, FsOp::Readlink { ino }, |_, response| {
-            match response.result {
+        self.request(
+            cred,
+            FsOp::Readlink { ino },
+            move |ops, response| match response.result {
                 Ok(FsRep::Target(target)) => reply(Ok(&target)),
                 Ok(_) => unexpected_response(),
-                Err(e) => reply(Err(errno(e))),
-            }
-        });
+                Err(e) => reply(Err(ops.errno_noting_retry(pid, ino, e))),
+            },
+        );
     }
 
     /// Handles STATFS.  If raftd fails or is slow, replies with its last result.

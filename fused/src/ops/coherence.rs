@@ -99,16 +99,11 @@ impl State {
         }
     }
 
-    /// Prepares `attr` for a reply that counts as a lookup in `parent`, and counts that lookup.
-    pub(super) fn attr_out_of_lookup(
-        &mut self,
-        parent: InodeNo,
-        attr: Attr,
-        index: u64,
-    ) -> AttrOut {
+    /// Prepares `attr` for a reply that counts as a lookup, and counts that lookup.
+    pub(super) fn attr_out_of_lookup(&mut self, attr: Attr, index: u64) -> AttrOut {
         // No GETATTR can be in flight for an inode that the kernel has yet to instantiate.
         let was_known = self.inodes.is_known(attr.ino);
-        self.inodes.looked_up(attr.ino, parent);
+        self.inodes.looked_up(attr.ino);
         let out = self.attr_out(attr, index);
         if was_known {
             self.note_ttl(ANY_THREAD, &out);
@@ -207,7 +202,6 @@ impl State {
     pub(super) fn prune_changes(&mut self) -> ReqId {
         let oldest = self.inflight.oldest();
         self.changes.prune(oldest);
-        self.stale_dentries.prune(oldest);
         self.inflight.next_id()
     }
 }

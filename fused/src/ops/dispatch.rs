@@ -17,25 +17,27 @@
 use super::inflight::{changed_inode, changed_names};
 use super::request::unexpected_response;
 use super::{AttrOut, Completion, Ops, Response, Slot};
-use crate::raftd::{exit_lost_raftd, Reader};
+use crate::parent::Reconnect;
+use crate::raftd::Reader;
 use crate::state::backing::Backing;
 use crate::state::{latency, CacheMode};
 use crate::util::{lock, spawn};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
-use common::imsg::Imsg;
+use common::imsg::{Imsg, ImsgError};
 use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::{fatal, fatalx, log_debug};
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// Starts the thread that reads one channel from raftd.
-pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
+/// Starts the thread that reads one channel from raftd.  When both threads have ended and dropped
+/// `asker`, fused asks the parent for new channels.
+pub(super) fn start(ops: &Arc<Ops>, mut reader: Reader, asker: Arc<Reconnect>) {
     let ops = ops.clone();
     spawn("raftd", move || loop {
         match reader.recv_blocking() {
             Ok(Some(imsg)) => dispatch_raftd(&ops, imsg),
-            Ok(None) => exit_lost_raftd(),
+            Ok(None) | Err(ImsgError::Truncated) => return drop(asker),
             Err(e) => fatal!(e, "raftd: cannot receive"),
         }
     });
@@ -43,6 +45,7 @@ pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
 
 fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
     let fd = imsg.fd.take();
+    ops.control.ledger().note_received(&imsg.msg);
     match imsg.msg {
         RaftdToFused::Accepted { id, attr } => ops.on_accepted(id, attr),
         RaftdToFused::Rep {
@@ -67,6 +70,8 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::Orphan { ino } => ops.on_orphan(ino),
         RaftdToFused::InvalOwner { ino } => ops.inval_owner(ino),
         RaftdToFused::InvalAll { index } => ops.inval_all(index),
+        RaftdToFused::Resumed { index } => ops.on_resumed(index),
+        RaftdToFused::SnapshotSlot { slot, id } => lock(&ops.state).set_snapshot_slot(slot, id),
         RaftdToFused::Fence { number } => ops.fence(number),
         RaftdToFused::Backing { ino } => {
             // The descriptor is missing if fused is at its limit.  Reads then go through raftd.
@@ -77,6 +82,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         }
         RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE: exiting"),
         RaftdToFused::Quorum(quorum) => ops.on_quorum(quorum),
+        RaftdToFused::AwaitUnlocks { ino, number } => ops.await_unlocks(ino, number),
         RaftdToFused::LockLost { ino, owner } => ops.on_lock_lost(ino, owner),
         // raftd has lost an acknowledged change.
         RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),
@@ -95,7 +101,7 @@ impl Ops {
         };
         match &mut request.completion {
             Completion::Write(write) if !write.sync => {
-                let (reply, len) = (write.reply.take(), write.len);
+                let (reply, len) = (write.acknowledge(), write.len);
                 let (ino, end) = write.inode_and_end();
                 state.inodes.get_or_new(ino).grow(end);
                 drop(state);
@@ -106,7 +112,7 @@ impl Ops {
             Completion::Setattr(setattr) => {
                 // The leader has yet to assign the timestamps, so these attributes get no TTL.
                 let attr = attr.unwrap_or_else(|| unexpected_response());
-                let reply = setattr.reply.take();
+                let reply = setattr.acknowledge();
                 if let Some(inode) = state.inodes.get(attr.ino) {
                     inode.record_owner(&attr);
                 }
@@ -172,12 +178,8 @@ impl Ops {
 
     /// Releases what the timed-out `op` has acquired, and invalidates what it may have changed.
     fn on_late_response(&self, op: FsOp, result: Result<FsRep, FsError>) {
-        match (&op, &result) {
-            (FsOp::Open { ino, .. }, Ok(_)) => self.release_inode(*ino),
-            (FsOp::LookupPin { .. } | FsOp::Create { .. }, Ok(FsRep::Entry { attr, .. })) => {
-                self.release_inode(attr.ino);
-            }
-            _ => (),
+        if let Some(ino) = result.as_ref().ok().and_then(|rep| op.pinned(rep)) {
+            self.release_inode(ino);
         }
         for (parent, name) in changed_names(&op) {
             self.invalidate_name(parent, name, None);

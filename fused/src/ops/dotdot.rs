@@ -16,6 +16,7 @@
 //! lookup process.  state/dotdot.rs explains the mechanism.
 
 use super::inflight::changed_names;
+use super::lookup_process::receive;
 use super::request::attr_of;
 use super::Ops;
 use crate::state::CacheMode;
@@ -23,10 +24,7 @@ use crate::util::{linger, lock};
 use common::fatalx;
 use common::fs::{Cred, InodeNo};
 use common::msg::FsOp;
-use common::sys::poll::{self, PollFlags};
 use std::fs::File;
-use std::io::{ErrorKind, Read};
-use std::os::fd::AsFd;
 use std::time::Instant;
 
 /// A deeper path would exceed the kernel's length limit.
@@ -34,16 +32,8 @@ const ANCESTORS_MAX: usize = 500;
 
 impl Ops {
     /// The thread that reads the lookup process's acknowledgements and resumes GETATTR replies.
-    pub(super) fn read_lookup_acks(&self, mut lookups: File) {
-        let mut done = [0];
-        while poll::wait(lookups.as_fd(), PollFlags::POLLIN, None).is_ok() {
-            match lookups.read(&mut done) {
-                Ok(1..) => (),
-                Err(e) if matches!(e.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {
-                    continue;
-                }
-                _ => break,
-            }
+    pub(super) fn read_lookup_acks(&self, lookups: File) {
+        while receive(&lookups, &mut [0]) {
             let ready = lock(&self.state).parent_pins.done(Instant::now());
             self.resume_replies(ready);
         }

@@ -14,13 +14,12 @@
 
 //! Maps raftd's `FsError` to an errno.
 
-use super::Ops;
+use super::{Ops, State};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{FsError, InodeNo};
 use common::sys;
 use nix::errno::Errno;
-use std::time::Instant;
 
 /// The errno for `e` in any request but LOOKUP.
 pub(super) fn errno(e: FsError) -> Errno {
@@ -67,15 +66,19 @@ pub(super) fn lookup_errno(cache_mode: CacheMode, e: FsError) -> Errno {
 }
 
 impl Ops {
-    /// The errno for `e`.  If it is ESTALE, also records that the kernel will retry thread `pid`'s
-    /// call, so that the lookups of that retry fetch current results.
-    pub(super) fn errno_noting_retry(&self, pid: u32, e: FsError) -> Errno {
-        match e {
-            FsError::Stale => lock(&self.state).estale.begin(pid, Instant::now()),
-            FsError::Moved => lock(&self.state).estale.begin_moved(pid, Instant::now()),
-            _ => (),
-        }
+    /// The errno for `e` in a request about `ino`.  After ESTALE the kernel retries thread `pid`'s
+    /// call.  Any other error ends the call, except for an attribute that the kernel itself reads.
+    pub(super) fn errno_noting_retry(&self, pid: u32, ino: InodeNo, e: FsError) -> Errno {
+        self.note_failure(&mut lock(&self.state), pid, &[ino], e);
         errno(e)
+    }
+
+    pub(super) fn note_failure(&self, state: &mut State, pid: u32, inodes: &[InodeNo], e: FsError) {
+        match e {
+            FsError::Stale | FsError::Moved => self.begin_retry(state, pid, inodes),
+            FsError::NoAttr => (),
+            _ => state.end_retry(pid),
+        }
     }
 
     /// The errno for a failed create, remove or rename in `dirs`.  If a directory is gone
@@ -83,13 +86,13 @@ impl Ops {
     /// that fails too gets ENOENT, as does OpenBSD at once.
     pub(super) fn errno_for_dirs(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
         let mut state = lock(&self.state);
-        match e {
-            FsError::Stale if state.cache_mode == CacheMode::Fused => Errno::ENOENT,
-            FsError::Stale if !state.estale.begin_or_end(pid, dirs, Instant::now()) => {
-                Errno::ENOENT
-            }
-            e => errno(e),
-        }
+        let is_retry = dirs.iter().all(|dir| state.estale.trusts(pid, *dir));
+        let e = match e {
+            FsError::Stale if is_retry || state.cache_mode == CacheMode::Fused => FsError::NotFound,
+            e => e,
+        };
+        self.note_failure(&mut state, pid, dirs, e);
+        errno(e)
     }
 }
 

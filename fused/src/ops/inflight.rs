@@ -15,6 +15,7 @@
 //! The table of requests that await a response from raftd, and of deferred replies.
 
 use super::Completion;
+use crate::state::mirror;
 use common::fs::{InodeNo, ReqId};
 use common::msg::FsOp;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -72,7 +73,8 @@ pub struct Inflight {
 
 impl Inflight {
     pub fn next_id(&self) -> ReqId {
-        ReqId(self.last + 1)
+        // raftd's journal may still have the IDs of a predecessor.
+        ReqId(mirror::first_unique() + self.last + 1)
     }
 
     /// The lowest ID in flight, or the next ID if there is none.
@@ -81,13 +83,18 @@ impl Inflight {
         first.map_or(self.next_id(), |(id, _)| *id)
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = (ReqId, &InflightRequest)> {
+        self.table.iter().map(|(id, request)| (*id, request))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 
     pub fn insert(&mut self, request: InflightRequest) -> ReqId {
+        let id = self.next_id();
         self.last += 1;
-        self.reinsert(ReqId(self.last), request)
+        self.reinsert(id, request)
     }
 
     /// Inserts a request under an ID that has been used and removed before.

@@ -12,77 +12,301 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Lets a signal interrupt a wait for a lock, the only wait without a deadline.
+//! INTERRUPT: decides when a signal ends a request of the kernel.
 //!
-//! fuser rejects INTERRUPT, after which Linux ignores signals for requests that fused has read.  So
-//! a thread polls /proc for pending signals, cancels the wait in raftd and replies EINTR.  The
-//! kernel then fails or restarts the call, or kills the process, as on any file system.
+//! Linux waits for the reply to every request that fused has read, even if its thread is killed.
+//! It sends one INTERRUPT, for the first signal, and does not say which signal that is.
+//!
+//! A wait for a lock ends for any signal.  No other call fails because of a handled signal on a
+//! local file system, and programs rely on that.  So such a request gets `GRACE` to complete.  Then
+//! /proc is read once, and the request ends if its thread is being killed.  Otherwise it ends only
+//! if it is stalled for longer than an election or a restart takes; this also frees a thread that
+//! is killed after a handled signal.
+//!
+//! To end a request is to *abandon* it: the kernel gets an error, but the operation goes on, so
+//! that later ones keep their order.  abandon.rs cleans up after it.
 
-use super::Ops;
+use super::{DataReply, Ops, Reply};
 use crate::util::{lock, spawn, wait};
-use common::fs::{InodeNo, ReqId};
-use common::msg::FusedToRaftd;
-use std::sync::Arc;
+use common::sys::pending::PendingSignal;
+use nix::errno::Errno;
+use std::collections::HashMap;
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-const SIGNAL_POLL: Duration = Duration::from_millis(100);
+/// How often interrupted requests are examined.
+const TICK: Duration = Duration::from_millis(100);
+/// How long a request may take although its thread is killed, and a lock wait to be cancelled.
+const GRACE: Duration = Duration::from_millis(500);
+/// The age at which a handled signal ends a read, and a handled SIGINT or SIGTERM any request.
+const STALL: Duration = Duration::from_secs(2);
+/// The age at which other signals end a wait for a commit, which a busy disk alone can make slow.
+const LONG_STALL: Duration = Duration::from_secs(10);
 
-/// A thread that is blocked in SETLKW.
-pub struct LockWaiter {
-    pub thread: u32,
-    pub ino: InodeNo,
-    pub interrupted: bool,
+/// The kernel's ID of a request, and the thread that waits for it.
+#[derive(Clone, Copy)]
+pub struct Call {
+    pub id: u64,
+    pub pid: u32,
 }
 
-/// Starts the thread that polls for signals, if /proc is available.
+/// How a request reacts to a signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallKind {
+    /// It has no lasting effect, and fails with EINTR.
+    Read,
+    /// It fills the page cache.  In a page fault any error is a SIGBUS, so only a kill ends it.
+    PageRead,
+    /// It waits for a commit, but can safely be repeated, and so fails with EINTR.
+    Repeatable,
+    /// It may still be applied.  It fails with EIO, as after a timeout: after EINTR, programs would
+    /// repeat it.
+    Mutation,
+    /// FLUSH, which fails like a mutation.  A killed process sends it without an INTERRUPT.
+    Close,
+    LockWait,
+}
+
+impl CallKind {
+    fn errno(self) -> Errno {
+        match self {
+            CallKind::Mutation | CallKind::Close => Errno::EIO,
+            _ => Errno::EINTR,
+        }
+    }
+
+    /// The age at which `signal` ends a request of this kind, if it does.
+    fn age_max(self, signal: PendingSignal) -> Option<Duration> {
+        match (self, signal) {
+            (_, PendingSignal::Fatal) => Some(GRACE),
+            (CallKind::PageRead, _) => None,
+            (CallKind::Read, _) | (_, PendingSignal::Termination) => Some(STALL),
+            (_, PendingSignal::Other) => Some(LONG_STALL),
+        }
+    }
+}
+
+/// A request whose operation has not completed.
+struct OpenCall {
+    pid: u32,
+    kind: CallKind,
+    began: Instant,
+    interrupted: bool,
+    /// The signals of its thread have yet to be looked up.
+    must_examine: bool,
+    /// When it is to be abandoned.
+    deadline: Option<Instant>,
+    /// Fails the request.  None once it is abandoned.
+    fail: Option<Box<dyn FnOnce(Errno) + Send>>,
+}
+
+impl OpenCall {
+    fn is_watched(&self) -> bool {
+        // The cancellation of a lock wait is repeated until it has taken effect.
+        let is_open = self.fail.is_some() || self.kind == CallKind::LockWait;
+        is_open && (self.must_examine || self.deadline.is_some())
+    }
+}
+
+#[derive(Default)]
+struct CallTable {
+    calls: HashMap<u64, OpenCall>,
+    /// The thread that examines the requests is awake.
+    is_watching: bool,
+}
+
+#[derive(Default)]
+pub struct Calls {
+    table: Mutex<CallTable>,
+    wake: Condvar,
+}
+
+impl Calls {
+    fn watch(&self, table: &mut CallTable) {
+        if !std::mem::replace(&mut table.is_watching, true) {
+            self.wake.notify_one();
+        }
+    }
+
+    fn abandon(&self, id: u64) {
+        let mut table = lock(&self.table);
+        let call = table.calls.get_mut(&id);
+        let fail = call.and_then(|call| call.fail.take().zip(Some(call.kind.errno())));
+        drop(table);
+        if let Some((fail, errno)) = fail {
+            fail(errno);
+        }
+    }
+}
+
+/// The reply to a request that a signal can end.
+pub struct Tracked<R> {
+    id: u64,
+    calls: Arc<Calls>,
+    reply: Arc<Mutex<Option<R>>>,
+}
+
+impl<R> Tracked<R> {
+    /// Returns the reply, unless the request has been abandoned.
+    pub fn take(self) -> Option<R> {
+        lock(&self.reply).take()
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        lock(&self.reply).is_none()
+    }
+}
+
+impl<R> Drop for Tracked<R> {
+    fn drop(&mut self) {
+        let call = lock(&self.calls.table).calls.remove(&self.id);
+        drop(call);
+    }
+}
+
 pub fn start(ops: &Arc<Ops>) {
     let ops = ops.clone();
-    if ops.processes.is_some() {
-        spawn("signals", move || ops.poll_signals());
-    }
+    spawn("interrupts", move || loop {
+        let mut table = lock(&ops.calls.table);
+        table.is_watching = table.calls.values().any(OpenCall::is_watched);
+        while !table.is_watching {
+            table = wait(&ops.calls.wake, table);
+        }
+        drop(table);
+        std::thread::sleep(TICK);
+        ops.examine_calls();
+        ops.end_calls();
+    });
 }
 
 impl Ops {
-    /// The thread that interrupts the lock waits of threads with a pending signal.
-    fn poll_signals(&self) {
-        loop {
-            let mut state = lock(&self.state);
-            while state.lock_waiters.is_empty() {
-                state = wait(&self.lock_wait_began, state);
+    /// Makes a request interruptible.
+    pub(super) fn track<T: 'static>(
+        &self,
+        call: Call,
+        kind: CallKind,
+        reply: Reply<T>,
+    ) -> Tracked<Reply<T>> {
+        self.track_with(call, kind, reply, |reply, e| reply(Err(e)))
+    }
+
+    /// Makes a request interruptible that returns data, and so leaves nothing to clean up.
+    pub fn interruptible_data(&self, call: Call, kind: CallKind, reply: DataReply) -> DataReply {
+        let tracked = self.track_with(call, kind, reply, |reply, e| reply(Err(e)));
+        Box::new(move |result| {
+            if let Some(reply) = tracked.take() {
+                reply(result);
             }
-            let all = state.lock_waiters.iter();
-            let all: Vec<_> = all.map(|(id, w)| (*id, w.thread)).collect();
-            drop(state);
-            let started = Instant::now();
-            for (id, thread) in all {
-                let processes = self.processes.as_ref();
-                if processes.is_some_and(|p| p.has_signal(thread)) {
-                    self.interrupt(id);
-                }
+        })
+    }
+
+    fn track_with<R: Send + 'static>(
+        &self,
+        Call { id, pid }: Call,
+        kind: CallKind,
+        reply: R,
+        fail: fn(R, Errno),
+    ) -> Tracked<R> {
+        let reply = Arc::new(Mutex::new(Some(reply)));
+        let shared = reply.clone();
+        let fail = move |e| {
+            let reply = lock(&shared).take();
+            if let Some(reply) = reply {
+                fail(reply, e);
             }
-            // However many threads wait, polling takes at most a tenth of the time.
-            std::thread::sleep(SIGNAL_POLL.max(10 * started.elapsed()));
+        };
+        let must_examine = kind == CallKind::Close && self.processes.is_some();
+        let call = OpenCall {
+            pid,
+            kind,
+            began: Instant::now(),
+            interrupted: false,
+            must_examine,
+            deadline: None,
+            fail: Some(Box::new(fail)),
+        };
+        let calls = self.calls.clone();
+        let mut table = lock(&calls.table);
+        table.calls.insert(id, call);
+        if must_examine {
+            calls.watch(&mut table);
+        }
+        drop(table);
+        Tracked { id, calls, reply }
+    }
+
+    /// Handles an INTERRUPT of request `id`.  If the request is not tracked yet, fuser calls this
+    /// again when the request's handler has returned.
+    pub fn interrupt(&self, id: u64) {
+        let mut table = lock(&self.calls.table);
+        let Some(call) = table.calls.get_mut(&id) else {
+            return;
+        };
+        let is_lock_wait = call.kind == CallKind::LockWait;
+        if std::mem::replace(&mut call.interrupted, true) {
+            return;
+        }
+        match is_lock_wait {
+            true => call.deadline = Some(Instant::now() + GRACE),
+            false => call.must_examine = true,
+        }
+        self.calls.watch(&mut table);
+        drop(table);
+        if is_lock_wait {
+            self.cancel_lock_wait(id);
         }
     }
 
-    /// Asks raftd to cancel lock request `id`.  Every poll repeats this, because the request may
-    /// not have reached the log yet.
-    fn interrupt(&self, id: ReqId) {
-        let mut state = lock(&self.state);
-        let Some(waiter) = state.lock_waiters.get_mut(&id) else {
-            return;
-        };
-        let (ino, first) = (waiter.ino, !waiter.interrupted);
-        waiter.interrupted = true;
-        if first {
-            // Give the request a deadline: without a quorum the cancellation cannot complete.
-            if let Some(mut request) = state.inflight.remove(id) {
-                request.deadline = self.deadline();
-                self.arm_timer(&mut state, request.deadline);
-                state.inflight.reinsert(id, request);
+    /// Fails all waits for a lock with ENOLCK.  The kernel would pass EINTR on as ERESTARTSYS.
+    pub fn fail_lock_waits(&self) {
+        let mut table = lock(&self.calls.table);
+        let waits = table
+            .calls
+            .iter_mut()
+            .filter(|(_, call)| call.kind == CallKind::LockWait);
+        let waits: Vec<_> = waits
+            .filter_map(|(id, call)| Some((*id, call.fail.take()?)))
+            .collect();
+        drop(table);
+        for (id, fail) in waits {
+            self.cancel_lock_wait(id);
+            fail(Errno::ENOLCK);
+        }
+    }
+
+    /// Gives a deadline to the interrupted requests that have outlasted `GRACE`.
+    fn examine_calls(&self) {
+        let mut threads = Vec::new();
+        for (id, call) in &mut lock(&self.calls.table).calls {
+            if call.must_examine && call.began.elapsed() >= GRACE {
+                call.must_examine = false;
+                threads.push((*id, call.pid));
             }
         }
-        drop(state);
-        self.control.send(&FusedToRaftd::CancelLock { id, ino });
+        for (id, pid) in threads {
+            let signal = self.processes.as_ref().and_then(|p| p.signal(pid));
+            let signal = signal.unwrap_or(PendingSignal::Other);
+            let mut table = lock(&self.calls.table);
+            let call = table.calls.get_mut(&id);
+            if let Some(call) = call.filter(|c| c.interrupted || signal == PendingSignal::Fatal) {
+                call.deadline = call.kind.age_max(signal).map(|age| call.began + age);
+            }
+        }
+    }
+
+    /// Abandons the requests that are due, and repeats the cancellation of lock waits.
+    fn end_calls(&self) {
+        let table = lock(&self.calls.table);
+        let calls = table.calls.iter().filter(|(_, call)| call.is_watched());
+        let calls: Vec<_> = calls.map(|(id, c)| (*id, c.kind, c.deadline)).collect();
+        drop(table);
+        for (id, kind, deadline) in calls {
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                self.calls.abandon(id);
+            }
+            if kind == CallKind::LockWait {
+                self.cancel_lock_wait(id);
+            }
+        }
     }
 }

@@ -17,12 +17,12 @@
 
 use super::{OnResume, Ops, Slot, State};
 use crate::state::kernel_cache::SETTLE_TIME;
-use crate::state::CacheMode;
+use crate::state::{CacheMode, SHORT_TTL};
 use crate::util::lock;
 use common::fs::InodeNo;
 use common::msg::FusedToRaftd;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 impl Ops {
     /// Handles a change of `ino` by another mount at log `index`, of its data from offset `data`.
@@ -84,29 +84,50 @@ impl Ops {
         }
         let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
         if let Some(ino) = lost {
-            state.stale_dentries.record(ino, (parent, name), index);
+            state.stale_dentries.record(ino, (parent, name));
+            if state
+                .dentries
+                .get(parent, name)
+                .is_some_and(|d| d.index < index)
+            {
+                state.dentries.set_stale(parent, name, ino, true);
+            }
+            // Nothing shows which paths have led through a symbolic link.
+            if state
+                .inodes
+                .get(ino)
+                .is_some_and(|inode| inode.is_symlink())
+            {
+                state.stale_dentries.record_link(ino);
+            }
         }
-        drop(state);
         if known {
-            self.invalidate_name(parent, name, lost);
+            self.invalidations.push_entry(parent, name, lost);
         }
     }
 
-    /// Handles a remote chown.  Linux checks against its cached owner until it looks the name up
-    /// again, so all names are invalidated.
+    /// Handles a remote chown.  Linux checks against its cached owner until it fetches a new one.
     pub fn inval_owner(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         state.dir_cache.forget(ino);
         if let Some(inode) = state.inodes.get(ino) {
-            inode.owner_changed = true;
+            inode.set_owner_changed();
         }
         if state.cache_mode == CacheMode::Kernel && state.inodes.is_known(ino) {
-            drop(state);
-            self.invalidations.push_epoch();
+            if state
+                .inodes
+                .get_or_new(ino)
+                .kernel_cache
+                .remote_change(None)
+            {
+                self.drop_cached_inode(&mut state, ino, None);
+            }
+            self.invalidations.push_owner(ino);
         }
     }
 
-    /// Invalidates everything that fused or the kernel has cached from before log `index`.
+    /// Invalidates everything that fused or the kernel has cached from before log `index`.  Names
+    /// only expire, so that those which are unchanged keep their mounts.
     pub fn inval_all(&self, index: u64) {
         let mut state = lock(&self.state);
         state.changes.record_all(index);
@@ -117,7 +138,7 @@ impl Ops {
             state.inodes.clear_all_caches(true);
             return;
         }
-        state.stale_dentries.record_all(index);
+        state.stale_dentries.record_all();
         let (known, listed) = state.inodes.invalidate_all();
         drop(state);
         self.invalidations.push_all(&known, &listed);
@@ -164,7 +185,9 @@ impl Ops {
                 state.inodes.clear_cache(parent, false);
             }
             CacheMode::Kernel => {
-                drop(state);
+                if let Some(dentry) = state.dentries.get(parent, name) {
+                    state.dentries.set_stale(parent, name, dentry.ino, true);
+                }
                 self.invalidations.push_entry(parent, name, lost);
             }
         }
@@ -189,10 +212,6 @@ impl Ops {
         }
     }
 
-    pub fn can_inc_epoch(&self) -> bool {
-        self.can_inc_epoch.load(Ordering::Relaxed)
-    }
-
     /// Asks the kernel to evict some inodes if it knows too many.
     pub(super) fn prune_if_needed(&self, state: &mut State) {
         let due = state.inodes.prune_due();
@@ -205,8 +224,8 @@ impl Ops {
         lock(&self.state).inodes.prune_candidates(count)
     }
 
-    pub fn is_known(&self, ino: InodeNo) -> bool {
-        lock(&self.state).inodes.is_known(ino)
+    pub fn take_retry(&self, ino: InodeNo) -> bool {
+        lock(&self.state).inodes.take_retry(ino)
     }
 
     /// Whether the kernel may have cached a listing of `dir`, which the caller must now invalidate.
@@ -220,12 +239,25 @@ impl Ops {
         listed
     }
 
-    /// Resumes the replies that waited for the stale dentries of `lost` (None: all) to be dropped.
-    pub fn names_dropped(&self, lost: &[Option<InodeNo>]) {
-        let mut state = lock(&self.state);
-        let next = state.inflight.next_id();
-        let notified = |ino: &Option<InodeNo>| state.stale_dentries.notified(*ino, next);
+    /// Resumes the replies that waited for the stale dentries of `lost` to be dropped.
+    pub fn names_dropped(&self, lost: &[InodeNo]) {
+        let (mut state, now) = (lock(&self.state), Instant::now());
+        let notified = |ino: &InodeNo| state.stale_dentries.notified(Some(*ino), now);
         let deferred = lost.iter().flat_map(notified).collect();
+        drop(state);
+        self.resume_replies(deferred);
+    }
+
+    /// Completes this many `inval_all`.  If names cannot be made to expire, their TTL must pass.
+    pub fn names_expired(&self, times: usize) {
+        let delay = if self.can_expire() {
+            Duration::ZERO
+        } else {
+            SHORT_TTL
+        };
+        let (mut state, at) = (lock(&self.state), Instant::now() + delay);
+        let notified = |_| state.stale_dentries.notified(None, at);
+        let deferred = (0..times).flat_map(notified).collect();
         drop(state);
         self.resume_replies(deferred);
     }

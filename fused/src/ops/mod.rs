@@ -20,37 +20,53 @@
 //! reader of raftd or of backing files, a notifier, or the timer.  `State` is locked only for
 //! bookkeeping, never during a write to the kernel or to raftd.
 
+pub mod abandon;
 mod atime;
 mod attrs;
 mod coherence;
+mod cred;
+mod dentries;
 mod dispatch;
 mod dotdot;
 mod errno;
+mod exec;
+mod existing;
+mod file_handle;
+mod follow;
 mod inflight;
-mod interrupt;
+pub mod interrupt;
 mod invalidate;
 mod killpriv;
 pub mod locks;
 pub mod lookup;
+mod lookup_process;
 mod namespace;
 pub mod open;
 mod read;
 pub mod readdir;
+mod reconnect;
 mod request;
+mod retry;
 mod revalidate;
 mod size;
 mod sparse;
+mod stale_lookup;
+mod statx;
+mod takeover;
+mod tmpfile;
+mod unlock;
 pub mod write;
 mod xattr;
 
 use self::attrs::PendingSetattr;
 use self::inflight::Inflight;
-use self::interrupt::LockWaiter;
-use self::locks::LockOwners;
+use self::interrupt::Calls;
+use self::locks::LockWaiter;
 use self::read::BackingRead;
 use self::write::PendingWrite;
-use crate::raftd::{RaftdChannel, Reader};
+use crate::raftd::RaftdChannel;
 use crate::state::changes::RecentChanges;
+use crate::state::dentries::Dentries;
 use crate::state::dir_cache::DirCache;
 use crate::state::dotdot::ParentPins;
 use crate::state::estale::EstaleRetries;
@@ -58,6 +74,9 @@ use crate::state::handle::Handles;
 use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
 use crate::state::kernel_cache::ThreadTable;
+use crate::state::lock_owners::LockOwners;
+use crate::state::lookup_process::LookupProcess;
+use crate::state::mirror::Saved;
 use crate::state::name_cache::NameCache;
 use crate::state::read_queue::ReadQueue;
 use crate::state::readdir::DirStreams;
@@ -188,8 +207,12 @@ struct State {
     cache_mode: CacheMode,
     /// The `strict` mount option: nothing is cached.
     strict: bool,
+    /// The kernel cannot map a file that is open for direct I/O: Linux before 6.6.
+    cannot_map_direct: bool,
     /// The `snapshots` mount option.
     shows_snapshots: bool,
+    /// The snapshot that each slot in the inode numbers means.
+    snapshot_slots: HashMap<u16, (u64, Saved)>,
     inodes: Inodes<Wake>,
     handles: Handles,
     dir_streams: DirStreams,
@@ -198,6 +221,10 @@ struct State {
     resized_index: u64,
     inflight: Inflight,
     changes: RecentChanges,
+    dentries: Dentries,
+    /// The name that was last hidden from each thread (stale_lookup.rs), and until when.
+    hidden_names: HashMap<u32, (InodeNo, Vec<u8>, Instant)>,
+    lookup_process: LookupProcess,
     stale_dentries: StaleDentries,
     /// How many remote removals of a name raftd has reported.
     lost_name_count: u64,
@@ -217,8 +244,11 @@ struct State {
     /// The total `control_cost` of the pending writes on the control channel.
     control_bytes: u64,
     root_attr: Option<Attr>,
-    lock_owners: LockOwners,
-    lock_waiters: HashMap<ReqId, LockWaiter>,
+    lock_owners: LockOwners<Wake>,
+    /// The blocking lock requests, by the kernel's request ID.
+    lock_waiters: HashMap<u64, LockWaiter>,
+    /// The deferred answers to `AwaitUnlocks` that wait for a RELEASE of the inode.
+    release_waiters: HashMap<InodeNo, Vec<ReqId>>,
     parent_pins: ParentPins,
     /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and its timer's ID.
     preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
@@ -230,14 +260,17 @@ pub struct Ops {
     bulk: Arc<RaftdChannel>,
     state: Mutex<State>,
     timer: Condvar,
-    /// Wakes the thread that polls for signals.
-    lock_wait_began: Condvar,
+    /// The kernel's requests that a signal can end.
+    calls: Arc<Calls>,
     /// Access to /proc, where it exists.
     processes: Option<Processes>,
+    recent_creds: Mutex<cred::RecentCreds>,
     reads: ReadQueue<BackingRead>,
     pub invalidations: Invalidations,
-    /// The kernel supports FUSE_NOTIFY_INC_EPOCH, which invalidates all names at once.
-    pub can_inc_epoch: AtomicBool,
+    /// The kernel supports FUSE_EXPIRE_ONLY, which invalidates a name without dropping it.
+    pub can_expire: AtomicBool,
+    /// The kernel's buffer for READDIR is larger than a page.
+    pub has_large_readdir: AtomicBool,
     /// The kernel supports FUSE_NOTIFY_PRUNE, which evicts unused inodes.
     pub can_prune: AtomicBool,
     /// The number of device readers that are blocked in `throttle_write`.
@@ -249,13 +282,12 @@ impl Ops {
     /// `backing_max` limits the number of open backing files.
     pub fn new(
         mount: Mount,
-        control: Arc<RaftdChannel>,
-        bulk: Arc<RaftdChannel>,
         backing_max: usize,
         device_readers: usize,
         processes: Option<Processes>,
         parent_pins: ParentPins,
     ) -> Arc<Ops> {
+        let [control, bulk] = RaftdChannel::pair();
         Arc::new(Ops {
             control,
             bulk,
@@ -268,11 +300,13 @@ impl Ops {
                 ..State::default()
             }),
             timer: Condvar::new(),
-            lock_wait_began: Condvar::new(),
+            calls: Arc::default(),
             processes,
+            recent_creds: Mutex::default(),
             reads: ReadQueue::default(),
             invalidations: Invalidations::default(),
-            can_inc_epoch: AtomicBool::new(false),
+            can_expire: AtomicBool::new(false),
+            has_large_readdir: AtomicBool::new(false),
             can_prune: AtomicBool::new(false),
             blocked_readers: AtomicUsize::new(0),
             mount,
@@ -290,17 +324,9 @@ impl Ops {
     }
 }
 
-/// Starts all threads of this module, including one for each of the `channels` from raftd.
-pub fn start(ops: &Arc<Ops>, channels: [Reader; 2]) {
-    for reader in channels {
-        dispatch::start(ops, reader);
-    }
+/// Starts the threads of this module, except those that `connect` starts.
+pub fn start(ops: &Arc<Ops>) {
     read::start(ops);
-    let lookups = lock(&ops.state).parent_pins.lookups();
-    if let Some(lookups) = lookups {
-        let ops = ops.clone();
-        spawn("lookups", move || ops.read_lookup_acks(lookups));
-    }
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
     interrupt::start(ops);

@@ -15,6 +15,7 @@
 //! The operations that create, remove and rename directory entries.
 
 use super::errno::errno;
+use super::existing::Create;
 use super::inflight::changed_names;
 use super::lookup::EntryOut;
 use super::open::OpenOut;
@@ -30,6 +31,7 @@ use std::time::{Duration, Instant};
 
 const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
+const RENAME_WHITEOUT: u32 = 4;
 
 /// The mode of a new inode, with its file type, and the umask that raftd applies to it.
 type Mode = (u32, u32);
@@ -41,13 +43,17 @@ impl Ops {
             return reply(Err(errno(e)));
         }
         let (parent, name, done, pid) = (at.parent, at.name.to_vec(), op.clone(), caller.pid);
+        let mut inodes = vec![parent];
+        if let FsOp::Link { ino, .. } = op {
+            inodes.push(ino);
+        }
         self.send_create(caller, parent, op, move |ops, response| {
             match ops.finish_entry(&done, Dentry::new(parent, &name), response) {
                 Ok(entry) => {
-                    lock(&ops.state).estale.end(pid);
+                    lock(&ops.state).end_retry(pid);
                     reply(Ok(entry));
                 }
-                Err(e) => reply(Err(ops.errno_for_dirs(pid, &[parent], e))),
+                Err(e) => reply(Err(ops.errno_for_dirs(pid, &inodes, e))),
             }
         });
     }
@@ -123,9 +129,20 @@ impl Ops {
         self.make_entry(caller, at, op, reply);
     }
 
+    /// Fails with the unreported error of an acknowledged write: a program that publishes an open
+    /// file, as with O_TMPFILE, would otherwise learn only at close that it is incomplete.
     pub fn link(&self, caller: Caller, ino: InodeNo, at: Dentry, reply: Reply<EntryOut>) {
         let (parent, name) = (at.parent, at.name.to_vec());
-        self.make_entry(caller, at, FsOp::Link { ino, parent, name }, reply);
+        let send = move |ops: &Ops| {
+            let failed = lock(&ops.state).handles.any_error(ino);
+            if let Some(e) = failed {
+                return reply(Err(errno(e)));
+            }
+            let at = Dentry::new(parent, &name);
+            let name = name.clone();
+            ops.make_entry(caller, at, FsOp::Link { ino, parent, name }, reply);
+        };
+        self.after_pending(ino, None, Box::new(send));
     }
 
     /// Creates and opens a regular file.  `then` gets its entry and handle once the inode's queued
@@ -141,24 +158,46 @@ impl Ops {
         if let Err(e) = check_name(at.name) {
             return then(self, Err(errno(e)));
         }
-        let (parent, name) = (at.parent, at.name.to_vec());
+        self.send_create_file(Create {
+            caller,
+            parent: at.parent,
+            name: at.name.to_vec(),
+            mode,
+            umask,
+            flags,
+            deadline: self.deadline(),
+            then: Box::new(then),
+        });
+    }
+
+    pub(super) fn send_create_file(&self, create: Create) {
+        let Create {
+            caller,
+            parent,
+            mode,
+            umask,
+            flags,
+            ..
+        } = create;
+        let (name, excl) = (create.name.clone(), flags & libc::O_EXCL != 0);
         let op = FsOp::Create {
             parent,
             name: name.clone(),
             mode,
             umask,
-            excl: flags & libc::O_EXCL != 0,
+            excl,
         };
         let (done, pid) = (op.clone(), caller.pid);
         self.send_create(caller, parent, op, move |ops, response| {
             let slot = response.slot;
             let entry = match ops.finish_entry(&done, Dentry::new(parent, &name), response) {
                 Ok(entry) => entry,
-                Err(e) => return then(ops, Err(ops.errno_for_dirs(pid, &[parent], e))),
+                Err(FsError::Stale) if !excl => return ops.lose_create(create),
+                Err(e) => return (create.then)(ops, Err(ops.errno_for_dirs(pid, &[parent], e))),
             };
             let ino = entry.attr.ino;
             let mut state = lock(&ops.state);
-            state.estale.end(pid);
+            state.end_retry(pid);
             let keep_cache = state.may_keep_cache(&entry.attr);
             let mut opened = state.open_handle(ino, flags);
             (opened.keep_cache, opened.no_flush) = (keep_cache, false);
@@ -174,7 +213,7 @@ impl Ops {
                     ops.invalidate_name(parent, &name, None);
                     ops.invalidate_inode(parent, Some(0));
                 }
-                then(ops, done.map(|()| (entry, opened)));
+                (create.then)(ops, done.map(|()| (entry, opened)));
             });
         });
     }
@@ -191,8 +230,7 @@ impl Ops {
 
     /// Renames an entry.  `flags` are those of renameat2(2).
     pub fn rename(&self, caller: Caller, from: Dentry, to: Dentry, flags: u32, reply: Reply<()>) {
-        let both = RENAME_NOREPLACE | RENAME_EXCHANGE;
-        if flags & !both != 0 || flags == both {
+        if flags != RENAME_EXCHANGE && flags & !(RENAME_NOREPLACE | RENAME_WHITEOUT) != 0 {
             return reply(Err(Errno::EINVAL));
         }
         let op = FsOp::Rename {
@@ -202,6 +240,7 @@ impl Ops {
             new_name: to.name.to_vec(),
             no_replace: flags & RENAME_NOREPLACE != 0,
             exchange: flags & RENAME_EXCHANGE != 0,
+            whiteout: flags & RENAME_WHITEOUT != 0,
         };
         self.remove_entry(caller, op, reply);
     }
@@ -217,9 +256,10 @@ impl Ops {
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {
                 ops.update_renamed_parent(&done);
+                ops.note_removed_names(&done, response.index);
                 let mut state = lock(&ops.state);
                 state.local_mutation(&done, response.dirs, response.index);
-                state.estale.end(pid);
+                state.end_retry(pid);
             }
             let result = response.result.map(drop);
             reply(result.map_err(|e| match (e, &done) {

@@ -15,12 +15,12 @@
 //! OPEN and RELEASE.
 
 use super::request::attr_of;
-use super::{Caller, Locked, Ops, Reply, Response, Slot, State};
+use super::{Caller, Ops, Reply, Response, Slot, State};
 use crate::state::backing::Backing;
 use crate::state::handle::Handle;
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{Attr, Fh, InodeNo};
+use common::fs::{Attr, Fh, FsError, InodeNo};
 use common::msg::{FsOp, FsRep};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
@@ -49,7 +49,11 @@ impl State {
         // remote change, and with O_DIRECT, where Linux truncates to that size if a write fails.
         let inode = self.inodes.get_or_new(ino);
         let uncacheable = inode.kernel_cache.is_uncacheable();
-        let direct = flags & (libc::O_APPEND | O_DIRECT) != 0 || self.strict || uncacheable;
+        // Where that would prevent a mapping, the size is pushed to the kernel instead.  That
+        // cannot keep an append whole, because the page cache splits it.
+        let may_map = self.cannot_map_direct && flags & libc::O_ACCMODE != libc::O_WRONLY;
+        let appends = flags & libc::O_APPEND != 0 && (write || !may_map);
+        let direct = self.strict || appends || (!may_map && (flags & O_DIRECT != 0 || uncacheable));
         inode.active().opens += 1;
         let fh = self.handles.open(Handle::new(ino, write, sync, direct));
         OpenOut {
@@ -71,6 +75,11 @@ impl State {
 }
 
 impl Ops {
+    /// Records during INIT that the kernel lacks FUSE_DIRECT_IO_ALLOW_MMAP.
+    pub fn set_cannot_map_direct(&self) {
+        lock(&self.state).cannot_map_direct = true;
+    }
+
     /// Handles OPEN.  `held` tells raftd that this is a retry after ESTALE for which the inode is
     /// valid, even if it has been unlinked since.
     pub fn open(&self, caller: Caller, ino: InodeNo, flags: i32, reply: Reply<OpenOut>) {
@@ -82,10 +91,10 @@ impl Ops {
         if let Some(opened) = self.take_preopened(pid, ino, flags) {
             return reply(Ok(opened));
         }
-        let held = lock(&self.state).estale.may_open(pid, ino, Instant::now());
-        let op = FsOp::Open { ino, write, held };
+        let held = lock(&self.state).estale.trusts(pid, ino);
+        let (op, began) = (FsOp::Open { ino, write, held }, Instant::now());
         self.request(cred, op, move |ops, response| {
-            ops.finish_open((pid, held), ino, flags, response, reply);
+            ops.finish_open((pid, began), ino, flags, response, reply);
         });
     }
 
@@ -124,11 +133,11 @@ impl Ops {
     }
 
     /// Handles raftd's response to OPEN.  Fails with ESTALE if the kernel may have followed a stale
-    /// dentry, unless a retry has confirmed the inode (`held`).  Otherwise creates the handle, and
+    /// dentry, for the request that `began` then.  Otherwise creates the handle, and
     /// replies once the kernel's cached attributes, pages and size can be trusted.
     fn finish_open(
         &self,
-        (pid, held): (u32, bool),
+        (pid, began): (u32, Instant),
         ino: InodeNo,
         flags: i32,
         response: Response<'_>,
@@ -137,7 +146,8 @@ impl Ops {
         let (attr, sums) = match response.result {
             Ok(FsRep::Opened { attr, sums }) => (attr, sums),
             Ok(rep) => (attr_of(rep), Vec::new()),
-            Err(e) => return reply(Err(self.errno_noting_retry(pid, e))),
+            Err(FsError::Busy) => return reply(Err(Errno::ETXTBSY)),
+            Err(e) => return reply(Err(self.errno_noting_retry(pid, ino, e))),
         };
         let (slot, index) = (response.slot, response.index);
         let mut state = lock(&self.state);
@@ -148,16 +158,14 @@ impl Ops {
             self.release_inode(ino);
             return reply(Err(Errno::EOPNOTSUPP));
         }
-        let lost = match state.stale_dentries.is_stale(ino, slot.id, index) {
-            true => Some(ino),
-            false => state.stale_ancestor_path(ino).map(|(ancestor, _)| ancestor),
-        };
-        if let Some(lost) = lost.filter(|_| !held) {
-            state.estale.begin(pid, Instant::now());
-            self.fail_stale_open(state, lost, slot, reply);
+        if let Some(suspect) = state.suspect(pid, ino, began) {
+            self.after_stale_dentry(state, suspect, slot, move |ops| {
+                reply(Err(ops.errno_noting_retry(pid, ino, FsError::Moved)));
+            });
             return self.release_inode(ino);
         }
-        state.estale.end(pid);
+        state.end_retry(pid);
+        let pins = state.estale.take_released();
         let keep_cache = state.may_keep_cache(&attr) && state.cache_mode == CacheMode::Kernel;
         let mut opened = state.open_handle(ino, flags);
         // With cluster-wide locks, any close may have to unlock.
@@ -177,30 +185,23 @@ impl Ops {
             self.drop_cached_inode(&mut state, ino, None);
         }
         let then = move |ops: &Ops, done: Result<(), Errno>| {
-            if done.is_err() {
+            if let Err(e) = done {
                 ops.release(opened.fh);
+                return reply(Err(e));
             }
-            reply(done.map(|()| opened));
+            ops.protect_program((ino, opened.fh), flags, move || reply(Ok(opened)));
         };
         // Other handles may be filling the page cache.  The resulting invalidations can make Linux
         // discard the size that it fetches, so `sync_size` pushes it.
         let active = state.inodes.if_active(ino);
         let is_shared = active.is_some_and(|active| active.opens > 1);
+        let needs_size = is_shared || (state.cannot_map_direct && !opened.direct);
         drop(state);
-        match is_shared {
+        // The handle has its own pin, and raftd would count these as open files too.
+        pins.into_iter().for_each(|ino| self.release_inode(ino));
+        match needs_size {
             true => self.sync_size(pid, ino, slot, then),
             false => self.begin_size_check(pid, ino, slot, then),
-        }
-    }
-
-    /// Fails an OPEN that may have followed a stale dentry of `lost`, the file or an ancestor.
-    /// ESTALE makes the kernel walk the path again, so the reply waits until the dentry is gone.
-    fn fail_stale_open(&self, mut state: Locked, lost: InodeNo, slot: Slot, reply: Reply<OpenOut>) {
-        if state.stale_dentries.defer_reply(lost, slot.id) {
-            self.defer_reply(&mut state, slot, |_, _| reply(Err(Errno::ESTALE)));
-        } else {
-            drop(state);
-            reply(Err(Errno::ESTALE));
         }
     }
 
@@ -210,12 +211,8 @@ impl Ops {
         let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) else {
             return;
         };
-        let owners = state.lock_owners.closed(ino, fh);
-        if !owners.is_empty() {
-            drop(state);
-            for owner in owners {
-                self.unlock_owner(ino, owner, |_, _| ());
-            }
+        if state.lock_owners.has_handle(fh) {
+            self.unlock_handle(state, ino, fh);
             state = lock(&self.state);
         }
         if state.handles.close(fh).is_some() {

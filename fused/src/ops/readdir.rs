@@ -131,21 +131,16 @@ impl Ops {
                 break;
             }
             left -= cost;
-            let mut attr_ttl = Duration::ZERO;
+            let (mut attr_ttl, mut entry_ttl) = (Duration::ZERO, Duration::ZERO);
             // The kernel counts no lookup for "." and "..".
             let attr = dirent.attr.take().filter(|_| plus && !is_dot(&dirent.name));
             if let Some(attr) = attr {
-                let out = state.attr_out_of_lookup(dir, *attr, index);
-                if out.attr.is_dir() {
-                    state.inodes.set_dir_name(out.attr.ino, &dirent.name);
-                }
+                let out = state.attr_out_of_lookup(*attr, index);
+                entry_ttl =
+                    self.send_name(&mut state, Dentry::new(dir, &dirent.name), &out.attr, index);
                 attr_ttl = out.ttl;
                 dirent.attr = Some(Box::new(out.attr));
             }
-            let entry_ttl = match plus {
-                true => self.entry_ttl(&state, Dentry::new(dir, &dirent.name), index),
-                false => Duration::ZERO,
-            };
             listed.push(DirentOut {
                 dirent,
                 attr_ttl,

@@ -28,23 +28,6 @@ use std::time::{Duration, Instant};
 pub(super) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 
-/// Whether `op` changes the file system, and so needs a writable mount and a quorum.  Locks, syncs,
-/// releases and access time updates are exempt: they are sent from any mount.
-fn is_mutation(op: &FsOp) -> bool {
-    let is_exempt = matches!(
-        op,
-        FsOp::Release { .. }
-            | FsOp::WaitPending { .. }
-            | FsOp::Close { .. }
-            | FsOp::Fsync { .. }
-            | FsOp::Accessed { .. }
-            | FsOp::Lock { .. }
-            | FsOp::Unlock { .. }
-            | FsOp::TestLock { .. }
-    );
-    !is_exempt && !op.is_read_only()
-}
-
 /// Exits because a response has the wrong type: raftd has a bug or another protocol version.
 pub(super) fn unexpected_response() -> ! {
     fatalx!("raftd: response does not match its request: exiting")
@@ -60,7 +43,7 @@ pub(super) fn attr_of(rep: FsRep) -> Attr {
 impl State {
     /// The error for a mutation that is not sent, because the mount is read-only or has no quorum.
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
-        let refused = is_mutation(op) && (mount.read_only || !self.quorum);
+        let refused = op.is_mutation() && (mount.read_only || !self.quorum);
         refused.then_some(FsError::ReadOnly)
     }
 }
@@ -114,7 +97,7 @@ impl Ops {
             FsOp::Open { .. } | FsOp::LookupPin { .. } | FsOp::Lock { .. }
         );
         debug_assert!(state.local_refusal(&self.mount, op).is_none());
-        let has_effect = is_mutation(op) || takes_reference;
+        let has_effect = op.is_mutation() || takes_reference;
         let request = InflightRequest {
             deadline,
             completion: then,
@@ -218,7 +201,7 @@ mod tests {
                 owner: None,
             },
         ];
-        assert!(mutations.iter().all(is_mutation));
+        assert!(mutations.iter().all(FsOp::is_mutation));
         let reads = [
             FsOp::Open {
                 ino,
@@ -230,6 +213,6 @@ mod tests {
             FsOp::Release { ino },
             FsOp::Statfs,
         ];
-        assert!(!reads.iter().any(is_mutation));
+        assert!(!reads.iter().any(FsOp::is_mutation));
     }
 }

@@ -12,26 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Keeps a mutation from acting on the wrong inode because of a stale dentry.
+//! Keeps a call from acting on the wrong inode because of a stale dentry.
 //!
 //! Linux resolves a path from its dentry cache and sends only the resulting inode.  If a remote
 //! rename or unlink has changed any component, fused returns ESTALE, and the kernel walks the path
-//! again with a LOOKUP for each name.  OPEN has its own read barrier and check (open.rs).  Creating
-//! a name follows a failed LOOKUP, which had a barrier.  Other mutations get theirs here.
+//! again with a LOOKUP for each name.  OPEN has its own read barrier (open.rs).  Creating a name
+//! follows a failed LOOKUP, which had a barrier.  Other mutations get theirs here.
 //!
 //! If the retry arrives at the same inode, the program has named it through its working directory
 //! or a descriptor, and the mutation proceeds.
 
-use super::{AttrOut, Caller, Completion, OnResponse, Ops, Response, Slot, State};
+use super::{AttrOut, Caller, Completion, Locked, OnResponse, Ops, Response, Slot, State};
+use crate::state::stale_dentries::{WALK_MAX, WALK_USUAL};
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::conf::Mount;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
+use common::lookup::{Call, Request};
 use common::msg::{FsOp, FusedToRaftd};
 use std::time::{Duration, Instant};
-
-/// No path that a program can pass has more components.
-const DEPTH_MAX: usize = 2048;
 
 /// How the kernel resolved the target of a mutation.
 #[derive(Clone, Copy)]
@@ -41,79 +39,62 @@ pub(super) enum Resolution {
     Cached,
 }
 
+/// Why the path of a request may be stale.
+#[derive(Clone, Copy)]
+pub(super) enum Suspect {
+    /// This inode on it has lost a name.
+    Inode(InodeNo),
+    AnyPath,
+}
+
 impl State {
-    /// Finds the nearest of `ino` and its ancestors that has lost a name through a remote change.
-    /// Returns it and the names that lead down from it to directory `ino`.
-    pub(super) fn stale_ancestor_path(&self, ino: InodeNo) -> Option<(InodeNo, Vec<Vec<u8>>)> {
-        if self.stale_dentries.is_empty() {
+    /// Whether the kernel uses names without asking fused.
+    pub(super) fn kernel_caches_names(&self) -> bool {
+        self.cache_mode == CacheMode::Kernel && !self.strict
+    }
+
+    /// The nearest of `ino` and its ancestors whose stale dentry thread `pid` may have used.
+    pub(super) fn stale_ancestor(&self, pid: u32, ino: InodeNo) -> Option<InodeNo> {
+        if !self.stale_dentries.has_inodes() {
             return None;
         }
-        let (mut at, mut below) = (ino, Vec::new());
-        while !self.stale_dentries.has(at) {
-            let (parent, name) = self.inodes.parent_of(at)?;
-            if below.len() >= DEPTH_MAX {
-                return None;
-            }
-            below.push(name.to_vec());
-            at = parent;
+        let mut path = self.dentries.with_ancestors(ino);
+        path.find(|at| self.stale_dentries.has(*at, pid) && !self.estale.trusts(pid, *at))
+    }
+
+    /// Whether the request that thread `pid` sent `at` may have reached `ino` through a stale dentry.
+    pub(super) fn suspect(&self, pid: u32, ino: InodeNo, at: Instant) -> Option<Suspect> {
+        if !self.kernel_caches_names() {
+            return None;
         }
-        below.reverse();
-        Some((at, below))
+        let is_any = self.stale_dentries.are_all_stale(pid, at) && !self.estale.trusts(pid, ino);
+        let lost = self.stale_ancestor(pid, ino).map(Suspect::Inode);
+        lost.or(is_any.then_some(Suspect::AnyPath))
     }
 
-    /// Whether thread `pid` must get ESTALE, because it may have reached one of `inodes` through a
-    /// stale dentry and has not retried yet.
-    fn must_rewalk(&mut self, pid: u32, inodes: &[InodeNo]) -> bool {
-        let lost = |ino: &InodeNo| self.stale_ancestor_path(*ino).is_some();
-        // The retry of a thread with pid 0 could not be recognized.
-        let can_retry = self.cache_mode == CacheMode::Kernel && pid != 0;
-        can_retry
-            && inodes.iter().any(lost)
-            && self.estale.begin_if_unverified(pid, inodes, Instant::now())
+    /// Like `suspect`, for a mutation of `inodes`.  The retry of thread 0 could not be recognized.
+    fn suspect_mutation(&self, pid: u32, inodes: &[InodeNo]) -> Option<Suspect> {
+        let mut inodes = inodes.iter().filter(|_| pid != 0);
+        inodes.find_map(|ino| self.suspect(pid, *ino, Instant::now()))
     }
 
-    /// Whether `ino` can only have been named by a path, because it has no open descriptor.
-    fn is_named_by_path(&mut self, ino: InodeNo) -> bool {
-        let Some(inode) = self.inodes.get(ino).filter(|i| i.opens_are_visible) else {
-            return false;
-        };
-        inode.if_active().is_none_or(|active| active.opens == 0)
+    /// Whether a program may have a descriptor of `ino`.  The kernel opens FIFOs and devices itself.
+    pub(super) fn may_be_open(&mut self, ino: InodeNo) -> bool {
+        let has_handle = self.inodes.if_active(ino).is_some_and(|a| a.opens > 0);
+        let is_visible = self.inodes.get(ino).is_some_and(|i| i.opens_are_visible());
+        has_handle || !is_visible || self.dir_streams.is_open(ino)
     }
 
     /// Reports one link for a deleted file that the kernel may have just reached through a stale
     /// dentry.  With no links Linux would fail link(2) itself; this way it sends LINK, gets ESTALE
     /// and looks the name up again.
     pub(super) fn mask_zero_nlink(&mut self, mut out: AttrOut) -> AttrOut {
-        let ino = out.attr.ino;
-        let is_nameless = out.attr.nlink == 0 && self.is_named_by_path(ino);
-        if is_nameless && !self.stale_dentries.names_of(ino, Instant::now()).is_empty() {
+        let (ino, now) = (out.attr.ino, Instant::now());
+        let is_nameless = out.attr.nlink == 0 && !out.attr.is_dir() && !self.may_be_open(ino);
+        if is_nameless && !self.stale_dentries.names_of(ino, now, WALK_MAX).is_empty() {
             (out.attr.nlink, out.ttl) = (1, Duration::ZERO);
         }
         out
-    }
-
-    /// Checks a mutation of `ino` itself for stale dentries.  Fails with `Moved` (ESTALE) if the
-    /// kernel may have followed one.  Returns `Cached` if raftd must check too, and `Verified` if
-    /// the inode may have been named by a descriptor or the call is already being retried.
-    pub(super) fn check_path(
-        &mut self,
-        mount: &Mount,
-        pid: u32,
-        ino: InodeNo,
-        op: &FsOp,
-    ) -> Result<Resolution, FsError> {
-        if let Some(e) = self.local_refusal(mount, op) {
-            return Err(e);
-        }
-        let again = self.estale.take_moved(pid, Instant::now());
-        if !self.is_named_by_path(ino) {
-            return Ok(Resolution::Verified);
-        }
-        match self.must_rewalk(pid, &[ino]) {
-            true => Err(FsError::Moved),
-            false if again => Ok(Resolution::Verified),
-            false => Ok(Resolution::Cached),
-        }
     }
 
     /// The message for `op`.  If the kernel may have used cached dentries, it is `ReqByPath`, which
@@ -125,20 +106,97 @@ impl State {
         cred: Cred,
         op: FsOp,
     ) -> FusedToRaftd {
-        // In these modes the kernel looks up every name each time.
-        let uncached = self.strict || self.cache_mode == CacheMode::Fused;
         let seen = self.lost_name_count;
         match resolution {
-            Resolution::Cached if !uncached => FusedToRaftd::ReqByPath { id, cred, op, seen },
+            Resolution::Cached if self.kernel_caches_names() => {
+                FusedToRaftd::ReqByPath { id, cred, op, seen }
+            }
             _ => FusedToRaftd::Req { id, cred, op },
         }
     }
 }
 
 impl Ops {
-    /// Sends `op`, which creates a name in `dir`, or fails with `Moved` (ESTALE) if the path may
-    /// have had a stale dentry.  The preceding LOOKUP has brought fused up to date on `dir`;
-    /// only LINK needs raftd's check too, for its source inode.
+    /// Calls `then`, which replies with ESTALE, once the kernel has dropped the stale dentry or moved
+    /// it, or at the deadline of `slot`.  A retry that met it would detach the mounts below it.
+    pub(super) fn after_stale_dentry(
+        &self,
+        mut state: Locked,
+        suspect: Suspect,
+        slot: Slot,
+        then: impl FnOnce(&Ops) + Send + 'static,
+    ) {
+        let lost = match suspect {
+            Suspect::Inode(ino) => Some(ino),
+            Suspect::AnyPath => None,
+        };
+        if state.stale_dentries.waiters(lost).is_none() {
+            drop(state);
+            return then(self);
+        }
+        let id = self.defer_reply(&mut state, slot, |ops, _| then(ops));
+        if let Some(waiters) = state.stale_dentries.waiters(lost) {
+            waiters.push(id);
+        }
+    }
+
+    /// Fails a mutation with `Moved` (ESTALE).  The wait is short, because the caller may have locked
+    /// a directory that the invalidation needs.
+    fn refuse_stale(&self, state: Locked, suspect: Suspect, then: impl OnResponse) {
+        let slot = Slot::until(Instant::now() + WALK_USUAL);
+        self.after_stale_dentry(state, suspect, slot, move |ops| {
+            then(ops, Response::local(slot, 0, Err(FsError::Moved)));
+        });
+    }
+
+    /// Checks a mutation of `ino` itself for stale dentries.  `then` gets `Moved` (ESTALE) if the
+    /// kernel may have followed one, and `Cached` if raftd must check too.
+    ///
+    /// The requests of chmod(2) and fchmod(2) look the same, and the kernel does not retry the
+    /// latter.  So if the inode may be open, the lookup process is asked which call it is.  The
+    /// thread that has created an open file does not wait for raftd, nor for that answer unless
+    /// a stale dentry is already known.
+    pub(super) fn check_path(
+        &self,
+        pid: u32,
+        ino: InodeNo,
+        then: impl FnOnce(&Ops, Result<Resolution, FsError>) + Send + 'static,
+    ) {
+        let mut state = lock(&self.state);
+        let is_checked = state.creating_handle(pid, ino).is_some() || state.estale.trusts(pid, ino);
+        let is_suspect = state.suspect_mutation(pid, &[ino]).is_some();
+        let is_verified = !state.kernel_caches_names() || (is_checked && !is_suspect);
+        let may_be_open = state.may_be_open(ino);
+        // Without a recognizable retry, a second `Moved` could reach the program.
+        let is_dir = state.inodes.get(ino).is_none_or(|inode| inode.is_dir());
+        drop(state);
+        let by_path = move |ops: &Ops, call| {
+            let state = lock(&ops.state);
+            match (call, state.suspect_mutation(pid, &[ino])) {
+                (Call::Changes, Some(suspect)) => {
+                    ops.refuse_stale(state, suspect, |ops, _| then(ops, Err(FsError::Moved)));
+                }
+                (Call::Changes, None) => {
+                    drop(state);
+                    then(ops, Ok(Resolution::Cached));
+                }
+                _ => {
+                    drop(state);
+                    then(ops, Ok(Resolution::Verified));
+                }
+            }
+        };
+        if is_verified || (pid == 0 && (may_be_open || is_dir)) {
+            by_path(self, Call::Unknown);
+        } else if may_be_open {
+            self.ask_lookup_process(Request::Thread(pid), Slot::until(self.deadline()), by_path);
+        } else {
+            by_path(self, Call::Changes);
+        }
+    }
+
+    /// Sends `op`, which creates a name in `dir`.  The preceding LOOKUP has brought fused up to date
+    /// on `dir`; only LINK needs raftd's check too, for its source inode.
     pub(super) fn send_create(
         &self,
         caller: Caller,
@@ -146,15 +204,11 @@ impl Ops {
         op: FsOp,
         then: impl OnResponse,
     ) {
-        if let FsOp::Link { ino, .. } = op {
-            let inodes = (vec![dir, ino], Resolution::Cached);
-            return self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
-        }
-        if lock(&self.state).must_rewalk(caller.pid, &[dir]) {
-            let slot = Slot::until(self.deadline());
-            return then(self, Response::local(slot, 0, Err(FsError::Moved)));
-        }
-        self.request(caller.cred, op, then);
+        let inodes = match op {
+            FsOp::Link { ino, .. } => (vec![dir, ino], Resolution::Cached),
+            _ => (vec![dir], Resolution::Verified),
+        };
+        self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
     }
 
     /// Sends `op`, whose targets `inodes` the kernel may have resolved from cached dentries.  Fails
@@ -169,13 +223,12 @@ impl Ops {
         then: Box<dyn OnResponse>,
     ) {
         let mut state = lock(&self.state);
-        let refused = match state.local_refusal(&self.mount, &op) {
-            None if state.must_rewalk(caller.pid, &inodes) => Some(FsError::Moved),
-            refused => refused,
-        };
-        if let Some(e) = refused {
+        if let Some(e) = state.local_refusal(&self.mount, &op) {
             drop(state);
             return then(self, Response::local(Slot::until(deadline), 0, Err(e)));
+        }
+        if let Some(suspect) = state.suspect_mutation(caller.pid, &inodes) {
+            return self.refuse_stale(state, suspect, then);
         }
         let again = op.clone();
         let then = move |ops: &Ops, response: Response<'_>| match response.result {

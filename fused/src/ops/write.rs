@@ -29,7 +29,7 @@ use super::errno::errno;
 use super::request::unexpected_response;
 use super::{Caller, Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
-use crate::state::handle::Rollback;
+use crate::state::handle::{Rollback, Unapplied};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
@@ -64,10 +64,22 @@ pub struct PendingWrite {
     pub(super) sync: bool,
     /// It was sent on the control channel.
     on_control: bool,
-    pub(super) reply: Option<Reply<u32>>,
+    reply: Option<Reply<u32>>,
+    unapplied: Option<Unapplied>,
 }
 
 impl PendingWrite {
+    /// Takes the reply, to send it before the write is applied.
+    pub(super) fn acknowledge(&mut self) -> Option<Reply<u32>> {
+        self.unapplied
+            .get_or_insert_with(|| Unapplied::new(self.ino, self.fh));
+        self.reply.take()
+    }
+
+    pub(super) fn is_under_lost_lock(&self, state: &State) -> bool {
+        self.fh.is_some_and(|fh| state.handles.has_lost_lock(fh))
+    }
+
     /// The inode, and the end of the written range as the kernel sees it.
     pub(super) fn inode_and_end(&self) -> (InodeNo, u64) {
         (self.ino, self.offset.saturating_add(u64::from(self.len)))
@@ -188,11 +200,7 @@ impl Ops {
             && !may_copy
             && state.control_bytes <= UNAPPLIED_MAX;
         state.control_bytes += if on_control { control_cost(len) } else { 0 };
-        let (now, later) = match ack_early {
-            true => (Some(reply), None),
-            false => (None, Some(reply)),
-        };
-        let pending = PendingWrite {
+        let mut pending = PendingWrite {
             ino,
             fh: (!write.mapped).then_some(fh),
             offset,
@@ -201,8 +209,10 @@ impl Ops {
             direct,
             sync,
             on_control,
-            reply: later,
+            reply: Some(reply),
+            unapplied: None,
         };
+        let now = ack_early.then(|| pending.acknowledge()).flatten();
         let (_, end) = pending.inode_and_end();
         let then = Completion::Write(Box::new(pending));
         let id = self.register(&mut state, deadline, &op, then);
@@ -367,12 +377,13 @@ impl Ops {
         let locked = state.lock_owners.has(ino, owner);
         let waits_at_close = state.handles.get(fh).is_none_or(|h| h.waits_at_close);
         state.handles.clear_creator(fh);
-        drop(state);
+        state.lock_owners.flushed(ino, fh);
         if locked {
-            return self.unlock_owner(ino, owner, move |ops, _| {
+            return self.unlock_owner(state, ino, owner, move |ops, _| {
                 ops.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
             });
         }
+        drop(state);
         if !waits_at_close || self.mount.async_close {
             let failed = lock(&self.state).close_error(fh);
             return reply(failed.map_or(Ok(()), |e| Err(errno(e))));

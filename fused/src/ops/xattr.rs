@@ -20,6 +20,7 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
+use super::revalidate::Resolution;
 use super::{Caller, Completion, DataReply, Ops, Reply, Response, State};
 use crate::state::attr_readers::ANY_THREAD;
 use crate::util::lock;
@@ -102,7 +103,7 @@ impl Ops {
         self.request(cred, op, move |ops, response| match response.result {
             Ok(FsRep::Data { .. }) => reply(fit(response.data, size)),
             Ok(_) => unexpected_response(),
-            Err(e) => reply(Err(ops.errno_noting_retry(pid, e))),
+            Err(e) => reply(Err(ops.errno_noting_retry(pid, ino, e))),
         });
     }
 
@@ -114,7 +115,7 @@ impl Ops {
         self.request(cred, op, move |ops, response| match response.result {
             Ok(FsRep::Data { .. }) => reply(fit(&visible_names(response.data, cred), size)),
             Ok(_) => unexpected_response(),
-            Err(e) => reply(Err(ops.errno_noting_retry(pid, e))),
+            Err(e) => reply(Err(ops.errno_noting_retry(pid, ino, e))),
         });
     }
 
@@ -195,10 +196,10 @@ impl Ops {
     }
 
     /// Sends `op`, a SETXATTR or REMOVEXATTR, unless `check_path` finds that the kernel may have
-    /// followed a stale dentry.  Updates the caches, and passes the new attributes to `then`.
+    /// followed a stale dentry.  Passes the new attributes to `then`.
     fn change_xattr(
         &self,
-        Caller { cred, pid }: Caller,
+        caller: Caller,
         op: FsOp,
         value: &[u8],
         then: impl FnOnce(&Ops, Result<Attr, Errno>) + Send + 'static,
@@ -210,25 +211,38 @@ impl Ops {
         if let Err(e) = namespace(name) {
             return then(self, Err(errno(e)));
         }
-        let sets_mode = name == ACL_ACCESS;
+        let value = value.to_vec();
+        self.check_path(caller.pid, ino, move |ops, checked| match checked {
+            Ok(resolution) => ops.send_xattr(caller, (ino, resolution), op, &value, then),
+            Err(e) => then(ops, Err(ops.errno_noting_retry(caller.pid, ino, e))),
+        });
+    }
+
+    /// Sends a checked change of an attribute of `ino`, and updates the caches.
+    fn send_xattr(
+        &self,
+        Caller { cred, pid }: Caller,
+        (ino, resolution): (InodeNo, Resolution),
+        op: FsOp,
+        value: &[u8],
+        then: impl FnOnce(&Ops, Result<Attr, Errno>) + Send + 'static,
+    ) {
+        let sets_mode = matches!(&op, FsOp::Setxattr { name, .. } | FsOp::Removexattr { name, .. } if name == ACL_ACCESS);
         let mut state = lock(&self.state);
-        let resolution = match state.check_path(&self.mount, pid, ino, &op) {
-            Ok(resolution) => resolution,
-            Err(e) => {
-                drop(state);
-                return then(self, Err(errno(e)));
-            }
-        };
+        if let Some(e) = state.local_refusal(&self.mount, &op) {
+            drop(state);
+            return then(self, Err(errno(e)));
+        }
         state.forget_xattrs(ino);
         let then = Completion::Callback(Box::new(move |ops: &Ops, response: Response| {
             let attr = match response.result {
                 Ok(FsRep::Attr(attr)) => attr,
                 Ok(_) => unexpected_response(),
-                Err(e) => return then(ops, Err(ops.errno_noting_retry(pid, e))),
+                Err(e) => return then(ops, Err(ops.errno_noting_retry(pid, ino, e))),
             };
             let mut state = lock(&ops.state);
             let suid_cleared = state.xattr_changed(&attr, response.index);
-            state.estale.end(pid);
+            state.end_retry(pid);
             // Linux learns the new mode from its next GETATTR.  If that had to invalidate the old
             // attributes, Linux would discard the reply and check permissions against the old mode.
             let cache = state.inodes.kernel_cache(ino).filter(|_| sets_mode);

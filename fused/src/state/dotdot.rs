@@ -31,6 +31,7 @@
 //! A moved directory is opened in the same way, since only a lookup tells the kernel its new
 //! parent.
 
+use super::mirror::{Fact, Saved};
 use common::fs::{InodeNo, ReqId};
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
@@ -58,6 +59,22 @@ struct Dir {
     /// The next GETATTR is that of a new vnode.  The kernel then has the parent locked, so the
     /// parent needs no pin, and the lookup process could not open it.
     new: bool,
+    saved: Saved,
+}
+
+impl Dir {
+    fn save(&mut self, ino: InodeNo) {
+        let Dir {
+            parent, known, new, ..
+        } = *self;
+        self.saved = Fact::Parent {
+            ino,
+            parent,
+            known,
+            new,
+        }
+        .save();
+    }
 }
 
 #[derive(Default)]
@@ -91,14 +108,20 @@ impl ParentPins {
     /// Records that a lookup found directory `ino` in `parent`.  Does nothing on Linux.
     pub fn set_parent(&mut self, ino: InodeNo, parent: InodeNo) {
         if self.lookups.is_some() && ino != InodeNo::ROOT {
-            let dir = self.dirs.entry(ino).or_default();
-            dir.new |= !dir.known;
-            dir.known = true;
-            if dir.parent != parent {
-                let before = std::mem::replace(&mut dir.parent, parent);
-                self.dirs.entry(parent).or_default().children += 1;
-                self.remove_child(before);
-            }
+            let new = self.dirs.get(&ino).is_none_or(|dir| dir.new || !dir.known);
+            self.put(ino, parent, true, new);
+        }
+    }
+
+    /// Stores the entry of a directory, also one of the predecessor.
+    pub fn put(&mut self, ino: InodeNo, parent: InodeNo, known: bool, new: bool) {
+        let dir = self.dirs.entry(ino).or_default();
+        let before = std::mem::replace(&mut dir.parent, parent);
+        (dir.known, dir.new) = (known, new);
+        dir.save(ino);
+        if before != parent {
+            self.dirs.entry(parent).or_default().children += 1;
+            self.remove_child(before);
         }
     }
 
@@ -137,6 +160,7 @@ impl ParentPins {
     pub fn note_forget(&mut self, ino: InodeNo, known: bool) {
         if let Some(dir) = self.dirs.get_mut(&ino) {
             (dir.known, dir.new) = (known, true);
+            dir.save(ino);
             self.drop_if_unused(ino);
         }
     }
@@ -145,6 +169,7 @@ impl ParentPins {
     pub fn unpinned_parent(&mut self, ino: InodeNo, thread: u32, now: Instant) -> Option<InodeNo> {
         let dir = self.dirs.get_mut(&ino)?;
         if std::mem::take(&mut dir.new) {
+            dir.save(ino);
             return None;
         }
         let parent = dir.parent;

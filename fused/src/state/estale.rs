@@ -16,220 +16,179 @@
 //!
 //! The kernel retries only once, and a name that is replaced again and again could be stale on
 //! every attempt.  So during a retry the thread's lookups use a read barrier and pin the inodes
-//! that they find.  Using such an inode is correct: the name referred to it during the call.
+//! that they find.  The retry *trusts* such an inode: the name referred to it during the call.  It
+//! also trusts the inodes on the path that failed.  The kernel looks up every name of a retry, so
+//! it can return to those without a lookup only from a working directory or a descriptor.
+//!
+//! fused does not see the end of a retry that the kernel completes by itself, such as stat(2), and
+//! takes the thread's next calls for a part of it until it expires.  That does no harm: the names
+//! of trusted inodes get no TTL, so those calls look them up again too.
 
-use common::fs::{InodeNo, ReqId};
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use common::fs::InodeNo;
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
-/// How long a thread counts as retrying, excluding the time that its lookups wait for raftd.
-pub const RETRY_WINDOW: Duration = Duration::from_secs(5);
+pub const TICK: Duration = Duration::from_secs(1);
+/// How many ticks a retry lasts, excluding those in which it may be waiting for raftd.
+const TICKS: u32 = 5;
+/// How many of them remain after a lookup has failed, which usually ends the call.
+const TICKS_AFTER_FAILURE: u32 = 2;
+/// Beyond this many ticks or lookups, a retry has certainly ended, and waiting no longer extends it.
+const AGE_MAX: u32 = 600;
+const LOOKUPS_MAX: u32 = 256;
 const RETRIES_MAX: usize = 4096;
 
+#[derive(Default)]
 struct Retry {
-    until: Instant,
-    /// When the retry last looked up a name.  None if it has not yet.
-    last_lookup: Option<Instant>,
-    /// Pinned inodes, each with the ID of its pin, because pins of earlier calls expire too.
-    pins: Vec<(ReqId, InodeNo)>,
-    /// The inodes for which the call got ESTALE.
-    failed_dirs: Vec<InodeNo>,
-    /// The ESTALE came from `FsError::Moved`.
-    moved: bool,
+    trusted: HashSet<InodeNo>,
+    /// The inodes that raftd has pinned for it, once each.
+    pins: HashSet<InodeNo>,
+    lookups: u32,
+    age: u32,
+    ticks_left: u32,
 }
 
-/// The retries, by thread ID.
 #[derive(Default)]
-pub struct EstaleRetries(HashMap<u32, Retry>);
+pub struct EstaleRetries {
+    /// By thread ID.
+    retries: HashMap<u32, Retry>,
+    /// The pins of ended retries, which the next open or tick releases.
+    released: Vec<InodeNo>,
+    /// A timer for the next tick is set.
+    pub is_ticking: bool,
+}
 
 impl EstaleRetries {
-    /// Records that thread `pid` gets ESTALE.  Thread 0 cannot be identified and is not tracked.
-    pub fn begin(&mut self, pid: u32, now: Instant) {
-        if self.0.len() >= RETRIES_MAX {
-            self.0.retain(|_, retry| retry.until > now);
-        }
-        if pid != 0 && self.0.len() < RETRIES_MAX {
-            let retry = self.0.entry(pid).or_insert(Retry {
-                until: now,
-                last_lookup: None,
-                pins: Vec::new(),
-                failed_dirs: Vec::new(),
-                moved: false,
-            });
-            retry.until = now + RETRY_WINDOW;
-            retry.last_lookup = None;
-        }
+    pub fn is_empty(&self) -> bool {
+        self.retries.is_empty()
     }
 
-    /// Records that thread `pid` gets ESTALE from a LOOKUP in `dir`, for `has_failed_in`.
-    pub fn begin_from_lookup(&mut self, pid: u32, dir: InodeNo, now: Instant) {
-        self.begin(pid, now);
-        self.begin_lookup(pid, now);
-        if let Some(retry) = self.0.get_mut(&pid) {
-            retry.failed_dirs = vec![dir];
+    /// Records that thread `pid` gets ESTALE for the inodes on `path`.  Thread 0 cannot be
+    /// identified and is not tracked.
+    pub fn begin(&mut self, pid: u32, path: impl Iterator<Item = InodeNo>) {
+        self.end(pid);
+        if pid != 0 && self.retries.len() < RETRIES_MAX {
+            let retry = Retry {
+                trusted: path.collect(),
+                ticks_left: TICKS,
+                ..Retry::default()
+            };
+            self.retries.insert(pid, retry);
         }
     }
 
-    /// Records that thread `pid` gets ESTALE because a name on its path may have changed.
-    pub fn begin_moved(&mut self, pid: u32, now: Instant) {
-        self.begin(pid, now);
-        if let Some(retry) = self.0.get_mut(&pid) {
-            retry.moved = true;
-        }
-    }
-
-    /// Whether thread `pid` is retrying after an ESTALE for a changed path; clears that flag.  The
-    /// kernel retries only once, so the call must not fail for that reason again.
-    pub fn take_moved(&mut self, pid: u32, now: Instant) -> bool {
-        let retry = self.0.get_mut(&pid).filter(|retry| retry.until > now);
-        retry.is_some_and(|retry| std::mem::take(&mut retry.moved))
-    }
-
-    /// Whether thread `pid` has just got ESTALE for `dir`.  If its retry returns there, `dir` is
-    /// the working directory or an open one, and was not reached through a stale dentry.
-    pub fn has_failed_in(&self, pid: u32, dir: InodeNo, now: Instant) -> bool {
-        let retry = self.0.get(&pid).filter(|retry| retry.until > now);
-        retry.is_some_and(|retry| retry.failed_dirs.contains(&dir))
-    }
-
-    /// Whether one of `dirs` is the real target of the call that thread `pid` retries after ESTALE:
-    /// a fresh lookup has found (pinned) it, or the retry has returned to the inode that failed.
-    fn is_intended(&self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
-        let retry = self.0.get(&pid).filter(|retry| retry.until > now);
-        retry.is_some_and(|retry| {
-            let pinned = retry.pins.iter().map(|(_, ino)| ino);
-            let mut known = pinned.chain(&retry.failed_dirs);
-            known.any(|dir| dirs.contains(dir))
-        })
-    }
-
-    /// Records that thread `pid` gets ESTALE because it may have reached one of `dirs` through a
-    /// stale dentry.  Returns false instead if it is retrying and a fresh walk has led it there.
-    pub fn begin_if_unverified(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
-        if self.is_intended(pid, dirs, now) {
+    /// Records that thread `pid` sends a LOOKUP, and returns whether it is retrying.  The first one
+    /// is in the directory where the path starts, so the inodes on the `path` to it are trusted.
+    pub fn begin_lookup<P>(&mut self, pid: u32, path: impl FnOnce() -> P) -> bool
+    where
+        P: Iterator<Item = InodeNo>,
+    {
+        let Some(retry) = self.retries.get_mut(&pid) else {
             return false;
+        };
+        if retry.lookups == 0 {
+            retry.trusted.extend(path());
         }
-        self.begin_moved(pid, now);
-        if let Some(retry) = self.0.get_mut(&pid) {
-            retry.failed_dirs = dirs.to_vec();
-        }
+        retry.lookups = retry.lookups.saturating_add(1);
         true
     }
 
-    /// Chooses the error for a call that failed because one of `dirs` was removed.  True: ESTALE,
-    /// so that the kernel walks the path again.  False: ENOENT, as it has already done that.
-    pub fn begin_or_end(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
-        let again = self.begin_if_unverified(pid, dirs, now);
-        if !again {
-            self.end(pid);
-        }
-        again
-    }
-
-    /// Records that thread `pid` sends a LOOKUP.  Returns whether it is retrying after ESTALE.
-    pub fn begin_lookup(&mut self, pid: u32, now: Instant) -> bool {
-        let retry = self.0.get_mut(&pid).filter(|retry| retry.until > now);
-        retry.map(|retry| retry.last_lookup = Some(now)).is_some()
-    }
-
-    /// Records the response to a retry's LOOKUP, and extends the retry by the time that it took.
-    pub fn end_lookup(&mut self, pid: u32, now: Instant) {
-        if let Some(retry) = self.0.get_mut(&pid) {
-            let asked = retry.last_lookup.replace(now);
-            retry.until += asked.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+    /// Records that a lookup of thread `pid` has found no such name.
+    pub fn lookup_failed(&mut self, pid: u32) {
+        if let Some(retry) = self.retries.get_mut(&pid) {
+            retry.ticks_left = retry.ticks_left.min(TICKS_AFTER_FAILURE);
         }
     }
 
-    /// Records raftd's reference `pin` to `ino`, which a lookup in the thread's retry has taken.
-    pub fn add_pin(&mut self, pid: u32, pin: ReqId, ino: InodeNo) {
-        if let Some(retry) = self.0.get_mut(&pid) {
-            retry.pins.push((pin, ino));
-        }
+    /// Records that a lookup of thread `pid` has pinned `ino`.  False if that pin is not needed.
+    pub fn add_pin(&mut self, pid: u32, ino: InodeNo) -> bool {
+        self.retries.get_mut(&pid).is_some_and(|retry| {
+            retry.trusted.insert(ino);
+            retry.pins.insert(ino)
+        })
     }
 
-    /// Whether thread `pid` is retrying after ESTALE and may open `ino` despite a stale dentry: a
-    /// fresh lookup has found (pinned) it, or the retry used no name, as with /proc/self/fd/N.
-    pub fn may_open(&self, pid: u32, ino: InodeNo, now: Instant) -> bool {
-        let retry = self.0.get(&pid).filter(|retry| retry.until > now);
-        let has_pin = |retry: &Retry| retry.pins.iter().any(|(_, pinned)| *pinned == ino);
-        retry.is_some_and(|retry| retry.last_lookup.is_none() || has_pin(retry))
+    pub fn trusts(&self, pid: u32, ino: InodeNo) -> bool {
+        let retry = self.retries.get(&pid);
+        retry.is_some_and(|retry| retry.trusted.contains(&ino))
     }
 
-    /// Ends the thread's ESTALE retry, if any, because its system call has completed.
-    pub fn end(&mut self, pid: u32) {
-        self.0.remove(&pid);
+    /// Whether the names of `ino` must get no TTL.
+    pub fn forbids_caching(&self, ino: InodeNo) -> bool {
+        let mut retries = self.retries.values();
+        retries.any(|retry| retry.age <= TICKS && retry.trusted.contains(&ino))
     }
 
-    /// Called when the timer of `pin` fires.  Returns a new deadline if thread `pid` is still
-    /// retrying, and None if the caller must release the pin.
-    pub fn expire_pin(&mut self, pid: u32, pin: ReqId, now: Instant) -> Option<Instant> {
-        let retry = self.0.get_mut(&pid)?;
-        let at = retry.pins.iter().position(|(pinned, _)| *pinned == pin)?;
-        if retry.until > now {
-            return Some(retry.until);
-        }
-        retry.pins.swap_remove(at);
-        if retry.pins.is_empty() {
-            self.0.remove(&pid);
-        }
-        None
+    /// Ends the retry of thread `pid`, if any, and returns the inodes that it trusted.
+    pub fn end(&mut self, pid: u32) -> HashSet<InodeNo> {
+        let retry = self.retries.remove(&pid).unwrap_or_default();
+        self.released.extend(retry.pins);
+        retry.trusted
+    }
+
+    /// Ages the retries, and returns the pins to release.  A retry may be waiting in the kernel for
+    /// one of the `locked` directories, or for anything if raftd `is_stalled`.
+    pub fn tick(&mut self, is_stalled: bool, locked: &HashSet<InodeNo>) -> Vec<InodeNo> {
+        self.retries.retain(|_, retry| {
+            retry.age += 1;
+            let may_wait = is_stalled || !retry.trusted.is_disjoint(locked);
+            if !may_wait || retry.age > AGE_MAX || retry.lookups > LOOKUPS_MAX {
+                retry.ticks_left -= 1;
+            }
+            if retry.ticks_left == 0 {
+                self.released.extend(retry.pins.drain());
+            }
+            retry.ticks_left > 0
+        });
+        self.take_released()
+    }
+
+    /// Takes the pins of the retries that have ended, for the caller to release.
+    pub fn take_released(&mut self) -> Vec<InodeNo> {
+        std::mem::take(&mut self.released)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::iter::once;
+
+    const A: InodeNo = InodeNo(7);
+    const B: InodeNo = InodeNo(8);
+    const C: InodeNo = InodeNo(9);
 
     #[test]
-    fn removed_directory_gives_estale_once() {
+    fn a_retry_trusts_its_own_path() {
         let mut retries = EstaleRetries::default();
-        let (now, a, b) = (Instant::now(), InodeNo(7), InodeNo(8));
-        assert!(retries.begin_or_end(1, &[a], now), "maybe by an old name");
-        assert!(!retries.begin_or_end(1, &[a], now), "the working directory");
-        assert!(retries.begin_or_end(1, &[a], now), "another call");
-        retries.add_pin(1, ReqId(1), b);
-        assert!(!retries.begin_or_end(1, &[b, a], now), "found by the call");
-        assert!(retries.begin_or_end(1, &[a], now));
-        assert!(retries.begin_or_end(1, &[b], now), "by an old name again");
-        assert!(retries.begin_or_end(1, &[b], now + RETRY_WINDOW));
-        assert!(retries.begin_or_end(0, &[a], now) && retries.begin_or_end(0, &[a], now));
+        retries.begin(0, once(A));
+        assert!(!retries.begin_lookup(0, || once(B)) && !retries.add_pin(0, A));
+        retries.begin(1, once(A));
+        assert!(retries.begin_lookup(1, || once(B)) && retries.begin_lookup(1, || once(C)));
+        assert!(retries.trusts(1, A) && retries.trusts(1, B));
+        assert!(!retries.trusts(1, C) && !retries.trusts(2, A));
+        assert!(retries.add_pin(1, C) && !retries.add_pin(1, C));
+        assert!(retries.trusts(1, C) && retries.forbids_caching(C));
+        assert_eq!(retries.end(1).len(), 3);
+        assert!(!retries.forbids_caching(C));
+        assert_eq!(retries.tick(false, &HashSet::new()), [C]);
     }
 
     #[test]
-    fn a_retry_pins_its_lookups() {
+    fn waiting_does_not_age_a_retry() {
         let mut retries = EstaleRetries::default();
-        let (now, ino) = (Instant::now(), InodeNo(7));
-        let (first, second) = (ReqId(1), ReqId(2));
-        retries.begin(0, now);
-        assert!(!retries.begin_lookup(0, now));
-        retries.add_pin(1, first, ino);
-        assert!(!retries.may_open(1, ino, now), "not retrying");
-        retries.begin(1, now);
-        assert!(retries.may_open(1, ino, now), "without a lookup");
-        assert!(retries.begin_lookup(1, now) && !retries.begin_lookup(2, now));
-        assert!(!retries.may_open(1, ino, now), "a name that is not there");
-        retries.add_pin(1, first, ino);
-        assert_eq!(retries.expire_pin(1, second, now), None, "an old pin");
-        assert!(retries.may_open(1, ino, now) && !retries.may_open(1, InodeNo(8), now));
-        // A slow lookup extends the retry.
-        let found = now + 2 * RETRY_WINDOW;
-        retries.end_lookup(1, found);
-        assert!(retries.may_open(1, ino, found));
-        let over = found + RETRY_WINDOW;
-        assert_eq!(retries.expire_pin(1, first, found), Some(over), "in use");
-        assert!(!retries.may_open(1, ino, over) && !retries.begin_lookup(1, over));
-        retries.begin(1, over);
-        assert!(retries.may_open(1, InodeNo(8), over), "new call, no lookup");
-        assert_eq!(retries.expire_pin(1, first, over + RETRY_WINDOW), None);
-        assert!(retries.0.is_empty());
-        retries.begin_from_lookup(1, InodeNo(9), now);
-        assert!(retries.has_failed_in(1, InodeNo(9), now) && !retries.has_failed_in(1, ino, now));
-        assert!(!retries.may_open(1, ino, now), "found by no LOOKUP");
-        assert!(!retries.take_moved(1, now));
-        retries.begin_moved(1, now);
-        assert!(retries.take_moved(1, now) && !retries.take_moved(1, now));
-        retries.end(1);
-        assert!(!retries.may_open(1, ino, now) && !retries.begin_lookup(1, now));
-        assert_eq!(retries.expire_pin(1, first, now), None);
+        retries.begin(1, once(A));
+        retries.add_pin(1, B);
+        for _ in 0..10 * TICKS {
+            assert_eq!(retries.tick(true, &HashSet::new()), []);
+            assert_eq!(retries.tick(false, &HashSet::from([A])), []);
+        }
+        let pins = (0..TICKS).flat_map(|_| retries.tick(false, &HashSet::from([C])));
+        assert_eq!(Vec::from_iter(pins), [B]);
+        retries.begin(1, once(A));
+        for _ in 0..AGE_MAX + TICKS {
+            retries.tick(true, &HashSet::new());
+        }
+        assert!(retries.is_empty());
     }
 }

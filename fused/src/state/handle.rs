@@ -14,9 +14,11 @@
 
 //! Open file handles, and the write errors that they have yet to report.
 
+use super::mirror::{self, Fact, Saved, SavedHandle};
 use common::fs::{Fh, FsError, InodeNo};
 use nix::errno::Errno;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The truncation with which Linux may try to undo a failed WRITE.
 pub struct Rollback {
@@ -26,6 +28,29 @@ pub struct Rollback {
     /// The size last sent to the kernel before the failure.
     pub kernel_size: u64,
     pub error: Errno,
+}
+
+static UNAPPLIED: AtomicUsize = AtomicUsize::new(0);
+
+/// Exists while an acknowledged change is not applied, so that a successor reports it as lost.
+pub struct Unapplied(Saved);
+
+impl Unapplied {
+    pub fn new(ino: InodeNo, fh: Option<Fh>) -> Unapplied {
+        UNAPPLIED.fetch_add(1, Ordering::SeqCst);
+        Unapplied(Fact::Unapplied { ino, fh }.save())
+    }
+
+    pub fn exists() -> bool {
+        UNAPPLIED.load(Ordering::SeqCst) > 0
+    }
+}
+
+impl Drop for Unapplied {
+    fn drop(&mut self) {
+        self.0 = Saved::default();
+        UNAPPLIED.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 /// An open file.
@@ -45,11 +70,14 @@ pub struct Handle {
     error: Option<FsError>,
     /// The offset at which a WRITE would continue the previous one.
     write_end: Option<u64>,
+    /// Only the predecessor knew `write_end`, so any WRITE may be a continuation.
+    is_inherited: bool,
     /// The last WRITE was a continuation with O_DIRECT, and failed.
     direct_failed: bool,
     rollback: Option<Rollback>,
     /// A lock taken through this handle was lost, so all I/O fails with EIO.
     lost_lock: bool,
+    saved: Saved,
 }
 
 impl Handle {
@@ -63,6 +91,33 @@ impl Handle {
             ..Handle::default()
         }
     }
+
+    fn save(&mut self, fh: Fh) {
+        let Handle {
+            ino,
+            write,
+            sync,
+            direct,
+            error,
+            lost_lock,
+            ..
+        } = *self;
+        self.saved = Fact::Handle(SavedHandle {
+            fh,
+            ino,
+            write,
+            sync,
+            direct,
+            error,
+            lost_lock,
+        })
+        .save();
+    }
+
+    fn fail(&mut self, fh: Fh, error: FsError) {
+        self.error.get_or_insert(error);
+        self.save(fh);
+    }
 }
 
 #[derive(Default)]
@@ -72,11 +127,27 @@ pub struct Handles {
 }
 
 impl Handles {
-    pub fn open(&mut self, handle: Handle) -> Fh {
+    pub fn open(&mut self, mut handle: Handle) -> Fh {
         self.last += 1;
-        let fh = Fh(self.last);
+        let fh = Fh(mirror::first_unique() + self.last);
+        handle.save(fh);
         self.table.insert(fh, handle);
         fh
+    }
+
+    /// Adopts a handle of the predecessor.
+    pub fn restore(&mut self, saved: SavedHandle) {
+        let new = || Handle::new(saved.ino, saved.write, saved.sync, saved.direct);
+        let handle = self.table.entry(saved.fh).or_insert_with(new);
+        handle.error = handle.error.or(saved.error);
+        handle.lost_lock |= saved.lost_lock;
+        handle.is_inherited = true;
+        handle.save(saved.fh);
+    }
+
+    /// The inode of each handle.
+    pub fn inodes(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        self.table.values().map(|handle| handle.ino)
     }
 
     pub fn get(&self, fh: Fh) -> Option<&Handle> {
@@ -90,14 +161,23 @@ impl Handles {
     /// Stores the error of a write that was already acknowledged, for the next write, fsync or
     /// close on `fh`.  If that handle is unknown or closed, all writable handles of `ino` get it.
     pub fn fail(&mut self, ino: InodeNo, fh: Option<Fh>, error: FsError) {
-        let own = fh.and_then(|fh| self.table.get_mut(&fh));
-        if let Some(handle) = own.filter(|handle| handle.ino == ino) {
-            handle.error.get_or_insert(error);
-            return;
+        let own = fh.and_then(|fh| Some((fh, self.table.get_mut(&fh)?)));
+        if let Some((fh, handle)) = own.filter(|(_, handle)| handle.ino == ino) {
+            return handle.fail(fh, error);
         }
-        for handle in self.table.values_mut().filter(|h| h.ino == ino && h.write) {
-            handle.error.get_or_insert(error);
+        for (fh, handle) in self
+            .table
+            .iter_mut()
+            .filter(|(_, h)| h.ino == ino && h.write)
+        {
+            handle.fail(*fh, error);
         }
+    }
+
+    /// An unreported write error on any handle of `ino`.
+    pub fn any_error(&self, ino: InodeNo) -> Option<FsError> {
+        let handles = self.table.values().filter(|handle| handle.ino == ino);
+        handles.filter_map(|handle| handle.error).next()
     }
 
     pub fn has_writer(&self, ino: InodeNo) -> bool {
@@ -114,7 +194,10 @@ impl Handles {
     /// Returns and clears the unreported error of `fh`.  The EIO of a lost lock is never cleared.
     pub fn take_error(&mut self, fh: Fh) -> Option<FsError> {
         let error = self.error(fh);
-        self.table.get_mut(&fh)?.error = None;
+        let handle = self.table.get_mut(&fh)?;
+        if handle.error.take().is_some() {
+            handle.save(fh);
+        }
         error
     }
 
@@ -126,7 +209,9 @@ impl Handles {
     /// only a short count.  So the error is kept and may be reported twice, or three times with
     /// O_DIRECT, where Linux retries the part through the page cache.
     pub fn write_error(&mut self, fh: Fh, at: u64, len: usize, o_direct: bool) -> Option<FsError> {
-        let is_contiguous = self.table.get(&fh)?.write_end == Some(at);
+        let handle = self.table.get_mut(&fh)?;
+        let is_contiguous =
+            std::mem::take(&mut handle.is_inherited) || handle.write_end == Some(at);
         let error = match is_contiguous {
             true => self.error(fh),
             false => self.take_error(fh),
@@ -164,6 +249,7 @@ impl Handles {
     pub fn set_lost_lock(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.lost_lock = true;
+            handle.save(fh);
         }
     }
 
@@ -229,5 +315,22 @@ mod tests {
             assert_eq!(handles.take_error(reader), None);
             assert_eq!(handles.take_error(elsewhere), None);
         }
+    }
+
+    #[test]
+    fn an_inherited_error_outlasts_a_short_write() {
+        let (mut handles, fh, error) = (Handles::default(), Fh(1), Some(FsError::Io));
+        handles.restore(SavedHandle {
+            fh,
+            ino: InodeNo(2),
+            write: true,
+            sync: false,
+            direct: false,
+            error,
+            lost_lock: false,
+        });
+        assert_eq!(handles.write_error(fh, 4096, 10, false), error);
+        assert_eq!(handles.write_error(fh, 4096, 10, false), error);
+        assert_eq!(handles.write_error(fh, 4096, 10, false), None);
     }
 }

@@ -15,16 +15,22 @@
 //! The inode table: lookup counts, the attributes sent to the kernel, and the resources of open
 //! files.  `W` is the type of the callbacks that wait for pending mutations.
 
+mod saved;
+
 use super::backing::Backing;
 use super::kernel_cache::KernelCache;
+use super::mirror::Saved;
 use super::pending::Pending;
 use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
-use common::fs::{atime_due, Attr, Fh, InodeNo, ReqId, Time, S_ISGID, S_ISUID};
+use common::fs::{
+    atime_due, Attr, Fh, InodeNo, ReqId, Time, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+const S_IFSOCK: u32 = 0o140000;
 const S_IXGRP: u32 = 0o010;
 
 /// Beyond this many inodes the kernel is asked to evict some.  By itself it does so only under
@@ -71,6 +77,10 @@ impl<W> Default for Active<W> {
 
 /// An inode that the kernel knows, or that is open or has pending mutations.
 pub struct Inode<W> {
+    ino: InodeNo,
+    saved: Saved,
+    /// For an inherited inode: the retries that are left for invalidations (`take_retry`).
+    retries: Option<u16>,
     nlookup: u64,
     /// The index of the newest attributes seen.
     index: u64,
@@ -84,15 +94,12 @@ pub struct Inode<W> {
     pub group: Option<u32>,
     /// The owner was changed remotely.  The kernel may discard newer attributes, so the owner that
     /// it checks against is unknown until it forgets the inode.
-    pub owner_changed: bool,
+    owner_changed: bool,
     /// The kernel may have cached a listing of this directory.
     pub listed: bool,
     pub kernel_cache: KernelCache,
-    /// The directory in which the kernel last found the inode and, for a directory, its name.
-    parent: InodeNo,
-    name: Box<[u8]>,
-    /// A regular file or symbolic link: the kernel cannot have it open without an OPEN.
-    pub opens_are_visible: bool,
+    /// The file type last sent to the kernel.
+    kind: u32,
     /// A removed directory, which raftd keeps until the kernel forgets it.
     orphan: bool,
     /// Whether the inode has extended attributes.  None if that is unknown.
@@ -113,6 +120,9 @@ pub struct Inode<W> {
 impl<W> Default for Inode<W> {
     fn default() -> Self {
         Inode {
+            ino: InodeNo::ROOT,
+            saved: Saved::default(),
+            retries: None,
             nlookup: 0,
             index: 0,
             version: None,
@@ -123,9 +133,7 @@ impl<W> Default for Inode<W> {
             owner_changed: false,
             listed: false,
             kernel_cache: KernelCache::new(),
-            parent: InodeNo::ROOT,
-            name: Box::default(),
-            opens_are_visible: false,
+            kind: 0,
             orphan: false,
             has_xattrs: None,
             atime_due: i64::MIN,
@@ -145,11 +153,24 @@ impl<W> Inode<W> {
         self.mode = if attr.is_file() { attr.mode } else { 0 };
         self.update_atime_due(attr);
         self.size = attr.size;
-        self.opens_are_visible = attr.is_file() || attr.is_symlink();
+        self.kind = attr.mode & S_IFMT;
         self.record_owner(attr);
         let newest = self.is_newest(index);
         self.index = self.index.max(index);
         newest
+    }
+
+    pub fn is_dir(&self) -> bool {
+        self.kind == S_IFDIR
+    }
+
+    pub fn is_symlink(&self) -> bool {
+        self.kind == S_IFLNK
+    }
+
+    /// Whether the kernel cannot have it open without an OPEN or OPENDIR.
+    pub fn opens_are_visible(&self) -> bool {
+        matches!(self.kind, S_IFREG | S_IFDIR | S_IFLNK | S_IFSOCK)
     }
 
     /// The owner against which the kernel checks permissions; `INVALID_UID` if that is unknown.
@@ -160,6 +181,11 @@ impl<W> Inode<W> {
         }
     }
 
+    /// The owner and group last sent to the kernel.
+    pub fn sent_owner(&self) -> Option<(u32, u32)> {
+        self.owner.zip(self.group)
+    }
+
     /// Whether this is a set-group-ID file without group execute permission.
     pub fn is_sgid_without_exec(&self) -> bool {
         self.mode & (S_ISGID | S_IXGRP) == S_ISGID
@@ -167,8 +193,10 @@ impl<W> Inode<W> {
 
     /// Records the owner and group sent to the kernel, perhaps for a SETATTR not applied yet.
     pub fn record_owner(&mut self, attr: &Attr) {
-        self.owner = Some(attr.uid);
-        self.group = Some(attr.gid);
+        if self.sent_owner() != Some((attr.uid, attr.gid)) {
+            (self.owner, self.group) = (Some(attr.uid), Some(attr.gid));
+            self.save();
+        }
     }
 
     /// Records that the kernel has been told of a successful write up to offset `end`.
@@ -257,7 +285,11 @@ impl<W> Inode<W> {
 
     /// Records a GETATTR.  Returns whether it is the first since the kernel's last FORGET.
     pub fn take_first_getattr(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_vnode, true)
+        let is_first = !std::mem::replace(&mut self.has_vnode, true);
+        if is_first {
+            self.save();
+        }
+        is_first
     }
 
     /// Invalidates the cached attributes and, if `bytes` is set, the readahead data.
@@ -322,7 +354,13 @@ impl<W> Inodes<W> {
     }
 
     pub fn get_or_new(&mut self, ino: InodeNo) -> &mut Inode<W> {
-        self.table.entry(ino).or_default()
+        let new = || {
+            Box::new(Inode {
+                ino,
+                ..Inode::default()
+            })
+        };
+        self.table.entry(ino).or_insert_with(new)
     }
 
     pub fn if_active(&mut self, ino: InodeNo) -> Option<&mut Active<W>> {
@@ -360,9 +398,9 @@ impl<W> Inodes<W> {
             .map_or(Vec::new(), |active| active.pending.end(id))
     }
 
-    /// Raises the FUSE lookup count of `ino`, found in `parent`; call it before the reply is sent.
+    /// Raises the FUSE lookup count of `ino`; call it before the reply is sent.
     /// An inode that is new to the kernel gets a fresh cache state, and counts toward pruning.
-    pub fn looked_up(&mut self, ino: InodeNo, parent: InodeNo) {
+    pub fn looked_up(&mut self, ino: InodeNo) {
         if !self.is_known(ino) {
             self.instantiations += 1;
             let count = self.instantiations;
@@ -373,7 +411,8 @@ impl<W> Inodes<W> {
         }
         let inode = self.get_or_new(ino);
         inode.nlookup += 1;
-        inode.parent = parent;
+        inode.retries = inode.retries.and(Some(saved::RETRIES_MAX));
+        inode.save();
     }
 
     /// Returns true if the kernel has now forgotten a removed directory, which must be released.
@@ -385,6 +424,7 @@ impl<W> Inodes<W> {
         inode.has_vnode = false;
         inode.owner_changed &= inode.nlookup > 0;
         let over = inode.nlookup == 0 && std::mem::take(&mut inode.orphan);
+        inode.save();
         self.drop_if_unused(ino);
         over
     }
@@ -393,21 +433,11 @@ impl<W> Inodes<W> {
     pub fn keep_orphan(&mut self, ino: InodeNo) -> bool {
         let known = self.is_known(ino);
         if known {
-            self.get_or_new(ino).orphan = true;
+            let inode = self.get_or_new(ino);
+            inode.orphan = true;
+            inode.save();
         }
         known
-    }
-
-    /// The directory in which the kernel last found `ino` and, if `ino` is a directory, its name.
-    pub fn parent_of(&self, ino: InodeNo) -> Option<(InodeNo, &[u8])> {
-        let inode = self.table.get(&ino).filter(|_| ino != InodeNo::ROOT);
-        inode.map(|inode| (inode.parent, &*inode.name))
-    }
-
-    pub fn set_dir_name(&mut self, ino: InodeNo, name: &[u8]) {
-        if let Some(inode) = self.table.get_mut(&ino) {
-            inode.name = name.into();
-        }
     }
 
     pub fn is_orphan(&self, ino: InodeNo) -> bool {
@@ -597,8 +627,8 @@ mod tests {
     fn inodes_stay_while_known_or_active() {
         let (mut inodes, ino) = (Inodes::<()>::new(8), InodeNo(2));
         assert!(inodes.is_known(InodeNo::ROOT));
-        inodes.looked_up(ino, InodeNo::ROOT);
-        inodes.looked_up(ino, InodeNo::ROOT);
+        inodes.looked_up(ino);
+        inodes.looked_up(ino);
         inodes.forget(ino, 1);
         assert!(inodes.is_known(ino));
         inodes.activate(ino).opens = 1;
@@ -618,7 +648,7 @@ mod tests {
     fn pruning_visits_all_idle_inodes() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         for ino in 2..=6 {
-            inodes.looked_up(InodeNo(ino), InodeNo::ROOT);
+            inodes.looked_up(InodeNo(ino));
         }
         inodes.activate(InodeNo(3)).opens = 1;
         for want in [[2, 4], [5, 6], [2, 4]] {
@@ -636,7 +666,7 @@ mod tests {
         let ino = InodeNo(2);
         inodes.cache_attr(&attr(ino), true);
         assert!(inodes.get(ino).is_none(), "never looked up");
-        inodes.looked_up(ino, InodeNo::ROOT);
+        inodes.looked_up(ino);
         inodes.cache_attr(&attr(ino), true);
         inodes.cache_attr(&attr(InodeNo::ROOT), true);
         assert!(inodes.get(ino).unwrap().cached_attr().is_some());
@@ -661,7 +691,7 @@ mod tests {
             uid,
             ..Attr::default()
         };
-        inodes.looked_up(ino, InodeNo::ROOT);
+        inodes.looked_up(ino);
         inodes.get_or_new(ino).record_sent(&attr(1000), 1);
         assert_eq!(inodes.get_or_new(ino).owner(), Some(1000));
         for uid in [0, 1000, 0] {
@@ -673,7 +703,7 @@ mod tests {
         }
         inodes.activate(ino).opens = 1;
         inodes.forget(ino, 1);
-        inodes.looked_up(ino, InodeNo::ROOT);
+        inodes.looked_up(ino);
         inodes.get_or_new(ino).record_sent(&attr(7), 4);
         assert_eq!(inodes.get_or_new(ino).owner(), Some(7));
     }

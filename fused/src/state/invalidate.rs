@@ -118,8 +118,8 @@ impl InodeQueue {
 struct EntryQueue {
     /// Names to invalidate, each with the inodes that it used to refer to.
     queue: Coalescing<(InodeNo, Vec<u8>), Vec<InodeNo>>,
-    /// If set, all names must be invalidated.  The value counts the merged `push_all` calls.
-    epoch: Option<usize>,
+    /// If set, all names must expire.  The value counts the merged `push_all` calls.
+    expire_all: Option<usize>,
     /// The number of inodes to examine for pruning.
     prune: usize,
     /// The notifier is sending an invalidation now.
@@ -130,8 +130,10 @@ struct EntryQueue {
 /// A task for the notifier of names.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EntryWork {
-    /// Invalidate all names.  This completes the given number of `push_all` calls.
-    Epoch(usize),
+    /// Make all names expire.  This completes the given number of `push_all` calls.
+    ExpireAll(usize),
+    /// Make the kernel fetch the owner of this inode.
+    Owner(InodeNo),
     /// Examine this many inodes, and ask the kernel to evict the unused ones.
     Prune(usize),
     Entry {
@@ -172,9 +174,9 @@ impl Invalidations {
         self.entry_ready.notify_one();
     }
 
-    pub fn push_epoch(&self) {
-        lock(&self.entries).epoch.get_or_insert(0);
-        self.entry_ready.notify_one();
+    /// Queues a refresh of the owner of `ino`.  Its key is the empty name, which no dentry has.
+    pub fn push_owner(&self, ino: InodeNo) {
+        self.push_entry(ino, b"", None);
     }
 
     pub fn push_prune(&self, count: usize) {
@@ -185,7 +187,7 @@ impl Invalidations {
     /// Queues invalidations of all dentries, of `inodes`, and of the cached listings of the
     /// directories `listed`.  A listing is dropped along with any name, here the dummy `NO_NAME`.
     pub fn push_all(&self, inodes: &[InodeNo], listed: &[InodeNo]) {
-        *lock(&self.entries).epoch.get_or_insert(0) += 1;
+        *lock(&self.entries).expire_all.get_or_insert(0) += 1;
         listed
             .iter()
             .for_each(|dir| self.push_entry(*dir, NO_NAME, None));
@@ -211,7 +213,7 @@ impl Invalidations {
     /// invalidations, have reached the kernel.  Returns false if there are none.
     pub fn defer_for_all(&self, id: ReqId) -> bool {
         let mut entries = lock(&self.entries);
-        if entries.active || entries.epoch.is_some() || entries.queue.len() > 0 {
+        if entries.active || entries.expire_all.is_some() || entries.queue.len() > 0 {
             let last = entries.queue.last();
             entries.fences.push_back((last, id));
             return true;
@@ -232,12 +234,12 @@ impl Invalidations {
     }
 
     /// Records that the notifier has sent a dentry invalidation, and returns the deferred replies
-    /// to resume.  None resume while an invalidation of all dentries (`epoch`) is queued, and those
-    /// that must still wait for inode invalidations move to that queue.
+    /// to resume.  None resume while an invalidation of all dentries is queued, and those that
+    /// must still wait for inode invalidations move to that queue.
     pub fn entry_done(&self) -> Vec<ReqId> {
         let mut entries = lock(&self.entries);
         entries.active = false;
-        if entries.epoch.is_some() {
+        if entries.expire_all.is_some() {
             return Vec::new();
         }
         let taken = entries.queue.taken;
@@ -281,17 +283,20 @@ impl Invalidations {
         ready
     }
 
-    /// Blocks until the notifier of names has a task: `Epoch` first, then `Entry`, then `Prune`.
+    /// Blocks until the notifier of names has a task: `ExpireAll` first, then `Entry`, then `Prune`.
     pub fn next_entry(&self) -> EntryWork {
         let mut entries = lock(&self.entries);
         loop {
-            if let Some(times) = entries.epoch.take() {
+            if let Some(times) = entries.expire_all.take() {
                 entries.active = true;
-                return EntryWork::Epoch(times);
+                return EntryWork::ExpireAll(times);
             }
             if let Some(((parent, name), lost)) = entries.queue.pop() {
                 entries.active = true;
-                return EntryWork::Entry { parent, name, lost };
+                return match name.is_empty() {
+                    true => EntryWork::Owner(parent),
+                    false => EntryWork::Entry { parent, name, lost },
+                };
             }
             if entries.prune > 0 {
                 let count = entries.prune.min(PRUNE_BATCH_MAX);
@@ -348,22 +353,23 @@ mod tests {
     }
 
     #[test]
-    fn epoch_precedes_single_names() {
+    fn expiry_precedes_single_names() {
         let queue = Invalidations::default();
         queue.push_entry(A, b"x", Some(B));
         queue.push_entry(A, b"x", None);
         queue.push_entry(A, b"x", Some(A));
         queue.push_all(&[B], &[A]);
-        queue.push_epoch();
+        queue.push_owner(B);
         queue.push_all(&[], &[]);
         let entry = |name: &[u8], lost| EntryWork::Entry {
             parent: A,
             name: name.to_vec(),
             lost,
         };
-        assert_eq!(queue.next_entry(), EntryWork::Epoch(2));
+        assert_eq!(queue.next_entry(), EntryWork::ExpireAll(2));
         assert_eq!(queue.next_entry(), entry(b"x", vec![B, A]));
         assert_eq!(queue.next_entry(), entry(NO_NAME, vec![]));
+        assert_eq!(queue.next_entry(), EntryWork::Owner(B));
         assert_eq!(queue.next_inode().0, B);
     }
 }

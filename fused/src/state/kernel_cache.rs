@@ -102,6 +102,12 @@ impl KernelCache {
         };
     }
 
+    /// Assumes the worst of what a predecessor has let the kernel cache.
+    pub fn inherit(&mut self) {
+        (self.has_attrs, self.uncacheable) = (true, true);
+        (self.pages_end, self.min_size) = (u64::MAX, 0);
+    }
+
     /// Records that attributes are sent to the kernel, and returns whether they may get a TTL.
     /// After `stale` ones, none do until the kernel has certainly accepted current attributes.
     /// attr_readers.rs withholds the TTL in further cases.

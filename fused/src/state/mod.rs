@@ -15,9 +15,11 @@
 //! The bookkeeping of a mount.  Nothing here talks to the kernel or to raftd; the only I/O is on
 //! backing files and on the socket to the lookup process.
 
+pub mod access;
 pub mod attr_readers;
 pub mod backing;
 pub mod changes;
+pub mod dentries;
 pub mod dir_cache;
 pub mod dotdot;
 pub mod estale;
@@ -26,6 +28,9 @@ pub mod inode;
 pub mod invalidate;
 pub mod kernel_cache;
 pub mod latency;
+pub mod lock_owners;
+pub mod lookup_process;
+pub mod mirror;
 pub mod name_cache;
 pub mod pending;
 pub mod read_queue;
@@ -47,5 +52,5 @@ pub enum CacheMode {
 
 /// How long the kernel may cache what is not invalidated.
 pub const TTL: Duration = Duration::from_secs(3600);
-/// The TTL where invalidation is unreliable, as for names if the kernel cannot drop all at once.
+/// The TTL where invalidation is unreliable, as for names if fused cannot make them expire.
 pub const SHORT_TTL: Duration = Duration::from_secs(1);

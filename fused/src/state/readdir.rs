@@ -22,6 +22,7 @@
 //!
 //! On OpenBSD all readers of a directory share one handle, and so the end of the latest stream.
 
+use super::mirror::{self, Fact, Saved};
 use common::fs::{Cookie, Fh, InodeNo};
 use std::collections::HashMap;
 
@@ -36,20 +37,32 @@ struct OpenDir {
 #[derive(Default)]
 pub struct DirStreams {
     table: HashMap<InodeNo, OpenDir>,
+    saved: HashMap<Fh, Saved>,
     last: u64,
 }
 
 impl DirStreams {
     pub fn open(&mut self, dir: InodeNo) -> Fh {
         self.last += 1;
-        let fh = Fh(self.last);
+        self.insert(dir, Fh(mirror::first_unique() + self.last))
+    }
+
+    /// Enters a new handle, or one of the predecessor.
+    pub fn insert(&mut self, dir: InodeNo, fh: Fh) -> Fh {
+        self.saved
+            .insert(fh, Fact::DirHandle { fh, ino: dir }.save());
         let open_dir = self.table.entry(dir).or_default();
         // The kernel may serve the new stream from its cache before it sends a READDIR.
         open_dir.readers.push((fh, open_dir.cached_end));
         fh
     }
 
+    pub fn is_open(&self, dir: InodeNo) -> bool {
+        self.table.get(&dir).is_some_and(|d| !d.readers.is_empty())
+    }
+
     pub fn close(&mut self, dir: InodeNo, fh: Fh) {
+        self.saved.remove(&fh);
         if let Some(open_dir) = self.table.get_mut(&dir) {
             open_dir.readers.retain(|(reader, _)| *reader != fh);
             self.drop_if_unused(dir);

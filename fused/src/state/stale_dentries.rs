@@ -14,39 +14,53 @@
 
 //! The inodes that have lost a name through a remote change.  The kernel may have resolved a
 //! request through the stale dentry, even one that it sends after the invalidation.  So an inode
-//! stays here until the kernel looks it up again or forgets it.
+//! stays here until the kernel forgets it, or a later path walk has passed it.
 
 use common::fs::{InodeNo, ReqId};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// The longest assumed delay between Linux's use of a dentry and the request that results.
-const WALK_MAX: Duration = Duration::from_secs(1);
+pub const WALK_MAX: Duration = Duration::from_secs(1);
+/// The same, where assuming too long a delay has its own harm.
+pub const WALK_USUAL: Duration = Duration::from_millis(100);
 /// How many lost names are remembered per inode.
 const LOST_NAMES_MAX: usize = 8;
 
-/// The stale dentries of one inode, or of all.  `index` is that of the latest change.
+/// The stale dentries of one inode, or of all.
+#[derive(Default)]
 struct StaleEntry {
-    index: u64,
     /// The most recently lost names, each with its directory.
     names: Vec<(InodeNo, Vec<u8>)>,
     /// The number of invalidations that have not reached the kernel yet.
     unnotified: u32,
-    /// The first request ID after the last invalidation, and when that completed.
-    next: ReqId,
-    notified_at: Instant,
+    /// When the last one took effect.
+    notified_at: Option<Instant>,
+    /// The kernel has looked the inode up since then.
+    is_looked_up: bool,
+    /// It is a symbolic link, so the invalidations also count for all paths.
+    is_link: bool,
+    /// The kernel has forgotten the inode before the last invalidation.
+    is_forgotten: bool,
     /// Replies that wait for the invalidations.
     deferred: Vec<ReqId>,
 }
 
-/// The entries by inode.  The key None means that any dentry may be stale.
+impl StaleEntry {
+    /// Whether a path walk that took `walk` and ended `at` may have used a stale dentry.
+    fn affects(&self, at: Instant, walk: Duration) -> bool {
+        self.unnotified > 0 || self.notified_at.is_some_and(|gone| at < gone + walk)
+    }
+}
+
+/// The entries by inode.  The key None means that any path may be stale.
 #[derive(Default)]
 pub struct StaleDentries(HashMap<Option<InodeNo>, StaleEntry>);
 
 impl StaleDentries {
-    /// Records that a remote change at log `index` removed or replaced `name`, which led to `ino`.
-    pub fn record(&mut self, ino: InodeNo, (parent, name): (InodeNo, &[u8]), index: u64) {
-        let names = &mut self.add(Some(ino), index).names;
+    /// Records that a remote change removed or replaced `name`, which led to `ino`.
+    pub fn record(&mut self, ino: InodeNo, (parent, name): (InodeNo, &[u8])) {
+        let names = &mut self.add(Some(ino)).names;
         let name = (parent, name.to_vec());
         names.retain(|known| *known != name);
         if names.len() >= LOST_NAMES_MAX {
@@ -55,107 +69,99 @@ impl StaleDentries {
         names.push(name);
     }
 
-    /// Records that any dentry cached before log `index` may be stale.
-    pub fn record_all(&mut self, index: u64) {
-        self.add(None, index);
+    /// Records that any path may be stale, until an invalidation has reached the kernel.
+    pub fn record_all(&mut self) {
+        self.add(None);
+    }
+
+    /// Records that `ino`, which has just lost a name, is a symbolic link.
+    pub fn record_link(&mut self, ino: InodeNo) {
+        let lost = self.0.entry(Some(ino)).or_default();
+        if !std::mem::replace(&mut lost.is_link, true) {
+            self.record_all();
+        }
     }
 
     /// Counts one more queued dentry invalidation for `ino` (None: all), and returns its entry.
-    fn add(&mut self, ino: Option<InodeNo>, index: u64) -> &mut StaleEntry {
-        let lost = self.0.entry(ino).or_insert(StaleEntry {
-            index,
-            names: Vec::new(),
-            unnotified: 0,
-            next: ReqId(0),
-            notified_at: Instant::now(),
-            deferred: Vec::new(),
-        });
+    fn add(&mut self, ino: Option<InodeNo>) -> &mut StaleEntry {
+        let lost = self.0.entry(ino).or_default();
         lost.unnotified += 1;
-        lost.index = lost.index.max(index);
+        (lost.is_looked_up, lost.is_forgotten) = (false, false);
         lost
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub fn has_inodes(&self) -> bool {
+        self.0.keys().any(Option::is_some)
     }
 
-    pub fn has(&self, ino: InodeNo) -> bool {
-        self.0.contains_key(&Some(ino))
+    /// Whether a request of thread `pid` may have come through a lost name of `ino`.  The retry of
+    /// thread 0 cannot be recognized, so for it any new lookup must be enough.
+    pub fn has(&self, ino: InodeNo, pid: u32) -> bool {
+        let lost = self.0.get(&Some(ino));
+        lost.is_some_and(|lost| pid != 0 || !lost.is_looked_up)
     }
 
-    pub fn are_all_stale(&self) -> bool {
-        self.0.contains_key(&None)
+    /// Whether any path of a request that thread `pid` sent `at` may be stale.
+    pub fn are_all_stale(&self, pid: u32, at: Instant) -> bool {
+        self.0.get(&None).is_some_and(|all| match pid {
+            0 => all.unnotified > 0,
+            _ => all.affects(at, WALK_USUAL),
+        })
     }
 
     /// The names that remote changes have taken from `ino`, each with its directory.  Empty from
-    /// `WALK_MAX` after their invalidation, when no path walk can still be using them.
-    pub fn names_of(&self, ino: InodeNo, now: Instant) -> Vec<(InodeNo, Vec<u8>)> {
-        let walked = |l: &&StaleEntry| {
-            l.unnotified == 0 && now.saturating_duration_since(l.notified_at) > WALK_MAX
-        };
-        let lost = self.0.get(&Some(ino)).filter(|lost| !walked(lost));
+    /// `walk` after their invalidation.
+    pub fn names_of(&self, ino: InodeNo, now: Instant, walk: Duration) -> Vec<(InodeNo, Vec<u8>)> {
+        let lost = self.0.get(&Some(ino)).filter(|l| l.affects(now, walk));
         lost.map_or(Vec::new(), |lost| lost.names.clone())
     }
 
-    /// Records a lookup of `ino` as of log `index`.  The inode no longer counts as having a stale
-    /// dentry if the lookup is newer than the change and the kernel has dropped the old names.
-    pub fn looked_up(&mut self, ino: InodeNo, index: u64) {
-        let lost = self.0.get(&Some(ino));
-        if lost.is_some_and(|l| l.unnotified == 0 && index >= l.index) {
-            self.0.remove(&Some(ino));
+    /// Records that a path walk with fresh lookups has passed `ino`.  It is removed unless other
+    /// threads may still be on their way from a stale dentry.
+    pub fn walked(&mut self, ino: InodeNo, now: Instant) {
+        match self.0.get_mut(&Some(ino)) {
+            Some(lost) if lost.affects(now, WALK_MAX) => lost.is_looked_up = lost.unnotified == 0,
+            Some(_) => drop(self.0.remove(&Some(ino))),
+            None => (),
         }
     }
 
-    /// Removes the entry of an inode that the kernel has forgotten, unless replies wait for it.
+    /// Removes the entry of an inode that the kernel has forgotten, once it is not being invalidated.
     pub fn note_forget(&mut self, ino: InodeNo) {
-        let lost = self.0.get(&Some(ino));
-        if lost.is_some_and(|l| l.deferred.is_empty()) {
-            self.0.remove(&Some(ino));
+        match self.0.get_mut(&Some(ino)) {
+            Some(lost) if lost.unnotified > 0 => lost.is_forgotten = true,
+            _ => drop(self.0.remove(&Some(ino))),
         }
     }
 
-    /// Records that one dentry invalidation for `ino` (None: all inodes) has reached the kernel.
-    /// Requests from ID `next` on come after it.  After the last, returns the replies that waited.
-    pub fn notified(&mut self, ino: Option<InodeNo>, next: ReqId) -> Vec<ReqId> {
+    /// Records that one dentry invalidation for `ino` (None: all inodes) has reached the kernel, and
+    /// takes effect `at`.  After the last, returns the replies that waited.
+    pub fn notified(&mut self, ino: Option<InodeNo>, at: Instant) -> Vec<ReqId> {
         let Some(lost) = self.0.get_mut(&ino) else {
             return Vec::new();
         };
         lost.unnotified = lost.unnotified.saturating_sub(1);
-        lost.next = next;
-        lost.notified_at = Instant::now();
-        match lost.unnotified {
-            0 => std::mem::take(&mut lost.deferred),
-            _ => Vec::new(),
+        lost.notified_at = lost.notified_at.max(Some(at));
+        if lost.unnotified > 0 {
+            return Vec::new();
         }
-    }
-
-    /// Removes the entry for all dentries, once no request in flight predates their invalidation.
-    pub fn prune(&mut self, oldest: ReqId) {
-        self.0
-            .retain(|ino, lost| ino.is_some() || lost.unnotified > 0 || lost.next > oldest);
-    }
-
-    /// Whether request `open`, answered as of log `index`, may have reached `ino` through a name
-    /// that was gone by then.  An invalidation of all names (key None) counts only for requests
-    /// sent before it completed.
-    pub fn is_stale(&self, ino: InodeNo, open: ReqId, index: u64) -> bool {
-        [Some(ino), None].iter().any(|key| {
-            let lost = self.0.get(key);
-            let all = key.is_none();
-            let sent = |l: &StaleEntry| !all || l.unnotified > 0 || open < l.next;
-            lost.is_some_and(|l| index >= l.index && sent(l))
-        })
-    }
-
-    /// Defers reply `id` until the stale dentries of `ino` are dropped.  False if they already are.
-    pub fn defer_reply(&mut self, ino: InodeNo, id: ReqId) -> bool {
-        for key in [Some(ino), None] {
-            if let Some(lost) = self.0.get_mut(&key).filter(|lost| lost.unnotified > 0) {
-                lost.deferred.push(id);
-                return true;
-            }
+        let (mut ready, is_link) = (
+            std::mem::take(&mut lost.deferred),
+            std::mem::take(&mut lost.is_link),
+        );
+        if std::mem::take(&mut lost.is_forgotten) {
+            self.0.remove(&ino);
         }
-        false
+        if is_link {
+            ready.extend(self.notified(None, at));
+        }
+        ready
+    }
+
+    /// The replies that wait for the stale dentries of `ino` (None: all), unless those are gone.
+    pub fn waiters(&mut self, ino: Option<InodeNo>) -> Option<&mut Vec<ReqId>> {
+        let lost = self.0.get_mut(&ino).filter(|lost| lost.unnotified > 0);
+        lost.map(|lost| &mut lost.deferred)
     }
 }
 
@@ -167,37 +173,37 @@ mod tests {
     const B: InodeNo = InodeNo(3);
 
     #[test]
-    fn opens_through_a_stale_dentry() {
-        let mut lost = StaleDentries::default();
-        assert!(!lost.is_stale(A, ReqId(1), 100));
-        lost.record(A, (B, b"x"), 10);
-        assert_eq!(lost.names_of(A, Instant::now()), [(B, b"x".to_vec())]);
-        assert!(!lost.is_stale(A, ReqId(5), 9), "before it lost the name");
-        assert!(lost.is_stale(A, ReqId(5), 10));
-        assert!(!lost.is_stale(B, ReqId(5), 10));
-        assert!(lost.defer_reply(A, ReqId(5)));
-        assert_eq!(lost.notified(Some(A), ReqId(7)), [ReqId(5)]);
-        assert!(lost.is_stale(A, ReqId(6), 10), "sent before that");
-        assert!(lost.is_stale(A, ReqId(7), 10), "resolved before it");
-        assert!(!lost.defer_reply(A, ReqId(6)));
-        assert_eq!(lost.names_of(A, Instant::now()).len(), 1);
-        let later = Instant::now() + 2 * WALK_MAX;
-        assert!(lost.names_of(A, later).is_empty(), "no walk is that slow");
-        lost.prune(ReqId(8));
-        lost.looked_up(A, 9);
-        assert!(lost.is_stale(A, ReqId(8), 10), "an outdated lookup");
-        lost.looked_up(A, 10);
-        assert!(!lost.is_stale(A, ReqId(8), 10));
-        lost.record(A, (B, b"y"), 12);
-        assert_eq!(lost.names_of(A, Instant::now()), [(B, b"y".to_vec())]);
-        lost.looked_up(A, 12);
-        assert!(lost.is_stale(A, ReqId(8), 12), "not invalidated yet");
+    fn a_lost_name_outlasts_its_invalidation() {
+        let (mut lost, now) = (StaleDentries::default(), Instant::now());
+        let later = now + 2 * WALK_MAX;
+        lost.record(A, (B, b"x"));
+        assert_eq!(lost.names_of(A, later, WALK_MAX), [(B, b"x".to_vec())]);
+        lost.walked(A, later);
+        assert!(lost.has(A, 1) && lost.has(A, 0) && !lost.has(B, 1));
+        lost.waiters(Some(A)).unwrap().push(ReqId(5));
+        assert_eq!(lost.notified(Some(A), now), [ReqId(5)]);
+        assert!(lost.waiters(Some(A)).is_none());
+        assert_eq!(lost.names_of(A, now, WALK_MAX).len(), 1);
+        assert!(lost.names_of(A, later, WALK_MAX).is_empty());
+        lost.walked(A, now);
+        assert!(lost.has(A, 1) && !lost.has(A, 0));
+        lost.walked(A, later);
+        assert!(!lost.has_inodes());
+        lost.record(A, (B, b"y"));
         lost.note_forget(A);
-        assert!(lost.0.is_empty());
-        assert!(lost.names_of(A, Instant::now()).is_empty());
-        assert!(!lost.are_all_stale());
-        lost.record_all(20);
-        assert!(lost.are_all_stale());
-        assert!(lost.is_stale(B, ReqId(8), 20));
+        lost.notified(Some(A), now);
+        assert!(!lost.has_inodes());
+    }
+
+    #[test]
+    fn all_paths_are_stale_only_briefly() {
+        let (mut lost, now) = (StaleDentries::default(), Instant::now());
+        assert!(!lost.are_all_stale(1, now));
+        lost.record(A, (B, b"x"));
+        lost.record_link(A);
+        assert!(lost.are_all_stale(0, now) && lost.are_all_stale(1, now + WALK_MAX));
+        lost.notified(Some(A), now);
+        assert!(!lost.are_all_stale(0, now) && lost.are_all_stale(1, now));
+        assert!(!lost.are_all_stale(1, now + WALK_MAX));
     }
 }

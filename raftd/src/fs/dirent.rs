@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 /// The cookies of `.` and `..`, which have no records.
 pub(super) const DOT: Cookie = Cookie(1);
-pub(super) const DOTDOT: Cookie = Cookie(2);
+pub const DOTDOT: Cookie = Cookie(2);
 pub(super) const FIRST_COOKIE: Cookie = Cookie(3);
 
 /// Minimum bytes that an entry, without its name, and its attributes take in the kernel's readdir
@@ -145,12 +145,7 @@ fn parent_of(v: &View<'_>, dir: InodeNo) -> OpResult<InodeNo> {
 }
 
 /// Whether `dir` is or lies beneath `ancestor`.  The count of all `inodes` bounds a corrupt loop.
-pub(super) fn is_within(
-    v: &View<'_>,
-    dir: InodeNo,
-    ancestor: InodeNo,
-    inodes: u64,
-) -> OpResult<bool> {
+pub fn is_within(v: &View<'_>, dir: InodeNo, ancestor: InodeNo, inodes: u64) -> OpResult<bool> {
     let mut at = dir;
     for _ in 0..=inodes {
         if at == ancestor {

@@ -169,6 +169,12 @@ impl Execution<'_, '_> {
                 how,
                 check,
             } => self.rename((*parent, name), (*new_parent, new_name), *how, check),
+            Op::Tmpfile {
+                parent,
+                mode,
+                umask,
+                cred,
+            } => self.tmpfile(*parent, (*mode, *umask), *cred, proposer?),
             Op::Stage { path } => self.stage(path, proposer?),
             Op::Transaction(transaction) => self.transaction(transaction),
             Op::Setattr { ino, set, check } => self.setattr(*ino, set, check),

@@ -133,7 +133,7 @@ pub enum Change {
     /// The inode has lost its last name but may still be open.  Each session proposes
     /// `Op::ReleaseOrphans` once it has no handle on it.
     Orphan { ino: InodeNo },
-    /// The session has created an orphan for a transaction, and must release it unless that links it.
+    /// The session has created a file without a name, and must release it unless it gets one.
     Staged { ino: InodeNo, session: SessionId },
     /// The inode's contents have moved from the record to a backing file.
     Spilled { ino: InodeNo },

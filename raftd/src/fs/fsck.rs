@@ -121,7 +121,7 @@ pub fn for_each_inode(
     mut each: impl FnMut(InodeNo, Inode) -> MetaResult<()>,
 ) -> MetaResult<()> {
     for_each(meta, &[INODE], |key, value| {
-        each(InodeNo(number(key, 1)?), decode(value, "inode")?)
+        each(InodeNo(number(key, 1)?), Inode::decode(value)?)
     })
 }
 
@@ -170,7 +170,7 @@ pub fn import_stray(
     match key.first().copied().unwrap_or_default() {
         INODE => {
             let age = |inode: &Inode| (inode.data_version, inode.ctime.sec, inode.ctime.nsec);
-            let (ino, mut new) = (InodeNo(number(key, 1)?), decode(value, "inode")?);
+            let (ino, mut new) = (InodeNo(number(key, 1)?), Inode::decode(value)?);
             if inode::get(tx, ino)?.is_some_and(|old| age(&old) >= age(&new)) {
                 return Ok(None);
             }

@@ -12,16 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Inode records.
+//! Inode records.  A record is an `Inode`, followed by its `Birth` if it has one.
 
 use super::error::OpResult;
 use crate::meta::schema::{key, INODE};
-use crate::meta::{MetaError, MetaResult, View, WriteView};
+use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
 use common::fs::{
     as_bytes, Attr, Cookie, Cred, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX,
     S_IFDIR, S_IFLNK, S_IFMT, S_ISGID, S_ISUID,
 };
 use serde::{Deserialize, Serialize};
+
+/// The cluster version from which new inodes have a `Birth`.
+pub const BIRTH_SINCE: u16 = 16;
 
 pub fn inode_key(ino: InodeNo) -> [u8; 9] {
     key(INODE, ino.0)
@@ -44,6 +47,17 @@ pub struct Inode {
     pub xattrs: u32,
     /// The quota tree that the inode is charged to.
     pub tree: TreeNo,
+    /// None for an inode that was created before cluster version `BIRTH_SINCE`.
+    #[serde(skip)]
+    pub birth: Option<Birth>,
+}
+
+/// When and how an inode was created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Birth {
+    pub time: Time,
+    /// It was created with O_TMPFILE and has had no name yet, so it may be given one.
+    pub is_linkable: bool,
 }
 
 /// The part of an inode that depends on its type.
@@ -81,7 +95,18 @@ impl Inode {
             contents,
             xattrs: 0,
             tree: TreeNo::NONE,
+            birth: None,
         }
+    }
+
+    /// Decodes an inode record.
+    pub fn decode(value: &[u8]) -> MetaResult<Inode> {
+        let decoded = postcard::take_from_bytes::<Inode>(value);
+        let (mut inode, rest) = decoded.map_err(|_| MetaError::Corrupt("inode"))?;
+        if !rest.is_empty() {
+            inode.birth = Some(decode(rest, "inode")?);
+        }
+        Ok(inode)
     }
 
     /// An inode that only holds data for snapshots.
@@ -186,12 +211,15 @@ impl Inode {
 }
 
 pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Inode>> {
-    v.load(&inode_key(ino), "inode")
+    v.get(&inode_key(ino))?.map(Inode::decode).transpose()
 }
 
 /// Returns up to `limit` inodes in order of their numbers, starting at `from`.
 pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> MetaResult<Vec<(InodeNo, Inode)>> {
-    let inodes = v.load_range(&inode_key(from), &[INODE], InodeNo, "inode")?;
+    let inodes = v.range(&inode_key(from), &[INODE])?.map(|record| {
+        let (key, value) = record?;
+        Ok((InodeNo(number(key, 1)?), Inode::decode(value)?))
+    });
     inodes.take(limit).collect()
 }
 
@@ -208,7 +236,10 @@ pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> MetaResult<Inode> {
 
 /// Stores an inode.  A change that snapshots must not see needs `Execution::put_inode` instead.
 pub(super) fn put(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
-    tx.save(&inode_key(ino), inode, "inode")
+    match &inode.birth {
+        Some(birth) => tx.save(&inode_key(ino), &(inode, birth), "inode"),
+        None => tx.save(&inode_key(ino), inode, "inode"),
+    }
 }
 
 pub(super) fn delete(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
@@ -217,6 +248,10 @@ pub(super) fn delete(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
 
 pub fn getattr(v: &View<'_>, ino: InodeNo) -> OpResult<Attr> {
     Ok(load(v, ino)?.attr(ino))
+}
+
+pub fn birth_time(v: &View<'_>, ino: InodeNo) -> OpResult<Option<Time>> {
+    Ok(load(v, ino)?.birth.map(|birth| birth.time))
 }
 
 pub fn readlink(v: &View<'_>, ino: InodeNo) -> OpResult<Vec<u8>> {

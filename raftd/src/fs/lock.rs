@@ -32,7 +32,7 @@ use super::op::LockRequest;
 use super::{inode, session};
 use crate::meta::schema::{key, FENCED, LOCKS, LOCK_COUNT, LOCK_MOUNT, LOCK_WAITER};
 use crate::meta::{number, MetaResult, View};
-use common::fs::{FsError, InodeNo, SessionId};
+use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -170,6 +170,20 @@ pub fn test(
     Ok(get(v, ino)?.conflict(&request.lock(owner, 0)).copied())
 }
 
+/// The nodes that hold locks which would block the request.
+pub fn holders(
+    v: &View<'_>,
+    ino: InodeNo,
+    owner: LockOwner,
+    request: &LockRequest,
+) -> MetaResult<BTreeSet<NodeId>> {
+    let (wanted, mut nodes) = (request.lock(owner, 0), BTreeSet::new());
+    for held in get(v, ino)?.held.iter().filter(|l| l.conflicts(&wanted)) {
+        nodes.extend(session::session(v, held.owner.session)?.map(|session| session.node));
+    }
+    Ok(nodes)
+}
+
 /// Whether the session holds or waits for any lock.
 pub fn has_any(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.first_number(&[], &key(LOCK_MOUNT, session.0))?.is_some())
@@ -197,7 +211,7 @@ pub fn held_by(v: &View<'_>, session: SessionId) -> MetaResult<Vec<(InodeNo, Loc
 }
 
 /// Whether the session has lost locks and not yet confirmed it.
-pub(super) fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
+pub fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.first_number(&[], &key(FENCED, session.0))?.is_some())
 }
 

@@ -18,12 +18,13 @@ use super::dirent;
 use super::effects::Reply;
 use super::error::OpResult;
 use super::execution::Execution;
-use super::inode::{self, Contents, Inode, PERM, SYMLINK_MODE};
+use super::inode::{self, Birth, Contents, Inode, BIRTH_SINCE, PERM, SYMLINK_MODE};
+use super::member::cluster_version;
 use super::op::PermCheck;
 use crate::meta::MetaResult;
 use common::fs::{
-    check_name, Attr, Cred, FsError, InodeNo, LINK_MAX, SYMLINK_MAX, S_IFDIR, S_IFMT, S_IFREG,
-    S_ISGID, S_ISVTX,
+    check_name, Attr, Cred, FsError, InodeNo, SessionId, LINK_MAX, SYMLINK_MAX, S_IFDIR, S_IFMT,
+    S_IFREG, S_ISGID, S_ISVTX,
 };
 
 /// File types that mknod(2) can create, besides regular files.
@@ -127,8 +128,7 @@ impl Execution<'_, '_> {
         Ok(dir)
     }
 
-    /// Allocates a number for a new inode, and links it into `dir` under an unused name.  The inode
-    /// inherits the directory's default ACL, quota (`tree`) and, with set-group-ID, group.
+    /// Allocates a number for a new inode, and links it into `dir` under an unused name.
     fn make_inode(
         &mut self,
         parent: InodeNo,
@@ -137,22 +137,68 @@ impl Execution<'_, '_> {
         mut inode: Inode,
         umask: u32,
     ) -> OpResult<Reply> {
-        let acls = self.inherit(parent, &dir, &mut inode, umask)?;
-        inode.tree = self.tree_of(&dir)?;
-        if dir.mode & S_ISGID != 0 {
-            inode.gid = dir.gid;
-            inode.mode |= if inode.is_dir() { S_ISGID } else { 0 };
-        }
-        let ino = self.allocate_inode(&inode)?;
-        self.put_inherited(ino, acls);
+        let ino = self.allocate_in(parent, &dir, &mut inode, umask)?;
         dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?;
         dir.nlink += u32::from(inode.is_dir());
         self.put_dir(parent, &mut dir, name, None)?;
         Ok(created(inode.attr(ino)))
     }
 
+    /// Applies open(2) with O_TMPFILE: creates a file as if in `parent`, but without a name.
+    pub(super) fn tmpfile(
+        &mut self,
+        parent: InodeNo,
+        (mode, umask): (u32, u32),
+        cred: Cred,
+        session: SessionId,
+    ) -> OpResult<Reply> {
+        let (dir, empty, time) = (self.dir(parent)?, Contents::Inline(Vec::new()), self.time);
+        let mut inode = Inode::new(S_IFREG | mode & PERM, empty, cred, time);
+        let is_linkable = true;
+        (inode.nlink, inode.birth) = (0, Some(Birth { time, is_linkable }));
+        let ino = self.allocate_in(parent, &dir, &mut inode, umask)?;
+        self.hold_unnamed(ino, session)?;
+        Ok(created(inode.attr(ino)))
+    }
+
+    /// Stores the inode that RENAME_WHITEOUT leaves in `dir`.  The caller gives it its name.
+    pub(super) fn allocate_whiteout(
+        &mut self,
+        parent: InodeNo,
+        dir: &Inode,
+        cred: Cred,
+    ) -> OpResult<Attr> {
+        let mut inode = Inode::new(S_IFCHR, Contents::Special, cred, self.time);
+        let ino = self.allocate_in(parent, dir, &mut inode, 0)?;
+        Ok(inode.attr(ino))
+    }
+
+    /// Stores a new inode that inherits the default ACL of `dir`, its quota (`tree`) and, with
+    /// set-group-ID, its group.
+    fn allocate_in(
+        &mut self,
+        parent: InodeNo,
+        dir: &Inode,
+        inode: &mut Inode,
+        umask: u32,
+    ) -> OpResult<InodeNo> {
+        let acls = self.inherit(parent, dir, inode, umask)?;
+        inode.tree = self.tree_of(dir)?;
+        if dir.mode & S_ISGID != 0 {
+            inode.gid = dir.gid;
+            inode.mode |= if inode.is_dir() { S_ISGID } else { 0 };
+        }
+        let ino = self.allocate_inode(inode)?;
+        self.put_inherited(ino, acls);
+        Ok(ino)
+    }
+
     /// Stores a new inode under a new number, and charges it.  Fails if space or quota is lacking.
-    pub(super) fn allocate_inode(&mut self, inode: &Inode) -> OpResult<InodeNo> {
+    pub(super) fn allocate_inode(&mut self, inode: &mut Inode) -> OpResult<InodeNo> {
+        if cluster_version(self.tx)? >= BIRTH_SINCE {
+            let (time, is_linkable) = (self.time, false);
+            inode.birth.get_or_insert(Birth { time, is_linkable });
+        }
         let blocks = inode.xattr_blocks();
         self.check_quota(inode.tree, blocks, 1)?;
         self.sup.check_records(1 + inode.extra_records())?;
@@ -184,14 +230,15 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Creates a hard link.  Fails for a directory (EPERM), an orphan, or across quota trees.
+    /// Creates a hard link.  Fails for a directory (EPERM), a removed file, or across quota trees.
     pub(super) fn link(&mut self, ino: InodeNo, parent: InodeNo, name: &[u8]) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         if inode.is_dir() {
             return Err(FsError::NotOwner.into());
         }
         let mut dir = self.check_vacant(parent, name)?;
-        if inode.nlink == 0 {
+        let is_linkable = |birth: &mut Birth| std::mem::take(&mut birth.is_linkable);
+        if !inode.birth.as_mut().is_some_and(is_linkable) && inode.nlink == 0 {
             return Err(FsError::NotFound.into());
         }
         if inode.nlink >= LINK_MAX {
@@ -201,7 +248,10 @@ impl Execution<'_, '_> {
             return Err(FsError::CrossTree.into());
         }
         self.sup.check_records(1)?;
-        self.sup.extra_records += 1;
+        match inode.nlink {
+            0 => self.set_holders(ino, &[])?,
+            _ => self.sup.extra_records += 1,
+        }
         inode.nlink += 1;
         inode.ctime = self.time;
         self.put_inode(ino, &inode)?;

@@ -342,6 +342,13 @@ pub enum Op {
         start: u64,
         end: u64,
     },
+    /// Creates a file without a name, which `Link` may give one.
+    Tmpfile {
+        parent: InodeNo,
+        mode: u32,
+        umask: u32,
+        cred: Cred,
+    },
 }
 
 impl Op {
@@ -368,6 +375,7 @@ impl Op {
                 | Op::Speculative { .. }
                 | Op::Batch { .. }
                 | Op::Stage { .. }
+                | Op::Tmpfile { .. }
                 | Op::Transaction(_)
                 | Op::TakeSnapshot { .. }
         )
@@ -425,6 +433,7 @@ impl Op {
             | Op::Mkdir { parent, .. }
             | Op::Symlink { parent, .. }
             | Op::Unlink { parent, .. }
+            | Op::Tmpfile { parent, .. }
             | Op::Rmdir { parent, .. } => vec![*parent],
             Op::Link { ino, parent, .. } => vec![*ino, *parent],
             Op::Rename {
@@ -528,7 +537,15 @@ pub enum RenameHow {
     Replace,
     NoReplace,
     Exchange,
+    /// Since cluster version `WHITEOUT_SINCE`: leaves a whiteout, the character device 0:0, under
+    /// the old name.  It belongs to `cred`.
+    Whiteout {
+        no_replace: bool,
+        cred: Cred,
+    },
 }
+
+pub const WHITEOUT_SINCE: u16 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteAt {

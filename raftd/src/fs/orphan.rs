@@ -57,6 +57,12 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    /// Makes the new inode `ino`, which has no name, an orphan that only `session` holds.
+    pub(super) fn hold_unnamed(&mut self, ino: InodeNo, session: SessionId) -> MetaResult<()> {
+        self.notify(Change::Staged { ino, session });
+        self.set_holders(ino, &[session])
+    }
+
     /// Records the sessions that hold the orphan `ino`.  With none, it is no longer an orphan.
     pub(super) fn set_holders(&mut self, ino: InodeNo, sessions: &[SessionId]) -> MetaResult<()> {
         match sessions {

@@ -22,7 +22,7 @@ use super::effects::Change;
 use super::execution::Execution;
 use super::inode::{Contents, Inode};
 use crate::meta::schema::{EXTENT, INODE, MISCOUNTED};
-use crate::meta::{decode, MetaResult, View};
+use crate::meta::{MetaResult, View};
 use common::fs::TreeNo;
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ impl Execution<'_, '_> {
         (sup.extra_records, sup.extents) = (0, 0);
         let mut trees: BTreeMap<TreeNo, (u64, u64)> = BTreeMap::new();
         for item in self.tx.range(&[], &[INODE])? {
-            let inode: Inode = decode(item?.1, "inode")?;
+            let inode = Inode::decode(item?.1)?;
             if inode.is_hidden() {
                 continue;
             }

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! rename(2), with RENAME_NOREPLACE and RENAME_EXCHANGE.
+//! rename(2), with RENAME_NOREPLACE, RENAME_EXCHANGE and RENAME_WHITEOUT.
 
 use super::dirent;
 use super::effects::Reply;
@@ -23,7 +23,7 @@ use super::namespace::{check_removable, check_sticky, drop_subdir_link};
 use super::op::{PermCheck, RenameHow};
 use super::quota::{self, unfinished};
 use crate::meta::{MetaError, MetaResult};
-use common::fs::{check_name, FsError, InodeNo, TreeNo, LINK_MAX, S_IFDIR, S_IFMT};
+use common::fs::{check_name, Cred, FsError, InodeNo, TreeNo, LINK_MAX, S_IFDIR, S_IFMT};
 use std::collections::BTreeMap;
 
 impl Execution<'_, '_> {
@@ -41,8 +41,12 @@ impl Execution<'_, '_> {
         let new_dir = self.dir(new_parent)?;
         let from = dirent::find(self.tx, parent, name)?.ok_or(FsError::NotFound)?;
         let to = dirent::find(self.tx, new_parent, new_name)?;
+        let (no_replace, whiteout) = match how {
+            RenameHow::Whiteout { no_replace, cred } => (no_replace, Some(cred)),
+            _ => (how == RenameHow::NoReplace, None),
+        };
         match (how, &to) {
-            (RenameHow::NoReplace, Some(_)) => return Err(FsError::Exists.into()),
+            (_, Some(_)) if no_replace => return Err(FsError::Exists.into()),
             (RenameHow::Exchange, None) => return Err(FsError::NotFound.into()),
             (_, Some(to)) if to.ino == from.ino => return Ok(Reply::Done),
             _ => {}
@@ -71,7 +75,7 @@ impl Execution<'_, '_> {
         };
         match how {
             RenameHow::Exchange => self.exchange(rename),
-            _ => self.replace(rename),
+            _ => self.replace(rename, whiteout),
         }
     }
 
@@ -101,8 +105,9 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Completes a rename that replaces the target, if there is one.
-    fn replace(&mut self, mut r: Rename<'_>) -> OpResult<Reply> {
+    /// Completes a rename that replaces the target, if there is one.  With `whiteout`, the old
+    /// name then refers to a new whiteout with that owner.
+    fn replace(&mut self, mut r: Rename<'_>, whiteout: Option<Cred>) -> OpResult<Reply> {
         let mode = r.get(r.from.ino)?.mode;
         let is_dir = mode & S_IFMT == S_IFDIR;
         if let Some(to) = &r.to {
@@ -113,7 +118,14 @@ impl Execution<'_, '_> {
 
         let (parent, new_parent, from) = (r.parent, r.new_parent, r.from);
         let (name, new_name) = (r.name, r.new_name);
-        self.remove_entry(parent, r.get_mut(parent)?, name, &from)?;
+        match whiteout {
+            Some(cred) => {
+                // This can fail for lack of space or quota, so it precedes all other writes.
+                let made = self.allocate_whiteout(parent, r.get(parent)?, cred)?;
+                self.replace_entry(parent, name, &from, made.ino, made.mode)?;
+            }
+            None => self.remove_entry(parent, r.get_mut(parent)?, name, &from)?,
+        }
         match r.to {
             // Reuse the target's cookie, so that a concurrent readdir sees the name exactly once.
             Some(to) => self.replace_entry(new_parent, new_name, &to, from.ino, mode)?,

@@ -14,7 +14,7 @@
 
 //! Sessions and exactly-once execution.
 //!
-//! A session is one incarnation of one node's raftd.  It numbers its proposals, and may send one
+//! A session lasts while one node's dfsd runs.  It numbers its proposals, and may send one
 //! several times.  Only the proposal with the next number is executed; its outcome is stored until
 //! the session confirms receiving it, so that a duplicate gets the same reply.
 //!

@@ -148,10 +148,15 @@ impl Superblock {
         common::snapshot::split_ino(self.next_ino).0 == 0
     }
 
-    /// The capacity without the `removal_reserve` that is set aside; None until a node has reported.
+    /// The `removal_reserve` while a snapshot exists, else 0.
+    pub fn set_aside(&self) -> u64 {
+        self.snapshots.newest.map_or(0, |_| self.removal_reserve())
+    }
+
+    /// The capacity without what is `set_aside`; None until a node has reported.
     pub fn usable(&self) -> Option<Capacity> {
         let Capacity { bytes, inodes } = self.capacity?;
-        let aside = self.snapshots.newest.map_or(0, |_| self.removal_reserve());
+        let aside = self.set_aside();
         Some(Capacity {
             bytes: bytes.saturating_sub(aside.saturating_mul(BLOCK)),
             inodes: inodes.saturating_sub(aside),

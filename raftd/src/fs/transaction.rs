@@ -19,7 +19,7 @@
 //! session holds, so it is freed if its client or its node dies before a transaction links it.
 
 use super::dirent::{self, NameRecord};
-use super::effects::{Change, Reply};
+use super::effects::Reply;
 use super::error::{OpError, OpResult};
 use super::execution::Execution;
 use super::inode::{self, Contents, Inode};
@@ -163,9 +163,8 @@ impl Execution<'_, '_> {
         let empty = Contents::Inline(Vec::new());
         let mut inode = Inode::new(S_IFREG, empty, Cred::default(), self.time);
         (inode.nlink, inode.tree) = (0, self.tree_of(&dir)?);
-        let ino = self.allocate_inode(&inode)?;
-        self.set_holders(ino, &[session])?;
-        self.notify(Change::Staged { ino, session });
+        let ino = self.allocate_inode(&mut inode)?;
+        self.hold_unnamed(ino, session)?;
         Ok(Reply::Attr(inode.attr(ino)))
     }
 

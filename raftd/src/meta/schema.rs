@@ -43,7 +43,7 @@ pub const BLOCK_CHECKSUMS: &[u8] = b"!c";
 
 /// The `Superblock`; then its `SnapshotTotals`, if a snapshot was ever taken.
 pub const SUPERBLOCK: u8 = b's';
-/// `ino:8`: an `Inode`.
+/// `ino:8`: an `Inode`; then its `Birth`, if it was created at cluster version 16 or later.
 pub const INODE: u8 = b'i';
 /// `parent:8 name`: a directory entry as `NameRecord`, for lookup.
 pub const BY_NAME: u8 = b'd';

@@ -19,6 +19,7 @@
 
 use super::channel::Reader;
 use super::request::Request;
+use super::resume::Received;
 use super::{Client, FsResult};
 use crate::env::task::spawn_thread;
 use crate::fs::{dirent, inode};
@@ -39,20 +40,36 @@ impl Client {
     /// closes.  A blocking read answers five times faster than one through the runtime's poller.
     pub(super) fn start(self: Arc<Self>, kind: ChannelKind, mut reader: Reader) -> io::Result<()> {
         let runtime = Handle::current();
-        spawn_thread(&format!("{kind:?}"), move || {
+        let client = self.clone();
+        self.readers.fetch_add(1, Ordering::SeqCst);
+        let started = spawn_thread(&format!("{kind:?}"), move || {
             let _inside = runtime.enter();
+            if kind == ChannelKind::Bulk && !self.is_dfsctl() {
+                self.resume();
+            }
             match self.serve(kind, &mut reader) {
                 // A dfsctl may be interrupted at any time.
                 Err(e) if self.is_dfsctl() => log_debug!("dfsctl: {e}"),
+                // fused was killed.
+                Err(ImsgError::Truncated) => {}
                 Err(e) => log_warnx!("mount {}: {e}", self.conf.point.display()),
                 Ok(()) => {}
             }
-            self.mounts.detach(&self);
-        })?;
-        Ok(())
+            self.end_reader();
+        });
+        started.map(drop).inspect_err(|_| client.end_reader())
+    }
+
+    fn end_reader(self: &Arc<Self>) {
+        self.readers.fetch_sub(1, Ordering::SeqCst);
+        self.mounts.detach(self);
     }
 
     fn serve(self: &Arc<Self>, channel: ChannelKind, reader: &mut Reader) -> Result<(), ImsgError> {
+        // Without the repeated requests, later ones would be out of order.
+        if channel == ChannelKind::Bulk && !self.is_dfsctl() && !self.is_ready() {
+            return Ok(());
+        }
         while let Some(imsg) = reader.recv_blocking()? {
             self.dispatch(imsg, channel);
         }
@@ -60,21 +77,36 @@ impl Client {
     }
 
     fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
-        let request = |id, cred: Cred, op| {
+        let receive = |id, cred: Cred, op, seen, sent: Option<_>| {
             self.begin_request(id, cred.uid, &op);
-            Request {
+            let request = Request {
                 id,
                 cred,
                 op,
                 bulk: Bytes::from(imsg.frame).slice(imsg.bulk_at..),
-                channel,
-            }
+                // Repeated mutations keep their order, and may be waiting for `Accepted`.
+                channel: sent.map_or(channel, |_| ChannelKind::Bulk),
+            };
+            self.receive(Received {
+                request,
+                seen,
+                sent,
+            });
         };
         match imsg.msg {
-            FusedToRaftd::Req { id, cred, op } => self.admit(request(id, cred, op)),
+            FusedToRaftd::Req { id, cred, op } => receive(id, cred, op, None, None),
             FusedToRaftd::ReqByPath { id, cred, op, seen } => {
-                self.admit_by_path(request(id, cred, op), seen);
+                receive(id, cred, op, Some(seen), None)
             }
+            FusedToRaftd::Retry {
+                id,
+                cred,
+                op,
+                seen,
+                sent,
+            } => receive(id, cred, op, seen, Some(sent)),
+            FusedToRaftd::Claims(claims) => self.claim(claims),
+            FusedToRaftd::Resume { seen } => self.end_claims(seen),
             // raftd never revokes a descriptor: it restarts for a resync instead.
             FusedToRaftd::RevokeAck { ino } => {
                 log_warnx!("dispatch_fused: unexpected IMSG_FS_REVOKE_ACK for {ino}");
@@ -84,6 +116,7 @@ impl Client {
                 self.fenced.send_modify(|last| *last = number.max(*last));
             }
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
+            FusedToRaftd::Unlocked { number } => self.mounts.unlocked(number),
             FusedToRaftd::Latencies(latencies) => self.set_latencies(latencies),
             FusedToRaftd::DiskReads(reads) => self.set_disk_reads(reads),
         }

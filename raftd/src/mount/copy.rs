@@ -14,8 +14,8 @@
 
 //! Mutations that make apply copy extents for a snapshot (fs/snapshot/copy.rs).
 //!
-//! A copy needs space and two flushes.  So a write that needs one is not acknowledged before it is
-//! applied, and the copies of a long truncation or fallocate are made first, a few in each entry.
+//! A copy needs space and three flushes.  So a write that needs one is not acknowledged before it
+//! is applied, and the copies of a long truncation or fallocate are made first, a few per entry.
 
 use super::speculate::MutationRequest;
 use super::{Client, FsResult, Mounts};
@@ -34,6 +34,9 @@ use std::sync::atomic::Ordering;
 
 /// How often the copies for one mutation are made.  Each new snapshot needs its own.
 const PASSES_MAX: usize = 3;
+/// The share of the mount's timeout that one copy may take on a busy disk.  A step reports no
+/// progress until all its flushes are done, so a mount with a short timeout takes smaller steps.
+const SECONDS_PER_COPY: u64 = 3;
 
 /// The file and the bytes that `op` cuts off or zeroes.
 fn cleared_by(op: &Op) -> Option<(InodeNo, Range<u64>)> {
@@ -91,7 +94,9 @@ impl Mounts {
         let bytes = *at..at.saturating_add(len as u64);
         is_shared(&self.store.meta().read(), *ino, bytes).unwrap_or(false)
     }
+}
 
+impl Client {
     /// Whether `op` needs more copies than one entry should make.
     pub(super) fn needs_copy_steps(&self, op: &Op) -> bool {
         cleared_by(op).is_some_and(|(ino, bytes)| self.step_end(ino, bytes).is_some())
@@ -99,11 +104,10 @@ impl Mounts {
 
     /// Where the next step ends, if clearing `bytes` needs one.  Apply reports an error.
     fn step_end(&self, ino: InodeNo, bytes: Range<u64>) -> Option<u64> {
-        snapshot::next_to_copy(&self.store.meta().read(), ino, bytes).ok()?
+        let count = (self.conf.timeout.as_secs() / SECONDS_PER_COPY) as usize;
+        snapshot::next_to_copy(&self.mounts.store.meta().read(), ino, bytes, count).ok()?
     }
-}
 
-impl Client {
     /// Commits copies until the mutation needs only a few more.  Each step renews its deadline.
     /// Steps go one at a time, so that the entries of other writers come between them.
     pub(super) async fn copy_extents(&self, request: &mut MutationRequest) -> FsResult<()> {
@@ -112,7 +116,7 @@ impl Client {
         };
         for _ in 0..PASSES_MAX {
             let mut start = bytes.start;
-            while let Some(end) = self.mounts.step_end(ino, start..bytes.end) {
+            while let Some(end) = self.step_end(ino, start..bytes.end) {
                 self.set_step(id, Wait::Commit);
                 let op = Op::CopyExtents { ino, start, end };
                 self.step(op, request.deadline).await.1?;
@@ -122,7 +126,7 @@ impl Client {
                     false => RaftdToFused::Progress { id },
                 });
             }
-            if !self.mounts.needs_copy_steps(&request.op) {
+            if !self.needs_copy_steps(&request.op) {
                 return Ok(());
             }
         }

@@ -22,7 +22,7 @@
 //! and is answered once the mounts of this node show all earlier ones.
 
 use super::channel::Channel;
-use super::{Client, FsResult, Mounts};
+use super::{Client, FsResult, Mounts, Peer};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
 use crate::fs::transaction;
@@ -51,18 +51,18 @@ impl Mounts {
         let number = self.next_client_id.fetch_add(1, Ordering::Relaxed);
         let mut conf = Mount::new(MountId(FIRST_ID | number as u32), "dfsctl".into());
         conf.noatime = true;
-        let client = self.add_client(conf, [channel.clone(), channel], Some(slot));
+        let client = self.add_client(conf, [channel.clone(), channel], Peer::Dfsctl(slot));
         // As the bulk channel, because that keeps the order of all mutations.
-        let started = client.clone().start(ChannelKind::Bulk, reader);
-        started.inspect_err(|_| self.detach(&client))
+        client.start(ChannelKind::Bulk, reader)
     }
 
-    /// Gives a new staged file of this node to the client that asked for it.  If that client has
+    /// Gives a new file without a name to the client that asked for it.  If that client has
     /// gone or has given up, the file is released.
     pub(super) fn staged(&self, ino: InodeNo, from: Option<ClientId>) {
         let client = self.all().into_iter().find(|c| Some(c.id) == from);
         let is_held = client.is_some_and(|client| {
             client.opened(ino);
+            client.confirm(ino);
             // `detach` leaves the table before it closes the handles, so it sees this one.
             !self.is_detached(&client)
         });

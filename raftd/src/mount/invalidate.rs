@@ -185,7 +185,7 @@ impl Client {
                     });
                 }
             }
-            Change::Spilled { ino } => self.spilled(*ino),
+            Change::Spilled { ino } => self.send_backing(*ino),
             Change::Orphan { ino } if self.root() == Some(*ino) => {
                 self.root.store(0, Ordering::SeqCst);
                 self.push(&RaftdToFused::InvalAll { index });
@@ -202,9 +202,9 @@ impl Client {
         }
     }
 
-    /// After a file's data has moved to a backing file, sends fused a descriptor if it can use one.
-    fn spilled(&self, ino: InodeNo) {
-        let open = self.reads_directly() && self.has_open(ino);
+    /// Sends fused a descriptor of the file's backing file, if there is one and fused can use it.
+    pub(super) fn send_backing(&self, ino: InodeNo) {
+        let open = self.reads_directly() && self.conf.snapshots.is_none() && self.has_open(ino);
         let Some(local) = self.to_local_ino(ino).filter(|_| open) else {
             return;
         };

@@ -23,14 +23,18 @@ use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
 use crate::session::locks::OnLoss;
 use common::fs::{FsError, InodeNo, ReqId};
+use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
+
+/// The first cluster version in which flock(2) and fcntl(2) locks are independent.
+const FLOCK_SINCE: u16 = 16;
 
 /// The callback that tells a client that a lock owner has lost its locks on an inode.  It returns
 /// whether the message was sent, so that an acknowledgement will follow.
 pub(super) fn lost(client: Weak<Client>) -> OnLoss {
     Box::new(move |ino, owner| {
-        let Some(client) = client.upgrade() else {
+        let Some(client) = client.upgrade().filter(|client| !client.is_finished()) else {
             return false;
         };
         let local = client.to_local_ino(ino);
@@ -43,6 +47,7 @@ pub(super) fn lost(client: Weak<Client>) -> OnLoss {
 
 impl Client {
     pub(super) fn lock_lost_ack(&self, ino: InodeNo, owner: u64) {
+        self.resumption.lost_locks.lock().remove(&(ino, owner));
         if let Ok(ino) = self.to_global_ino(ino) {
             self.mounts.locks.loss_acked(self.locker, ino, owner);
         }
@@ -76,14 +81,14 @@ impl Client {
                     let request = LockRequest {
                         owner,
                         pid,
-                        range,
+                        range: self.range_to_lock(range)?,
                         kind,
                     };
                     let done = Box::new(move |index, result: Result<u64, FsError>| {
                         client.reply(id, index, result.map(|_| FsRep::Done));
                     });
                     let caller = (self.locker, id);
-                    locks.lock(caller, ino, request, wait, done).await;
+                    self.mounts.lock(caller, ino, request, wait, done).await;
                 }
                 FsOp::Unlock { ino, owner, range } => {
                     let ino = self.to_global_ino(ino)?;
@@ -116,11 +121,44 @@ impl Client {
         }
     }
 
+    /// Nodes of cluster version 15 lock the whole file for flock(2).  While there may be any, a
+    /// flock(2) lock covers both ranges, so that it excludes theirs and all later ones.
+    ///
+    /// A node with `ahead yes` does not protect its programs, because the expiry of any lock loses
+    /// the operations that it has acknowledged early.
+    fn range_to_lock(&self, range: LockRange) -> FsResult<LockRange> {
+        let is_mixed = self.mounts.store.cluster_version() < FLOCK_SINCE;
+        match range {
+            LockRange::FLOCK if is_mixed => Ok(LockRange::WHOLE_AND_FLOCK),
+            LockRange::EXEC if is_mixed || self.mounts.delegations.is_enabled() => {
+                Err(FsError::Unsupported)
+            }
+            _ => Ok(range),
+        }
+    }
+
+    /// Fails with `Busy` if another mount executes `ino`.  The kernel checks that for this one.
+    pub(super) async fn check_not_running(&self, ino: InodeNo) -> FsResult<()> {
+        let request = LockRequest {
+            owner: 0,
+            pid: 0,
+            range: LockRange::EXEC,
+            kind: LockKind::Exclusive,
+        };
+        match self.mounts.is_locked(self.locker, ino, &request).await {
+            true => Err(FsError::Busy),
+            false => Ok(()),
+        }
+    }
+
     /// Returns a lock that conflicts with the requested one, if any, after a read barrier.
     async fn test_lock(&self, ino: InodeNo, request: &LockRequest, deadline: Instant) -> FsResult {
         let ino = self.to_global_ino(ino)?;
         self.mounts.read_barrier.wait(deadline).await?;
-        let found = self.mounts.locks.test(self.locker, ino, request)?;
-        Ok(FsRep::Lock(found))
+        let test = || self.mounts.locks.test(self.locker, ino, request);
+        if test()?.is_some() && self.mounts.is_locked(self.locker, ino, request).await {
+            return test().map(FsRep::Lock);
+        }
+        Ok(FsRep::Lock(None))
     }
 }

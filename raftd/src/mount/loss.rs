@@ -40,8 +40,6 @@ pub(super) struct Losses {
     unlogged: Vec<LossPath>,
     /// The inodes whose next fsync(2) fails.
     unsynced: HashSet<InodeNo>,
-    /// Lost operations since the alarm was last cleared.
-    count: usize,
 }
 
 impl Mounts {
@@ -79,15 +77,34 @@ impl Mounts {
         for done in self.proposer.take_speculative(&order, depends) {
             done(0, Err(FsError::Io));
         }
-        self.mark_directories();
+        let parent = |loss_path: &LossPath| loss_path.parent;
+        let parents = self.losses.lock().unlogged.iter().map(parent).collect();
+        self.mark_directories(parents);
         self.store.meta().drop_speculative(u64::MAX);
         self.invalidate(index);
     }
 
+    /// After a restart: records the acknowledged changes that the previous raftd had not committed.
+    pub(super) fn inherit_losses(&self) {
+        let (journal, mut dirs) = (self.proposer.journal(), Vec::new());
+        let mut losses = self.losses.lock();
+        journal.take_losses(|loss| {
+            journal.set_losses(journal.losses() + 1);
+            losses.unsynced.extend(loss.ino);
+            dirs.push(loss.dir);
+        });
+        drop(losses);
+        if !dirs.is_empty() {
+            log_warnx!(
+                "{} acknowledged changes: not committed: lost with raftd",
+                dirs.len()
+            );
+            self.mark_directories(dirs);
+        }
+    }
+
     /// Makes the next fsync(2) fail for every directory above a lost change.
-    fn mark_directories(&self) {
-        let parent = |loss_path: &LossPath| loss_path.parent;
-        let parents: Vec<InodeNo> = self.losses.lock().unlogged.iter().map(parent).collect();
+    fn mark_directories(&self, parents: Vec<InodeNo>) {
         let (meta, mut dirs) = (self.view(), HashSet::new());
         for mut dir in parents {
             while dirs.insert(dir) {
@@ -159,7 +176,7 @@ impl Mounts {
     }
 
     pub fn loss_alarm(&self) -> Option<String> {
-        let count = self.losses.lock().count;
+        let count = self.proposer.journal().losses();
         (count > 0).then(|| {
             format!("{count} acknowledged changes: lost: see syslog, then use dfsctl reload")
         })
@@ -168,7 +185,7 @@ impl Mounts {
     /// Forgets the lost changes: clears the alarm, and the errors still due for the affected files.
     pub fn clear_loss_alarm(&self) {
         let mut losses = self.losses.lock();
-        losses.count = 0;
+        self.proposer.journal().set_losses(0);
         losses.unsynced = HashSet::new();
     }
 }
@@ -184,7 +201,22 @@ impl Client {
         let mut losses = self.mounts.losses.lock();
         losses.unsynced.extend(file);
         losses.unlogged.push(loss_path);
-        losses.count += 1;
+        let journal = self.mounts.proposer.journal();
+        journal.set_losses(journal.losses() + 1);
+    }
+
+    /// Tells a new connection of the losses that an earlier one may not have reported.
+    pub(super) fn report_earlier_losses(&self) {
+        if !self.conf.ahead {
+            return;
+        }
+        if self.mounts.proposer.journal().losses() > 0 {
+            self.has_lost.store(true, Ordering::SeqCst);
+        }
+        let unsynced = self.mounts.losses.lock().unsynced.clone();
+        for ino in unsynced.into_iter().filter(|ino| self.has_open(*ino)) {
+            self.push(&RaftdToFused::Lost { ino });
+        }
     }
 
     /// For fsync(2) of `ino`: fails with EIO if an acknowledged change to this inode, or any made

@@ -25,9 +25,11 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `channel`, `client` | the sockets to one fused; dispatch, replies, inode numbers |
+//! | `session`, `live`, `resume` | what survives a restart of raftd or fused |
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `request` | routes each request, once this node may serve it |
 //! | `read` | read-only requests |
+//! | `file_handle` | inodes that an NFS server names by number |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
 //! | `copy` | mutations that need copies of extents for a snapshot |
@@ -35,16 +37,21 @@
 //! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
 //! | `invalidate` | cache invalidation and fences |
-//! | `lock`, `atime`, `low_space` | file locks; access times; writes when space is low |
+//! | `lock`, `closed_locks` | file locks; waiting for those of closed files to be released |
+//! | `atime`, `low_space` | access times; writes when space is low |
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
 
 mod atime;
 mod channel;
 mod client;
+mod closed_locks;
 mod copy;
 mod dfsctl;
+mod dir_path;
+mod file_handle;
 mod invalidate;
 mod latency;
+mod live;
 mod lock;
 mod loss;
 mod low_space;
@@ -55,6 +62,8 @@ mod pace;
 mod pending;
 mod read;
 mod request;
+mod resume;
+mod session;
 mod slow_log;
 pub mod snapshot;
 mod speculate;
@@ -74,23 +83,27 @@ use crate::store::Store;
 use crate::util::{Condvar, Mutex, RwLock};
 use atime::Accesses;
 use channel::Channel;
+use closed_locks::UnlockQueries;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
 use common::fs::{FsError, InodeNo};
-use common::msg::{ChannelKind, FsRep, RaftdToFused};
+use common::msg::{ChannelKind, FsRep, MountKey, RaftdToFused};
+use file_handle::SubtreeFiles;
 use latency::LatencyQueries;
 pub use latency::MountStats;
+use live::LiveMounts;
 use loss::Losses;
 use low_space::LowSpace;
 use orphan::Orphans;
 use pace::Pace;
 use pending::PendingMutations;
+use resume::Resumption;
 use slow_log::SlowLog;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::{watch, Notify, OwnedSemaphorePermit};
 use waiting::Unanswered;
@@ -118,6 +131,7 @@ pub struct Mounts {
     pub applied: watch::Receiver<u64>,
     pub slow_log: SlowLog,
     table: RwLock<BTreeMap<MountId, Arc<Client>>>,
+    live: Mutex<LiveMounts>,
     next_client_id: AtomicU64,
     last_fence: AtomicU64,
     pending: Mutex<HashMap<InodeNo, PendingMutations>>,
@@ -131,6 +145,7 @@ pub struct Mounts {
     has_snapshots: AtomicBool,
     pace: Pace,
     losses: Mutex<Losses>,
+    unlock_queries: UnlockQueries,
 }
 
 /// The state that `dirty` mounts need.  They serve local state without a read barrier.
@@ -143,10 +158,27 @@ pub struct DirtyReads {
     pub uncertain: Uncertain,
 }
 
-/// One fused process, which serves one mount; or one dfsctl.
+/// What is at the other end of a connection.
+enum Peer {
+    Fused(MountKey),
+    Dfsctl(OwnedSemaphorePermit),
+}
+
+/// One connection of a fused process, which serves one mount; or one dfsctl.
 pub struct Client {
     mounts: Arc<Mounts>,
     id: ClientId,
+    /// None for a dfsctl.
+    key: Option<MountKey>,
+    resumption: Resumption,
+    /// This node has caught up, and serves the connection.
+    ready: watch::Receiver<bool>,
+    /// The number of threads that read its channels.
+    readers: AtomicUsize,
+    /// Set when it can propose no more.
+    finished: watch::Sender<bool>,
+    /// `finished` of the mount's previous connection.
+    predecessor: Mutex<Option<watch::Receiver<bool>>>,
     /// Its ID in `Locks`.
     locker: u64,
     pub conf: Mount,
@@ -158,6 +190,7 @@ pub struct Client {
     root: AtomicU64,
     open: Mutex<HashMap<InodeNo, OpenCount>>,
     known: Mutex<KnownInodes>,
+    subtree_files: SubtreeFiles,
     /// The number of pushed invalidations by which a name lost its inode.
     moved: AtomicU64,
     /// The last fence that the client has acknowledged.
@@ -203,6 +236,8 @@ impl Mounts {
         quorum: watch::Receiver<bool>,
         applied: watch::Receiver<u64>,
     ) -> Arc<Mounts> {
+        // fused may still answer a question of the previous raftd.
+        let first = locks.proposer.first_unique();
         Arc::new(Mounts {
             store: locks.store.clone(),
             proposer: locks.proposer.clone(),
@@ -215,8 +250,9 @@ impl Mounts {
             applied,
             slow_log: SlowLog::default(),
             table: RwLock::new(BTreeMap::new()),
-            next_client_id: AtomicU64::new(0),
-            last_fence: AtomicU64::new(0),
+            live: Mutex::default(),
+            next_client_id: AtomicU64::new(first),
+            last_fence: AtomicU64::new(first),
             pending: Mutex::new(HashMap::new()),
             orphans: Mutex::default(),
             orphaned: Notify::new(),
@@ -226,6 +262,7 @@ impl Mounts {
             has_snapshots: AtomicBool::new(false),
             pace: Pace::default(),
             losses: Mutex::default(),
+            unlock_queries: UnlockQueries::new(first),
         })
     }
 
@@ -257,22 +294,24 @@ impl Mounts {
     pub fn attach(
         self: &Arc<Self>,
         conf: Mount,
+        key: MountKey,
         control: OwnedFd,
         bulk: OwnedFd,
     ) -> io::Result<()> {
+        if !self.is_live(key) {
+            return Ok(());
+        }
         let (control, control_reader) = Channel::new(control)?;
         let (bulk, bulk_reader) = Channel::new(bulk)?;
-        let client = self.add_client(conf, [control, bulk], None);
+        let client = self.add_client(conf, [control, bulk], Peer::Fused(key));
         if client.conf.ahead {
             self.delegations.enable();
         }
         let quorum = *self.quorum.borrow();
         client.push(&RaftdToFused::Quorum(quorum));
         self.send_low_space(&client);
-        let control = client.clone().start(ChannelKind::Control, control_reader);
-        control
-            .and_then(|()| client.clone().start(ChannelKind::Bulk, bulk_reader))
-            .inspect_err(|_| self.detach(&client))
+        client.clone().start(ChannelKind::Control, control_reader)?;
+        client.start(ChannelKind::Bulk, bulk_reader)
     }
 
     /// Enters a new client in the table.  The caller starts to read its channels.
@@ -280,9 +319,13 @@ impl Mounts {
         self: &Arc<Self>,
         conf: Mount,
         [control, bulk]: [Arc<Channel>; 2],
-        slot: Option<OwnedSemaphorePermit>,
+        peer: Peer,
     ) -> Arc<Client> {
-        let id = conf.id;
+        let (id, resumption) = (conf.id, Resumption::default());
+        let (key, slot, ready) = match peer {
+            Peer::Fused(key) => (Some(key), None, resumption.ready.subscribe()),
+            Peer::Dfsctl(slot) => (None, Some(slot), self.recovered.clone()),
+        };
         let (root, known) = match slot {
             Some(_) => (InodeNo::ROOT.0, KnownInodes::All),
             None if conf.snapshots.is_some() => {
@@ -292,7 +335,16 @@ impl Mounts {
         };
         let client = Arc::new_cyclic(|client: &Weak<Client>| Client {
             mounts: self.clone(),
-            locker: self.locks.register(lock::lost(client.clone())),
+            key,
+            resumption,
+            ready,
+            readers: AtomicUsize::new(0),
+            finished: watch::Sender::new(false),
+            predecessor: Mutex::default(),
+            locker: match key {
+                Some(key) => self.locks.register_as(key.0, lock::lost(client.clone())),
+                None => self.locks.register(lock::lost(client.clone())),
+            },
             id: ClientId(self.next_client_id.fetch_add(1, Ordering::Relaxed)),
             conf,
             slot,
@@ -301,6 +353,7 @@ impl Mounts {
             root: AtomicU64::new(root),
             open: Mutex::new(HashMap::new()),
             known: Mutex::new(known),
+            subtree_files: SubtreeFiles::default(),
             moved: AtomicU64::new(0),
             fenced: watch::Sender::new(0),
             has_lost: AtomicBool::new(false),
@@ -314,6 +367,9 @@ impl Mounts {
             unanswered: Unanswered::default(),
             latency_queries: LatencyQueries::default(),
         });
+        if let Some(key) = key {
+            self.set_latest(key, &client);
+        }
         let old = self.table.write().insert(id, client.clone());
         if let Some(old) = old {
             old.shutdown();
@@ -329,14 +385,14 @@ impl Mounts {
     }
 
     /// Removes a client whose channel has closed, and closes all its handles.
-    fn detach(&self, client: &Arc<Client>) {
+    fn detach(self: &Arc<Self>, client: &Arc<Client>) {
         client.shutdown();
         self.table.write().retain(|_, c| !Arc::ptr_eq(c, client));
         client.backlogged.notify_one();
         let held: Vec<InodeNo> = client.open.lock().drain().map(|(ino, _)| ino).collect();
         held.into_iter().for_each(|ino| self.closed(ino));
         if client.has_pins.load(Ordering::Relaxed) {
-            spawn(client.clone().unpin_snapshots());
+            spawn(self.clone().unpin_snapshots(client.id.0..client.id.0 + 1));
         }
     }
 
@@ -383,7 +439,7 @@ impl Mounts {
                     Some(_) if conf.snapshots.is_some() && !*self.quorum.borrow() => {
                         MountState::Serving
                     }
-                    Some(_) if conf.dirty || *self.recovered.borrow() => MountState::Serving,
+                    Some(client) if conf.dirty || client.is_ready() => MountState::Serving,
                     Some(_) => MountState::Starting,
                 },
             }

@@ -145,7 +145,7 @@ impl Client {
         let permit = self.mounts.proposer.acquire(0).await;
         let (tx, rx) = oneshot::channel();
         let done = move |index, outcome| drop(tx.send((index, outcome)));
-        self.propose(op, Bytes::new(), deadline, true, permit, done);
+        self.propose(op, Bytes::new(), deadline, (true, None), permit, done);
         rx.await.unwrap_or((0, Err(FsError::Io)))
     }
 }

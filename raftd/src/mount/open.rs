@@ -18,7 +18,7 @@
 
 use super::read::lookup;
 use super::request::run_or_spawn;
-use super::{Client, FsResult};
+use super::{Client, FsResult, OpenCount};
 use crate::env::clock::Instant;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
@@ -127,10 +127,20 @@ impl Client {
     /// Opens an inode, after a read barrier and its pending writes (close-to-open consistency).  An
     /// unlinked inode gives ESTALE, so that the kernel looks the name up again, unless this mount
     /// has it open or the preceding lookup has pinned it (`held`).
-    pub(super) async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, until: Instant) {
+    pub(super) async fn open(
+        self: Arc<Self>,
+        id: ReqId,
+        ino: InodeNo,
+        write: bool,
+        held: bool,
+        until: Instant,
+    ) {
         let ready = async {
             let ino = self.to_global_ino(ino)?;
             self.pass_barrier(id, &InodeSet::of([ino]), until).await?;
+            if write {
+                self.check_not_running(ino).await?;
+            }
             self.wait_pending(id, ino, until).await?;
             self.check_age().map(|()| ino)
         };
@@ -187,9 +197,20 @@ impl Client {
     pub(super) fn opened(&self, ino: InodeNo) -> bool {
         let mut open = self.open.lock();
         let entry = open.entry(ino).or_default();
-        entry.count += 1;
+        entry.count = entry.count.saturating_add(1);
         self.handles.fetch_add(1, Ordering::Relaxed);
         entry.confirmed
+    }
+
+    /// Counts the handles that an earlier connection has opened.
+    pub(super) fn restore_open(&self, ino: InodeNo, count: u32) {
+        if count > 0 {
+            let (mut open, confirmed) = (self.open.lock(), true);
+            open.entry(ino).or_insert_with(|| {
+                self.handles.fetch_add(count.into(), Ordering::Relaxed);
+                OpenCount { count, confirmed }
+            });
+        }
     }
 
     /// Records that an open of `ino` has succeeded.

@@ -79,6 +79,11 @@ impl Mounts {
         let some = orphans.queued.extract_if(|_| true).take(RELEASE_MAX);
         // An orphan that was opened meanwhile is queued again when it is closed.
         let some: Vec<InodeNo> = some.filter(|ino| !self.has_open(*ino)).collect();
+        // Check this last, since a mount may have been detached during the search.
+        if !self.knows_open_files() {
+            orphans.queued.extend(some);
+            return Vec::new();
+        }
         debug_assert!(
             some.iter().all(|ino| !orphans.released.contains(ino)),
             "orphan released twice"
@@ -92,7 +97,7 @@ impl Mounts {
         loop {
             self.orphaned.notified().await;
             sleep(RELEASE_DELAY).await;
-            while !self.orphans.lock().queued.is_empty() {
+            while self.knows_open_files() && !self.orphans.lock().queued.is_empty() {
                 let permit = self.proposer.acquire(0).await;
                 let inodes = self.take_release_batch();
                 if !inodes.is_empty() {
@@ -126,11 +131,7 @@ impl Mounts {
         let mut evicted = self.evicted.subscribe();
         while evicted.wait_for(|&evicted| evicted).await.is_ok() {
             let permit = self.proposer.acquire(0).await;
-            let options = ProposeOptions {
-                deadline: Instant::now() + RELEASE_TIMEOUT,
-                client: None,
-                awaited: true,
-            };
+            let options = ProposeOptions::awaited(RELEASE_TIMEOUT);
             let (mounts, reinstated) = (self.clone(), Arc::new(Notify::new()));
             let notify = reinstated.clone();
             // Clear the flag in log order, because a later entry may evict the session again.

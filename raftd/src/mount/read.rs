@@ -163,6 +163,7 @@ impl Client {
             },
             FsOp::Walk { .. } => return self.lookup_after_barrier(id, op, deadline),
             FsOp::Getattr { ino } => self.getattr(*ino).map(FsRep::Attr),
+            FsOp::BirthTime { ino } => self.query(*ino, inode::birth_time).map(FsRep::BirthTime),
             FsOp::Readlink { ino } => self.query(*ino, inode::readlink).map(FsRep::Target),
             FsOp::Read { .. } | FsOp::LastByte { .. } => match self.contents(&op, &mut bulk) {
                 Some(answer) => answer,
@@ -369,7 +370,10 @@ impl Client {
             (_, name) => name,
         };
         let parent = self.to_global_ino(parent)?;
-        let attr = lookup(&self.mounts.view(), parent, name)?;
+        let attr = match name {
+            b"." => self.handle_attr(parent)?,
+            _ => lookup(&self.mounts.view(), parent, name)?,
+        };
         let (attr, created) = (self.to_local_attr(attr), false);
         Ok(FsRep::Entry { attr, created })
     }

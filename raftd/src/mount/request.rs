@@ -22,6 +22,7 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;
+use crate::raft::proposer::NO_DEADLINE;
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
@@ -56,7 +57,7 @@ pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
 
 impl Client {
     /// Admits a request from fused.  After a start it waits until this node has caught up with the
-    /// cluster (`recovered`).  Reads on a `dirty` mount, which accepts stale data, wait only until
+    /// cluster (`ready`).  Reads on a `dirty` mount, which accepts stale data, wait only until
     /// the entries known to be committed at the start are applied.
     pub(super) fn admit(self: &Arc<Self>, request: Request) {
         match request.op {
@@ -68,7 +69,7 @@ impl Client {
         if self.is_for_snapshot(&request.op) {
             return self.serve_snapshot(request.id, request.op, deadline);
         }
-        let recovered = *self.mounts.recovered.borrow();
+        let recovered = self.is_ready();
         // An open for writing must wait for recovery.  Otherwise each write would wait on its own,
         // and they would lose their order.
         let writes = matches!(request.op, FsOp::Open { write: true, .. });
@@ -90,12 +91,24 @@ impl Client {
         } else if writes && !*self.mounts.quorum.borrow() {
             self.reply(request.id, 0, Err(FsError::ReadOnly));
         } else {
-            let (client, mut recovered) = (self.clone(), self.mounts.recovered.clone());
+            let (client, mut recovered) = (self.clone(), self.ready.clone());
             spawn(async move {
-                let waited = timeout_at(deadline, recovered.wait_for(|&r| r)).await;
-                match waited.is_ok_and(|got| got.is_ok()) {
+                // fused does not repeat an unlock.
+                let until = match request.op {
+                    FsOp::Unlock { .. } => deadline + NO_DEADLINE,
+                    _ => deadline,
+                };
+                let mut finished = client.finished.subscribe();
+                let is_ready = tokio::select! {
+                    got = timeout_at(until, recovered.wait_for(|&r| r)) => got.is_ok_and(|r| r.is_ok()),
+                    _ = finished.wait_for(|&is| is) => false,
+                };
+                match is_ready {
                     true => client.route(request, deadline),
-                    false => client.reply(request.id, 0, Err(FsError::NoQuorum)),
+                    false => {
+                        client.unclaim(&request.op);
+                        client.reply(request.id, 0, Err(FsError::NoQuorum));
+                    }
                 }
             });
         }
@@ -127,9 +140,13 @@ impl Client {
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
                 self.serve_sync(id, ino, &request.op, deadline);
             }
-            FsOp::Open { ino, held, .. } => {
-                run_or_spawn(self.clone().open(id, ino, held, deadline));
+            FsOp::Open { ino, write, held } => {
+                run_or_spawn(self.clone().open(id, ino, write, held, deadline));
             }
+            FsOp::Lookup { parent, name } if name == b"." => {
+                run_or_spawn(self.clone().serve_handle(id, parent, deadline));
+            }
+            FsOp::DirPath { ino } => self.serve_dir_path(id, ino),
             FsOp::LookupPin { parent, name } => {
                 run_or_spawn(self.clone().serve_lookup_pin(id, parent, name, deadline));
             }
@@ -233,8 +250,10 @@ impl Client {
             FsOp::Rename {
                 parent, new_parent, ..
             } => self.to_inode_set([*parent, *new_parent]),
+            FsOp::Walk { dir, names } if names.len() == 1 => self.to_inode_set([*dir]),
             FsOp::Link { ino, parent, .. } => self.to_inode_set([*ino, *parent]),
             FsOp::Getattr { ino }
+            | FsOp::BirthTime { ino }
             | FsOp::Setattr { ino, .. }
             | FsOp::Readlink { ino }
             | FsOp::Read { ino, .. }

@@ -23,10 +23,10 @@ use super::Client;
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::delegation::SPECULATIVE_MAX;
 use crate::fs::inode_set::InodeSet;
-use crate::fs::op::{Command, Op};
+use crate::fs::op::{Command, Op, RenameHow};
 use crate::fs::payload::Payload;
 use crate::fs::{apply, inode, Change, DataOp, Delegation, Effects, Outcome, Reply};
-use crate::raft::proposer::{Done, Permit};
+use crate::raft::proposer::{Done, Permit, Speculative};
 use crate::session::delegation::LossPath;
 use crate::util::MutexGuard;
 use bytes::Bytes;
@@ -105,11 +105,13 @@ fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
 
 impl MutationRequest {
     /// Whether the reply must wait for the commit even under a write delegation: for a synchronous
-    /// write, and for truncate and fallocate(2), which can take several log entries.
+    /// write, for truncate and fallocate(2), which can take several log entries, for a file
+    /// without a name, which can be freed at any time, and for a whiteout, which has no loss path.
     fn needs_commit(&self) -> bool {
         match &self.op {
-            Op::Fallocate { .. } => true,
+            Op::Fallocate { .. } | Op::Tmpfile { .. } => true,
             Op::Setattr { set, .. } => set.size.is_some(),
+            Op::Rename { how, .. } => matches!(how, RenameHow::Whiteout { .. }),
             _ => self.sync,
         }
     }
@@ -275,6 +277,11 @@ impl Client {
             || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
             || self.mounts.is_any_low();
         let dirs = cmd.op.dirs();
+        let speculative = Speculative {
+            number: *order,
+            predicted: (&outcome).into(),
+            dir: loss_path.parent,
+        };
         let done = self.clone().when_resolved(Predicted {
             id,
             outcome: outcome.clone(),
@@ -283,7 +290,8 @@ impl Client {
             paced: self.mounts.pace.add(request.bulk.len()),
         });
         let proposer = &self.mounts.proposer;
-        proposer.propose_speculative(*order, (cmd, delegation.since), self.id, permit, done);
+        let client = (self.id, self.request_key(id));
+        proposer.propose_speculative(speculative, (cmd, delegation.since), client, permit, done);
         if written.is_none() {
             self.reply_change(id, index, self.to_reply(outcome, request.opens), &dirs);
         } else if is_awaited {

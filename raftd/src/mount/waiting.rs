@@ -123,11 +123,12 @@ impl Unanswered {
 pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
     Some(match *op {
         FsOp::Lookup { parent, .. } | FsOp::LookupPin { parent, .. } => ("lookup", parent),
-        FsOp::Walk { dir, .. } => ("lookup", dir),
+        FsOp::Walk { dir, .. } | FsOp::DirPath { ino: dir } => ("lookup", dir),
         FsOp::Getattr { ino } | FsOp::LastByte { ino } => ("getattr", ino),
+        FsOp::BirthTime { ino } => ("getattr", ino),
         FsOp::Setattr { ino, .. } => ("setattr", ino),
         FsOp::Readlink { ino } => ("readlink", ino),
-        FsOp::Create { parent, .. } => ("create", parent),
+        FsOp::Create { parent, .. } | FsOp::Tmpfile { parent, .. } => ("create", parent),
         FsOp::Mknod { parent, .. } => ("mknod", parent),
         FsOp::Mkdir { parent, .. } => ("mkdir", parent),
         FsOp::Symlink { parent, .. } => ("symlink", parent),

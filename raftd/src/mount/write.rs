@@ -22,8 +22,9 @@ use super::speculate::MutationRequest;
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
-use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
-use crate::fs::{dirent, Delegation, Outcome, Reply};
+use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt, WHITEOUT_SINCE};
+use crate::fs::{dirent, inode, Delegation, Outcome, Reply};
+use crate::raft::proposer::journal::RequestKey;
 use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::session::delegation::RecallKind;
 use crate::store::indirect;
@@ -33,6 +34,7 @@ use common::ctl::Wait;
 use common::fs::{Cred, FsError, InodeNo, NodeId};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,6 +75,9 @@ impl Client {
             Ok(op) => op,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
+        if self.is_under_lost_lock(&op) {
+            return self.reply(id, 0, Err(FsError::Io));
+        }
         let overwrites = self.mounts.overwrites(&op);
         // The copy may fail for lack of space, and takes too long to queue many.
         let waits = waits || (overwrites && self.mounts.needs_copy(&op, bulk.len()));
@@ -98,7 +103,7 @@ impl Client {
             true => Vec::new(),
             false => self.mounts.delegations.conflicting(&request.op),
         };
-        if conflicts.is_empty() && !self.mounts.needs_copy_steps(&request.op) {
+        if conflicts.is_empty() && !self.needs_copy_steps(&request.op) {
             return self.mutate_ordered(request, waits);
         }
         let client = self.clone();
@@ -207,9 +212,8 @@ impl Client {
             let needs = |m: &Mutation| (m.request.bulk.len(), m.request.deadline);
             let next = self.backlog.lock().front().map(needs);
             let Some((bytes, deadline)) = next else {
-                if self.mounts.is_detached(&self) {
-                    // Release the client's locks only after everything that it wrote under them.
-                    return self.mounts.locks.unregister(self.locker);
+                if self.readers.load(Ordering::SeqCst) == 0 && self.mounts.is_detached(&self) {
+                    return self.finish_connection().await;
                 }
                 self.backlogged.notified().await;
                 continue;
@@ -302,7 +306,11 @@ impl Client {
                 client.mounts.remove_pending(ino);
             }
         };
-        self.propose(op, request.bulk, deadline, awaited, permit, done);
+        // A fallocate may be incomplete after its first entry, and can safely be repeated.
+        let key = self
+            .request_key(id)
+            .filter(|_| !matches!(op, Op::Fallocate { .. }));
+        self.propose(op, request.bulk, deadline, (awaited, key), permit, done);
     }
 
     /// Proposes `op` for this mount; `done` gets its log index and result.  Unless `awaited`, it
@@ -312,7 +320,7 @@ impl Client {
         op: Op,
         bulk: Bytes,
         deadline: Instant,
-        awaited: bool,
+        (awaited, request): (bool, Option<RequestKey>),
         permit: Permit,
         done: impl FnOnce(u64, Outcome) + Send + 'static,
     ) {
@@ -320,10 +328,15 @@ impl Client {
         let options = ProposeOptions {
             deadline,
             client: Some(self.id),
+            request,
             awaited,
         };
         let proposer = &self.mounts.proposer;
-        let check = |op: &Op| self.mounts.check_publishes(op);
+        // The mount's next connection may be repeating this request.
+        let check = |op: &Op| match self.is_finished() {
+            true => Err(FsError::Io),
+            false => self.mounts.check_publishes(op),
+        };
         proposer.propose_checked(op, bulk, options, permit, Box::new(done), check);
     }
 
@@ -441,12 +454,19 @@ impl Client {
                 new_name,
                 no_replace,
                 exchange,
+                whiteout,
             } => Op::Rename {
                 parent: self.to_global_ino(parent)?,
                 name,
                 new_parent: self.to_global_ino(new_parent)?,
                 new_name,
                 how: match (no_replace, exchange) {
+                    _ if whiteout => {
+                        if exchange || self.mounts.store.cluster_version() < WHITEOUT_SINCE {
+                            return Err(FsError::Invalid);
+                        }
+                        RenameHow::Whiteout { no_replace, cred }
+                    }
                     (false, false) => RenameHow::Replace,
                     (true, false) => RenameHow::NoReplace,
                     (false, true) => RenameHow::Exchange,
@@ -499,6 +519,16 @@ impl Client {
             FsOp::Fallocate { ino, what } => Op::Fallocate {
                 ino: self.to_global_ino(ino)?,
                 what,
+            },
+            FsOp::Tmpfile {
+                parent,
+                mode,
+                umask,
+            } if self.mounts.store.cluster_version() >= inode::BIRTH_SINCE => Op::Tmpfile {
+                parent: self.to_global_ino(parent)?,
+                mode,
+                umask,
+                cred,
             },
             FsOp::Stage { .. } | FsOp::Transaction(_) => self.to_transaction_op(op)?,
             FsOp::Fsync { .. } if self.is_dfsctl() => Op::Nop,

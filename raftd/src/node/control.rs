@@ -124,6 +124,8 @@ impl Control {
             imsgbuf: Imsgbuf::new(fd, CTL_FRAME_MAX),
             passed: None,
         };
+        // Send the version at once: a newer dfsctl needs it for a restart.
+        client.send(Vec::new()).await?;
         if uid == 0 {
             client.imsgbuf.allow_fdpass();
         }
@@ -136,6 +138,7 @@ impl Control {
                 self.serve_lock(client, path, pid, wait).await
             }
             Some(CtlReq::Verify) => self.serve_verify(client).await,
+            Some(CtlReq::Restart) => self.forward_restart(client).await,
             Some(req) => self.serve_restart(client, req).await,
             None => Ok(()),
         }
@@ -334,7 +337,7 @@ impl Control {
             let full = CtlResult::Lock(FsError::NoLocks);
             return client.send(vec![CtlRep::Result(full)]).await;
         };
-        let locks = self.local.mounts.locks.clone();
+        let (mounts, locks) = (&self.local.mounts, &self.local.mounts.locks);
         let (tx, mut events) = mpsc::unbounded_channel();
         let lost = tx.clone();
         let locker = locks.register(Box::new(move |_, _| {
@@ -350,17 +353,24 @@ impl Control {
         let request = LockRequest {
             owner: 0,
             pid,
-            range: LockRange::WHOLE,
+            range: LockRange::WHOLE_AND_FLOCK,
             kind: LockKind::Exclusive,
         };
         let caller = (locker, ReqId(0));
         match self.local.resolve_current(&path, SHOW_TIMEOUT).await {
-            Ok(ino) => locks.lock(caller, ino, request, wait, done).await,
+            Ok(ino) => mounts.lock(caller, ino, request, wait, done).await,
             Err(e) => done(0, Err(e)),
         }
         let served = client.serve_events(&self.local, &mut events).await;
         locks.unregister(locker);
         served
+    }
+
+    /// Serves dfsctl restart.  The client learns from the end of the connection that raftd is gone.
+    async fn forward_restart(&self, mut client: CtlClient) -> Served {
+        let reply = self.parent.ask(CtlReq::Restart).await;
+        client.send(vec![reply]).await?;
+        client.next().await.map(drop)
     }
 
     /// Serves init, join and recover, which change the data directory and then restart raftd.
@@ -450,6 +460,7 @@ fn takes_over_connection(req: &CtlReq) -> bool {
         req,
         CtlReq::Lock { .. }
             | CtlReq::Verify
+            | CtlReq::Restart
             | CtlReq::Init { .. }
             | CtlReq::Join { .. }
             | CtlReq::Recover(_)

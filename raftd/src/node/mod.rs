@@ -60,6 +60,7 @@ use crate::store::read_error::fs_error;
 use crate::util::Mutex;
 use common::conf::{Conf, MountId};
 use common::fs::{FsError, InodeNo};
+use common::msg::MountKey;
 use common::{log_warn, log_warnx};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -121,12 +122,12 @@ impl Node {
     }
 
     /// Starts to serve the fused process of `mount` on its two sockets.
-    pub fn attach(&self, mount: MountId, control: OwnedFd, bulk: OwnedFd) {
+    pub fn attach(&self, mount: MountId, key: MountKey, control: OwnedFd, bulk: OwnedFd) {
         let Some(conf) = self.conf().mount(mount).cloned() else {
             log_warnx!("dispatch_parent: IMSG_SOCKET_IPC for unknown mount {mount}");
             return;
         };
-        if let Err(e) = self.mounts.attach(conf, control, bulk) {
+        if let Err(e) = self.mounts.attach(conf, key, control, bulk) {
             log_warn!(e, "mount {mount}");
         }
         self.hooks.mount_attached();

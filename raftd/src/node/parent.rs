@@ -18,12 +18,13 @@ use super::socket::{read_ready, readiness};
 use super::Node;
 use crate::env::clock::timeout;
 use crate::env::exit;
+use crate::raft::proposer::journal::Journal;
 use crate::util::Mutex;
 use common::conf::{Conf, MountId, Secret};
 use common::ctl::{CtlRep, CtlReq, CtlResult};
 use common::imsg::{Imsg, Imsgbuf, Message, ReadStatus};
 use common::log::log_setverbose;
-use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
+use common::msg::{ChannelKind, MountKey, ParentToRaftd, RaftdToParent};
 use common::{fatal, fatalx, log_warn};
 use std::collections::HashMap;
 use std::io;
@@ -45,6 +46,8 @@ pub struct Startup {
     pub secret: Option<Secret>,
     pub listener: OwnedFd,
     pub control: OwnedFd,
+    pub journal: Journal,
+    pub live_mounts: Vec<MountKey>,
     /// One socket per `discover` source, in the order of dfsd.conf.
     pub sources: Vec<OwnedFd>,
     /// Messages with sockets of mounts, to be handled once the node runs.
@@ -81,6 +84,7 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
     let mut partial = None;
     let (mut conf, mut secret, mut listener, mut control) = (None, None, None, None);
     let (mut sources, mut sockets) = (Vec::new(), Vec::new());
+    let (mut journal, mut live_mounts) = (None, Vec::new());
     loop {
         let mut imsg = match channel.recv_blocking() {
             Ok(Some(imsg)) => imsg,
@@ -92,6 +96,8 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
             ParentToRaftd::Listener => listener = Some(take_fd(&mut imsg)),
             ParentToRaftd::ControlFd => control = Some(take_fd(&mut imsg)),
             ParentToRaftd::SourceFd => sources.push(take_fd(&mut imsg)),
+            ParentToRaftd::JournalFd => journal = Some(Journal::map(take_fd(&mut imsg))),
+            ParentToRaftd::LiveMounts(keys) => live_mounts.clone_from(keys),
             ParentToRaftd::Secret(received) => secret = Some(received.clone()),
             ParentToRaftd::SocketIpc { .. } => sockets.push(imsg),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(*verbose),
@@ -99,8 +105,10 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
             _ => conf = receive_conf(&mut partial, imsg.msg).or(conf),
         }
     }
-    match (conf, listener, control) {
-        (Some(conf), Some(listener), Some(control)) => Startup {
+    match (conf, listener, control, journal) {
+        (Some(conf), Some(listener), Some(control), Some(journal)) => Startup {
+            journal: journal.unwrap_or_else(|e| fatal!(e, "journal")),
+            live_mounts,
             conf,
             secret,
             listener,
@@ -149,6 +157,7 @@ impl Parent {
         let msg = match req {
             CtlReq::LogVerbose(verbose) => RaftdToParent::CtlLogVerbose { client, verbose },
             CtlReq::Reload => RaftdToParent::CtlReload { client },
+            CtlReq::Restart => RaftdToParent::CtlRestart { client },
             CtlReq::Stop => RaftdToParent::CtlStop { client },
             CtlReq::Mount(mount) => RaftdToParent::CtlMount { client, mount },
             CtlReq::Umount(mount) => RaftdToParent::CtlUmount { client, mount },
@@ -200,12 +209,16 @@ impl Parent {
         incomplete: &mut Incomplete,
     ) {
         match imsg.msg {
-            ParentToRaftd::SocketIpc { mount, channel } => {
+            ParentToRaftd::SocketIpc {
+                mount,
+                key,
+                channel,
+            } => {
                 let fd = take_fd(&mut imsg);
                 match incomplete.sockets.remove(&mount) {
                     Some((kind, first)) if kind != channel => match channel {
-                        ChannelKind::Control => node.attach(mount, fd, first),
-                        ChannelKind::Bulk => node.attach(mount, first, fd),
+                        ChannelKind::Control => node.attach(mount, key, fd, first),
+                        ChannelKind::Bulk => node.attach(mount, key, first, fd),
                     },
                     _ => drop(incomplete.sockets.insert(mount, (channel, fd))),
                 }
@@ -215,6 +228,7 @@ impl Parent {
                 timeout,
                 pid,
             } => node.start_hook(rule.clone(), timeout, pid, take_fd(&mut imsg)),
+            ParentToRaftd::LiveMounts(keys) => node.mounts.set_live(&keys),
             ParentToRaftd::HookRemoved(name) => node.hooks.remove(&name),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToRaftd::CtlResult { client, result } => {

@@ -126,6 +126,7 @@ async fn route(
         | PeerMsg::Rejoin(_)
         | PeerMsg::Report { .. }
         | PeerMsg::Verify(_)
+        | PeerMsg::AwaitUnlocks(_)
         | PeerMsg::RecallToAcquire(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
@@ -152,6 +153,7 @@ async fn route(
         | PeerMsg::Refused
         | PeerMsg::ReportRep(_)
         | PeerMsg::VerifyRep(_)
+        | PeerMsg::Unlocked(_)
         | PeerMsg::TransferLeaderRep(_)
         | PeerMsg::VoteRep(_) => return Err(invalid("reply without a request")),
     };
@@ -184,6 +186,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Report { probe } => Some(PeerMsg::ReportRep(node.report(probe).await.report)),
+        PeerMsg::AwaitUnlocks(ino) => Some(PeerMsg::Unlocked(node.mounts.await_unlocks(ino).await)),
         PeerMsg::Rejoin(store) => {
             let joined = rejoin::readmit(consensus, &node.conf(), peer, store).await;
             Some(PeerMsg::JoinRep(joined.map_err(Denied::from)))
@@ -248,7 +251,8 @@ mod tests {
         listener.set_nonblocking(true).expect("nonblocking");
         let addr = listener.local_addr().expect("addr");
         let tests::Node { identity, dir } = me(1);
-        let node = Node::start(conf(addr), identity, 1).await;
+        let journal = crate::raft::proposer::journal::Journal::for_test();
+        let node = Node::start(conf(addr), identity, 1, journal, &[]).await;
         node.clone().serve_peers(listener.into(), 16);
         (node, addr, dir)
     }

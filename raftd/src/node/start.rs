@@ -28,6 +28,7 @@ use crate::peer::{server, Peers};
 use crate::raft::config::{self, Raft};
 use crate::raft::leader_lease::Leases;
 use crate::raft::network::NetworkFactory;
+use crate::raft::proposer::journal::Journal;
 use crate::raft::proposer::Proposer;
 use crate::raft::read_index::ReadIndex;
 use crate::raft::Consensus;
@@ -47,7 +48,7 @@ use crate::store::state_machine::StateMachine;
 use crate::store::{types, Store};
 use common::conf::Conf;
 use common::fs::NodeId;
-use common::msg::RaftdToParent;
+use common::msg::{MountKey, RaftdToParent};
 use common::{fatal, log_info, log_warn};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::BTreeSet;
@@ -63,7 +64,13 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 impl Node {
     /// Starts openraft, the replay of the log since the last checkpoint, and all services and tasks
     /// except those that need a socket from the parent.  `incarnation` numbers this start of raftd.
-    pub async fn start(conf: Conf, me: LocalNode, incarnation: u64) -> Arc<Node> {
+    pub async fn start(
+        conf: Conf,
+        me: LocalNode,
+        incarnation: u64,
+        journal: Journal,
+        live: &[MountKey],
+    ) -> Arc<Node> {
         let store = me.store.clone();
         let is_resyncing = store.is_resyncing();
         let peers = Peers::new(me, &conf.peers);
@@ -93,7 +100,13 @@ impl Node {
                 fatal!(e, "replay");
             }
         });
-        let proposer = Proposer::new(raft.clone(), leases.clone(), incarnation, conf.lock_lease);
+        let proposer = Proposer::new(
+            raft.clone(),
+            leases.clone(),
+            incarnation,
+            conf.lock_lease,
+            journal,
+        );
         let read_barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
         let (quorum_tx, quorum) = watch::channel(true);
         let (recovered_tx, recovered) = watch::channel(false);
@@ -132,9 +145,11 @@ impl Node {
                 peers.warn_not_member(peer.id);
             }
         }
+        mounts.set_live(live);
+        let (settled_tx, settled) = watch::channel(false);
         // A node in a resync applies nothing, so its proposals would never complete.
         if !is_resyncing {
-            spawn(proposer.clone().run());
+            spawn(mounts.clone().start_session(settled_tx));
         }
         spawn(probe(
             read_barrier.clone(),
@@ -143,7 +158,7 @@ impl Node {
             staleness.clone(),
             (lease, delegations.clone()),
             quorum_tx,
-            recovered_tx,
+            (settled, recovered_tx),
         ));
         spawn(delegations.clone().recall_blockers());
         spawn(delegations.watch());
@@ -268,6 +283,7 @@ impl Node {
     pub async fn shutdown(&self, checkpoint: Checkpoint) {
         self.delegations().stop().await;
         self.mounts.abandon();
+        self.mounts.disconnect();
         self.consensus.transfer_leadership().await;
         self.stopping.store(true, Ordering::Relaxed);
         let _ = timeout(SHUTDOWN_TIMEOUT, self.consensus.raft.shutdown()).await;

@@ -28,6 +28,7 @@ use common::ctl::{
     Role,
 };
 use common::fs::{FsError, InodeNo, NodeId, BLOCK};
+use common::lock::LockRange;
 use futures_util::future::join_all;
 use openraft::{RaftMetrics, ServerState};
 use std::net::SocketAddr;
@@ -223,13 +224,14 @@ impl Node {
             ino,
             node: node(lock.owner.session).unwrap_or_default(),
             pid: lock.pid,
-            range: lock.range,
+            range: lock.range.in_file(),
             kind: lock.kind,
             held,
         };
         let all = lock::list(&meta).unwrap_or_default().into_iter();
         let rows = all.flat_map(|(ino, locks)| {
-            let held = locks.held.iter().map(|lock| show(ino, lock, true));
+            let held = locks.held.iter().filter(|l| l.range != LockRange::EXEC);
+            let held = held.map(|lock| show(ino, lock, true));
             let waiting = locks.waiting.iter().map(|lock| show(ino, lock, false));
             held.chain(waiting).collect::<Vec<_>>()
         });

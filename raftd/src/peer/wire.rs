@@ -29,7 +29,7 @@
 //!    15    indirect writes
 //!    16    keep-alives, overwrite limits, revoked delegations whose operations still
 //!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
-//!          tokens, transactions
+//!          tokens, transactions, AwaitUnlocks
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -175,6 +175,11 @@ pub enum PeerMsg {
         probe: bool,
     },
     ReportRep(NodeReport),
+    /// Since version 16: asks the receiver to release its locks on the inode whose files have been
+    /// closed (mount/closed_locks.rs).
+    AwaitUnlocks(InodeNo),
+    /// The log index by which they are released.
+    Unlocked(u64),
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

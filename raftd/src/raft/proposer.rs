@@ -37,33 +37,33 @@
 //! machine has refused because of another node's delegation waits here until that delegation ends,
 //! and so do all operations behind it.
 
+pub mod journal;
+mod resume;
+mod send;
 mod speculative;
 mod window;
 
 use super::config::Raft;
 use super::leader_lease::Leases;
-use super::submit::{may_write, submit};
-use crate::env::clock::{sleep, sleep_until, tick, timeout, timeout_at, Instant};
+use super::submit::submit;
+use crate::env::clock::{timeout_at, Instant};
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::Outcome;
 use crate::metrics::COMMIT;
-use crate::peer::link::Link;
-use crate::peer::wire::{PeerMsg, Proposal};
 use crate::store::state_machine::Applied;
 use crate::util::Mutex;
 use bytes::Bytes;
-use common::fs::{FsError, NodeId, SessionId};
-use common::{fatalx, log_debug, log_info};
+use common::fs::{FsError, InodeNo, SessionId};
+use common::{fatalx, log_info};
 use futures_util::FutureExt;
-use openraft::async_runtime::watch::WatchReceiver;
-use std::io;
+use journal::{Journal, Receipt, RequestKey};
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch, Notify, Semaphore};
 use tokio::task::unconstrained;
-use window::{concat, Pending, Stall, Window};
+use window::{concat, Pending, Window};
 pub use window::{ClientId, Done, Permit};
 
 /// Limit on this node's payload bytes between request and apply.  Every other proposal waits behind
@@ -87,10 +87,6 @@ const SPECULATIVE_DELAY: BatchDelay = BatchDelay {
     ops: 256,
     bytes: 256 << 10,
 };
-/// How often the sending task checks deadlines when it is idle.
-const TICK: Duration = Duration::from_millis(200);
-/// The pause before a failed send to the leader is retried.
-const RETRY: Duration = Duration::from_millis(20);
 /// The timeout of an operation that must never be abandoned.
 pub const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 
@@ -99,6 +95,8 @@ pub const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 pub struct ProposeOptions {
     pub deadline: Instant,
     pub client: Option<ClientId>,
+    /// The request under which its result is kept in the journal.
+    pub request: Option<RequestKey>,
     pub awaited: bool,
 }
 
@@ -108,6 +106,7 @@ impl ProposeOptions {
         ProposeOptions {
             deadline: Instant::now() + limit,
             client: None,
+            request: None,
             awaited: true,
         }
     }
@@ -120,33 +119,20 @@ impl ProposeOptions {
     }
 }
 
+/// What is known of an operation that is acknowledged before its commit.
+#[derive(Clone, Copy)]
+pub struct Speculative {
+    /// Its number among such operations.
+    pub number: u64,
+    pub predicted: Receipt,
+    /// The directory in which it changes something.
+    pub dir: InodeNo,
+}
+
 struct BatchDelay {
     time: Duration,
     ops: usize,
     bytes: usize,
-}
-
-/// Where proposals are sent: the leader and its term.
-enum Route {
-    None,
-    Local {
-        term: u64,
-    },
-    Remote {
-        term: u64,
-        to: NodeId,
-        link: Arc<Link>,
-        /// `Link::losses` before anything was sent on this route.
-        losses: u64,
-    },
-}
-
-impl Route {
-    /// Whether a proposal sent to a remote leader may have been lost: since this route was chosen,
-    /// the connection has broken or the node has replied NotLeader.
-    fn has_losses(&self) -> bool {
-        matches!(self, Route::Remote { link, losses, .. } if link.losses() != *losses)
-    }
 }
 
 pub struct Proposer {
@@ -155,6 +141,7 @@ pub struct Proposer {
     nonce: u64,
     lease: Duration,
     window: Mutex<Window>,
+    journal: Journal,
     wake: Notify,
     ops: Arc<Semaphore>,
     /// Counts in KiB, as does `small_bytes`.
@@ -175,21 +162,36 @@ fn kib(bytes: usize) -> u32 {
 impl Proposer {
     /// `nonce` distinguishes this start of raftd from the node's other starts; `lease` is how long
     /// the session's file locks last without a renewal.
-    pub fn new(raft: Raft, leases: Arc<Leases>, nonce: u64, lease: Duration) -> Arc<Proposer> {
+    pub fn new(
+        raft: Raft,
+        leases: Arc<Leases>,
+        nonce: u64,
+        lease: Duration,
+        journal: Journal,
+    ) -> Arc<Proposer> {
+        let mut window = Window::new(journal);
+        window.add_fillers();
+        let resolved = watch::Sender::new((window.first - 1, 0));
         Arc::new(Proposer {
             raft,
             leases,
             nonce,
             lease,
-            window: Mutex::new(Window::new()),
+            window: Mutex::new(window),
+            journal,
             wake: Notify::new(),
             ops: Arc::new(Semaphore::new(WINDOW_OPS)),
             bytes: Arc::new(Semaphore::new(WINDOW_BYTES >> 10)),
             small_bytes: Arc::new(Semaphore::new(SMALL_BYTES >> 10)),
-            resolved: watch::Sender::new((0, 0)),
+            resolved,
             order: Mutex::new(0),
             speculating: AtomicBool::new(false),
         })
+    }
+
+    /// The first of 2^32 numbers that no other raftd of this node uses.
+    pub fn first_unique(&self) -> u64 {
+        self.nonce << 32
     }
 
     /// This node's session; None until the log has opened it.
@@ -278,10 +280,15 @@ impl Proposer {
         options: ProposeOptions,
         permit: Permit,
         done: Done,
-        speculative: Option<u64>,
+        speculative: Option<Speculative>,
     ) {
         let now = Instant::now();
         let mut window = self.window.lock();
+        let seq = window.last() + 1;
+        let slot = options.request.map(|key| self.journal.add(key, seq));
+        if let Some((slot, early)) = slot.zip(speculative) {
+            slot.predict(early.predicted, early.dir);
+        }
         window.pending.push_back(Pending {
             op,
             payload,
@@ -290,7 +297,9 @@ impl Proposer {
             done: Some(done),
             permit: Some(permit),
             client: options.client,
-            speculative,
+            speculative: speculative.map(|early| early.number),
+            slot,
+            is_filler: false,
         });
         let delay = match speculative {
             Some(_) => SPECULATIVE_DELAY,
@@ -466,203 +475,10 @@ impl Proposer {
         let mut window = self.window.lock();
         if window.session.is_none() {
             window.session = Some(session);
+            self.journal.begin_session(session, self.nonce);
             log_info!("session {session} opened");
             drop(window);
             self.wake.notify_one();
         }
-    }
-
-    /// The task that sends pending operations to the leader, until openraft stops.  It expires
-    /// them, resends them after a change of leader or a loss, and probes when results stop coming.
-    pub async fn run(self: Arc<Self>) {
-        let mut metrics = self.raft.server_metrics();
-        let mut route = Route::None;
-        let mut stall = Stall::new(1, Instant::now());
-        let mut session_asked = None;
-        loop {
-            self.expire();
-            let (leader, term) = {
-                let m = metrics.borrow_watched();
-                (m.current_leader, m.vote.leader_id.term)
-            };
-            stall.probe_if_due(&mut self.window.lock(), Instant::now());
-            route = self.update_route(route, leader, term);
-            match self.send(&mut route, &mut session_asked).await {
-                Ok(true) => continue,
-                Ok(false) => {}
-                Err(e) => {
-                    log_debug!("proposal to the leader: {e}");
-                    self.window.lock().rewind();
-                    sleep(RETRY).await;
-                    if let Route::Remote { link, .. } = &route {
-                        let _ = timeout(TICK, link.wait_up()).await;
-                    }
-                    route = Route::None;
-                    continue;
-                }
-            }
-            tokio::select! {
-                _ = self.wake.notified() => {}
-                changed = metrics.changed() => if changed.is_err() {
-                    // openraft has stopped, so raftd is exiting.
-                    return;
-                },
-                () = wait_loss(&route) => {
-                    route = Route::None;
-                    sleep(RETRY).await;
-                }
-                () = self.pause() => {}
-            }
-        }
-    }
-
-    /// Sleeps until the batching delay ends or, if there is none, until the next tick.
-    async fn pause(&self) {
-        let delay = self.window.lock().delay_until;
-        match delay {
-            Some(until) => sleep_until(until).await,
-            None => tick(TICK).await,
-        }
-    }
-
-    /// Fails the pending operations that are past their deadline.  Each becomes a Nop that keeps
-    /// its sequence number, so that a resend cannot execute it after its caller got the error.
-    fn expire(&self) {
-        let now = Instant::now();
-        let mut expired = Vec::new();
-        for p in self.window.lock().pending.iter_mut() {
-            if p.done.is_some() && p.deadline <= now {
-                let is_acknowledged = p.speculative.is_some();
-                debug_assert!(!is_acknowledged, "acknowledged operations never expire");
-                expired.extend(p.abandon());
-            }
-        }
-        for done in expired {
-            done(0, Err(FsError::TimedOut));
-        }
-    }
-
-    /// Returns the route to `leader`.  If the leader or the term has changed, or the old route may
-    /// have lost a proposal, all pending operations are resent; apply ignores the duplicates.
-    fn update_route(&self, route: Route, leader: Option<NodeId>, new_term: u64) -> Route {
-        let me = self.leases.peers.me.node;
-        match (leader, route) {
-            (None, _) => {
-                self.window.lock().rewind();
-                Route::None
-            }
-            (Some(to), route @ Route::Local { term }) if to == me && term == new_term => route,
-            (Some(leader), route @ Route::Remote { term, to, .. })
-                if to == leader && term == new_term && !route.has_losses() =>
-            {
-                route
-            }
-            (Some(to), _) => {
-                self.window.lock().rewind();
-                if to == me {
-                    self.window.lock().local = true;
-                    return Route::Local { term: new_term };
-                }
-                match self.leases.peers.entries(to) {
-                    Ok(link) => Route::Remote {
-                        term: new_term,
-                        to,
-                        losses: link.losses(),
-                        link,
-                    },
-                    Err(e) => {
-                        log_debug!("leader {to}: {e}");
-                        Route::None
-                    }
-                }
-            }
-        }
-    }
-
-    /// Sends the next batch to the leader or, once a second until the session is open, the request
-    /// to open it (last sent at `session_asked`).  True if the caller should call again at once.
-    async fn send(
-        &self,
-        route: &mut Route,
-        session_asked: &mut Option<Instant>,
-    ) -> io::Result<bool> {
-        if matches!(route, Route::None) {
-            return Ok(false);
-        }
-        let (mut batch, mut last, rewinds) = {
-            let mut window = self.window.lock();
-            if window.is_delayed() {
-                return Ok(false);
-            }
-            window.delay_until = None;
-            let (batch, last) = window.batch();
-            window.sending = !batch.is_empty();
-            (batch, last, window.rewinds)
-        };
-        let _sending = Sending(self);
-        if self.session().is_none() {
-            if session_asked.is_some_and(|at: Instant| at.elapsed() < 5 * TICK) {
-                return Ok(false);
-            }
-            *session_asked = Some(Instant::now());
-            batch = vec![self.open_session()];
-            last = None;
-        }
-        if batch.is_empty() {
-            return Ok(false);
-        }
-        match route {
-            Route::None => return Ok(false),
-            Route::Local { .. } => {
-                // Retry only this batch: earlier ones stay in the log while the term lasts.
-                if !may_write(&self.raft) || !submit(&self.raft, &self.leases, batch).await {
-                    sleep(RETRY).await;
-                    return Ok(true);
-                }
-            }
-            Route::Remote { link, .. } => {
-                match timeout(TICK, link.send(PeerMsg::Propose(batch))).await {
-                    Ok(queued) => queued?,
-                    // The link is busy and has not taken the batch.
-                    Err(_) => return Ok(true),
-                }
-            }
-        }
-        if let Some(seq) = last {
-            let mut window = self.window.lock();
-            if window.rewinds == rewinds {
-                window.sent = window.sent.max(seq);
-            }
-        }
-        Ok(last.is_some())
-    }
-
-    fn open_session(&self) -> Proposal {
-        Proposal {
-            origin: None,
-            op: Op::StartSession {
-                node: self.leases.peers.me.node,
-                nonce: self.nonce,
-                lease: self.lease,
-            },
-            payload: Payload::none(),
-        }
-    }
-}
-
-/// Waits until a remote leader replies NotLeader, or the connection to it is lost.
-async fn wait_loss(route: &Route) {
-    match route {
-        Route::Remote { link, losses, .. } => link.wait_loss(*losses).await,
-        _ => std::future::pending().await,
-    }
-}
-
-/// Clears `Window::sending` when it is dropped.
-struct Sending<'a>(&'a Proposer);
-
-impl Drop for Sending<'_> {
-    fn drop(&mut self) {
-        self.0.window.lock().sending = false;
     }
 }

@@ -32,6 +32,7 @@ use crate::env::task::spawn;
 use crate::fs::inode_set::InodeSet;
 use crate::metrics::BARRIER;
 use crate::peer::wire::{LeaseId, PeerMsg};
+use crate::peer::Peers;
 use common::fs::{FsError, NodeId};
 use common::log_debug;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -74,6 +75,10 @@ impl ReadIndex {
 
     pub fn leader(&self) -> Option<NodeId> {
         self.raft.server_metrics().borrow_watched().current_leader
+    }
+
+    pub fn peers(&self) -> &Peers {
+        &self.leases.peers
     }
 
     pub fn is_leader(&self) -> bool {

@@ -29,6 +29,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::{delegation, inode, revoked, Change};
 use crate::meta::{Meta, MetaError, View};
+use common::lock::LockRange;
 use std::time::Duration;
 
 /// By this time after its submission, a proposal is in the log.
@@ -171,6 +172,10 @@ fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
 fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
     match op {
         Op::Batch { .. } | Op::ReleaseDelegation { .. } => None,
+        // An open for writing must see this lock.
+        Op::Lock { ino, request, .. } if request.range == LockRange::EXEC => {
+            Some(InodeSet::of([*ino]))
+        }
         Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => None,
         Op::AcquirePartial { scope } if scope.ranges() <= RANGES_MAX => Some(scope.clone()),
         op if op.is_mutation() => Some(or_all(InodeSet::touched(v, op))),

@@ -52,7 +52,7 @@ fn has_reported_capacity(me: &LocalNode) -> bool {
 /// renews the leases on this node's locks and delegation, counted from the request, and records how
 /// fresh the local state is.  `quorum` tells whether one has succeeded lately.
 ///
-/// `recovered`, which lets the mounts serve, is set at the first success.  It also needs an open
+/// `recovered`, which lets the mounts serve, is set at the first success.  It also needs a `settled`
 /// session, or the files that this node opens would not count as open, and a reported disk
 /// capacity, or space could be reserved that does not exist.
 pub async fn probe(
@@ -62,7 +62,7 @@ pub async fn probe(
     staleness: Arc<Staleness>,
     (lease, delegations): (Arc<Lease>, Arc<Delegations>),
     quorum: watch::Sender<bool>,
-    recovered: watch::Sender<bool>,
+    (settled, recovered): (watch::Receiver<bool>, watch::Sender<bool>),
 ) {
     let mut last = Instant::now();
     let mut applied = read_barrier.last_applied();
@@ -87,7 +87,7 @@ pub async fn probe(
             lease.renew(sent);
             delegations.lease.renew(sent);
             staleness.passed(asked.unwrap_or_default());
-            let has_session = proposer.session().is_some();
+            let has_session = proposer.session().is_some() && *settled.borrow();
             if !*recovered.borrow() && has_reported_capacity(&peers.me) && has_session {
                 recovered.send_replace(true);
                 log_info!("recovered");

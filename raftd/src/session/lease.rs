@@ -63,6 +63,10 @@ impl Lease {
         }
     }
 
+    pub fn length(&self) -> Duration {
+        self.length
+    }
+
     /// The end of the lease, in milliseconds on the boot clock.
     pub fn until(&self) -> u64 {
         self.until.load(Ordering::SeqCst)

@@ -29,7 +29,7 @@
 use super::lease::Lease;
 use crate::env::clock::tick;
 use crate::env::task::spawn;
-use crate::fs::lock::{self, LockOwner};
+use crate::fs::lock::{self, Lock, LockOwner};
 use crate::fs::op::{LockRequest, Op};
 use crate::fs::{Change, Outcome, Reply};
 use crate::raft::proposer::{Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
@@ -37,16 +37,19 @@ use crate::store::read_error::fs_error;
 use crate::store::Store;
 use crate::util::Mutex;
 use bytes::Bytes;
-use common::fs::{FsError, InodeNo, ReqId, SessionId};
+use common::fs::{FsError, InodeNo, NodeId, ReqId, SessionId};
 use common::lock::{LockInfo, LockRange};
 use common::{fatal, log_warnx};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the lease is checked.
 const TICK: Duration = Duration::from_millis(100);
+
+/// Set in the ID of each client that ends with this process.  Other IDs are keys of mounts.
+const LOCAL_IDS: u64 = 1 << 63;
 
 /// Called with the log index of the result, and the lock's fencing number or an error.
 pub type LockDone = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;
@@ -96,23 +99,106 @@ pub struct Locks {
 
 impl Locks {
     pub fn new(store: Arc<Store>, proposer: Arc<Proposer>, lease: Arc<Lease>) -> Arc<Locks> {
+        let first = LOCAL_IDS | proposer.first_unique();
         Arc::new(Locks {
             store,
             proposer,
             lease,
             table: Mutex::default(),
-            mounts: AtomicU64::new(0),
+            mounts: AtomicU64::new(first),
         })
     }
 
-    /// Registers a user of file locks (a mount, or dfsctl lock), and returns its ID, unique in this
-    /// process.  `on_loss` is called for each of its locks that is lost with the lease.
+    /// Registers a user of file locks, such as dfsctl lock, and returns its ID.  `on_loss` is called
+    /// for each of its locks that is lost with the lease.
     pub fn register(&self, on_loss: OnLoss) -> u64 {
-        let mount = self.mounts.fetch_add(1, Ordering::Relaxed);
-        let used = AtomicBool::new(false);
-        let entry = Arc::new(Locker { on_loss, used });
-        self.table.lock().mounts.insert(mount, entry);
+        self.register_as(self.mounts.fetch_add(1, Ordering::Relaxed), on_loss)
+    }
+
+    /// Like `register`, for a mount, which keeps its ID and its locks when it connects again.
+    pub fn register_as(&self, mount: u64, on_loss: OnLoss) -> u64 {
+        let mounts = &mut self.table.lock().mounts;
+        let was_used = |old: &Arc<Locker>| old.used.load(Ordering::Relaxed);
+        let used = AtomicBool::new(mounts.get(&mount).is_some_and(was_used));
+        mounts.insert(mount, Arc::new(Locker { on_loss, used }));
         mount
+    }
+
+    /// Takes over the locks of a resumed session.  Releases those whose clients have gone, and
+    /// proposes ResetLocks if locks have expired meanwhile.
+    pub async fn inherit(self: &Arc<Self>, session: SessionId) {
+        let owners = self
+            .of_session(session)
+            .into_iter()
+            .map(|(_, lock, _)| lock.owner);
+        for mount in BTreeSet::from_iter(owners.map(|owner| owner.mount)) {
+            let mark = |locker: &Arc<Locker>| locker.used.store(true, Ordering::Relaxed);
+            if self.table.lock().mounts.get(&mount).map(mark).is_none() {
+                self.propose(Op::UnlockMount { mount }, Box::new(|_, _| {}))
+                    .await;
+            }
+        }
+        let has_lost = lock::has_lost(&self.store.meta().read(), session);
+        if has_lost.unwrap_or_else(|e| fatal!(e, "store")) {
+            self.table.lock().lost = true;
+            self.lease_expired();
+            self.reset();
+        }
+    }
+
+    /// For a new connection of `mount`: cancels its waits, which fused repeats, and releases the
+    /// locks that are not claimed.  Returns the inodes and owners that keep locks.
+    pub async fn reclaim(
+        &self,
+        mount: u64,
+        is_claimed: impl Fn(InodeNo, u64) -> bool,
+    ) -> HashSet<(InodeNo, u64)> {
+        let is_resetting = {
+            let table = self.table.lock();
+            table.lost || table.resets > 0
+        };
+        let mut all = self
+            .proposer
+            .session()
+            .map_or_else(Vec::new, |s| self.of_session(s));
+        all.retain(|(_, lock, _)| lock.owner.mount == mount);
+        let (mut kept, mut unclaimed) = (HashSet::new(), BTreeSet::new());
+        for (ino, lock, is_held) in all {
+            if !is_held {
+                let ticket = lock.index;
+                self.propose(Op::CancelLock { ino, ticket }, Box::new(|_, _| {}))
+                    .await;
+            }
+            // A waiter too, since its lock may be granted before the cancellation.
+            if !is_claimed(ino, lock.owner.id) {
+                unclaimed.insert((ino, lock.owner.id));
+            } else if is_held && !is_resetting {
+                kept.insert((ino, lock.owner.id));
+            }
+        }
+        for (ino, owner) in unclaimed {
+            self.unlock(mount, ino, owner, LockRange::ALL, |_, _| ())
+                .await;
+        }
+        kept
+    }
+
+    /// The session's locks, each with its inode and whether it is held rather than awaited.
+    fn of_session(&self, session: SessionId) -> Vec<(InodeNo, Lock, bool)> {
+        let all = lock::list(&self.store.meta().read()).unwrap_or_else(|e| fatal!(e, "store"));
+        let mut found = Vec::new();
+        for (ino, locks) in all {
+            found.extend(locks.held.into_iter().map(|lock| (ino, lock, true)));
+            found.extend(locks.waiting.into_iter().map(|lock| (ino, lock, false)));
+        }
+        found.retain(|(_, lock, _)| lock.owner.session == session);
+        found
+    }
+
+    /// Stops waiting for `mount` to acknowledge a loss, because its connection has ended.
+    pub fn expect_no_ack(self: &Arc<Self>, mount: u64) {
+        self.table.lock().unacked.retain(|(_, of, _)| *of != mount);
+        self.reset();
     }
 
     /// Removes the lock client `mount`: fails its pending requests, and proposes to release its
@@ -233,6 +319,17 @@ impl Locks {
                 false => 0,
             },
         }))
+    }
+
+    /// The nodes whose locks conflict with `request`, as of this node's applied state.
+    pub fn holders(&self, mount: u64, ino: InodeNo, request: &LockRequest) -> BTreeSet<NodeId> {
+        let session = self.proposer.session().unwrap_or(SessionId(0));
+        let id = request.owner;
+        let owner = LockOwner { session, mount, id };
+        match lock::holders(&self.store.meta().read(), ino, owner, request) {
+            Ok(nodes) => nodes,
+            Err(e) => fatal!(e, "store"),
+        }
     }
 
     /// Cancels a blocked lock request of any node.  `ticket` is the log index of the request.

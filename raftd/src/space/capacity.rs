@@ -134,7 +134,7 @@ async fn until_written(consensus: &Consensus, due: u64) {
 struct Measurement {
     /// The space available to the file system, used and free.
     capacity: Capacity,
-    /// The free part of `capacity`.
+    /// The part of `capacity` that is neither used nor set aside.
     free: Capacity,
     reserve: u64,
     /// Apply was paused between two entries, so the figures belong together.
@@ -268,14 +268,17 @@ async fn measure(
     // Metadata may use half of the reserve, so that a full disk still takes new names.
     let grows = map.growth.min(disk.bytes.saturating_sub(reserve / 2));
     let metadata = map.free.saturating_add(grows).saturating_sub(map.needed);
+    // The records that are set aside need no inodes of the local file system.
+    let aside = totals.set_aside();
+    let records = disk.inodes.saturating_add(aside).min(metadata / BLOCK);
     let free = Capacity {
-        bytes: disk.bytes.saturating_sub(kept),
-        inodes: disk.inodes.min(metadata / BLOCK),
+        bytes: disk.bytes.saturating_sub(kept + aside * BLOCK),
+        inodes: records.saturating_sub(aside),
     };
     // Any shortfall of the reserve reduces the capacity.
     let bytes = totals.disk_blocks().saturating_mul(BLOCK);
     let bytes = bytes.saturating_add(disk.bytes).saturating_sub(kept);
-    let inodes = totals.records().saturating_add(free.inodes);
+    let inodes = totals.records().saturating_add(records);
     let files = totals.data_blocks().saturating_mul(BLOCK);
     let ours = files.saturating_add(before).saturating_add(disk.bytes);
     Some(Measurement {

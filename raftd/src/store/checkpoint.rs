@@ -87,7 +87,10 @@ const PURGE_POLL: Duration = Duration::from_millis(20);
 const OVERLAY_BYTES: usize = 8 << 20;
 /// A checkpoint is due at this size of the overlay while a dropped snapshot is purged.  A large
 /// commit delays the flushes of the log, which background work should avoid.
-const SNAPSHOT_PURGE_OVERLAY_BYTES: usize = 512 << 10;
+const SNAPSHOT_PURGE_OVERLAY_BYTES: usize = 128 << 10;
+/// Such a checkpoint pauses after it has unlinked files for this long, and for at most so long.
+const UNLINK_SLICE: Duration = Duration::from_millis(1);
+const UNLINK_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The longest time that an applied entry waits for a checkpoint.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// Delay between commit attempts on a full disk.
@@ -95,6 +98,14 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Key of the list of dead files, which are unlinked after the checkpoint that commits it.
 const DEAD: &[u8] = b"!dead";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Regular,
+    /// One of the many small ones while a snapshot is purged.  It avoids delaying writers.
+    Background,
+    Final,
+}
 
 /// Decides when the next checkpoint is due, and wakes the thread.
 #[derive(Default)]
@@ -109,9 +120,17 @@ struct TriggerState {
     bytes: u64,
     indirect: u64,
     due: bool,
+    /// Only the purge of a snapshot calls for a checkpoint, which can then take its time.
+    is_purge_due: bool,
     running: bool,
     stop: bool,
     waiting: Vec<oneshot::Sender<bool>>,
+}
+
+impl TriggerState {
+    fn is_urgent(&self) -> bool {
+        self.due || self.stop || !self.waiting.is_empty()
+    }
 }
 
 impl Trigger {
@@ -133,7 +152,8 @@ impl Trigger {
     /// Counts an applied step of a snapshot's purge, in addition to `count`.
     pub(super) fn count_snapshot_purge(&self, overlay: usize) {
         if overlay >= SNAPSHOT_PURGE_OVERLAY_BYTES {
-            self.set_due();
+            self.state.lock().is_purge_due = true;
+            self.wake.notify_one();
         }
     }
 
@@ -169,7 +189,20 @@ impl Trigger {
     fn reset(&self) {
         let mut state = self.state.lock();
         (state.entries, state.bytes, state.indirect) = (0, 0, 0);
-        state.due = false;
+        (state.due, state.is_purge_due) = (false, false);
+    }
+
+    /// Lets writers have the disk for twice the time since `began`, unless a checkpoint is urgent.
+    fn yield_disk(&self, began: &mut Instant) {
+        let worked = began.elapsed();
+        if worked >= UNLINK_SLICE {
+            let (state, pause) = (self.state.lock(), (2 * worked).min(UNLINK_PAUSE_MAX));
+            drop(
+                self.wake
+                    .wait_timeout_while(state, pause, |s| !s.is_urgent()),
+            );
+            *began = Instant::now();
+        }
     }
 
     /// Waits before a retry on a full disk.  Returns true if the thread must stop.
@@ -179,22 +212,27 @@ impl Trigger {
         woken.0.stop
     }
 
-    /// Sleeps until a checkpoint is due or requested, or INTERVAL ends with entries applied.
-    /// Returns the requesters to notify, and whether this is the final checkpoint.
-    fn wait(&self) -> (Vec<oneshot::Sender<bool>>, bool) {
+    /// Sleeps until a checkpoint is due or requested, or INTERVAL ends with entries applied or
+    /// the `last` one in the background.  Returns the requesters to notify, and the kind.
+    fn wait(&self, last: Kind) -> (Vec<oneshot::Sender<bool>>, Kind) {
         let mut end = Instant::now() + INTERVAL;
         let mut state = self.state.lock();
-        while !state.due && !state.stop && state.waiting.is_empty() {
+        while !state.is_urgent() && !state.is_purge_due {
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                if state.entries > 0 {
+                if state.entries > 0 || last == Kind::Background {
                     break;
                 }
                 end += INTERVAL;
             }
             state = self.wake.wait_timeout(state, left).0;
         }
-        (std::mem::take(&mut state.waiting), state.stop)
+        let kind = match state.stop {
+            true => Kind::Final,
+            false if state.is_purge_due && !state.is_urgent() => Kind::Background,
+            false => Kind::Regular,
+        };
+        (std::mem::take(&mut state.waiting), kind)
     }
 }
 
@@ -229,13 +267,21 @@ impl Checkpoint {
 }
 
 fn run(store: &Store) {
+    let (mut last, mut released) = (Kind::Regular, Instant::now());
     loop {
-        let (waiting, stop) = store.trigger.wait();
-        let result = checkpoint(store);
+        let (waiting, kind) = store.trigger.wait(last);
+        let result = checkpoint(store, kind);
+        last = kind;
+        if result && (kind != Kind::Background || released.elapsed() >= INTERVAL) {
+            // Return the freed overlay and LMDB's mapped pages to the system.
+            common::sys::memory::trim_heap();
+            common::sys::memory::release_mapped(meta::MAP_PATH);
+            released = Instant::now();
+        }
         for done in waiting {
             let _ = done.send(result);
         }
-        if stop {
+        if kind == Kind::Final {
             store.trigger.end();
             return;
         }
@@ -244,12 +290,13 @@ fn run(store: &Store) {
 
 /// Takes steps 1 to 6, which make all applied entries durable.  False if apply is stalled within an
 /// entry, or raftd stops on a full disk.
-fn checkpoint(store: &Store) -> bool {
+fn checkpoint(store: &Store, kind: Kind) -> bool {
     let started = Instant::now();
     let at = store.cursor.blocking_lock();
     if at.unfinished {
         // The next applied entry makes the checkpoint due again.
-        store.trigger.state.lock().due = false;
+        let mut state = store.trigger.state.lock();
+        (state.due, state.is_purge_due) = (false, false);
         return false;
     }
     let position = at.position.clone();
@@ -283,7 +330,7 @@ fn checkpoint(store: &Store) -> bool {
     // Files that hold log payloads wait for the purge, or those would have to be copied out.
     let is_needed = |ino: &InodeNo| store.log.indirect().has_ranges(*ino);
     let (needed, dead): (Vec<_>, Vec<_>) = dirty.dead.into_iter().partition(is_needed);
-    let mut left = store.data.unlink(&dead);
+    let mut left = unlink(store, &dead, kind);
     CHECKPOINT.record(started.elapsed());
     let millis = started.elapsed().as_millis();
     log_debug!("checkpoint {:?} in {millis} ms", position.index());
@@ -292,12 +339,21 @@ fn checkpoint(store: &Store) -> bool {
     while needed.iter().any(is_needed) && Instant::now() < end && !store.trigger.state.lock().stop {
         sleep_blocking(PURGE_POLL);
     }
-    left.extend(store.data.unlink(&needed));
+    left.extend(unlink(store, &needed, kind));
     store.data.queue_unlink(left);
-    // Return the freed overlay and LMDB's mapped pages to the system.
-    common::sys::memory::trim_heap();
-    common::sys::memory::release_mapped(meta::MAP_PATH);
     true
+}
+
+/// Unlinks the files of removed inodes.  Returns those to retry at the next checkpoint.
+fn unlink(store: &Store, dead: &[InodeNo], kind: Kind) -> Vec<InodeNo> {
+    let (mut left, mut began) = (Vec::new(), Instant::now());
+    for ino in dead.chunks(1) {
+        left.extend(store.data.unlink(ino));
+        if kind == Kind::Background {
+            store.trigger.yield_disk(&mut began);
+        }
+    }
+    left
 }
 
 /// Commits the frozen metadata changes to LMDB.  While the disk is full, empties the files of

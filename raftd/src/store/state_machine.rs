@@ -473,6 +473,8 @@ impl Applier {
     /// free space.  The node lags until the operation succeeds; no client sees the error.
     fn report_stall(&self, index: u64, ino: InodeNo, e: io::Error) {
         block_in_place(|| self.store.data.truncate_dead());
+        // A background checkpoint then unlinks its dead files without pauses.
+        self.store.trigger_checkpoint();
         let file = self.store.describe(ino);
         if self.store.alarm().is_none() {
             log_warn!(e, "apply stopped at entry {index}, {file}");

@@ -23,6 +23,7 @@
 //! | `files`          | get, put, ls, rm and txn                      |
 //! | `backup`         | export, import, mirror, diff and restore      |
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
+//! | `restart`        | restarting a dfsd of this or another release  |
 //! | `health`         | the monitoring plugin                         |
 //! | `watchdog`       | the time limit of a request                   |
 
@@ -37,6 +38,7 @@ mod json;
 mod lock;
 mod output;
 mod parser;
+mod restart;
 mod watchdog;
 
 use backup::Target;
@@ -114,6 +116,7 @@ fn main() -> ExitCode {
         }
         _ if directory.is_some() => return usage_error(&"-D: this command needs a running dfsd"),
         Command::Request(CtlReq::ShowHealth) => return health::main(&socket, as_json),
+        Command::Request(CtlReq::Restart) => return restart::main(&socket),
         Command::Request(req) => req,
         Command::Lock(words) => return lock::main(words, &socket),
         Command::Files(command, words) => return files::main(command, words, &socket, as_json),

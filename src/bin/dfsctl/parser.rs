@@ -132,6 +132,7 @@ const MAIN: Table = &[
         keyword(backup::MIRROR, "update a copy in a local directory",
             Backup(backup::Command::Mirror)),
         keyword(files::PUT, "replace a file atomically", Files(files::Command::Put)),
+        keyword("restart", "run new programs, keeping the mounts", Send(CtlReq::Restart)),
         keyword("revoke id | token", "make a join token invalid", Parse(revoke)),
         keyword(files::RM, "remove a file or empty directory", Files(files::Command::Rm)),
         keyword("snapshot", "", Next(SNAPSHOT)),

@@ -60,16 +60,28 @@ struct OldExtent {
     bitmap: Bitmap,
 }
 
-/// The end of the first part of `bytes` that one `Op::CopyExtents` can handle, if clearing `bytes`
-/// needs more copies than that.
-pub fn next_to_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult<Option<u64>> {
+/// The end of the part of `bytes` that needs the first `count` copies, if clearing `bytes` needs
+/// more than that.  `count` is limited to what one `Op::CopyExtents` can handle.
+pub fn next_to_copy(
+    v: &View<'_>,
+    ino: InodeNo,
+    bytes: Range<u64>,
+    count: usize,
+) -> MetaResult<Option<u64>> {
+    let count = count.clamp(1, STEP);
     let (Some(newest), Some(inode)) = (superblock::load(v)?.snapshots.newest, inode::get(v, ino)?)
     else {
         return Ok(None);
     };
     let newest = referenced(v, newest)?;
-    let copies = plan(v, &newest, (ino, &inode), Overwrite::Clear(bytes), STEP + 1)?;
-    Ok(copies.extents.get(STEP).map(|e| e.number * EXTENT_BYTES))
+    let copies = plan(
+        v,
+        &newest,
+        (ino, &inode),
+        Overwrite::Clear(bytes),
+        count + 1,
+    )?;
+    Ok(copies.extents.get(count).map(|e| e.number * EXTENT_BYTES))
 }
 
 /// The largest size of the file in those snapshots up to `id` that have no older version of this

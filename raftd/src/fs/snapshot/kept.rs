@@ -21,7 +21,7 @@ use crate::fs::inode::{self, inode_key, Inode};
 use crate::fs::superblock::Kept;
 use crate::fs::DataOp;
 use crate::meta::schema::{EXTENT, INODE, VERSION};
-use crate::meta::{decode, number, MetaError, MetaResult, View};
+use crate::meta::{number, MetaError, MetaResult, View};
 use common::fs::{InodeNo, BLOCK};
 use std::collections::BTreeMap;
 
@@ -135,7 +135,7 @@ impl Execution<'_, '_> {
         if !snapshots.is_empty() {
             for item in self.tx.range(&[], &[INODE])? {
                 let (key, value) = item?;
-                let (ino, inode): (_, Inode) = (InodeNo(number(key, 1)?), decode(value, "inode")?);
+                let (ino, inode) = (InodeNo(number(key, 1)?), Inode::decode(value)?);
                 if inode.is_hidden() && !is_copy(ino) {
                     let id = owner(self.tx, ino)?;
                     kept.entry(id).or_default().add(hidden_cost(&inode));

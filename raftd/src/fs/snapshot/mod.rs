@@ -34,6 +34,7 @@
 //!   its inode needs data, and is charged to the newest of those versions.
 //! - A snapshot protects every inode that existed when it was taken, even an orphan that it cannot
 //!   reach.  An older snapshot may have a name for that orphan, and read the same versions.
+//!   Freeing an orphan saves no version, so a snapshot must not lead a reader to one.
 //! - Later inodes and directory entries get no versions.  Their numbers and cookies show that they
 //!   are later, so files that come and go between two snapshots leave nothing.
 //!
@@ -124,8 +125,8 @@ pub fn schedules(v: &View<'_>) -> MetaResult<Vec<Schedule>> {
     Ok(v.load(SCHEDULES, "schedules")?.unwrap_or_default())
 }
 
-/// The quotas at snapshot `id`, or with None those of the live tree.
-pub fn quotas(v: &View<'_>, id: Option<u64>) -> MetaResult<Vec<TreeQuota>> {
+/// The quotas at snapshot `id`, or with None those of the live tree, including those of orphans.
+fn quotas(v: &View<'_>, id: Option<u64>) -> MetaResult<Vec<TreeQuota>> {
     if let Some(id) = id {
         let saved = v.load(&key(SNAPSHOT_QUOTAS, id), "snapshot quotas")?;
         return Ok(saved.unwrap_or_default());

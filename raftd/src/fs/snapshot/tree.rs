@@ -15,15 +15,16 @@
 //! Reading the files of one snapshot.  Inode numbers have no slot here.
 
 use super::version::{self, Found};
-use super::{get, Snapshot};
+use super::{get, quotas, Snapshot};
 use crate::fs::dirent::{decode_listed, name_key, NameRecord, ATTR_COST, DIRENT_COST, DOT, DOTDOT};
 use crate::fs::extent::{self, SearchResult, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, kind_bits, Contents, Inode};
 use crate::fs::xattr::xattr_key;
-use crate::fs::OpResult;
+use crate::fs::{OpError, OpResult};
 use crate::meta::schema::{key, key2, BY_COOKIE, BY_NAME, EXTENT, XATTR};
 use crate::meta::{decode, number, MetaError, MetaResult, View};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
+use common::snapshot::TreeQuota;
 use common::xattr::namespace;
 
 /// Most entries that `readdir` examines, including those of other snapshots.
@@ -76,6 +77,18 @@ impl<'v, 'm> Tree<'v, 'm> {
         let mut inode = found.ok_or(FsError::Stale)?;
         inode.atime = inode.mtime;
         Ok(inode)
+    }
+
+    /// The quotas of the directories in this tree.  A removed directory keeps its quota until it is
+    /// freed, so a snapshot may have recorded one whose inode is an orphan, or is gone by now.
+    pub fn quotas(&self) -> OpResult<Vec<TreeQuota>> {
+        let mut all = quotas(self.v, self.snapshot.as_ref().map(|s| s.id))?;
+        all.retain(|quota| match self.inode(quota.dir) {
+            Ok(dir) => dir.nlink > 0,
+            // Damage is reported when the directory itself is read.
+            Err(e) => !matches!(e, OpError::Fs(FsError::Stale)),
+        });
+        Ok(all)
     }
 
     /// The cookie from which the entries of `dir` are newer than the snapshot.

@@ -25,7 +25,7 @@
 
 use crate::fs::inode::{inode_key, Contents, Inode};
 use crate::meta::schema::{key, VERSION, VERSIONS_OF};
-use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
+use crate::meta::{number, MetaError, MetaResult, View, WriteView};
 use common::fs::InodeNo;
 
 /// The old value of a record; None if it did not exist.
@@ -153,12 +153,12 @@ pub(super) fn range<'v>(
 /// The inode as of snapshot `id`.
 pub(super) fn inode(v: &View<'_>, ino: InodeNo, id: u64) -> MetaResult<Option<Inode>> {
     let value = find(v, &inode_key(ino), id)?.value();
-    value.map(|value| decode(value, "inode")).transpose()
+    value.map(Inode::decode).transpose()
 }
 
 /// The bytes of its backing file that this inode record needs.
 pub(super) fn backing_size(inode: Old<'_>) -> MetaResult<u64> {
-    let inode: Option<Inode> = inode.map(|value| decode(value, "inode")).transpose()?;
+    let inode = inode.map(Inode::decode).transpose()?;
     Ok(match inode.map(|inode| inode.contents) {
         Some(Contents::Backing { size, .. }) => size,
         _ => 0,

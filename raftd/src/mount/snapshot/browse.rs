@@ -197,7 +197,10 @@ impl Client {
         if is_reused && self.open.lock().keys().any(has_slot) {
             return Err(FsError::Busy);
         }
-        slots.insert(snapshot.slot, snapshot.id);
+        let Snapshot { slot, id, .. } = snapshot;
+        if slots.insert(slot, id) != Some(id) {
+            self.push(&RaftdToFused::SnapshotSlot { slot, id });
+        }
         Ok(attr)
     }
 

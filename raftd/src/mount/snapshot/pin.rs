@@ -18,13 +18,14 @@ use super::reader::read_error;
 use crate::env::clock::Instant;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
-use crate::mount::{Client, FsResult};
+use crate::mount::{Client, FsResult, Mounts};
 use crate::raft::proposer::NO_DEADLINE;
 use crate::session::delegation::RecallKind;
 use common::ctl::Wait;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::msg::FsRep;
 use common::snapshot::{is_valid_name, join_ino, OpenSnapshot, OpenedSnapshot, SnapshotKind};
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
@@ -106,23 +107,31 @@ impl Client {
         let limit = deadline.saturating_duration_since(Instant::now());
         self.mounts.proposer.commit(op, limit).await.map(drop)
     }
+}
 
-    /// Task: removes the pins of a dfsctl that has gone, and drops its temporary snapshots.
-    pub(in crate::mount) async fn unpin_snapshots(self: Arc<Self>) {
-        let (proposer, client) = (&self.mounts.proposer, self.id.0);
+impl Mounts {
+    /// Task: removes the pins of the dfsctl `clients`, which have gone, and drops their temporary
+    /// snapshots.
+    pub(in crate::mount) async fn unpin_snapshots(self: Arc<Self>, clients: Range<u64>) {
+        let proposer = &self.proposer;
         // The proposals of a session are applied in order, so after this no pin is on its way.
         let _ = proposer.flush(Instant::now() + NO_DEADLINE).await;
-        let all = snapshot::list(&self.mounts.store.meta().read()).unwrap_or_default();
-        let own = proposer.session().map(|session| (session, client));
-        let is_pinned = |s: &Snapshot| own.is_some_and(|pin| s.pins.contains(&pin));
-        for Snapshot { id, kind, .. } in all.into_iter().filter(is_pinned) {
+        let all = snapshot::list(&self.store.meta().read()).unwrap_or_default();
+        let own = proposer.session();
+        for Snapshot {
+            id, kind, mut pins, ..
+        } in all
+        {
+            pins.retain(|(session, client)| Some(*session) == own && clients.contains(client));
             // These fail only if the snapshot is gone, or another client has pinned it too.
-            let pin = false;
-            let _ = proposer
-                .commit(Op::PinSnapshot { id, client, pin }, NO_DEADLINE)
-                .await;
-            if kind == SnapshotKind::Temporary {
-                let _ = proposer.commit(Op::DropSnapshot { id }, NO_DEADLINE).await;
+            for (_, client) in pins {
+                let pin = false;
+                let _ = proposer
+                    .commit(Op::PinSnapshot { id, client, pin }, NO_DEADLINE)
+                    .await;
+                if kind == SnapshotKind::Temporary {
+                    let _ = proposer.commit(Op::DropSnapshot { id }, NO_DEADLINE).await;
+                }
             }
         }
     }

@@ -157,13 +157,7 @@ impl<'s, S: Source> Reader<'s, S> {
 
     /// The quotas of the inode's tree.
     pub fn quotas(&self) -> Result<Vec<TreeQuota>, FsError> {
-        let v = self.source.meta().read();
-        let id = self.id(&v).map_err(read_error)?;
-        if let Some(id) = id {
-            // A dropped snapshot would seem to have none.
-            Tree::open(&v, id).map_err(read_error)?;
-        }
-        let mut quotas = snapshot::quotas(&v, id).map_err(read_error)?;
+        let mut quotas = self.with_tree(|tree| tree.quotas())?;
         for quota in &mut quotas {
             quota.dir = join_ino(self.slot, quota.dir);
         }

@@ -80,7 +80,7 @@ impl<'a> HookLock<'a> {
         let request = LockRequest {
             owner: 0,
             pid,
-            range: LockRange::WHOLE,
+            range: LockRange::WHOLE_AND_FLOCK,
             kind: LockKind::Exclusive,
         };
         let (tx, granted) = oneshot::channel();

@@ -17,7 +17,8 @@
 //! The speculative state must include every pending mutation.  So an ordinary mutation stops
 //! speculation, which can begin again when no mutation is pending.
 
-use super::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
+use super::journal::RequestKey;
+use super::{ClientId, Done, Permit, ProposeOptions, Proposer, Speculative, NO_DEADLINE};
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::batch;
 use crate::fs::inode_set::InodeSet;
@@ -70,13 +71,13 @@ impl Proposer {
         let _ = timeout_at(until, clear).await;
     }
 
-    /// Queues the `number`th speculative operation, which has no deadline because it is
+    /// Queues a speculative operation, which has no deadline because it is
     /// acknowledged before its commit.  `delegation` is the log index that granted the delegation.
     pub fn propose_speculative(
         &self,
-        number: u64,
+        speculative: Speculative,
         (cmd, delegation): (Command, u64),
-        client: ClientId,
+        (client, request): (ClientId, Option<RequestKey>),
         permit: Permit,
         done: Done,
     ) {
@@ -85,8 +86,8 @@ impl Proposer {
             Err(e) => fatalx!("speculative operation: {e}"),
         };
         let mut options = ProposeOptions::batched(NO_DEADLINE);
-        options.client = Some(client);
-        self.queue(op, cmd.payload, options, permit, done, Some(number));
+        (options.client, options.request) = (Some(client), request);
+        self.queue(op, cmd.payload, options, permit, done, Some(speculative));
     }
 
     /// Whether an operation that was acknowledged before its commit is still pending.

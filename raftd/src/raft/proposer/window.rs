@@ -14,13 +14,14 @@
 
 //! The window of pending proposals: their order, batching, and when to resend or probe.
 
+use super::journal::{Journal, Receipt, Slot};
 use crate::env::clock::Instant;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{Outcome, Verdict};
 use crate::peer::wire::Proposal;
 use common::fatalx;
-use common::fs::{SessionId, Time};
+use common::fs::{FsError, SessionId, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -42,8 +43,7 @@ const SLOW_LINK: usize = 256 << 10;
 /// with index 0 and an error if the operation is abandoned.
 pub type Done = Box<dyn FnOnce(u64, Outcome) + Send>;
 
-/// Identifies one fused process for the lifetime of raftd.  A restarted fused gets a new ID: it has
-/// the same mount, but its kernel has cached nothing.
+/// Identifies one connection of a fused or dfsctl.  No other raftd of this node uses the same ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientId(pub u64);
 
@@ -64,6 +64,10 @@ pub struct Pending {
     pub client: Option<ClientId>,
     /// Its number among the speculative operations, if it is one.
     pub speculative: Option<u64>,
+    /// Where its result is recorded, if a mount has requested it.
+    pub slot: Option<Slot>,
+    /// It stands for a proposal of the previous raftd (resume.rs).
+    pub is_filler: bool,
 }
 
 /// The pending operations of this node's session, which have consecutive seqs.
@@ -92,10 +96,13 @@ pub struct Window {
     pub delay_until: Option<Instant>,
     /// Incremented whenever `sent` is set back, so that a send in progress does not advance it.
     pub rewinds: u64,
+    pub journal: Journal,
+    /// The slots whose fillers were executed in their place.
+    pub skipped: Vec<Slot>,
 }
 
 impl Window {
-    pub fn new() -> Window {
+    pub fn new(journal: Journal) -> Window {
         Window {
             session: None,
             first: 1,
@@ -110,6 +117,8 @@ impl Window {
             last_time: Time::default(),
             delay_until: None,
             rewinds: 0,
+            journal,
+            skipped: Vec::new(),
         }
     }
 
@@ -118,7 +127,8 @@ impl Window {
     /// proposal is missing) or Blocked (by another node's delegation), sets `sent` back to resend.
     pub fn resolve(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
         let outcome = match verdict {
-            Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
+            Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => Some(outcome),
+            Verdict::Duplicate(None) if self.awaits_filler() => None,
             Verdict::Duplicate(None) => return None,
             Verdict::Gap { expected } => {
                 // Resend once for a burst of equal gaps, and again if a probe shows that the resend
@@ -142,16 +152,26 @@ impl Window {
             Verdict::DelegationLost => return None,
             Verdict::SessionEnded => fatalx!("session retired: another raftd runs as this node"),
         };
-        debug_assert!(seq <= self.first, "results arrive in session order");
+        // The previous raftd's entries may have been applied before this one resumed the session.
+        debug_assert!(
+            seq <= self.first || self.awaits_filler(),
+            "results out of order"
+        );
         if seq != self.first {
             return None;
         }
         let pending = self.pending.pop_front()?;
         // A refused operation is also resolved if it has expired into a Nop.
         self.blocked = false;
+        match (pending.slot, outcome) {
+            _ if pending.is_filler => self.record_filler(&pending, outcome),
+            (Some(slot), Some(outcome)) => slot.record(outcome.into()),
+            _ => {}
+        }
         self.first += 1;
+        self.journal.resolved(self.first);
         self.sent = self.sent.max(seq);
-        Some((pending, outcome))
+        Some((pending, outcome.cloned().unwrap_or(Err(FsError::Io))))
     }
 
     /// Marks all pending operations as unsent, after a change of leader or a possible loss.
@@ -165,16 +185,7 @@ impl Window {
 
     /// Queues a Nop, whose Gap verdict causes a resend if the leader has dropped a proposal.
     fn queue_probe(&mut self) {
-        self.pending.push_back(Pending {
-            op: Op::Nop,
-            payload: Payload::none(),
-            queued: Instant::now(),
-            deadline: Instant::now(),
-            done: None,
-            permit: None,
-            client: None,
-            speculative: None,
-        });
+        self.pending.push_back(Pending::internal(Op::Nop));
         self.probe = Some(self.last());
     }
 
@@ -224,6 +235,7 @@ impl Window {
                 }
             }
         }
+        self.journal.sending(last.unwrap_or(0));
         let mut origin = Origin {
             session,
             seq: self.first + skip as u64,
@@ -244,9 +256,28 @@ impl Window {
 }
 
 impl Pending {
+    /// An operation whose result nobody awaits.
+    pub fn internal(op: Op) -> Pending {
+        Pending {
+            op,
+            payload: Payload::none(),
+            queued: Instant::now(),
+            deadline: Instant::now(),
+            done: None,
+            permit: None,
+            client: None,
+            speculative: None,
+            slot: None,
+            is_filler: false,
+        }
+    }
+
     /// Turns the operation into a Nop, which keeps its sequence number, and returns its callback.
     pub fn abandon(&mut self) -> Option<Done> {
         (self.op, self.payload, self.permit) = (Op::Nop, Payload::none(), None);
+        if let Some(slot) = self.slot.take() {
+            slot.record(Receipt::Failed(FsError::Io));
+        }
         self.done.take()
     }
 
@@ -332,7 +363,7 @@ mod tests {
     use super::*;
 
     fn three_sent() -> Window {
-        let mut window = Window::new();
+        let mut window = Window::new(Journal::for_test());
         (0..3).for_each(|_| window.queue_probe());
         (window.sent, window.probe) = (3, None);
         window

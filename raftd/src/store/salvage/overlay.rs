@@ -21,7 +21,7 @@
 use crate::env::file::is_unreadable;
 use crate::fs::inode::{inode_key, Contents, Inode};
 use crate::fs::DataOp;
-use crate::meta::{decode, MetaResult};
+use crate::meta::MetaResult;
 use crate::store::checksum::ChecksumTable;
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::EntryPayload;
@@ -173,7 +173,7 @@ impl DataOverlay {
             Entry::Vacant(vacant) => vacant,
         };
         let record = disk.meta.get_checkpointed(&inode_key(ino))?;
-        let inode = record.map(|record| decode::<Inode>(&record, "inode"));
+        let inode = record.map(|record| Inode::decode(&record));
         let size = match inode.transpose()?.map(|inode| inode.contents) {
             Some(Contents::Backing { size, .. }) => size,
             _ => 0,

@@ -286,6 +286,10 @@ pub fn fingerprint(session: &mut Session, top: Node) -> Outcome<Fingerprint> {
 
 /// The quotas of the directory `top` and of those below it.
 pub fn quotas(session: &mut Session, tree: &Tree, top: &Node) -> Outcome<Vec<Quota>> {
+    find_quotas(session, tree, top).map_err(|failure| failure.at("quotas"))
+}
+
+fn find_quotas(session: &mut Session, tree: &Tree, top: &Node) -> Outcome<Vec<Quota>> {
     let list = tree::fetch(session, FsOp::SnapshotQuotas { root: tree.root })?;
     let list = list.and_then(|bytes| snapshot::decode::<Vec<TreeQuota>>(&bytes));
     let slot = snapshot::split_ino(tree.root).0;

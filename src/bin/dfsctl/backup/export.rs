@@ -303,8 +303,7 @@ impl Export<'_> {
         if self.session.has_losses {
             self.record_loss("data directory: see the other messages of the export");
         }
-        let quotas = diff::quotas(self.session, tree, &self.source.new);
-        match quotas.map_err(|failure| failure.at("quotas")) {
+        match diff::quotas(self.session, tree, &self.source.new) {
             Ok(quotas) => begin.quotas = quotas,
             Err(Failure::Error(text)) if self.options.keeps_going => self.record_loss(&text),
             Err(failure) => return Err(failure),

@@ -370,6 +370,7 @@ impl Writer {
                 new_name,
                 no_replace: !replaces,
                 exchange: false,
+                whiteout: false,
             })
         };
         self.queue([moved, dir, new_dir], When::InTurn, 0, build)

@@ -89,6 +89,7 @@ impl Staging {
             new_name: name.into(),
             no_replace: true,
             exchange: false,
+            whiteout: false,
         };
         match writer.call(rename).map_err(Failure::in_doubt)? {
             Ok(_) => Ok(()),

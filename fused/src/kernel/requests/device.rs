@@ -1,0 +1,113 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! What several requests have in common: identifying the caller, interrupts, and locking.
+
+use crate::kernel::convert::{call, empty_reply, lock_in, sent_cred, F_UNLCK};
+use crate::kernel::handover::is_resent;
+use crate::ops::abandon::{Changed, Outcome};
+use crate::ops::interrupt::CallKind;
+use crate::ops::{Caller, FilePos, Ops, Reply};
+use common::fs::Cred;
+use common::histogram::RequestClass as Class;
+use common::lock::LockRange;
+use fuser::{Owner, ReplyEmpty, Request};
+use std::fs::File;
+use std::sync::Arc;
+
+pub struct Device {
+    pub ops: Arc<Ops>,
+    /// A duplicate of the device, for the replies in raw.rs.
+    pub raw: Arc<File>,
+    /// The kernel marks each WRITE that must clear the set-user-ID and set-group-ID bits.
+    pub killpriv_v2: bool,
+}
+
+impl Device {
+    /// The caller's IDs, for display.  They may be slightly out of date.
+    pub(super) fn cred(&self, req: &Request) -> Cred {
+        sent_cred(req).unwrap_or_else(|| self.ops.recent_cred(req.pid()))
+    }
+
+    /// Like `caller`, for a request whose result depends on the caller's privileges.
+    pub(super) fn verified_caller(&self, req: &Request) -> Caller {
+        let pid = req.pid();
+        self.ops.note_request(pid);
+        let cred = sent_cred(req).unwrap_or_else(|| self.ops.current_cred(pid));
+        Caller { cred, pid }
+    }
+
+    /// Like `caller`, with the IDs that the new inode gets.  An idmapped mount translates them.
+    pub(super) fn creator(&self, req: &Request, Owner { uid, gid }: Owner) -> Caller {
+        let (cred, pid) = (Cred { uid, gid }, req.pid());
+        self.ops.note_request(pid);
+        Caller { cred, pid }
+    }
+
+    /// Identifies the thread behind a synchronous request.  Also tells `Ops` of it, because a new
+    /// request proves that the kernel has processed the thread's previous reply.
+    pub(super) fn caller(&self, req: &Request) -> Caller {
+        self.ops.note_request(req.pid());
+        let (cred, pid) = (self.cred(req), req.pid());
+        Caller { cred, pid }
+    }
+
+    /// Makes a mutation interruptible.
+    pub(super) fn mutation<T: Outcome>(
+        &self,
+        req: &Request,
+        changed: Changed,
+        reply: Reply<T>,
+    ) -> Reply<T> {
+        self.ops
+            .interruptible_as(call(req), CallKind::Mutation, changed, reply)
+    }
+
+    /// Runs a mutation that must not be repeated.  If the predecessor may have run it, it fails.
+    pub(super) fn once<T: Outcome>(
+        &self,
+        req: &Request,
+        changed: Changed,
+        reply: Reply<T>,
+        run: impl FnOnce(Reply<T>),
+    ) {
+        match is_resent(req) {
+            true => reply(Err(nix::errno::Errno::EIO)),
+            false => run(self.mutation(req, changed, reply)),
+        }
+    }
+
+    /// Locks or unlocks the bytes from `at` to `end`.
+    pub(super) fn set_lock(
+        &self,
+        req: &Request,
+        (at, end): (FilePos, u64),
+        (owner, pid): (u64, u32),
+        typ: i32,
+        wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        let (caller, reply) = (self.caller(req), empty_reply(Class::Lock, reply));
+        match lock_in(at, end, owner, pid, typ) {
+            Some(lock_in) => self.ops.lock(call(req).id, caller, lock_in, wait, reply),
+            None if typ == F_UNLCK => {
+                let (kind, changed) = (CallKind::Repeatable, Changed::default());
+                let reply = self.ops.interruptible_as(call(req), kind, changed, reply);
+                let range = LockRange::new(at.offset, end);
+                self.ops.unlock(caller.pid, at.ino, owner, range, reply);
+            }
+            None => reply(Err(nix::errno::Errno::EINVAL)),
+        }
+    }
+}

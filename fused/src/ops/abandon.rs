@@ -1,0 +1,176 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Cleans up after a request that a signal has ended (interrupt.rs), once its operation completes.
+//! The kernel has not seen the result, so it will release nothing, and its caches may be stale.
+
+use super::interrupt::{Call, CallKind};
+use super::lookup::EntryOut;
+use super::open::OpenOut;
+use super::readdir::ReaddirOut;
+use super::{AttrOut, Dentry, Ops, Reply};
+use crate::util::lock;
+use common::fs::{Fh, FsError, InodeNo, Statfs};
+use common::lock::LockInfo;
+use std::sync::Arc;
+
+/// The result of an operation.
+pub trait Outcome: Sized + 'static {
+    /// Releases what the kernel would have acquired with this result.
+    fn discard(self, _ops: &Ops) {}
+}
+
+impl Outcome for () {}
+impl Outcome for u32 {}
+impl Outcome for i64 {}
+impl Outcome for Statfs {}
+impl Outcome for Option<LockInfo> {}
+
+impl Outcome for AttrOut {
+    /// The attributes are on record as known to the kernel.
+    fn discard(self, ops: &Ops) {
+        ops.invalidate_inode(self.attr.ino, None);
+    }
+}
+
+impl Outcome for EntryOut {
+    fn discard(self, ops: &Ops) {
+        ops.invalidate_inode(self.attr.ino, None);
+        ops.forget(self.attr.ino, 1);
+    }
+}
+
+impl Outcome for OpenOut {
+    /// The kernel's pages are on record as dropped, unless it was to keep them.
+    fn discard(self, ops: &Ops) {
+        let ino = lock(&ops.state).handles.get(self.fh).map(|h| h.ino);
+        if let Some(ino) = ino.filter(|_| !self.keep_cache) {
+            ops.invalidate_inode(ino, Some(0));
+        }
+        ops.release(self.fh);
+    }
+}
+
+impl Outcome for (EntryOut, OpenOut) {
+    fn discard(self, ops: &Ops) {
+        self.1.discard(ops);
+        self.0.discard(ops);
+    }
+}
+
+impl Outcome for ReaddirOut {
+    fn discard(self, ops: &Ops) {
+        for listed in self.entries.iter().filter(|e| e.dirent.attr.is_some()) {
+            ops.forget(listed.dirent.ino, 1);
+        }
+    }
+}
+
+/// What a mutation changes.
+#[derive(Default)]
+pub struct Changed {
+    inode: Option<InodeNo>,
+    names: Vec<(InodeNo, Vec<u8>)>,
+}
+
+impl Changed {
+    pub fn inode(ino: InodeNo) -> Changed {
+        let (inode, names) = (Some(ino), Vec::new());
+        Changed { inode, names }
+    }
+
+    pub fn name(at: Dentry) -> Changed {
+        Changed::default().and_name(at)
+    }
+
+    pub fn and_name(mut self, at: Dentry) -> Changed {
+        self.names.push((at.parent, at.name.to_vec()));
+        self
+    }
+
+    fn invalidate(self, ops: &Ops) {
+        for (parent, name) in self.names {
+            ops.invalidate_name(parent, &name, None);
+            ops.invalidate_inode(parent, Some(0));
+        }
+        if let Some(ino) = self.inode {
+            ops.invalidate_inode(ino, Some(0));
+        }
+    }
+}
+
+impl Ops {
+    /// Makes a request interruptible that changes nothing.
+    pub fn interruptible<T: Outcome>(self: &Arc<Self>, call: Call, reply: Reply<T>) -> Reply<T> {
+        self.interruptible_as(call, CallKind::Read, Changed::default(), reply)
+    }
+
+    pub fn interruptible_as<T: Outcome>(
+        self: &Arc<Self>,
+        call: Call,
+        kind: CallKind,
+        changed: Changed,
+        reply: Reply<T>,
+    ) -> Reply<T> {
+        self.or_clean_up(call, kind, reply, |ops, outcome| {
+            if let Some(outcome) = outcome {
+                changed.invalidate(ops);
+                outcome.discard(ops);
+            }
+        })
+    }
+
+    pub fn interruptible_opendir(
+        self: &Arc<Self>,
+        call: Call,
+        ino: InodeNo,
+        reply: Reply<(Fh, bool)>,
+    ) -> Reply<(Fh, bool)> {
+        self.or_clean_up(call, CallKind::Read, reply, move |ops, opened| {
+            if let Some((fh, _)) = opened {
+                ops.releasedir(ino, fh);
+            }
+        })
+    }
+
+    /// Makes an FSYNC interruptible.  A write error that it cannot report goes back to the handle.
+    pub fn interruptible_fsync(
+        self: &Arc<Self>,
+        call: Call,
+        (ino, fh): (InodeNo, Fh),
+        reply: Reply<()>,
+    ) -> Reply<()> {
+        self.or_clean_up(call, CallKind::Repeatable, reply, move |ops, synced| {
+            if synced.is_none() {
+                lock(&ops.state).handles.fail(ino, Some(fh), FsError::Io);
+            }
+        })
+    }
+
+    /// Returns a callback that replies or, if the request has been abandoned, calls `clean_up` with
+    /// the result; None stands for an error.
+    fn or_clean_up<T: 'static>(
+        self: &Arc<Self>,
+        call: Call,
+        kind: CallKind,
+        reply: Reply<T>,
+        clean_up: impl FnOnce(&Ops, Option<T>) + Send + 'static,
+    ) -> Reply<T> {
+        let (ops, tracked) = (self.clone(), self.track(call, kind, reply));
+        Box::new(move |result| match tracked.take() {
+            Some(reply) => reply(result),
+            None => clean_up(&ops, result.ok()),
+        })
+    }
+}

@@ -1,0 +1,65 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The IDs of a caller, where the kernel does not send them.
+//!
+//! Once a session allows idmapped mounts, Linux sends IDs only as the owner of a new inode, and on
+//! all mounts of the session.  A few decisions need the caller's (ops/killpriv.rs, ops/xattr.rs),
+//! and dfsctl shows who waits.  So they are read from /proc, and idmapped mounts are allowed only
+//! if that shows every thread.
+
+use super::Ops;
+use crate::util::lock;
+use common::fs::Cred;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// The IDs of a thread that cannot be examined.  It has no privileges.
+const UNKNOWN: Cred = Cred {
+    uid: u32::MAX,
+    gid: u32::MAX,
+};
+/// How long IDs that are only shown to the operator are remembered, and for how many threads.
+const RECENT: Duration = Duration::from_secs(1);
+const THREADS_MAX: usize = 4096;
+
+/// The IDs that were last read for each thread, and when.
+pub(super) type RecentCreds = HashMap<u32, (Cred, Instant)>;
+
+impl Ops {
+    pub fn allows_idmap(&self) -> bool {
+        self.processes.as_ref().is_some_and(|all| all.shows_all())
+    }
+
+    /// The present IDs of thread `pid`, which waits for its request.
+    pub fn current_cred(&self, pid: u32) -> Cred {
+        let processes = self.processes.as_ref();
+        processes.and_then(|all| all.cred(pid)).unwrap_or(UNKNOWN)
+    }
+
+    /// Like `current_cred`, but cheaper and up to `RECENT` old.
+    pub fn recent_cred(&self, pid: u32) -> Cred {
+        let now = Instant::now();
+        let known = lock(&self.recent_creds).get(&pid).copied();
+        if let Some((cred, _)) = known.filter(|(_, at)| now < *at + RECENT) {
+            return cred;
+        }
+        let (cred, mut recent) = (self.current_cred(pid), lock(&self.recent_creds));
+        if recent.len() >= THREADS_MAX {
+            recent.clear();
+        }
+        recent.insert(pid, (cred, now));
+        cred
+    }
+}

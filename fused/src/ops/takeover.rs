@@ -1,0 +1,77 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Rebuilding the state from a predecessor's mirror.  What the kernel has cached is invalidated
+//! when raftd has resumed the connection.
+
+use super::Ops;
+use crate::state::mirror::{Fact, Inheritance};
+use crate::state::TTL;
+use crate::util::lock;
+use common::fs::FsError;
+use common::log_warnx;
+use std::io;
+use std::time::Instant;
+
+impl Ops {
+    pub fn take_over(&self, inheritance: &Inheritance) -> io::Result<()> {
+        let (mut state, expires) = (lock(&self.state), Instant::now() + TTL);
+        let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
+        inheritance.for_each(|fact| match fact {
+            Fact::Init(_) => {}
+            Fact::Inode(saved) => state.inodes.restore(saved),
+            Fact::Name { parent, name, ino } => {
+                state.dentries.restore((parent, name.into()), ino, expires)
+            }
+            Fact::OldName { parent, name } => state.dentries.restore_old((parent, name.into())),
+            Fact::Handle(saved) => state.handles.restore(saved),
+            Fact::DirHandle { fh, ino } => drop(state.dir_streams.insert(ino, fh)),
+            Fact::Unapplied { ino, fh } => unapplied.push((ino, fh)),
+            Fact::LockHandle { ino, owner, fh } => state.lock_owners.granted(ino, owner, fh),
+            Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
+            Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
+            Fact::Parent {
+                ino,
+                parent,
+                known,
+                new,
+            } => state.parent_pins.put(ino, parent, known, new),
+        })?;
+        for (ino, owner, range) in ranges {
+            state.lock_owners.add_range(ino, owner, range);
+        }
+        for (ino, fh) in &unapplied {
+            state.handles.fail(*ino, *fh, FsError::Io);
+        }
+        if !unapplied.is_empty() {
+            let (point, count) = (self.mount.point.display(), unapplied.len());
+            log_warnx!("mount {point}: {count} acknowledged writes: possibly lost with fused");
+        }
+        let mut pinned: Vec<_> = state.handles.inodes().collect();
+        for ino in &pinned {
+            state.inodes.activate(*ino).opens += 1;
+        }
+        pinned.extend(state.inodes.orphans());
+        drop(state);
+        pinned
+            .into_iter()
+            .for_each(|ino| self.control.ledger().pin(ino));
+        Ok(())
+    }
+
+    /// Whether a handle exists that the kernel has yet to ask for, and would never close.
+    pub fn has_preopened(&self) -> bool {
+        !lock(&self.state).preopened.is_empty()
+    }
+}

@@ -1,0 +1,116 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The permission check of open(2), for the one case in which Linux leaves it out (ops/existing.rs).
+
+use common::fs::Attr;
+
+/// The tags of acl(5) entries, and the sizes in the extended attribute that holds them.
+const USER: u16 = 0x02;
+const GROUP_OBJ: u16 = 0x04;
+const GROUP: u16 = 0x08;
+const HEADER_LEN: usize = 4;
+const ENTRY_LEN: usize = 8;
+
+/// The tag, permissions and ID of each entry.
+fn entries(acl: &[u8]) -> impl Iterator<Item = (u16, u32, u32)> + '_ {
+    let body = acl.get(HEADER_LEN..).unwrap_or_default();
+    body.chunks_exact(ENTRY_LEN).filter_map(|entry| {
+        let [a, b, perm, _, id @ ..] = <[u8; ENTRY_LEN]>::try_from(entry).ok()?;
+        let (tag, id) = (u16::from_le_bytes([a, b]), u32::from_le_bytes(id));
+        Some((tag, u32::from(perm), id))
+    })
+}
+
+/// Whether user `uid` has the permission bits `wanted` for a file with `attr` and the access ACL
+/// `acl`, which may be empty.  If `is_member` does not know about a group, the user must have them
+/// either way.
+pub fn is_permitted(
+    attr: &Attr,
+    acl: &[u8],
+    uid: u32,
+    is_member: impl Fn(u32) -> Option<bool>,
+    wanted: u32,
+) -> bool {
+    let grants = |bits: u32| bits & wanted == wanted;
+    if uid == 0 || uid == attr.uid {
+        return uid == 0 || grants(attr.mode >> 6);
+    }
+    // With an ACL, the group bits of the mode are its mask.
+    let mask = attr.mode >> 3 & 7;
+    let mut groups = Vec::from_iter(acl.is_empty().then_some((attr.gid, mask)));
+    for (tag, perm, id) in entries(acl) {
+        match tag {
+            USER if id == uid => return grants(perm & mask),
+            GROUP_OBJ => groups.push((attr.gid, perm & mask)),
+            GROUP => groups.push((id, perm & mask)),
+            _ => (),
+        }
+    }
+    let mut is_other = true;
+    for (group, perm) in groups {
+        match (is_member(group), grants(perm)) {
+            (Some(true), true) => return true,
+            (Some(true) | None, false) => is_other = false,
+            _ => (),
+        }
+    }
+    is_other && grants(attr.mode)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mode_and_acl_decide() {
+        let entry = |tag: u16, perm: u16, id: u32| {
+            [
+                &tag.to_le_bytes()[..],
+                &perm.to_le_bytes(),
+                &id.to_le_bytes(),
+            ]
+            .concat()
+        };
+        let acl = [vec![2, 0, 0, 0], entry(USER, 6, 7), entry(GROUP_OBJ, 0, 0)];
+        let acl = [acl.concat(), entry(GROUP, 6, 30)].concat();
+        // The mode, whether there is an ACL, the user, its group if known, and whether it may write.
+        for (mode, has_acl, uid, group, may) in [
+            (0o000, false, 0, None, true),
+            (0o466, false, 1, Some(10), false),
+            (0o600, false, 1, None, true),
+            (0o620, false, 2, Some(10), true),
+            (0o602, false, 2, Some(10), false),
+            (0o602, false, 2, Some(20), true),
+            (0o602, false, 2, None, false),
+            (0o622, false, 2, None, true),
+            (0o660, true, 7, Some(20), true),
+            (0o646, true, 7, Some(20), false),
+            (0o666, true, 2, Some(10), false),
+            (0o660, true, 2, Some(30), true),
+            (0o660, true, 2, Some(20), false),
+        ] {
+            let attr = Attr {
+                mode,
+                uid: 1,
+                gid: 10,
+                ..Attr::default()
+            };
+            let acl = if has_acl { &acl[..] } else { &[] };
+            let is_member = |of| group.map(|group| group == of);
+            let got = is_permitted(&attr, acl, uid, is_member, 2);
+            assert_eq!(got, may, "{mode:o} {has_acl} {uid} {group:?}");
+        }
+    }
+}

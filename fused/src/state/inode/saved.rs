@@ -1,0 +1,95 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The inodes in the mirror, and what a new connection to raftd needs of them.
+
+use super::{Inode, Inodes};
+use crate::state::mirror::{Fact, Saved, SavedInode};
+use common::fs::InodeNo;
+
+/// How often, after each lookup, an invalidation is retried for an inherited inode.
+pub(super) const RETRIES_MAX: u16 = 2000;
+
+impl<W> Inode<W> {
+    pub(super) fn save(&mut self) {
+        let fact = Fact::Inode(SavedInode {
+            ino: self.ino,
+            nlookup: self.nlookup,
+            kind: self.kind,
+            owner: self.sent_owner(),
+            owner_changed: self.owner_changed,
+            orphan: self.orphan,
+            has_vnode: self.has_vnode,
+        });
+        self.saved = match self.nlookup {
+            0 => Saved::default(),
+            _ => fact.save(),
+        };
+    }
+
+    pub fn set_owner_changed(&mut self) {
+        self.owner_changed = true;
+        self.save();
+    }
+}
+
+impl<W> Inodes<W> {
+    /// Adopts an inode of the predecessor, of which the kernel may have cached anything.
+    pub fn restore(&mut self, saved: SavedInode) {
+        let inode = self.get_or_new(saved.ino);
+        inode.nlookup = inode.nlookup.max(saved.nlookup);
+        inode.kind = inode.kind.max(saved.kind);
+        let owner = inode.sent_owner();
+        inode.owner_changed |= saved.owner_changed || owner.is_some_and(|o| Some(o) != saved.owner);
+        (inode.owner, inode.group) = saved.owner.or(owner).unzip();
+        inode.orphan |= saved.orphan;
+        inode.has_vnode |= saved.has_vnode;
+        inode.listed = inode.is_dir() || saved.ino == InodeNo::ROOT;
+        inode.retries = Some(RETRIES_MAX);
+        inode.kernel_cache.inherit();
+        inode.save();
+    }
+
+    /// Whether to repeat an invalidation of `ino`, which the kernel has not found.  The count of an
+    /// inherited inode may be too high for good, if the predecessor died before its reply.
+    pub fn take_retry(&mut self, ino: InodeNo) -> bool {
+        let Some(inode) = self.get(ino).filter(|inode| inode.nlookup > 0) else {
+            return false;
+        };
+        inode.retries = inode.retries.map(|left| left.saturating_sub(1));
+        inode.retries != Some(0)
+    }
+
+    /// The inodes that are known, open or changing.
+    pub fn in_use(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        self.table.keys().copied()
+    }
+
+    /// The removed directories, each of which has a pin in raftd.
+    pub fn orphans(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        self.table
+            .values()
+            .filter(|inode| inode.orphan)
+            .map(|inode| inode.ino)
+    }
+
+    /// Closes all backing files, which a resync may replace.
+    pub fn close_backing(&mut self) {
+        for ino in std::mem::take(&mut self.clock).into_values() {
+            if let Some(active) = self.if_active(ino) {
+                active.backing = None;
+            }
+        }
+    }
+}

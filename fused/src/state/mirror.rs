@@ -1,0 +1,286 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The mirror: the part of the state that a successor needs to take over the mount.  It is in
+//! memory that the parent holds, and is updated before the kernel hears of a change, so it is valid
+//! wherever this process dies.  A fact stays in it while its `Saved` exists.
+//!
+//! | word | contents                                                                  |
+//! | ---- | ------------------------------------------------------------------------- |
+//! |    0 | `MAGIC`; 0 after a fact did not fit                                       |
+//! |    1 | the number of predecessors                                                |
+//! |    2 | 1 if the last one has finished its requests                               |
+//! |    3 | the end of the cells                                                      |
+//! |    4 | the cells                                                                 |
+//!
+//! A cell is a header word and a `Fact` in postcard.  The header has the number of data words in
+//! its upper half, and the number of bytes in use, or 0 for a free cell, in its lower half.
+//!
+//! The next release reads this, so variants of `Fact` may only be appended.
+
+use crate::util::lock;
+use common::fs::{Fh, FsError, InodeNo};
+use common::lock::LockRange;
+use common::log_warnx;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
+
+const MAGIC: u64 = u64::from_be_bytes(*b"dfsmirr1");
+/// 1 GiB of address space, enough for ten million cached names.  Only the used part takes memory.
+const WORDS: usize = 1 << 27;
+/// Enough for a fact with the longest name.
+const FACT_WORDS: usize = 40;
+
+const MAGIC_AT: usize = 0;
+const GENERATION_AT: usize = 1;
+const FINISHED_AT: usize = 2;
+const END_AT: usize = 3;
+const CELLS_AT: usize = 4;
+
+/// What the kernel sent in INIT.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Init {
+    pub major: u32,
+    pub minor: u32,
+    pub flags: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedInode {
+    pub ino: InodeNo,
+    pub nlookup: u64,
+    pub kind: u32,
+    pub owner: Option<(u32, u32)>,
+    pub owner_changed: bool,
+    pub orphan: bool,
+    pub has_vnode: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct SavedHandle {
+    pub fh: Fh,
+    pub ino: InodeNo,
+    pub write: bool,
+    pub sync: bool,
+    pub direct: bool,
+    pub error: Option<FsError>,
+    pub lost_lock: bool,
+}
+
+/// A fact is replaced by saving the new one first, so a successor may find both.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Fact<'a> {
+    Init(Init),
+    Inode(SavedInode),
+    Name {
+        parent: InodeNo,
+        name: &'a [u8],
+        ino: InodeNo,
+    },
+    /// A name that was removed lately, which the kernel may not have been told yet.
+    OldName {
+        parent: InodeNo,
+        name: &'a [u8],
+    },
+    Handle(SavedHandle),
+    DirHandle {
+        fh: Fh,
+        ino: InodeNo,
+    },
+    /// A change that was acknowledged on this handle and is not applied yet.
+    Unapplied {
+        ino: InodeNo,
+        fh: Option<Fh>,
+    },
+    /// The owner has requested a lock through this handle.
+    LockHandle {
+        ino: InodeNo,
+        owner: u64,
+        fh: Fh,
+    },
+    LockRange {
+        ino: InodeNo,
+        owner: u64,
+        range: LockRange,
+    },
+    SnapshotSlot {
+        slot: u16,
+        id: u64,
+    },
+    /// OpenBSD: where the kernel has found a directory (dotdot.rs).
+    Parent {
+        ino: InodeNo,
+        parent: InodeNo,
+        known: bool,
+        new: bool,
+    },
+}
+
+struct Mirror {
+    words: &'static [AtomicU64],
+    /// The free cells, by their number of data words.
+    free: Mutex<Vec<Vec<usize>>>,
+}
+
+static MIRROR: OnceLock<Mirror> = OnceLock::new();
+
+/// The cell of a fact, which is freed when this is dropped.  0 if there is none.
+#[derive(Debug, Default)]
+pub struct Saved(usize);
+
+/// What the predecessor has left.  Drop it once its facts are saved again.
+pub struct Inheritance {
+    /// The predecessor has answered all that it had read, except lock requests.
+    pub is_finished: bool,
+    cells: Vec<Saved>,
+}
+
+/// Maps the mirror.  A successor gets its predecessor's facts, or an error if they are unusable.
+pub fn open(object: OwnedFd, is_successor: bool) -> io::Result<Option<Inheritance>> {
+    let words = common::sys::shared::map(object, WORDS)?;
+    let free = Mutex::new(vec![Vec::new(); FACT_WORDS + 1]);
+    let mirror = MIRROR.get_or_init(|| Mirror { words, free });
+    if !is_successor {
+        mirror.set(END_AT, CELLS_AT as u64);
+        mirror.set(MAGIC_AT, MAGIC);
+        return Ok(None);
+    }
+    let cells = mirror.scan().filter(|_| mirror.get(MAGIC_AT) == MAGIC);
+    let cells = cells.ok_or_else(|| io::Error::other("its state is incomplete"))?;
+    mirror.set(GENERATION_AT, mirror.get(GENERATION_AT).wrapping_add(1));
+    Ok(Some(Inheritance {
+        is_finished: mirror.get(FINISHED_AT) == 1,
+        cells: cells.into_iter().map(Saved).collect(),
+    }))
+}
+
+/// The first of 2^44 numbers that no predecessor has used, for handles and requests.
+pub fn first_unique() -> u64 {
+    MIRROR
+        .get()
+        .map_or(0, |mirror| mirror.get(GENERATION_AT) << 44)
+}
+
+/// Records that this process begins to read requests.
+pub fn begin() {
+    MIRROR.get().inspect(|mirror| mirror.set(FINISHED_AT, 0));
+}
+
+/// Records that it has finished them.  Any thread that would change the mirror now blocks.
+pub fn finish() {
+    if let Some(mirror) = MIRROR.get() {
+        std::mem::forget(lock(&mirror.free));
+        mirror.set(FINISHED_AT, 1);
+    }
+}
+
+impl Fact<'_> {
+    pub fn save(&self) -> Saved {
+        let Some(mirror) = MIRROR.get() else {
+            return Saved::default();
+        };
+        let mut buffer = [0; FACT_WORDS * 8];
+        let len = postcard::to_slice(self, &mut buffer).map(|bytes| bytes.len());
+        let cell = len.ok().and_then(|len| mirror.put(&buffer, len));
+        if cell.is_none() && mirror.get(MAGIC_AT) != 0 {
+            mirror.set(MAGIC_AT, 0);
+            log_warnx!("state is too large to mirror: this mount cannot be taken over");
+        }
+        Saved(cell.unwrap_or(0))
+    }
+}
+
+impl Drop for Saved {
+    fn drop(&mut self) {
+        if let Some(mirror) = MIRROR.get().filter(|_| self.0 != 0) {
+            let (mut free, (size, _)) = (lock(&mirror.free), mirror.header(self.0));
+            mirror.set(self.0, (size as u64) << 32);
+            free.get_mut(size)
+                .into_iter()
+                .for_each(|list| list.push(self.0));
+        }
+    }
+}
+
+impl Inheritance {
+    /// Passes each fact to `visit`.  Fails if a later release has saved an unknown one.
+    pub fn for_each(&self, mut visit: impl FnMut(Fact<'_>)) -> io::Result<()> {
+        let Some(mirror) = MIRROR.get() else {
+            return Ok(());
+        };
+        for Saved(cell) in &self.cells {
+            let data = cell + 1..=cell + mirror.header(*cell).0;
+            let bytes: Vec<u8> = data.flat_map(|at| mirror.get(at).to_le_bytes()).collect();
+            visit(
+                postcard::from_bytes(&bytes)
+                    .map_err(|_| io::Error::other("its state is of a later version"))?,
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Mirror {
+    fn get(&self, at: usize) -> u64 {
+        self.words
+            .get(at)
+            .map_or(0, |word| word.load(Ordering::Acquire))
+    }
+
+    /// The stores keep their order.
+    fn set(&self, at: usize, value: u64) {
+        if let Some(word) = self.words.get(at) {
+            word.store(value, Ordering::Release);
+        }
+    }
+
+    /// A cell's number of data words, and whether it is in use.
+    fn header(&self, cell: usize) -> (usize, bool) {
+        let header = self.get(cell);
+        ((header >> 32) as usize, header as u32 != 0)
+    }
+
+    /// Stores the first `len` bytes of `buffer` in a cell.
+    fn put(&self, buffer: &[u8], len: usize) -> Option<usize> {
+        let (mut free, size) = (lock(&self.free), len.div_ceil(8));
+        let header = (size as u64) << 32;
+        let cell = free.get_mut(size)?.pop().or_else(|| {
+            let cell = self.get(END_AT) as usize;
+            self.words.get(cell + size)?;
+            self.set(cell, header);
+            self.set(END_AT, (cell + 1 + size) as u64);
+            Some(cell)
+        })?;
+        for (at, word) in (cell + 1..=cell + size).zip(buffer.as_chunks().0) {
+            self.set(at, u64::from_le_bytes(*word));
+        }
+        self.set(cell, header | len as u64);
+        Some(cell)
+    }
+
+    /// Fills the free lists, and returns the cells in use.
+    fn scan(&self) -> Option<Vec<usize>> {
+        let (mut free, mut used, mut cell) = (lock(&self.free), Vec::new(), CELLS_AT);
+        while cell < WORDS.min(self.get(END_AT) as usize) {
+            let (size, is_used) = self.header(cell);
+            let list = free.get_mut(size).filter(|_| size > 0)?;
+            if is_used { &mut used } else { list }.push(cell);
+            cell += 1 + size;
+        }
+        Some(used)
+    }
+}

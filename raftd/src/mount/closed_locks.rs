@@ -1,0 +1,150 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Makes a lock free as soon as its close(2) has returned.
+//!
+//! Linux tells fused of the last close of a file only after the call has returned, so a flock(2) or
+//! open file description lock outlives it for a moment.  A request that waits does not notice.  One
+//! that does not wait asks the holder's node to finish its closes before it reports a conflict.
+
+use super::{Client, Mounts};
+use crate::env::clock::{timeout_at, Instant};
+use crate::env::task::spawn;
+use crate::fs::op::LockRequest;
+use crate::peer::wire::PeerMsg;
+use crate::session::locks::LockDone;
+use crate::util::Mutex;
+use common::fs::{FsError, InodeNo, NodeId, ReqId};
+use common::msg::RaftdToFused;
+use futures_util::future::join_all;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{oneshot, Semaphore};
+
+/// The first cluster version that has `PeerMsg::AwaitUnlocks`.
+const SINCE: u16 = 16;
+/// How long to wait for a holder, which may have failed.  After that its locks count as held.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Most requests to peers at once.  A peer defers a limited number of replies, of all kinds.
+const PEER_QUERIES_MAX: usize = 32;
+
+pub struct UnlockQueries {
+    last: AtomicU64,
+    /// The `AwaitUnlocks` messages that no fused has answered yet.
+    waiting: Mutex<HashMap<u64, oneshot::Sender<()>>>,
+    peer_slots: Semaphore,
+}
+
+impl UnlockQueries {
+    pub(super) fn new(first: u64) -> Self {
+        UnlockQueries {
+            last: AtomicU64::new(first),
+            waiting: Mutex::default(),
+            peer_slots: Semaphore::new(PEER_QUERIES_MAX),
+        }
+    }
+}
+
+impl Mounts {
+    /// Like `Locks::lock`, but without `wait` it is not refused for a lock that has been closed.
+    pub async fn lock(
+        self: &Arc<Self>,
+        caller: (u64, ReqId),
+        ino: InodeNo,
+        request: LockRequest,
+        wait: bool,
+        done: LockDone,
+    ) {
+        let mounts = self.clone();
+        let or_retry = move |index, result| match result {
+            Err(FsError::WouldBlock) => drop(spawn(async move {
+                match mounts.is_locked(caller.0, ino, &request).await {
+                    true => done(index, result),
+                    false => mounts.locks.lock(caller, ino, request, wait, done).await,
+                }
+            })),
+            _ => done(index, result),
+        };
+        let or_retry = Box::new(or_retry);
+        self.locks.lock(caller, ino, request, wait, or_retry).await;
+    }
+
+    /// Whether a lock conflicts with the request of client `locker`, once its holder has finished
+    /// the closes in progress.
+    pub(super) async fn is_locked(&self, locker: u64, ino: InodeNo, request: &LockRequest) -> bool {
+        let holders = self.locks.holders(locker, ino, request);
+        if holders.is_empty() {
+            return false;
+        }
+        let deadline = Instant::now() + HOLDER_TIMEOUT;
+        let asked = holders
+            .into_iter()
+            .map(|node| self.ask_holder(node, ino, deadline));
+        let index = join_all(asked).await.into_iter().flatten().max();
+        let deadline = Instant::now() + HOLDER_TIMEOUT;
+        let applied = self.read_barrier.wait_applied(index.unwrap_or(0), deadline);
+        applied.await.is_err() || !self.locks.holders(locker, ino, request).is_empty()
+    }
+
+    /// Returns a log index by which `node` has released its closed locks on `ino`.
+    async fn ask_holder(&self, node: NodeId, ino: InodeNo, deadline: Instant) -> Option<u64> {
+        let peers = self.read_barrier.peers();
+        if node == peers.me.node {
+            return Some(self.await_unlocks(ino).await);
+        }
+        if self.store.cluster_version() < SINCE || !peers.view(node)?.up {
+            return None;
+        }
+        let slot = self.unlock_queries.peer_slots.acquire();
+        let _slot = timeout_at(deadline, slot).await.ok()?.ok()?;
+        let link = peers.control(node).ok()?;
+        match link.call(PeerMsg::AwaitUnlocks(ino), HOLDER_TIMEOUT).await {
+            Ok(PeerMsg::Unlocked(index)) => Some(index),
+            _ => None,
+        }
+    }
+
+    /// Waits until this node's mounts have released their closed locks on `ino`, and returns a log
+    /// index that covers those unlocks.
+    pub async fn await_unlocks(&self, ino: InodeNo) -> u64 {
+        let deadline = Instant::now() + HOLDER_TIMEOUT;
+        let clients = self.kernels();
+        join_all(clients.iter().map(|c| self.ask_mount(c, ino, deadline))).await;
+        // `applied` may be published only after the replies to those unlocks.
+        self.store.committed().max(*self.applied.borrow())
+    }
+
+    async fn ask_mount(&self, client: &Client, ino: InodeNo, deadline: Instant) {
+        let Some(ino) = client.to_local_ino(ino) else {
+            return;
+        };
+        let (queries, (tx, answered)) = (&self.unlock_queries, oneshot::channel());
+        let number = queries.last.fetch_add(1, Ordering::Relaxed);
+        queries.waiting.lock().insert(number, tx);
+        client.push(&RaftdToFused::AwaitUnlocks { ino, number });
+        if timeout_at(deadline, answered).await.is_err() {
+            queries.waiting.lock().remove(&number);
+        }
+    }
+
+    /// Handles fused's answer to `AwaitUnlocks`.
+    pub(super) fn unlocked(&self, number: u64) {
+        if let Some(tx) = self.unlock_queries.waiting.lock().remove(&number) {
+            let _ = tx.send(());
+        }
+    }
+}

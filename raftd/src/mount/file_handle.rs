@@ -1,0 +1,128 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Resolves file handles, as NFS servers and open_by_handle_at(2) use them.
+//!
+//! A handle holds an inode number, which is the same on all nodes and never reused.  If the kernel
+//! does not have that inode, it looks up "." in it.  Anyone can guess a number, so a mount of a
+//! subtree first checks that the inode is inside.  A directory records its parent, but a file does
+//! not: the subtree is searched, and all its files are remembered for the next handles.
+
+use super::{Client, FsResult, KnownInodes};
+use crate::env::clock::{timeout_at, Instant};
+use crate::env::task::{block_in_place, spawn};
+use crate::fs::inode_set::InodeSet;
+use crate::fs::{dirent, inode, superblock};
+use crate::store::read_error::fs_error;
+use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, S_IFDIR};
+use common::msg::FsOp;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The bytes of directory entries that a search reads under one lock, which blocks apply.
+const SEARCH_STEP: usize = 32768;
+
+/// The files that the last search of a subtree has found.  Locked during a search.
+pub(super) type SubtreeFiles = tokio::sync::Mutex<Search>;
+
+#[derive(Default)]
+pub(super) struct Search {
+    /// The applied index at its start.
+    index: u64,
+    /// Bit `ino % 64` of the word `ino / 64` is set for each file.
+    found: HashMap<u64, u64>,
+}
+
+impl Search {
+    fn has(&self, InodeNo(ino): InodeNo) -> bool {
+        let word = self.found.get(&(ino / 64));
+        word.is_some_and(|word| word >> (ino % 64) & 1 != 0)
+    }
+}
+
+impl Client {
+    /// Serves the lookup of "." in `ino`.  The handle may be from another node, and new.
+    pub(super) async fn serve_handle(self: Arc<Self>, id: ReqId, ino: InodeNo, deadline: Instant) {
+        let is_given = matches!(&*self.known.lock(), KnownInodes::Some(set) if set.contains(&ino));
+        if !is_given && ino != InodeNo::ROOT {
+            if let Err(e) = self.check_handle(id, ino, deadline).await {
+                return self.reply(id, 0, Err(e));
+            }
+            self.known.lock().add(ino);
+        }
+        let (parent, name) = (ino, b".".to_vec());
+        self.serve_read(id, FsOp::Lookup { parent, name }, deadline);
+    }
+
+    /// The attributes of the global inode of a handle.  A removed one is stale unless it is open.
+    pub(super) fn handle_attr(&self, ino: InodeNo) -> FsResult<Attr> {
+        let attr = inode::getattr(&self.mounts.view(), ino).map_err(fs_error)?;
+        let exists = attr.nlink > 0 || self.has_open(ino);
+        exists.then_some(attr).ok_or(FsError::Stale)
+    }
+
+    /// Fails with `Stale` unless `ino` exists below the root of this mount.
+    async fn check_handle(self: &Arc<Self>, id: ReqId, ino: InodeNo, end: Instant) -> FsResult<()> {
+        self.pass_barrier(id, &InodeSet::of([ino]), end).await?;
+        let (attr, root) = (self.handle_attr(ino)?, self.to_global_ino(InodeNo::ROOT)?);
+        let is_inside = if root == InodeNo::ROOT {
+            true
+        } else if attr.is_dir() {
+            let v = self.mounts.view();
+            let inodes = superblock::load(&v).map_err(fs_error)?.used_inodes;
+            dirent::is_within(&v, ino, root, inodes).map_err(fs_error)?
+        } else {
+            // In a task, so that a search that outlasts this request still serves the next.
+            let search = spawn(self.clone().contains_file(root, ino, self.applied()));
+            let found = timeout_at(end, search).await;
+            found.ok().and_then(Result::ok).ok_or(FsError::TimedOut)??
+        };
+        is_inside.then_some(()).ok_or(FsError::Stale)
+    }
+
+    /// Whether a search of `root` finds `ino`.  It is repeated if the last one began before `index`.
+    async fn contains_file(
+        self: Arc<Self>,
+        root: InodeNo,
+        ino: InodeNo,
+        index: u64,
+    ) -> FsResult<bool> {
+        let mut last = self.subtree_files.lock().await;
+        if !last.has(ino) && last.index < index {
+            *last = block_in_place(|| self.search_subtree(root))?;
+        }
+        Ok(last.has(ino))
+    }
+
+    fn search_subtree(&self, root: InodeNo) -> FsResult<Search> {
+        let (index, mut found) = (self.applied(), HashMap::new());
+        let mut todo = vec![(root, dirent::DOTDOT)];
+        while let Some((dir, after)) = todo.pop() {
+            let listed = dirent::readdir(&self.mounts.view(), dir, after, SEARCH_STEP, false);
+            let (entries, is_end) = match listed.map_err(fs_error) {
+                Err(FsError::Stale) => continue,
+                listed => listed?,
+            };
+            let next: Option<Cookie> = entries.last().map(|entry| entry.next);
+            todo.extend(next.filter(|_| !is_end).map(|next| (dir, next)));
+            for entry in entries {
+                match entry.kind {
+                    S_IFDIR => todo.push((entry.ino, dirent::DOTDOT)),
+                    _ => *found.entry(entry.ino.0 / 64).or_default() |= 1 << (entry.ino.0 % 64),
+                }
+            }
+        }
+        Ok(Search { index, found })
+    }
+}

@@ -1,0 +1,106 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The kernel mounts that are alive, and their successive connections.
+//!
+//! A mount outlives raftd and fused.  While it has no connection, it keeps its locks, and this node
+//! releases no unlinked file, since any may be open.  That lasts until the parent reports
+//! that the mount is gone.
+
+use super::{Client, Mounts};
+use crate::env::task::spawn;
+use common::msg::MountKey;
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Each live mount with its latest client.
+pub(super) type LiveMounts = HashMap<MountKey, Option<Arc<Client>>>;
+
+impl Mounts {
+    /// Adopts the parent's list of live mounts.
+    pub fn set_live(self: &Arc<Self>, keys: &[MountKey]) {
+        let mut live = self.live.lock();
+        let gone: Vec<_> = live.extract_if(|key, _| !keys.contains(key)).collect();
+        for key in keys {
+            live.entry(*key).or_insert_with(|| {
+                self.locks.register_as(key.0, Box::new(|_, _| false));
+                None
+            });
+        }
+        drop(live);
+        for (key, client) in gone {
+            let locks = self.locks.clone();
+            let finished = client.map(|client| client.finished.subscribe());
+            spawn(async move {
+                // Release the locks only after everything that was written under them.
+                wait_finished(finished).await;
+                locks.unregister(key.0);
+            });
+        }
+        self.orphaned.notify_one();
+    }
+
+    /// Makes `client` the latest of its mount, and tells it when the previous one is finished.
+    pub(super) fn set_latest(&self, key: MountKey, client: &Arc<Client>) {
+        let mut live = self.live.lock();
+        let old = live
+            .get_mut(&key)
+            .and_then(|latest| latest.replace(client.clone()));
+        *client.predecessor.lock() = old.map(|old| old.finished.subscribe());
+    }
+
+    pub(super) fn is_live(&self, key: MountKey) -> bool {
+        self.live.lock().contains_key(&key)
+    }
+
+    /// Whether every live mount is connected and has claimed its open files.
+    pub(super) fn knows_open_files(&self) -> bool {
+        let latest: Vec<_> = self.live.lock().values().cloned().collect();
+        let is_resumed = |client: Arc<Client>| client.is_ready() && !self.is_detached(&client);
+        latest
+            .into_iter()
+            .all(|client| client.is_some_and(is_resumed))
+    }
+
+    /// Closes the connections before raftd stops, so that fused waits for the next raftd and gets
+    /// no errors from this one.
+    pub fn disconnect(&self) {
+        self.kernels().iter().for_each(|client| client.shutdown());
+    }
+}
+
+pub(super) async fn wait_finished(finished: Option<watch::Receiver<bool>>) {
+    if let Some(mut finished) = finished {
+        let _ = finished.wait_for(|is| *is).await;
+    }
+}
+
+impl Client {
+    /// Whether the connection has ended, and all its mutations have been proposed.
+    pub(super) fn is_finished(&self) -> bool {
+        *self.finished.borrow()
+    }
+
+    /// Ends a detached client whose backlog is empty.
+    pub(super) async fn finish_connection(&self) {
+        if self.key.is_none() {
+            return self.mounts.locks.unregister(self.locker);
+        }
+        let predecessor = self.predecessor.lock().clone();
+        wait_finished(predecessor).await;
+        self.mounts.locks.expect_no_ack(self.locker);
+        self.finished.send_replace(true);
+    }
+}

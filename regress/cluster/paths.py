@@ -1,0 +1,207 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+"""paths.py: the program of paths.sh, for nodes.py.  Each case runs a call on d/x and a change of
+that path in a tree of its own.  Its result is the outcome of both and the tree afterwards."""
+
+import errno
+import os
+import stat
+import sys
+import threading
+
+from nodes import (
+    CLUSTER,
+    RENAME_EXCHANGE,
+    A,
+    B,
+    check,
+    eventually,
+    processes,
+    renameat2,
+)
+
+WORKERS = 6
+NAMES = ("d/x", "d/y", "e/x")
+
+
+def identity(st):
+    """The inodes of a tree differ in the group that they were given."""
+    return stat.S_IFMT(st.st_mode), st.st_gid
+
+
+def opener(flags):
+    def call(path):
+        fd = os.open(path, flags)
+        try:
+            return identity(os.fstat(fd))
+        finally:
+            os.close(fd)
+    return call
+
+
+def chdir(path):
+    os.chdir(path)
+    try:
+        return identity(os.stat("."))
+    finally:
+        os.chdir("/")
+
+
+# The kernel answers these from its cache, so they see an earlier change only once it has arrived.
+READS = {
+    "stat": lambda p: identity(os.lstat(p)),
+    "readlink": os.readlink,
+    "getxattr": lambda p: os.getxattr(p, "user.id"),
+    "listxattr": os.listxattr,
+    "chdir": chdir,
+    "opendir": opener(os.O_RDONLY | os.O_DIRECTORY),
+}
+CALLS = READS | {
+    "open": opener(os.O_RDONLY),
+    "open trunc": opener(os.O_WRONLY | os.O_TRUNC),
+    "creat append": opener(os.O_WRONLY | os.O_CREAT | os.O_APPEND),
+    "creat trunc": opener(os.O_RDWR | os.O_CREAT | os.O_TRUNC),
+    "creat excl": opener(os.O_WRONLY | os.O_CREAT | os.O_EXCL),
+    "chmod": lambda p: os.chmod(p, 0o711),
+    "chown": lambda p: os.lchown(p, 77, -1),
+    "utimes": lambda p: os.utime(p, (5, 5)),
+    "truncate": lambda p: os.truncate(p, 1),
+    "setxattr": lambda p: os.setxattr(p, "user.new", b"1"),
+    "removexattr": lambda p: os.removexattr(p, "user.id"),
+    "link": lambda p: os.link(p, p + "2"),
+    "rename": lambda p: os.rename(p, p + "2"),
+    "unlink": os.unlink,
+    "rmdir": os.rmdir,
+    "mkdir": os.mkdir,
+    "symlink": lambda p: os.symlink("new", p),
+    "mknod": os.mkfifo,
+}
+# The types of d/x that each call is tried on; "open" is a file that a local program has open.
+KINDS = dict.fromkeys(CALLS, ("file",)) | {
+    "readlink": ("symlink",), "chdir": ("dir",), "opendir": ("dir",), "rmdir": ("dir",),
+    "chmod": ("file", "open dir", "fifo"), "chown": ("open", "dir", "symlink"),
+    "utimes": ("dir",), "truncate": ("open",), "setxattr": ("open", "dir"), "mkdir": ("dir",),
+}
+# Each change is a list of atomic steps: a function and two paths, or one.
+CHANGES = {
+    "remove": [(None, "d/x")],
+    "replace": [(os.rename, "d/y", "d/x")],
+    "rename away": [(os.rename, "d/x", "d/old")],
+    "rotate": [(os.rename, "d/x", "d/old"), (os.rename, "d/y", "d/x")],
+    "exchange": [(lambda a, b: renameat2(a, b, RENAME_EXCHANGE), "d/x", "d/y")],
+    "rename parent": [(os.rename, "d", "old")],
+    "rotate parent": [(os.rename, "d", "old"), (os.rename, "e", "d")],
+    "exchange parent": [(lambda a, b: renameat2(a, b, RENAME_EXCHANGE), "d", "e")],
+}
+
+
+def build(top, kind, call):
+    for name in ("d", "e"):
+        os.makedirs(f"{top}/{name}")
+    for number, name in enumerate(NAMES, 1):
+        path = f"{top}/{name}"
+        if "dir" in kind:
+            os.mkdir(path)
+        elif kind == "symlink":
+            os.symlink(str(number), path)
+        elif kind == "fifo":
+            os.mkfifo(path)
+        else:
+            os.mknod(path, stat.S_IFREG | 0o644)
+            if "trunc" in call:
+                os.truncate(path, 9)
+        os.lchown(path, -1, number)
+        if "xattr" in call:
+            os.setxattr(path, "user.id", b"%d" % number)
+
+
+def outcome(call, *args):
+    try:
+        return call(*args)
+    except OSError as e:
+        return errno.errorcode[e.errno]
+
+
+def apply(top, kind, steps):
+    remove = os.rmdir if "dir" in kind else os.unlink
+    return [outcome(call or remove, *(f"{top}/{p}" for p in paths)) for call, *paths in steps]
+
+
+def tree(top):
+    found = []
+    for parent in sorted(os.listdir(top)):
+        for name in sorted(os.listdir(f"{top}/{parent}")):
+            path = f"{top}/{parent}/{name}"
+            st = os.lstat(path)
+            size = st.st_size if stat.S_ISREG(st.st_mode) else 0
+            names = sorted(n for n in os.listxattr(path, follow_symlinks=False) if "user." in n)
+            found.append((parent, name, st.st_mode, st.st_uid, st.st_gid, size, st.st_mtime == 5, names))
+    return found
+
+
+def local_results(top, call, kind, steps):
+    """The results of the local file system, for the call before each step and after the last."""
+    results = []
+    for position in range(len(steps) + 1):
+        at = f"{top}.{position}"
+        build(at, kind, call)
+        before = apply(at, kind, steps[:position])
+        result = outcome(CALLS[call], f"{at}/d/x")
+        results.append((result, before + apply(at, kind, steps[position:]), tree(at)))
+    return results
+
+
+def run_case(number, call, kind, change, at_once):
+    here, remote, steps = f"{A}/{number}", f"{B}/{number}", CHANGES[change]
+    allowed = local_results(f"{CLUSTER}/local/{number}", call, kind, steps)
+    build(here, kind, call)
+    held = os.open(f"{here}/d/x", os.O_RDONLY) if "open" in kind else None
+    os.lstat(f"{remote}/d/x")
+    done = []
+    changer = threading.Thread(target=lambda: done.extend(apply(remote, kind, steps)))
+    changer.start()
+    if not at_once:
+        changer.join()
+        allowed = allowed[-1:]
+        if call in READS:
+            eventually(lambda: outcome(CALLS[call], f"{here}/d/x") == allowed[0][0])
+    result = outcome(CALLS[call], f"{here}/d/x")
+    changer.join()
+    if held is not None:
+        check(outcome(os.fchown, held, -1, -1) is None, "a call by descriptor fails")
+        os.close(held)
+    # These have two paths, and a local file system does not resolve them at one moment either.
+    if at_once and call in ("link", "rename"):
+        check(result in (None, "ENOENT"), result)
+        return
+    trees = [want for got, changes, want in allowed if (got, changes) == (result, done)]
+    check(trees, result, done, [one[:2] for one in allowed])
+    eventually(lambda: tree(here) in trees, result)
+
+
+def work(first):
+    cases = [(call, kind, change, at_once) for call in CALLS for kind in KINDS[call]
+             for change in CHANGES for at_once in (False, True)]
+    is_right = True
+    for number, case in list(enumerate(cases))[first::WORKERS]:
+        try:
+            run_case(number, *case)
+        except (AssertionError, OSError) as e:
+            print(case, e, file=sys.stderr)
+            is_right = False
+    return is_right
+
+
+processes(WORKERS, work)

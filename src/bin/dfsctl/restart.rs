@@ -1,0 +1,112 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl restart.  After an upgrade the request goes to an older raftd, so it is sent in that
+//! raftd's protocol version.  Interrupting the wait does not stop the restart.
+
+use crate::client::{self, restrict, Connection, Reply};
+use crate::watchdog::Watchdog;
+use common::ctl::{CtlReq, CtlResult, MountState, CTL_FRAME_MAX};
+use common::imsg::{ImsgError, IMSG_VERSION};
+use common::{fatal, fatalx, log_warnx};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// The first protocol version that has `CtlReq::Restart`.
+const FIRST_VERSION: u32 = 15;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the old dfsd may take to accept the request, and then the new one to answer.
+const ANSWER_LIMIT: Duration = Duration::from_secs(90);
+/// How long to wait for the mounts once the new dfsd answers.  They may need a quorum.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
+
+pub fn main(socket: &Path) -> ExitCode {
+    restrict("stdio unix");
+    let watchdog = answer_limit(socket);
+    let mut connection = request(socket);
+    drop(watchdog);
+
+    let watchdog = answer_limit(socket);
+    // The old raftd keeps the connection open until it exits.
+    while let Ok(Some(_)) = connection.recv_blocking() {}
+    let mut caught_up = is_caught_up(socket);
+    while caught_up.is_none() {
+        sleep(POLL_INTERVAL);
+        caught_up = is_caught_up(socket);
+    }
+    drop(watchdog);
+
+    let (_watchdog, since) = (answer_limit(socket), Instant::now());
+    while caught_up != Some(true) {
+        if since.elapsed() > CATCH_UP_LIMIT {
+            log_warnx!("warning: restarted, but not caught up yet: see dfsctl status");
+            break;
+        }
+        sleep(POLL_INTERVAL);
+        caught_up = is_caught_up(socket);
+    }
+    crate::succeed("ok")
+}
+
+fn answer_limit(socket: &Path) -> Watchdog {
+    let (name, seconds) = (socket.display().to_string(), ANSWER_LIMIT.as_secs());
+    let expire = move || fatalx!("{name}: no answer in {seconds} s: see the log");
+    Watchdog::start(ANSWER_LIMIT, expire)
+}
+
+/// Returns the connection on which dfsd has accepted the request, or exits.
+fn request(socket: &Path) -> Connection {
+    let name = socket.display();
+    let send = |version| {
+        let stream = UnixStream::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
+        let mut connection = Connection::with_version(stream.into(), CTL_FRAME_MAX, version);
+        let reply = client::request(&mut connection, &CtlReq::Restart, |_| ());
+        (connection, reply)
+    };
+    let (connection, reply) = match send(IMSG_VERSION) {
+        (_, Err(ImsgError::Version { theirs, .. })) if theirs >= FIRST_VERSION => send(theirs),
+        sent => sent,
+    };
+    match reply {
+        Ok(Reply::Result(CtlResult::Ok)) => connection,
+        Ok(Reply::Result(result)) => fatalx!("restart: {result}"),
+        Ok(Reply::Error(e)) => fatalx!("restart: {e}"),
+        // A raftd before FIRST_VERSION may close without announcing its version.
+        Ok(_) => fatalx!("{name}: closed by dfsd: see the log; stop and start an older release"),
+        Err(ImsgError::Version { theirs, .. }) if theirs < FIRST_VERSION => {
+            fatalx!("restart: the running dfsd is too old for this command: stop it and start it")
+        }
+        Err(e) => fatal!(e, "{name}"),
+    }
+}
+
+/// Whether no mount is starting; None if dfsd does not answer.
+fn is_caught_up(socket: &Path) -> Option<bool> {
+    let mut connection = client::connect(socket).ok()?;
+    match client::request(&mut connection, &CtlReq::ShowMounts, |_| ()) {
+        Ok(Reply::Records(records)) => {
+            let mut states = records.mounts.iter().map(|m| m.state);
+            Some(states.all(|state| state != MountState::Starting))
+        }
+        // Waiting does not help: the installed dfsd is of another release than this program.
+        Err(ImsgError::Version { .. }) => {
+            log_warnx!("warning: restarted, but dfsd and dfsctl are of different releases");
+            Some(true)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,287 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Starts each fused, handles its messages, and starts a successor when it dies.
+//!
+//! A fused that is killed or exits can deadlock: one of its threads waits in the kernel for a
+//! directory lock, held by a program that waits for this fused.  wait(2) reports nothing until that
+//! thread ends, so every fused is checked periodically.  Both are released when a successor answers
+//! the program, or when the mount is aborted.
+
+use super::slot::{Fused, Running, Session, Slot, State};
+use super::Parent;
+use crate::child::channel_pair;
+use crate::{lookup, mount};
+use common::conf::{Mount, MountId};
+use common::ctl::CtlResult;
+use common::log::reason;
+use common::msg::{ChannelKind, FusedToParent, MountKey, ParentToFused, BULK_BUF, CONTROL_BUF};
+use common::proc::{Exit, Pid};
+use common::{log_debug, log_info, log_warnx};
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+/// How long a new fused may take to answer the kernel's INIT request, or to take over.
+const START_LIMIT: Duration = Duration::from_secs(15);
+/// How often each fused is checked for an exit that wait(2) has not reported.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A mount is given up when this many successors in a row crash within `CRASH_WINDOW` of their
+/// start: the cause may be in the mirror, or a request that the kernel sends to each of them.
+const CRASHES_MAX: u32 = 3;
+const CRASH_WINDOW: Duration = Duration::from_secs(10);
+
+/// raftd's ends of the two channels to a fused, until a raftd can take them.
+pub struct PendingChannels {
+    pub key: MountKey,
+    pub sockets: Vec<(ChannelKind, OwnedFd)>,
+}
+
+/// Sends `fused` its ends of two new channels to raftd, and returns the other ends.
+fn connect(fused: &mut Fused, key: MountKey) -> Result<PendingChannels, String> {
+    let pair = |bytes| channel_pair(bytes).map_err(|e| format!("socketpair: {}", reason(&e)));
+    let pairs = [
+        (ChannelKind::Control, pair(CONTROL_BUF)?),
+        (ChannelKind::Bulk, pair(BULK_BUF)?),
+    ];
+    let mut sockets = Vec::new();
+    for (channel, (for_fused, for_raftd)) in pairs {
+        fused.send(ParentToFused::SocketIpc { channel }, Some(for_fused));
+        sockets.push((channel, for_raftd));
+    }
+    Ok(PendingChannels { key, sockets })
+}
+
+impl Running {
+    /// Gives a new fused the device, which must be mounted, and tells it to start.
+    pub fn begin(mut fused: Fused, session: Session, is_successor: bool) -> Result<Self, String> {
+        fused.send(ParentToFused::FuseFd, Some(super::dup(&session.device)?));
+        fused.send(ParentToFused::Startup, None);
+        let since = Instant::now();
+        Ok(Running {
+            fused,
+            key: session.key,
+            session: Some(session),
+            since,
+            is_successor,
+            serving: false,
+            check_at: since + CHECK_INTERVAL,
+            hand_over: None,
+        })
+    }
+
+    /// Returns the session if a successor should follow this fused.  `exit` is None if unknown.
+    fn into_session(self, exit: Option<Exit>) -> Option<Session> {
+        let mut session = self.session?;
+        let is_killed = exit == Some(Exit::Signaled(libc::SIGKILL));
+        // A successor that ends by itself before Ready cannot take over.
+        let has_served = self.serving || (self.is_successor && (is_killed || exit.is_none()));
+        // With status 0, the kernel has ended the connection.
+        if !has_served || exit == Some(Exit::Exited(0)) {
+            return None;
+        }
+        if self.since.elapsed() > CRASH_WINDOW {
+            session.crashes = 0;
+        } else if self.is_successor && !is_killed {
+            session.crashes += 1;
+        }
+        (session.crashes < CRASHES_MAX).then_some(session)
+    }
+}
+
+impl Slot {
+    /// Makes the mount dead and schedules its replacement.  The session must have been dropped.
+    fn give_up(&mut self) {
+        self.abort();
+        self.schedule_retry(self.attached_at);
+    }
+}
+
+impl Parent {
+    /// Starts a fused and its lookup process, and sends it everything but the device.
+    pub fn spawn_fused(
+        &mut self,
+        m: &Mount,
+        session: &Session,
+        is_successor: bool,
+    ) -> Result<Fused, String> {
+        let mut fused = Fused::start("fused", self.options.debug)?;
+        fused.send(ParentToFused::ReconfMount(m.clone()), None);
+        let channels = connect(&mut fused, session.key)?;
+        let lookups = lookup::start(&m.point).map_err(|e| format!("fork: {}", reason(&e)))?;
+        fused.send(ParentToFused::LookupFd, Some(lookups));
+        let mirror = super::dup(&session.mirror)?;
+        fused.send(ParentToFused::MirrorFd { is_successor }, Some(mirror));
+        self.pending_channels.insert(m.id, channels);
+        Ok(fused)
+    }
+
+    /// Starts a successor for every paused mount.
+    pub fn resume_mounts(&mut self) {
+        for id in self.mount_ids(Slot::is_paused) {
+            self.start_successor(id);
+        }
+    }
+
+    fn start_successor(&mut self, id: MountId) {
+        let (Some(m), Some(slot)) = (self.conf.mount(id).cloned(), self.mounts.get_mut(&id)) else {
+            return;
+        };
+        let State::Paused(session) = std::mem::replace(&mut slot.state, State::Detached) else {
+            return;
+        };
+        let fused = self.spawn_fused(&m, &session, true);
+        let started = fused.and_then(|fused| Running::begin(fused, session, true));
+        let Some(slot) = self.mounts.get_mut(&id) else {
+            return;
+        };
+        match started {
+            Ok(run) => slot.state = State::Running(run),
+            Err(e) => {
+                log_warnx!("mount {}: {e}", slot.point.display());
+                slot.failure = Some(e);
+                slot.give_up();
+            }
+        }
+    }
+
+    /// The periodic check of a running fused.
+    pub fn check_fused(&mut self, id: MountId, now: Instant) {
+        let Some(slot) = self.mounts.get_mut(&id) else {
+            return;
+        };
+        let State::Running(run) = &mut slot.state else {
+            return;
+        };
+        run.check_at = now + CHECK_INTERVAL;
+        let pid = run.fused.pid;
+        if run.fused.is_zombie() {
+            // Its exit status may have become available just now.
+            self.reap();
+            self.fused_exited(pid, None);
+        } else if !run.serving && run.since + START_LIMIT <= now {
+            run.since = now;
+            let point = slot.point.display();
+            log_warnx!("mount {point}: fused did not start in time: killing it");
+            slot.failure = Some("fused did not start in time".into());
+            slot.kill();
+        }
+    }
+
+    /// Handles the exit of `pid` if it is a fused.  `exit` is None if it cannot be reaped yet.
+    pub fn fused_exited(&mut self, pid: Pid, exit: Option<Exit>) {
+        let has_pid = |slot: &Slot| slot.fused().is_some_and(|fused| fused.pid == pid);
+        let Some(&id) = self.mount_ids(has_pid).first() else {
+            return;
+        };
+        // Its last message may be Ready or HandedOver.
+        self.dispatch_fused(id);
+        match self.mounts.get_mut(&id).map(|slot| &mut slot.state) {
+            Some(State::Stopping(stop)) => {
+                stop.fused = None;
+                self.finish_stop_if_done(id);
+            }
+            Some(State::Running(_)) => self.fused_lost(id, exit),
+            _ => (),
+        }
+    }
+
+    /// Handles an unrequested exit of a running fused.  If its mount is still there, it gets a
+    /// successor or else is replaced; otherwise umount(8) has ended it.
+    fn fused_lost(&mut self, id: MountId, exit: Option<Exit>) {
+        let Some(slot) = self.mounts.get_mut(&id) else {
+            return;
+        };
+        let State::Running(run) = std::mem::replace(&mut slot.state, State::Detached) else {
+            return;
+        };
+        let how = exit.map_or("ended; a thread is blocked".into(), |e| e.to_string());
+        if !run.serving && slot.failure.is_none() {
+            slot.failure = Some(format!("fused {how}"));
+        }
+        let (point, mounted) = (slot.point.display(), slot.is_in_table());
+        if !mounted && matches!(exit, None | Some(Exit::Exited(0))) {
+            log_info!("mount {point}: detached");
+        } else {
+            log_warnx!("lost child: fused {point} {how}");
+        }
+        if !mounted {
+            return self.answer_waiting(id, CtlResult::MountFailed);
+        }
+        let (is_successor, is_handing_over) = (run.is_successor, run.hand_over.is_some());
+        if let Some(session) = run.into_session(exit) {
+            (slot.state, slot.failure) = (State::Paused(session), None);
+            if !is_handing_over {
+                self.start_successor(id);
+            }
+        } else if slot.clients.is_empty() {
+            if is_successor {
+                log_warnx!("mount {point}: cannot be taken over: replacing it");
+            }
+            slot.give_up();
+        } else {
+            // A client is told that its mount failed, so do not retry in the background.
+            slot.detach();
+            self.answer_waiting(id, CtlResult::MountFailed);
+        }
+    }
+
+    pub fn dispatch_fused(&mut self, id: MountId) {
+        let fused = self.mounts.get_mut(&id).and_then(Slot::fused_mut);
+        for msg in fused.map(Fused::receive).unwrap_or_default() {
+            match msg {
+                FusedToParent::Ready => self.fused_ready(id),
+                FusedToParent::Reconnect => self.reconnect(id),
+                FusedToParent::HandedOver => self.mounts.get_mut(&id).map_or((), Slot::pause),
+            }
+        }
+    }
+
+    /// Gives a fused new channels to raftd, also while it stops: it may have writes to finish.
+    fn reconnect(&mut self, id: MountId) {
+        // raftd would close the channels of a removed mount, and fused would ask again.
+        let slot = self.conf.mount(id).and(self.mounts.get_mut(&id));
+        let Some(slot) = slot else { return };
+        let (Some(key), Some(fused)) = (slot.key(), slot.fused_mut()) else {
+            return;
+        };
+        match connect(fused, key) {
+            Ok(channels) => drop(self.pending_channels.insert(id, channels)),
+            Err(e) => {
+                // It does not ask twice, and would never serve again.
+                fused.kill();
+                log_warnx!("mount {}: {e}", slot.point.display());
+            }
+        }
+    }
+
+    /// Handles fused's report that it has answered the kernel's INIT or has taken over.
+    fn fused_ready(&mut self, id: MountId) {
+        let Some(slot) = self.mounts.get_mut(&id) else {
+            return;
+        };
+        if let State::Running(run) = &mut slot.state {
+            run.serving = true;
+            slot.is_dismissed = false;
+            let point = slot.point.display();
+            if run.is_successor {
+                log_info!("mount {point}: taken over");
+            }
+            log_info!("mount {point}: serving");
+            if let Err(e) = mount::raise_read_ahead(&slot.point) {
+                log_debug!("mount {point}: read-ahead: {e}");
+            }
+            self.answer_waiting(id, CtlResult::Ok);
+        }
+    }
+}

@@ -1,0 +1,358 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! What a parent passes to the next one at dfsctl restart: descriptors that stay open across
+//! exec(2), and environment variables that describe them.  The writer is an older release, so every
+//! later release must keep reading this format.  A reader ignores fields that it does not know;
+//! increment the version only for a change that an older reader must not ignore.
+//!
+//! Each variable holds `name=value` fields, separated by spaces.  In a value, `%` and every byte
+//! that is not a visible ASCII character is written as `%` and two hexadecimal digits.
+//!
+//! | variable       | field                | value                                                |
+//! | -------------- | -------------------- | ---------------------------------------------------- |
+//! | DFSD_RESTART   | `version`            | 1                                                    |
+//! |                | `file`               | the absolute path of dfsd.conf                       |
+//! |                | `verbose`            | 0 or 1                                               |
+//! |                | `data`, `cluster`    | as in the old configuration                          |
+//! |                | `next_key`           | the `MountKey` for the next mount(2)                 |
+//! |                | `journal`            | the descriptor of raftd's journal                    |
+//! |                | `mounts`             | the number of mounts, which are numbered from 0      |
+//! | DFSD_RESTART_n | `point`              | the mount point                                      |
+//! |                | `status`             | paused, lost, dismissed or detached                  |
+//! |                | `key`                | if paused: its `MountKey`                            |
+//! |                | `device`, `mirror`   | if paused: their descriptors                         |
+//! |                | `covered`            | protected or writable                                |
+//! |                | `dead_below`         | the number of dead mounts underneath                 |
+//! |                | `subtree`            | as in the old configuration                          |
+//! |                | `flags`              | those that are set, separated by commas: ro, nosuid, |
+//! |                |                      | nodev, noexec, noatime, strict, local_lock,          |
+//! |                |                      | snapshots_root, snapshots_public                     |
+
+use super::slot::Session;
+use crate::covered::Covered;
+use common::conf::{Conf, Mount, SnapshotAccess};
+use common::log::reason;
+use common::msg::MountKey;
+use common::sys::process;
+use std::collections::BTreeSet;
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::PathBuf;
+use std::str::FromStr;
+
+const VARIABLE: &str = "DFSD_RESTART";
+const VERSION: u32 = 1;
+
+pub struct Inherited {
+    pub file: PathBuf,
+    pub verbose: bool,
+    pub data: PathBuf,
+    pub cluster: String,
+    pub next_key: MountKey,
+    pub journal: OwnedFd,
+    pub mounts: Vec<InheritedMount>,
+}
+
+pub struct InheritedMount {
+    pub point: PathBuf,
+    pub status: Status,
+    pub covered: Covered,
+    pub dead_below: usize,
+    pub options: MountOptions,
+}
+
+pub enum Status {
+    Paused(Session),
+    /// A dead mount that was waiting for its replacement.
+    Lost,
+    /// Detached by mount_dfs -u.
+    Dismissed,
+    Detached,
+}
+
+/// The options that are fixed by mount(2) or by the reply to INIT.
+#[derive(Debug, PartialEq, Eq)]
+pub struct MountOptions {
+    subtree: PathBuf,
+    flags: BTreeSet<String>,
+}
+
+impl MountOptions {
+    pub fn of(m: &Mount) -> MountOptions {
+        let snapshots = |access| m.snapshots == Some(access);
+        let flags = [
+            ("ro", m.read_only),
+            ("nosuid", m.nosuid),
+            ("nodev", m.nodev),
+            ("noexec", m.noexec),
+            ("noatime", m.noatime),
+            ("strict", m.strict),
+            ("local_lock", m.local_lock),
+            ("snapshots_root", snapshots(SnapshotAccess::Root)),
+            ("snapshots_public", snapshots(SnapshotAccess::Public)),
+        ];
+        let set = flags.into_iter().filter(|(_, is_set)| *is_set);
+        MountOptions {
+            subtree: m.subtree.clone(),
+            flags: set.map(|(name, _)| name.into()).collect(),
+        }
+    }
+}
+
+fn escape(value: impl AsRef<OsStr>) -> String {
+    let escape_byte = |byte: &u8| match byte.is_ascii_graphic() && *byte != b'%' {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02x}"),
+    };
+    value.as_ref().as_bytes().iter().map(escape_byte).collect()
+}
+
+fn unescape(text: &str) -> Option<OsString> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    Some(OsString::from_vec(bytes))
+}
+
+/// Takes ownership of the descriptor with this number.
+type TakeFd = fn(RawFd) -> std::io::Result<OwnedFd>;
+
+/// One variable that is being read.
+struct Fields {
+    variable: String,
+    text: String,
+    take_fd: TakeFd,
+}
+
+impl Fields {
+    fn invalid(&self, name: &str) -> String {
+        format!("{}: {name}: missing or invalid", self.variable)
+    }
+
+    fn bytes(&self, name: &str) -> Result<OsString, String> {
+        let mut fields = self.text.split(' ').filter_map(|f| f.split_once('='));
+        let value = fields.find(|(found, _)| *found == name);
+        let value = value.and_then(|(_, value)| unescape(value));
+        value.ok_or_else(|| self.invalid(name))
+    }
+
+    fn parse<T: FromStr>(&self, name: &str) -> Result<T, String> {
+        let value = self.bytes(name)?.to_str().and_then(|s| s.parse().ok());
+        value.ok_or_else(|| self.invalid(name))
+    }
+
+    fn fd(&self, name: &str) -> Result<OwnedFd, String> {
+        let fd = (self.take_fd)(self.parse(name)?);
+        fd.map_err(|e| format!("{}: {name}: {}", self.variable, reason(&e)))
+    }
+}
+
+impl InheritedMount {
+    fn encode(&self) -> String {
+        let status = match &self.status {
+            Status::Paused(session) => format!(
+                "paused key={} device={} mirror={}",
+                session.key.0,
+                session.device.as_raw_fd(),
+                session.mirror.as_raw_fd()
+            ),
+            Status::Lost => "lost".into(),
+            Status::Dismissed => "dismissed".into(),
+            Status::Detached => "detached".into(),
+        };
+        let covered = match self.covered {
+            Covered::Protected => "protected",
+            Covered::Writable => "writable",
+        };
+        let flags: Vec<&str> = self.options.flags.iter().map(String::as_str).collect();
+        format!(
+            "point={} status={status} covered={covered} dead_below={} subtree={} flags={}",
+            escape(&self.point),
+            self.dead_below,
+            escape(&self.options.subtree),
+            flags.join(",")
+        )
+    }
+
+    fn decode(fields: &Fields) -> Result<InheritedMount, String> {
+        let status = match fields.parse::<String>("status")?.as_str() {
+            "paused" => Status::Paused(Session {
+                key: MountKey(fields.parse("key")?),
+                device: fields.fd("device")?,
+                mirror: fields.fd("mirror")?,
+                crashes: 0,
+            }),
+            "lost" => Status::Lost,
+            "dismissed" => Status::Dismissed,
+            "detached" => Status::Detached,
+            _ => return Err(fields.invalid("status")),
+        };
+        let covered = match fields.parse::<String>("covered")?.as_str() {
+            "protected" => Covered::Protected,
+            "writable" => Covered::Writable,
+            _ => return Err(fields.invalid("covered")),
+        };
+        let flags: String = fields.parse("flags")?;
+        Ok(InheritedMount {
+            point: fields.bytes("point")?.into(),
+            status,
+            covered,
+            dead_below: fields.parse("dead_below")?,
+            options: MountOptions {
+                subtree: fields.bytes("subtree")?.into(),
+                flags: flags.split_terminator(',').map(String::from).collect(),
+            },
+        })
+    }
+}
+
+impl Inherited {
+    /// Reads and removes the variables.  Returns None unless this process follows dfsctl restart.
+    pub fn take() -> Result<Option<Inherited>, String> {
+        let take_variable = |name: &str| {
+            let text = env::var(name).ok()?;
+            env::remove_var(name);
+            Some(text)
+        };
+        let is_restart = env::var_os(VARIABLE).is_some();
+        let decode = || Inherited::decode(take_variable, process::take_inherited);
+        is_restart.then(decode).transpose()
+    }
+
+    /// Whether `conf` names the same file system, so that the mounts and the journal remain valid.
+    pub fn has_same_store(&self, conf: &Conf) -> bool {
+        self.data == conf.data && self.cluster == conf.cluster
+    }
+
+    /// Returns the variables, and the descriptors that they name.
+    pub fn encode(&self) -> (Vec<(String, String)>, Vec<BorrowedFd<'_>>) {
+        let head = format!(
+            "version={VERSION} file={} verbose={} data={} cluster={} next_key={} journal={} \
+             mounts={}",
+            escape(&self.file),
+            u8::from(self.verbose),
+            escape(&self.data),
+            escape(&self.cluster),
+            self.next_key.0,
+            self.journal.as_raw_fd(),
+            self.mounts.len()
+        );
+        let (mut variables, mut fds) = (vec![(VARIABLE.into(), head)], vec![self.journal.as_fd()]);
+        for (n, m) in self.mounts.iter().enumerate() {
+            variables.push((format!("{VARIABLE}_{n}"), m.encode()));
+            if let Status::Paused(session) = &m.status {
+                fds.extend([session.device.as_fd(), session.mirror.as_fd()]);
+            }
+        }
+        (variables, fds)
+    }
+
+    fn decode(get: impl Fn(&str) -> Option<String>, take_fd: TakeFd) -> Result<Inherited, String> {
+        let fields = |variable: String| Fields {
+            text: get(&variable).unwrap_or_default(),
+            variable,
+            take_fd,
+        };
+        let head = fields(VARIABLE.into());
+        let version: u32 = head.parse("version")?;
+        if version != VERSION {
+            return Err(format!("{VARIABLE}: unknown version {version}"));
+        }
+        let mount = |n: usize| InheritedMount::decode(&fields(format!("{VARIABLE}_{n}")));
+        let mounts = (0..head.parse("mounts")?).map(mount);
+        Ok(Inherited {
+            file: head.bytes("file")?.into(),
+            verbose: head.parse::<u8>("verbose")? != 0,
+            data: head.bytes("data")?.into(),
+            cluster: head.parse("cluster")?,
+            next_key: MountKey(head.parse("next_key")?),
+            journal: head.fd("journal")?,
+            mounts: mounts.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::conf::MountId;
+
+    /// Written by the first release that has dfsctl restart.  Never change it.
+    const VERSION_1: [(&str, &str); 3] = [
+        (
+            "DFSD_RESTART",
+            "version=1 file=/etc/dfsd.conf verbose=1 data=/var/db/dfsd cluster= \
+             next_key=4294967298 journal=7 mounts=2",
+        ),
+        (
+            "DFSD_RESTART_0",
+            "point=/a%20b%25%ff status=paused key=4294967297 device=8 mirror=9 covered=writable \
+             dead_below=1 subtree=/x=y flags=noexec,ro",
+        ),
+        (
+            "DFSD_RESTART_1",
+            "point=/c status=dismissed covered=protected dead_below=0 subtree=/ flags=",
+        ),
+    ];
+
+    /// Decodes `VERSION_1` with `from` replaced by `to`.
+    fn decode(from: &str, to: &str) -> Result<Inherited, String> {
+        let find = |name: &str| VERSION_1.iter().find(|(found, _)| *found == name);
+        let get = |name: &str| Some(find(name)?.1.replace(from, to));
+        Inherited::decode(get, |_| Ok(std::fs::File::open("/dev/null")?.into()))
+    }
+
+    #[test]
+    fn version_1_is_read_and_written() {
+        let inherited = decode("status", "unknown=field status").unwrap();
+        let first = &inherited.mounts[0];
+        assert_eq!(first.point.as_os_str().as_bytes(), b"/a b%\xff");
+        let mut m = Mount::new(MountId(0), first.point.clone());
+        (m.subtree, m.read_only, m.noexec) = ("/x=y".into(), true, true);
+        (m.nosuid, m.nodev, m.noatime) = (false, false, false);
+        assert_eq!(first.options, MountOptions::of(&m));
+
+        let (variables, fds) = inherited.encode();
+        let fds: Vec<_> = fds.iter().map(AsRawFd::as_raw_fd).collect();
+        let journal = format!("journal={}", fds[0]);
+        let session = format!("device={} mirror={}", fds[1], fds[2]);
+        let want = VERSION_1.map(|(name, text)| {
+            let text = text.replace("journal=7", &journal);
+            (
+                name.to_string(),
+                text.replace("device=8 mirror=9", &session),
+            )
+        });
+        assert_eq!(variables, want);
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        for (from, to, error) in [
+            ("version=1", "version=2", "DFSD_RESTART: unknown version 2"),
+            ("%ff", "%f", "DFSD_RESTART_0: point: missing or invalid"),
+            ("=8", "=x", "DFSD_RESTART_0: device: missing or invalid"),
+            ("ts=2", "ts=3", "DFSD_RESTART_2: status: missing or invalid"),
+        ] {
+            assert_eq!(decode(from, to).err().as_deref(), Some(error));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Starts raftd, and starts it again when it asks for that or is killed.  The mounts stay as they
+//! are: each fused waits, and asks for new channels.
+
+use super::slot::Slot;
+use super::{dup, Parent, Stop, STOP_LIMIT};
+use crate::child::Child;
+use crate::{mount, setup};
+use common::conf::Conf;
+use common::msg::ParentToRaftd;
+use common::proc::{self, Exit};
+use common::{log_info, log_warnx};
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+/// A crash within this time of the start doubles the pause after the next one, within these bounds.
+const CRASH_WINDOW: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+pub enum RaftdState {
+    Running {
+        since: Instant,
+    },
+    /// Its channel is closed, which makes it exit.
+    Exiting {
+        kill_at: Instant,
+    },
+    /// It has been reaped, so its pid must not be used.
+    Down {
+        start_at: Instant,
+        /// The next raftd's control socket, which keeps a second dfsd from starting meanwhile.
+        control: Option<OwnedFd>,
+    },
+}
+
+/// Messages for raftd, each with the descriptor that it carries.
+type Messages = Vec<(ParentToRaftd, Option<OwnedFd>)>;
+
+/// Prepares the descriptors that raftd cannot obtain without root.
+pub fn raftd_descriptors(
+    conf: &Conf,
+    sources: &[OwnedFd],
+    journal: &OwnedFd,
+    control: Option<OwnedFd>,
+) -> Result<Messages, String> {
+    let listener = setup::listener(conf.listen)?;
+    let control = control.map_or_else(|| setup::control_socket(&conf.socket), Ok)?;
+    let mut messages = vec![
+        (ParentToRaftd::Listener, Some(listener)),
+        (ParentToRaftd::ControlFd, Some(control)),
+        (ParentToRaftd::JournalFd, Some(dup(journal)?)),
+    ];
+    for source in sources {
+        messages.push((ParentToRaftd::SourceFd, Some(dup(source)?)));
+    }
+    Ok(messages)
+}
+
+impl Parent {
+    pub fn is_raftd_running(&self) -> bool {
+        matches!(self.raftd_state, RaftdState::Running { .. })
+    }
+
+    pub fn is_raftd_down(&self) -> bool {
+        matches!(self.raftd_state, RaftdState::Down { .. })
+    }
+
+    /// Sends a new raftd its configuration and descriptors, and tells it to start.
+    pub fn send_startup(&mut self, descriptors: Messages) {
+        self.send_config();
+        if let Some(secret) = self.secret.clone() {
+            self.raftd.send(ParentToRaftd::Secret(secret), None);
+        }
+        for (msg, fd) in descriptors {
+            self.raftd.send(msg, fd);
+        }
+        self.live_mounts = None;
+        self.report_live_mounts();
+        self.raftd.send(ParentToRaftd::Startup, None);
+    }
+
+    /// Tells raftd to exit, and kills it at `kill_at` if it has not.
+    pub fn close_raftd(&mut self, kill_at: Instant) {
+        self.close_hooks();
+        self.raftd.close();
+        match &mut self.raftd_state {
+            RaftdState::Running { .. } => self.raftd_state = RaftdState::Exiting { kill_at },
+            RaftdState::Exiting { kill_at: at } => *at = kill_at.min(*at),
+            RaftdState::Down { .. } => (),
+        }
+    }
+
+    /// Schedules the next raftd, unless this one has ended with an error that a restart would not
+    /// repair.  Then dfsd exits, and the dead mounts stay attached to hide the covered directories.
+    pub fn raftd_exited(&mut self, exit: Exit) {
+        self.dispatch_raftd();
+        self.raftd.close();
+        self.close_hooks();
+        let mut pause = Duration::ZERO;
+        match (&self.raftd_state, exit) {
+            (RaftdState::Running { since }, Exit::Signaled(signal)) => {
+                log_warnx!("lost child: raftd {exit}");
+                if signal == libc::SIGKILL || since.elapsed() > CRASH_WINDOW {
+                    self.raftd_backoff = Duration::ZERO;
+                } else {
+                    pause = self.raftd_backoff;
+                    self.raftd_backoff = (2 * pause).clamp(BACKOFF_MIN, BACKOFF_MAX);
+                }
+            }
+            (RaftdState::Running { .. }, Exit::Exited(code)) if code != proc::RESTART => {
+                log_warnx!("lost child: raftd {exit}");
+                self.raftd_failed();
+            }
+            (_, Exit::Exited(0 | proc::RESTART)) => (),
+            _ => log_warnx!("raftd {exit}"),
+        }
+        let mut control = None;
+        if !pause.is_zero() {
+            log_warnx!("raftd: keeps crashing: next start in {} s", pause.as_secs());
+            // On failure, the next start tries again and logs the error.
+            control = setup::control_socket(&self.conf.socket).ok();
+        }
+        let start_at = Instant::now() + pause;
+        self.raftd_state = RaftdState::Down { start_at, control };
+    }
+
+    fn raftd_failed(&mut self) -> ! {
+        // A fused that is not killed here notices the closed channel and exits cleanly.
+        if mount::detaches_dead() {
+            self.mounts.values_mut().for_each(Slot::kill);
+        }
+        self.exit(1)
+    }
+
+    pub fn raftd_deadline(&self) -> Option<Instant> {
+        match self.raftd_state {
+            RaftdState::Running { .. } => None,
+            RaftdState::Exiting { kill_at } => Some(kill_at),
+            RaftdState::Down { start_at, .. } => Some(start_at),
+        }
+    }
+
+    /// Kills a raftd that is late to exit, or starts the next one.  That includes the first phase
+    /// of a shutdown, in which the mounts need it for their last writes.
+    pub fn raftd_timer(&mut self) {
+        let now = Instant::now();
+        match &mut self.raftd_state {
+            RaftdState::Exiting { kill_at } if *kill_at <= now => {
+                *kill_at = now + STOP_LIMIT;
+                log_warnx!("raftd: did not exit in time: killing it");
+                self.raftd.kill();
+            }
+            RaftdState::Down { .. } if self.stop == Stop::Raftd => self.exit(0),
+            RaftdState::Down { start_at, control } if *start_at <= now => {
+                let control = control.take();
+                if let Err(e) = self.respawn_raftd(control) {
+                    log_warnx!("{e}");
+                    self.raftd_failed();
+                }
+            }
+            _ => (),
+        }
+    }
+
+    fn respawn_raftd(&mut self, control: Option<OwnedFd>) -> Result<(), String> {
+        let descriptors = raftd_descriptors(&self.conf, &self.sources, &self.journal, control)?;
+        log_info!("raftd: restarting");
+        self.raftd = Child::start("raftd", self.options.debug)?;
+        let since = Instant::now();
+        (self.ready, self.raftd_state) = (false, RaftdState::Running { since });
+        // These clients were connected to the old raftd, and the new one reuses their numbers.
+        self.reloads.clear();
+        for slot in self.mounts.values_mut() {
+            slot.clients.clear();
+            slot.next_clients.clear();
+        }
+        self.lost_mounts.clear();
+        self.send_startup(descriptors);
+        Ok(())
+    }
+}

@@ -1,0 +1,302 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The state of each mount and of the fused process that serves it.
+//!
+//! ```text
+//!                                successor
+//!                            +---------------- Paused
+//!                            |                   ^  fused has died or handed over
+//!              start         v   Ready           |
+//!   Detached -----------> Running -----> Running, serving
+//!      ^                   |   ^                 |
+//!      |       no takeover v   | back-off        | stop: unmount(2), then
+//!      |                  Lost +                 v LINGER if it is in use
+//!      +-------------------+------------------ Stopping
+//!                     stop
+//! ```
+//!
+//! In Paused the parent's copy of the FUSE device keeps the mount alive, and programs wait.
+//!
+//! In Lost the dead mount stays attached, so that nothing writes to the covered directory.  The
+//! next mount replaces it, or goes on top of it (`mount::detaches_dead`).  At shutdown, a mount
+//! whose covered directory is writable also stays: it is aborted after LINGER.
+
+use super::Stop;
+use crate::child::Child;
+use crate::covered::Covered;
+use crate::mount;
+use common::log::reason;
+use common::msg::{FusedToParent, MountKey, ParentToFused};
+use common::proc::Pid;
+use common::sys::mount::fuse_open;
+use common::{log_info, log_warnx};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+pub const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+pub type Fused = Child<ParentToFused, FusedToParent>;
+
+/// The runtime state of one configured mount.
+pub struct Slot {
+    pub point: PathBuf,
+    /// Why the last start failed.  The next start clears it, and so does a requested stop.
+    pub failure: Option<String>,
+    pub state: State,
+    /// When the current or last kernel mount was made or inherited.
+    pub attached_at: Instant,
+    pub backoff: Duration,
+    /// The number of dead mounts underneath the current one.
+    pub dead_below: usize,
+    pub covered: Covered,
+    /// The control clients that wait for the current start or stop to finish.
+    pub clients: Vec<u32>,
+    /// Those that wait for the start that follows the current stop.
+    pub next_clients: Vec<u32>,
+    /// mount_dfs -u was called for it, and it has not served since.
+    pub is_dismissed: bool,
+}
+
+pub enum State {
+    Detached,
+    Running(Running),
+    Paused(Session),
+    Stopping(Stopping),
+    Lost {
+        retry_at: Instant,
+        /// The FUSE device for the next fused, opened right after the loss.  OpenBSD identifies a
+        /// dead mount by its device number, so another mount that got this number would be
+        /// unmounted in its place.
+        device: Option<OwnedFd>,
+    },
+}
+
+/// What a successor needs to take over a kernel mount.  Dropping it lets the mount die with fused.
+pub struct Session {
+    pub key: MountKey,
+    pub device: OwnedFd,
+    pub mirror: OwnedFd,
+    /// The number of consecutive successors that have crashed soon after their start.
+    pub crashes: u32,
+}
+
+pub struct Running {
+    pub fused: Fused,
+    pub key: MountKey,
+    /// None once the mount has been aborted.
+    pub session: Option<Session>,
+    pub since: Instant,
+    pub is_successor: bool,
+    pub serving: bool,
+    pub check_at: Instant,
+    /// Set once fused has been sent HandOver: the socket that keeps the statfs helper running.
+    pub hand_over: Option<OwnedFd>,
+}
+
+pub struct Stopping {
+    pub key: MountKey,
+    /// None once it has exited.
+    pub fused: Option<Fused>,
+    /// The helper process that calls unmount(2); None once it has exited.
+    pub unmount: Option<Pid>,
+    pub kill_at: Instant,
+    /// At `kill_at`, only abort the mount, so that fused can exit cleanly.
+    pub abort_first: bool,
+    pub remount: bool,
+}
+
+impl Slot {
+    pub fn new(point: &Path) -> Slot {
+        Slot {
+            point: point.into(),
+            failure: None,
+            state: State::Detached,
+            attached_at: Instant::now(),
+            backoff: BACKOFF_MIN,
+            dead_below: 0,
+            covered: Covered::Protected,
+            clients: Vec::new(),
+            next_clients: Vec::new(),
+            is_dismissed: false,
+        }
+    }
+
+    pub fn fused(&self) -> Option<&Fused> {
+        match &self.state {
+            State::Running(run) => Some(&run.fused),
+            State::Stopping(stop) => stop.fused.as_ref(),
+            State::Detached | State::Paused(_) | State::Lost { .. } => None,
+        }
+    }
+
+    pub fn fused_mut(&mut self) -> Option<&mut Fused> {
+        match &mut self.state {
+            State::Running(run) => Some(&mut run.fused),
+            State::Stopping(stop) => stop.fused.as_mut(),
+            State::Detached | State::Paused(_) | State::Lost { .. } => None,
+        }
+    }
+
+    /// The key of its kernel mount, while that is alive.
+    pub fn key(&self) -> Option<MountKey> {
+        match &self.state {
+            State::Running(run) => Some(run.key),
+            State::Paused(session) => Some(session.key),
+            State::Stopping(stop) => stop.fused.as_ref().map(|_| stop.key),
+            State::Detached | State::Lost { .. } => None,
+        }
+    }
+
+    /// Whether its mount is in the mount table, above any older dead ones.  An unreadable table
+    /// counts as yes, so that the next mount logs the error.
+    pub fn is_in_table(&self) -> bool {
+        mount::stacked(&self.point).map_or(true, |count| count > self.dead_below)
+    }
+
+    pub fn is_paused(&self) -> bool {
+        matches!(self.state, State::Paused(_))
+    }
+
+    pub fn is_detached(&self) -> bool {
+        matches!(self.state, State::Detached)
+    }
+
+    /// Whether its fused has died, or an `auto` mount is detached other than by mount_dfs -u.
+    pub fn is_lost(&self, auto: bool) -> bool {
+        match self.state {
+            State::Lost { .. } => true,
+            State::Detached => auto && !self.is_dismissed,
+            State::Running(_) | State::Paused(_) | State::Stopping(_) => false,
+        }
+    }
+
+    /// Whether a reload should start it again, if it is an `auto` mount.
+    pub fn needs_retry(&self) -> bool {
+        self.failure.is_some() && !self.is_dismissed
+    }
+
+    pub fn is_running(&self) -> bool {
+        matches!(self.state, State::Running(_))
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        matches!(self.state, State::Stopping(_))
+    }
+
+    pub fn is_starting(&self) -> bool {
+        matches!(self.state, State::Running(Running { serving: false, .. }))
+    }
+
+    pub fn is_serving(&self) -> bool {
+        matches!(self.state, State::Running(Running { serving: true, .. }))
+    }
+
+    /// When `mount_timers` next has work for this mount.
+    pub fn deadline(&self) -> Option<Instant> {
+        match &self.state {
+            State::Running(run) => Some(run.check_at),
+            State::Stopping(stop) => Some(stop.kill_at),
+            State::Lost { retry_at, .. } => Some(*retry_at),
+            State::Detached | State::Paused(_) => None,
+        }
+    }
+
+    /// Kills fused and aborts the mount, so that blocked programs get an error.
+    pub fn kill(&mut self) {
+        if let State::Running(run) = &mut self.state {
+            run.session = None;
+        }
+        if let Some(fused) = self.fused() {
+            fused.kill();
+            self.abort();
+        }
+    }
+
+    /// Stops supervising a fused that was sent HandOver, and keeps its session for a successor.
+    pub fn pause(&mut self) {
+        if let State::Running(run) = &mut self.state {
+            if let Some(session) = run.session.take_if(|_| run.hand_over.is_some()) {
+                self.state = State::Paused(session);
+            }
+        }
+    }
+
+    pub fn abort(&self) {
+        self.log_error("abort", mount::abort(&self.point));
+    }
+
+    pub fn detach(&self) {
+        self.log_error("unmount", mount::detach(&self.point));
+    }
+
+    /// Starts a helper process that unmounts, and returns its pid; None if unmounted or on error.
+    pub fn begin_detach(&self) -> Option<Pid> {
+        let begun = mount::begin_detach(&self.point);
+        begun.unwrap_or_else(|e| {
+            self.log_error("unmount", Err(e));
+            None
+        })
+    }
+
+    pub fn log_detached(&self) {
+        let left = match mount::stacked(&self.point) {
+            Ok(1..) => ", but a dead mount is left there",
+            _ => "",
+        };
+        log_info!("mount {}: detached{left}", self.point.display());
+    }
+
+    pub fn log_error(&self, what: &str, result: io::Result<()>) {
+        if let Err(e) = result {
+            log_warnx!("mount {}: {what}: {}", self.point.display(), reason(&e));
+        }
+    }
+
+    /// Schedules a new mount, with exponential back-off, which is reset if the attempt that
+    /// began at `since` lasted long.  Opens the next FUSE device now, to reserve its number.
+    pub fn schedule_retry(&mut self, since: Instant) {
+        if since.elapsed() > 2 * BACKOFF_MAX {
+            self.backoff = BACKOFF_MIN;
+        }
+        let retry_at = Instant::now() + self.backoff;
+        self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+        // On failure, the next start opens it again and logs the error.
+        let device = fuse_open().ok();
+        self.state = State::Lost { retry_at, device };
+    }
+
+    /// Whether to leave a dead mount at shutdown, because the covered directory is writable.
+    pub fn stays_attached(&self, stop: &Stop) -> bool {
+        *stop != Stop::No && self.covered == Covered::Writable && mount::detaches_dead()
+    }
+
+    /// Cancels the back-off, after a reload.
+    pub fn retry_now(&mut self) {
+        self.backoff = BACKOFF_MIN;
+        if let State::Lost { retry_at, .. } = &mut self.state {
+            *retry_at = Instant::now();
+        }
+    }
+
+    pub fn take_device(&mut self) -> Option<OwnedFd> {
+        match &mut self.state {
+            State::Lost { device, .. } => device.take(),
+            _ => None,
+        }
+    }
+}
