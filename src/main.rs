@@ -21,7 +21,7 @@
 //!                +- fused      one for each mount; serves FUSE by asking raftd
 //!                +- discover   one for each discovery source; runs as nobody
 //!                +- hook       one for each hook; runs its command, as its user
-//!                +- lookup     one for each mount, on OpenBSD only
+//!                +- lookup     one for each mount
 //! ```
 //!
 //! No file data passes through the parent.  A write goes from the kernel to fused, over a

@@ -17,7 +17,9 @@ that path in a tree of its own.  Its result is the outcome of both and the tree 
 
 import errno
 import os
+import signal
 import stat
+import subprocess
 import sys
 import threading
 
@@ -30,9 +32,13 @@ from nodes import (
     eventually,
     processes,
     renameat2,
+    same,
 )
 
 WORKERS = 6
+FUSED = int(os.environ["FUSED"])
+FUTEX = {"x86_64": "202"}.get(os.uname().machine, "98")
+SOCKET = f"{CLUSTER}/n1/dfsd.sock"
 NAMES = ("d/x", "d/y", "e/x")
 
 
@@ -87,12 +93,14 @@ CALLS = READS | {
     "mkdir": os.mkdir,
     "symlink": lambda p: os.symlink("new", p),
     "mknod": os.mkfifo,
+    "mkdir below": lambda p: os.mkdir(p + "/x"),
 }
 # The types of d/x that each call is tried on; "open" is a file that a local program has open.
 KINDS = dict.fromkeys(CALLS, ("file",)) | {
     "readlink": ("symlink",), "chdir": ("dir",), "opendir": ("dir",), "rmdir": ("dir",),
     "chmod": ("file", "open dir", "fifo"), "chown": ("open", "dir", "symlink"),
     "utimes": ("dir",), "truncate": ("open",), "setxattr": ("open", "dir"), "mkdir": ("dir",),
+    "mkdir below": ("dir",),
 }
 # Each change is a list of atomic steps: a function and two paths, or one.
 CHANGES = {
@@ -146,6 +154,7 @@ def tree(top):
             path = f"{top}/{parent}/{name}"
             st = os.lstat(path)
             size = st.st_size if stat.S_ISREG(st.st_mode) else 0
+            size = os.listdir(path) if stat.S_ISDIR(st.st_mode) else size
             names = sorted(n for n in os.listxattr(path, follow_symlinks=False) if "user." in n)
             found.append((parent, name, st.st_mode, st.st_uid, st.st_gid, size, st.st_mtime == 5, names))
     return found
@@ -204,4 +213,68 @@ def work(first):
     return is_right
 
 
+class LateCase(threading.Thread):
+    """A call that the kernel resolves from its cache after the change has returned."""
+
+    def __init__(self, number, call, kind, change, is_cached):
+        super().__init__(daemon=True)
+        self.what, self.call, self.result = (call, kind, change, is_cached), CALLS[call], None
+        self.here, remote = f"{A}/late{number}", f"{B}/late{number}"
+        self.want = local_results(f"{CLUSTER}/local/late{number}", call, kind, CHANGES[change])[-1]
+        self.change = lambda: apply(remote, kind, CHANGES[change])
+        build(self.here if is_cached else remote, kind, call)
+        os.stat(f"{self.here}/d")
+
+    def run(self):
+        self.result = outcome(self.call, f"{self.here}/d/x")
+
+    def has_begun(self):
+        if not self.is_alive():
+            return True
+        with open(f"/proc/self/task/{self.native_id}/syscall") as call:
+            return call.read().split()[0] not in ("running", FUTEX)
+
+    def verify(self):
+        self.join()
+        same(self.result, self.want[0], self.what)
+        eventually(lambda: tree(self.here) == self.want[2], self.what)
+
+
+def late_calls():
+    """Node 1's fused is stopped from before the changes until the calls have begun."""
+    for call in ("open", "creat excl", "chmod", "unlink", "mkdir", "mknod", "mkdir below"):
+        cases = [LateCase(f"{call}.{change}.{is_cached}", call, KINDS[call][0], change, is_cached)
+                 for change in CHANGES for is_cached in (False, True)]
+        os.kill(FUSED, signal.SIGSTOP)
+        try:
+            for case in cases:
+                same(case.change(), case.want[1], case.what)
+            # This has a read barrier, so that node 1's raftd has applied the changes.
+            subprocess.check_output([f"{os.environ['BIN']}/dfsctl", "-s", SOCKET, "ls", "/"])
+            for case in cases:
+                case.start()
+                eventually(case.has_begun, case.what)
+        finally:
+            os.kill(FUSED, signal.SIGCONT)
+        for case in cases:
+            case.verify()
+
+
+def calls_in_a_moved_directory():
+    """Its successor has no effect on calls by its new name, or relative to a descriptor."""
+    for number in range(10):
+        top = f"moved{number}"
+        for name in ("d/old", "e/one", "e/two"):
+            os.makedirs(f"{A}/{top}/{name}")
+        fd = os.open(f"{A}/{top}/d", os.O_RDONLY)
+        same(apply(f"{B}/{top}", "dir", CHANGES["rotate parent"]), [None, None])
+        os.mkdir("one", dir_fd=fd)
+        os.mkdir(f"{A}/{top}/old/two")
+        same(outcome(os.mkdir, f"{A}/{top}/old/old"), "EEXIST")
+        same(sorted(os.listdir(fd)), ["old", "one", "two"])
+        os.close(fd)
+
+
+calls_in_a_moved_directory()
+late_calls()
 processes(WORKERS, work)

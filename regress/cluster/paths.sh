@@ -20,6 +20,8 @@
 [ "$(uname -s)" = Linux ] || skip "OpenBSD does not retry after ESTALE"
 cluster_up 3
 
+FUSED=$(ctl pids 1 | awk '$1 == "fused" { print $2 }')
+export FUSED
 python3 -B "$TOP/regress/cluster/nodes.py" 600 \
     <"$TOP/regress/cluster/paths.py" || fail "see above"
 exit 0

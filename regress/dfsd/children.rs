@@ -180,6 +180,9 @@ fn start_and_stop() {
         children.extend(dfsd.children("fused"));
         assert_eq!(children.len(), 2);
         assert!(children.iter().all(|pid| is_restricted(*pid)));
+        wait_until("a restricted lookup process", || {
+            dfsd.children("lookup").into_iter().all(is_restricted)
+        });
         match how {
             "dfsctl" => must(dfsctl(&dir, &["stop"]), 0, ""),
             signal => dfsd.signal(signal),

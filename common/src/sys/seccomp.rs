@@ -247,6 +247,8 @@ impl Promised {
                 STDIO
             }
             "rpath" => RPATH,
+            // Not in pledge(2): the part of rpath that is safe without landlock.
+            "readonly" => return self.add_if(libc::SYS_openat, &[opens_for_reading()]),
             "wpath" => {
                 for request in [libc::FS_IOC_GETFLAGS, libc::FS_IOC_SETFLAGS] {
                     self.add_if(libc::SYS_ioctl, &[is(1, request as u32)])?;
@@ -302,9 +304,8 @@ impl Promised {
 
     /// Allows openat(2) relative to `dir`, for reading only.
     fn open_below(&mut self, dir: BorrowedFd<'_>) -> io::Result<()> {
-        let write = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
         let dir = is(0, dir.as_raw_fd().unsigned_abs());
-        self.add_if(libc::SYS_openat, &[dir, bits(2, write, libc::O_RDONLY)])
+        self.add_if(libc::SYS_openat, &[dir, opens_for_reading()])
     }
 
     /// Allows `call` if its arguments meet all `conditions`.
@@ -331,6 +332,12 @@ fn bits(arg: u8, mask: c_int, value: c_int) -> Condition {
     (arg, Dword, MaskedEq(mask), value)
 }
 
+/// The condition that openat(2) cannot change a file.
+fn opens_for_reading() -> Condition {
+    let write = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
+    bits(2, write, libc::O_RDONLY)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -340,12 +347,16 @@ mod tests {
 
     /// Makes `call` in a child under `filters`.  Returns the errno, or the signal that killed it.
     fn end(filters: &[BpfProgram], call: c_long) -> Result<i32, Signal> {
+        end_with(filters, call, 0)
+    }
+
+    fn end_with(filters: &[BpfProgram], call: c_long, third: c_int) -> Result<i32, Signal> {
         // SAFETY: the child only makes system calls, reads only the filters, and ends in _exit.
         let pid = unsafe {
             match libc::fork() {
                 0 => {
                     let installed = filters.iter().all(|filter| install(filter).is_ok());
-                    let done = libc::syscall(call, 0, 0, 0, 0, 0, 0);
+                    let done = libc::syscall(call, 0, 0, third, 0, 0, 0);
                     let errno = if done < 0 { nix::Error::last_raw() } else { 0 };
                     libc::_exit(if installed { errno } else { -1 })
                 }
@@ -385,5 +396,18 @@ mod tests {
         assert_eq!(end(&files, libc::SYS_openat), Ok(libc::EFAULT));
         assert_ne!(end(&files, libc::SYS_connect), Ok(libc::ENOSYS));
         assert!(filters("stdio exec", None).is_err());
+    }
+
+    #[test]
+    fn readonly_opens_nothing_for_writing() {
+        let readonly = filters("stdio readonly", None).unwrap();
+        assert_eq!(end(&readonly, libc::SYS_openat), Ok(libc::EFAULT));
+        assert_eq!(end(&readonly, libc::SYS_openat2), Ok(libc::ENOSYS));
+        for flags in [libc::O_WRONLY, libc::O_RDWR, libc::O_CREAT, libc::O_TRUNC] {
+            assert_eq!(
+                end_with(&readonly, libc::SYS_openat, flags),
+                Ok(libc::ENOSYS)
+            );
+        }
     }
 }

@@ -19,7 +19,6 @@
 //! dfsd's lookup process does both.  The notifier of names calls these functions, and they block
 //! it, so that a fence covers them and the old name is not dropped before.
 
-use super::lookup_process::ANSWER_TIMEOUT;
 use super::{Ops, Slot};
 use crate::state::dentries::Name;
 use crate::util::lock;
@@ -27,8 +26,10 @@ use common::fs::{Cred, InodeNo};
 use common::lookup::Request;
 use common::msg::{FsOp, FsRep};
 use std::sync::mpsc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+/// How long one step may block the notifier.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The limit on the steps for one directory.  Each stale name on its new path takes one, and so does
 /// each lookup that fails because a local program has the old directory locked.
 const STEPS_MAX: usize = 8;
@@ -36,7 +37,7 @@ const STEPS_MAX: usize = 8;
 /// Runs `start`, and waits for the value that it sends.
 fn wait_for<T>(start: impl FnOnce(Slot, mpsc::Sender<T>)) -> Option<T> {
     let (sender, receiver) = mpsc::channel();
-    start(Slot::until(Instant::now() + ANSWER_TIMEOUT), sender);
+    start(Slot::until(Instant::now() + STEP_TIMEOUT), sender);
     receiver.recv().ok()
 }
 

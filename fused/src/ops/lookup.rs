@@ -46,8 +46,8 @@ pub(super) struct Lookup {
     pub began: Instant,
     /// The kernel is retrying after ESTALE, so raftd keeps the inode even if it is unlinked.
     pub pin: bool,
-    /// The result need not be confirmed by a read barrier.
-    pub has_barrier: bool,
+    /// A name that is found needs no further check (stale_lookup.rs).
+    pub is_confirmed: bool,
     tries: u32,
     pub reply: Reply<EntryOut>,
 }
@@ -84,10 +84,6 @@ impl Ops {
                 entry_ttl: Duration::ZERO,
             }));
         }
-        if state.take_hidden(caller.pid, at) {
-            drop(state);
-            return reply(Err(Errno::ENOENT));
-        }
         let alias = state.lookup_process.alias.as_ref();
         let alias = alias.filter(|(alias, _)| alias == name && caller.cred.uid == 0);
         let alias = alias.map(|(_, ino)| *ino);
@@ -99,7 +95,7 @@ impl Ops {
             name: name.to_vec(),
             began: Instant::now(),
             pin,
-            has_barrier: pin || is_dot(name),
+            is_confirmed: is_dot(name),
             tries: LOOKUP_TRIES,
             reply,
         };

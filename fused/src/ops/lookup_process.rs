@@ -19,16 +19,13 @@ use super::{Ops, Slot};
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::log_warnx;
-use common::lookup::{Call, Request, ANSWER_LEN};
+use common::lookup::{Call, Request, ANSWER_LEN, THREAD_TIMEOUT};
 use common::sys::poll::{self, PollFlags};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// How long to wait for an answer.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+use std::time::Instant;
 
 /// Fills `buffer` from a non-blocking socket.  Returns false at its end.
 pub(super) fn receive(mut socket: &File, mut buffer: &mut [u8]) -> bool {
@@ -85,7 +82,7 @@ impl Ops {
             drop(state);
             return then(self, Call::Unknown);
         };
-        slot.deadline = slot.deadline.min(Instant::now() + ANSWER_TIMEOUT);
+        slot.deadline = slot.deadline.min(Instant::now() + THREAD_TIMEOUT);
         let waiter = self.defer_reply(&mut state, slot, move |ops, _| {
             let call = lock(&ops.state).lookup_process.take_answer(number);
             then(ops, call);

@@ -222,8 +222,6 @@ struct State {
     inflight: Inflight,
     changes: RecentChanges,
     dentries: Dentries,
-    /// The name that was last hidden from each thread (stale_lookup.rs), and until when.
-    hidden_names: HashMap<u32, (InodeNo, Vec<u8>, Instant)>,
     lookup_process: LookupProcess,
     stale_dentries: StaleDentries,
     /// How many remote removals of a name raftd has reported.

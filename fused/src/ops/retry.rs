@@ -44,7 +44,6 @@ impl Ops {
         if state.cache_mode == CacheMode::Fused {
             return;
         }
-        state.hidden_names.remove(&pid);
         let path = |ino: &InodeNo| state.dentries.with_ancestors(*ino);
         state.estale.begin(pid, inodes.iter().flat_map(path));
         if !std::mem::replace(&mut state.estale.is_ticking, true) {

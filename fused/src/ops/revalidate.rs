@@ -23,7 +23,7 @@
 //! or a descriptor, and the mutation proceeds.
 
 use super::{AttrOut, Caller, Completion, Locked, OnResponse, Ops, Response, Slot, State};
-use crate::state::stale_dentries::{WALK_MAX, WALK_USUAL};
+use crate::state::stale_dentries::WALK_USUAL;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
@@ -91,7 +91,7 @@ impl State {
     pub(super) fn mask_zero_nlink(&mut self, mut out: AttrOut) -> AttrOut {
         let (ino, now) = (out.attr.ino, Instant::now());
         let is_nameless = out.attr.nlink == 0 && !out.attr.is_dir() && !self.may_be_open(ino);
-        if is_nameless && !self.stale_dentries.names_of(ino, now, WALK_MAX).is_empty() {
+        if is_nameless && !self.stale_dentries.names_of(ino, now).is_empty() {
             (out.attr.nlink, out.ttl) = (1, Duration::ZERO);
         }
         out
@@ -189,7 +189,8 @@ impl Ops {
         if is_verified || (pid == 0 && (may_be_open || is_dir)) {
             by_path(self, Call::Unknown);
         } else if may_be_open {
-            self.ask_lookup_process(Request::Thread(pid), Slot::until(self.deadline()), by_path);
+            let slot = Slot::until(self.deadline());
+            self.ask_lookup_process(Request::Thread(pid, b""), slot, by_path);
         } else {
             by_path(self, Call::Changes);
         }

@@ -16,18 +16,17 @@
 //! fail the call with EEXIST.
 //!
 //! ESTALE makes the kernel walk the path again, but not if mkdir(2) or another call that creates a
-//! name gets it for the last component.  So the lookup process is asked for the kind of call.
+//! name gets it for the last component.  A LOOKUP does not say whether it is for that, so the
+//! lookup process is asked.
 
 use super::errno::errno;
-use super::lookup::{EntryOut, Lookup};
-use super::request::attr_of;
-use super::{Dentry, Ops, Slot, State};
-use crate::state::stale_dentries::{WALK_MAX, WALK_USUAL};
+use super::lookup::Lookup;
+use super::{Ops, Slot, State};
 use crate::util::lock;
 use common::fs::{Attr, FsError, InodeNo};
 use common::lookup::{Call, Request};
 use common::msg::FsOp;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// How many removed directories are traced back for one LOOKUP.
 const STEPS_MAX: u32 = 8;
@@ -44,7 +43,6 @@ fn candidate_paths(lost: Vec<(InodeNo, Vec<u8>)>, below: &[Vec<u8>]) -> Vec<Walk
 /// A failed LOOKUP in a directory that the kernel may have reached through a stale dentry.
 struct StaleLookup {
     lookup: Lookup,
-    call: Call,
     /// The paths still to try.
     candidates: Vec<WalkPath>,
     steps: u32,
@@ -52,8 +50,8 @@ struct StaleLookup {
 }
 
 impl State {
-    /// The stale paths by which `lookup` may have come, if its walk took less than `walk`.
-    fn former_paths(&self, lookup: &Lookup, walk: Duration) -> Vec<WalkPath> {
+    /// The stale paths by which `lookup` may have come.
+    fn former_paths(&self, lookup: &Lookup) -> Vec<WalkPath> {
         let pid = lookup.caller.pid;
         // The retry of thread 0 could not be recognized.
         let Some(lost) = self.stale_ancestor(pid, lookup.parent).filter(|_| pid != 0) else {
@@ -67,68 +65,67 @@ impl State {
             below.insert(0, name.to_vec());
             at = *parent;
         }
-        let names = self.stale_dentries.names_of(lost, Instant::now(), walk);
+        let names = self.stale_dentries.names_of(lost, lookup.began);
         candidate_paths(names, &below)
     }
 
-    /// Whether the kernel asks for a name although it is cached.  Outside a retry, it does that
-    /// only for the name that a call is to create.
-    fn is_forced(&self, lookup: &Lookup) -> bool {
-        let dentry = self.dentries.get(lookup.parent, &lookup.name);
-        dentry.is_some_and(|dentry| dentry.expires > Instant::now())
-    }
-
-    /// Records that a cached name is reported as missing.  The kernel then asks once more.
-    fn hide_name(&mut self, lookup: &Lookup) {
-        let now = Instant::now();
-        self.hidden_names.retain(|_, (_, _, until)| *until > now);
-        let hidden = (lookup.parent, lookup.name.clone(), now + WALK_MAX);
-        self.hidden_names.insert(lookup.caller.pid, hidden);
-    }
-
-    /// Whether this is the second LOOKUP after `hide_name`.
-    pub(super) fn take_hidden(&mut self, pid: u32, at: Dentry) -> bool {
-        let hidden = self.hidden_names.remove(&pid);
-        hidden.is_some_and(|(parent, name, until)| {
-            parent == at.parent && name == at.name && until > Instant::now()
-        })
-    }
-
-    /// Whether a name that `lookup` has found without a read barrier should be confirmed: the call
-    /// may want to create it, or other nodes are changing its directory.
+    /// Whether a name that `lookup` has found should be confirmed.  The kernel asks again for a
+    /// cached name that a call is to create.  A first lookup is too common to pay for the check,
+    /// unless other nodes are changing its directory or its path.
     pub(super) fn must_confirm(&mut self, lookup: &Lookup) -> bool {
-        if !self.kernel_caches_names() || lookup.has_barrier || lookup.caller.pid == 0 {
+        if !self.kernel_caches_names() || lookup.is_confirmed || lookup.caller.pid == 0 {
             return false;
         }
         let cache = self.inodes.kernel_cache(lookup.parent);
-        cache.is_some_and(|cache| cache.is_uncacheable()) || self.is_forced(lookup)
+        let may_be_removed = cache.is_some_and(|cache| cache.is_uncacheable())
+            || self.dentries.get(lookup.parent, &lookup.name).is_some();
+        // A pinning lookup has had a read barrier.
+        (may_be_removed && !lookup.pin) || !self.former_paths(lookup).is_empty()
     }
 }
 
 impl Ops {
+    /// Asks which kind of call has caused `lookup`, if that came by the components in `tail`.
+    fn ask_call(
+        &self,
+        lookup: Lookup,
+        tail: &[Vec<u8>],
+        slot: Slot,
+        then: impl FnOnce(&Ops, Lookup, Call) + Send + 'static,
+    ) {
+        let tail = tail.join(&b'/');
+        let request = Request::Thread(lookup.caller.pid, &tail);
+        self.ask_lookup_process(request, slot, |ops, call| then(ops, lookup, call));
+    }
+
     /// Replies with `attr`, as of log `index`, unless the call is to create the name.  Then the
     /// lookup is repeated after a read barrier, since another node may have removed the name.
-    pub(super) fn confirm_found(&self, mut lookup: Lookup, attr: Attr, slot: Slot, index: u64) {
-        let thread = Request::Thread(lookup.caller.pid);
-        let is_last = lock(&self.state).is_forced(&lookup);
-        self.ask_lookup_process(thread, slot, move |ops, call| {
-            if call != Call::Creates {
+    pub(super) fn confirm_found(&self, lookup: Lookup, attr: Attr, slot: Slot, index: u64) {
+        let (dir, tail) = (lookup.parent, [lookup.name.clone()]);
+        self.ask_call(lookup, &tail, slot, move |ops, mut lookup, call| {
+            if !call.may_create() {
                 return ops.reply_found(lookup, attr, index);
             }
-            let (dir, names) = (lookup.parent, vec![lookup.name.clone()]);
+            let names = vec![lookup.name.clone()];
             let (cred, op) = (lookup.caller.cred, FsOp::Walk { dir, names });
-            lookup.has_barrier = true;
+            lookup.is_confirmed = true;
             ops.request_until(slot.deadline, cred, op, move |ops, _| {
-                let former = lock(&ops.state).former_paths(&lookup, WALK_USUAL);
-                match is_last && !former.is_empty() {
-                    // The kernel goes on to create the name, gets ESTALE for that, and retries.
-                    true => {
-                        lock(&ops.state).hide_name(&lookup);
-                        ops.reply_missing(lookup, 0);
-                    }
-                    false => ops.request_lookup(lookup),
-                }
+                let former = lock(&ops.state).former_paths(&lookup);
+                ops.hide_if_stale(lookup, former, slot.deadline);
             });
+        });
+    }
+
+    /// Reports the name as missing if the call is to create it by one of the `former` paths.  The
+    /// kernel then goes on to create it, gets ESTALE for that, and retries.
+    fn hide_if_stale(&self, lookup: Lookup, mut former: Vec<WalkPath>, deadline: Instant) {
+        let Some((_, tail)) = former.pop() else {
+            return self.request_lookup(lookup);
+        };
+        let slot = Slot::until(deadline);
+        self.ask_call(lookup, &tail, slot, move |ops, lookup, call| match call {
+            Call::Creates => ops.reply_missing(lookup, 0),
+            _ => ops.hide_if_stale(lookup, former, deadline),
         });
     }
 
@@ -138,30 +135,28 @@ impl Ops {
         let (pid, state) = (lookup.caller.pid, lock(&self.state));
         let is_any_stale = state.stale_dentries.are_all_stale(pid, lookup.began)
             && !state.estale.trusts(pid, lookup.parent);
-        let is_suspect = is_any_stale || !state.former_paths(&lookup, WALK_MAX).is_empty();
-        let may_retry = state.kernel_caches_names() && is_suspect;
+        let candidates = state.former_paths(&lookup);
+        let may_retry = state.kernel_caches_names() && (is_any_stale || !candidates.is_empty());
         drop(state);
         if !may_retry {
             return self.reply_missing(lookup, index);
         }
-        self.ask_lookup_process(Request::Thread(pid), slot, move |ops, call| {
-            let retries = matches!(call, Call::Changes | Call::Other);
-            if is_any_stale && (retries || e == FsError::Stale && call == Call::Unknown) {
-                return ops.reply_stale(lookup);
-            }
-            // In a working directory that was renamed, a placeholder would give a false EEXIST.
-            let walk = match call {
-                Call::Creates => WALK_USUAL,
-                _ => WALK_MAX,
-            };
-            let candidates = lock(&ops.state).former_paths(&lookup, walk);
+        let walk = move |ops: &Ops, lookup| {
             ops.walk_lost_names(StaleLookup {
                 lookup,
-                call,
                 candidates,
                 steps: 0,
                 deadline: slot.deadline,
             });
+        };
+        if !is_any_stale {
+            return walk(self, lookup);
+        }
+        let tail = [lookup.name.clone()];
+        self.ask_call(lookup, &tail, slot, move |ops, lookup, call| match call {
+            Call::Changes | Call::Other => ops.reply_stale(lookup),
+            Call::Unknown if e == FsError::Stale => ops.reply_stale(lookup),
+            _ => walk(ops, lookup),
         });
     }
 
@@ -176,18 +171,15 @@ impl Ops {
         let (walked, op) = (names.clone(), FsOp::Walk { dir, names });
         self.request_until(deadline, cred, op, move |ops, response| {
             match response.result {
-                Ok(rep) if lost.call == Call::Creates => {
-                    (lost.lookup.reply)(Ok(placeholder(attr_of(rep), response.slot)));
-                }
-                Ok(_) => ops.reply_stale(lost.lookup),
+                Ok(_) => ops.force_retry(lost.lookup, &walked, deadline),
                 Err(FsError::Stale) if lost.steps < STEPS_MAX => {
                     // The starting directory is gone too: try the names that it has lost.
                     let state = lock(&ops.state);
-                    let former = state.stale_dentries.names_of(dir, Instant::now(), WALK_MAX);
+                    let former = state.stale_dentries.names_of(dir, lost.lookup.began);
                     drop(state);
-                    if former.is_empty() && !lost.lookup.pin && lost.call != Call::Creates {
+                    if former.is_empty() && !lost.lookup.pin {
                         // Its former names are forgotten, so let the kernel walk the path again.
-                        return ops.reply_stale(lost.lookup);
+                        return ops.force_retry(lost.lookup, &walked, deadline);
                     }
                     lost.steps += 1;
                     lost.candidates.extend(candidate_paths(former, &walked));
@@ -201,19 +193,20 @@ impl Ops {
         });
     }
 
+    /// Makes the kernel walk the path of a missing name again.  If the call is to create the name,
+    /// the request for that gets the ESTALE instead.
+    fn force_retry(&self, lookup: Lookup, tail: &[Vec<u8>], deadline: Instant) {
+        let slot = Slot::until(deadline);
+        self.ask_call(lookup, tail, slot, |ops, lookup, call| {
+            match call.may_create() {
+                true => ops.reply_missing(lookup, 0),
+                false => ops.reply_stale(lookup),
+            }
+        });
+    }
+
     fn reply_stale(&self, lookup: Lookup) {
         let e = self.errno_noting_retry(lookup.caller.pid, lookup.parent, FsError::Stale);
         self.reply_error(lookup, e);
-    }
-}
-
-/// An entry like `attr` for an inode that does not exist, numbered after the request in `slot`.  As
-/// the last component it gives EEXIST.  For any other use the kernel must ask, and gets ESTALE.
-fn placeholder(attr: Attr, slot: Slot) -> EntryOut {
-    let ino = InodeNo(u64::MAX - slot.id.0);
-    EntryOut {
-        attr: Attr { ino, ..attr },
-        attr_ttl: Duration::ZERO,
-        entry_ttl: Duration::ZERO,
     }
 }

@@ -15,13 +15,10 @@
 //! The requests that dfsd's lookup process (src/lookup/linux.rs) has yet to answer.
 
 use common::fs::{InodeNo, ReqId};
-use common::lookup::{Call, Request, PATH_LEN_MAX};
+use common::lookup::{Call, Request, PATH_LEN_MAX, PENDING_MAX};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Write as _;
-
-/// How many unanswered requests fit in the socket buffer.
-const SENT_MAX: usize = 100;
 
 struct Sent {
     /// The deferred reply that waits for the answer; None once it has timed out.
@@ -54,8 +51,9 @@ impl LookupProcess {
     /// Sends `request` and returns its number, unless the process cannot take it now.
     pub fn send(&mut self, request: &Request) -> Option<u64> {
         let (number, is_path) = (self.last + 1, matches!(request, Request::Path(_)));
-        let is_too_long = matches!(request, Request::Path(path) if path.len() > PATH_LEN_MAX);
-        if is_too_long || self.sent.len() >= SENT_MAX || (is_path && !self.takes_path()) {
+        let (Request::Path(path) | Request::Thread(_, path)) = request;
+        let is_full = self.sent.len() >= PENDING_MAX;
+        if path.len() > PATH_LEN_MAX || is_full || (is_path && !self.takes_path()) {
             return None;
         }
         let bytes = request.encode(number);

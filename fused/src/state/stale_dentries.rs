@@ -109,10 +109,10 @@ impl StaleDentries {
         })
     }
 
-    /// The names that remote changes have taken from `ino`, each with its directory.  Empty from
-    /// `walk` after their invalidation.
-    pub fn names_of(&self, ino: InodeNo, now: Instant, walk: Duration) -> Vec<(InodeNo, Vec<u8>)> {
-        let lost = self.0.get(&Some(ino)).filter(|l| l.affects(now, walk));
+    /// The names that remote changes have taken from `ino`, each with its directory, if a request
+    /// that arrived `at` may have come through one of them.
+    pub fn names_of(&self, ino: InodeNo, at: Instant) -> Vec<(InodeNo, Vec<u8>)> {
+        let lost = self.0.get(&Some(ino)).filter(|l| l.affects(at, WALK_MAX));
         lost.map_or(Vec::new(), |lost| lost.names.clone())
     }
 
@@ -177,14 +177,14 @@ mod tests {
         let (mut lost, now) = (StaleDentries::default(), Instant::now());
         let later = now + 2 * WALK_MAX;
         lost.record(A, (B, b"x"));
-        assert_eq!(lost.names_of(A, later, WALK_MAX), [(B, b"x".to_vec())]);
+        assert_eq!(lost.names_of(A, later), [(B, b"x".to_vec())]);
         lost.walked(A, later);
         assert!(lost.has(A, 1) && lost.has(A, 0) && !lost.has(B, 1));
         lost.waiters(Some(A)).unwrap().push(ReqId(5));
         assert_eq!(lost.notified(Some(A), now), [ReqId(5)]);
         assert!(lost.waiters(Some(A)).is_none());
-        assert_eq!(lost.names_of(A, now, WALK_MAX).len(), 1);
-        assert!(lost.names_of(A, later, WALK_MAX).is_empty());
+        assert_eq!(lost.names_of(A, now).len(), 1);
+        assert!(lost.names_of(A, later).is_empty());
         lost.walked(A, now);
         assert!(lost.has(A, 1) && !lost.has(A, 0));
         lost.walked(A, later);
