@@ -39,7 +39,7 @@ def record(i, k, rng):
 
 def appender(i):
     rng = random.Random(i)
-    flags = os.O_WRONLY | os.O_APPEND
+    flags = (os.O_WRONLY, os.O_RDWR)[i % 2] | os.O_APPEND
     fd = os.open(f"{MOUNTS[i % 3]}/log", flags)
     for k in range(RECORDS):
         data = record(i, k, rng)

@@ -22,7 +22,6 @@
 cluster_up 2
 
 lockers $((5 * LIMIT)) <<'EOF' || fail "see above"
-KERNEL = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 AT_EMPTY_PATH, STATX_BTIME, CLONE_NEWNS = 0x1000, 0x800, 0x20000
 FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_IMMUTABLE_FL = 0x80086601, 0x40086602, 0x10
 OPEN_TREE, MOUNT_SETATTR, MOUNT_ATTR_IDMAP = 428, 442, 0x100000

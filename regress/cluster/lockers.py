@@ -24,7 +24,7 @@ import subprocess
 
 TOP, BIN = os.environ["TOP"], os.environ["BIN"]
 # Whether a new fused can take over the mount of a killed one.
-TAKES_OVER = sys.platform == "linux" and tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 9)
+TAKES_OVER = KERNEL >= (6, 9)
 
 
 def ctl(*words):

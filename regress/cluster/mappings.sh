@@ -14,26 +14,35 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # mappings.sh: a shared mapping works right after another node has changed the file, and shows
-# that change.  Linux before 6.6 refuses it on a descriptor that bypasses the page cache.
+# that change.  Linux before 6.6 refuses it on a descriptor that bypasses the page cache; there
+# a private mapping is checked.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 [ "$(uname -s)" = Linux ] || skip "needs Linux"
 cluster_up 2
+mount_more 1 "$CLUSTER/n1/strict" "strict yes"
 
 lockers $((5 * LIMIT)) <<'EOF' || fail "see above"
-for flags in (os.O_RDONLY, os.O_RDWR, os.O_RDWR | os.O_DIRECT, os.O_RDONLY | os.O_APPEND):
+STRICT = f"{CLUSTER}/n1/strict"
+CACHED = [(A, flags) for flags in
+          (os.O_RDONLY, os.O_RDWR, os.O_RDWR | os.O_DIRECT, os.O_RDONLY | os.O_APPEND)]
+DIRECT = [(A, os.O_RDWR | os.O_APPEND), (STRICT, os.O_RDONLY), (STRICT, os.O_RDWR)]
+
+for mount, flags in CACHED + DIRECT:
+    can_share = KERNEL >= (6, 6) or (mount, flags) in CACHED
+    kind = mmap.MAP_SHARED if can_share else mmap.MAP_PRIVATE
     for turn in range(20):
         data = os.urandom((turn * 7919) % 30000 + 2)
         put(f"{B}/file", data, os.O_TRUNC)
-        fd = os.open(f"{A}/file", flags)
-        writes = flags & os.O_RDWR
-        with mmap.mmap(fd, len(data), prot=mmap.PROT_READ | (writes and mmap.PROT_WRITE)) as mapped:
-            check(mapped[:] == data, flags, turn)
+        fd = os.open(f"{mount}/file", flags)
+        writes = can_share and flags & os.O_RDWR
+        with mmap.mmap(fd, len(data), kind, mmap.PROT_READ | (writes and mmap.PROT_WRITE)) as mapped:
+            check(mapped[:] == data, mount, flags, turn)
             if writes:
                 mapped[:2] = b"ok"
                 mapped.flush()
                 data = b"ok" + data[2:]
         os.close(fd)
-        check(get(f"{B}/file") == data, flags, turn)
+        check(get(f"{B}/file") == data, mount, flags, turn)
 EOF

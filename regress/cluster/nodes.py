@@ -53,6 +53,8 @@ CLONE_FILES = 0x400
 libc = ctypes.CDLL(None, use_errno=True)
 # Linux has it, OpenBSD has not.
 HAVE_RENAMEAT2 = hasattr(libc, "renameat2")
+# The version of Linux, or () on other systems.
+KERNEL = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) if sys.platform == "linux" else ()
 GETDENTS64 = {"x86_64": 217, "aarch64": 61}.get(os.uname().machine)
 
 

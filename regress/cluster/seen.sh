@@ -27,9 +27,12 @@ ROUNDS=${ROUNDS:-30}
 export ROUNDS
 
 see() {
-	python3 -B "$TOP/regress/cluster/nodes.py" $((120 + 4 * ROUNDS)) <<'EOP' || fail "see above"
+	STRICT=$1 python3 -B "$TOP/regress/cluster/nodes.py" $((120 + 4 * ROUNDS)) <<'EOP' || fail "see above"
 import fcntl
 rounds = int(os.environ["ROUNDS"])
+can_share = os.environ["STRICT"] == "no" or not KERNEL or KERNEL >= (6, 6)
+if not can_share:
+    print("shared mappings on a strict mount: not in this kernel", flush=True)
 
 def until_done(work):
     """Again and again, until everybody else has done his part."""
@@ -183,7 +186,8 @@ def look(mount):
             want = b"%063d\n" % (size // 64 - 1)
             same(os.pread(fd, 64, size - 64), want, mount, size)
             check(os.lseek(fd, 0, os.SEEK_END) >= size, mount, size)
-            with mmap.mmap(fd, os.fstat(fd).st_size, prot=mmap.PROT_READ) as m:
+            kind = mmap.MAP_SHARED if can_share else mmap.MAP_PRIVATE
+            with mmap.mmap(fd, os.fstat(fd).st_size, kind, prot=mmap.PROT_READ) as m:
                 same(m[size - 64:size], want, mount, size)
         os.close(fd)
     return work
@@ -217,7 +221,7 @@ for k in range(10):
 put(f"{A}/mapped", bytes(5000))
 everywhere("mapped")
 old = os.open(f"{A}/mapped", os.O_RDWR)
-for k in range(1, 21):
+for k in range(1, 21) if can_share else ():
     put(f"{B}/mapped", bytes([k]))
     new = os.open(f"{A}/mapped", os.O_RDWR)
     for fd in (old, new):
@@ -309,9 +313,9 @@ EOP
 }
 
 cluster_up 3
-see
+see no
 must_trees_equal .
 ctl -x down
 
 ctl -n 3 -o "strict yes" up || fail "no cluster"
-see
+see yes
