@@ -39,7 +39,7 @@ use std::time::{Duration, Instant};
 
 const FUSE_INIT: u32 = 26;
 /// Set in the ID of a request that is sent again.
-const RESENT: u64 = 1 << 63;
+pub(super) const RESENT: u64 = 1 << 63;
 /// An answer may depend on a request that is not read yet.  So if the requests do not end within a
 /// time, which doubles between these bounds, the readers run for a moment.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
