@@ -249,6 +249,9 @@ impl Filesystem for Device {
                 reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
             },
         );
+        let reply = self.opening(req, ino, reply, |ops, opened, id| {
+            ops.publish_handle(opened.fh, id);
+        });
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.open(self.caller(req), inode(ino), flags.0, reply);
     }
@@ -385,6 +388,9 @@ impl Filesystem for Device {
                 reply.opened(FileHandle(fh.0), flags);
             },
         );
+        let reply = self.opening(req, ino, reply, move |ops, (fh, _), id| {
+            ops.publish_dir_handle(inode(ino), *fh, id);
+        });
         let reply = self.ops.interruptible_opendir(call(req), inode(ino), reply);
         self.ops.opendir(inode(ino), reply);
     }
@@ -630,7 +636,9 @@ impl Filesystem for Device {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let reply = create_reply(reply);
+        let reply = self.opening(req, parent, create_reply(reply), |ops, (_, opened), id| {
+            ops.publish_handle(opened.fh, id);
+        });
         let (caller, at) = (self.creator(req, owner), dentry(parent, name));
         let kind = match flags & libc::O_EXCL {
             0 => CallKind::Repeatable,
@@ -656,7 +664,10 @@ impl Filesystem for Device {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (caller, reply) = (self.creator(req, owner), create_reply(reply));
+        let caller = self.creator(req, owner);
+        let reply = self.opening(req, parent, create_reply(reply), |ops, (_, opened), id| {
+            ops.publish_handle(opened.fh, id);
+        });
         let reply = self.ops.interruptible(call(req), reply);
         let (parent, mode) = (inode(parent), (mode, umask));
         self.ops.tmpfile(caller, parent, mode, flags, reply);

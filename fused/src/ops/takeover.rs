@@ -19,7 +19,7 @@ use super::Ops;
 use crate::state::mirror::{Fact, Inheritance};
 use crate::state::TTL;
 use crate::util::lock;
-use common::fs::FsError;
+use common::fs::{Fh, FsError, InodeNo};
 use common::log_warnx;
 use std::io;
 use std::time::Instant;
@@ -28,6 +28,7 @@ impl Ops {
     pub fn take_over(&self, inheritance: &Inheritance) -> io::Result<()> {
         let (mut state, expires) = (lock(&self.state), Instant::now() + TTL);
         let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
+        let (mut unreported, mut lockers) = (Vec::new(), Vec::new());
         inheritance.for_each(|fact| match fact {
             Fact::Init(_) => {}
             Fact::Inode(saved) => state.inodes.restore(saved),
@@ -36,9 +37,13 @@ impl Ops {
             }
             Fact::OldName { parent, name } => state.dentries.restore_old((parent, name.into())),
             Fact::Handle(saved) => state.handles.restore(saved),
-            Fact::DirHandle { fh, ino } => drop(state.dir_streams.insert(ino, fh)),
+            Fact::DirHandle { fh, ino, opener } => {
+                state.dir_streams.insert(ino, fh);
+                state.dir_streams.publish(ino, fh, opener);
+            }
+            Fact::Unreported { fh, error } => unreported.push((fh, error)),
             Fact::Unapplied { ino, fh } => unapplied.push((ino, fh)),
-            Fact::LockHandle { ino, owner, fh } => state.lock_owners.granted(ino, owner, fh),
+            Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
             Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
             Fact::Parent {
@@ -48,6 +53,17 @@ impl Ops {
                 new,
             } => state.parent_pins.put(ino, parent, known, new),
         })?;
+        for (ino, owner, fh) in lockers {
+            // A program's file is locked before its handle is published.
+            if state.handles.get(fh).is_some() {
+                state.lock_owners.granted(ino, owner, fh);
+            }
+        }
+        for (fh, error) in unreported {
+            if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
+                state.handles.fail(ino, Some(fh), error);
+            }
+        }
         for (ino, owner, range) in ranges {
             state.lock_owners.add_range(ino, owner, range);
         }
@@ -68,6 +84,27 @@ impl Ops {
             .into_iter()
             .for_each(|ino| self.control.ledger().pin(ino));
         Ok(())
+    }
+
+    /// Call this before the kernel gets `fh` in the reply to its request `opener`.
+    pub fn publish_handle(&self, fh: Fh, opener: u64) {
+        lock(&self.state).handles.publish(fh, opener);
+    }
+
+    pub fn publish_dir_handle(&self, ino: InodeNo, fh: Fh, opener: u64) {
+        lock(&self.state).dir_streams.publish(ino, fh, opener);
+    }
+
+    /// Closes the handle that a predecessor has opened for request `opener` on `ino`.  The kernel
+    /// has sent that request again, so it never got the handle and will not release it.
+    pub fn undo_open(&self, ino: InodeNo, opener: u64) {
+        let mut state = lock(&self.state);
+        if let Some(fh) = state.dir_streams.opened_by(opener) {
+            state.dir_streams.close(ino, fh);
+        } else if let Some(fh) = state.handles.opened_by(opener) {
+            drop(state);
+            self.release(fh);
+        }
     }
 
     /// Whether a handle exists that the kernel has yet to ask for, and would never close.

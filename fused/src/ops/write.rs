@@ -29,7 +29,7 @@ use super::errno::errno;
 use super::request::unexpected_response;
 use super::{Caller, Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
-use crate::state::handle::{Rollback, Unapplied};
+use crate::state::handle::{Report, Rollback, Unapplied};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
@@ -91,6 +91,12 @@ fn control_cost(len: u32) -> u64 {
     u64::from(len) + 1024
 }
 
+/// Replies with the write error in `failed`, or else with `result`.
+fn reply_or_report(failed: Option<Report>, result: Result<(), FsError>, reply: Reply<()>) {
+    let result = failed.as_ref().map_or(result, |report| Err(report.error));
+    reply(result.map_err(errno));
+}
+
 impl State {
     /// Whether the reply must wait until the write is applied.  Besides O_SYNC, this holds for
     /// writeback of a mapping, where no program waits and the kernel passes an error on to msync(2)
@@ -106,9 +112,9 @@ impl State {
 
     /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
     /// descriptor sends FLUSH, also in a child process that would ignore the error.
-    fn close_error(&mut self, fh: Fh) -> Option<FsError> {
+    fn close_error(&mut self, fh: Fh) -> Option<Report> {
         match self.cache_mode {
-            CacheMode::Kernel => self.handles.error(fh),
+            CacheMode::Kernel => self.handles.error(fh).map(Report::from),
             CacheMode::Fused => self.handles.take_error(fh),
         }
     }
@@ -146,7 +152,8 @@ impl Ops {
             true => None,
             false => state.handles.write_error(fh, offset, len, is_o_direct),
         };
-        if let Some(e) = failed.or_else(|| state.local_refusal(&self.mount, &op)) {
+        let error = failed.as_ref().map(|report| report.error);
+        if let Some(e) = error.or_else(|| state.local_refusal(&self.mount, &op)) {
             drop(state);
             return self.fail_write(&write, e, reply);
         }
@@ -386,7 +393,7 @@ impl Ops {
         drop(state);
         if !waits_at_close || self.mount.async_close {
             let failed = lock(&self.state).close_error(fh);
-            return reply(failed.map_or(Ok(()), |e| Err(errno(e))));
+            return reply_or_report(failed, Ok(()), reply);
         }
         if !pending {
             return self.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
@@ -395,7 +402,7 @@ impl Ops {
         self.request(caller.cred, FsOp::Close { ino }, move |ops, response| {
             if matches!(response.result, Ok(FsRep::Speculative)) {
                 let failed = lock(&ops.state).close_error(fh);
-                return reply(failed.map_or(Ok(()), |e| Err(errno(e))));
+                return reply_or_report(failed, Ok(()), reply);
             }
             let result = response.result.map(drop);
             ops.reply_after_pending(ino, fh, State::close_error, result, reply);
@@ -408,14 +415,13 @@ impl Ops {
         &self,
         ino: InodeNo,
         fh: Fh,
-        error: fn(&mut State, Fh) -> Option<FsError>,
+        error: fn(&mut State, Fh) -> Option<Report>,
         result: Result<(), FsError>,
         reply: Reply<()>,
     ) {
         let done: Wake = Box::new(move |ops| {
             let failed = error(&mut lock(&ops.state), fh);
-            let result = failed.map_or(result, Err);
-            reply(result.map_err(errno));
+            reply_or_report(failed, result, reply);
         });
         let waits = lock(&self.state).inodes.wait_pending(ino, None, done);
         if let Err(done) = waits {

@@ -53,6 +53,21 @@ impl Drop for Unapplied {
     }
 }
 
+/// A write error on its way to the kernel.  Keep it until the reply is written: if this process
+/// dies before that, its successor reports the error.
+pub struct Report {
+    pub error: FsError,
+    _saved: Saved,
+}
+
+impl From<FsError> for Report {
+    /// For an error that no handle has given up.
+    fn from(error: FsError) -> Report {
+        let _saved = Saved::default();
+        Report { error, _saved }
+    }
+}
+
 /// An open file.
 #[derive(Default)]
 pub struct Handle {
@@ -77,6 +92,8 @@ pub struct Handle {
     rollback: Option<Rollback>,
     /// A lock taken through this handle was lost, so all I/O fails with EIO.
     lost_lock: bool,
+    /// The kernel's ID of the request that opened it.  None until the reply to that is due.
+    opener: Option<u64>,
     saved: Saved,
 }
 
@@ -93,6 +110,9 @@ impl Handle {
     }
 
     fn save(&mut self, fh: Fh) {
+        let Some(opener) = self.opener else {
+            return;
+        };
         let Handle {
             ino,
             write,
@@ -110,6 +130,7 @@ impl Handle {
             direct,
             error,
             lost_lock,
+            opener,
         })
         .save();
     }
@@ -127,12 +148,24 @@ pub struct Handles {
 }
 
 impl Handles {
-    pub fn open(&mut self, mut handle: Handle) -> Fh {
+    pub fn open(&mut self, handle: Handle) -> Fh {
         self.last += 1;
         let fh = Fh(mirror::first_unique() + self.last);
-        handle.save(fh);
         self.table.insert(fh, handle);
         fh
+    }
+
+    /// Enters `fh` in the mirror, before the kernel gets it in the reply to request `opener`.
+    pub fn publish(&mut self, fh: Fh, opener: u64) {
+        if let Some(handle) = self.table.get_mut(&fh) {
+            handle.opener = Some(opener);
+            handle.save(fh);
+        }
+    }
+
+    pub fn opened_by(&self, opener: u64) -> Option<Fh> {
+        let mut handles = self.table.iter();
+        handles.find_map(|(fh, handle)| (handle.opener == Some(opener)).then_some(*fh))
     }
 
     /// Adopts a handle of the predecessor.
@@ -142,6 +175,7 @@ impl Handles {
         handle.error = handle.error.or(saved.error);
         handle.lost_lock |= saved.lost_lock;
         handle.is_inherited = true;
+        handle.opener = Some(saved.opener);
         handle.save(saved.fh);
     }
 
@@ -192,13 +226,13 @@ impl Handles {
     }
 
     /// Returns and clears the unreported error of `fh`.  The EIO of a lost lock is never cleared.
-    pub fn take_error(&mut self, fh: Fh) -> Option<FsError> {
-        let error = self.error(fh);
+    pub fn take_error(&mut self, fh: Fh) -> Option<Report> {
+        let error = self.error(fh)?;
+        let _saved = Fact::Unreported { fh, error }.save();
         let handle = self.table.get_mut(&fh)?;
-        if handle.error.take().is_some() {
-            handle.save(fh);
-        }
-        error
+        handle.error = None;
+        handle.save(fh);
+        Some(Report { error, _saved })
     }
 
     /// Returns the error of an earlier, acknowledged write with which this WRITE must fail, and
@@ -208,12 +242,12 @@ impl Handles {
     /// at 1 MiB, at a partial page and at a page fault.  If a later part fails, the program sees
     /// only a short count.  So the error is kept and may be reported twice, or three times with
     /// O_DIRECT, where Linux retries the part through the page cache.
-    pub fn write_error(&mut self, fh: Fh, at: u64, len: usize, o_direct: bool) -> Option<FsError> {
+    pub fn write_error(&mut self, fh: Fh, at: u64, len: usize, o_direct: bool) -> Option<Report> {
         let handle = self.table.get_mut(&fh)?;
         let is_contiguous =
             std::mem::take(&mut handle.is_inherited) || handle.write_end == Some(at);
         let error = match is_contiguous {
-            true => self.error(fh),
+            true => self.error(fh).map(Report::from),
             false => self.take_error(fh),
         };
         let end = at.saturating_add(len as u64);
@@ -282,6 +316,10 @@ impl Handles {
 mod tests {
     use super::*;
 
+    fn code(report: Option<Report>) -> Option<FsError> {
+        report.map(|report| report.error)
+    }
+
     #[test]
     fn errors_stay_until_reported() {
         let mut handles = Handles::default();
@@ -293,27 +331,30 @@ mod tests {
 
         handles.fail(a, Some(writer), FsError::NoSpace);
         handles.fail(a, Some(writer), FsError::Io);
-        assert_eq!(handles.take_error(writer), Some(FsError::NoSpace));
-        assert_eq!(handles.take_error(writer), None);
-        assert_eq!(handles.take_error(other), None);
+        assert_eq!(code(handles.take_error(writer)), Some(FsError::NoSpace));
+        assert_eq!(code(handles.take_error(writer)), None);
+        assert_eq!(code(handles.take_error(other)), None);
 
         // The kernel hides the error if both WRITEs belong to one write(2).
-        assert_eq!(handles.write_error(writer, 0, 10, false), None);
+        assert_eq!(code(handles.write_error(writer, 0, 10, false)), None);
         handles.fail(a, Some(writer), FsError::Quota);
         for want in [Some(FsError::Quota), Some(FsError::Quota), None] {
-            assert_eq!(handles.write_error(writer, 10, 5, false), want);
+            assert_eq!(code(handles.write_error(writer, 10, 5, false)), want);
         }
         handles.fail(a, Some(writer), FsError::Io);
-        assert_eq!(handles.write_error(writer, 10, 5, false), Some(FsError::Io));
-        assert_eq!(handles.write_error(writer, 15, 5, false), None);
+        assert_eq!(
+            code(handles.write_error(writer, 10, 5, false)),
+            Some(FsError::Io)
+        );
+        assert_eq!(code(handles.write_error(writer, 15, 5, false)), None);
 
         // The write came from a mapping, or its handle is closed.
         handles.close(writer);
         for fh in [None, Some(writer), Some(elsewhere)] {
             handles.fail(a, fh, FsError::Io);
-            assert_eq!(handles.take_error(other), Some(FsError::Io));
-            assert_eq!(handles.take_error(reader), None);
-            assert_eq!(handles.take_error(elsewhere), None);
+            assert_eq!(code(handles.take_error(other)), Some(FsError::Io));
+            assert_eq!(code(handles.take_error(reader)), None);
+            assert_eq!(code(handles.take_error(elsewhere)), None);
         }
     }
 
@@ -328,9 +369,10 @@ mod tests {
             direct: false,
             error,
             lost_lock: false,
+            opener: 2,
         });
-        assert_eq!(handles.write_error(fh, 4096, 10, false), error);
-        assert_eq!(handles.write_error(fh, 4096, 10, false), error);
-        assert_eq!(handles.write_error(fh, 4096, 10, false), None);
+        assert_eq!(code(handles.write_error(fh, 4096, 10, false)), error);
+        assert_eq!(code(handles.write_error(fh, 4096, 10, false)), error);
+        assert_eq!(code(handles.write_error(fh, 4096, 10, false)), None);
     }
 }

@@ -79,6 +79,8 @@ pub struct SavedHandle {
     pub direct: bool,
     pub error: Option<FsError>,
     pub lost_lock: bool,
+    /// The kernel's ID of the request that opened it.
+    pub opener: u64,
 }
 
 /// A fact is replaced by saving the new one first, so a successor may find both.
@@ -100,6 +102,7 @@ pub enum Fact<'a> {
     DirHandle {
         fh: Fh,
         ino: InodeNo,
+        opener: u64,
     },
     /// A change that was acknowledged on this handle and is not applied yet.
     Unapplied {
@@ -127,6 +130,11 @@ pub enum Fact<'a> {
         parent: InodeNo,
         known: bool,
         new: bool,
+    },
+    /// A write error that is cleared in its handle, and whose reply is not written yet.
+    Unreported {
+        fh: Fh,
+        error: FsError,
     },
 }
 

@@ -37,7 +37,8 @@ struct OpenDir {
 #[derive(Default)]
 pub struct DirStreams {
     table: HashMap<InodeNo, OpenDir>,
-    saved: HashMap<Fh, Saved>,
+    /// The kernel's ID of the request that opened each handle.
+    saved: HashMap<Fh, (u64, Saved)>,
     last: u64,
 }
 
@@ -49,12 +50,21 @@ impl DirStreams {
 
     /// Enters a new handle, or one of the predecessor.
     pub fn insert(&mut self, dir: InodeNo, fh: Fh) -> Fh {
-        self.saved
-            .insert(fh, Fact::DirHandle { fh, ino: dir }.save());
         let open_dir = self.table.entry(dir).or_default();
         // The kernel may serve the new stream from its cache before it sends a READDIR.
         open_dir.readers.push((fh, open_dir.cached_end));
         fh
+    }
+
+    /// Enters `fh` in the mirror, before the kernel gets it in the reply to request `opener`.
+    pub fn publish(&mut self, ino: InodeNo, fh: Fh, opener: u64) {
+        let saved = Fact::DirHandle { fh, ino, opener }.save();
+        self.saved.insert(fh, (opener, saved));
+    }
+
+    pub fn opened_by(&self, opener: u64) -> Option<Fh> {
+        let mut handles = self.saved.iter();
+        handles.find_map(|(fh, (by, _))| (*by == opener).then_some(*fh))
     }
 
     pub fn is_open(&self, dir: InodeNo) -> bool {

@@ -14,15 +14,15 @@
 
 //! What several requests have in common: identifying the caller, interrupts, and locking.
 
-use crate::kernel::convert::{call, empty_reply, lock_in, sent_cred, F_UNLCK};
-use crate::kernel::handover::is_resent;
+use crate::kernel::convert::{call, empty_reply, inode, lock_in, sent_cred, F_UNLCK};
+use crate::kernel::handover::{is_resent, RESENT};
 use crate::ops::abandon::{Changed, Outcome};
 use crate::ops::interrupt::CallKind;
 use crate::ops::{Caller, FilePos, Ops, Reply};
 use common::fs::Cred;
 use common::histogram::RequestClass as Class;
 use common::lock::LockRange;
-use fuser::{Owner, ReplyEmpty, Request};
+use fuser::{INodeNo, Owner, ReplyEmpty, Request};
 use std::fs::File;
 use std::sync::Arc;
 
@@ -86,6 +86,27 @@ impl Device {
             true => reply(Err(nix::errno::Errno::EIO)),
             false => run(self.mutation(req, changed, reply)),
         }
+    }
+
+    /// Begins a request on `ino` that opens a handle.  `publish` gets the result before the kernel
+    /// does, with an ID of the request that stays the same when the kernel sends it again.
+    pub(super) fn opening<T: 'static>(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        reply: Reply<T>,
+        publish: impl FnOnce(&Ops, &T, u64) + Send + 'static,
+    ) -> Reply<T> {
+        let (ops, opener) = (self.ops.clone(), req.request_id().0 & !RESENT);
+        if is_resent(req) {
+            ops.undo_open(inode(ino), opener);
+        }
+        Box::new(move |result| {
+            if let Ok(opened) = &result {
+                publish(&ops, opened, opener);
+            }
+            reply(result);
+        })
     }
 
     /// Locks or unlocks the bytes from `at` to `end`.
