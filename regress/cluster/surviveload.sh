@@ -203,9 +203,17 @@ def loses(top):
     there(f"{B}/{top}/none")
     for d in [".", *os.listdir(f"{B}/{top}")]:
         put(f"{B}/{top}/{d}/other", b"kept")
+    (fused,), recoveries = restarts.pids(1, "fused"), restarts.logged(1, "recovered")
     with restarts.raftd_down(1):
+        os.kill(fused, signal.SIGSTOP)
         put(f"{CLUSTER}/{top}.stop", b"")
         ctl("heal")
+    # The raftd that finds the loss dies before it can tell fused.
+    try:
+        eventually(lambda: restarts.logged(1, "recovered") > recoveries)
+        restarts.kill(1, "raftd")
+    finally:
+        os.kill(fused, signal.SIGCONT)
     ctl("wait", 1)
     same(keeper.answer(), "ok")
     lost = int(keeper.do("count_lost"))

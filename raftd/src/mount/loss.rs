@@ -86,21 +86,14 @@ impl Mounts {
 
     /// After a restart: records the acknowledged changes that the previous raftd had not committed.
     pub(super) fn inherit_losses(&self) {
-        let (journal, mut dirs) = (self.proposer.journal(), Vec::new());
-        let mut losses = self.losses.lock();
-        journal.take_losses(|loss| {
-            journal.set_losses(journal.losses() + 1);
-            losses.unsynced.extend(loss.ino);
-            dirs.push(loss.dir);
-        });
-        drop(losses);
-        if !dirs.is_empty() {
-            log_warnx!(
-                "{} acknowledged changes: not committed: lost with raftd",
-                dirs.len()
-            );
-            self.mark_directories(dirs);
+        let journal = self.proposer.journal();
+        let count = journal.fail_speculative();
+        if count > 0 {
+            log_warnx!("{count} acknowledged changes: not committed: lost with raftd");
         }
+        let files = journal.lost().filter_map(|loss| loss.ino);
+        self.losses.lock().unsynced.extend(files);
+        self.mark_directories(journal.lost().map(|loss| loss.dir).collect());
     }
 
     /// Makes the next fsync(2) fail for every directory above a lost change.
@@ -184,9 +177,8 @@ impl Mounts {
 
     /// Forgets the lost changes: clears the alarm, and the errors still due for the affected files.
     pub fn clear_loss_alarm(&self) {
-        let mut losses = self.losses.lock();
-        self.proposer.journal().set_losses(0);
-        losses.unsynced = HashSet::new();
+        self.proposer.clear_losses();
+        self.losses.lock().unsynced = HashSet::new();
     }
 }
 

@@ -306,10 +306,9 @@ impl Client {
                 client.mounts.remove_pending(ino);
             }
         };
-        // A fallocate may be incomplete after its first entry, and can safely be repeated.
-        let key = self
-            .request_key(id)
-            .filter(|_| !matches!(op, Op::Fallocate { .. }));
+        // A long fallocate is incomplete after its first entry, and so must be repeated.
+        let is_partial = matches!(rest, Some(Remainder::Fallocate(..)));
+        let key = self.request_key(id).filter(|_| !is_partial);
         self.propose(op, request.bulk, deadline, (awaited, key), permit, done);
     }
 

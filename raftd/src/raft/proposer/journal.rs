@@ -83,6 +83,8 @@ enum Kind {
     Created,
     Found,
     Written,
+    /// It was acknowledged and will never be committed.
+    Lost,
 }
 
 /// A request of a mount.
@@ -263,16 +265,35 @@ impl Journal {
         }
     }
 
-    /// Reports and fails the speculative operations that are left once no proposal is pending.
-    pub fn take_losses(self, mut report: impl FnMut(Loss)) {
+    /// Fails and counts the speculative operations that are left once no proposal is pending.
+    pub fn fail_speculative(self) -> usize {
+        let mut count = 0;
         for slot in self.slots().filter(|slot| slot.is_speculative()) {
+            self.set_losses(self.losses() + 1);
+            slot.abandon();
+            count += 1;
+        }
+        count
+    }
+
+    /// The lost operations.  They stay until `clear_losses`, because raftd may die before the
+    /// mounts have heard of them.
+    pub fn lost(self) -> impl Iterator<Item = Loss> {
+        let lost = self.slots().filter(|slot| slot.kind() == Kind::Lost);
+        lost.map(|slot| {
             let ino = InodeNo(slot.get(Field::Ino));
-            report(Loss {
+            Loss {
                 ino: (ino.0 != 0).then_some(ino),
                 dir: InodeNo(slot.get(Field::Dir)),
-            });
-            slot.put(Receipt::Failed(FsError::Io), 0);
+            }
+        })
+    }
+
+    pub(super) fn clear_losses(self) {
+        for slot in self.slots().filter(|slot| slot.kind() == Kind::Lost) {
+            slot.record(Receipt::Failed(FsError::Io));
         }
+        self.set_losses(0);
     }
 
     /// The number of acknowledged changes that were lost since the alarm was last cleared.
@@ -320,7 +341,9 @@ impl Slot {
     }
 
     fn kind(self) -> Kind {
-        use Kind::{Attr, Created, Done, Empty, Failed, Found, NotExecuted, Pending, Written};
+        use Kind::{
+            Attr, Created, Done, Empty, Failed, Found, Lost, NotExecuted, Pending, Written,
+        };
         let all = [
             Pending,
             NotExecuted,
@@ -330,6 +353,7 @@ impl Slot {
             Created,
             Found,
             Written,
+            Lost,
         ];
         let word = self.get(Field::Kind) & !SPECULATIVE;
         all.into_iter()
@@ -348,7 +372,7 @@ impl Slot {
     fn receipt(self) -> Receipt {
         let (ino, value) = (InodeNo(self.get(Field::Ino)), self.get(Field::Value));
         match self.kind() {
-            Kind::Empty | Kind::Pending => Receipt::Failed(FsError::Io),
+            Kind::Empty | Kind::Pending | Kind::Lost => Receipt::Failed(FsError::Io),
             Kind::NotExecuted => Receipt::NotExecuted,
             Kind::Failed => {
                 Receipt::Failed(postcard::from_bytes(&value.to_le_bytes()).unwrap_or(FsError::Io))
@@ -389,6 +413,14 @@ impl Slot {
         self.put(receipt, 0);
     }
 
+    /// Records that the operation has failed, although it may have been acknowledged.
+    pub(super) fn abandon(self) {
+        match self.is_speculative() {
+            true => self.set(Field::Kind, Kind::Lost as u64),
+            false => self.record(Receipt::Failed(FsError::Io)),
+        }
+    }
+
     /// Records the result with which an operation in `dir` is acknowledged before its commit.
     pub(super) fn predict(self, receipt: Receipt, dir: InodeNo) {
         self.set(Field::Dir, dir.0);
@@ -401,7 +433,7 @@ impl Slot {
     }
 
     /// Records that the operation can no longer be applied.  A pending one gets `receipt`, and a
-    /// speculative one is left for `take_losses`.
+    /// speculative one is left for `fail_speculative`.
     pub(super) fn give_up(self, receipt: Receipt) {
         if self.kind() == Kind::Pending {
             self.record(receipt);
@@ -475,15 +507,18 @@ mod tests {
     }
 
     #[test]
-    fn an_uncommitted_prediction_is_reported_once() {
+    fn an_uncommitted_prediction_is_counted_once_and_kept() {
         let (old, ino) = (journal(), InodeNo(9));
         old.add((MOUNT, ReqId(1)), 1)
             .predict(Receipt::Attr(ino), InodeNo(2));
-        let (new, mut lost) = (Journal::open(old.0), Vec::new());
-        for _ in 0..2 {
-            new.take_losses(|loss| lost.push((loss.ino, loss.dir)));
+        for count in [1, 0] {
+            let new = Journal::open(old.0);
+            assert_eq!((new.fail_speculative(), new.losses()), (count, 1));
+            let lost = Vec::from_iter(new.lost().map(|loss| (loss.ino, loss.dir)));
+            assert_eq!(lost, [(Some(ino), InodeNo(2))]);
+            assert_eq!(find(new, 1), Receipt::Failed(FsError::Io));
         }
-        assert_eq!(lost, [(Some(ino), InodeNo(2))]);
-        assert_eq!(find(new, 1), Receipt::Failed(FsError::Io));
+        old.clear_losses();
+        assert_eq!((old.lost().count(), old.losses()), (0, 0));
     }
 }

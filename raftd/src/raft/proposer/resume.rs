@@ -107,6 +107,11 @@ impl Proposer {
         false
     }
 
+    pub fn clear_losses(&self) {
+        let _window = self.window.lock();
+        self.journal.clear_losses();
+    }
+
     /// The result of a request that fused first sent at `sent` on the boot clock.
     pub fn receipt(&self, request: RequestKey, sent: Duration) -> Receipt {
         let _window = self.window.lock();

@@ -14,7 +14,7 @@
 
 //! The window of pending proposals: their order, batching, and when to resend or probe.
 
-use super::journal::{Journal, Receipt, Slot};
+use super::journal::{Journal, Slot};
 use crate::env::clock::Instant;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
@@ -276,7 +276,7 @@ impl Pending {
     pub fn abandon(&mut self) -> Option<Done> {
         (self.op, self.payload, self.permit) = (Op::Nop, Payload::none(), None);
         if let Some(slot) = self.slot.take() {
-            slot.record(Receipt::Failed(FsError::Io));
+            slot.abandon();
         }
         self.done.take()
     }
