@@ -77,6 +77,8 @@ pub enum Claim {
     },
     /// Repeats `RaftdToFused::SnapshotSlot`.
     SnapshotSlot { slot: u16, id: u64 },
+    /// fused has yet to answer this LockLost, so writes made under the lock may follow.
+    LostLock { ino: InodeNo, owner: u64 },
 }
 
 /// Largest frame between parent and children.
@@ -121,7 +123,7 @@ pub enum FusedToRaftd {
     /// Answers AwaitUnlocks.
     Unlocked { number: u64 },
     /// Every connection begins, on the control channel, with any number of Claims, then a Retry for
-    /// each unanswered request in its order, then Resume.
+    /// each unanswered request that `is_held` does not cover, then Resume.
     Claims(Vec<Claim>),
     /// Repeats a Req, or with `seen` a ReqByPath, that was first sent at this time on the boot
     /// clock.  A mutation that has been executed is only answered.
@@ -134,6 +136,8 @@ pub enum FusedToRaftd {
     },
     /// `seen` is where the count of ReqByPath stands.  Answered with Resumed.
     Resume { seen: u64 },
+    /// Answers Resumed, after a Retry for each held request in its order.
+    Retried,
 }
 
 /// An unfinished read of a backing file by fused.
@@ -419,6 +423,11 @@ impl FsOp {
         !is_exempt && !self.is_read_only()
     }
 
+    /// Whether it has a lasting effect, so that fused holds it until raftd has sent Resumed.
+    pub fn is_held(&self) -> bool {
+        self.is_mutation() || matches!(self, FsOp::Lock { .. } | FsOp::Unlock { .. })
+    }
+
     /// The inode that has got a pin, if the operation has succeeded with `rep`.
     pub fn pinned(&self, rep: &FsRep) -> Option<InodeNo> {
         match (self, rep) {
@@ -515,10 +524,12 @@ pub enum RaftdToFused {
     Progress { id: ReqId },
     /// Asks for Unlocked once the locks on the inode whose files have been closed are released.
     AwaitUnlocks { ino: InodeNo, number: u64 },
-    /// raftd has caught up and serves this connection.  Like InvalAll, and counts as a lost name.
+    /// raftd has caught up, and serves after Retried.  Like InvalAll, and counts as a lost name.
     Resumed { index: u64 },
     /// In this mount's inode numbers, `slot` now means the snapshot with this ID.
     SnapshotSlot { slot: u16, id: u64 },
+    /// The lease on this node's locks has been renewed, and ends at this time on the boot clock.
+    Lease { until: Duration },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -579,6 +590,7 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Claims(..) => "IMSG_FS_CLAIMS",
     FusedToRaftd::Retry { .. } => "IMSG_FS_RETRY",
     FusedToRaftd::Resume { .. } => "IMSG_FS_RESUME",
+    FusedToRaftd::Retried => "IMSG_FS_RETRIED",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::ReqByPath { op: FsOp::Setxattr { len, .. }, .. } => *len as usize);
@@ -604,5 +616,6 @@ message!(RaftdToFused, 6, {
     RaftdToFused::AwaitUnlocks { .. } => "IMSG_FS_AWAIT_UNLOCKS",
     RaftdToFused::Resumed { .. } => "IMSG_FS_RESUMED",
     RaftdToFused::SnapshotSlot { .. } => "IMSG_FS_SNAPSHOT_SLOT",
+    RaftdToFused::Lease { .. } => "IMSG_FS_LEASE",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -55,6 +55,7 @@
 //! 8. No mutation is sent from a read-only mount or without a quorum (`ops::request`).
 //! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::read`).
 //! 10. A request is kept until raftd responds, and repeated after a reconnect (`raftd::ledger`).
+//!     A mutation is held until raftd has resumed, and dropped if it times out (`ops::outage`).
 //! 11. What the kernel holds is in the mirror before it gets the reply (`state::mirror`).
 //!
 //! # Glossary

@@ -44,15 +44,6 @@ impl ParentSender {
     }
 }
 
-/// Asks the parent for new channels when it is dropped.
-pub struct Reconnect(pub ParentSender);
-
-impl Drop for Reconnect {
-    fn drop(&mut self) {
-        self.0.send(&FusedToParent::Reconnect);
-    }
-}
-
 /// What the parent sends before `Startup`.
 pub struct Setup {
     pub mount: Mount,

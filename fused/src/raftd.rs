@@ -73,7 +73,7 @@ fn split(socket: OwnedFd) -> (Reader, Writer) {
 }
 
 /// Gives the control and bulk channels new sockets, and returns their receiving halves.  The
-/// `claims`, the pins and the unanswered requests precede all other messages.
+/// `claims`, the pins and the unanswered requests that are not held precede all other messages.
 pub fn connect(
     channels: [&RaftdChannel; 2],
     sockets: [OwnedFd; 2],
@@ -83,7 +83,7 @@ pub fn connect(
     let [(control_reader, mut control), (bulk_reader, bulk)] = sockets.map(split);
     let [mut to_control, mut to_bulk] = channels.map(|channel| lock(&channel.writer));
     let [channel, _] = channels;
-    let ledger = channel.ledger();
+    let mut ledger = channel.ledger();
     claims.extend(ledger.claims());
     for claims in claims.chunks(CLAIMS_MAX) {
         compose(
@@ -92,8 +92,8 @@ pub fn connect(
             Payload::new(&[]),
         );
     }
-    for (retry, payload) in ledger.retries() {
-        compose(&mut control, retry, payload.clone());
+    for (retry, payload) in ledger.retries(false) {
+        compose(&mut control, &retry, payload);
     }
     compose(
         &mut control,
@@ -135,8 +135,8 @@ impl RaftdChannel {
     pub fn send_with(&self, msg: &FusedToRaftd, payload: &[u8]) {
         let payload = Payload::new(payload);
         let mut connected = lock(&self.writer);
-        self.ledger().note_sent(msg, &payload);
-        let Some(writer) = connected.as_mut() else {
+        let may_send = self.ledger().admit(msg, &payload);
+        let Some(writer) = connected.as_mut().filter(|_| may_send) else {
             return;
         };
         let idle = writer.queued_bytes() == 0;
@@ -144,6 +144,21 @@ impl RaftdChannel {
         if idle && !write(&mut connected) {
             self.queued.notify_one();
         }
+    }
+
+    /// Sends the held requests, and holds no further ones.  Call it on the control channel.
+    pub fn send_held(&self) {
+        let mut connected = lock(&self.writer);
+        let Some(writer) = connected.as_mut() else {
+            return;
+        };
+        let mut ledger = self.ledger();
+        for (retry, payload) in ledger.retries(true) {
+            compose(writer, &retry, payload);
+        }
+        compose(writer, &FusedToRaftd::Retried, Payload::new(&[]));
+        ledger.is_resumed = true;
+        self.queued.notify_one();
     }
 
     pub fn has_capacity(&self) -> bool {

@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Locks, threads and the delay before an exit.
+//! Locks, threads, the boot clock and the delay before an exit.
 
 use common::fatal;
+use nix::time::{clock_gettime, ClockId};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread;
@@ -54,7 +55,13 @@ pub fn wait_timeout<'a, T>(
     woken.unwrap_or_else(|e| e.into_inner()).0
 }
 
-/// Starts a thread that lives as long as the process.
+/// The clock that fused and raftd share.  It keeps running during a suspend.
+pub fn boottime() -> Duration {
+    let now = clock_gettime(ClockId::CLOCK_BOOTTIME);
+    now.unwrap_or_else(|e| fatal!(e, "clock_gettime")).into()
+}
+
+/// Starts a thread that is never joined.
 pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) {
     if let Err(e) = thread::Builder::new().name(name.into()).spawn(body) {
         fatal!(e, "cannot start thread {name}");

@@ -173,6 +173,7 @@ pub fn mount(options: Options) -> Option<Mount> {
         point,
     };
     mount.fused.wait_ready();
+    mount.raftd.wait_resumed();
     Some(mount)
 }
 
@@ -201,6 +202,7 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
     let (mut fused, raftd) = Fused::start(directory(), theirs, Some(lookups), options);
     fused.wait_ready();
     Device::check_init(init);
+    raftd.wait_resumed();
     let simulated = Simulated::new(raftd, device);
     let (looks, lookups) = (simulated.clone(), paths.try_clone().unwrap());
     std::thread::spawn(move || looks.serve_lookups(paths));

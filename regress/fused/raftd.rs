@@ -84,6 +84,7 @@ struct State {
     /// The number of lost names reported to fused.
     moved: u64,
     fenced: u64,
+    is_resumed: bool,
     mode: Mode,
     /// Mutations accepted in `Mode::Hold`.
     held: Vec<Change>,
@@ -183,6 +184,7 @@ impl MockRaftd {
             index: 1,
             moved: 0,
             fenced: 0,
+            is_resumed: false,
             mode: Mode::Apply,
             held: Vec::new(),
             deferred: Vec::new(),
@@ -234,7 +236,12 @@ impl MockRaftd {
                 FusedToRaftd::CancelLock { .. } => {}
                 FusedToRaftd::Latencies(_) => panic!("nobody asked for latencies"),
                 FusedToRaftd::DiskReads(_) => {}
-                FusedToRaftd::Claims(_) | FusedToRaftd::Resume { .. } => {}
+                FusedToRaftd::Claims(_) => {}
+                FusedToRaftd::Resume { .. } => {
+                    self.state().moved += 1;
+                    self.send(&RaftdToFused::Resumed { index: 0 }, None, &[]);
+                }
+                FusedToRaftd::Retried => self.state().is_resumed = true,
                 FusedToRaftd::Retry { .. } => panic!("there was no earlier connection"),
                 FusedToRaftd::Unlocked { .. } => panic!("nobody asked for unlocks"),
             }
@@ -435,6 +442,12 @@ impl MockRaftd {
             assert!(!left.is_zero(), "{what}: not within 20 s");
             state = self.changed.wait_timeout(state, left).unwrap().0;
         }
+    }
+
+    /// Waits until the connection is resumed, and the invalidations that this causes are done.
+    pub fn wait_resumed(&self) {
+        self.wait_state("resumed", |s| s.is_resumed);
+        self.fence();
     }
 
     pub fn wait_held(&self, n: usize) {

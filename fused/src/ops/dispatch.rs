@@ -15,9 +15,9 @@
 //! Receives raftd's messages: matches responses with requests, and routes everything else.
 
 use super::inflight::{changed_inode, changed_names};
+use super::reconnect::Reconnect;
 use super::request::unexpected_response;
 use super::{AttrOut, Completion, Ops, Response, Slot};
-use crate::parent::Reconnect;
 use crate::raftd::Reader;
 use crate::state::backing::Backing;
 use crate::state::{latency, CacheMode};
@@ -72,6 +72,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::InvalAll { index } => ops.inval_all(index),
         RaftdToFused::Resumed { index } => ops.on_resumed(index),
         RaftdToFused::SnapshotSlot { slot, id } => lock(&ops.state).set_snapshot_slot(slot, id),
+        RaftdToFused::Lease { until } => lock(&ops.state).set_lease(until),
         RaftdToFused::Fence { number } => ops.fence(number),
         RaftdToFused::Backing { ino } => {
             // The descriptor is missing if fused is at its limit.  Reads then go through raftd.

@@ -21,7 +21,7 @@ use super::errno::errno;
 use super::exec::EXEC_OWNER;
 use super::interrupt::{Call, CallKind, Tracked};
 use super::request::unexpected_response;
-use super::{Caller, Completion, Ops, Reply, Response};
+use super::{Caller, Completion, Ops, Reply, Response, State};
 use crate::state::lock_owners::Serial;
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo, ReqId};
@@ -48,6 +48,7 @@ pub struct LockIn {
 pub struct LockWaiter {
     request: ReqId,
     ino: InodeNo,
+    began: Instant,
     interrupted: bool,
 }
 
@@ -61,6 +62,17 @@ struct LockCall {
     is_upgrade: bool,
     serial: Serial,
     reply: Tracked<Reply<()>>,
+}
+
+impl State {
+    /// Makes the handles of an owner fail from now on.  Call it before the locks leave the mirror.
+    pub(super) fn fail_lock_handles(&mut self, ino: InodeNo, owner: u64) {
+        // A running program loses only its protection.
+        let handles = self.lock_owners.handles_of(ino, owner);
+        for fh in handles.filter(|_| owner != EXEC_OWNER) {
+            self.handles.set_lost_lock(fh);
+        }
+    }
 }
 
 impl Ops {
@@ -123,6 +135,7 @@ impl Ops {
             let waiter = LockWaiter {
                 request: id,
                 ino,
+                began: Instant::now(),
                 interrupted: false,
             };
             state.lock_waiters.insert(call_id, waiter);
@@ -182,8 +195,12 @@ impl Ops {
     /// other locks on the file, which the grant may have replaced.
     fn end_lock(&self, call: LockCall, result: Result<(), Errno>) {
         let (LockIn { ino, owner, .. }, reply) = (call.lock_in, call.reply.take());
-        let is_reported = reply.is_some() && result.is_ok();
         let mut state = lock(&self.state);
+        let result = match state.handles.has_lost_lock(call.lock_in.fh) {
+            true => Err(Errno::EIO),
+            false => result,
+        };
+        let is_reported = reply.is_some() && result.is_ok();
         match state.lock_owners.end_request(ino, owner, is_reported) {
             true => self.unlock_owner(state, ino, owner, |_, _| ()),
             false => drop(state),
@@ -203,14 +220,27 @@ impl Ops {
         let (id, ino) = (waiter.request, waiter.ino);
         if !std::mem::replace(&mut waiter.interrupted, true) {
             // Give the request a deadline: without a quorum the cancellation cannot complete.
-            if let Some(mut request) = state.inflight.remove(id) {
-                request.deadline = self.deadline();
-                self.arm_timer(&mut state, request.deadline);
-                state.inflight.reinsert(id, request);
-            }
+            self.set_deadline(&mut state, id, self.deadline());
         }
         drop(state);
         self.control.send(&FusedToRaftd::CancelLock { id, ino });
+    }
+
+    /// Fails the waits for a lock that have lasted for `limit`.
+    pub(super) fn limit_lock_waits(&self, state: &mut State, limit: Duration) {
+        let waiters = state.lock_waiters.values();
+        let due = waiters.filter(|waiter| waiter.began.elapsed() >= limit);
+        for id in Vec::from_iter(due.map(|waiter| waiter.request)) {
+            self.set_deadline(state, id, Instant::now());
+        }
+    }
+
+    fn set_deadline(&self, state: &mut State, id: ReqId, deadline: Instant) {
+        if let Some(mut request) = state.inflight.remove(id) {
+            request.deadline = deadline;
+            self.arm_timer(state, deadline);
+            state.inflight.reinsert(id, request);
+        }
     }
 
     pub fn test_lock(&self, cred: Cred, lock_in: LockIn, reply: Reply<Option<LockInfo>>) {
@@ -239,14 +269,15 @@ impl Ops {
     /// gets an acknowledgement when no write made under the locks is in flight.
     pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
         let mut state = lock(&self.state);
-        let handles = state.lock_owners.take(ino, owner);
-        // A running program loses only its protection.
-        for fh in handles.into_iter().filter(|_| owner != EXEC_OWNER) {
-            state.handles.set_lost_lock(fh);
-        }
+        state.fail_lock_handles(ino, owner);
+        state.lock_owners.take(ino, owner);
+        state.lost_locks.push((ino, owner));
         drop(state);
         self.invalidate_inode(ino, Some(0));
         self.after_writes(ino, move |ops| {
+            lock(&ops.state)
+                .lost_locks
+                .retain(|lost| *lost != (ino, owner));
             ops.control.send(&FusedToRaftd::LockLostAck { ino, owner });
         });
     }

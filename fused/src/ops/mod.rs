@@ -42,6 +42,7 @@ pub mod lookup;
 mod lookup_process;
 mod namespace;
 pub mod open;
+mod outage;
 mod read;
 pub mod readdir;
 mod reconnect;
@@ -62,6 +63,7 @@ use self::attrs::PendingSetattr;
 use self::inflight::Inflight;
 use self::interrupt::Calls;
 use self::locks::LockWaiter;
+use self::outage::Outage;
 use self::read::BackingRead;
 use self::write::PendingWrite;
 use crate::raftd::RaftdChannel;
@@ -234,6 +236,11 @@ struct State {
     stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
     name_cache: NameCache,
     quorum: bool,
+    outage: Option<Outage>,
+    /// The end of the lease on the locks, on the boot clock.  None once an outage has outlasted it.
+    lease: Option<(Duration, Saved)>,
+    /// The inode and owner of each LockLost that is not acknowledged yet.
+    lost_locks: Vec<(InodeNo, u64)>,
     /// Space or a quota is nearly used up, so a write waits for raftd before it is acknowledged.
     low_space: bool,
     /// A snapshot exists, so an overwrite waits for raftd too: it may need space for a copy.
@@ -258,6 +265,7 @@ pub struct Ops {
     bulk: Arc<RaftdChannel>,
     state: Mutex<State>,
     timer: Condvar,
+    outage_changed: Condvar,
     /// The kernel's requests that a signal can end.
     calls: Arc<Calls>,
     /// Access to /proc, where it exists.
@@ -298,6 +306,7 @@ impl Ops {
                 ..State::default()
             }),
             timer: Condvar::new(),
+            outage_changed: Condvar::new(),
             calls: Arc::default(),
             processes,
             recent_creds: Mutex::default(),
@@ -325,6 +334,7 @@ impl Ops {
 /// Starts the threads of this module, except those that `connect` starts.
 pub fn start(ops: &Arc<Ops>) {
     read::start(ops);
+    outage::start(ops);
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
     interrupt::start(ops);

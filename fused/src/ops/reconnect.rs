@@ -13,17 +13,26 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Connecting to raftd, at the start and after each of its restarts.  Requests wait meanwhile,
-//! within their deadlines.  raftd/src/mount/resume.rs is the other side.
+//! within their deadlines (outage.rs).  raftd/src/mount/resume.rs is the other side.
 
-use super::{dispatch, Completion, Ops, State};
-use crate::parent::{ParentSender, Reconnect};
+use super::{dispatch, Ops, State};
+use crate::parent::ParentSender;
 use crate::raftd;
 use crate::state::mirror::Fact;
 use crate::util::lock;
-use common::fs::{FsError, ReqId};
-use common::msg::Claim;
+use common::msg::{Claim, FsOp, FusedToParent};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+
+/// Shared by the readers of one connection.  When it is dropped, fused asks for new channels.
+pub(super) struct Reconnect(Arc<Ops>, ParentSender);
+
+impl Drop for Reconnect {
+    fn drop(&mut self) {
+        self.0.begin_outage();
+        self.1.send(&FusedToParent::Reconnect);
+    }
+}
 
 impl State {
     pub(super) fn set_snapshot_slot(&mut self, slot: u16, id: u64) {
@@ -35,7 +44,9 @@ impl State {
         let slots = self.snapshot_slots.iter();
         let slots = slots.map(|(&slot, &(id, _))| Claim::SnapshotSlot { slot, id });
         let known = self.inodes.in_use().map(Claim::Known);
+        let lost = self.lost_locks.iter();
         known
+            .chain(lost.map(|&(ino, owner)| Claim::LostLock { ino, owner }))
             .chain(self.lock_owners.claims())
             .chain(slots)
             .collect()
@@ -45,10 +56,7 @@ impl State {
 impl Ops {
     /// Begins to use new channels, once the readers of the old ones have ended.
     pub fn connect(self: &Arc<Self>, sockets: [OwnedFd; 2], parent: &ParentSender) {
-        for id in self.unrepeatable() {
-            self.control.ledger().cancel(id);
-            self.on_response(id, 0, Err(FsError::Io), Vec::new(), (None, &[]));
-        }
+        self.cancel_timed_out(|_| true);
         let mut state = lock(&self.state);
         state.inodes.close_backing();
         // fused's own caches may name inodes that the kernel has forgotten and that are not claimed.
@@ -57,31 +65,17 @@ impl Ops {
         let (claims, seen) = (state.claims(), state.lost_name_count);
         drop(state);
         let readers = raftd::connect([&self.control, &self.bulk], sockets, claims, seen);
-        let asker = Arc::new(Reconnect(parent.clone()));
+        let asker = Arc::new(Reconnect(self.clone(), parent.clone()));
         for reader in readers {
             dispatch::start(self, reader, asker.clone());
         }
-    }
-
-    /// The unanswered requests that have timed out, or that write under a lock that is lost.  They
-    /// can fail now, because raftd serves nothing until they are applied or can no longer be.
-    fn unrepeatable(&self) -> Vec<ReqId> {
-        let mut ids = self.control.ledger().unanswered();
-        let state = lock(&self.state);
-        let wanted = state
-            .inflight
-            .iter()
-            .filter(|(_, request)| match &request.completion {
-                Completion::Write(write) => !write.is_under_lost_lock(&state),
-                _ => true,
-            });
-        wanted.for_each(|(id, _)| _ = ids.remove(&id));
-        ids.into_iter().collect()
     }
 
     /// Handles Resumed: anything may have changed while there was no connection.
     pub(super) fn on_resumed(&self, index: u64) {
         self.inval_all(index);
         lock(&self.state).lost_name_count += 1;
+        self.cancel_timed_out(FsOp::is_held);
+        self.end_outage();
     }
 }

@@ -15,6 +15,7 @@
 //! Sends requests to raftd, defers replies, and enforces the deadlines of both.
 
 use super::inflight::InflightRequest;
+use super::outage::Outage;
 use super::{Completion, OnResponse, OnResume, Ops, Response, Slot, State};
 use crate::util::{lock, wait, wait_timeout};
 use common::conf::Mount;
@@ -41,10 +42,14 @@ pub(super) fn attr_of(rep: FsRep) -> Attr {
 }
 
 impl State {
-    /// The error for a mutation that is not sent, because the mount is read-only or has no quorum.
+    /// The error for a mutation that is not sent, because the mount is read-only or has no quorum,
+    /// or because too many are held for raftd.
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
-        let refused = op.is_mutation() && (mount.read_only || !self.quorum);
-        refused.then_some(FsError::ReadOnly)
+        match op.is_mutation() {
+            true if mount.read_only || !self.quorum => Some(FsError::ReadOnly),
+            true if self.outage.as_ref().is_some_and(Outage::is_full) => Some(FsError::Io),
+            _ => None,
+        }
     }
 }
 
@@ -98,6 +103,9 @@ impl Ops {
         );
         debug_assert!(state.local_refusal(&self.mount, op).is_none());
         let has_effect = op.is_mutation() || takes_reference;
+        if let Some(outage) = state.outage.as_mut().filter(|_| has_effect) {
+            outage.count(op);
+        }
         let request = InflightRequest {
             deadline,
             completion: then,

@@ -46,6 +46,7 @@ impl Ops {
             Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
             Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
+            Fact::Lease { until } => state.inherit_lease(until),
             Fact::Parent {
                 ino,
                 parent,

@@ -26,6 +26,7 @@ use crate::state::lock_owners::Serial;
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
 use common::lock::LockRange;
+use common::log_warnx;
 use common::msg::{FsOp, FusedToRaftd};
 use std::time::{Duration, Instant};
 
@@ -111,6 +112,26 @@ impl Ops {
             self.send_unlock(unlock, |_, _| ());
         }
         self.resume_replies(waiters.unwrap_or_default());
+    }
+
+    /// Gives up all locks and waits, because the lease has ended during an outage.  The locks stay
+    /// claimed until their writes are done, so raftd either still has them or refuses those writes.
+    pub(super) fn expire_locks(&self, mut state: Locked) {
+        let mut unlocks = Vec::new();
+        for (ino, owner) in state.lock_owners.holders() {
+            state.fail_lock_handles(ino, owner);
+            state.lock_owners.take(ino, owner);
+            unlocks.push(Unlock::begin(&mut state, ino, owner, LockRange::ALL));
+        }
+        self.limit_lock_waits(&mut state, Duration::ZERO);
+        drop(state);
+        if !unlocks.is_empty() {
+            log_warnx!("lock lease: expired: {} locks lost", unlocks.len());
+        }
+        for unlock in unlocks {
+            self.invalidate_inode(unlock.ino, Some(0));
+            self.send_unlock(unlock, |_, _| ());
+        }
     }
 
     /// Unlocks once the inode's pending writes are applied, so that the next holder sees them.

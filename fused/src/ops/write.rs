@@ -76,10 +76,6 @@ impl PendingWrite {
         self.reply.take()
     }
 
-    pub(super) fn is_under_lost_lock(&self, state: &State) -> bool {
-        self.fh.is_some_and(|fh| state.handles.has_lost_lock(fh))
-    }
-
     /// The inode, and the end of the written range as the kernel sees it.
     pub(super) fn inode_and_end(&self) -> (InodeNo, u64) {
         (self.ino, self.offset.saturating_add(u64::from(self.len)))
@@ -110,6 +106,12 @@ impl State {
         }
     }
 
+    /// Whether the dirty pages of `ino` may have been written under a lock that is lost.  A new
+    /// lock is reported only after those pages are dropped.
+    fn is_fenced(&self, ino: InodeNo) -> bool {
+        self.handles.has_writer_with_lost_lock(ino) && !self.lock_owners.is_locked(ino)
+    }
+
     /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
     /// descriptor sends FLUSH, also in a child process that would ignore the error.
     fn close_error(&mut self, fh: Fh) -> Option<Report> {
@@ -136,7 +138,7 @@ impl Ops {
         if !self.throttle_write(deadline) {
             return self.fail_write(&write, FsError::Io, reply);
         }
-        let mut state = lock(&self.state);
+        let mut state = self.throttle_held(lock(&self.state));
         let append = write.flags & libc::O_APPEND != 0 && !write.mapped;
         let op = FsOp::Write {
             ino,
@@ -149,7 +151,7 @@ impl Ops {
         let (len, is_o_direct) = (write.data.len(), write.flags & O_DIRECT != 0);
         let failed = match write.mapped {
             // Writeback uses an arbitrary writable handle, whose errors are not its own.
-            true => None,
+            true => state.is_fenced(ino).then(|| FsError::Io.into()),
             false => state.handles.write_error(fh, offset, len, is_o_direct),
         };
         let error = failed.as_ref().map(|report| report.error);

@@ -16,21 +16,34 @@
 //! with their data, and the pins.  Both are updated as each message is sent or received.
 
 use super::payload::Payload;
-use common::fs::{InodeNo, ReqId};
+use crate::util::boottime;
+use common::fs::{Cred, InodeNo, ReqId};
 use common::msg::{Claim, FsOp, FusedToRaftd, RaftdToFused};
-use nix::time::{clock_gettime, ClockId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+/// A request without a response.
+pub struct Unanswered {
+    cred: Cred,
+    pub op: FsOp,
+    seen: Option<u64>,
+    payload: Payload,
+    /// For an operation that `is_held`: when it was first sent, on the boot clock.
+    pub sent: Option<Duration>,
+}
+
 #[derive(Default)]
 pub struct Ledger {
-    /// The Retry message of each.  A request has a higher ID than those that it depends on.
-    requests: BTreeMap<ReqId, (FusedToRaftd, Payload)>,
+    /// A request has a higher ID than those that it depends on.
+    requests: BTreeMap<ReqId, Unanswered>,
     pins: HashMap<InodeNo, u32>,
+    /// The connection is up and resumed, so no request is held.
+    pub is_resumed: bool,
 }
 
 impl Ledger {
-    pub(super) fn note_sent(&mut self, msg: &FusedToRaftd, payload: &Payload) {
+    /// Records `msg`, and returns whether it may be sent now.
+    pub(super) fn admit(&mut self, msg: &FusedToRaftd, payload: &Payload) -> bool {
         let (id, cred, op, seen) = match *msg {
             FusedToRaftd::Req { id, cred, ref op } => (id, cred, op, None),
             FusedToRaftd::ReqByPath {
@@ -39,38 +52,30 @@ impl Ledger {
                 ref op,
                 seen,
             } => (id, cred, op, Some(seen)),
-            _ => return,
+            _ => return true,
         };
         match *op {
             FsOp::Release { ino } => self.unpin(ino),
             FsOp::Accessed { .. } => {}
             _ => {
-                let now = op
-                    .is_mutation()
-                    .then(|| clock_gettime(ClockId::CLOCK_BOOTTIME).ok());
-                let (op, sent) = (
-                    op.clone(),
-                    now.flatten().map_or(Duration::ZERO, Duration::from),
-                );
-                let retry = FusedToRaftd::Retry {
-                    id,
+                let request = Unanswered {
                     cred,
-                    op,
+                    op: op.clone(),
                     seen,
-                    sent,
+                    payload: payload.clone(),
+                    sent: (self.is_resumed && op.is_held()).then(boottime),
                 };
-                self.requests.insert(id, (retry, payload.clone()));
+                self.requests.insert(id, request);
             }
         }
+        self.is_resumed || !op.is_held()
     }
 
     pub fn note_received(&mut self, msg: &RaftdToFused) {
         match msg {
             RaftdToFused::Orphan { ino } => self.pin(*ino),
             RaftdToFused::Rep { id, result, .. } => {
-                if let (Some((FusedToRaftd::Retry { op, .. }, _)), Ok(rep)) =
-                    (self.requests.remove(id), result)
-                {
+                if let (Some(Unanswered { op, .. }), Ok(rep)) = (self.requests.remove(id), result) {
                     op.pinned(rep).into_iter().for_each(|ino| self.pin(ino));
                 }
             }
@@ -89,13 +94,17 @@ impl Ledger {
         }
     }
 
-    pub fn unanswered(&self) -> BTreeSet<ReqId> {
-        self.requests.keys().copied().collect()
+    pub fn unanswered(&self, is_wanted: impl Fn(&FsOp) -> bool) -> BTreeSet<ReqId> {
+        let wanted = self.requests.iter().filter(|(_, r)| is_wanted(&r.op));
+        wanted.map(|(id, _)| *id).collect()
     }
 
-    /// Keeps request `id` from being repeated.
-    pub fn cancel(&mut self, id: ReqId) {
-        self.requests.remove(&id);
+    /// Keeps request `id` from being repeated, unless it is too late for that.
+    pub fn cancel(&mut self, id: ReqId) -> Option<Unanswered> {
+        match self.is_resumed {
+            true => None,
+            false => self.requests.remove(&id),
+        }
     }
 
     pub(super) fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
@@ -104,7 +113,22 @@ impl Ledger {
             .map(|(ino, count)| Claim::Pinned(*ino, *count))
     }
 
-    pub(super) fn retries(&self) -> impl Iterator<Item = &(FusedToRaftd, Payload)> {
-        self.requests.values()
+    /// The Retry messages of the `held` requests, or of the others.
+    pub(super) fn retries(
+        &mut self,
+        held: bool,
+    ) -> impl Iterator<Item = (FusedToRaftd, Payload)> + '_ {
+        let requests = self.requests.iter_mut();
+        let requests = requests.filter(move |(_, request)| request.op.is_held() == held);
+        requests.map(|(&id, request)| {
+            let retry = FusedToRaftd::Retry {
+                id,
+                cred: request.cred,
+                op: request.op.clone(),
+                seen: request.seen,
+                sent: *request.sent.get_or_insert_with(boottime),
+            };
+            (retry, request.payload.clone())
+        })
     }
 }

@@ -17,7 +17,7 @@
 use super::mirror::{self, Fact, Saved, SavedHandle};
 use common::fs::{Fh, FsError, InodeNo};
 use nix::errno::Errno;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The truncation with which Linux may try to undo a failed WRITE.
@@ -144,6 +144,8 @@ impl Handle {
 #[derive(Default)]
 pub struct Handles {
     table: HashMap<Fh, Handle>,
+    /// The inode of each writable handle that has lost a lock.
+    lost_writers: BTreeMap<Fh, InodeNo>,
     last: u64,
 }
 
@@ -173,10 +175,12 @@ impl Handles {
         let new = || Handle::new(saved.ino, saved.write, saved.sync, saved.direct);
         let handle = self.table.entry(saved.fh).or_insert_with(new);
         handle.error = handle.error.or(saved.error);
-        handle.lost_lock |= saved.lost_lock;
         handle.is_inherited = true;
         handle.opener = Some(saved.opener);
         handle.save(saved.fh);
+        if saved.lost_lock {
+            self.set_lost_lock(saved.fh);
+        }
     }
 
     /// The inode of each handle.
@@ -189,6 +193,7 @@ impl Handles {
     }
 
     pub fn close(&mut self, fh: Fh) -> Option<Handle> {
+        self.lost_writers.remove(&fh);
         self.table.remove(&fh)
     }
 
@@ -283,8 +288,14 @@ impl Handles {
     pub fn set_lost_lock(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.lost_lock = true;
+            self.lost_writers
+                .extend(handle.write.then_some((fh, handle.ino)));
             handle.save(fh);
         }
+    }
+
+    pub fn has_writer_with_lost_lock(&self, ino: InodeNo) -> bool {
+        self.lost_writers.values().any(|lost| *lost == ino)
     }
 
     pub fn has_lost_lock(&self, fh: Fh) -> bool {

@@ -176,6 +176,24 @@ impl<W> LockOwners<W> {
         self.table.contains_key(&(ino, owner))
     }
 
+    /// Whether a program has been told that it holds a lock on `ino`.
+    pub fn is_locked(&self, ino: InodeNo) -> bool {
+        let mut table = self.table.iter();
+        table.any(|((of, _), owned)| *of == ino && owned.is_reported && !owned.ranges.is_empty())
+    }
+
+    /// The inodes and owners that rely on a lock.
+    pub fn holders(&self) -> Vec<(InodeNo, u64)> {
+        let holding = self.table.iter().filter(|(_, o)| !o.ranges.is_empty());
+        holding.map(|(key, _)| *key).collect()
+    }
+
+    /// The handles through which the owner has requested locks on `ino`.
+    pub fn handles_of(&self, ino: InodeNo, owner: u64) -> impl Iterator<Item = Fh> + '_ {
+        let owned = self.table.get(&(ino, owner)).into_iter();
+        owned.flat_map(|owned| owned.handles.keys().copied())
+    }
+
     pub fn has_handle(&self, fh: Fh) -> bool {
         self.handles.contains_key(&fh)
     }
@@ -190,11 +208,10 @@ impl<W> LockOwners<W> {
         owned.is_some_and(|owned| owned.inflight == 1 && owned.last_request == request)
     }
 
-    /// Forgets the owner's locks on `ino`, and returns the handles that it used.  Requests in
-    /// flight keep its entry.
-    pub fn take(&mut self, ino: InodeNo, owner: u64) -> BTreeSet<Fh> {
+    /// Forgets the owner's locks on `ino`.  Requests in flight keep its entry.
+    pub fn take(&mut self, ino: InodeNo, owner: u64) {
         let Some(owned) = self.table.get_mut(&(ino, owner)) else {
-            return BTreeSet::new();
+            return;
         };
         (owned.may_hold, owned.is_reported) = (false, false);
         owned.ranges.clear();
@@ -211,7 +228,6 @@ impl<W> LockOwners<W> {
                 }
             }
         }
-        handles
     }
 
     /// Records that `fh` is released.  Returns the owners with no handle left, to be unlocked.
@@ -326,7 +342,8 @@ mod tests {
         assert_eq!(owners.released(INO, B), [7]);
 
         owners.begin_request(INO, 7, A);
-        assert_eq!(owners.take(INO, 7), BTreeSet::from([A]));
+        assert_eq!(Vec::from_iter(owners.handles_of(INO, 7)), [A]);
+        owners.take(INO, 7);
         assert!(owners.has(INO, 7), "a request is in flight");
         assert!(!owners.end_request(INO, 7, false));
         assert!(owners.table.is_empty() && owners.handles.is_empty());

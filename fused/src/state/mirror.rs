@@ -38,6 +38,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
 
 const MAGIC: u64 = u64::from_be_bytes(*b"dfsmirr1");
 /// 1 GiB of address space, enough for ten million cached names.  Only the used part takes memory.
@@ -135,6 +136,10 @@ pub enum Fact<'a> {
     Unreported {
         fh: Fh,
         error: FsError,
+    },
+    /// The end of the lease on the locks, on the boot clock.
+    Lease {
+        until: Duration,
     },
 }
 

@@ -107,6 +107,7 @@ impl Client {
             } => receive(id, cred, op, seen, Some(sent)),
             FusedToRaftd::Claims(claims) => self.claim(claims),
             FusedToRaftd::Resume { seen } => self.end_claims(seen),
+            FusedToRaftd::Retried => self.end_retries(),
             // raftd never revokes a descriptor: it restarts for a resync instead.
             FusedToRaftd::RevokeAck { ino } => {
                 log_warnx!("dispatch_fused: unexpected IMSG_FS_REVOKE_ACK for {ino}");

@@ -17,7 +17,7 @@
 //! Waiting for a lock is the only request without a deadline.  It ends with the grant, a signal,
 //! dfsctl(8), the end of the mount or the expiry of the session's lease.
 
-use super::{Client, FsResult};
+use super::{Client, FsResult, Mounts};
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
@@ -26,6 +26,7 @@ use common::fs::{FsError, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// The first cluster version in which flock(2) and fcntl(2) locks are independent.
 const FLOCK_SINCE: u16 = 16;
@@ -45,7 +46,25 @@ pub(super) fn lost(client: Weak<Client>) -> OnLoss {
     })
 }
 
+impl Mounts {
+    /// Task: tells each fused of the renewals of the lease, which it must watch if raftd dies.
+    pub(super) async fn announce_lease(self: Arc<Self>) {
+        loop {
+            self.locks.lease.renewed().await;
+            self.kernels().iter().for_each(|client| client.send_lease());
+        }
+    }
+}
+
 impl Client {
+    pub(super) fn send_lease(&self) {
+        // Until recovery it is unknown whether the lease covers the previous raftd's locks.
+        if !self.conf.local_lock && *self.mounts.recovered.borrow() {
+            let until = Duration::from_millis(self.mounts.locks.lease.until());
+            self.push(&RaftdToFused::Lease { until });
+        }
+    }
+
     pub(super) fn lock_lost_ack(&self, ino: InodeNo, owner: u64) {
         self.resumption.lost_locks.lock().remove(&(ino, owner));
         if let Ok(ino) = self.to_global_ino(ino) {

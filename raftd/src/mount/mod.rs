@@ -268,6 +268,7 @@ impl Mounts {
 
     pub fn start(self: &Arc<Self>) {
         spawn(self.clone().watch_quorum());
+        spawn(self.clone().announce_lease());
         spawn(self.clone().watch_age());
         spawn(self.clone().watch_space());
         spawn(self.clone().release_orphans());
@@ -310,6 +311,7 @@ impl Mounts {
         let quorum = *self.quorum.borrow();
         client.push(&RaftdToFused::Quorum(quorum));
         self.send_low_space(&client);
+        client.send_lease();
         client.clone().start(ChannelKind::Control, control_reader)?;
         client.start(ChannelKind::Bulk, bulk_reader)
     }

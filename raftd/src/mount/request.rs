@@ -22,7 +22,6 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;
-use crate::raft::proposer::NO_DEADLINE;
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
@@ -93,22 +92,14 @@ impl Client {
         } else {
             let (client, mut recovered) = (self.clone(), self.ready.clone());
             spawn(async move {
-                // fused does not repeat an unlock.
-                let until = match request.op {
-                    FsOp::Unlock { .. } => deadline + NO_DEADLINE,
-                    _ => deadline,
-                };
                 let mut finished = client.finished.subscribe();
                 let is_ready = tokio::select! {
-                    got = timeout_at(until, recovered.wait_for(|&r| r)) => got.is_ok_and(|r| r.is_ok()),
+                    got = timeout_at(deadline, recovered.wait_for(|&r| r)) => got.is_ok_and(|r| r.is_ok()),
                     _ = finished.wait_for(|&is| is) => false,
                 };
                 match is_ready {
                     true => client.route(request, deadline),
-                    false => {
-                        client.unclaim(&request.op);
-                        client.reply(request.id, 0, Err(FsError::NoQuorum));
-                    }
+                    false => client.reply(request.id, 0, Err(FsError::NoQuorum)),
                 }
             });
         }
@@ -133,7 +124,7 @@ impl Client {
     }
 
     /// Hands an admitted request to the module that serves it.
-    fn route(self: &Arc<Self>, request: Request, deadline: Instant) {
+    pub(super) fn route(self: &Arc<Self>, request: Request, deadline: Instant) {
         let id = request.id;
         match request.op {
             FsOp::Fsync { .. } if self.is_dfsctl() => self.mutate(request, deadline),

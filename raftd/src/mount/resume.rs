@@ -16,17 +16,18 @@
 //! that the previous connection left unanswered.  A new mount has neither.
 //!
 //! ```text
-//! fused   Claims ... Retry ... Resume   Req ...
-//! raftd   holds the mutations, in order; once it has caught up:
-//!         checks the locks, sends Resumed, answers or executes the mutations, serves
+//! fused   Claims ..., Retry of each read, Resume
+//! raftd   once it has caught up: LockLost ..., Lease, Resumed
+//! fused   Retry of each mutation and lock request, in order; Retried
+//! raftd   answers or executes those, then serves
 //! ```
 //!
-//! The bulk channel's thread does that before it reads its socket, so no new write overtakes.
+//! The bulk channel's thread waits for that before it reads its socket, so no new write overtakes.
 
 use super::live::wait_finished;
 use super::request::{wait, Request};
 use super::Client;
-use crate::env::clock::{boottime, timeout, Instant};
+use crate::env::clock::{timeout, Instant};
 use crate::fs::op::Op;
 use crate::fs::{inode, Outcome, Reply};
 use crate::raft::proposer::journal::{Receipt, RequestKey};
@@ -36,14 +37,15 @@ use crate::util::Mutex;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::log_warnx;
 use common::msg::{Claim, FsOp, RaftdToFused};
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
+use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often the held mutations are checked for their deadlines.
+/// How often a connection that is not served yet is checked for its end.
 const TICK: Duration = Duration::from_millis(200);
 /// Most backing files that are passed again.  Other open files are read through raftd.
 const BACKING_MAX: usize = 128;
@@ -59,22 +61,13 @@ pub(super) struct Received {
     pub sent: Option<Duration>,
 }
 
-impl Received {
-    /// How much of its timeout has passed.  A long truncation has had its timeout renewed.
-    fn age(&self) -> Duration {
-        let truncates = matches!(&self.request.op, FsOp::Setattr { set, .. } if set.size.is_some());
-        let times = self.sent.zip(boottime().ok()).filter(|_| !truncates);
-        times.map_or(Duration::ZERO, |(sent, now)| now.saturating_sub(sent))
-    }
-}
-
 pub(super) struct Resumption {
     /// Resume has arrived.
     has_all: watch::Sender<bool>,
     /// The connection is served.
     pub ready: watch::Sender<bool>,
-    /// The mutations that wait for that, each with its deadline.
-    held: Mutex<VecDeque<(Received, Instant)>>,
+    /// The index in Resumed.
+    index: OnceLock<u64>,
     /// The claimed lock owners, and whether fused believes that each holds a lock.
     owners: Mutex<HashMap<(InodeNo, u64), bool>>,
     /// Those whose locks have ended meanwhile, until fused acknowledges that.
@@ -86,7 +79,7 @@ impl Default for Resumption {
         Resumption {
             has_all: watch::Sender::new(false),
             ready: watch::Sender::new(false),
-            held: Mutex::default(),
+            index: OnceLock::new(),
             owners: Mutex::default(),
             lost_locks: Mutex::default(),
         }
@@ -108,7 +101,8 @@ impl Client {
 
     pub(super) fn claim(&self, claims: Vec<Claim>) {
         let mut owners = self.resumption.owners.lock();
-        if !self.takes_claims() || owners.len() + self.open.lock().len() > CLAIMS_MAX {
+        let locks = owners.len() + self.resumption.lost_locks.lock().len();
+        if !self.takes_claims() || locks + self.open.lock().len() > CLAIMS_MAX {
             log_warnx!("dispatch_fused: unexpected IMSG_FS_CLAIMS");
             return self.shutdown();
         }
@@ -125,6 +119,7 @@ impl Client {
                     self.known.lock().add(ino);
                     *owners.entry((ino, owner)).or_default() |= holds;
                 }
+                Claim::LostLock { ino, owner } => self.lose_lock(ino, owner),
                 Claim::SnapshotSlot { slot, id } => {
                     self.snapshot_slots.lock().insert(slot, id);
                 }
@@ -140,113 +135,99 @@ impl Client {
         }
     }
 
-    /// Admits a request, or holds it if it is a mutation and the connection is not served yet.
+    /// Handles Retried.
+    pub(super) fn end_retries(&self) {
+        if self.resumption.index.get().is_some() {
+            self.resumption.ready.send_replace(true);
+            self.mounts.orphaned.notify_one();
+        }
+    }
+
+    /// Admits a request.  One that fused has held precedes those that wait for the connection to
+    /// be served, and is only answered if it has been executed.
     pub(super) fn receive(self: &Arc<Self>, received: Received) {
-        let may_wait = self.key.is_some() && self.conf.snapshots.is_none();
-        if may_wait && !self.is_ready() && received.request.op.is_mutation() {
-            let mut held = self.resumption.held.lock();
-            if !self.is_ready() {
-                let deadline = Instant::now() + self.conf.timeout.saturating_sub(received.age());
-                return held.push_back((received, deadline));
+        let Received {
+            request,
+            seen,
+            sent,
+        } = received;
+        let held = sent.filter(|_| request.op.is_held() && !self.is_for_snapshot(&request.op));
+        let held = held.zip(self.resumption.index.get());
+        if let Some(((sent, index), key)) = held.zip(self.request_key(request.id)) {
+            let find = || self.mounts.proposer.receipt(key, sent);
+            let receipt = request.op.is_mutation().then(find);
+            if let Some(outcome) = receipt.and_then(|receipt| self.outcome(receipt)) {
+                let opens = matches!(request.op, FsOp::Create { .. } | FsOp::Tmpfile { .. });
+                // It predates Resumed, so fused must not cache its result.
+                let index = index.saturating_sub(1);
+                return self.reply(request.id, index, self.to_reply(outcome, opens));
             }
         }
-        match received.seen {
-            Some(seen) => self.admit_by_path(received.request, seen),
-            None => self.admit(received.request),
+        match (seen, held) {
+            (Some(seen), _) => self.admit_by_path(request, seen),
+            (None, Some(_)) => self.route(request, Instant::now() + self.conf.timeout),
+            (None, None) => self.admit(request),
         }
     }
 
     /// Blocks until the connection is served, or detached.
     pub(super) fn resume(self: &Arc<Self>) {
-        if !wait(self.wait_caught_up()) {
+        if !wait(self.while_attached(self.wait_caught_up())) {
             return;
         }
         let _ = self.to_global_ino(InodeNo::ROOT);
         wait(self.check_locks());
         self.report_earlier_losses();
         self.moved.fetch_add(1, Ordering::SeqCst);
-        let index = self.applied();
+        self.send_lease();
+        let index = *self.resumption.index.get_or_init(|| self.applied());
         self.push(&RaftdToFused::Resumed { index });
         let open: Vec<_> = self.open.lock().keys().take(BACKING_MAX).copied().collect();
         open.into_iter().for_each(|ino| self.send_backing(ino));
-        loop {
-            let mut held = self.resumption.held.lock();
-            let Some((received, deadline)) = held.pop_front() else {
-                self.resumption.ready.send_replace(true);
-                break;
-            };
-            drop(held);
-            // An executed request predates Resumed, so fused must not cache its result.
-            self.execute_held(received, deadline, index.saturating_sub(1));
-        }
-        self.mounts.orphaned.notify_one();
+        let mut ready = self.ready.clone();
+        wait(self.while_attached(ready.wait_for(|is| *is)));
     }
 
-    /// Waits for Resume, for this node to catch up, and for the mutations of the previous
-    /// connection.  False if this one ends first.
-    async fn wait_caught_up(self: &Arc<Self>) -> bool {
-        let mut caught_up = pin!(async {
-            let _ = self
-                .resumption
-                .has_all
-                .subscribe()
-                .wait_for(|has| *has)
-                .await;
-            let _ = self.mounts.recovered.clone().wait_for(|is| *is).await;
-            let predecessor = self.predecessor.lock().clone();
-            if predecessor.is_some() {
-                wait_finished(predecessor).await;
-                let _ = self
-                    .mounts
-                    .proposer
-                    .flush(Instant::now() + NO_DEADLINE)
-                    .await;
-            }
-        });
-        let (began, lease) = (Instant::now(), &self.mounts.locks.lease);
-        while timeout(TICK, &mut caught_up).await.is_err() {
+    /// Waits for `event`.  False if the connection ends first.
+    async fn while_attached(self: &Arc<Self>, event: impl Future) -> bool {
+        let mut event = pin!(event);
+        while timeout(TICK, &mut event).await.is_err() {
             if self.mounts.is_detached(self) {
                 return false;
-            }
-            // The previous raftd's lease has ended by now, and the leader may release the locks.
-            if began.elapsed() > lease.length() && !lease.is_valid() {
-                self.lose_locks(&HashSet::new());
-            }
-            let mut held = self.resumption.held.lock();
-            let due = held
-                .iter()
-                .take_while(|(_, at)| *at <= Instant::now())
-                .count();
-            for (received, _) in held.drain(..due) {
-                self.reply(received.request.id, 0, Err(FsError::NoQuorum));
             }
         }
         true
     }
 
+    /// Waits for Resume, for this node to catch up, and for the previous connection's mutations.
+    async fn wait_caught_up(&self) {
+        let mut has_all = self.resumption.has_all.subscribe();
+        let _ = has_all.wait_for(|has| *has).await;
+        let _ = self.mounts.recovered.clone().wait_for(|is| *is).await;
+        let predecessor = self.predecessor.lock().clone();
+        if predecessor.is_some() {
+            wait_finished(predecessor).await;
+            let deadline = Instant::now() + NO_DEADLINE;
+            let _ = self.mounts.proposer.flush(deadline).await;
+        }
+    }
+
     /// Releases the locks that fused has not claimed, and reports the claimed ones that are gone.
     async fn check_locks(&self) {
-        let claimed = self.resumption.owners.lock().clone();
+        let claimed = std::mem::take(&mut *self.resumption.owners.lock());
         let is_claimed = |ino, owner| claimed.contains_key(&(ino, owner));
-        self.lose_locks(&self.mounts.locks.reclaim(self.locker, is_claimed).await);
-        *self.resumption.owners.lock() = HashMap::new();
-    }
-
-    /// Tells fused that the locks that it has claimed to hold are lost, except those `kept`.
-    fn lose_locks(&self, kept: &HashSet<(InodeNo, u64)>) {
-        let mut owners = self.resumption.owners.lock();
-        for ((ino, owner), _) in owners.extract_if(|key, holds| *holds && !kept.contains(key)) {
-            self.resumption.lost_locks.lock().insert((ino, owner));
-            self.push(&RaftdToFused::LockLost { ino, owner });
+        let kept = self.mounts.locks.reclaim(self.locker, is_claimed).await;
+        for ((ino, owner), holds) in claimed {
+            if holds && !kept.contains(&(ino, owner)) {
+                self.lose_lock(ino, owner);
+            }
         }
     }
 
-    /// Withdraws the claim of an owner whose lock request has timed out, and that holds no other.
-    pub(super) fn unclaim(&self, op: &FsOp) {
-        if let FsOp::Lock { ino, owner, .. } = *op {
-            let mut owners = self.resumption.owners.lock();
-            owners.retain(|key, holds| *holds || *key != (ino, owner));
-        }
+    /// Reports a lost lock, and refuses changes to the file's data until fused acknowledges that.
+    fn lose_lock(&self, ino: InodeNo, owner: u64) {
+        self.resumption.lost_locks.lock().insert((ino, owner));
+        self.push(&RaftdToFused::LockLost { ino, owner });
     }
 
     /// Whether `op` changes the data of a file under a lock that fused still believes to hold.
@@ -258,24 +239,6 @@ impl Client {
         };
         let lost = self.resumption.lost_locks.lock();
         lost.iter().any(|(locked, _)| locked == ino)
-    }
-
-    fn execute_held(self: &Arc<Self>, received: Received, deadline: Instant, index: u64) {
-        let Received {
-            request,
-            seen,
-            sent,
-        } = received;
-        let retried = self.request_key(request.id).zip(sent);
-        let receipt = retried.map(|(key, sent)| self.mounts.proposer.receipt(key, sent));
-        match (receipt.and_then(|receipt| self.outcome(receipt)), seen) {
-            (Some(outcome), _) => {
-                let opens = matches!(request.op, FsOp::Create { .. } | FsOp::Tmpfile { .. });
-                self.reply(request.id, index, self.to_reply(outcome, opens));
-            }
-            (None, Some(seen)) => self.admit_by_path(request, seen),
-            (None, None) => self.mutate(request, deadline),
-        }
     }
 
     /// The result of an executed request, with the present attributes.

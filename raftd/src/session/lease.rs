@@ -22,6 +22,7 @@
 use crate::env::clock::boottime;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// The length of the lease on a delegation.  That of the lease on locks is set in dfsd.conf.
 pub const DELEGATION_LEASE: Duration = Duration::from_secs(1);
@@ -34,6 +35,7 @@ pub(super) fn now() -> Duration {
 pub struct Lease {
     length: Duration,
     until: AtomicU64,
+    renewed: Notify,
 }
 
 /// The time at which a renewal was sent.
@@ -51,6 +53,7 @@ impl Lease {
         Lease {
             length,
             until: AtomicU64::new(0),
+            renewed: Notify::new(),
         }
     }
 
@@ -60,11 +63,13 @@ impl Lease {
         if sent.0 < Duration::MAX {
             debug_assert!(sent.0 <= now(), "a lease counts from the sending");
             self.until.fetch_max(until, Ordering::SeqCst);
+            self.renewed.notify_one();
         }
     }
 
-    pub fn length(&self) -> Duration {
-        self.length
+    /// Waits for a renewal since the last call.  Only one task may call it.
+    pub async fn renewed(&self) {
+        self.renewed.notified().await;
     }
 
     /// The end of the lease, in milliseconds on the boot clock.
