@@ -444,10 +444,8 @@ impl MockRaftd {
         }
     }
 
-    /// Waits until the connection is resumed, and the invalidations that this causes are done.
     pub fn wait_resumed(&self) {
         self.wait_state("resumed", |s| s.is_resumed);
-        self.fence();
     }
 
     pub fn wait_held(&self, n: usize) {

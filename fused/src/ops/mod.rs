@@ -236,6 +236,8 @@ struct State {
     stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
     name_cache: NameCache,
     quorum: bool,
+    /// The mount has had an earlier connection to raftd, and may have missed invalidations.
+    has_reconnected: bool,
     outage: Option<Outage>,
     /// The end of the lease on the locks, on the boot clock.  None once an outage has outlasted it.
     lease: Option<(Duration, Saved)>,

@@ -29,6 +29,7 @@ pub(super) struct Reconnect(Arc<Ops>, ParentSender);
 
 impl Drop for Reconnect {
     fn drop(&mut self) {
+        lock(&self.0.state).has_reconnected = true;
         self.0.begin_outage();
         self.1.send(&FusedToParent::Reconnect);
     }
@@ -73,7 +74,9 @@ impl Ops {
 
     /// Handles Resumed: anything may have changed while there was no connection.
     pub(super) fn on_resumed(&self, index: u64) {
-        self.inval_all(index);
+        if lock(&self.state).has_reconnected {
+            self.inval_all(index);
+        }
         lock(&self.state).lost_name_count += 1;
         self.cancel_timed_out(FsOp::is_held);
         self.end_outage();

@@ -27,6 +27,7 @@ use std::time::Instant;
 impl Ops {
     pub fn take_over(&self, inheritance: &Inheritance) -> io::Result<()> {
         let (mut state, expires) = (lock(&self.state), Instant::now() + TTL);
+        state.has_reconnected = true;
         let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
         let (mut unreported, mut lockers) = (Vec::new(), Vec::new());
         inheritance.for_each(|fact| match fact {
