@@ -15,7 +15,6 @@
 //! Receives raftd's messages: matches responses with requests, and routes everything else.
 
 use super::inflight::{changed_inode, changed_names};
-use super::reconnect::Reconnect;
 use super::request::unexpected_response;
 use super::{AttrOut, Completion, Ops, Response, Slot};
 use crate::raftd::Reader;
@@ -32,7 +31,7 @@ use std::sync::Arc;
 
 /// Starts the thread that reads one channel from raftd.  When both threads have ended and dropped
 /// `asker`, fused asks the parent for new channels.
-pub(super) fn start(ops: &Arc<Ops>, mut reader: Reader, asker: Arc<Reconnect>) {
+pub(super) fn start(ops: &Arc<Ops>, mut reader: Reader, asker: impl Send + 'static) {
     let ops = ops.clone();
     spawn("raftd", move || loop {
         match reader.recv_blocking() {

@@ -25,7 +25,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 /// Shared by the readers of one connection.  When it is dropped, fused asks for new channels.
-pub(super) struct Reconnect(Arc<Ops>, ParentSender);
+struct Reconnect(Arc<Ops>, ParentSender);
 
 impl Drop for Reconnect {
     fn drop(&mut self) {
