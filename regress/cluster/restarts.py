@@ -131,9 +131,11 @@ def upgrade(node):
 def resync(node):
     """The next raftd finds the marker of an interrupted resync, and restarts when that is done."""
     before = logged(node, "resync: complete")
+    too_early = logged(node, "resync: no peer has a copy")
     with raftd_down(node), open(f"{CLUSTER}/n{node}/db/resync", "w") as marker:
         marker.write("begun\n")
     eventually(lambda: logged(node, "resync: complete") > before, "no resync", node)
+    same(logged(node, "resync: no peer has a copy"), too_early, "did not wait for a peer", node)
     ctl("wait", node)
 
 

@@ -36,9 +36,9 @@
 
 use super::divergence::wait_diverged;
 use super::resync_data::{DataTransfer, Progress, BATCH_BYTES};
-use super::{no_source, request, source::unpack, RETRY};
+use super::{no_source, request, source::unpack, POLL, RETRY};
 use crate::cluster::{membership::can_spare, rejoin::rejoin};
-use crate::env::clock::sleep;
+use crate::env::clock::{sleep, timeout};
 use crate::env::task::block_in_place;
 use crate::meta::Meta;
 use crate::metrics::RESYNC_FAILURES;
@@ -108,6 +108,7 @@ async fn retry(mut operation: impl FnMut() -> io::Result<()>) {
 async fn resync(consensus: &Consensus, progress: &Progress) {
     let mut logged = String::new();
     let (mut attempt, mut pause) = (0, PAUSE_MIN / 2);
+    let _ = timeout(PAUSE_MIN, wait_for_source(consensus)).await;
     let upto = loop {
         let result = match transfer_metadata(consensus, attempt).await {
             Ok(new) => DataTransfer::new(consensus, progress, new).run().await,
@@ -133,6 +134,21 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
     };
     retry(|| consensus.store.end_resync(upto)).await;
     log_info!("resync: complete");
+}
+
+/// Returns when the first attempt can succeed: a new raftd is not yet connected to its peers.  If
+/// the leader no longer retains the log for this node, it must be the source, so that it does again.
+async fn wait_for_source(consensus: &Consensus) {
+    let peers = &consensus.peers;
+    loop {
+        let (sources, metrics) = (peers.sources(), consensus.metrics());
+        let is_retained = metrics.last_log_index > Some(peers.compaction_index());
+        let is_suitable = |node| is_retained || metrics.current_leader == Some(node);
+        if sources.into_iter().any(is_suitable) {
+            return;
+        }
+        sleep(POLL).await;
+    }
 }
 
 /// Whether lack of space has caused `e`.  An error of the database does not say so in its kind.
