@@ -17,14 +17,16 @@
 //! A handle holds an inode number, which is the same on all nodes and never reused.  If the kernel
 //! does not have that inode, it looks up "." in it.  Anyone can guess a number, so a mount of a
 //! subtree first checks that the inode is inside.  A directory records its parent, but a file does
-//! not: the subtree is searched, and all its files are remembered for the next handles.
+//! not: the subtree is searched, and all its files are remembered for the next handles.  A search
+//! that does not find its file delays the next one, which limits the cost of guessed handles.
 
 use super::{Client, FsResult, KnownInodes};
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::{dirent, inode, superblock};
 use crate::store::read_error::fs_error;
+use crate::util::Mutex;
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, S_IFDIR};
 use common::msg::FsOp;
 use std::collections::HashMap;
@@ -32,12 +34,20 @@ use std::sync::Arc;
 
 /// The bytes of directory entries that a search reads under one lock, which blocks apply.
 const SEARCH_STEP: usize = 32768;
+/// The pause after an unsuccessful search, as a multiple of its duration.  Such searches thus take
+/// at most a tenth of the time of one thread for each mount.
+const PAUSE_FACTOR: u32 = 9;
 
-/// The files that the last search of a subtree has found.  Locked during a search.
-pub(super) type SubtreeFiles = tokio::sync::Mutex<Search>;
+/// The files that the last search of a subtree has found.
+#[derive(Default)]
+pub(super) struct SubtreeFiles {
+    last: Mutex<Search>,
+    /// The earliest start of the next search.  Locked during a search and the pause before it.
+    next_start: tokio::sync::Mutex<Option<Instant>>,
+}
 
 #[derive(Default)]
-pub(super) struct Search {
+struct Search {
     /// The applied index at its start.
     index: u64,
     /// Bit `ino % 64` of the word `ino / 64` is set for each file.
@@ -48,6 +58,39 @@ impl Search {
     fn has(&self, InodeNo(ino): InodeNo) -> bool {
         let word = self.found.get(&(ino / 64));
         word.is_some_and(|word| word >> (ino % 64) & 1 != 0)
+    }
+}
+
+impl SubtreeFiles {
+    /// Whether the last search has found `ino`.  None if it has not, but began before `index`.
+    fn cached(&self, ino: InodeNo, index: u64) -> Option<bool> {
+        let last = self.last.lock();
+        (last.has(ino) || last.index >= index).then(|| last.has(ino))
+    }
+
+    /// Whether `ino` is in the subtree as of `index`.  One `search` serves all waiting callers.
+    async fn contains(
+        &self,
+        ino: InodeNo,
+        index: u64,
+        search: impl FnOnce() -> FsResult<Search>,
+    ) -> FsResult<bool> {
+        if let Some(is_inside) = self.cached(ino, index) {
+            return Ok(is_inside);
+        }
+        let mut next_start = self.next_start.lock().await;
+        if let Some(is_inside) = self.cached(ino, index) {
+            return Ok(is_inside);
+        }
+        if let Some(at) = *next_start {
+            sleep(at.saturating_duration_since(Instant::now())).await;
+        }
+        let started = Instant::now();
+        let result = search();
+        let is_inside = result.as_ref().is_ok_and(|found| found.has(ino));
+        *next_start = (!is_inside).then(|| Instant::now() + PAUSE_FACTOR * started.elapsed());
+        *self.last.lock() = result?;
+        Ok(is_inside)
     }
 }
 
@@ -98,11 +141,8 @@ impl Client {
         ino: InodeNo,
         index: u64,
     ) -> FsResult<bool> {
-        let mut last = self.subtree_files.lock().await;
-        if !last.has(ino) && last.index < index {
-            *last = block_in_place(|| self.search_subtree(root))?;
-        }
-        Ok(last.has(ino))
+        let search = || block_in_place(|| self.search_subtree(root));
+        self.subtree_files.contains(ino, index, search).await
     }
 
     fn search_subtree(&self, root: InodeNo) -> FsResult<Search> {
@@ -124,5 +164,40 @@ impl Client {
             }
         }
         Ok(Search { index, found })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::clock::sleep_blocking;
+    use futures_util::FutureExt;
+    use std::time::Duration;
+
+    const SEARCH_TIME: Duration = Duration::from_millis(5);
+    const INSIDE: InodeNo = InodeNo(2);
+    const OUTSIDE: InodeNo = InodeNo(3);
+
+    fn search(index: u64) -> FsResult<Search> {
+        sleep_blocking(SEARCH_TIME);
+        let found = HashMap::from([(0, 1 << INSIDE.0)]);
+        Ok(Search { index, found })
+    }
+
+    #[tokio::test]
+    async fn only_an_unsuccessful_search_delays_the_next() {
+        let files = SubtreeFiles::default();
+        assert_eq!(files.contains(INSIDE, 1, || search(1)).await, Ok(true));
+        let started = Instant::now();
+        let first = files.contains(OUTSIDE, 2, || search(2));
+        assert_eq!(first.now_or_never(), Some(Ok(false)));
+        let results = tokio::join!(
+            files.contains(OUTSIDE, 3, || search(4)),
+            files.contains(OUTSIDE, 4, || panic!("the search is not shared")),
+            async { files.contains(INSIDE, 5, || search(5)).now_or_never() },
+        );
+        assert_eq!(results, (Ok(false), Ok(false), Some(Ok(true))));
+        // A lower bound holds under any load.
+        assert!(started.elapsed() >= 10 * SEARCH_TIME);
     }
 }
