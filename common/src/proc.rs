@@ -87,6 +87,12 @@ pub fn kill(pid: Pid, signal: Signal) -> io::Result<()> {
     Ok(nix::sys::signal::kill(pid, signal)?)
 }
 
+/// The line that the child `program` of this release prints for -V.
+pub fn version_line(program: &str) -> String {
+    let (release, protocol) = (env!("CARGO_PKG_VERSION"), crate::imsg::IMSG_VERSION);
+    format!("{program} {release} protocol {protocol}")
+}
+
 /// Sets up a new child and returns its channel to the parent, or exits if there is none.  The child
 /// ignores SIGHUP, SIGINT and SIGTERM, which a terminal or a shutdown sends to all processes at
 /// once; it exits when the channel closes.

@@ -116,7 +116,7 @@ const NOFILE: u64 = 16384;
 const NOFILE_OWN: u64 = 64;
 
 fn usage() -> ! {
-    eprintln!("usage: fused [-dv]");
+    eprintln!("usage: fused [-dVv]");
     exit(1)
 }
 
@@ -163,6 +163,7 @@ fn main() {
     for arg in std::env::args().skip(1) {
         match arg.as_str() {
             "-d" => debug = true,
+            "-V" => return println!("{}", common::proc::version_line("fused")),
             "-v" => verbose = true,
             _ => usage(),
         }
