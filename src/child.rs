@@ -60,8 +60,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
             log::log_verbose().then_some("-v"),
         ];
         let args: Vec<&str> = flags.into_iter().flatten().collect();
-        let pid = proc::spawn(path, &args, theirs, debug)
-            .map_err(|e| format!("exec: {}: {}", path.display(), reason(&e)))?;
+        let pid = proc::spawn(path, &args, theirs, debug).map_err(|e| exec_error(path, &e))?;
         let mut chan = Imsgbuf::new(ours, PARENT_FRAME_MAX);
         chan.allow_fdpass();
         Ok(Child {
@@ -131,6 +130,10 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         events.set(PollFlags::POLLOUT, chan.queued_bytes() > 0);
         Some(PollFd::new(chan.as_fd(), events))
     }
+}
+
+pub fn exec_error(program: &Path, e: &io::Error) -> String {
+    format!("exec: {}: {}", program.display(), reason(e))
 }
 
 /// A socket pair with buffers of `bytes` at both ends.

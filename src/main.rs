@@ -71,7 +71,6 @@ mod srv;
 use common::conf::{Conf, CONF_FILE};
 use common::getopt::getopt;
 use common::proc::{self, Exit};
-use common::sys::signal::Signal::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use common::sys::signal::Signals;
 use common::sys::socket::socketpair;
 use common::sys::{daemon, release};
@@ -166,6 +165,7 @@ fn main() {
         std::process::exit(1);
     };
     if let Mode::ConfigTest = mode {
+        parent::preflight::answer(&options, &conf);
         match log::log_verbose() {
             true => print!("{}", config::print_config(&conf)),
             false => eprintln!("configuration OK"),
@@ -192,7 +192,7 @@ fn main() {
     }
     log_info!("startup");
 
-    let signals = Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]);
+    let signals = Signals::new(&parent::SIGNALS);
     let signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));
     match Parent::start(options, conf, user, inherited) {
         Ok(parent) => parent.run(signals),

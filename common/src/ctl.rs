@@ -138,6 +138,9 @@ pub enum CtlReq {
     /// Runs the installed programs under the same mounts.  After Ok the connection stays open until
     /// this raftd exits.  A newer dfsctl sends it, so its encoding and its replies never change.
     Restart,
+    /// Asks for the outcome of the last Restart: Busy until it is complete, Failed if dfsd is
+    /// stopping, an Error, or the mounts that the client should wait for.
+    RestartResult,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -639,6 +642,7 @@ message!(CtlReq, 7, {
     CtlReq::LogVerbose(..) => "IMSG_CTL_LOG_VERBOSE",
     CtlReq::Reload => "IMSG_CTL_RELOAD",
     CtlReq::Restart => "IMSG_CTL_RESTART",
+    CtlReq::RestartResult => "IMSG_CTL_RESTART_RESULT",
     CtlReq::Stop => "IMSG_CTL_STOP",
     CtlReq::Mount(..) => "IMSG_CTL_MOUNT",
     CtlReq::Umount(..) => "IMSG_CTL_UMOUNT",

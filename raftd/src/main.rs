@@ -20,6 +20,8 @@
 
 #![forbid(unsafe_code)]
 
+use common::conf::Conf;
+use common::fs::NodeId;
 use common::msg::{RaftdToParent, PARENT_FRAME_MAX};
 use common::sys::privilege;
 use common::{fatal, fatalx, log_info, proc, sys};
@@ -31,6 +33,8 @@ use raftd::node::Node;
 use raftd::peer::handshake::{LocalNode, NO_NODE_ID};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::datadir::crash;
+use raftd::store::datadir::identity::{self, StoreIdentity};
+use raftd::store::datadir::known_peers::KnownPeers;
 use raftd::store::salvage::offline::OfflineStore;
 use raftd::store::{self, Store, StoreOptions};
 use std::ffi::OsString;
@@ -56,8 +60,9 @@ const WORKERS_MAX: usize = 4;
 /// Backing files that a salvage keeps open.
 const SALVAGE_FILES: usize = 16;
 
-/// Runs a salvage (-s), an offline export (-o), or else the daemon: receives its configuration and
-/// sockets from the parent, drops privileges, opens the data directory and serves until told to stop.
+/// Runs a salvage (-s), an offline export (-o), a check before a restart (-V, -n), or else the
+/// daemon: receives its configuration and sockets from the parent, drops privileges, opens the data
+/// directory and serves until told to stop.
 fn main() {
     sys::memory::limit_arenas();
     let args: Vec<_> = std::env::args_os().skip(1).collect();
@@ -67,6 +72,8 @@ fn main() {
             salvage(Path::new(data), Some(&cluster.to_string_lossy()))
         }
         [flag, data, options @ ..] if flag == "-o" => offline(Path::new(data), options),
+        [flag] if flag == "-n" => return check_data_dir(),
+        [flag] if flag == "-V" => return println!("{}", proc::version_line("raftd")),
         _ => {}
     }
     let (debug, verbose) = flags();
@@ -208,10 +215,7 @@ fn pledge() {
 fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     let conf = &startup.conf;
     let dir = Path::new("/");
-    let (cluster, node) = match conf.peers.is_empty() {
-        true => ("", NO_NODE_ID),
-        false => (conf.cluster.as_str(), conf.node),
-    };
+    let (cluster, node) = static_identity(conf);
     let store = StoreOptions::new(dir, conf, open_files)
         .and_then(|opts| Store::open(dir, cluster, node, &opts));
     let data = conf.data.display();
@@ -221,11 +225,43 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
         Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfsd(8)"),
         Err(e) => fatalx!("{data}: {e}"),
     };
-    let owner = store.identity();
+    check_owner(conf, store.identity(), store.known_peers());
+    Arc::new(store)
+}
+
+/// raftd -n: receives a configuration on stdin, and exits with an error if the data directory does
+/// not fit it.  Another raftd may be using the directory, so this only reads its small files.
+fn check_data_dir() {
+    common::log::log_init("raftd", true, false);
+    let socket = io::stdin().as_fd().try_clone_to_owned();
+    let socket = socket.unwrap_or_else(|e| fatal!(e, "stdin"));
+    let conf = parent::read_conf(&mut ParentChannel::new(socket, PARENT_FRAME_MAX));
+    proc::drop_privileges(&conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
+    pledge();
+    let (dir, data) = (Path::new("/"), conf.data.display());
+    let (cluster, node) = static_identity(&conf);
+    let owner =
+        StoreOptions::new(dir, &conf, 0).and_then(|_| identity::inspect(dir, cluster, node));
+    if let Some(owner) = owner.unwrap_or_else(|e| fatalx!("{data}: {e}")) {
+        let known = KnownPeers::open(dir).unwrap_or_else(|e| fatal!(e, "{data}: peers"));
+        check_owner(&conf, &owner, &known);
+    }
+}
+
+/// The cluster name and node ID that dfsd.conf prescribes.  It does only with `peer` statements.
+fn static_identity(conf: &Conf) -> (&str, NodeId) {
+    match conf.peers.is_empty() {
+        true => ("", NO_NODE_ID),
+        false => (conf.cluster.as_str(), conf.node),
+    }
+}
+
+/// Exits unless the node that owns the data directory can run with `conf`.
+fn check_owner(conf: &Conf, owner: &StoreIdentity, known: &KnownPeers) {
+    let data = conf.data.display();
     if owner.node != NO_NODE_ID && !conf.cluster.is_empty() && owner.cluster != conf.cluster {
         fatalx!("{data}: belongs to cluster \"{}\"", owner.cluster);
     }
-    let known = store.known_peers();
     let knows_peers = || known.all().into_iter().any(|(node, _)| node != owner.node);
     if conf.peers.is_empty() && known.addresses().is_empty() && knows_peers() {
         fatalx!("{data}: peers are needed until all nodes have this version");
@@ -233,7 +269,6 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     if owner.is_witness && !conf.mounts.is_empty() {
         fatalx!("{data}: a witness has no file data to mount: remove the mounts from dfsd.conf");
     }
-    Arc::new(store)
 }
 
 /// Starts the node and serves the parent process until it closes the channel; then shuts down.

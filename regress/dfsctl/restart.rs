@@ -78,12 +78,13 @@ fn adopts_the_version_of_raftd_and_waits_for_the_mounts() {
         (other, vec![]),
         (other, vec![CtlRep::Result(CtlResult::Ok)]),
         (IMSG_VERSION, vec![]),
+        (IMSG_VERSION, vec![CtlRep::Result(CtlResult::Busy)]),
         (IMSG_VERSION, starting),
         (IMSG_VERSION, vec![CtlRep::End]),
     ];
     let (asked, out) = restart("restart", connections);
     assert_eq!(asked[0], CtlReq::Restart);
-    assert_eq!(asked[1..], [const { CtlReq::ShowMounts }; 3]);
+    assert_eq!(asked[1..], [const { CtlReq::RestartResult }; 4]);
     assert_eq!(
         (text(&out.stdout), text(&out.stderr)),
         ("ok\n".into(), "".into())

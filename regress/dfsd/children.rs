@@ -24,6 +24,7 @@ mod built;
 mod dir;
 mod kernel;
 mod restart;
+mod restart_faults;
 
 use common::sys::mount::detaches_dead;
 use dir::{

@@ -20,14 +20,14 @@ use std::io::Write;
 use std::path::PathBuf;
 
 /// A file that stays open during a test.
-struct OpenFile {
+pub struct OpenFile {
     file: File,
     path: PathBuf,
     written: String,
 }
 
 impl OpenFile {
-    fn create(point: &Path, name: &str) -> OpenFile {
+    pub fn create(point: &Path, name: &str) -> OpenFile {
         let path = point.join(name);
         let file = File::create(&path).expect("create");
         let written = String::new();
@@ -40,7 +40,7 @@ impl OpenFile {
         open
     }
 
-    fn must_work(&mut self) {
+    pub fn must_work(&mut self) {
         self.file.write_all(b"line\n").expect("write");
         self.file.sync_all().expect("fsync");
         self.written += "line\n";
@@ -49,19 +49,19 @@ impl OpenFile {
 }
 
 /// Whether the kernel can send the requests of a killed fused again: Linux 6.9 and later.
-fn resends_requests() -> bool {
+pub fn resends_requests() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let numbers = release.split(['.', '-']).map_while(|n| n.parse().ok());
     numbers.collect::<Vec<u32>>() >= vec![6, 9]
 }
 
-fn restart(dir: &Dir) {
+pub fn restart(dir: &Dir) {
     let out = dfsctl(dir, &["restart"]);
     assert_eq!(out.stdout, b"ok\n", "{}", text(&out));
     must(out, 0, "");
 }
 
-fn must_stop(dir: &Dir, mut dfsd: Running) {
+pub fn must_stop(dir: &Dir, mut dfsd: Running) {
     dfsd.signal("TERM");
     assert_eq!(dfsd.wait().code(), Some(0));
     assert!(!dir.socket().exists());
@@ -103,8 +103,8 @@ fn stops_while_raftd_keeps_crashing() {
 }
 
 #[test]
-fn init_keeps_the_mount() {
-    if skip("init_keeps_the_mount") {
+fn restart_and_init_keep_the_mount() {
+    if skip("restart_and_init_keep_the_mount") {
         return;
     }
     let dir = Dir::new("init");
@@ -114,6 +114,10 @@ fn init_keeps_the_mount() {
     dir.put("conf", &lines.concat());
     let mut dfsd = start(&dir);
     dfsd.wait_for("serving");
+    let first = one(dfsd.children("fused"));
+    restart(&dir);
+    wait_until("the old fused", || !dfsd.children("fused").contains(&first));
+    assert!(dfsd.wait_for("mount ").ends_with(": taken over"));
     let fused = one(dfsd.children("fused"));
     let init = dfsctl(&dir, &["init", "test"]);
     assert!(init.status.success(), "{}", text(&init));
@@ -175,23 +179,25 @@ fn restart_keeps_open_files() {
 }
 
 #[test]
-fn restart_is_refused() {
-    if skip("restart_is_refused") {
+fn restarts_leak_nothing() {
+    if skip("restarts_leak_nothing") {
         return;
     }
-    let dir = Dir::new("not-upgraded");
-    let dfsd = start_installed(&dir);
-    let raftd = one(dfsd.children("raftd"));
-    let not = |why: String| format!("dfsctl: restart: not restarted: {why}\n");
-    let conf = dir.put("conf", "cluster\n");
-    let why = format!("{}:1: expected a string, found end of line", conf.display());
-    must(dfsctl(&dir, &["restart"]), 1, &not(why));
-    dir.put("conf", &dir.conf());
-    let fused = dir.path.join("fused");
-    fs::remove_file(&fused).expect("unlink");
-    let why = format!("exec: {}: No such file or directory", fused.display());
-    must(dfsctl(&dir, &["restart"]), 1, &not(why));
-    assert_eq!(one(dfsd.children("raftd")), raftd);
+    if !Path::new("/proc/self/fd").exists() {
+        return skipped("restarts_leak_nothing", "no /proc");
+    }
+    let dir = Dir::new("leaks");
+    let hook = "hook h {\non quorum\nrun true\nuser nobody\n}\n";
+    dir.put("conf", &(dir.conf() + hook));
+    let dfsd = start_current(&dir);
+    let count = || {
+        let fds = fs::read_dir(format!("/proc/{}/fd", dfsd.pid())).expect("/proc");
+        let children = ["dfsd", "raftd", "fused"].map(|name| dfsd.children(name).len());
+        fds.count() + children.iter().sum::<usize>()
+    };
+    let before = count();
+    (0..10).for_each(|_| restart(&dir));
+    wait_until("no more descriptors and children", || count() <= before);
 }
 
 #[test]
@@ -229,24 +235,4 @@ fn restart_follows_the_configuration() {
     assert!(!Dir::is_mounted(dismissed) && !Dir::is_mounted(removed));
     assert!(changed.join("file").exists());
     assert!(fs::write(changed.join("file"), "").is_err());
-}
-
-/// The restart waits for a fused that does not answer.
-#[test]
-fn stops_during_a_restart() {
-    if skip("stops_during_a_restart") {
-        return;
-    }
-    let dir = Dir::new("interrupted");
-    let mut dfsd = start_current(&dir);
-    kill(one(dfsd.children("fused")), "STOP");
-    let mut command = Command::new(built!("CARGO_BIN_EXE_dfsctl"));
-    command.arg("-s").arg(dir.socket()).arg("restart");
-    let mut first = command.spawn().expect("run");
-    dfsd.wait_for("restarting");
-    let busy = "dfsctl: restart: another such command is running: try again later\n";
-    must(dfsctl(&dir, &["restart"]), 1, busy);
-    first.kill().expect("kill");
-    first.wait().expect("wait");
-    must_stop(&dir, dfsd);
 }

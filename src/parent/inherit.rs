@@ -39,6 +39,9 @@
 //! |                | `flags`              | those that are set, separated by commas: ro, nosuid, |
 //! |                |                      | nodev, noexec, noatime, strict, local_lock,          |
 //! |                |                      | snapshots_root, snapshots_public                     |
+//!
+//! The check before the restart gets DFSD_RESTART_CHECK, with `version`, and with `listen` and
+//! `socket` as in the old configuration.
 
 use super::slot::Session;
 use crate::covered::Covered;
@@ -49,13 +52,21 @@ use common::sys::process;
 use std::collections::BTreeSet;
 use std::env;
 use std::ffi::{OsStr, OsString};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::str::FromStr;
 
 const VARIABLE: &str = "DFSD_RESTART";
+const CHECK_VARIABLE: &str = "DFSD_RESTART_CHECK";
 const VERSION: u32 = 1;
+
+/// The addresses that the running dfsd occupies during the check.
+pub struct InUse {
+    pub listen: SocketAddr,
+    pub socket: PathBuf,
+}
 
 pub struct Inherited {
     pub file: PathBuf,
@@ -159,9 +170,43 @@ impl Fields {
         value.ok_or_else(|| self.invalid(name))
     }
 
+    fn check_version(&self) -> Result<(), String> {
+        match self.parse("version")? {
+            VERSION => Ok(()),
+            other => Err(format!("{}: unknown version {other}", self.variable)),
+        }
+    }
+
     fn fd(&self, name: &str) -> Result<OwnedFd, String> {
         let fd = (self.take_fd)(self.parse(name)?);
         fd.map_err(|e| format!("{}: {name}: {}", self.variable, reason(&e)))
+    }
+}
+
+impl InUse {
+    /// Returns the name and the value of the variable.
+    pub fn encode(conf: &Conf) -> (&'static str, String) {
+        let (listen, socket) = (escape(conf.listen.to_string()), escape(&conf.socket));
+        let text = format!("version={VERSION} listen={listen} socket={socket}");
+        (CHECK_VARIABLE, text)
+    }
+
+    /// Returns None unless this process is the check before a restart.
+    pub fn from_environment() -> Option<Result<InUse, String>> {
+        env::var(CHECK_VARIABLE).ok().map(InUse::decode)
+    }
+
+    fn decode(text: String) -> Result<InUse, String> {
+        let fields = Fields {
+            variable: CHECK_VARIABLE.into(),
+            text,
+            take_fd: process::take_inherited,
+        };
+        fields.check_version()?;
+        Ok(InUse {
+            listen: fields.parse("listen")?,
+            socket: fields.bytes("socket")?.into(),
+        })
     }
 }
 
@@ -272,10 +317,7 @@ impl Inherited {
             take_fd,
         };
         let head = fields(VARIABLE.into());
-        let version: u32 = head.parse("version")?;
-        if version != VERSION {
-            return Err(format!("{VARIABLE}: unknown version {version}"));
-        }
+        head.check_version()?;
         let mount = |n: usize| InheritedMount::decode(&fields(format!("{VARIABLE}_{n}")));
         let mounts = (0..head.parse("mounts")?).map(mount);
         Ok(Inherited {

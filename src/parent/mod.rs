@@ -23,16 +23,20 @@
 //! | `hooks`              | the hook processes                                         |
 //! | `reload`             | SIGHUP and dfsctl reload                                   |
 //! | `restart`, `inherit` | dfsctl restart; what one parent passes to the next         |
+//! | `restart_check`      | asking the installed dfsd whether it could start           |
+//! | `preflight`          | answering that question                                    |
 
 mod fused;
 mod hooks;
 mod inherit;
 mod mounts;
+pub mod preflight;
 mod raftd;
 mod reload;
 mod report;
 mod respawn;
 mod restart;
+mod restart_check;
 mod slot;
 
 pub use inherit::Inherited;
@@ -56,6 +60,14 @@ use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+
+/// The signals that the event loop handles.
+pub const SIGNALS: [Signal; 4] = [
+    Signal::SIGCHLD,
+    Signal::SIGHUP,
+    Signal::SIGINT,
+    Signal::SIGTERM,
+];
 
 /// The limit for a whole shutdown, in which raftd transfers leadership and writes a last
 /// checkpoint.  rc.subr kills everything after 30 seconds.
@@ -111,13 +123,24 @@ pub struct Parent {
     reloads: Vec<reload::Reload>,
     hooks: Vec<hooks::HookSlot>,
     stop: Stop,
-    /// Set during dfsctl restart.
+    restart_check: Option<restart_check::RestartCheck>,
+    /// Set during dfsctl restart, after the check.
     restart: Option<restart::Restart>,
+    /// Why the last restart could not execute the installed dfsd.
+    exec_failure: Option<String>,
     pending_channels: BTreeMap<MountId, fused::PendingChannels>,
 }
 
 fn dup(fd: &OwnedFd) -> Result<OwnedFd, String> {
     fd.try_clone().map_err(|e| format!("dup: {}", reason(&e)))
+}
+
+/// The secret is only for static peers: nodes that join authenticate with a token.
+fn read_secret(options: &Options, conf: &Conf) -> Result<Option<Secret>, String> {
+    match conf.peers.len() {
+        0 | 1 => Ok(None),
+        _ => config::read_secret(&options.file, &conf.data),
+    }
 }
 
 fn remove_socket(conf: &Conf) {
@@ -143,11 +166,7 @@ impl Parent {
             mount::check(&m.point).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
         }
         let sources = discover::start(&conf).map_err(|e| format!("discover: {}", reason(&e)))?;
-        // The secret is only for static peers: nodes that join authenticate with a token.
-        let secret = match conf.peers.len() {
-            0 | 1 => None,
-            _ => config::read_secret(&options.file, &conf.data)?,
-        };
+        let secret = read_secret(&options, &conf)?;
         let journal = match inherited.as_ref().filter(|i| i.has_same_store(&conf)) {
             Some(inherited) => dup(&inherited.journal)?,
             None => setup::shared_memory(&conf)?,
@@ -177,7 +196,9 @@ impl Parent {
             reloads: Vec::new(),
             hooks: Vec::new(),
             stop: Stop::No,
+            restart_check: None,
             restart: None,
+            exec_failure: None,
             pending_channels: BTreeMap::new(),
             options,
             conf,
@@ -261,6 +282,7 @@ impl Parent {
             self.raftd_deadline(),
             self.hooks_deadline(),
             self.reload_deadline(),
+            self.restart_check.as_ref().map(|check| check.until),
             self.restart_deadline(),
         ];
         let mounts = self.mounts.values().filter_map(Slot::deadline);
@@ -279,6 +301,7 @@ impl Parent {
     fn run_timers(&mut self) {
         let now = Instant::now();
         self.mount_timers(now);
+        self.restart_check_timer(now);
         self.advance_restart();
         if let Stop::Mounts(since) = self.stop {
             let detached = self.mounts.values().all(Slot::is_detached);
@@ -302,6 +325,7 @@ impl Parent {
             self.hook_exited(pid, exit);
             self.fused_exited(pid, Some(exit));
             self.unmount_exited(pid, exit);
+            self.restart_check_exited(pid, exit);
         }
     }
 

@@ -20,31 +20,35 @@ use common::ctl::CtlResult;
 use common::imsg::Message;
 use common::msg::{ParentToFused, ParentToRaftd, RaftdToParent};
 use common::{fatalx, log, log_info};
+use std::iter::once;
+use std::mem::take;
 use std::time::Instant;
 
+/// Splits the configuration into several messages.  raftd adopts it at ReconfEnd.
+pub fn config_messages(conf: &Conf) -> impl Iterator<Item = ParentToRaftd> {
+    let mut conf = conf.clone();
+    let (peers, mounts) = (take(&mut conf.peers), take(&mut conf.mounts));
+    once(ParentToRaftd::ReconfConf(conf))
+        .chain(peers.into_iter().map(ParentToRaftd::ReconfPeer))
+        .chain(mounts.into_iter().map(ParentToRaftd::ReconfMount))
+        .chain([ParentToRaftd::ReconfEnd])
+}
+
 impl Parent {
-    /// Sends the configuration in several messages.  raftd adopts it at ReconfEnd.
     pub fn send_config(&mut self) {
-        let conf = Conf {
-            peers: Vec::new(),
-            mounts: Vec::new(),
-            ..self.conf.clone()
-        };
-        self.raftd.send(ParentToRaftd::ReconfConf(conf), None);
-        for peer in &self.conf.peers {
-            let msg = ParentToRaftd::ReconfPeer(peer.clone());
+        for msg in config_messages(&self.conf) {
             self.raftd.send(msg, None);
         }
-        for m in &self.conf.mounts {
-            let msg = ParentToRaftd::ReconfMount(m.clone());
-            self.raftd.send(msg, None);
-        }
-        self.raftd.send(ParentToRaftd::ReconfEnd, None);
     }
 
     /// Sends the result of a request to the control client `client`, through raftd.
     pub fn answer(&mut self, client: u32, result: CtlResult) {
         let msg = ParentToRaftd::CtlResult { client, result };
+        self.raftd.send(msg, None);
+    }
+
+    pub fn answer_error(&mut self, client: u32, text: String) {
+        let msg = ParentToRaftd::CtlError { client, text };
         self.raftd.send(msg, None);
     }
 
@@ -67,6 +71,7 @@ impl Parent {
                 }
                 RaftdToParent::CtlReload { client }
                 | RaftdToParent::CtlRestart { client }
+                | RaftdToParent::CtlRestartResult { client }
                 | RaftdToParent::CtlLogVerbose { client, .. }
                 | RaftdToParent::CtlMount { client, .. }
                 | RaftdToParent::CtlUmount { client, .. }
@@ -78,11 +83,12 @@ impl Parent {
                 | RaftdToParent::CtlRestart { client }
                 | RaftdToParent::CtlMount { client, .. }
                 | RaftdToParent::CtlUmount { client, .. }
-                    if self.restart.is_some() =>
+                    if self.restart.is_some() || self.restart_check.is_some() =>
                 {
                     self.answer(client, CtlResult::Busy);
                 }
                 RaftdToParent::CtlRestart { client } => self.ctl_restart(client),
+                RaftdToParent::CtlRestartResult { client } => self.ctl_restart_result(client),
                 RaftdToParent::CtlReload { client } => self.reload(Some(client)),
                 RaftdToParent::CtlLogVerbose { client, verbose } => {
                     self.log_verbose(verbose);

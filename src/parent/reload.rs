@@ -20,7 +20,6 @@ use super::{Parent, Stop};
 use crate::config;
 use common::conf::{Conf, Mount, MountId};
 use common::ctl::CtlResult;
-use common::msg::ParentToRaftd;
 use common::{log_info, log_warnx};
 use std::time::{Duration, Instant};
 
@@ -53,8 +52,7 @@ impl Parent {
                 if let Some(client) = client {
                     // The error may quote a word of any length, and must fit a frame.
                     let text = format!("configuration not changed: {cause:.1024}");
-                    self.raftd
-                        .send(ParentToRaftd::CtlError { client, text }, None);
+                    self.answer_error(client, text);
                 }
                 return;
             }
@@ -155,14 +153,16 @@ impl Parent {
             if !reload.confirmed || (waits && Instant::now() < reload.until) {
                 self.reloads.push(reload);
             } else if let Some(client) = reload.client {
-                let failures = reload.mounts.iter().filter_map(|id| self.failure(*id));
-                match report(failures.collect()) {
-                    Some(text) => self
-                        .raftd
-                        .send(ParentToRaftd::CtlError { client, text }, None),
-                    None => self.answer(client, CtlResult::Ok),
-                }
+                self.answer_for_mounts(client, &reload.mounts);
             }
+        }
+    }
+
+    /// Answers `client` with Ok if all of `mounts` serve, and otherwise with their failures.
+    pub fn answer_for_mounts(&mut self, client: u32, mounts: &[MountId]) {
+        match report(mounts.iter().filter_map(|id| self.failure(*id)).collect()) {
+            Some(text) => self.answer_error(client, text),
+            None => self.answer(client, CtlResult::Ok),
         }
     }
 

@@ -110,6 +110,8 @@ impl Parent {
         self.dispatch_raftd();
         self.raftd.close();
         self.close_hooks();
+        // Its client is gone, and the next raftd reuses the number.
+        self.cancel_restart_check("raftd has exited");
         let mut pause = Duration::ZERO;
         match (&self.raftd_state, exit) {
             (RaftdState::Running { since }, Exit::Signaled(signal)) => {

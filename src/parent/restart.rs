@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl restart: executes the installed dfsd in place of this one, under the same mounts.
+//! dfsctl restart: executes the installed dfsd in place of this one, under the same mounts.  It
+//! begins once the check has passed (restart_check.rs).
 //!
 //! | phase    | waits for                                                    | programs |
 //! | -------- | ------------------------------------------------------------ | -------- |
@@ -24,21 +25,20 @@
 
 use super::inherit::{Inherited, InheritedMount, MountOptions, Status};
 use super::slot::{Session, Slot, State};
-use super::{dup, Parent, STOP_LIMIT};
+use super::{dup, Parent, SIGNALS, STOP_LIMIT};
+use crate::child::exec_error;
 use crate::{libexec, mount};
 use common::conf::MountId;
 use common::ctl::CtlResult;
 use common::log::{self, reason};
-use common::msg::{ParentToFused, ParentToRaftd};
-use common::sys::{process, syslog};
+use common::msg::ParentToFused;
+use common::sys::{process, signal, syslog};
 use common::{log_info, log_warnx};
 use std::convert::Infallible;
+use std::env;
 use std::ffi::OsString;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{env, fs, io};
 
 /// Longer than a hook may take to exit, or a fused to start.  Only a hung unmount reaches it.
 const SETTLE_LIMIT: Duration = Duration::from_secs(20);
@@ -61,12 +61,8 @@ pub enum Restart {
     Raftd,
 }
 
-fn installed_dfsd() -> Result<&'static Path, String> {
+pub fn installed_dfsd() -> Result<&'static Path, String> {
     libexec::dfsd().ok_or_else(|| "dfsd not found: start it by its full path".into())
-}
-
-fn exec_error(program: &Path, e: &io::Error) -> String {
-    format!("exec: {}: {}", program.display(), reason(e))
 }
 
 impl Slot {
@@ -102,16 +98,8 @@ impl Slot {
 }
 
 impl Parent {
-    /// Handles a restart request.  The client is answered before the restart begins.
-    pub fn ctl_restart(&mut self, client: u32) {
-        if let Err(cause) = self.check_installed() {
-            // The error may quote a word of any length, and must fit a frame.
-            let text = format!("not restarted: {cause:.1024}");
-            log_warnx!("restart: {text}");
-            return self
-                .raftd
-                .send(ParentToRaftd::CtlError { client, text }, None);
-        }
+    /// Accepts the request of `client`, which asks the next parent for the result.
+    pub fn begin_restart(&mut self, client: u32) {
         self.answer(client, CtlResult::Ok);
         log_info!("restarting");
         self.close_hooks();
@@ -119,28 +107,14 @@ impl Parent {
         self.restart = Some(Restart::Settle { until });
     }
 
-    /// Checks that the installed programs exist, and that the new dfsd accepts the configuration.
-    fn check_installed(&self) -> Result<(), String> {
-        for program in ["raftd", "fused"] {
-            let path = libexec::path(program, self.options.debug);
-            let meta = fs::metadata(&path).map_err(|e| exec_error(&path, &e))?;
-            if !meta.is_file() || meta.permissions().mode() & 0o111 == 0 {
-                let denied = io::Error::from_raw_os_error(libc::EACCES);
-                return Err(exec_error(&path, &denied));
-            }
+    /// Tells `client` how the last restart has ended, once every mount serves or has failed.
+    pub fn ctl_restart_result(&mut self, client: u32) {
+        if self.restart.is_some() || self.mounts.values().any(Slot::is_starting) {
+            return self.answer(client, CtlResult::Busy);
         }
-        let dfsd = installed_dfsd()?;
-        let mut command = Command::new(dfsd);
-        command.arg("-n").arg("-f").arg(&self.options.file);
-        for (name, value) in &self.options.macros {
-            command.arg("-D").arg(format!("{name}={value}"));
-        }
-        let out = command.stdin(Stdio::null()).output();
-        let out = out.map_err(|e| exec_error(dfsd, &e))?;
-        match String::from_utf8_lossy(&out.stderr).lines().next() {
-            _ if out.status.success() => Ok(()),
-            Some(first_error) => Err(first_error.into()),
-            None => Err(format!("{} -n: {}", dfsd.display(), out.status)),
+        match &self.exec_failure {
+            Some(cause) => self.answer_error(client, format!("not restarted: {cause:.1024}")),
+            None => self.answer_for_mounts(client, &self.mount_ids(Slot::needs_retry)),
         }
     }
 
@@ -177,13 +151,14 @@ impl Parent {
         if self.restart.is_some() && self.is_raftd_down() {
             let Err(e) = self.exec();
             log_warnx!("restart: {e}: continuing with the running dfsd");
-            self.restart = None;
+            (self.restart, self.exec_failure) = (None, Some(e));
             self.resume_mounts();
         }
     }
 
     /// Ends a restart for a shutdown.  Returns false if the shutdown must wait for the hand-over.
     pub fn cancel_restart(&mut self) -> bool {
+        self.cancel_restart_check("dfsd is stopping");
         if let Some(Restart::HandOver { until, then_stop }) = &mut self.restart {
             (*until, *then_stop) = ((Instant::now() + CANCEL_LIMIT).min(*until), true);
             return false;
@@ -205,10 +180,9 @@ impl Parent {
         let inherited = self.to_inherited()?;
         let (variables, fds) = inherited.encode();
         syslog::flush();
-        Err(exec_error(
-            dfsd,
-            &process::exec(dfsd, &args, variables, &fds),
-        ))
+        let exec = || process::exec(dfsd, &args, variables, &fds);
+        let (Ok(e) | Err(e)) = signal::defer(&SIGNALS, exec);
+        Err(exec_error(dfsd, &e))
     }
 
     /// Collects what the next parent needs, with copies of the descriptors.

@@ -93,6 +93,8 @@ pub enum RaftdToParent {
     CtlMount { client: u32, mount: CtlAttach },
     /// Forwards CtlReq::Umount.
     CtlUmount { client: u32, mount: MountId },
+    /// Forwards CtlReq::RestartResult.
+    CtlRestartResult { client: u32 },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -155,6 +157,7 @@ message!(RaftdToParent, 2, {
     RaftdToParent::ReconfDone => "IMSG_RECONF_DONE",
     RaftdToParent::Restart => "IMSG_RESTART",
     RaftdToParent::CtlRestart { .. } => "IMSG_CTL_RESTART",
+    RaftdToParent::CtlRestartResult { .. } => "IMSG_CTL_RESTART_RESULT",
     RaftdToParent::CtlReload { .. } => "IMSG_CTL_RELOAD",
     RaftdToParent::CtlStop { .. } => "IMSG_CTL_STOP",
     RaftdToParent::CtlLogVerbose { .. } => "IMSG_CTL_LOG_VERBOSE",

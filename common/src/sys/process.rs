@@ -17,7 +17,6 @@
 use super::syslog::{self, NewChild};
 use nix::errno::Errno;
 use nix::fcntl::{fcntl, FcntlArg, FdFlag, OFlag};
-use nix::sys::signal::{sigaction, SaFlags, SigAction, SigHandler, SigSet, Signal};
 use nix::sys::socket::{getsockopt, sockopt, SockType};
 use nix::sys::stat::{fstat, SFlag};
 use nix::sys::wait::waitpid;
@@ -109,8 +108,8 @@ pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Re
 }
 
 /// Replaces this process with the program at `path`, which gets `args` including `argv[0]`, the
-/// additional `variables` and the descriptors `keep`.  SIGHUP is ignored until it installs a
-/// handler.  Returns only on failure; the caller must then close `keep`.
+/// additional `variables` and the descriptors `keep`.  Returns only on failure; the caller must
+/// then close `keep`.
 pub fn exec(
     path: &Path,
     args: &[OsString],
@@ -131,13 +130,7 @@ pub fn exec(
         for fd in keep {
             fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()))?;
         }
-        let ignore = SigAction::new(SigHandler::SigIgn, SaFlags::empty(), SigSet::empty());
-        // SAFETY: no handler is installed.
-        let previous = unsafe { sigaction(Signal::SIGHUP, &ignore) }?;
-        let Err(e) = nix::unistd::execve(&path, &args, &environment);
-        // SAFETY: this restores the action that was in force before.
-        unsafe { sigaction(Signal::SIGHUP, &previous) }?;
-        Err(e.into())
+        Ok(nix::unistd::execve(&path, &args, &environment)?)
     };
     let Err(e) = try_exec();
     e

@@ -43,6 +43,11 @@ extern "C" fn handler(signal: libc::c_int) {
     nix::Error::set_raw(errno);
 }
 
+fn take_pending(signal: Signal) -> bool {
+    let pending = PENDING.get(signal as usize);
+    pending.is_some_and(|pending| pending.swap(false, Ordering::SeqCst))
+}
+
 /// The signals that a process handles in its loop.
 #[derive(Debug)]
 pub struct Signals {
@@ -51,7 +56,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Installs the handler for `signals`.  Fails if called twice in a process.
+    /// Installs the handler for `signals` and unblocks them.  Fails if called twice in a process.
     pub fn new(signals: &[Signal]) -> io::Result<Signals> {
         let (wake, tx) = nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
         let tx_fd = tx.as_raw_fd();
@@ -63,6 +68,7 @@ impl Signals {
             // SAFETY: the handler calls only async-signal-safe functions.
             unsafe { sigaction(*signal, &action)? };
         }
+        SigSet::from_iter(signals.iter().copied()).thread_unblock()?;
         let signals = signals.to_vec();
         Ok(Signals { wake, signals })
     }
@@ -71,11 +77,8 @@ impl Signals {
     pub fn take(&mut self) -> Vec<Signal> {
         let mut buf = [0; 64];
         while matches!(nix::unistd::read(&self.wake, &mut buf), Ok(n) if n > 0) {}
-        let take_pending = |signal: &&Signal| {
-            let pending = PENDING.get(**signal as usize);
-            pending.is_some_and(|pending| pending.swap(false, Ordering::SeqCst))
-        };
-        self.signals.iter().filter(take_pending).copied().collect()
+        let signals = self.signals.iter().copied();
+        signals.filter(|signal| take_pending(*signal)).collect()
     }
 }
 
@@ -84,6 +87,20 @@ impl AsFd for Signals {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.wake.as_fd()
     }
+}
+
+/// Blocks `signals` during `exec`, so that they wait for the next program's `Signals::new`.  That
+/// includes those that have arrived but were not taken.  The caller must be single-threaded.
+pub fn defer<T>(signals: &[Signal], exec: impl FnOnce() -> T) -> io::Result<T> {
+    let set = SigSet::from_iter(signals.iter().copied());
+    set.thread_block()?;
+    for signal in signals.iter().filter(|signal| take_pending(**signal)) {
+        // A process can always signal itself.
+        let _ = nix::sys::signal::kill(nix::unistd::getpid(), *signal);
+    }
+    let failure = exec();
+    set.thread_unblock()?;
+    Ok(failure)
 }
 
 /// Restores the default action.  A forked child must do this unless it execs, or the handler would

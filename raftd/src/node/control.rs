@@ -159,6 +159,7 @@ impl Control {
                     vec![CtlRep::Error(format!("this node is {NO_CLUSTER}"))]
                 }
                 CtlReq::AttachFiles => self.attach_files(client.passed.take()),
+                CtlReq::RestartResult => self.restart_result().await,
                 _ if req.is_show() => match self.show(req).await {
                     Ok(records) => records.into_iter().chain([CtlRep::End]).collect(),
                     Err(result) => vec![CtlRep::Result(result)],
@@ -371,6 +372,22 @@ impl Control {
         let reply = self.parent.ask(CtlReq::Restart).await;
         client.send(vec![reply]).await?;
         client.next().await.map(drop)
+    }
+
+    /// The parent's answer follows the sockets of the mounts, so their records are up to date.
+    async fn restart_result(&self) -> Vec<CtlRep> {
+        let local = &self.local;
+        match self.parent.ask(CtlReq::RestartResult).await {
+            // The mounts cannot serve before init or join.
+            CtlRep::Result(CtlResult::Ok) if local.consensus.id() == NO_NODE_ID => {
+                vec![CtlRep::End]
+            }
+            CtlRep::Result(CtlResult::Ok) => {
+                let mounts = local.mounts.show(&local.conf().mounts).into_iter();
+                mounts.map(CtlRep::Mount).chain([CtlRep::End]).collect()
+            }
+            other => vec![other],
+        }
     }
 
     /// Serves init, join and recover, which change the data directory and then restart raftd.

@@ -74,6 +74,20 @@ fn receive_conf(partial: &mut Option<Conf>, msg: ParentToRaftd) -> Option<Conf> 
     None
 }
 
+/// Receives a configuration and nothing else, for raftd -n.
+pub fn read_conf(channel: &mut ParentChannel) -> Conf {
+    let mut partial = None;
+    while let Some(imsg) = channel
+        .recv_blocking()
+        .unwrap_or_else(|e| fatal!(e, "parent"))
+    {
+        if let Some(conf) = receive_conf(&mut partial, imsg.msg) {
+            return conf;
+        }
+    }
+    fatalx!("parent: incomplete configuration")
+}
+
 fn take_fd(imsg: &mut Imsg<ParentToRaftd>) -> OwnedFd {
     imsg.take_fd().unwrap_or_else(|e| fatal!(e, "parent"))
 }
@@ -158,6 +172,7 @@ impl Parent {
             CtlReq::LogVerbose(verbose) => RaftdToParent::CtlLogVerbose { client, verbose },
             CtlReq::Reload => RaftdToParent::CtlReload { client },
             CtlReq::Restart => RaftdToParent::CtlRestart { client },
+            CtlReq::RestartResult => RaftdToParent::CtlRestartResult { client },
             CtlReq::Stop => RaftdToParent::CtlStop { client },
             CtlReq::Mount(mount) => RaftdToParent::CtlMount { client, mount },
             CtlReq::Umount(mount) => RaftdToParent::CtlUmount { client, mount },

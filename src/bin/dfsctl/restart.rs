@@ -20,6 +20,7 @@ use crate::watchdog::Watchdog;
 use common::ctl::{CtlReq, CtlResult, MountState, CTL_FRAME_MAX};
 use common::imsg::{ImsgError, IMSG_VERSION};
 use common::{fatal, fatalx, log_warnx};
+use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::ExitCode;
@@ -33,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_LIMIT: Duration = Duration::from_secs(90);
 /// How long to wait for the mounts once the new dfsd answers.  They may need a quorum.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
+/// dfsd removes its socket when it stops.  A restart replaces it in much less than this time.
+const MISSING_LIMIT: Duration = Duration::from_secs(5);
 
 pub fn main(socket: &Path) -> ExitCode {
     restrict("stdio unix");
@@ -94,10 +97,22 @@ fn request(socket: &Path) -> Connection {
     }
 }
 
-/// Whether no mount is starting; None if dfsd does not answer.
+/// Returns None between two raftd processes.  Exits if dfsd has stopped.
+fn reconnect(socket: &Path) -> Option<Connection> {
+    let since = Instant::now();
+    while since.elapsed() < MISSING_LIMIT {
+        match client::connect(socket) {
+            Err(e) if e.kind() == ErrorKind::NotFound => sleep(POLL_INTERVAL),
+            connection => return connection.ok(),
+        }
+    }
+    fatalx!("restart: dfsd has stopped: see the log")
+}
+
+/// Whether no mount is starting; None if the restart is not complete.  Exits if it has failed.
 fn is_caught_up(socket: &Path) -> Option<bool> {
-    let mut connection = client::connect(socket).ok()?;
-    match client::request(&mut connection, &CtlReq::ShowMounts, |_| ()) {
+    match client::request(&mut reconnect(socket)?, &CtlReq::RestartResult, |_| ()) {
+        Ok(Reply::Error(e)) => fatalx!("restart: {e}"),
         Ok(Reply::Records(records)) => {
             let mut states = records.mounts.iter().map(|m| m.state);
             Some(states.all(|state| state != MountState::Starting))

@@ -223,6 +223,32 @@ pub(crate) fn load(dir: &Path) -> Result<StoreIdentity, StoreError> {
 /// Reads the identity file and checks it as `claim` describes.  Migrates an older format.
 fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, StoreError> {
     let found = load(dir)?;
+    let identity = configured(dir, &found, cluster, node)?;
+    migrate::run(dir, found.format)?;
+    if identity != found {
+        identity.save(dir).map_err(at(&dir.join(IDENTITY)))?;
+    }
+    Ok(identity)
+}
+
+/// Makes the checks of `claim` without locking or changing the directory.  None if it is new.
+pub fn inspect(
+    dir: &Path,
+    cluster: &str,
+    node: NodeId,
+) -> Result<Option<StoreIdentity>, StoreError> {
+    let exists = names(dir)?.iter().any(|n| n == IDENTITY);
+    let read = || configured(dir, &load(dir)?, cluster, node);
+    exists.then(read).transpose()
+}
+
+/// The identity that `found` has once the directory is opened for `cluster` and `node`.
+fn configured(
+    dir: &Path,
+    found: &StoreIdentity,
+    cluster: &str,
+    node: NodeId,
+) -> Result<StoreIdentity, StoreError> {
     let mut identity = found.clone();
     identity.format = found.format.max(LAST_FORMAT);
     if found.node == NodeId(0) {
@@ -234,10 +260,6 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, Store
     }
     if !cluster.is_empty() && identity.node != node {
         return Err(StoreError::Node(dir.to_owned(), identity.node));
-    }
-    migrate::run(dir, found.format)?;
-    if identity != found {
-        identity.save(dir).map_err(at(&dir.join(IDENTITY)))?;
     }
     Ok(identity)
 }

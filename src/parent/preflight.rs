@@ -1,0 +1,125 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The installed dfsd's side of the check before dfsctl restart (see restart_check.rs).  A failed
+//! start would end the mounts, so this tries what startup needs while the old programs still run.
+
+use super::inherit::InUse;
+use super::raftd::config_messages;
+use super::{read_secret, Options};
+use crate::child::exec_error;
+use crate::libexec;
+use crate::setup::{self, EMPTY};
+use common::conf::Conf;
+use common::imsg::Imsgbuf;
+use common::log::reason;
+use common::msg::{ParentToRaftd, RaftdToParent, PARENT_FRAME_MAX};
+use common::proc;
+use common::sys::socket::socketpair;
+use common::sys::{bind, release};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::{fs, io};
+
+/// The answer that permits the restart.  Older releases compare it, so it never changes.
+pub const PASSED: &str = "restart OK";
+
+/// In dfsd -n: prints `PASSED` or the obstacle, if the running dfsd has asked for that.
+pub fn answer(options: &Options, conf: &Conf) {
+    if let Some(in_use) = InUse::from_environment() {
+        let result = in_use.and_then(|in_use| check(options, conf, &in_use));
+        println!("{}", result.err().as_deref().unwrap_or(PASSED));
+    }
+}
+
+fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
+    // dfsctl could not learn the result.
+    if conf.socket != in_use.socket {
+        return Err("socket cannot change: stop dfsd and start it".into());
+    }
+    let user = proc::check_privileges()?;
+    release::check()?;
+    setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
+    check_listen(conf.listen, in_use.listen)?;
+    read_secret(options, conf)?;
+    for program in ["raftd", "fused"] {
+        check_release(program, &libexec::path(program, options.debug))?;
+    }
+    let is_new = !conf.data.exists();
+    setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
+    let checked = check_data_dir(conf, &libexec::path("raftd", options.debug));
+    if is_new {
+        let _ = fs::remove_dir(&conf.data);
+    }
+    checked
+}
+
+/// Checks that `new` can be bound once the running raftd has released `old`.
+fn check_listen(new: SocketAddr, old: SocketAddr) -> Result<(), String> {
+    let has_wildcard = new.ip().is_unspecified() || old.ip().is_unspecified();
+    let overlaps = new == old || (new.port() == old.port() && has_wildcard);
+    match bind::tcp(new) {
+        Err(e) if overlaps && e.kind() == io::ErrorKind::AddrInUse => Ok(()),
+        Err(e) => Err(format!("bind: {new}: {}", reason(&e))),
+        Ok(_) => Ok(()),
+    }
+}
+
+/// Checks that `path` runs, and is the child `program` of this release.
+fn check_release(program: &str, path: &Path) -> Result<(), String> {
+    let out = Command::new(path).arg("-V").output();
+    let out = out.map_err(|e| exec_error(path, &e))?;
+    let (path, wanted) = (path.display(), proc::version_line(program));
+    if !out.status.success() {
+        return Err(format!("{path} -V: {}", failure(&out)));
+    }
+    match out.stdout.trim_ascii_end() == wanted.as_bytes() {
+        true => Ok(()),
+        false => Err(format!("{path}: not of the same release as dfsd")),
+    }
+}
+
+/// Has `raftd` compare the data directory with `conf`: root reads nothing there.
+fn check_data_dir(conf: &Conf, raftd: &Path) -> Result<(), String> {
+    let run = || {
+        let (ours, theirs) = socketpair()?;
+        let child = Command::new(raftd)
+            .arg("-n")
+            .stdin(theirs)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let mut channel = Imsgbuf::<ParentToRaftd, RaftdToParent>::new(ours, PARENT_FRAME_MAX);
+        let queued = config_messages(conf).try_for_each(|msg| channel.compose(&msg, 0, None, &[]));
+        // After an error the channel is closed, so that raftd fails.
+        let _open = queued
+            .and_then(|()| Ok(channel.flush_blocking()?))
+            .map(|()| channel);
+        child.wait_with_output()
+    };
+    match run().map_err(|e| exec_error(raftd, &e))? {
+        out if out.status.success() => Ok(()),
+        out => Err(failure(&out)),
+    }
+}
+
+/// The last message of a failed program, or else its exit status.
+fn failure(out: &Output) -> String {
+    let errors = String::from_utf8_lossy(&out.stderr);
+    errors
+        .lines()
+        .last()
+        .map_or_else(|| out.status.to_string(), String::from)
+}

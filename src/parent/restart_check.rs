@@ -1,0 +1,146 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The running dfsd's side of the check before dfsctl restart: runs the installed `dfsd -n`, which
+//! answers as in preflight.rs.  The event loop goes on meanwhile, because that program may hang.
+
+use super::inherit::InUse;
+use super::preflight::PASSED;
+use super::restart::installed_dfsd;
+use super::Parent;
+use crate::child::{channel_pair, exec_error};
+use common::log::reason;
+use common::log_warnx;
+use common::proc::{self, Exit, Pid};
+use common::sys::signal::Signal;
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// Enough for a host name in dfsd.conf when the first name server is down.
+const CHECK_LIMIT: Duration = Duration::from_secs(20);
+/// The bytes of each output that are buffered and read.
+const OUTPUT_MAX: usize = 65536;
+
+/// A `dfsd -n` that has not been reaped.
+pub struct RestartCheck {
+    client: u32,
+    program: &'static Path,
+    pid: Pid,
+    stdout: OwnedFd,
+    stderr: OwnedFd,
+    pub until: Instant,
+}
+
+fn first_line(socket: OwnedFd) -> Option<String> {
+    let mut bytes = Vec::new();
+    // This ends with EAGAIN if a descendant still has the socket open.
+    let _ = File::from(socket)
+        .take(OUTPUT_MAX as u64)
+        .read_to_end(&mut bytes);
+    String::from_utf8_lossy(&bytes)
+        .lines()
+        .next()
+        .map(String::from)
+}
+
+impl RestartCheck {
+    fn result(self, exit: Exit) -> Result<(), String> {
+        let program = self.program.display();
+        if exit != Exit::Exited(0) {
+            return Err(first_line(self.stderr).unwrap_or_else(|| format!("{program} -n: {exit}")));
+        }
+        match first_line(self.stdout) {
+            Some(line) if line == PASSED => Ok(()),
+            Some(obstacle) => Err(obstacle),
+            // An older release would keep the FUSE devices open without serving them.
+            None => Err(format!(
+                "{program}: cannot take over: stop dfsd and start it"
+            )),
+        }
+    }
+}
+
+impl Parent {
+    /// Handles a restart request.  The client is answered when the check ends.
+    pub fn ctl_restart(&mut self, client: u32) {
+        match self.spawn_check(client) {
+            Ok(check) => self.restart_check = Some(check),
+            Err(cause) => self.refuse_restart(client, &cause),
+        }
+    }
+
+    fn spawn_check(&self, client: u32) -> Result<RestartCheck, String> {
+        let program = installed_dfsd()?;
+        let mut command = Command::new(program);
+        command.arg("-n").arg("-f").arg(&self.options.file);
+        command.args(self.options.debug.then_some("-d"));
+        for (name, value) in &self.options.macros {
+            command.arg("-D").arg(format!("{name}={value}"));
+        }
+        let pair = || channel_pair(OUTPUT_MAX).map_err(|e| format!("socketpair: {}", reason(&e)));
+        let ((stdout, its_stdout), (stderr, its_stderr)) = (pair()?, pair()?);
+        command
+            .stdin(Stdio::null())
+            .stdout(its_stdout)
+            .stderr(its_stderr);
+        command.envs([InUse::encode(&self.conf)]).process_group(0);
+        let child = command.spawn().map_err(|e| exec_error(program, &e))?;
+        Ok(RestartCheck {
+            client,
+            program,
+            pid: Pid::from_raw(child.id() as i32),
+            stdout,
+            stderr,
+            until: Instant::now() + CHECK_LIMIT,
+        })
+    }
+
+    /// Handles the exit of `pid` if it is the check.
+    pub fn restart_check_exited(&mut self, pid: Pid, exit: Exit) {
+        if let Some(check) = self.restart_check.take_if(|check| check.pid == pid) {
+            let client = check.client;
+            match check.result(exit) {
+                Ok(()) => self.begin_restart(client),
+                Err(cause) => self.refuse_restart(client, &cause),
+            }
+        }
+    }
+
+    pub fn restart_check_timer(&mut self, now: Instant) {
+        if let Some(check) = self.restart_check.as_ref().filter(|c| c.until <= now) {
+            let (program, seconds) = (check.program.display(), CHECK_LIMIT.as_secs());
+            self.cancel_restart_check(&format!("{program} -n: no result in {seconds} s"));
+        }
+    }
+
+    /// Kills a running check with its children, and refuses the restart.
+    pub fn cancel_restart_check(&mut self, cause: &str) {
+        if let Some(check) = self.restart_check.take() {
+            let _ = proc::kill(Pid::from_raw(-check.pid.as_raw()), Signal::SIGKILL);
+            self.refuse_restart(check.client, cause);
+        }
+    }
+
+    fn refuse_restart(&mut self, client: u32, cause: &str) {
+        // The error may quote a word of any length, and must fit a frame.
+        let text = format!("not restarted: {cause:.1024}");
+        log_warnx!("restart: {text}");
+        self.answer_error(client, text);
+    }
+}
