@@ -87,6 +87,8 @@ impl Client {
             self.route_dirty(request, deadline);
         } else if recovered {
             self.route(request, deadline);
+        } else if request.op == FsOp::Statfs {
+            spawn(self.clone().statfs_after_recovery(request, deadline));
         } else if writes && !*self.mounts.quorum.borrow() {
             self.reply(request.id, 0, Err(FsError::ReadOnly));
         } else {
@@ -102,6 +104,24 @@ impl Client {
                     false => client.reply(request.id, 0, Err(FsError::NoQuorum)),
                 }
             });
+        }
+    }
+
+    /// Unlike other requests, statfs fails as soon as recovery is not in sight.  The parent causes
+    /// it during dfsctl restart, and fused cannot hand over while it is unanswered.
+    async fn statfs_after_recovery(self: Arc<Self>, request: Request, deadline: Instant) {
+        let (mut ready, mut quorum) = (self.ready.clone(), self.mounts.quorum.clone());
+        let mut finished = self.finished.subscribe();
+        if !self.mounts.store.identity().cluster.is_empty() {
+            tokio::select! {
+                _ = timeout_at(deadline, ready.wait_for(|&is| is)) => (),
+                _ = quorum.wait_for(|&has| !has) => (),
+                _ = finished.wait_for(|&is| is) => (),
+            }
+        }
+        match self.is_ready() {
+            true => self.route(request, deadline),
+            false => self.reply(request.id, 0, Err(FsError::NoQuorum)),
         }
     }
 
