@@ -14,11 +14,11 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # restartalone.sh: dfsctl restart hands over the mount of a node that has had no quorum since its
-# start, and returns when the quorum does.
+# start, and returns when the quorum does.  Calls that wait for the quorum fail, but the mount stays.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-cluster_up 3 -o "timeout 60"
+cluster_up 3 -o "timeout 60" -o "ahead no"
 log=$CLUSTER/n1/log
 serves_again() { [ "$(grep -c ': serving' "$log")" -ge 2 ]; }
 has_no_quorum() { dfsctl 1 -j status | grep -q '"quorum": *false'; }
@@ -33,3 +33,23 @@ must_within "$LIMIT" grep -q ': taken over' "$log"
 ctl start 2 3 || fail "start"
 wait "$restart" || fail "restart"
 ! grep 'did not hand over' "$log" || fail "fused was killed"
+
+ctl wait 1 2 3 || fail "wait"
+lockers $((3 * LIMIT)) <<'EOP' || fail "see above"
+import restarts
+
+writer = Locker(f"{A}/file", os.O_WRONLY | os.O_CREAT)
+writer.must("write", "first")
+writer.must("fsync")
+ctl("kill", 2, 3)
+writer.must("write", "waits")
+writer.ask("fsync")
+before = restarts.logged(1, ": taken over")
+words = [f"{os.environ['BIN']}/dfsctl", "-s", f"{CLUSTER}/n1/dfsd.sock", "restart"]
+with subprocess.Popen(words) as restart:
+    eventually(lambda: restarts.logged(1, ": taken over") > before)
+    ctl("start", 2, 3)
+same((restart.returncode, restarts.logged(1, "did not hand over")), (0, 0))
+same(writer.answer(), "EIO")
+writer.end()
+EOP

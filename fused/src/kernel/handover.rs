@@ -48,6 +48,9 @@ const RUN: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(1);
 /// How long programs may wait for locks, if the kernel cannot send their requests again.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long other requests may wait, as they do without a quorum.  After 15 seconds the parent
+/// kills fused, which ends the mount if the kernel cannot send requests again.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 
 struct Readers {
     must_stop: bool,
@@ -105,6 +108,9 @@ pub fn hand_over(ops: &Ops) {
         lock(&READERS).must_stop = true;
         let until = Instant::now() + pause;
         while Instant::now() < until {
+            if began.elapsed() > REQUEST_WAIT_MAX {
+                ops.expire_requests();
+            }
             if lock(&READERS).stopped == ops.device_readers {
                 if !leaves_locks && began.elapsed() > LOCK_WAIT_MAX {
                     ops.fail_lock_waits();

@@ -46,7 +46,7 @@ pub struct LockIn {
 
 /// A blocking lock request that raftd has not answered.
 pub struct LockWaiter {
-    request: ReqId,
+    pub(super) request: ReqId,
     ino: InodeNo,
     began: Instant,
     interrupted: bool,
@@ -232,14 +232,6 @@ impl Ops {
         let due = waiters.filter(|waiter| waiter.began.elapsed() >= limit);
         for id in Vec::from_iter(due.map(|waiter| waiter.request)) {
             self.set_deadline(state, id, Instant::now());
-        }
-    }
-
-    fn set_deadline(&self, state: &mut State, id: ReqId, deadline: Instant) {
-        if let Some(mut request) = state.inflight.remove(id) {
-            request.deadline = deadline;
-            self.arm_timer(state, deadline);
-            state.inflight.reinsert(id, request);
         }
     }
 

@@ -22,6 +22,7 @@ use common::conf::Mount;
 use common::fatalx;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 /// After this long, STATFS and the root's GETATTR are answered from memory, so that df(1) and path
@@ -121,6 +122,24 @@ impl Ops {
         if state.inflight.timer_deadline.is_none_or(|at| at > deadline) {
             state.inflight.timer_deadline = Some(deadline);
             self.timer.notify_one();
+        }
+    }
+
+    pub(super) fn set_deadline(&self, state: &mut State, id: ReqId, deadline: Instant) {
+        if let Some(mut request) = state.inflight.remove(id) {
+            request.deadline = deadline;
+            self.arm_timer(state, deadline);
+            state.inflight.reinsert(id, request);
+        }
+    }
+
+    /// Makes all requests time out now, except the waits for locks.
+    pub fn expire_requests(&self) {
+        let (mut state, now) = (lock(&self.state), Instant::now());
+        let waits: HashSet<_> = state.lock_waiters.values().map(|w| w.request).collect();
+        let ids = state.inflight.iter().map(|(id, _)| id);
+        for id in Vec::from_iter(ids.filter(|id| !waits.contains(id))) {
+            self.set_deadline(&mut state, id, now);
         }
     }
 
