@@ -113,6 +113,16 @@ for m in MOUNTS:
     same(os.stat(f"{m}/longer").st_size, 3 * PAGE, m)
 os.close(fd)
 
+# A new fused does not know the size to which the kernel would truncate.
+put(f"{A}/inherited", b"a" * PAGE)
+fd = os.open(f"{A}/inherited", os.O_RDWR | os.O_DIRECT)
+same(os.fstat(fd).st_size, PAGE)
+same(dfsctl(1, "restart").returncode, 0)
+put(f"{B}/inherited", b"b" * PAGE, os.O_APPEND)
+same(submit(fd, b"x" * PAGE, 1 << 43), -errno.EFBIG)
+os.close(fd)
+same(len(get(f"{B}/inherited")), 2 * PAGE)
+
 # A program that cuts off itself what it could not write hears the truth: it is
 # done, or it is not.
 for flags in (os.O_APPEND, os.O_DIRECT | os.O_DSYNC):

@@ -275,8 +275,14 @@ impl Ops {
         }
         if let (Some(size), Some(fh)) = (set_to, fh) {
             let recorded = state.kernel_size(ino);
-            if let Some(e) = state.handles.take_rollback(fh, pid, size, recorded) {
+            if let Some(rollback) = state.handles.take_rollback(fh, pid, size, recorded) {
                 drop(state);
+                let e = rollback.error;
+                // Until the reply, a successor could get this request again.
+                let reply = Box::new(move |result| {
+                    reply(result);
+                    drop(rollback);
+                });
                 return self.skip_rollback(cred, ino, size, e, reply);
             }
         }

@@ -16,11 +16,13 @@
 //! when raftd has resumed the connection.
 
 use super::Ops;
+use crate::state::handle::Rollback;
 use crate::state::mirror::{Fact, Inheritance};
 use crate::state::TTL;
 use crate::util::lock;
 use common::fs::{Fh, FsError, InodeNo};
 use common::log_warnx;
+use nix::errno::Errno;
 use std::io;
 use std::time::Instant;
 
@@ -29,7 +31,7 @@ impl Ops {
         let (mut state, expires) = (lock(&self.state), Instant::now() + TTL);
         state.has_reconnected = true;
         let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
-        let (mut unreported, mut lockers) = (Vec::new(), Vec::new());
+        let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
         inheritance.for_each(|fact| match fact {
             Fact::Init(_) => {}
             Fact::Inode(saved) => state.inodes.restore(saved),
@@ -48,6 +50,7 @@ impl Ops {
             Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
             Fact::Lease { until } => state.inherit_lease(until),
+            Fact::Rollback { fh, pid } => rollbacks.push((fh, pid)),
             Fact::Parent {
                 ino,
                 parent,
@@ -65,6 +68,10 @@ impl Ops {
             if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
                 state.handles.fail(ino, Some(fh), error);
             }
+        }
+        for (fh, pid) in rollbacks {
+            let rollback = Rollback::new(fh, pid, None, Errno::EIO);
+            state.handles.expect_rollback(fh, rollback, true);
         }
         for (ino, owner, range) in ranges {
             state.lock_owners.add_range(ino, owner, range);

@@ -256,12 +256,9 @@ impl Ops {
         };
         if at.offset.saturating_add(len) > size {
             let is_o_direct = flags & O_DIRECT != 0;
-            let rollback = Rollback {
-                pid,
-                size,
-                kernel_size,
-                error,
-            };
+            let is_guess = state.inodes.get(at.ino).is_some_and(|i| i.is_size_unknown);
+            let sizes = (!is_guess).then_some((size, kernel_size));
+            let rollback = Rollback::new(at.fh, pid, sizes, error);
             state.handles.expect_rollback(at.fh, rollback, is_o_direct);
         }
     }

@@ -22,12 +22,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The truncation with which Linux may try to undo a failed WRITE.
 pub struct Rollback {
-    /// The thread that wrote, and the size to which it would truncate.
-    pub pid: u32,
-    pub size: u64,
-    /// The size last sent to the kernel before the failure.
-    pub kernel_size: u64,
+    /// The thread that wrote.
+    pid: u32,
+    /// The size to which it would truncate, and the size last sent to the kernel before the
+    /// failure.  None if only the predecessor knew them.
+    sizes: Option<(u64, u64)>,
     pub error: Errno,
+    _saved: Saved,
+}
+
+impl Rollback {
+    pub fn new(fh: Fh, pid: u32, sizes: Option<(u64, u64)>, error: Errno) -> Rollback {
+        Rollback {
+            pid,
+            sizes,
+            error,
+            _saved: Fact::Rollback { fh, pid }.save(),
+        }
+    }
 }
 
 static UNAPPLIED: AtomicUsize = AtomicUsize::new(0);
@@ -276,13 +288,13 @@ impl Handles {
         }
     }
 
-    /// Returns the error of a failed WRITE if this truncation to `size` may be Linux's attempt to
+    /// Returns the record of a failed WRITE if this truncation to `size` may be Linux's attempt to
     /// undo it: same thread and size, and the kernel's `current` file size is unchanged.  A
     /// program's own ftruncate(2) can look the same.
-    pub fn take_rollback(&mut self, fh: Fh, pid: u32, size: u64, current: u64) -> Option<Errno> {
+    pub fn take_rollback(&mut self, fh: Fh, pid: u32, size: u64, current: u64) -> Option<Rollback> {
         let rollback = self.table.get_mut(&fh)?.rollback.take()?;
-        let same = (rollback.pid, rollback.size, rollback.kernel_size) == (pid, size, current);
-        same.then_some(rollback.error)
+        let fits = rollback.sizes.is_none_or(|sizes| sizes == (size, current));
+        (fits && rollback.pid == pid).then_some(rollback)
     }
 
     pub fn set_lost_lock(&mut self, fh: Fh) {

@@ -82,6 +82,8 @@ pub struct Inode<W> {
     /// For an inherited inode: the retries that are left for invalidations (`take_retry`).
     retries: Option<u16>,
     nlookup: u64,
+    /// Only the predecessor knew the kernel's size.
+    pub is_size_unknown: bool,
     /// The index of the newest attributes seen.
     index: u64,
     /// The data version of the kernel's cached pages.
@@ -124,6 +126,7 @@ impl<W> Default for Inode<W> {
             saved: Saved::default(),
             retries: None,
             nlookup: 0,
+            is_size_unknown: false,
             index: 0,
             version: None,
             mode: 0,
@@ -152,7 +155,7 @@ impl<W> Inode<W> {
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
         self.mode = if attr.is_file() { attr.mode } else { 0 };
         self.update_atime_due(attr);
-        self.size = attr.size;
+        (self.size, self.is_size_unknown) = (attr.size, false);
         self.kind = attr.mode & S_IFMT;
         self.record_owner(attr);
         let newest = self.is_newest(index);

@@ -141,6 +141,11 @@ pub enum Fact<'a> {
     Lease {
         until: Duration,
     },
+    /// The kernel may try to undo a failed WRITE of this thread.
+    Rollback {
+        fh: Fh,
+        pid: u32,
+    },
 }
 
 struct Mirror {

@@ -57,6 +57,7 @@ impl<W> Inodes<W> {
         inode.has_vnode |= saved.has_vnode;
         inode.listed = inode.is_dir() || saved.ino == InodeNo::ROOT;
         inode.retries = Some(RETRIES_MAX);
+        inode.is_size_unknown = true;
         inode.kernel_cache.inherit();
         inode.save();
     }
