@@ -248,7 +248,11 @@ impl Promised {
             }
             "rpath" => RPATH,
             // Not in pledge(2): the part of rpath that is safe without landlock.
-            "readonly" => return self.add_if(libc::SYS_openat, &[opens_for_reading()]),
+            "readonly" => {
+                #[cfg(target_arch = "x86_64")]
+                self.add_if(libc::SYS_open, &[opens_for_reading(1)])?;
+                return self.add_if(libc::SYS_openat, &[opens_for_reading(2)]);
+            }
             "wpath" => {
                 for request in [libc::FS_IOC_GETFLAGS, libc::FS_IOC_SETFLAGS] {
                     self.add_if(libc::SYS_ioctl, &[is(1, request as u32)])?;
@@ -305,7 +309,7 @@ impl Promised {
     /// Allows openat(2) relative to `dir`, for reading only.
     fn open_below(&mut self, dir: BorrowedFd<'_>) -> io::Result<()> {
         let dir = is(0, dir.as_raw_fd().unsigned_abs());
-        self.add_if(libc::SYS_openat, &[dir, opens_for_reading()])
+        self.add_if(libc::SYS_openat, &[dir, opens_for_reading(2)])
     }
 
     /// Allows `call` if its arguments meet all `conditions`.
@@ -332,10 +336,10 @@ fn bits(arg: u8, mask: c_int, value: c_int) -> Condition {
     (arg, Dword, MaskedEq(mask), value)
 }
 
-/// The condition that openat(2) cannot change a file.
-fn opens_for_reading() -> Condition {
+/// The condition that the open(2) flags in argument number `arg` cannot change a file.
+fn opens_for_reading(arg: u8) -> Condition {
     let write = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
-    bits(2, write, libc::O_RDONLY)
+    bits(arg, write, libc::O_RDONLY)
 }
 
 #[cfg(test)]
