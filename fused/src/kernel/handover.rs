@@ -51,6 +51,8 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long other requests may wait, as they do without a quorum.  After 15 seconds the parent
 /// kills fused, which ends the mount if the kernel cannot send requests again.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The timeout of requests that begin near or after that limit.
+const LAST_TIMEOUT: Duration = Duration::from_millis(500);
 
 struct Readers {
     must_stop: bool,
@@ -108,8 +110,8 @@ pub fn hand_over(ops: &Ops) {
         lock(&READERS).must_stop = true;
         let until = Instant::now() + pause;
         while Instant::now() < until {
-            if began.elapsed() > REQUEST_WAIT_MAX {
-                ops.expire_requests();
+            if began.elapsed() > REQUEST_WAIT_MAX - LAST_TIMEOUT {
+                ops.limit_requests(Instant::now() + LAST_TIMEOUT);
             }
             if lock(&READERS).stopped == ops.device_readers {
                 if !leaves_locks && began.elapsed() > LOCK_WAIT_MAX {

@@ -133,13 +133,14 @@ impl Ops {
         }
     }
 
-    /// Makes all requests time out now, except the waits for locks.
-    pub fn expire_requests(&self) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+    /// Makes all requests time out by `deadline`, except the waits for locks.
+    pub fn limit_requests(&self, deadline: Instant) {
+        let mut state = lock(&self.state);
         let waits: HashSet<_> = state.lock_waiters.values().map(|w| w.request).collect();
-        let ids = state.inflight.iter().map(|(id, _)| id);
+        let later = state.inflight.iter().filter(|(_, r)| r.deadline > deadline);
+        let ids = later.map(|(id, _)| id);
         for id in Vec::from_iter(ids.filter(|id| !waits.contains(id))) {
-            self.set_deadline(&mut state, id, now);
+            self.set_deadline(&mut state, id, deadline);
         }
     }
 
