@@ -50,7 +50,7 @@ impl Ops {
             Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
             Fact::Lease { until } => state.inherit_lease(until),
-            Fact::Rollback { fh, pid } => rollbacks.push((fh, pid)),
+            Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
             Fact::Parent {
                 ino,
                 parent,
@@ -69,8 +69,8 @@ impl Ops {
                 state.handles.fail(ino, Some(fh), error);
             }
         }
-        for (fh, pid) in rollbacks {
-            let rollback = Rollback::new(fh, pid, None, Errno::EIO);
+        for (fh, pid, size) in rollbacks {
+            let rollback = Rollback::new(fh, pid, size, Errno::EIO);
             state.handles.expect_rollback(fh, rollback, true);
         }
         for (ino, owner, range) in ranges {

@@ -257,8 +257,9 @@ impl Ops {
         if at.offset.saturating_add(len) > size {
             let is_o_direct = flags & O_DIRECT != 0;
             let is_guess = state.inodes.get(at.ino).is_some_and(|i| i.is_size_unknown);
-            let sizes = (!is_guess).then_some((size, kernel_size));
-            let rollback = Rollback::new(at.fh, pid, sizes, error);
+            let size = (!is_guess || flags & libc::O_APPEND != 0).then_some(size);
+            let mut rollback = Rollback::new(at.fh, pid, size, error);
+            rollback.kernel_size = (!is_guess).then_some(kernel_size);
             state.handles.expect_rollback(at.fh, rollback, is_o_direct);
         }
     }

@@ -24,20 +24,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub struct Rollback {
     /// The thread that wrote.
     pid: u32,
-    /// The size to which it would truncate, and the size last sent to the kernel before the
-    /// failure.  None if only the predecessor knew them.
-    sizes: Option<(u64, u64)>,
+    /// The size to which it would truncate.  None if only the predecessor knew it.
+    size: Option<u64>,
+    /// The size last sent to the kernel before the failure, if that was in this process.
+    pub kernel_size: Option<u64>,
     pub error: Errno,
     _saved: Saved,
 }
 
 impl Rollback {
-    pub fn new(fh: Fh, pid: u32, sizes: Option<(u64, u64)>, error: Errno) -> Rollback {
+    pub fn new(fh: Fh, pid: u32, size: Option<u64>, error: Errno) -> Rollback {
         Rollback {
             pid,
-            sizes,
+            size,
+            kernel_size: None,
             error,
-            _saved: Fact::Rollback { fh, pid }.save(),
+            _saved: Fact::Rollback { fh, pid, size }.save(),
         }
     }
 }
@@ -293,7 +295,8 @@ impl Handles {
     /// program's own ftruncate(2) can look the same.
     pub fn take_rollback(&mut self, fh: Fh, pid: u32, size: u64, current: u64) -> Option<Rollback> {
         let rollback = self.table.get_mut(&fh)?.rollback.take()?;
-        let fits = rollback.sizes.is_none_or(|sizes| sizes == (size, current));
+        let fits = rollback.size.is_none_or(|old| old == size)
+            && rollback.kernel_size.is_none_or(|old| old == current);
         (fits && rollback.pid == pid).then_some(rollback)
     }
 

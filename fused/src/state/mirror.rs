@@ -145,6 +145,7 @@ pub enum Fact<'a> {
     Rollback {
         fh: Fh,
         pid: u32,
+        size: Option<u64>,
     },
 }
 
