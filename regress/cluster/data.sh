@@ -308,10 +308,14 @@ longer[4 * page] = 7
 longer.flush()
 same(get(f"{A}/map")[4 * page], 7)
 
-# A handle of O_APPEND maps as others do.
+# A handle of O_APPEND maps as others do, except before Linux 6.6: see CAVEATS in dfs(7).
 put(f"{A}/log", b"one\n" + bytes(page - 4))
 fd = os.open(f"{A}/log", os.O_RDWR | os.O_APPEND)
-m = mmap.mmap(fd, page)
+if KERNEL and KERNEL < (6, 6):
+    fails(errno.ENODEV, mmap.mmap, fd, page)
+    m = mmap.mmap(os.open(f"{A}/log", os.O_RDWR), page)
+else:
+    m = mmap.mmap(fd, page)
 same(m[0:4], b"one\n")
 m[0:4] = b"two\n"
 m.flush()
