@@ -113,7 +113,7 @@ impl Ledger {
             .map(|(ino, count)| Claim::Pinned(*ino, *count))
     }
 
-    /// The Retry messages of the `held` requests, or of the others.
+    /// The Retry messages of the requests that are held, or not held, as `held` selects.
     pub(super) fn retries(
         &mut self,
         held: bool,

@@ -15,7 +15,7 @@
 //! The names that Linux may have in its dentry cache.
 //!
 //! Dropping a dentry also detaches the file systems mounted at or below it, and makes getcwd(3)
-//! fail there.  This table lets fused drop only the names that are stale, and expire the others one
+//! fail there.  This table lets fused drop only the names that are stale, and expire valid names one
 //! by one.  It also gives the paths by which the kernel may have reached an inode.
 //!
 //! A name stays until it is removed or the kernel forgets its inode, so the table grows with the

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 /// The longest assumed delay between Linux's use of a dentry and the request that results.
 pub const WALK_MAX: Duration = Duration::from_secs(1);
-/// The same, where assuming too long a delay has its own harm.
+/// The usual delay of a path walk, used where `WALK_MAX` would cause needless retries or waits.
 pub const WALK_USUAL: Duration = Duration::from_millis(100);
 /// How many lost names are remembered per inode.
 const LOST_NAMES_MAX: usize = 8;

@@ -277,7 +277,7 @@ impl Journal {
     }
 
     /// The lost operations.  They stay until `clear_losses`, because raftd may die before the
-    /// mounts have heard of them.
+    /// mounts have been notified.
     pub fn lost(self) -> impl Iterator<Item = Loss> {
         let lost = self.slots().filter(|slot| slot.kind() == Kind::Lost);
         lost.map(|slot| {
