@@ -20,29 +20,19 @@
 
 #![forbid(unsafe_code)]
 
-use common::conf::Conf;
-use common::fs::NodeId;
-use common::msg::{RaftdToParent, PARENT_FRAME_MAX};
+use common::msg::PARENT_FRAME_MAX;
 use common::sys::privilege;
 use common::{fatal, fatalx, log_info, proc, sys};
-use raftd::cluster::discovery::Discovery;
 use raftd::env::file::{inodes, MetadataExt};
-use raftd::node::control::Control;
-use raftd::node::parent::{self, Parent, ParentChannel, Startup};
-use raftd::node::Node;
-use raftd::peer::handshake::{LocalNode, NO_NODE_ID};
-use raftd::store::checkpoint::Checkpoint;
+use raftd::node::daemon;
+use raftd::node::parent::{self, ParentChannel};
 use raftd::store::datadir::crash;
-use raftd::store::datadir::identity::{self, StoreIdentity};
-use raftd::store::datadir::known_peers::KnownPeers;
 use raftd::store::salvage::offline::OfflineStore;
-use raftd::store::{self, Store, StoreOptions};
+use raftd::store::{self, StoreOptions};
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::Arc;
-use tokio::net::UnixListener;
 
 /// The descriptor limit that is requested.  The result is divided into `PARTS`: one each for peers,
 /// control clients of root, of other users, lock clients and file clients; two for backing files;
@@ -83,7 +73,7 @@ fn main() {
     }
     let mut channel = ParentChannel::new(fd, PARENT_FRAME_MAX);
     channel.allow_fdpass();
-    let mut startup = parent::startup(&mut channel);
+    let startup = parent::startup(&mut channel);
 
     // The last steps as root: raise the descriptor limit and enter the chroot.
     sys::memory::open_maps();
@@ -98,22 +88,15 @@ fn main() {
     common::log::use_timer_thread();
 
     crash::watch(Path::new("/")).unwrap_or_else(|e| fatal!(e, "signal"));
-    let store = open_store(&startup, 2 * part);
-    let owner = store.identity().clone();
-    startup.conf.node = owner.node;
-    if owner.node != NO_NODE_ID {
-        startup.conf.cluster = owner.cluster;
-    }
+    let store = daemon::open_store(Path::new("/"), &startup.conf, 2 * part);
+
     let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads((cpus / CPUS_PER_WORKER).clamp(1, WORKERS_MAX))
-        .enable_all()
-        .build()
-        .unwrap_or_else(|e| fatal!(e, "runtime"));
-    runtime.block_on(run(channel, startup, store, part, debug));
-    log_info!("raft engine exiting");
-    // Do not drop the runtime: that would wait for tasks that are blocked on a disk.
-    common::log::exit(0);
+    let opts = daemon::Options {
+        workers: (cpus / CPUS_PER_WORKER).clamp(1, WORKERS_MAX),
+        connections: part,
+        debug,
+    };
+    daemon::run(channel, startup, store, &opts)
 }
 
 /// Salvages a damaged data directory offline, in the same chroot and sandbox as the daemon, and
@@ -209,28 +192,8 @@ fn pledge() {
     }
 }
 
-/// Opens the data directory, which is the root of the chroot, and exits if it does not fit
-/// dfsd.conf.  Without `peer` statements, a new directory is in no cluster, and an existing one
-/// must itself record its cluster and the addresses of its peers.
-fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
-    let conf = &startup.conf;
-    let dir = Path::new("/");
-    let (cluster, node) = static_identity(conf);
-    let store = StoreOptions::new(dir, conf, open_files)
-        .and_then(|opts| Store::open(dir, cluster, node, &opts));
-    let data = conf.data.display();
-    let store = match store {
-        Ok(store) => store,
-        // Paths in the error are relative to the data directory.
-        Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfsd(8)"),
-        Err(e) => fatalx!("{data}: {e}"),
-    };
-    check_owner(conf, store.identity(), store.known_peers());
-    Arc::new(store)
-}
-
 /// raftd -n: receives a configuration on stdin, and exits with an error if the data directory does
-/// not fit it.  Another raftd may be using the directory, so this only reads its small files.
+/// not fit it.
 fn check_data_dir() {
     common::log::log_init("raftd", true, false);
     let socket = io::stdin().as_fd().try_clone_to_owned();
@@ -238,73 +201,5 @@ fn check_data_dir() {
     let conf = parent::read_conf(&mut ParentChannel::new(socket, PARENT_FRAME_MAX));
     proc::drop_privileges(&conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
     pledge();
-    let (dir, data) = (Path::new("/"), conf.data.display());
-    let (cluster, node) = static_identity(&conf);
-    let owner =
-        StoreOptions::new(dir, &conf, 0).and_then(|_| identity::inspect(dir, cluster, node));
-    if let Some(owner) = owner.unwrap_or_else(|e| fatalx!("{data}: {e}")) {
-        let known = KnownPeers::open(dir).unwrap_or_else(|e| fatal!(e, "{data}: peers"));
-        check_owner(&conf, &owner, &known);
-    }
-}
-
-/// The cluster name and node ID that dfsd.conf prescribes.  It does only with `peer` statements.
-fn static_identity(conf: &Conf) -> (&str, NodeId) {
-    match conf.peers.is_empty() {
-        true => ("", NO_NODE_ID),
-        false => (conf.cluster.as_str(), conf.node),
-    }
-}
-
-/// Exits unless the node that owns the data directory can run with `conf`.
-fn check_owner(conf: &Conf, owner: &StoreIdentity, known: &KnownPeers) {
-    let data = conf.data.display();
-    if owner.node != NO_NODE_ID && !conf.cluster.is_empty() && owner.cluster != conf.cluster {
-        fatalx!("{data}: belongs to cluster \"{}\"", owner.cluster);
-    }
-    let knows_peers = || known.all().into_iter().any(|(node, _)| node != owner.node);
-    if conf.peers.is_empty() && known.addresses().is_empty() && knows_peers() {
-        fatalx!("{data}: peers are needed until all nodes have this version");
-    }
-    if owner.is_witness && !conf.mounts.is_empty() {
-        fatalx!("{data}: a witness has no file data to mount: remove the mounts from dfsd.conf");
-    }
-}
-
-/// Starts the node and serves the parent process until it closes the channel; then shuts down.
-/// `part` limits the connections of each kind.  A node that was removed from the cluster (expelled)
-/// accepts no peers.
-async fn run(
-    channel: ParentChannel,
-    startup: Startup,
-    store: Arc<Store>,
-    part: usize,
-    debug: bool,
-) {
-    let incarnation = store
-        .next_incarnation()
-        .unwrap_or_else(|e| fatal!(e, "runs"));
-    let parent = Parent::new(channel).unwrap_or_else(|e| fatal!(e, "parent"));
-    let checkpoint = Checkpoint::start(store.clone()).unwrap_or_else(|e| fatal!(e, "checkpoint"));
-    let local =
-        LocalNode::new(&startup.conf, store, startup.secret).unwrap_or_else(|e| fatal!(e, "key"));
-    let (journal, live) = (startup.journal, &startup.live_mounts);
-    let node = Node::start(startup.conf, local, incarnation, journal, live).await;
-    let discovery = Discovery::start(&node.consensus.peers, node.conf(), startup.sources);
-    let clients = Control::new(node.clone(), parent.clone(), discovery, part);
-    if !node.consensus.store.is_expelled() {
-        node.clone().serve_peers(startup.listener, part);
-    }
-    tokio::spawn(clients.serve(control_listener(startup.control)));
-    node.watch_for_restart(&parent);
-    proc::child_ready(debug);
-    parent.send(&RaftdToParent::Ready);
-    parent.serve(&node, startup.sockets).await;
-    node.shutdown(checkpoint).await;
-}
-
-fn control_listener(control: OwnedFd) -> UnixListener {
-    let listener = std::os::unix::net::UnixListener::from(control);
-    let listening = sys::socket::listen(&listener).and_then(|()| UnixListener::from_std(listener));
-    listening.unwrap_or_else(|e| fatal!(e, "control socket"))
+    daemon::check_store(Path::new("/"), &conf);
 }

@@ -23,10 +23,12 @@ use common::log_warn;
 use common::sys::file::{LOST, O_DIRECT};
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{read_dir, read_to_string, remove_file, rename, File, OpenOptions};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 // Every other module takes its file types and calls from here.
@@ -183,8 +185,10 @@ pub fn read_direct(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> 
 /// Replaces the file `name` in `dir` atomically and durably.
 pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
     // Two threads can find the same damage at once, and would share the temporary file.
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock();
+    // The lock is per directory, because the simulator runs many nodes in one process.
+    static LOCKS: Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    let lock = LOCKS.lock().entry(dir.into()).or_default().clone();
+    let _guard = lock.lock();
     let new = dir.join(format!("{name}.new"));
     // After a power cut in rename(2) on FFS this is a second name of the current file.
     ignore_missing(remove_file(&new))?;

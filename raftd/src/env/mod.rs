@@ -24,6 +24,7 @@
 pub mod clock;
 pub mod file;
 pub mod task;
+pub mod tuning;
 
 /// Ends the process without running destructors.  For errors, see `common::fatal!`.
 pub mod exit {

@@ -23,6 +23,7 @@ use super::record::{checksums, is_key_intact, stored_digest, verified_value, CHE
 use super::schema::{BLOCK_CHECKSUMS, FORMAT, FORMAT_KEY, RECORDS};
 use crate::env::file::fs::{self, File};
 use crate::env::file::{self, FileExt};
+use crate::env::tuning::{map_shows_writes, Tunable};
 use crate::util::{ignore_missing, Mutex};
 use common::log_warnx;
 use heed::types::Bytes;
@@ -34,7 +35,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Without a unified buffer cache, LMDB must write through its map, or it would not read back its
 /// own writes.  With one it must not, since each commit would flush the entire map.
-pub(super) const WRITE_MAP: bool = !common::sys::file::MAP_SHOWS_WRITES;
+pub(super) fn needs_write_map() -> bool {
+    !map_shows_writes()
+}
 
 /// Maximum size of the map, in bytes.
 pub const MAP_SIZE: usize = if cfg!(target_pointer_width = "32") {
@@ -86,7 +89,7 @@ impl Lmdb {
     /// Opens or creates the database.  A `write_map` (OpenBSD) starts small and is preallocated.
     pub fn open(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Lmdb> {
         let begin = match write_map {
-            true => preallocate(dir, map_size.min(GROWTH_STEP))?,
+            true => preallocate(dir, map_size.min(Tunable::MapGrowthBytes.or(GROWTH_STEP)))?,
             false => map_size,
         };
         let env = open_env(dir, begin, write_map)?;

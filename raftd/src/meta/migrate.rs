@@ -121,7 +121,7 @@ fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> MetaResult<()> {
 #[cfg(test)]
 mod tests {
     use super::super::flush::{durably, fsync};
-    use super::super::lmdb::{open_env, WRITE_MAP};
+    use super::super::lmdb::{needs_write_map, open_env};
     use super::super::tests::Dir;
     use super::*;
     use std::collections::BTreeMap;
@@ -130,7 +130,7 @@ mod tests {
 
     fn database_of_format_1(name: &str, records: &Map) -> Dir {
         let dir = Dir::new(name);
-        let env = open_env(&dir.0, 32 << 20, WRITE_MAP).unwrap();
+        let env = open_env(&dir.0, 32 << 20, needs_write_map()).unwrap();
         let fill = || {
             env.create_databases_and_commit(env.write_txn().unwrap(), |opener, txn| {
                 let db = opener.create_database::<Bytes, Bytes>(txn, None)?;

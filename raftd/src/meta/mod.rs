@@ -63,13 +63,14 @@ pub use record::digest_of;
 pub use schema::{BLOCK_CHECKSUMS, DIGEST, LAST_APPLIED, MEMBERSHIP};
 pub use view::{View, WriteView};
 
+use crate::env::tuning::Tunable;
 use common::fatal;
 use digest::DigestSum;
 use export::Exporter;
 use flush::durably;
 use heed::{MdbError, RwTxn};
 use key::Key;
-use lmdb::{decode_format, preallocate_to, put, Lmdb, GROWTH_STEP, WRITE_MAP};
+use lmdb::{decode_format, needs_write_map, preallocate_to, put, Lmdb, GROWTH_STEP};
 use lock::{off_runtime, FairLock};
 use overlay::Layers;
 use schema::{FORMAT, FORMAT_KEY};
@@ -107,7 +108,7 @@ pub struct Meta {
 impl Meta {
     /// Opens or creates the store in `dir`.  The map grows up to `map_size`, and never shrinks.
     pub fn open(dir: &Path, map_size: usize) -> MetaResult<Meta> {
-        Meta::open_as(dir, map_size, WRITE_MAP)
+        Meta::open_as(dir, map_size, needs_write_map())
     }
 
     /// Opens an existing store without changing its files.  Writes stay in memory.
@@ -169,9 +170,10 @@ impl Meta {
         }
         // An export's long read transaction keeps LMDB from reusing pages, and growing aborts it.
         // Double the map, so that the next export is likely to finish.
+        let least = Tunable::MapGrowthBytes.or(GROWTH_STEP);
         let step = match self.export.is_active() {
-            true => size.max(GROWTH_STEP),
-            false => GROWTH_STEP,
+            true => size.max(least),
+            false => least,
         };
         let wanted = size.saturating_add(step).min(self.lmdb.map_size);
         let larger = preallocate_to(&self.lmdb.path, wanted)?;
@@ -231,7 +233,7 @@ impl Meta {
         let pages = stat.branch_pages + stat.leaf_pages + stat.overflow_pages;
         let used = page * pages as u64;
         let info = self.lmdb.env.info();
-        let file = match WRITE_MAP {
+        let file = match needs_write_map() {
             true => info.map_size as u64,
             false => page * (info.last_page_number as u64 + 1),
         };

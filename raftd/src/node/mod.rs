@@ -17,6 +17,7 @@
 //!
 //! | Module | Job |
 //! | --- | --- |
+//! | `daemon` | opens the data directory, and runs the node until the parent stops it |
 //! | `start` | starts and stops openraft and all tasks |
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
@@ -30,7 +31,8 @@
 
 mod alarm;
 mod applied;
-pub mod control;
+mod control;
+pub mod daemon;
 mod free_space;
 mod hooks;
 mod metrics;

@@ -52,6 +52,7 @@ pub struct Leases {
     acks: watch::Sender<()>,
     /// When this node last heard from a leader that it follows.
     leader_contact: Mutex<Option<Instant>>,
+    clock: Mutex<Option<ClockSample>>,
 }
 
 impl Leases {
@@ -66,6 +67,7 @@ impl Leases {
             in_minority: AtomicBool::new(false),
             acks: watch::Sender::new(()),
             leader_contact: Mutex::default(),
+            clock: Mutex::default(),
         })
     }
 
@@ -139,33 +141,32 @@ impl Leases {
         let in_minority = self.peers.lacks_quorum(voters);
         self.in_minority.store(in_minority, Ordering::Relaxed);
     }
-}
 
-/// Whether the machine woke from a suspend less than one lease ago.  The lease is measured on a
-/// clock that stops during a suspend, so it could seem valid long after it has expired.
-pub(super) fn was_suspended() -> bool {
-    static CLOCK: Mutex<Option<ClockSample>> = Mutex::new(None);
-    let Ok(boottime) = boottime() else {
-        return true;
-    };
-    let now = Instant::now();
-    let mut clock = CLOCK.lock();
-    let clock = clock.get_or_insert(ClockSample {
-        monotonic: now,
-        boottime,
-        trusted_from: now,
-    });
-    let slept = boottime
-        .saturating_sub(clock.boottime)
-        .saturating_sub(now.saturating_duration_since(clock.monotonic));
-    if slept > SUSPEND_MIN {
-        *clock = ClockSample {
+    /// Whether the machine woke from a suspend less than one lease ago.  The lease is measured on a
+    /// clock that stops during a suspend, so it could seem valid long after it has expired.
+    pub(super) fn was_suspended(&self) -> bool {
+        let Ok(boottime) = boottime() else {
+            return true;
+        };
+        let now = Instant::now();
+        let mut clock = self.clock.lock();
+        let clock = clock.get_or_insert(ClockSample {
             monotonic: now,
             boottime,
-            trusted_from: now + LEASE,
-        };
+            trusted_from: now,
+        });
+        let slept = boottime
+            .saturating_sub(clock.boottime)
+            .saturating_sub(now.saturating_duration_since(clock.monotonic));
+        if slept > SUSPEND_MIN {
+            *clock = ClockSample {
+                monotonic: now,
+                boottime,
+                trusted_from: now + LEASE,
+            };
+        }
+        now < clock.trusted_from
     }
-    now < clock.trusted_from
 }
 
 /// The monotonic and the boot clock at one moment, and the time from which the lease is trusted.

@@ -25,7 +25,7 @@
 //! It needs none while it holds a read lease (read_lease.rs).
 
 use super::config::{Raft, LEASE};
-use super::leader_lease::{was_suspended, Leases};
+use super::leader_lease::Leases;
 use super::read_lease::{self, LogProgress};
 use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
@@ -223,7 +223,7 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
 fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
     // The read lease must end before the leader lease does.
     let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - read_lease::LENGTH;
-    let is_safe = !was_suspended() && confirmed_at(raft, leases).is_some_and(is_safe);
+    let is_safe = !leases.was_suspended() && confirmed_at(raft, leases).is_some_and(is_safe);
     let (term, log) = {
         let m = raft.metrics();
         let m = m.borrow_watched();
@@ -246,7 +246,7 @@ pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     let asked = Instant::now();
     let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
     let term = raft.metrics().borrow_watched().current_term;
-    let is_leased = !was_suspended() && confirmed_at(raft, leases).is_some_and(is_leased);
+    let is_leased = !leases.was_suspended() && confirmed_at(raft, leases).is_some_and(is_leased);
     if is_leased && !leases.began_transfer(term) {
         return Some(leases.acked_index());
     }

@@ -21,6 +21,7 @@ use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
 use super::{request, RETRY};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
+use crate::env::tuning::Tunable;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::snapshot::COPY_BIT;
@@ -267,7 +268,7 @@ impl<'a> DataTransfer<'a> {
                     _ => data.remove(ino),
                 }
                 self.unsynced_files += 1;
-                if self.unsynced_files >= SYNC_FILES {
+                if self.unsynced_files >= Tunable::ResyncSyncFiles.or(SYNC_FILES) {
                     self.sync();
                 }
             }
@@ -440,7 +441,9 @@ impl<'a> DataTransfer<'a> {
             true => SYNC_BYTES_BUSY,
             false => SYNC_BYTES,
         };
-        if self.unsynced_bytes >= limit || self.unsynced_files >= SYNC_FILES {
+        if self.unsynced_bytes >= limit
+            || self.unsynced_files >= Tunable::ResyncSyncFiles.or(SYNC_FILES)
+        {
             self.sync();
         }
         self.commit_checksums(BATCH_BYTES)

@@ -19,6 +19,7 @@ use crate::env::clock::timeout;
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
 use crate::env::task::{block_in_place, spawn_blocking};
+use crate::env::tuning::Tunable;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
@@ -98,9 +99,10 @@ async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
 /// Encodes records from key `from` on, up to `PART_BYTES`.  Each is its key length and value length
 /// (4 bytes each, little-endian), its key and its value.  None if the export is closed.
 fn pack(meta: &Meta, export: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
-    let (mut records, mut next) = (Vec::with_capacity(PART_BYTES), None);
+    let limit = Tunable::ExportPartBytes.or(PART_BYTES);
+    let (mut records, mut next) = (Vec::with_capacity(limit), None);
     let is_open = meta.read_export(export, from, |key, value| {
-        if !records.is_empty() && records.len() + key.len() + value.len() > PART_BYTES {
+        if !records.is_empty() && records.len() + key.len() + value.len() > limit {
             next = Some(key.to_vec());
             return false;
         }

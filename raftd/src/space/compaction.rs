@@ -25,6 +25,7 @@
 //! node, because the cluster may stall when that disk is full.
 
 use crate::env::clock::{tick, timeout, Instant};
+use crate::env::tuning::Tunable;
 use crate::fs::op::Op;
 use crate::fs::{capacity, superblock};
 use crate::raft::Consensus;
@@ -72,7 +73,8 @@ pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLi
         let now = consensus.store.compaction_index().max(proposed);
         let bytes = logged();
         let is_much_logged = bytes.saturating_sub(written) >= ADVANCE_BYTES;
-        if index >= now.saturating_add(ADVANCE_ENTRIES) || (index > now && is_much_logged) {
+        let step = Tunable::CompactionEntries.or(ADVANCE_ENTRIES);
+        if index >= now.saturating_add(step) || (index > now && is_much_logged) {
             (written, proposed) = (bytes, index);
             log_debug!("log: compaction index {index}");
             // Use a short timeout: later, a peer may need those entries again.

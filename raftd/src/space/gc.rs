@@ -20,6 +20,7 @@
 use super::schedule::Scheduler;
 use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
+use crate::env::tuning::Tunable;
 use crate::fs::op::Op;
 use crate::fs::{orphan, quota, recount, snapshot, trim};
 use crate::meta::{MetaError, View};
@@ -103,10 +104,15 @@ fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
         ops.extend(repeat_n(Op::Trim, TRIMS));
     }
     if orphan::is_reap_due(v)? {
-        ops.push(Op::ReapOrphans { max: BATCH });
+        ops.push(Op::ReapOrphans {
+            max: Tunable::GcBatch.or(BATCH),
+        });
     }
     if let Some(tree) = quota::unfinished(v)? {
-        ops.push(Op::ScanQuota { tree, max: BATCH });
+        ops.push(Op::ScanQuota {
+            tree,
+            max: Tunable::GcBatch.or(BATCH),
+        });
     }
     if may_recount && recount::is_due(v)? {
         ops.push(Op::Recount);

@@ -59,6 +59,7 @@
 use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::task::spawn_thread;
+use crate::env::tuning::Tunable;
 use crate::meta::{self, Meta, MetaError};
 use crate::metrics::CHECKPOINT;
 use crate::util::{Condvar, Mutex};
@@ -139,7 +140,7 @@ impl Trigger {
         let mut state = self.state.lock();
         state.entries += 1;
         state.bytes += bytes;
-        let due = state.entries >= LOG_ENTRIES
+        let due = state.entries >= Tunable::CheckpointEntries.or(LOG_ENTRIES)
             || state.bytes >= LOG_BYTES
             || state.indirect >= INDIRECT_BYTES
             || overlay >= OVERLAY_BYTES;

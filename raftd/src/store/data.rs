@@ -37,10 +37,11 @@ use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{
     self, fstatvfs, open_retrying, read_full, sync_dir, write_zeros, FileExt, MetadataExt,
 };
+use crate::env::tuning::orders_allocation;
 use crate::fs::DataOp;
 use crate::util::{ignore_missing, Mutex};
 use common::fs::{InodeNo, BLOCK};
-use common::sys::file::{preallocate, punch, syncfs, ORDERS_ALLOCATION};
+use common::sys::file::{preallocate, punch, syncfs};
 use common::sys::fskind::FsKind;
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeSet, HashMap};
@@ -288,7 +289,7 @@ impl Data {
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
         self.account_write(contents.len() as u64)?;
         let (guard, file) = (self.indirect.lock_file(ino), self.open_dirty(ino, true)?);
-        if !ORDERS_ALLOCATION {
+        if !orders_allocation() {
             let both = [ino, checksum_file(ino)];
             self.files.lock().dirty.spilled.extend(both);
         }
@@ -559,7 +560,7 @@ impl Data {
         range: Range<u64>,
         change: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        if ORDERS_ALLOCATION || self.files.lock().dirty.spilled.contains(&ino) {
+        if orders_allocation() || self.files.lock().dirty.spilled.contains(&ino) {
             return change();
         }
         let (result, must_sync) = ffs::guard(file, range, change)?;

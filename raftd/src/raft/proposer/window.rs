@@ -16,6 +16,7 @@
 
 use super::journal::{Journal, Slot};
 use crate::env::clock::Instant;
+use crate::env::tuning::Tunable;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{Outcome, Verdict};
@@ -228,7 +229,9 @@ impl Window {
             let is_joinable =
                 |group: &&mut Vec<&Pending>| group.last().is_some_and(|q| p.can_join(q));
             match groups.last_mut().filter(is_joinable) {
-                Some(group) if group_bytes <= ENTRY_BYTES => group.push(p),
+                Some(group) if group_bytes <= Tunable::BatchEntryBytes.or(ENTRY_BYTES) => {
+                    group.push(p)
+                }
                 _ => {
                     groups.push(vec![p]);
                     group_bytes = len;

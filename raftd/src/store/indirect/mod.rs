@@ -48,6 +48,7 @@ use self::range::SavedCopy;
 use super::data_path::backing_path;
 use crate::env::file::fs::{self, File};
 use crate::env::file::{inodes, sync_dir, Disk, FileExt};
+use crate::env::tuning::Tunable;
 use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};
 use common::log_debug;
@@ -195,7 +196,7 @@ impl IndirectWrites {
         appends: &[IndirectAppend<'_>],
     ) -> io::Result<Vec<Option<Arc<IndirectRange>>>> {
         let bytes: u64 = appends.iter().map(|a| a.bytes.len() as u64).sum();
-        let is_worthwhile = bytes >= GROUP_MIN
+        let is_worthwhile = bytes >= Tunable::IndirectGroupMin.or(GROUP_MIN)
             && self.is_allowed.load(Ordering::Relaxed)
             && self.bytes() + bytes <= BYTES_MAX
             && !self.is_rewritten(ino)
@@ -254,7 +255,7 @@ impl IndirectWrites {
             }
             eligible_appends.push(fits);
         }
-        if bytes < GROUP_MIN {
+        if bytes < Tunable::IndirectGroupMin.or(GROUP_MIN) {
             eligible_appends.clear();
         }
         eligible_appends

@@ -37,6 +37,7 @@ use super::wal::{
     self, Kind, Record, ReplayError, ReplayedRecord, Segment, SegmentId, Wal, WalError, WalIndex,
     WalStats, WrittenEntry,
 };
+use crate::env::tuning::Tunable;
 use crate::fs::payload::Payload;
 use crate::util::{invalid, Mutex, MutexGuard};
 use common::fs::NodeId;
@@ -63,7 +64,7 @@ impl Default for LogOptions {
     fn default() -> LogOptions {
         LogOptions {
             wal: wal::WalOptions::default(),
-            cache_bytes: 8 << 20,
+            cache_bytes: Tunable::LogCacheBytes.or(8 << 20),
         }
     }
 }
@@ -374,7 +375,7 @@ fn record(entry: &Entry) -> io::Result<Record> {
             record.payload = cmd.payload.bytes()?;
         }
         record.payload_crc = cmd.payload.crc;
-        if record.payload.len() >= indirect::WRITE_MIN {
+        if record.payload.len() >= Tunable::IndirectWriteMin.or(indirect::WRITE_MIN) {
             record.target = cmd.target();
         }
     }

@@ -17,6 +17,7 @@
 use super::index::DiskRead;
 use super::{cost, decode, payload, LogShared};
 use crate::env::task::spawn_blocking;
+use crate::env::tuning::Tunable;
 use crate::fs::payload::{Location, Stored};
 use crate::store::indirect::IndirectRange;
 use crate::store::types::{Entry, EntryPayload, LeaderId, TypeConfig, Vote};
@@ -156,7 +157,10 @@ impl EntryStream {
     async fn next(&mut self) -> Result<Option<Entry>, StreamError> {
         if self.batch.len() == 0 && !self.range.is_empty() {
             self.check_leader()?;
-            let batch = self.shared.read(self.range.clone(), BATCH).await?;
+            let batch = self
+                .shared
+                .read(self.range.clone(), Tunable::LogReadBytes.or(BATCH))
+                .await?;
             self.batch = batch.into_iter();
         }
         self.check_leader()?;
@@ -186,7 +190,10 @@ impl RaftLogReader<TypeConfig> for LogReader {
     /// Reads one batch for replication.  Empty if `start` has been purged, because the peer would
     /// not notice the hole; openraft then sends a heartbeat instead.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let mut entries = self.shared.read(start..end, BATCH).await?;
+        let mut entries = self
+            .shared
+            .read(start..end, Tunable::LogReadBytes.or(BATCH))
+            .await?;
         if entries.first().map(|entry| entry.log_id.index) != Some(start) {
             entries.clear();
         }

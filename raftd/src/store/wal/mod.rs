@@ -88,6 +88,7 @@ pub use segment::Segment;
 use super::indirect::{IndirectRange, IndirectWrites};
 use super::with_context;
 use crate::env::task::spawn_thread;
+use crate::env::tuning::Tunable;
 use crate::util::{invalid, Condvar, Mutex, MutexGuard};
 use bytes::Bytes;
 use common::fs::InodeNo;
@@ -120,7 +121,7 @@ pub struct WalOptions {
 impl Default for WalOptions {
     fn default() -> WalOptions {
         WalOptions {
-            segment_size: 64 << 20,
+            segment_size: Tunable::SegmentBytes.or(64 << 20),
             idle: Duration::from_millis(100),
             data: PathBuf::new(),
             fail_sync_after: None,

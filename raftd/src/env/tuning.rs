@@ -1,0 +1,76 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Sizes and thresholds that the simulator overrides, so that a short run reaches the paths that a
+//! real cluster takes only after gigabytes.  Nothing overrides them in an installed raftd.
+
+use common::sys::file::{MAP_SHOWS_WRITES, ORDERS_ALLOCATION};
+use std::sync::OnceLock;
+
+static OVERRIDES: OnceLock<Overrides> = OnceLock::new();
+
+/// Each is described with its default, in the file that uses it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tunable {
+    BatchEntryBytes,
+    CheckpointEntries,
+    CompactionEntries,
+    ExportPartBytes,
+    GcBatch,
+    IndirectGroupMin,
+    IndirectWriteMin,
+    LogCacheBytes,
+    LogReadBytes,
+    MapGrowthBytes,
+    ResyncSyncFiles,
+    SegmentBytes,
+}
+
+#[derive(Debug)]
+pub struct Overrides {
+    pub values: Vec<(Tunable, u64)>,
+    /// Use the disk as on OpenBSD.
+    pub is_openbsd: bool,
+}
+
+impl Overrides {
+    /// Only the first call in a process has an effect.
+    pub fn install(self) {
+        OVERRIDES.get_or_init(|| self);
+    }
+}
+
+impl Tunable {
+    pub fn or<T: TryFrom<u64>>(self, default: T) -> T {
+        let value = || {
+            let (_, value) = OVERRIDES.get()?.values.iter().find(|v| v.0 == self)?;
+            T::try_from(*value).ok()
+        };
+        value().unwrap_or(default)
+    }
+}
+
+fn simulates_openbsd() -> bool {
+    OVERRIDES.get().is_some_and(|all| all.is_openbsd)
+}
+
+/// `MAP_SHOWS_WRITES` of the real or the simulated kernel.
+pub fn map_shows_writes() -> bool {
+    MAP_SHOWS_WRITES && !simulates_openbsd()
+}
+
+/// `ORDERS_ALLOCATION` of the real or the simulated kernel.
+pub fn orders_allocation() -> bool {
+    ORDERS_ALLOCATION && !simulates_openbsd()
+}
