@@ -40,7 +40,7 @@ const ID_BYTES: usize = 8;
 const UNKNOWN: &str = "no such token: see dfsctl show tokens";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Token {
+pub struct Token {
     pub secret: [u8; 16],
     /// The first half of the SHA-256 of the issuer's public key.
     pub fingerprint: [u8; 16],
@@ -49,7 +49,7 @@ pub(super) struct Token {
 }
 
 impl Token {
-    fn encode(&self) -> Option<String> {
+    pub fn encode(&self) -> Option<String> {
         let mut bytes = postcard::to_stdvec(self).ok()?;
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         Some(hex(&bytes))

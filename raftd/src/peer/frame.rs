@@ -65,7 +65,7 @@ fn payload(entry: &mut Entry) -> Option<&mut Payload> {
 
 impl PeerMsg {
     /// The message's payloads that follow the head, in their order in the frame.
-    fn payloads(&mut self) -> Vec<&mut Payload> {
+    pub fn payloads(&mut self) -> Vec<&mut Payload> {
         match self {
             PeerMsg::Append(rpc) => rpc.entries.iter_mut().filter_map(payload).collect(),
             PeerMsg::AppendOwn(rpc, own) => {
@@ -117,7 +117,7 @@ impl Conn {
             reader: FrameReader {
                 half: reader,
                 buf: BytesMut::with_capacity(16 << 10),
-                head_max: HEAD_MAX,
+                is_member: true,
             },
             writer: FrameWriter {
                 half: writer,
@@ -140,20 +140,20 @@ impl Conn {
 pub struct FrameReader {
     half: ReadHalf<TlsStream>,
     buf: BytesMut,
-    head_max: usize,
+    is_member: bool,
 }
 
 impl FrameReader {
     /// Accepts only small frames without payloads from now on, for a caller that is not a member.
     pub fn restrict(&mut self) {
-        self.head_max = JOINING_HEAD_MAX;
+        self.is_member = false;
     }
 
     /// Reads the next message and verifies its payloads; None at the end of the connection.  Cancel
     /// safe: bytes already read stay in the buffer.
     pub async fn read(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         loop {
-            if let Some(frame) = self.parse()? {
+            if let Some(frame) = parse(&mut self.buf, self.is_member)? {
                 return Ok(Some(frame));
             }
             if !self.receive().await? {
@@ -170,7 +170,7 @@ impl FrameReader {
         on_partial: impl Fn(),
     ) -> io::Result<Option<(RequestId, PeerMsg)>> {
         loop {
-            if let Some(frame) = self.parse()? {
+            if let Some(frame) = parse(&mut self.buf, self.is_member)? {
                 return Ok(Some(frame));
             }
             if !self.buf.is_empty() {
@@ -196,37 +196,39 @@ impl FrameReader {
             _ => Ok(true),
         }
     }
+}
 
-    /// Takes the next complete frame from the buffer.  Only a member may send payloads.
-    fn parse(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
-        let Some(mut header) = self.buf.get(..HEADER_LEN) else {
-            self.buf.reserve(HEADER_LEN);
-            return Ok(None);
-        };
-        let head_len = header.get_u32_le() as usize;
-        let payload_len = header.get_u32_le() as usize;
-        let id = RequestId(header.get_u32_le());
-        let is_member = self.head_max == HEAD_MAX;
-        let payload_max = if is_member { PAYLOAD_MAX } else { 0 };
-        if head_len > self.head_max || payload_len > payload_max {
-            return Err(invalid("frame: too large"));
-        }
-        let len = HEADER_LEN + head_len + payload_len;
-        if self.buf.len() < len {
-            self.buf.reserve(len - self.buf.len());
-            return Ok(None);
-        }
-        let mut frame = self.buf.split_to(len).freeze();
-        frame.advance(HEADER_LEN);
-        let head = frame.split_to(head_len);
-        let (mut msg, rest) = postcard::take_from_bytes::<PeerMsg>(&head)
-            .map_err(|e| invalid(format!("frame: {e}")))?;
-        if !rest.is_empty() {
-            return Err(invalid("frame: trailing bytes"));
-        }
-        attach_payloads(&mut msg, frame)?;
-        Ok(Some((id, msg)))
+/// Takes the next complete frame from `buf`.  Only a member may send payloads.
+pub fn parse(buf: &mut BytesMut, is_member: bool) -> io::Result<Option<(RequestId, PeerMsg)>> {
+    let Some(mut header) = buf.get(..HEADER_LEN) else {
+        buf.reserve(HEADER_LEN);
+        return Ok(None);
+    };
+    let head_len = header.get_u32_le() as usize;
+    let payload_len = header.get_u32_le() as usize;
+    let id = RequestId(header.get_u32_le());
+    let (head_max, payload_max) = match is_member {
+        true => (HEAD_MAX, PAYLOAD_MAX),
+        false => (JOINING_HEAD_MAX, 0),
+    };
+    if head_len > head_max || payload_len > payload_max {
+        return Err(invalid("frame: too large"));
     }
+    let len = HEADER_LEN + head_len + payload_len;
+    if buf.len() < len {
+        buf.reserve(len - buf.len());
+        return Ok(None);
+    }
+    let mut frame = buf.split_to(len).freeze();
+    frame.advance(HEADER_LEN);
+    let head = frame.split_to(head_len);
+    let (mut msg, rest) =
+        postcard::take_from_bytes::<PeerMsg>(&head).map_err(|e| invalid(format!("frame: {e}")))?;
+    if !rest.is_empty() {
+        return Err(invalid("frame: trailing bytes"));
+    }
+    attach_payloads(&mut msg, frame)?;
+    Ok(Some((id, msg)))
 }
 
 /// Distributes a frame's raw `bytes` to the payloads of `msg`, and verifies their checksums.

@@ -77,7 +77,7 @@ mod flush;
 mod reader;
 mod record;
 mod recovery;
-pub(super) mod scan;
+pub mod scan;
 mod segment;
 
 pub use reader::{EntryPos, ScrubPos};
