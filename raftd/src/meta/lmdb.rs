@@ -97,6 +97,8 @@ impl Lmdb {
         // The previous process may have been killed during a commit that is now visible but not
         // durable.  Sync it before the Raft log is purged up to it.
         durably(&flush, || env.force_sync())?;
+        // The file may be new, and POSIX does not promise that its sync covers its name.
+        file::sync_dir(dir)?;
         let txn = env.write_txn()?;
         let created = durably(&flush, || {
             env.create_databases_and_commit(txn, |opener, txn| {
