@@ -61,6 +61,10 @@ impl Tunable {
     }
 }
 
+pub fn is_simulated() -> bool {
+    OVERRIDES.get().is_some()
+}
+
 fn simulates_openbsd() -> bool {
     OVERRIDES.get().is_some_and(|all| all.is_openbsd)
 }

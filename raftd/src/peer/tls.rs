@@ -16,6 +16,7 @@
 //! it owns a raw public key (RFC 7250), and handshake.rs decides whether that key is the right one.
 
 use crate::env::net::TcpStream;
+use crate::env::tuning;
 use crate::store::datadir::key::PublicKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
@@ -71,7 +72,12 @@ impl Tls {
             deprecated,
             reason = "no key exchange that withstands quantum computers; others do not build everywhere"
         )]
-        let provider = Arc::new(ring::default_provider());
+        let mut provider = ring::default_provider();
+        if tuning::is_simulated() {
+            // The default, P-384, would take a third of the simulator's time.
+            provider.kx_groups = vec![ring::kx_group::X25519];
+        }
+        let provider = Arc::new(provider);
         let any = Arc::new(AnyKey(provider.signature_verification_algorithms));
         let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(pkcs8))?;
         let public = key.public_key();

@@ -1,0 +1,64 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Counts the rare paths that raftd takes, from its log and its metrics.
+
+use crate::report;
+use raftd::metrics;
+
+/// A part of a log line, and the path that it shows.
+const PATHS: &[(&str, &str)] = &[
+    ("leader, term", "election won"),
+    ("declining leadership", "leadership declined"),
+    ("checkpoint Some", "checkpoint"),
+    ("purge up to", "log compaction"),
+    ("resync: complete", "resync"),
+    (": repaired", "block repair"),
+    ("log or metadata are lost", "rejoin after damage"),
+    ("presumed dead: releasing", "session eviction"),
+    ("releasing its locks", "lock expiry"),
+    ("revoking its delegation", "delegation revoked"),
+    (
+        "acknowledged changes: not committed",
+        "uncommitted changes lost",
+    ),
+    ("joining from", "member added"),
+    ("promoted to voter", "member promoted"),
+    ("no longer a voter", "member demoted"),
+    ("has left", "member removed"),
+    ("replacement complete", "member replaced"),
+    ("has moved to", "member moved"),
+    ("apply resumed", "apply stalled"),
+    ("wal: space available", "log stalled"),
+    ("fatal in", "fatal exit"),
+];
+
+pub fn note_log_line(line: &str) {
+    for (_, path) in PATHS.iter().filter(|(text, _)| line.contains(text)) {
+        report::count(&format!("raftd: {path}"));
+    }
+}
+
+/// Call it at the end of a run.  The metrics are statics, so they sum up all nodes.
+pub fn collect() {
+    for (_, path) in PATHS {
+        report::add(&format!("raftd: {path}"), 0);
+    }
+    for (name, histogram) in [
+        ("raftd: recall", &metrics::RECALL),
+        ("raftd: commit", &metrics::COMMIT),
+    ] {
+        report::add(name, histogram.counts().buckets.iter().sum());
+    }
+}

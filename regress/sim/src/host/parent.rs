@@ -1,0 +1,309 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Stands in for the parent process and the service manager, through raftd's real protocol.
+
+use super::{Host, State};
+use crate::kernel::process::{self, Death, Pid, HARNESS};
+use crate::kernel::{self, disk};
+use crate::{digests, random, report};
+use common::conf::{Conf, MountId, Secret};
+use common::ctl::CtlResult;
+use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
+use common::msg::{ChannelKind, MountKey, ParentToRaftd, RaftdToParent, PARENT_FRAME_MAX};
+use common::sys::shared;
+use common::sys::socket::socketpair;
+use raftd::node::daemon;
+use raftd::node::parent::{startup, ParentChannel};
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::{self, sleep};
+use std::time::Duration;
+
+/// How long raftd may take to exit before it is killed.
+const STOP_LIMIT: Duration = Duration::from_secs(25);
+/// The pause before the service manager starts a dfsd that has failed.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+pub struct Parent {
+    /// Distinguishes this start of dfsd from later ones.
+    id: u64,
+    conf: Conf,
+    journal: OwnedFd,
+    /// With the descriptors of fused's channels.
+    mounts: BTreeMap<MountId, (MountKey, Vec<RawFd>)>,
+    raftd: Option<(Pid, ImsgWriter<ParentToRaftd>)>,
+    is_ready: bool,
+    pub is_stopping: bool,
+}
+
+impl Parent {
+    fn new(id: u64, conf: Conf) -> Parent {
+        let mut parent = Parent {
+            id,
+            conf: conf.clone(),
+            journal: shared::create(Path::new("")).expect("journal"),
+            mounts: BTreeMap::new(),
+            raftd: None,
+            is_ready: false,
+            is_stopping: false,
+        };
+        parent.reload(conf);
+        parent
+    }
+
+    pub fn pid(&self) -> Option<Pid> {
+        self.raftd.as_ref().map(|raftd| raftd.0)
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.is_ready && self.pid().and_then(process::death).is_none()
+    }
+
+    pub fn key(&self, mount: MountId) -> Option<MountKey> {
+        self.mounts.get(&mount).map(|mount| mount.0)
+    }
+
+    fn send(&mut self, msg: ParentToRaftd, fd: Option<OwnedFd>) {
+        if let Some((_, channel)) = &mut self.raftd {
+            channel.compose(&msg, 0, fd, &[]).expect("compose");
+            // An error means that raftd is gone, which `supervise` notices.
+            let _ = channel.write();
+        }
+    }
+
+    fn send_conf(&mut self) {
+        let conf = self.conf.clone();
+        self.send(ParentToRaftd::ReconfConf(conf.clone()), None);
+        let peers = conf.peers.into_iter().map(ParentToRaftd::ReconfPeer);
+        let mounts = conf.mounts.into_iter().map(ParentToRaftd::ReconfMount);
+        for msg in peers.chain(mounts).chain([ParentToRaftd::ReconfEnd]) {
+            self.send(msg, None);
+        }
+    }
+
+    fn send_live_mounts(&mut self) {
+        let keys = self.mounts.values().map(|mount| mount.0).collect();
+        self.send(ParentToRaftd::LiveMounts(keys), None);
+    }
+
+    fn mount(&mut self, mount: MountId) -> CtlResult {
+        if self.conf.mount(mount).is_none() {
+            return CtlResult::NoSuchMount;
+        } else if self.mounts.contains_key(&mount) {
+            return CtlResult::AlreadyMounted;
+        }
+        let key = MountKey(MountKey::FIRST.0 + kernel::stamp());
+        self.mounts.insert(mount, (key, Vec::new()));
+        self.send_live_mounts();
+        CtlResult::Ok
+    }
+
+    fn umount(&mut self, mount: MountId) -> CtlResult {
+        let Some((_, channels)) = self.mounts.remove(&mount) else {
+            return CtlResult::NotMounted;
+        };
+        channels.into_iter().for_each(process::hang_up);
+        self.send_live_mounts();
+        CtlResult::Ok
+    }
+
+    fn reload(&mut self, conf: Conf) {
+        let old = std::mem::replace(&mut self.conf, conf.clone());
+        for mount in old.mounts.iter().filter(|m| !conf.mounts.contains(m)) {
+            self.umount(mount.id);
+        }
+        self.send_conf();
+        for mount in conf.mounts.iter().filter(|m| m.auto) {
+            self.mount(mount.id);
+        }
+    }
+
+    pub fn connect(&mut self, mount: MountId, key: MountKey) -> (OwnedFd, OwnedFd) {
+        let ends = [ChannelKind::Control, ChannelKind::Bulk].map(|channel| {
+            let (fused, raftd) = socketpair().expect("socketpair");
+            self.send(
+                ParentToRaftd::SocketIpc {
+                    mount,
+                    key,
+                    channel,
+                },
+                Some(raftd),
+            );
+            fused
+        });
+        self.mounts
+            .insert(mount, (key, ends.iter().map(AsRawFd::as_raw_fd).collect()));
+        ends.into()
+    }
+
+    /// Makes raftd exit.
+    fn close(&mut self) {
+        self.is_ready = false;
+        if let Some((_, channel)) = &mut self.raftd {
+            let _ = channel.shutdown();
+        }
+    }
+
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+        while let Some(&mount) = self.mounts.keys().next() {
+            self.umount(mount);
+        }
+        self.close();
+    }
+
+    fn start_raftd(&mut self, host: usize) -> (Pid, ImsgReader<RaftdToParent>) {
+        let (ours, theirs) = socketpair().expect("socketpair");
+        let dir = disk::remount(host);
+        let pid = process::spawn(host, theirs, move |fd| raftd_main(host, fd, &dir));
+        let mut channel = Imsgbuf::new(ours, PARENT_FRAME_MAX);
+        channel.allow_fdpass();
+        let (reader, writer) = channel.into_split();
+        self.raftd = Some((pid, writer));
+        self.send_conf();
+        if !self.conf.peers.is_empty() {
+            self.send(ParentToRaftd::Secret(Secret([7; 32])), None);
+        }
+        let listener = TcpListener::bind(self.conf.listen).expect("bind");
+        self.send(ParentToRaftd::Listener, Some(listener.into()));
+        let control = UnixListener::bind(&self.conf.socket).expect("bind");
+        self.send(ParentToRaftd::ControlFd, Some(control.into()));
+        self.send(ParentToRaftd::JournalFd, self.journal.try_clone().ok());
+        self.send_live_mounts();
+        self.send(ParentToRaftd::Startup, None);
+        (pid, reader)
+    }
+
+    fn dispatch(&mut self, msg: RaftdToParent, conf: Conf) {
+        use RaftdToParent::*;
+        let (client, result) = match msg {
+            Ready => return self.is_ready = !self.is_stopping,
+            ReconfDone => return,
+            Restart => return self.close(),
+            _ if self.is_stopping => return,
+            CtlMount { client, mount } => (client, self.mount(mount.mount)),
+            CtlUmount { client, mount } => (client, self.umount(mount)),
+            CtlReload { client } => {
+                self.reload(conf);
+                (client, CtlResult::Ok)
+            }
+            CtlRestart { client }
+            | CtlRestartResult { client }
+            | CtlStop { client }
+            | CtlLogVerbose { client, .. } => (client, CtlResult::Ok),
+        };
+        self.send(ParentToRaftd::CtlResult { client, result }, None);
+        match msg {
+            CtlRestart { .. } => self.close(),
+            CtlStop { .. } => self.stop(),
+            _ => {}
+        }
+    }
+}
+
+/// raftd's main function, without the sandbox.
+fn raftd_main(host: usize, fd: OwnedFd, dir: &Path) {
+    let mut channel = ParentChannel::new(fd, PARENT_FRAME_MAX);
+    channel.allow_fdpass();
+    let startup = startup(&mut channel);
+    let store = daemon::open_store(dir, &startup.conf, *random::pick(&[4, 256]));
+    digests::watch(host, store.clone());
+    let workers = *random::pick(&[1, 1, 1, 2]);
+    daemon::run(
+        channel,
+        startup,
+        store,
+        &daemon::Options {
+            workers,
+            connections: 128,
+            debug: true,
+        },
+    )
+}
+
+pub fn start(host: &Arc<Host>) {
+    let (host, id) = (host.clone(), kernel::stamp());
+    host.state().parent = Some(Parent::new(id, host.conf()));
+    let builder = thread::Builder::new().name(format!("h{} dfsd", host.index));
+    let run = move || while supervise(&host, id).is_some() {};
+    process::within(0, HARNESS, || builder.spawn(run)).expect("thread");
+}
+
+/// Changes the state of a host, unless the dfsd `id` has ended.
+fn update<T>(host: &Host, id: u64, f: impl FnOnce(&mut State) -> Option<T>) -> Option<T> {
+    let mut state = host.state();
+    state.parent.as_ref().filter(|parent| parent.id == id)?;
+    host.changed.notify_all();
+    f(&mut state)
+}
+
+/// Runs one raftd.  None if dfsd has ended.
+fn supervise(host: &Host, id: u64) -> Option<()> {
+    let (pid, mut channel) = update(host, id, |state| {
+        state.parent.take_if(|parent| parent.is_stopping);
+        let started = state.parent.as_mut()?.start_raftd(host.index);
+        state.raftd_starts += 1;
+        Some(started)
+    })?;
+    while let Ok(Some(imsg)) = channel.recv_blocking() {
+        update(host, id, |state| {
+            state
+                .parent
+                .as_mut()
+                .map(|parent| parent.dispatch(imsg.msg, state.conf.clone()))
+        })?;
+    }
+    let death = reap(pid);
+    let pause = update(host, id, |state| {
+        let parent = state.parent.as_mut()?;
+        (parent.raftd, parent.is_ready) = (None, false);
+        match death {
+            Death::Exited(line) if line.starts_with("fatal in") => {
+                state.fatals.push(line);
+                if !parent.is_stopping {
+                    *parent = Parent::new(id, state.conf.clone());
+                    return Some(FAILURE_PAUSE);
+                }
+            }
+            Death::Signal(_) if disk::has_corrupt_metadata(host.index) => {
+                report::count("raftd: crash in a corrupt database");
+                disk::leave_marker(host.index, "fault");
+            }
+            Death::Signal(signal) => fail!("crash: raftd of h{} got signal {signal}", host.index),
+            Death::Exited(_) | Death::Killed => {}
+        }
+        Some(random::millis(2, 100))
+    })?;
+    sleep(pause);
+    Some(())
+}
+
+fn reap(pid: Pid) -> Death {
+    let kill_at = kernel::now() + STOP_LIMIT;
+    loop {
+        match process::death(pid) {
+            Some(death) => return death,
+            None if kernel::now() < kill_at => sleep(Duration::from_millis(10)),
+            None => {
+                report::count("raftd: killed because it did not exit");
+                process::kill(pid);
+            }
+        }
+    }
+}

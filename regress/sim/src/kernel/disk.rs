@@ -1,0 +1,450 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The disk of a host.  A real directory on tmpfs plays the page cache, so reads and memory maps
+//! need no help.  Changes are also recorded in an `image`, from which a power loss rebuilds it.
+
+use super::image::{Change, Contents, Ino, Name, Namespace, Operation, BLOCK};
+use super::process::{Object, HARNESS};
+use super::sched::{self, Channel};
+use super::{stamp, with, Kernel};
+use crate::intercept::{FileCall, Outcome, Real, Timeout};
+use crate::{random, report};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::fd::RawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub const DEFAULT_LATENCY: Duration = Duration::from_millis(1);
+const CAPACITY: usize = 64 << 30;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Io {
+    Read,
+    Write,
+    Sync,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Area {
+    Log,
+    Data,
+    Meta,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct OpenFile {
+    ino: Ino,
+    is_synchronous: bool,
+    is_lmdb: bool,
+}
+
+struct Inode {
+    cache: File,
+    contents: Contents,
+    /// Bytes, holes included.
+    allocated: usize,
+    /// It may be written through a memory map, which only a sync of the file flushes.
+    is_mapped: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Disk {
+    root: PathBuf,
+    files: BTreeMap<Ino, Inode>,
+    names: Namespace,
+    used: usize,
+    /// The most that raftd can use while another program fills the disk.
+    limit: Option<usize>,
+    latency: Option<Duration>,
+    /// By `Io`, the number of calls that are yet to fail.
+    failures: [u32; 3],
+    has_corrupt_metadata: bool,
+}
+
+fn ino_of(path: &Path) -> Option<Ino> {
+    fs::metadata(path).ok().map(|file| file.ino())
+}
+
+fn name_of(path: &Path) -> Name {
+    let dir = path.parent().and_then(ino_of).expect("directory");
+    (dir, path.file_name().expect("file name").into())
+}
+
+impl Inode {
+    fn len(&self) -> usize {
+        self.cache.metadata().expect("fstat").len() as usize
+    }
+
+    fn record_write(&mut self, at: usize, len: usize) {
+        let mut data = vec![0; len];
+        let len = self.cache.read_at(&mut data, at as u64).expect("pread");
+        if len > 0 {
+            data.truncate(len);
+            self.contents
+                .unsynced
+                .push_back((stamp(), Change::Write(at, data)));
+        }
+    }
+
+    fn record_mapped_writes(&mut self) {
+        if self.is_mapped {
+            self.record_write(0, self.len());
+        }
+    }
+}
+
+impl Disk {
+    fn free(&self) -> usize {
+        self.limit.unwrap_or(CAPACITY).saturating_sub(self.used)
+    }
+
+    fn file(&mut self, ino: Ino) -> &mut Inode {
+        self.files.get_mut(&ino).expect("regular file")
+    }
+
+    fn add_file(&mut self, path: &Path, durable: Vec<u8>) -> Ino {
+        let (ino, cache) = (ino_of(path).expect("stat"), File::open(path).expect("open"));
+        let allocated = durable.len().next_multiple_of(BLOCK);
+        let contents = Contents {
+            durable,
+            ..Contents::default()
+        };
+        self.files.insert(
+            ino,
+            Inode {
+                cache,
+                contents,
+                allocated,
+                is_mapped: false,
+            },
+        );
+        self.used += allocated;
+        ino
+    }
+
+    fn check(&mut self, io: Io) -> Outcome {
+        let Some(left) = self.failures[io as usize].checked_sub(1) else {
+            return Ok(0);
+        };
+        self.failures[io as usize] = left;
+        report::count(&format!("disk: EIO at a {io:?}"));
+        Err(libc::EIO)
+    }
+
+    fn allocate(&mut self, ino: Ino, end: usize) -> Outcome {
+        let more = end
+            .next_multiple_of(BLOCK)
+            .saturating_sub(self.file(ino).allocated);
+        if more > self.free() {
+            report::count("disk: ENOSPC");
+            return Err(libc::ENOSPC);
+        }
+        self.file(ino).allocated += more;
+        self.used += more;
+        Ok(0)
+    }
+
+    fn free_beyond(&mut self, ino: Option<Ino>, len: usize) {
+        if let Some(file) = ino.and_then(|ino| self.files.get_mut(&ino)) {
+            let freed = file.allocated.saturating_sub(len.next_multiple_of(BLOCK));
+            file.allocated -= freed;
+            self.used -= freed;
+        }
+    }
+
+    fn truncate(&mut self, ino: Ino, len: usize) {
+        self.free_beyond(Some(ino), len);
+        self.file(ino)
+            .contents
+            .unsynced
+            .push_back((stamp(), Change::SetLength(len)));
+    }
+
+    /// Empties the disk, and returns its former contents.
+    fn format(&mut self) -> Disk {
+        fs::remove_dir_all(&self.root).expect("remove");
+        fs::create_dir(&self.root).expect("mkdir");
+        let (root, files, names) = (self.root.clone(), BTreeMap::new(), Namespace::default());
+        std::mem::replace(
+            self,
+            Disk {
+                root,
+                files,
+                names,
+                used: 0,
+                ..*self
+            },
+        )
+    }
+
+    /// Fills `path` with what is left of the directory `dir` of the `old` disk.
+    fn restore(&mut self, old: &Disk, dir: Ino, path: &Path, is_openbsd: bool) {
+        for (name, ino) in old.names.list(dir) {
+            let path = path.join(name);
+            if let Some(file) = old.files.get(&ino) {
+                let bytes = file.contents.after_power_loss(is_openbsd);
+                fs::write(&path, &bytes).expect("write");
+                self.add_file(&path, bytes);
+            } else {
+                fs::create_dir(&path).expect("mkdir");
+                self.restore(old, ino, &path, is_openbsd);
+            }
+            self.names
+                .durable
+                .insert(name_of(&path), ino_of(&path).expect("stat"));
+        }
+    }
+}
+
+impl Kernel {
+    fn disk(&mut self) -> &mut Disk {
+        &mut self.disks[self.me().host]
+    }
+
+    fn record_names(&mut self, operation: Operation) {
+        let (((dir, _), _), at) = (&operation[0], stamp());
+        let dir = *dir;
+        self.disk().names.unsynced.push((at, operation));
+        // FFS writes directories synchronously.
+        if self.is_openbsd {
+            self.disk().names.sync(dir, at);
+        }
+    }
+
+    fn open(&mut self, path: &Path, flags: i32, real: Real<'_>) -> Outcome {
+        // Whether tmpfs allows direct I/O depends on the real kernel.
+        if flags & libc::O_DIRECT != 0 {
+            return Err(libc::EINVAL);
+        }
+        let (existing, fd) = (ino_of(path), real()?);
+        let ino = existing.unwrap_or_else(|| self.disk().add_file(path, Vec::new()));
+        if existing.is_none() {
+            self.record_names(vec![(name_of(path), Some(ino))]);
+        } else if flags & libc::O_TRUNC != 0 {
+            self.disk().truncate(ino, 0);
+        }
+        if self.is_openbsd && path.ends_with("data.mdb") {
+            self.disk().file(ino).is_mapped = true;
+        }
+        let file = OpenFile {
+            ino,
+            is_synchronous: flags & libc::O_DSYNC != 0,
+            is_lmdb: path.extension().is_some_and(|suffix| suffix == "mdb"),
+        };
+        self.processes
+            .insert(fd as RawFd, self.me().pid, Object::File(Some(file)));
+        Ok(fd)
+    }
+
+    /// Makes a call by path.
+    fn change_names(&mut self, call: FileCall<'_>, real: Real<'_>) -> Outcome {
+        let (from, to) = match call {
+            FileCall::Rename(from, to) => (Some(from), to),
+            FileCall::MakeDir(path) | FileCall::Remove(path) => (None, path),
+            _ => unreachable!("a call by descriptor"),
+        };
+        let replaced = ino_of(to);
+        real()?;
+        self.disk().free_beyond(replaced, 0);
+        let paths = from.into_iter().chain([to]);
+        self.record_names(paths.map(|path| (name_of(path), ino_of(path))).collect());
+        Ok(0)
+    }
+
+    /// Makes a call by descriptor, except for its sync.
+    fn access(&mut self, ino: Ino, call: FileCall<'_>, real: Real<'_>) -> Outcome {
+        let (is_openbsd, disk) = (self.is_openbsd, self.disk());
+        match call {
+            FileCall::Read(_) => disk.check(Io::Read).and_then(|_| real()),
+            FileCall::Write(_, at, len) => {
+                disk.check(Io::Write)?;
+                disk.allocate(ino, at + len)?;
+                real().inspect(|len| disk.file(ino).record_write(at, *len))
+            }
+            FileCall::Punch(..) | FileCall::Allocate(..) if is_openbsd => Err(libc::EOPNOTSUPP),
+            FileCall::Punch(_, at, len) => {
+                let file = disk.file(ino);
+                real().inspect(|_| file.record_write(at, len.min(file.len())))
+            }
+            FileCall::Allocate(_, at, len) => disk.allocate(ino, at + len).and_then(|_| real()),
+            FileCall::Truncate(_, len) => real().inspect(|_| disk.truncate(ino, len)),
+            _ => Ok(0),
+        }
+    }
+}
+
+/// Changes that are made while the sync waits for the disk are not covered by it.
+fn sync(ino: Ino) -> Outcome {
+    let latency = with(|k| {
+        k.sched.wake_all(Channel::Sync(k.me().host));
+        if let Some(file) = k.disk().files.get_mut(&ino) {
+            file.record_mapped_writes();
+        }
+        k.disk().latency.unwrap_or(DEFAULT_LATENCY)
+    });
+    let began = stamp();
+    sched::sleep(latency * random::range(50..=150) as u32 / 100);
+    with(|k| {
+        let disk = k.disk();
+        disk.check(Io::Sync)?;
+        match disk.files.get_mut(&ino) {
+            Some(file) => file.contents.sync(began),
+            None => disk.names.sync(ino, began),
+        }
+        Ok(0)
+    })
+}
+
+pub(super) fn dispatch(call: FileCall<'_>, real: Real<'_>) -> Outcome {
+    use FileCall::*;
+    let fd = match call {
+        _ if with(|k| k.me().pid) == HARNESS => return real(),
+        Space(total) => {
+            *total = CAPACITY;
+            return Ok(with(|k| k.disk().free()));
+        }
+        Open(path, flags) => return with(|k| k.open(path, flags, real)),
+        MakeDir(_) | Remove(_) | Rename(..) => {
+            sched::preempt();
+            return with(|k| k.change_names(call, real));
+        }
+        Read(fd)
+        | Write(fd, ..)
+        | Punch(fd, ..)
+        | Allocate(fd, ..)
+        | Truncate(fd, _)
+        | Sync(fd) => fd,
+    };
+    let Some(Object::File(Some(file))) = with(|k| k.processes.object(fd)) else {
+        return real();
+    };
+    // heed opens a database under a lock in a static.
+    if !file.is_lmdb {
+        sched::preempt();
+    }
+    let syncs = matches!(call, Sync(_)) || file.is_synchronous && matches!(call, Write(..));
+    let result = with(|k| k.access(file.ino, call, real))?;
+    if syncs {
+        sync(file.ino)?;
+    }
+    Ok(result)
+}
+
+/// Gives the data directory a new path, and returns it.  heed refuses to open a path twice in one
+/// real process.
+pub fn remount(host: usize) -> PathBuf {
+    let new = PathBuf::from(format!("h{host}.{}", stamp()));
+    with(|k| {
+        let old = std::mem::replace(&mut k.disks[host].root, new.clone());
+        fs::rename(old, &new)
+            .or_else(|_| fs::create_dir(&new))
+            .expect("data directory");
+    });
+    new
+}
+
+pub fn lose_power(host: usize) {
+    with(|k| {
+        let disk = &mut k.disks[host];
+        let root = ino_of(&disk.root).expect("stat");
+        let mut old = disk.format();
+        old.names.lose_power();
+        old.files.values_mut().for_each(Inode::record_mapped_writes);
+        disk.restore(&old, root, &old.root, k.is_openbsd);
+    });
+}
+
+pub fn wipe(host: usize) {
+    with(|k| k.disks[host].format());
+}
+
+/// Sets the average time of a sync.
+pub fn set_latency(host: usize, latency: Duration) {
+    with(|k| k.disks[host].latency = Some(latency));
+}
+
+/// Lets another program fill the disk except for `bytes`.  None frees that space again.
+pub fn set_free(host: usize, bytes: Option<u64>) {
+    with(|k| k.disks[host].limit = bytes.map(|bytes| k.disks[host].used + bytes as usize));
+}
+
+pub fn fail_next(host: usize, io: Io, count: u32) {
+    with(|k| k.disks[host].failures[io as usize] = count);
+}
+
+/// Returns true while a sync is in progress, or false after `limit`.
+pub fn wait_for_sync(host: usize, limit: Duration) -> bool {
+    sched::wait(&[Channel::Sync(host)], Timeout::After(limit))
+}
+
+pub fn has_corrupt_metadata(host: usize) -> bool {
+    with(|k| k.disks[host].has_corrupt_metadata)
+}
+
+fn files_below(path: PathBuf) -> Vec<PathBuf> {
+    match fs::read_dir(&path) {
+        Ok(entries) => entries
+            .flatten()
+            .flat_map(|entry| files_below(entry.path()))
+            .collect(),
+        Err(_) => vec![path],
+    }
+}
+
+/// Flips a bit in a synced, nonzero byte, on the disk and in the cache.  False if there is none.
+pub fn flip_bit(host: usize, area: Area) -> bool {
+    let flipped = with(|k| {
+        let disk = &mut k.disks[host];
+        let mut paths = files_below(disk.root.join(match area {
+            Area::Log => "wal",
+            Area::Data => "data",
+            Area::Meta => "meta/data.mdb",
+        }));
+        paths.sort();
+        random::shuffle(&mut paths);
+        disk.has_corrupt_metadata |= area == Area::Meta;
+        paths.into_iter().find_map(|path| {
+            let cached = fs::read(&path).ok()?;
+            let durable = &mut disk.file(ino_of(&path)?).contents.durable;
+            let is_eligible =
+                |at: &usize| cached[*at] != 0 && durable.get(*at) == Some(&cached[*at]);
+            let eligible: Vec<_> = (0..cached.len()).filter(is_eligible).collect();
+            let at = *eligible.get(random::index(eligible.len()))?;
+            durable[at] ^= 1 << random::below(8);
+            let file = File::options().write(true).open(&path).expect("open");
+            file.write_all_at(&[durable[at]], at as u64)
+                .expect("pwrite");
+            Some((path, at))
+        })
+    });
+    flipped
+        .inspect(|(path, at)| trace!("{}: bit flipped in byte {at}", path.display()))
+        .is_some()
+}
+
+/// Creates an empty file in the data directory, as raftd's handler of fatal signals does.
+pub fn leave_marker(host: usize, name: &str) {
+    with(|k| {
+        let disk = &mut k.disks[host];
+        let path = disk.root.join(name);
+        File::create(&path).expect("marker");
+        let ino = disk.add_file(&path, Vec::new());
+        disk.names
+            .unsynced
+            .push((stamp(), vec![(name_of(&path), Some(ino))]));
+    });
+}

@@ -1,0 +1,48 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Draws raftd's sizes and thresholds from the seed, so that short runs compact, resync and evict.
+
+use crate::random::{chance, log_uniform, pick};
+use raftd::env::tuning::{Overrides, Tunable::*};
+
+pub fn draw(is_openbsd: bool) -> Overrides {
+    let mut values = vec![
+        (SegmentBytes, *pick(&[96 << 10, 128 << 10, 256 << 10])),
+        (MapGrowthBytes, *pick(&[64 << 10, 256 << 10])),
+        (BatchEntryBytes, log_uniform(256, 8 << 10)),
+        (CheckpointEntries, log_uniform(4, 400)),
+        (CompactionEntries, log_uniform(2, 40)),
+    ];
+    let optional = [
+        (ExportPartBytes, 256, 8 << 10),
+        (GcBatch, 1, 4),
+        (LogCacheBytes, 256, 64 << 10),
+        (LogReadBytes, 256, 64 << 10),
+        (ResyncSyncFiles, 1, 4),
+    ];
+    for (tunable, least, most) in optional {
+        values.extend(chance(0.5).then(|| (tunable, log_uniform(least, most))));
+    }
+    if chance(0.4) {
+        values.extend([(IndirectWriteMin, 8 << 10), (IndirectGroupMin, 8 << 10)]);
+    }
+    std::env::set_var("DFSD_DEAD_AFTER", log_uniform(3, 20).to_string());
+    Overrides { values, is_openbsd }
+}
+
+/// The `log limit` of one host, in bytes.
+pub fn log_limit() -> u64 {
+    *pick(&[1, 1, 256 << 10])
+}
