@@ -96,7 +96,10 @@ fn with<T>(f: impl FnOnce(&mut Kernel) -> T) -> T {
 }
 
 fn dispatch(thread: ThreadId, call: Call<'_, '_>, real: Real<'_>) -> Outcome {
-    NANOS.fetch_add(CALL_TIME.as_nanos() as u64, Relaxed);
+    // An eprintln! that is added for debugging must not change the run.
+    if !matches!(call, Call::Stderr(_)) {
+        NANOS.fetch_add(CALL_TIME.as_nanos() as u64, Relaxed);
+    }
     match call {
         Call::Clock(clock) => Ok(with(|k| k.my_clock().read(clock)).as_nanos() as usize),
         Call::Sleep(timeout) => {
