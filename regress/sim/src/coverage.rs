@@ -14,8 +14,11 @@
 
 //! Counts the rare paths that raftd takes, from its log and its metrics.
 
-use crate::report;
+use crate::{kernel, report};
+use common::fs::NodeId;
 use raftd::metrics;
+use std::sync::Mutex;
+use std::time::Duration;
 
 /// A part of a log line, and the path that it shows.
 const PATHS: &[(&str, &str)] = &[
@@ -44,7 +47,21 @@ const PATHS: &[(&str, &str)] = &[
     ("fatal in", "fatal exit"),
 ];
 
+/// When a leader has presumed which node dead.
+static EVICTIONS: Mutex<Vec<(Duration, NodeId)>> = Mutex::new(Vec::new());
+
+pub fn evicted_since(time: Duration) -> Vec<NodeId> {
+    let evictions = EVICTIONS.lock().unwrap();
+    let recent = evictions.iter().filter(|(at, _)| *at >= time);
+    recent.map(|(_, node)| *node).collect()
+}
+
 pub fn note_log_line(line: &str) {
+    if let Some((subject, _)) = line.split_once(": presumed dead: releasing") {
+        let id = subject.rsplit(' ').next().and_then(|id| id.parse().ok());
+        let eviction = (kernel::now(), NodeId(id.expect("node ID")));
+        EVICTIONS.lock().unwrap().push(eviction);
+    }
     for (_, path) in PATHS.iter().filter(|(text, _)| line.contains(text)) {
         report::count(&format!("raftd: {path}"));
     }

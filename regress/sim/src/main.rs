@@ -34,7 +34,10 @@
 #[macro_use]
 mod report;
 
+mod check;
+mod client;
 mod coverage;
+mod ctl;
 mod digests;
 mod host;
 #[allow(unsafe_code)]
@@ -45,6 +48,7 @@ mod random;
 mod runner;
 mod scenario;
 mod tuning;
+mod workload;
 
 use std::process::ExitCode;
 

@@ -1,0 +1,138 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! A program that uses one client.  It collects its operations for the history, and fails the seed
+//! on an error that nothing explains.
+
+use super::history::{now, History};
+use super::Workload;
+use crate::check::linearize::Event;
+use crate::check::Moment;
+use crate::client::{Client, Error, Reply, Result};
+use crate::report::count;
+use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};
+use common::msg::{FsOp, FsRep};
+use std::fmt::Debug;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+
+pub struct Caller<'a> {
+    pub workload: &'a Workload,
+    pub client: Arc<Client>,
+    /// The events that are not in the workload's history yet.
+    pub history: History,
+    /// Its changes may be acknowledged before their commit, so errors may report their loss.
+    pub is_ahead: bool,
+}
+
+pub fn attr_of(reply: FsRep) -> Attr {
+    match reply {
+        FsRep::Attr(attr) | FsRep::Entry { attr, .. } | FsRep::Opened { attr, .. } => attr,
+        FsRep::Written { attr, .. } => attr,
+        reply => fail!("protocol: reply without attributes: {reply:?}"),
+    }
+}
+
+/// A truncation, or without a size only a change of the modification time.
+pub fn setattr(ino: InodeNo, size: Option<u64>) -> FsOp {
+    let mut set = SetAttr::default();
+    (set.size, set.mtime) = (size, Some(SetTime::Now));
+    FsOp::Setattr {
+        ino,
+        set,
+        early: false,
+        owner: None,
+    }
+}
+
+/// A lookup of `path` after a read barrier.
+pub fn walk(dir: InodeNo, path: &str) -> FsOp {
+    let names = path.split('/').filter(|name| !name.is_empty());
+    let names = names.map(Vec::from).collect();
+    FsOp::Walk { dir, names }
+}
+
+impl<'a> Caller<'a> {
+    pub fn new(workload: &'a Workload, client: &Arc<Client>) -> Caller<'a> {
+        Caller {
+            workload,
+            client: client.clone(),
+            history: History::default(),
+            is_ahead: false,
+        }
+    }
+
+    pub fn call(&self, op: FsOp) -> Result<FsRep> {
+        self.call_for_data(op).map(|(reply, _)| reply)
+    }
+
+    pub fn call_for_data(&self, op: FsOp) -> Reply {
+        let reply = self.client.wait(self.client.start(op.clone()));
+        reply.map_err(|e| self.classify(e, &op))
+    }
+
+    /// Translates EIO and ENOSPC, which the models do not have, where they are permitted.
+    pub fn classify(&self, error: Error, op: &impl Debug) -> Error {
+        let has_disk_faults = self.workload.has_disk_faults.load(Ordering::Relaxed);
+        match error {
+            Error::Fs(FsError::Io) if has_disk_faults || self.is_ahead => Error::Indeterminate,
+            Error::Fs(FsError::NoSpace) if has_disk_faults => Error::NotExecuted,
+            Error::Fs(e @ (FsError::Io | FsError::NoSpace)) => self.unexpected(e, op),
+            _ => error,
+        }
+    }
+
+    pub fn unexpected(&self, error: FsError, op: &impl Debug) -> ! {
+        fail!("unexpected error: {error}: {}: {op:?}", self.client.name)
+    }
+
+    /// Makes the inode of a permanent path known to the client, unless it already is.
+    pub fn resolve(&self, path: &str, ino: InodeNo) -> Result {
+        if self.client.knows(ino) {
+            return Ok(());
+        }
+        match self.call(walk(InodeNo::ROOT, path)).map(attr_of) {
+            Ok(attr) if attr.ino == ino => Ok(()),
+            Err(e @ (Error::NotExecuted | Error::Indeterminate)) => Err(e),
+            found => fail!(
+                "durability: {}: {path}: was inode {ino}: {found:?}",
+                self.client.name
+            ),
+        }
+    }
+
+    /// An operation that began at `start`, and has just completed unless it is indeterminate.
+    pub fn event<Op>(&self, start: Moment, is_complete: bool, op: Op) -> Event<Op> {
+        if !is_complete {
+            count("client: indeterminate mutation");
+        }
+        Event {
+            client: self.client.name.clone(),
+            start,
+            end: is_complete.then(now),
+            after: None,
+            op,
+        }
+    }
+
+    pub fn publish(&mut self) {
+        self.workload.history().append(&mut self.history);
+    }
+}
+
+impl Drop for Caller<'_> {
+    fn drop(&mut self) {
+        self.publish();
+    }
+}

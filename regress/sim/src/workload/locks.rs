@@ -1,0 +1,201 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! One lock, which mounts and dfsctl lock compete for.
+//!
+//! A client counts as a holder while it has not been told of a loss and its node's lease is valid.
+//! Fencing does not depend on the lease: if an exclusive holder's append succeeds, no other write
+//! may have reached the file since the grant.
+
+use super::caller::{attr_of, Caller};
+use super::files::write;
+use super::history::now;
+use crate::check::file::Run;
+use crate::check::lock::Grant;
+use crate::client::control::Control;
+use crate::client::{Error, Result};
+use crate::random::{chance, millis};
+use crate::report::count;
+use common::ctl::{CtlRep, CtlReq};
+use common::fs::{FsError, InodeNo};
+use common::lock::LockKind;
+use common::msg::{FsOp, FsRep};
+use std::thread::sleep;
+use std::time::Duration;
+
+pub const PATH: &str = "/lock";
+/// A holder checks its lock this many times.
+const CHECKS: u32 = 8;
+const WAIT_TICK: Duration = Duration::from_millis(500);
+/// No lease expires during a silence this short.
+const SHORT_SILENCE: Duration = Duration::from_secs(4);
+
+impl Caller<'_> {
+    /// Competes for the lock in a random way, and holds it for `time`.
+    pub fn compete(&self, time: Duration) -> Result {
+        let wait = chance(0.6).then(|| millis(100, 20_000));
+        if chance(0.3) {
+            return self.lock_by_dfsctl(wait, time);
+        }
+        match chance(0.2) {
+            true => self.lock(LockKind::Shared, wait, time),
+            false => self.lock(LockKind::Exclusive, wait, time),
+        }
+    }
+
+    /// Holds a granted lock for `time`, or until `is_valid` fails, and records the grant.
+    fn hold(
+        &self,
+        (kind, token): (LockKind, Option<u64>),
+        time: Duration,
+        mut is_valid: impl FnMut() -> Result<bool>,
+    ) {
+        let (granted, mut confirmed) = (now(), None);
+        trace!(
+            "{}: {} lock granted, token {token:?}",
+            self.client.name,
+            kind.name()
+        );
+        for _ in 0..CHECKS {
+            let at = now();
+            match is_valid() {
+                Ok(true) => confirmed = Some(at),
+                Ok(false) => {}
+                Err(_) => break,
+            }
+            if self.workload.is_stopped() {
+                break;
+            }
+            sleep(time / CHECKS);
+        }
+        let client = self.client.name.clone();
+        trace!("{client}: unlocking");
+        let grant = confirmed.map(|confirmed| Grant {
+            client,
+            kind,
+            token,
+            granted,
+            confirmed,
+        });
+        self.workload.grants.lock().unwrap().extend(grant);
+    }
+
+    /// Polls for up to `limit`, or until the workload stops.
+    fn wait_for<T>(
+        &self,
+        limit: Duration,
+        mut poll: impl FnMut(Duration) -> Option<T>,
+    ) -> Option<T> {
+        let ticks = 0..=limit.as_millis() / WAIT_TICK.as_millis();
+        let mut ticks = ticks.take_while(|_| !self.workload.is_stopped());
+        ticks.find_map(|_| poll(limit.min(WAIT_TICK)))
+    }
+
+    /// Locks through the mount.  A signal interrupts the wait after `wait`.
+    pub fn lock(&self, kind: LockKind, wait: Option<Duration>, time: Duration) -> Result {
+        let (client, ino) = (&self.client, self.workload.layout().lock);
+        self.resolve(PATH, ino)?;
+        let owner = self.workload.unique();
+        let pending = client.start(FsOp::Lock {
+            ino,
+            owner,
+            pid: 1,
+            range: self.workload.mix.lock_range,
+            kind,
+            wait: wait.is_some(),
+        });
+        let reply = wait.and_then(|limit| {
+            self.wait_for(limit, |tick| pending.poll(tick)).or_else(|| {
+                count("op: lock wait cancelled");
+                // A cancellation has no effect until the request is in the log.
+                (0..4).find_map(|_| {
+                    client.cancel_lock(&pending, ino);
+                    pending.poll(WAIT_TICK)
+                })
+            })
+        });
+        let reply = reply.unwrap_or_else(|| client.wait(pending));
+        match reply {
+            Ok(_) => self.use_lock(ino, owner, kind, time),
+            Err(Error::Fs(FsError::WouldBlock)) => count("op: lock refused"),
+            Err(_) => {}
+        }
+        client.unlock(ino, owner);
+        reply.map(drop)
+    }
+
+    fn use_lock(&self, ino: InodeNo, owner: u64, kind: LockKind, time: Duration) {
+        count("op: lock");
+        // No barrier: the grant itself must make the previous holder's writes visible.
+        let attr = self.call(FsOp::Getattr { ino }).map(attr_of);
+        let mut size = attr.ok().map(|attr| attr.size);
+        self.hold((kind, None), time, || {
+            let has_lease = self.client.has_lease();
+            if !self.client.holds_lock(ino, owner) {
+                return Err(Error::NotExecuted);
+            }
+            if kind == LockKind::Exclusive && (!has_lease || chance(0.2)) {
+                size = size.and_then(|size| self.append_locked(ino, owner, size));
+            }
+            Ok(has_lease)
+        });
+    }
+
+    /// Appends a byte to the locked file, which must have `size`.  Returns the new size, if known.
+    fn append_locked(&self, ino: InodeNo, owner: u64, size: u64) -> Option<u64> {
+        let (op, data) = write(ino, Run { byte: 1, len: 1 }, size, true, true);
+        let (name, reply) = (
+            &self.client.name,
+            self.client.write_locked(ino, owner, op, data),
+        );
+        trace!(
+            "{name}: owner {owner}: append at {size}: {:?}",
+            reply.as_ref().map(drop)
+        );
+        match reply {
+            Ok((FsRep::Written { offset, .. }, _)) if offset != size => {
+                fail!("lock: size changed under an exclusive lock: {name}: {size} to {offset}");
+            }
+            Ok(_) => count("op: append under a lock"),
+            Err(Error::Fs(FsError::Io)) => count("client: write fenced"),
+            Err(_) => {}
+        }
+        reply.ok().map(|_| size + 1)
+    }
+
+    /// dfsctl is not told of the lease, so the caller's mount shows whether it may have expired.
+    fn lock_by_dfsctl(&self, wait: Option<Duration>, time: Duration) -> Result {
+        let (mount, start) = (&self.client, now());
+        let request = CtlReq::Lock {
+            path: PATH.into(),
+            pid: 1,
+            wait: wait.is_some(),
+        };
+        let mut control = Control::send(&mount.host, &request, None)?;
+        let limit = wait.unwrap_or(mount.conf.timeout);
+        let reply = self.wait_for(limit, |tick| control.receive(tick).transpose());
+        if let Some(CtlRep::Locked(token)) = reply.transpose()? {
+            count("op: dfsctl lock");
+            self.hold((LockKind::Exclusive, Some(token)), time, || {
+                let has_lease =
+                    mount.has_lease() && mount.longest_silence(start.time) < SHORT_SILENCE;
+                match control.receive(Duration::ZERO)? {
+                    Some(_) => Err(Error::NotExecuted),
+                    None => Ok(has_lease),
+                }
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,345 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The programs that use the cluster during a run, and the final checks of their results.
+//!
+//! | Path | Use | Module |
+//! | --- | --- | --- |
+//! | `/files` | writes, truncations and reads, also of unlinked files | `files` |
+//! | `/names` | creations, links, renames, removals, transactions | `names`, `transactions` |
+//! | `/fill` | new directories, which obtain write delegations | `filling` |
+//! | `/lock` | locks and fenced writes | `locks` |
+
+mod caller;
+mod files;
+mod filling;
+mod history;
+mod locks;
+mod mix;
+mod names;
+mod pacer;
+mod snapshots;
+mod transactions;
+mod worker;
+
+use crate::check::directory::TOP;
+use crate::check::lock::{self, Grant};
+use crate::client::{self, Client, Error};
+use crate::host::Host;
+use crate::kernel;
+use crate::random::pick;
+use caller::{attr_of, setattr, walk, Caller};
+use common::conf::{Mount, MountId};
+use common::fs::{FsError, InodeNo};
+use common::lock::LockKind;
+use common::msg::FsOp;
+use filling::Filling;
+use history::History;
+use mix::{Action, Mix};
+use names::Area;
+use pacer::Pacer;
+use snapshots::Snapshots;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::thread::{sleep, JoinHandle};
+use std::time::{Duration, Instant};
+
+const DFSCTL_TIMEOUT: Duration = Duration::from_secs(40);
+/// The limit for the setup and for each final check, which run without faults.
+const HEALTHY_LIMIT: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The permanent files and directories.
+struct Layout {
+    files: Area,
+    names: Area,
+    fill: Area,
+    lock: InodeNo,
+}
+
+impl Layout {
+    /// May be repeated after an error.
+    fn create(caller: &mut Caller) -> client::Result<Layout> {
+        let make = |path: &str, op: fn(InodeNo, Vec<u8>) -> FsOp| {
+            let reply = match caller.call(op(InodeNo::ROOT, path[1..].into())) {
+                Err(Error::Fs(FsError::Exists)) => caller.call(walk(InodeNo::ROOT, path)),
+                reply => reply,
+            };
+            reply.map(|reply| Area::new(path.into(), attr_of(reply).ino))
+        };
+        Ok(Layout {
+            files: make("/files", names::mkdir)?,
+            names: make("/names", names::mkdir)?,
+            fill: make("/fill", names::mkdir)?,
+            lock: make(locks::PATH, names::create)?.ino,
+        })
+    }
+
+    /// The trees that have one history each.
+    fn areas(&self) -> [&Area; 2] {
+        [&self.files, &self.names]
+    }
+}
+
+/// A host and the clients of its live mounts.
+struct Node {
+    host: Arc<Host>,
+    mounts: Mutex<BTreeMap<MountId, Arc<Client>>>,
+}
+
+impl Node {
+    /// Runs a client for each successive kernel mount with this ID.
+    fn follow_mount(&self, id: MountId) {
+        loop {
+            let conf = |key| Some((key, self.host.conf().mount(id)?.clone()));
+            if let Some((key, conf)) = self.host.mount_key(id).and_then(conf) {
+                let client = Client::new(&self.host, conf, Some(key));
+                self.mounts.lock().unwrap().insert(id, client.clone());
+                client.serve_mount();
+                self.mounts.lock().unwrap().remove(&id);
+            }
+            sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// A random live mount.
+    fn mount(&self) -> Option<Arc<Client>> {
+        let mounts = Vec::from_iter(self.mounts.lock().unwrap().values().cloned());
+        (!mounts.is_empty()).then(|| pick(&mounts).clone())
+    }
+}
+
+pub struct Workload {
+    mix: Mix,
+    layout: OnceLock<Layout>,
+    nodes: Mutex<BTreeMap<usize, Arc<Node>>>,
+    workers: Mutex<Vec<JoinHandle<()>>>,
+    // Each kind of long action has its own workers, so that it does not displace the short ones.
+    short: Arc<Pacer>,
+    locks: Arc<Pacer>,
+    reads: Arc<Pacer>,
+    fills: Arc<Pacer>,
+    visits: Arc<Pacer>,
+    last_unique: AtomicU64,
+    has_disk_faults: AtomicBool,
+    history: Mutex<History>,
+    grants: Mutex<Vec<Grant>>,
+    fillings: Mutex<Vec<Arc<Filling>>>,
+    snapshots: Mutex<Snapshots>,
+}
+
+/// Repeats `attempt`, which gets the remaining time, until it succeeds or `limit` has passed.
+fn retry<T>(
+    limit: Duration,
+    mut attempt: impl FnMut(Duration) -> client::Result<T>,
+) -> Result<T, String> {
+    let deadline = kernel::now() + limit;
+    loop {
+        match attempt(deadline.saturating_sub(kernel::now())) {
+            Err(_) if kernel::now() + RETRY_PAUSE < deadline => sleep(RETRY_PAUSE),
+            result => return result.map_err(|e| format!("no success in {limit:?}: {e:?}")),
+        }
+    }
+}
+
+impl Workload {
+    pub fn new() -> Arc<Workload> {
+        let mix = Mix::draw();
+        trace!("workload: {mix:?}");
+        Arc::new(Workload {
+            mix,
+            layout: OnceLock::new(),
+            nodes: Mutex::default(),
+            workers: Mutex::default(),
+            short: Pacer::new(200, 10.0).into(),
+            locks: Pacer::new(700, 2.0).into(),
+            reads: Pacer::new(4000, 0.6).into(),
+            fills: Pacer::new(10_000, 0.5).into(),
+            visits: Pacer::new(1000, 3.0).into(),
+            last_unique: AtomicU64::new(0),
+            has_disk_faults: AtomicBool::new(false),
+            history: Mutex::default(),
+            grants: Mutex::default(),
+            fillings: Mutex::default(),
+            snapshots: Mutex::default(),
+        })
+    }
+
+    /// Draws the mounts for one host's dfsd.conf.
+    pub fn mounts(&self) -> Vec<Mount> {
+        self.mix.draw_mounts()
+    }
+
+    /// Starts the clients of a host whose dfsd.conf has its mounts.
+    pub fn attach(self: &Arc<Self>, host: &Arc<Host>) {
+        let node = Arc::new(Node {
+            host: host.clone(),
+            mounts: Mutex::default(),
+        });
+        self.nodes.lock().unwrap().insert(host.index, node.clone());
+        for mount in host.conf().mounts {
+            let node = node.clone();
+            host.spawn("fused", move || node.follow_mount(mount.id));
+        }
+        let mix = &self.mix;
+        let groups = [
+            (true, &self.short, mix.actions.clone()),
+            (true, &self.short, mix.actions.clone()),
+            (mix.has_locks, &self.locks, vec![Action::Lock]),
+            (mix.has_locks, &self.locks, vec![Action::Lock]),
+            (mix.has_heavy_reads, &self.reads, vec![Action::ReadHeavily]),
+            (mix.has_filling, &self.fills, vec![Action::Fill]),
+            (mix.has_filling, &self.visits, vec![Action::Visit]),
+        ];
+        for (_, pacer, actions) in groups.into_iter().filter(|(is_used, ..)| *is_used) {
+            let (workload, node, pacer) = (self.clone(), node.clone(), pacer.clone());
+            let worker = host.spawn("worker", move || {
+                worker::run(&workload, &node, &pacer, &actions)
+            });
+            self.workers.lock().unwrap().push(worker);
+        }
+    }
+
+    /// Creates the permanent files in the new cluster, and lets the workers begin.
+    pub fn begin(&self) {
+        let nodes = Vec::from_iter(self.nodes.lock().unwrap().values().cloned());
+        let layout = retry(HEALTHY_LIMIT, |_| {
+            self.dfsctl(&pick(&nodes).host, Layout::create)
+        });
+        let layout = layout.unwrap_or_else(|e| fail!("liveness: setup: {e}"));
+        self.layout.get_or_init(|| layout);
+        self.burst();
+    }
+
+    /// Makes the workers busy for a moment.
+    pub fn burst(&self) {
+        for pacer in [&self.short, &self.locks, &self.reads, &self.fills] {
+            pacer.burst();
+        }
+    }
+
+    /// Checks that a read and a mutation through this host succeed within `limit`.
+    pub fn probe(&self, host: &Arc<Host>, limit: Duration) -> Result<(), String> {
+        let (node, host) = (self.node(host), host.clone());
+        let prober = host.clone().spawn("probe", move || {
+            retry(limit, |left| {
+                let deadline = Instant::now() + left;
+                let probe = |client: &Arc<Client>| {
+                    let call = |op| client.wait_until(client.start(op), deadline);
+                    call(walk(InodeNo::ROOT, ""))?;
+                    call(setattr(InodeNo::ROOT, None)).map(drop)
+                };
+                match node.as_ref().and_then(|node| node.mount()) {
+                    Some(mount) => probe(&mount),
+                    None => Client::with_dfsctl(&host, left, probe),
+                }
+            })
+        });
+        prober.join().unwrap()
+    }
+
+    /// Permits EIO and ENOSPC from now on.
+    pub fn allow_io_errors(&self) {
+        self.has_disk_faults.store(true, Ordering::Relaxed);
+    }
+
+    /// Stops the workers, reads everything back on each of `hosts`, and runs the checkers.
+    pub fn finish(self: &Arc<Self>, hosts: &[Arc<Host>]) {
+        for pacer in [
+            &self.short,
+            &self.locks,
+            &self.reads,
+            &self.fills,
+            &self.visits,
+        ] {
+            pacer.stop();
+        }
+        let workers = std::mem::take(&mut *self.workers.lock().unwrap());
+        workers
+            .into_iter()
+            .for_each(|worker| worker.join().unwrap());
+        let read_back = hosts
+            .iter()
+            .filter_map(|host| self.node(host))
+            .try_for_each(|node| {
+                let (workload, host) = (self.clone(), node.host.clone());
+                let reader = host.spawn("read back", move || workload.read_back(&node));
+                reader
+                    .join()
+                    .unwrap()
+                    .map_err(|e| format!("{e}: host{}", host.index))
+            });
+        self.history().check();
+        if let Err(report) = lock::check(&self.grants.lock().unwrap()) {
+            fail!("lock: {report}");
+        }
+        if let Err(e) = read_back {
+            fail!("liveness: {e}");
+        }
+    }
+
+    fn read_back(&self, node: &Node) -> Result<(), String> {
+        let (host, fillings) = (&node.host, self.fillings.lock().unwrap().clone());
+        let read = |caller: &mut Caller| {
+            for area in self.layout().areas() {
+                caller.read_tree(area, TOP)?;
+            }
+            fillings
+                .iter()
+                .try_for_each(|filling| caller.read_filling(filling))?;
+            self.read_snapshots(host)
+        };
+        retry(HEALTHY_LIMIT, |_| self.dfsctl(host, read))
+            .map_err(|e| format!("final read: {e}"))?;
+        // Every holder has unlocked or gone, so the lock must become free.
+        let lock = |_| match node.mount().filter(|_| self.mix.has_locks) {
+            Some(mount) => {
+                Caller::new(self, &mount).lock(LockKind::Exclusive, None, Duration::ZERO)
+            }
+            None => Ok(()),
+        };
+        retry(HEALTHY_LIMIT, lock).map_err(|e| format!("final lock: {e}"))
+    }
+
+    fn dfsctl<T>(
+        &self,
+        host: &Arc<Host>,
+        work: impl FnOnce(&mut Caller) -> client::Result<T>,
+    ) -> client::Result<T> {
+        Client::with_dfsctl(host, DFSCTL_TIMEOUT, |client| {
+            work(&mut Caller::new(self, client))
+        })
+    }
+
+    fn node(&self, host: &Host) -> Option<Arc<Node>> {
+        self.nodes.lock().unwrap().get(&host.index).cloned()
+    }
+
+    fn layout(&self) -> &Layout {
+        self.layout.wait()
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap()
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.short.is_stopped()
+    }
+
+    fn unique(&self) -> u64 {
+        self.last_unique.fetch_add(1, Ordering::Relaxed) + 1
+    }
+}

@@ -1,0 +1,248 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Takes, schedules, reads and drops snapshots.
+//!
+//! All reads of a snapshot must be equal.  The first also enters the history, as a read of each
+//! object during the command that took the snapshot.
+
+use super::caller::Caller;
+use super::files::object;
+use super::history::now;
+use super::{locks, Workload, DFSCTL_TIMEOUT};
+use crate::check::directory::{DirOp, Outcome, TOP};
+use crate::check::file::{File, FileOp};
+use crate::check::linearize::Event;
+use crate::check::Moment;
+use crate::client::{Error, Result};
+use crate::ctl;
+use crate::host::Host;
+use crate::random::{below, pick, range};
+use crate::report::count;
+use common::ctl::snapshot::SnapshotState;
+use common::ctl::{CtlRep, CtlReq, CtlResult};
+use common::fs::{Attr, InodeNo};
+use common::msg::{FsOp, FsRep};
+use common::snapshot::{decode, split_ino, OpenSnapshot, Schedule, TreePage};
+use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard};
+
+/// The period of the schedule, in seconds.
+const PERIOD: u64 = 2;
+
+/// The attributes and data of each path.
+type Contents = BTreeMap<String, (Attr, File)>;
+
+/// The start of a command, and its end if it has succeeded.
+type Interval = (Moment, Option<Moment>);
+
+#[derive(Default)]
+pub struct Snapshots {
+    /// The commands for each name.  No name is taken twice.
+    takes: BTreeMap<String, Interval>,
+    drops: BTreeMap<String, Interval>,
+    /// The first read of each snapshot, by its log index.
+    contents: BTreeMap<u64, Arc<Contents>>,
+}
+
+/// Runs a command, and returns when it succeeded.
+fn command(host: &Host, request: CtlReq, counter: &str) -> Result<Moment> {
+    let replies = ctl::request(host, request, DFSCTL_TIMEOUT).unwrap_or_default();
+    if replies.last() != Some(&CtlRep::Result(CtlResult::Ok)) {
+        return Err(Error::Indeterminate);
+    }
+    count(counter);
+    Ok(now())
+}
+
+impl Workload {
+    fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
+        self.snapshots.lock().unwrap()
+    }
+
+    /// Runs a random snapshot command.
+    pub(super) fn use_snapshots(&self, host: &Arc<Host>) -> Result {
+        let names = self.list_snapshots(host)?;
+        match below(10) {
+            0 => {
+                let (period, keep) = (PERIOD, range(0..=2) as u32);
+                let request = CtlReq::SetSchedule(Schedule { period, keep });
+                command(host, request, "op: snapshot schedule").map(drop)
+            }
+            1 => self.dfsctl(host, |caller| caller.read_snapshot(OpenSnapshot::Temporary)),
+            _ if names.len() as u64 <= below(3) => self.take_snapshot(host),
+            2..=4 => self.drop_snapshot(host, pick(&names).clone()),
+            _ => {
+                let which = OpenSnapshot::Existing(pick(&names).clone());
+                self.dfsctl(host, |caller| caller.read_snapshot(which))
+            }
+        }
+    }
+
+    fn take_snapshot(&self, host: &Host) -> Result {
+        let (name, start) = (format!("s{}", self.unique()), now());
+        self.snapshots().takes.insert(name.clone(), (start, None));
+        let end = command(
+            host,
+            CtlReq::TakeSnapshot(name.clone()),
+            "op: snapshot take",
+        )?;
+        self.snapshots().takes.insert(name, (start, Some(end)));
+        Ok(())
+    }
+
+    fn drop_snapshot(&self, host: &Host, name: String) -> Result {
+        let start = now();
+        self.snapshots()
+            .drops
+            .entry(name.clone())
+            .or_insert((start, None));
+        let end = command(
+            host,
+            CtlReq::DropSnapshot(name.clone()),
+            "op: snapshot drop",
+        )?;
+        self.snapshots().drops.insert(name, (start, Some(end)));
+        Ok(())
+    }
+
+    /// Lists the snapshots, and checks the list against the commands that have succeeded.
+    fn list_snapshots(&self, host: &Host) -> Result<Vec<String>> {
+        let (start, mut names) = (now(), Vec::new());
+        let replies = ctl::request(host, CtlReq::ShowSnapshots, DFSCTL_TIMEOUT);
+        for reply in replies.or(Err(Error::NotExecuted))? {
+            match reply {
+                CtlRep::Snapshot(snapshot) => match snapshot.state {
+                    SnapshotState::Ready | SnapshotState::InUse => names.push(snapshot.name),
+                    SnapshotState::Temporary | SnapshotState::Dropping => {}
+                },
+                CtlRep::Schedule(_) | CtlRep::SnapshotTotals(_) | CtlRep::End => {}
+                // An error, or the warning that the node is not current.
+                _ => return Err(Error::NotExecuted),
+            }
+        }
+        let is_complete = |(_, end): &Interval| end.is_some_and(|end| end < start);
+        let snapshots = self.snapshots();
+        for (name, take) in &snapshots.takes {
+            let problem = match (names.contains(name), snapshots.drops.get(name)) {
+                (false, None) if is_complete(take) => "missing",
+                (true, Some(drop)) if is_complete(drop) => "listed after its drop",
+                _ => continue,
+            };
+            fail!("snapshot: {problem}: host{}: {name}", host.index);
+        }
+        Ok(names)
+    }
+
+    /// Reads the snapshots that commands have taken.
+    pub(super) fn read_snapshots(&self, host: &Arc<Host>) -> Result {
+        for name in self.list_snapshots(host)? {
+            if self.snapshots().takes.contains_key(&name) {
+                self.dfsctl(host, |caller| {
+                    caller.read_snapshot(OpenSnapshot::Existing(name))
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Caller<'_> {
+    fn read_snapshot(&mut self, which: OpenSnapshot) -> Result {
+        let start = now();
+        let FsRep::Snapshot(snapshot) = self.call(FsOp::OpenSnapshot(which.clone()))? else {
+            fail!("protocol: reply without a snapshot");
+        };
+        let (opened, name, mut contents) = (now(), &snapshot.name, Contents::new());
+        self.read_directory(snapshot.root, "", &mut contents)?;
+        count("op: snapshot read");
+        let (contents, mut snapshots) = (Arc::new(contents), self.workload.snapshots());
+        let first = snapshots
+            .contents
+            .entry(snapshot.index)
+            .or_insert(contents.clone())
+            .clone();
+        let take = match which {
+            OpenSnapshot::Temporary => Some((start, None)),
+            _ => snapshots.takes.get(name).copied(),
+        };
+        drop(snapshots);
+        for path in first.keys().chain(contents.keys()) {
+            let (client, was, is) = (&self.client.name, first.get(path), contents.get(path));
+            if was != is {
+                fail!("snapshot: changed: {client}: {name}: {path}\n  was {was:?}\n  is {is:?}");
+            }
+        }
+        if let Some((start, end)) = take.filter(|_| Arc::ptr_eq(&first, &contents)) {
+            self.record_snapshot(name, &contents, (start, end.or(Some(opened))));
+        }
+        Ok(())
+    }
+
+    fn read_directory(&self, dir: InodeNo, path: &str, contents: &mut Contents) -> Result {
+        let mut next = Some(Vec::new());
+        while let Some(after) = next {
+            let with_data = true;
+            let (_, page) = self.call_for_data(FsOp::ListTree {
+                dir,
+                after,
+                with_data,
+            })?;
+            let page: TreePage = decode(&page).expect("tree page");
+            for entry in page.entries {
+                let path = format!("{path}/{}", String::from_utf8_lossy(&entry.name));
+                let file = entry.file.map_err(|e| self.classify(Error::Fs(e), &path))?;
+                let mut data = File::from_bytes(&file.data);
+                if file.attr.is_dir() {
+                    self.read_directory(file.attr.ino, &path, contents)?;
+                } else if file.data.len() as u64 != file.attr.size {
+                    data = self.read_data(file.attr.ino)?;
+                }
+                contents.insert(path, (file.attr, data));
+            }
+            next = page.next;
+        }
+        Ok(())
+    }
+
+    fn record_snapshot(&mut self, name: &str, contents: &Contents, take: Interval) {
+        fn event<Op>(name: &str, (start, end): Interval, op: Op) -> Event<Op> {
+            let (client, after) = (format!("snapshot {name}"), None);
+            Event {
+                client,
+                start,
+                end,
+                after,
+                op,
+            }
+        }
+        let live = |attr: &Attr| split_ino(attr.ino).1;
+        for (path, (attr, data)) in contents {
+            if attr.is_file() && path != locks::PATH {
+                let read = event(name, take, FileOp::Read(data.clone()));
+                self.history.files.push(object(live(attr)), read);
+            }
+        }
+        for area in self.workload.layout().areas() {
+            let entries = contents.iter().filter_map(|(path, (attr, _))| {
+                let name = path.strip_prefix(&area.object())?.parse().ok()?;
+                Some((name, live(attr).0))
+            });
+            let list = (DirOp::List(TOP), Outcome::Entries(entries.collect()));
+            self.history
+                .trees
+                .push(area.object(), event(name, take, list));
+        }
+    }
+}
