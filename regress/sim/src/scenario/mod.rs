@@ -1,0 +1,82 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The course of one seed: form a cluster, disturb it, heal it and check it.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `node`, `cluster` | the machines, and what their administrator knows about them |
+//! | `formation` | draws the layout of a cluster, and forms it |
+//! | `fault` | injects and heals single faults |
+//! | `schedule` | draws the faults of a seed, and their times |
+//! | `operator` | issues administrative commands at random times |
+//! | `membership` | the procedures of dfsd(8) that change the members |
+//! | `liveness` | checks that a healthy majority serves while faults are active |
+//! | `convergence` | checks the cluster after all faults are healed |
+//! | `named` | scripted regression tests |
+
+mod cluster;
+mod convergence;
+mod fault;
+mod formation;
+mod liveness;
+mod membership;
+mod named;
+mod node;
+mod operator;
+mod schedule;
+
+use crate::random::{below, chance};
+use cluster::Cluster;
+use formation::Layout;
+pub use named::NAMED;
+use operator::Operator;
+use std::time::Duration;
+
+/// Runs the scenario that the seed draws.  Returns if it has passed.
+pub fn run() {
+    let cluster = Cluster::form(Layout::draw());
+    let operator = Operator::start(&cluster);
+    schedule::run(&cluster);
+    operator.stop();
+    cluster.finish();
+    // A forced recovery may lose data, so it follows the checks of the workload.
+    if chance(0.08) {
+        cluster.force_recovery();
+    }
+}
+
+const fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// A random one of `items`, if there are any.
+fn choose<T>(items: impl IntoIterator<Item = T>) -> Option<T> {
+    let mut items: Vec<T> = items.into_iter().collect();
+    (!items.is_empty()).then(|| items.swap_remove(below(items.len() as u64) as usize))
+}
+
+/// Keeps each of `items` with probability `p`, but at least one.  A seed with few kinds of event
+/// repeats and combines them more often than one with all kinds (swarm testing).
+fn subset<T: Copy>(items: &[T], p: f64) -> Vec<T> {
+    let mut kept: Vec<T> = items.iter().copied().filter(|_| chance(p)).collect();
+    if kept.is_empty() {
+        kept.extend(choose(items));
+    }
+    kept
+}

@@ -1,0 +1,98 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Scripted regression tests.  The seed still decides the workload, the thresholds and the order of
+//! the threads.
+//!
+//! A script calls `Cluster::form`, then `inject`, `heal`, `work`, `expect_liveness` and the
+//! procedures of membership.rs, and last `finish`, which heals all faults and runs all checks.
+
+use super::cluster::Cluster;
+use super::fault::around;
+use super::fault::Fault::*;
+use super::fault::Outage::*;
+use super::formation::Layout;
+use super::{ms, secs};
+use common::ctl::MemberRole::Witness;
+
+pub const NAMED: &[(&str, fn())] = &[
+    ("three_nodes", three_nodes),
+    ("witness_has_newest_log", witness_has_newest_log),
+    (
+        "unhealthy_voter_has_newest_log",
+        unhealthy_voter_has_newest_log,
+    ),
+    ("dead_connections", dead_connections),
+    ("power_loss_after_checkpoint", power_loss_after_checkpoint),
+];
+
+/// No faults; measures the speed of the simulator.
+fn three_nodes() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.work(secs(60));
+    cluster.finish();
+}
+
+/// Only the witness can win the election, although it declines to lead.
+fn witness_has_newest_log() {
+    let cluster = Cluster::form(Layout::tokens(2).with(Witness));
+    let leader = cluster.leader();
+    let lag = cluster.inject(Reject(around(3 - leader)));
+    cluster.expect_liveness();
+    cluster.inject(Down(leader, Kill));
+    cluster.heal(lag);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// Only a voter whose disk has just been slow can win the election.
+fn unhealthy_voter_has_newest_log() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let leader = cluster.leader();
+    let slow = cluster.inject(SlowDisk(leader % 3 + 1, secs(2)));
+    cluster.work(secs(3));
+    cluster.heal(slow);
+    let lag = cluster.inject(Reject(around((leader + 1) % 3 + 1)));
+    cluster.expect_liveness();
+    cluster.inject(Down(leader, Kill));
+    cluster.heal(lag);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// Each kind of connection to the leader is replaced when it silently stops delivering.
+fn dead_connections() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    for _ in 0..4 {
+        cluster.work(ms(200));
+        let leader = cluster.leader();
+        cluster.inject(DeadConnections(leader, leader % 3 + 1));
+        cluster.expect_liveness();
+    }
+    cluster.finish();
+}
+
+/// A checkpoint is on the disk before the log that it covers is freed.
+fn power_loss_after_checkpoint() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.retry("compaction", || {
+        cluster.work(ms(500));
+        let is_compacted = cluster.node(1).log()?.first > 1;
+        is_compacted.then_some(()).ok_or("no log was freed".into())
+    });
+    for host in cluster.hosts() {
+        cluster.inject(Down(host, PowerLoss));
+    }
+    cluster.finish();
+}

@@ -1,0 +1,339 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Draws the faults of a seed.  Each step injects a fault, or a sequence that chance alone would
+//! rarely produce.  Each fault has its own length, so those of several steps overlap.
+
+use super::cluster::Cluster;
+use super::fault::{around, between, one_way, Fault, FaultId, Links, Outage, LINK_LATENCY_MAX};
+use super::{choose, ms, secs, subset};
+use crate::kernel::disk::{wait_for_sync, Area, Io};
+use crate::kernel::now;
+use crate::random::{below, chance, millis, pick, range, shuffle};
+use crate::report::count;
+use raftd::session::expiry::dead_after;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+/// Two clocks differ by at most twice this, which is within the 10 percent that dfs(7) allows.
+const DRIFT_MAX_PPM: u64 = 40_000;
+const OUTAGES: [Outage; 4] = [
+    Outage::Stop,
+    Outage::StopCommand,
+    Outage::Kill,
+    Outage::PowerLoss,
+];
+
+/// The argument is the host at which the step is aimed.
+type Step = fn(&mut Schedule, usize);
+
+/// A step that is listed twice is more frequent.
+const STEPS: &[Step] = &[
+    Schedule::kill_raftd,
+    Schedule::outage,
+    Schedule::freeze,
+    Schedule::power_loss,
+    Schedule::power_loss,
+    Schedule::crash_in_recovery,
+    Schedule::partition,
+    Schedule::partition,
+    Schedule::reset,
+    Schedule::dead_connections,
+    Schedule::delay,
+    Schedule::slow_disk,
+    Schedule::full_disk,
+    Schedule::failing_disk,
+    Schedule::flip_bits,
+    Schedule::clock,
+    Schedule::long_absence,
+    Schedule::lagging_successor,
+];
+
+struct Schedule {
+    cluster: Arc<Cluster>,
+    /// The active faults, each with the time at which it is to be healed.
+    ends: Vec<(Duration, FaultId)>,
+    had_long_absence: bool,
+}
+
+/// Injects the faults of the seed, and returns when all are healed.
+pub fn run(cluster: &Arc<Cluster>) {
+    let steps = subset(STEPS, *pick(&[0.15, 0.3, 0.6]));
+    let leader_bias = *pick(&[0.0, 0.5, 0.9]);
+    let gap_max = *pick(&[500, 3000, 5000]);
+    let rounds = range(if chance(0.03) { 15..=40 } else { 2..=8 });
+    let mut schedule = Schedule {
+        cluster: cluster.clone(),
+        ends: Vec::new(),
+        had_long_absence: false,
+    };
+    cluster.work(millis(50, 1500));
+    for _ in 0..rounds {
+        let host = match chance(leader_bias) {
+            true => schedule.leader(),
+            false => *pick(&cluster.hosts()),
+        };
+        // Some faults must meet an idle cluster.
+        if chance(0.85) {
+            cluster.work(millis(1, 100));
+        }
+        pick(&steps)(&mut schedule, host);
+        schedule.wait(millis(20, gap_max));
+        if chance(0.35) {
+            cluster.check_liveness();
+        }
+        cluster.check_fatals();
+    }
+    while let Some(&(end, _)) = schedule.ends.iter().min() {
+        schedule.wait(end.saturating_sub(now()));
+        if chance(0.2) {
+            cluster.check_liveness();
+        }
+    }
+}
+
+/// The length of a fault: mostly near the election timeout, sometimes beyond the lock lease.
+fn length() -> Duration {
+    match below(20) {
+        0 => millis(5000, 15_000),
+        1..=5 => millis(5, 300),
+        _ => millis(300, 5000),
+    }
+}
+
+fn signed(value: u64) -> i64 {
+    value as i64 * pick(&[-1, 1])
+}
+
+impl Schedule {
+    /// Lets `time` pass, and heals the faults that end in it.
+    fn wait(&mut self, time: Duration) {
+        let until = now() + time;
+        self.ends.sort();
+        while self.ends.first().is_some_and(|(end, _)| *end <= until) {
+            let (end, fault) = self.ends.remove(0);
+            sleep(end.saturating_sub(now()));
+            self.cluster.heal(fault);
+            if chance(0.5) {
+                self.cluster.workload.burst();
+            }
+        }
+        sleep(until.saturating_sub(now()));
+    }
+
+    /// Injects a fault that is healed after a random time.
+    fn begin(&mut self, fault: Fault) {
+        let id = self.cluster.inject(fault);
+        self.ends.push((now() + length(), id));
+    }
+
+    /// The leader, or any host if there is none.
+    fn leader(&self) -> usize {
+        let leader = choose(self.cluster.claimed_leaders());
+        leader.map_or_else(|| *pick(&self.cluster.hosts()), |node| node.index())
+    }
+
+    /// All hosts but `host`, in random order.
+    fn others(&self, host: usize) -> Vec<usize> {
+        let mut hosts = self.cluster.hosts();
+        hosts.retain(|other| *other != host);
+        shuffle(&mut hosts);
+        hosts
+    }
+
+    /// Often waits for one of the next syncs on `host`.
+    fn aim_at_sync(&self, host: usize) {
+        if chance(0.6) && (0..range(1..=6)).all(|_| wait_for_sync(host, ms(500))) {
+            count("fault: crash during a sync");
+        }
+    }
+
+    fn kill_raftd(&mut self, host: usize) {
+        self.aim_at_sync(host);
+        self.cluster.inject(Fault::KillRaftd(host));
+    }
+
+    fn outage(&mut self, host: usize) {
+        self.begin(Fault::Down(host, *pick(&OUTAGES)));
+    }
+
+    fn freeze(&mut self, host: usize) {
+        self.cluster
+            .inject(pick(&[Fault::Pause, Fault::Suspend])(host, length()));
+    }
+
+    fn power_loss(&mut self, host: usize) {
+        let others = self.others(host);
+        let (all, half) = (others.len(), others.len().div_ceil(2));
+        let (extent, more) = *pick(&[("one node", 0), ("a majority", half), ("all nodes", all)]);
+        count(&format!("fault: power loss of {extent}"));
+        self.aim_at_sync(host);
+        for host in [host].iter().chain(&others[..more]) {
+            self.begin(Fault::Down(*host, Outage::PowerLoss));
+        }
+    }
+
+    fn crash_in_recovery(&mut self, host: usize) {
+        count("fault: crash during recovery");
+        for _ in 0..range(1..=3) {
+            let outage = *pick(&[Outage::Kill, Outage::PowerLoss]);
+            let down = self.cluster.inject(Fault::Down(host, outage));
+            self.wait(millis(1, 500));
+            self.cluster.heal(down);
+            self.wait(millis(1, 1000));
+            self.aim_at_sync(host);
+        }
+        self.begin(Fault::Down(host, Outage::PowerLoss));
+    }
+
+    /// Draws a set of links and its name; None if there is only one host.
+    fn shape(&self, host: usize) -> Option<(&'static str, Links)> {
+        let others = self.others(host);
+        let (near, far) = others.split_at(choose(0..others.len())?);
+        let (near, all) = ([&[host], near].concat(), self.cluster.hosts());
+        Some(match below(8) {
+            0 => ("split", between(&near, far)),
+            1 | 2 if far.len() > 1 => ("bridge", between(&near, &far[1..])),
+            3 => ("one-way", one_way(&near, far)),
+            4 => ("one-way", one_way(far, &near)),
+            5 => ("random", subset(&one_way(&all, &all), 0.25)),
+            6 => ("complete", one_way(&all, &all)),
+            _ => ("one node", between(&[host], &others)),
+        })
+    }
+
+    fn partition(&mut self, host: usize) {
+        if let Some((shape, links)) = self.shape(host) {
+            count(&format!("fault: partition, {shape}"));
+            self.begin(pick(&[Fault::Cut, Fault::Cut, Fault::Reject])(links));
+        }
+    }
+
+    fn delay(&mut self, host: usize) {
+        if let Some((_, links)) = self.shape(host) {
+            let allowed = LINK_LATENCY_MAX.as_millis() as u64;
+            let latency = *pick(&[millis(2, allowed), millis(allowed, 1500)]);
+            self.begin(Fault::Delay(links, latency));
+        }
+    }
+
+    fn reset(&mut self, host: usize) {
+        for _ in 0..range(1..=3) {
+            for other in subset(&self.others(host), 0.6) {
+                self.cluster.inject(Fault::Reset(host, other));
+            }
+            self.wait(millis(1, 200));
+        }
+    }
+
+    fn dead_connections(&mut self, host: usize) {
+        for other in subset(&self.others(host), 0.6) {
+            self.cluster.inject(Fault::DeadConnections(host, other));
+        }
+        // A later fault would probably replace the connections.
+        if chance(0.5) {
+            self.cluster.check_liveness();
+        }
+    }
+
+    fn slow_disk(&mut self, host: usize) {
+        self.begin(Fault::SlowDisk(host, millis(10, 4000)));
+    }
+
+    fn full_disk(&mut self, host: usize) {
+        let free = *pick(&[0, 1 << range(12..=28)]);
+        self.begin(Fault::FullDisk(host, free));
+    }
+
+    /// The host that may be damaged: the one that already is, or else `host`.
+    fn victim(&self, host: usize) -> Option<usize> {
+        let node = self.cluster.damaged().unwrap_or(self.cluster.node(host));
+        self.cluster.may_damage(&node).then(|| node.index())
+    }
+
+    fn failing_disk(&mut self, host: usize) {
+        let cluster = self.cluster.clone();
+        let _plan = cluster.plan();
+        let calls = *pick(&[1, 1, 3, 20]);
+        self.begin(match self.victim(host).filter(|_| chance(0.7)) {
+            Some(host) => Fault::FailingDisk(host, *pick(&[Io::Read, Io::Sync]), calls),
+            None => Fault::FailingDisk(host, Io::Write, calls),
+        });
+    }
+
+    fn flip_bits(&mut self, host: usize) {
+        let plan = self.cluster.plan();
+        let Some(host) = self.victim(host) else {
+            return;
+        };
+        let area = *pick(&[Area::Log, Area::Data, Area::Meta]);
+        for _ in 0..range(1..=3) {
+            self.cluster.inject(Fault::FlipBit(host, area));
+        }
+        drop(plan);
+        // Much of the disk is read only at a start.
+        if chance(0.4) {
+            self.outage(host);
+        }
+    }
+
+    fn clock(&mut self, host: usize) {
+        self.begin(match chance(0.5) {
+            true => Fault::ClockJump(host, signed(1 << range(6..=30))),
+            false => Fault::ClockDrift(host, signed(range(100..=DRIFT_MAX_PPM))),
+        });
+    }
+
+    /// Keeps a node away while the log grows, long enough for an eviction and a resync.
+    fn long_absence(&mut self, host: usize) {
+        if std::mem::replace(&mut self.had_long_absence, true) {
+            return self.outage(host);
+        }
+        count("fault: long absence");
+        let length = dead_after() + millis(2000, 6000);
+        let absence = self.cluster.inject(match below(6) {
+            0 => Fault::Pause(host, length),
+            1 => Fault::Suspend(host, length),
+            2 | 3 => Fault::Cut(around(host)),
+            _ => Fault::Down(host, *pick(&OUTAGES)),
+        });
+        for _ in 0..5 {
+            self.cluster.workload.burst();
+            self.wait(length / 5);
+        }
+        self.cluster.heal(absence);
+    }
+
+    /// Lets a follower fall behind, and takes the leader away as it returns.  Only some of the
+    /// remaining voters can then win the election, and they may be unwilling to lead.
+    fn lagging_successor(&mut self, _: usize) {
+        let leader = self.leader();
+        let Some(follower) = self.others(leader).pop() else {
+            return;
+        };
+        count("fault: failover with a lagging follower");
+        let absent = |host| match below(3) {
+            0 => Fault::Cut(around(host)),
+            1 => Fault::Reject(around(host)),
+            _ => Fault::Down(host, *pick(&OUTAGES)),
+        };
+        let lag = self.cluster.inject(absent(follower));
+        self.cluster.workload.burst();
+        self.wait(length().min(secs(2)));
+        self.begin(absent(leader));
+        self.cluster.heal(lag);
+        self.cluster.check_liveness();
+    }
+}
