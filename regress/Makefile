@@ -16,18 +16,24 @@
 # On OpenBSD "make regress" is "make test"; what needs root stands apart, as in
 # bsd.regress.mk, and is skipped aloud without it.
 
-REGRESS_TARGETS =	fmt lint man semantics walls install clippy unit
+REGRESS_TARGETS =	fmt lint man semantics walls install clippy unit sim fuzz
 REGRESS_ROOT_TARGETS =	cluster-quick
 
 # Prints the scripts that "make test" runs: one for each subject.
 QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
+
+# The simulator draws the same faults as these scripts, so only "make thorough" runs them.
+SIMULATED =	joinkills|majority|rotany
+
+# Selects the simulator and the fuzz targets too, where the simulator compiles.
+WORKSPACE =	$$(getconf GNU_LIBC_VERSION >/dev/null 2>&1 && echo --workspace)
 
 # Read by each line that needs it: finds the cargo that setup chose, and goes
 # to the source tree.
 RUST =	. ./lib.sh && find_cargo && cd ..
 
 .PHONY: all setup setup-test build demo test regress full thorough ahead kernels bench
-.PHONY: fmt lint man semantics walls openbsd install packages clippy unit before
+.PHONY: fmt lint man semantics walls openbsd install packages clippy unit sim fuzz before
 .PHONY: packages-source packages-install cluster cluster-quick cluster-rest openbsd-kit clean
 .NOTPARALLEL:
 
@@ -58,6 +64,7 @@ full: setup packages-install
 # What the scripts do at length; some hours with two processors.  For the other
 # mode: OPTIONS="ahead yes" make thorough.
 thorough: setup
+	SEEDS=2000 $(MAKE) sim
 	OPS=100000 sh cluster/fsx.sh
 	RECORDS=10000 sh cluster/append.sh
 	ENTRIES=1000000 sh cluster/listing.sh
@@ -104,7 +111,7 @@ lint:
 clippy:
 	@$(RUST) && if $$CARGO clippy --version >/dev/null 2>&1; then \
 		echo "==> clippy" && $$CARGO clippy --release --locked \
-		    --all-targets -- -D warnings; \
+		    $(WORKSPACE) --all-targets -- -D warnings; \
 	else \
 		echo "SKIPPED: clippy: no clippy"; \
 	fi
@@ -131,7 +138,13 @@ install:
 
 # Quickly compiled, and with the checks for overflow.
 unit:
-	@$(RUST) && echo "==> unit" && $$CARGO test --locked
+	@$(RUST) && echo "==> unit" && $$CARGO test --locked $(WORKSPACE)
+
+sim:
+	@echo "==> sim" && { sh sim/run || [ $$? -eq 77 ]; }
+
+fuzz:
+	@echo "==> fuzz" && { sh fuzz/run || [ $$? -eq 77 ]; }
 
 packages: packages-source packages-install
 
@@ -152,7 +165,8 @@ cluster-quick:
 	@sh cluster/run $$($(QUICK))
 
 cluster-rest: before
-	@quick=$$($(QUICK)) && sh cluster/run $$(ls cluster/*.sh | grep -vxF "$$quick")
+	@quick=$$($(QUICK)) && sh cluster/run \
+	    $$(ls cluster/*.sh | grep -vxF "$$quick" | grep -vE '/($(SIMULATED))\.sh')
 
 bench: setup
 	@sh bench/run

@@ -28,6 +28,7 @@ LAYERS = {
     "fused/src": "kernel > ops > state > raftd parent > util",
     "common/src": "",
     "src": "",
+    "regress/sim/src": "",
 }
 LINES_MAX = 700
 TESTS = re.compile(r"^#\[cfg\((all\()?test\b.*\n(pub\S* )?mod \w+ \{", re.MULTILINE)

@@ -26,7 +26,7 @@
 //! | `client`, `ctl` | the protocols of fused and dfsctl |
 //! | `host`, `digests`, `tuning` | a machine with its dfsd; the divergence check; raftd's sizes |
 //! | `kernel` | threads, clocks, network and disks |
-//! | `report`, `coverage`, `random` | the trace and the counts; the generator |
+//! | `report`, `coverage`, `random`, `time` | the trace and the counts; the generator; true time |
 //! | `intercept` | diverts the calls |
 
 #![deny(unsafe_code)]
@@ -47,6 +47,7 @@ mod kernel;
 mod random;
 mod runner;
 mod scenario;
+mod time;
 mod tuning;
 mod workload;
 
@@ -86,7 +87,7 @@ fn command(args: &[&str]) -> Option<bool> {
         ["trace", _, name @ ..] => runner::trace(first, find(name)?.0),
         [mode @ ("child" | "tracing-child"), _, name @ ..] => {
             if *mode == "tracing-child" {
-                report::print_trace();
+                report::print_trace(kernel::caller);
             }
             simulate(first, find(name)?.1)
         }

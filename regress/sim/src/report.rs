@@ -22,7 +22,7 @@
 //! | `failure TEXT`        | only after a failure; continues to the end    |
 
 use crate::intercept::{direct, terminate};
-use crate::{kernel, random};
+use crate::{random, time};
 use std::collections::BTreeMap;
 use std::fmt::{Arguments, Write};
 use std::fs::File;
@@ -32,10 +32,13 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock};
 
+/// Names the running thread.
+type Caller = fn() -> String;
+
 static COUNTS: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 static HASH: AtomicU64 = AtomicU64::new(0);
 /// A duplicate of stderr, because raftd holds the lock of the original while it logs.
-static TRACE: OnceLock<File> = OnceLock::new();
+static TRACE: OnceLock<(File, Caller)> = OnceLock::new();
 
 /// Adds a line to the trace.  It must not contain addresses or anything else that varies.
 macro_rules! trace {
@@ -47,22 +50,23 @@ macro_rules! fail {
     ($($arg:tt)+) => { $crate::report::finish(Some(format!($($arg)+))) };
 }
 
-pub fn print_trace() {
-    TRACE.get_or_init(|| stderr().as_fd().try_clone_to_owned().expect("dup").into());
+pub fn print_trace(caller: Caller) {
+    let file = stderr().as_fd().try_clone_to_owned().expect("dup");
+    TRACE.get_or_init(|| (file.into(), caller));
 }
 
 pub fn trace(text: Arguments<'_>) {
-    let (text, now) = (text.to_string(), kernel::now());
+    let (text, now) = (text.to_string(), time::now());
     let mut hasher = DefaultHasher::new();
     (HASH.load(Relaxed), now, &text).hash(&mut hasher);
     HASH.store(hasher.finish(), Relaxed);
-    if let Some(mut file) = TRACE.get() {
+    if let Some((file, caller)) = TRACE.get() {
         let line = format!(
             "{:10.6} {:<16} {text}\n",
             now.as_secs_f64(),
-            kernel::caller()
+            caller()
         );
-        let _ = direct(|| file.write_all(line.as_bytes()));
+        let _ = direct(|| { file }.write_all(line.as_bytes()));
     }
 }
 
@@ -80,7 +84,7 @@ pub fn finish(failure: Option<String>) -> ! {
     for (name, times) in COUNTS.lock().unwrap().iter() {
         let _ = writeln!(out, "count {times} {name}");
     }
-    let _ = writeln!(out, "millis {}", kernel::now().as_millis());
+    let _ = writeln!(out, "millis {}", time::now().as_millis());
     let _ = writeln!(out, "hash {:016x}", HASH.load(Relaxed) ^ random::next());
     if let Some(text) = &failure {
         let _ = writeln!(out, "failure {text}");

@@ -37,16 +37,17 @@ mod socket;
 
 use crate::intercept::{self, direct, Call, Outcome, Real, ThreadId};
 use crate::random;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use crate::time::advance_to;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
+
+pub use crate::time::{now, stamp};
 
 const HOSTS: usize = 16;
 /// The simulated time that each call takes, so that a loop on the clock ends.
 const CALL_TIME: Duration = Duration::from_nanos(200);
 
 static KERNEL: LazyLock<Mutex<Kernel>> = LazyLock::new(Mutex::default);
-static NANOS: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Default)]
 struct Kernel {
@@ -65,16 +66,6 @@ pub fn boot(is_openbsd: bool) {
     intercept::install(dispatch);
 }
 
-/// The true time since the run began.
-pub fn now() -> Duration {
-    Duration::from_nanos(NANOS.load(Relaxed))
-}
-
-/// A number that is greater than all earlier ones.
-pub fn stamp() -> u64 {
-    NANOS.fetch_add(1, Relaxed) + 1
-}
-
 /// Names the running thread, for the trace.
 pub fn caller() -> String {
     let (host, pid) = with(|k| (k.me().host, k.me().pid));
@@ -86,10 +77,6 @@ pub fn caller() -> String {
     }
 }
 
-fn advance_to(time: Duration) {
-    NANOS.fetch_max(time.as_nanos() as u64, Relaxed);
-}
-
 /// Runs `f` on the kernel's state.  `f` must not block.
 fn with<T>(f: impl FnOnce(&mut Kernel) -> T) -> T {
     direct(|| f(&mut KERNEL.try_lock().expect("one thread runs at a time")))
@@ -98,7 +85,7 @@ fn with<T>(f: impl FnOnce(&mut Kernel) -> T) -> T {
 fn dispatch(thread: ThreadId, call: Call<'_, '_>, real: Real<'_>) -> Outcome {
     // An eprintln! that is added for debugging must not change the run.
     if !matches!(call, Call::Stderr(_)) {
-        NANOS.fetch_add(CALL_TIME.as_nanos() as u64, Relaxed);
+        advance_to(now() + CALL_TIME);
     }
     match call {
         Call::Clock(clock) => Ok(with(|k| k.my_clock().read(clock)).as_nanos() as usize),
