@@ -61,11 +61,7 @@ pub fn trace(text: Arguments<'_>) {
     (HASH.load(Relaxed), now, &text).hash(&mut hasher);
     HASH.store(hasher.finish(), Relaxed);
     if let Some((file, caller)) = TRACE.get() {
-        let line = format!(
-            "{:10.6} {:<16} {text}\n",
-            now.as_secs_f64(),
-            caller()
-        );
+        let line = format!("{:10.6} {:<16} {text}\n", now.as_secs_f64(), caller());
         let _ = direct(|| { file }.write_all(line.as_bytes()));
     }
 }

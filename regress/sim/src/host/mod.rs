@@ -16,8 +16,7 @@
 
 mod parent;
 
-use crate::kernel::process::{self, HARNESS};
-use crate::kernel::{clock, disk, net};
+use crate::kernel::{clock, disk, net, process, HARNESS};
 use crate::random;
 use common::conf::{Conf, MountId, DEFAULTS};
 use common::fs::NodeId;

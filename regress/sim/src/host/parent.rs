@@ -15,8 +15,8 @@
 //! Stands in for the parent process and the service manager, through raftd's real protocol.
 
 use super::{Host, State};
-use crate::kernel::process::{self, Death, Pid, HARNESS};
-use crate::kernel::{self, disk};
+use crate::kernel::process::{self, Death};
+use crate::kernel::{self, disk, Pid, HARNESS};
 use crate::{digests, random, report};
 use common::conf::{Conf, MountId, Secret};
 use common::ctl::CtlResult;

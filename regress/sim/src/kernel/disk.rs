@@ -16,9 +16,9 @@
 //! need no help.  Changes are also recorded in an `image`, from which a power loss rebuilds it.
 
 use super::image::{Change, Contents, Ino, Name, Namespace, Operation, BLOCK};
-use super::process::{Object, HARNESS};
+use super::process::{Object, OpenFile};
 use super::sched::{self, Channel};
-use super::{stamp, with, Kernel};
+use super::{stamp, with, Kernel, HARNESS};
 use crate::intercept::{FileCall, Outcome, Real, Timeout};
 use crate::{random, report};
 use std::collections::BTreeMap;
@@ -43,13 +43,6 @@ pub enum Area {
     Log,
     Data,
     Meta,
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct OpenFile {
-    ino: Ino,
-    is_synchronous: bool,
-    is_lmdb: bool,
 }
 
 struct Inode {

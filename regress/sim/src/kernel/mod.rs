@@ -43,6 +43,11 @@ use std::time::Duration;
 
 pub use crate::time::{now, stamp};
 
+pub type Pid = usize;
+pub const HARNESS: Pid = 0;
+
+type SocketId = usize;
+
 const HOSTS: usize = 16;
 /// The simulated time that each call takes, so that a loop on the clock ends.
 const CALL_TIME: Duration = Duration::from_nanos(200);
@@ -72,7 +77,7 @@ pub fn caller() -> String {
     let thread = std::thread::current();
     match (host, pid) {
         (0, _) => thread.name().unwrap_or("-").into(),
-        (_, process::HARNESS) => format!("h{host} {}", thread.name().unwrap_or("-")),
+        (_, HARNESS) => format!("h{host} {}", thread.name().unwrap_or("-")),
         _ => format!("h{host} raftd"),
     }
 }

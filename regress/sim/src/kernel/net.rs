@@ -16,11 +16,11 @@
 //! is cut they are retransmitted with exponential backoff, so they may arrive long after it heals.
 
 use super::sched::Event;
-use super::socket::{Segment, SocketId, State};
-use super::{now, with, Kernel, HOSTS};
+use super::{now, with, Kernel, SocketId, HOSTS};
 use crate::random;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
+use std::os::fd::RawFd;
 use std::time::Duration;
 
 pub const DEFAULT_LATENCY: Duration = Duration::from_micros(100);
@@ -46,6 +46,28 @@ pub(super) struct Network {
     links: [[Link; HOSTS]; HOSTS],
     latencies: [[Option<Duration>; HOSTS]; HOSTS],
     is_off: [bool; HOSTS],
+}
+
+pub enum Segment {
+    /// With the address of the listener.
+    Syn(Vec<u8>),
+    SynAck,
+    /// With a passed descriptor.
+    Data(Vec<u8>, Option<RawFd>),
+    Fin,
+    Reset,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub enum State {
+    /// Not connected yet, or a listener, or an epoll instance.
+    #[default]
+    Idle,
+    Connected,
+    Reset,
+    Closed,
+    /// An eventfd(2), which is only written to wake its watchers.
+    Event,
 }
 
 /// One direction of a connection.

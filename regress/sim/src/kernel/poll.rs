@@ -15,8 +15,7 @@
 //! poll(2), and epoll(7) as tokio uses it: edge-triggered, and for all events.
 
 use super::sched::{self, Channel};
-use super::socket::SocketId;
-use super::{with, Kernel};
+use super::{with, Kernel, SocketId};
 use crate::intercept::Timeout;
 use std::os::fd::RawFd;
 

@@ -15,17 +15,13 @@
 //! A process is a set of threads and descriptors.  When it dies, its descriptors are closed and
 //! its threads stay blocked for good, so no destructor runs.
 
-use super::disk::OpenFile;
-use super::socket::SocketId;
-use super::{now, sched, with, Kernel};
+use super::image::Ino;
+use super::{now, sched, with, Kernel, Pid, SocketId, HARNESS};
 use crate::coverage;
 use crate::intercept::{self, Timeout, FIRST_VIRTUAL};
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
-
-pub type Pid = usize;
-pub const HARNESS: Pid = 0;
 
 #[derive(Clone)]
 pub enum Death {
@@ -47,6 +43,13 @@ pub(super) enum Object {
     Socket(SocketId),
     /// A real descriptor.  None if it is not on a simulated disk.
     File(Option<OpenFile>),
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct OpenFile {
+    pub ino: Ino,
+    pub is_synchronous: bool,
+    pub is_lmdb: bool,
 }
 
 pub(super) struct Table {

@@ -15,41 +15,17 @@
 //! Stream sockets.  A Unix socket hands its segments to its peer at once, and a TCP socket passes
 //! them through `net`.  Only receiving can block: raftd never blocks in the other calls.
 
-use super::net::{self, Route};
+use super::net::{self, Route, Segment, State};
 use super::poll::{self, Watch};
-use super::process::{Object, HARNESS};
+use super::process::Object;
 use super::sched::{self, Channel};
-use super::{with, Kernel};
+use super::{with, Kernel, SocketId, HARNESS};
 use crate::intercept::{Outcome, SocketCall, Timeout};
 use std::collections::VecDeque;
 use std::io::{IoSlice, IoSliceMut};
 use std::os::fd::RawFd;
 
-pub type SocketId = usize;
-
 const UNIX_BUFFER: usize = 256 << 10;
-
-pub enum Segment {
-    /// With the address of the listener.
-    Syn(Vec<u8>),
-    SynAck,
-    /// With a passed descriptor.
-    Data(Vec<u8>, Option<RawFd>),
-    Fin,
-    Reset,
-}
-
-#[derive(Clone, Copy, Default, PartialEq)]
-pub enum State {
-    /// Not connected yet, or a listener, or an epoll instance.
-    #[default]
-    Idle,
-    Connected,
-    Reset,
-    Closed,
-    /// An eventfd(2), which is only written to wake its watchers.
-    Event,
-}
 
 #[derive(Default)]
 pub struct Socket {
