@@ -14,7 +14,7 @@
 
 //! Counts the rare paths that raftd takes, from its log and its metrics.
 
-use crate::{kernel, report};
+use crate::{report, time};
 use common::fs::NodeId;
 use raftd::metrics;
 use std::sync::Mutex;
@@ -59,7 +59,7 @@ pub fn evicted_since(time: Duration) -> Vec<NodeId> {
 pub fn note_log_line(line: &str) {
     if let Some((subject, _)) = line.split_once(": presumed dead: releasing") {
         let id = subject.rsplit(' ').next().and_then(|id| id.parse().ok());
-        let eviction = (kernel::now(), NodeId(id.expect("node ID")));
+        let eviction = (time::now(), NodeId(id.expect("node ID")));
         EVICTIONS.lock().unwrap().push(eviction);
     }
     for (_, path) in PATHS.iter().filter(|(text, _)| line.contains(text)) {
