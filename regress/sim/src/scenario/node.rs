@@ -20,7 +20,6 @@ use crate::host::Host;
 use crate::report::count;
 use common::ctl::{CtlLog, CtlPeer, CtlRep, CtlReq, CtlResult, CtlSummary, PeerState};
 use common::fs::NodeId;
-use common::imsg::Message;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -105,9 +104,9 @@ impl Node {
 
     /// Runs a command, traces it, and counts it if it succeeds.
     pub fn command(&self, req: CtlReq) -> Attempt<Vec<CtlRep>> {
-        let name = req.name().trim_start_matches("IMSG_CTL_");
-        let name = name.to_lowercase().replace('_', " ");
-        trace!("dfsctl: host {}: {req:?}", self.index());
+        let text = format!("{req:?}");
+        let name: String = text.chars().take_while(char::is_ascii_alphabetic).collect();
+        trace!("dfsctl: host {}: {text}", self.index());
         let result = self.query(req, COMMAND_LIMIT);
         match &result {
             Ok(_) => {

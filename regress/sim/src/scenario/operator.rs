@@ -68,7 +68,7 @@ impl Operator {
     pub fn start(cluster: &Arc<Cluster>) -> Operator {
         let (cluster, (running, stopped)) = (cluster.clone(), channel());
         let (commands, changes) = (subset(COMMANDS, 0.4), subset(CHANGES, 0.4));
-        let mut changes_left = *pick(&[0, 0, 0, 1, 2, 4]);
+        let mut changes_left = *pick(&[0, 0, 1, 2, 4]);
         let gap_max = *pick(&[2000, 5000, 15_000]);
         let thread = spawn(move || {
             let cluster = &*cluster;

@@ -73,7 +73,7 @@ pub fn run(cluster: &Arc<Cluster>) {
     let steps = subset(STEPS, *pick(&[0.15, 0.3, 0.6]));
     let leader_bias = *pick(&[0.0, 0.5, 0.9]);
     let gap_max = *pick(&[500, 3000, 5000]);
-    let rounds = range(if chance(0.03) { 15..=40 } else { 2..=8 });
+    let rounds = range(if chance(0.03) { 15..=40 } else { 3..=9 });
     let mut schedule = Schedule {
         cluster: cluster.clone(),
         ends: Vec::new(),
