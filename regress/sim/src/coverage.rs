@@ -50,13 +50,24 @@ const PATHS: &[(&str, &str)] = &[
 /// When a leader has presumed which node dead.
 static EVICTIONS: Mutex<Vec<(Duration, NodeId)>> = Mutex::new(Vec::new());
 
+/// When which host has begun to rejoin the cluster after damage.
+static REJOINS: Mutex<Vec<(Duration, usize)>> = Mutex::new(Vec::new());
+
+pub fn has_rejoined_since(host: usize, time: Duration) -> bool {
+    let rejoins = REJOINS.lock().unwrap();
+    rejoins.iter().any(|&(at, of)| of == host && at >= time)
+}
+
 pub fn evicted_since(time: Duration) -> Vec<NodeId> {
     let evictions = EVICTIONS.lock().unwrap();
     let recent = evictions.iter().filter(|(at, _)| *at >= time);
     recent.map(|(_, node)| *node).collect()
 }
 
-pub fn note_log_line(line: &str) {
+pub fn note_log_line(host: usize, line: &str) {
+    if line.contains("log or metadata are lost") {
+        REJOINS.lock().unwrap().push((time::now(), host));
+    }
     if let Some((subject, _)) = line.split_once(": presumed dead: releasing") {
         let id = subject.rsplit(' ').next().and_then(|id| id.parse().ok());
         let eviction = (time::now(), NodeId(id.expect("node ID")));

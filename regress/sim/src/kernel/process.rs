@@ -179,7 +179,7 @@ pub fn death(pid: Pid) -> Option<Death> {
 
 pub(super) fn log(line: &str) {
     trace!("{line}");
-    coverage::note_log_line(line);
+    coverage::note_log_line(with(|k| k.me().host), line);
     with(|k| {
         let pid = k.me().pid;
         line.clone_into(&mut k.processes.all[pid].last_line);

@@ -79,9 +79,12 @@ pub fn write(ino: InodeNo, run: Run, offset: u64, append: bool, sync: bool) -> (
     (op, vec![run.byte; run.len as usize])
 }
 
-/// Whether a leader has presumed the file's node dead while the file was open.  If the node does
-/// not tell its ID, any eviction counts.
-fn was_evicted(file: &Handle) -> bool {
+/// Whether the file's node has rejoined the cluster, or was presumed dead, while the file was open.
+/// If the node does not tell its ID, any eviction counts.
+fn has_lost_session(file: &Handle) -> bool {
+    if coverage::has_rejoined_since(file.client.host.index, file.opened.time) {
+        return true;
+    }
     let replies = ctl::request(&file.client.host, CtlReq::ShowSummary, DFSCTL_TIMEOUT);
     let evicted = coverage::evicted_since(file.opened.time.saturating_sub(read_lease::LENGTH));
     match replies.unwrap_or_default().first() {
@@ -114,11 +117,11 @@ impl Caller<'_> {
         match self.classify(error, op) {
             Error::Fs(FsError::Stale) if self.is_ahead || self.client.is_unmounted() => {}
             Error::Fs(FsError::Stale) => {
-                if !was_evicted(file) {
+                if !has_lost_session(file) {
                     let (name, ino, since) = (&self.client.name, file.ino, file.opened);
                     fail!("open file freed: {name}: inode {ino}: open since {since}: {op:?}");
                 }
-                count("client: open file freed after an eviction");
+                count("client: open file freed with its session");
             }
             // A truncation gives up if snapshots keep interrupting it.
             Error::Fs(FsError::Busy) => {}

@@ -19,8 +19,8 @@
 //!
 //! | fsync | A change |
 //! | --- | --- |
-//! | succeeds before a revocation is possible | took effect before it was acknowledged |
-//! | succeeds later | took effect before the fsync returned |
+//! | succeeds, and no revocation was possible | took effect before it was acknowledged |
+//! | succeeds after a silence of the node | took effect before the fsync returned |
 //! | fails | is indeterminate; but a loss needs a restart or an unresponsive node |
 
 use super::caller::{attr_of, setattr, Caller};
@@ -89,12 +89,13 @@ impl Caller<'_> {
             self.client.name,
             filling.dir.path
         );
+        let was_silent = self.client.longest_silence(start.time) >= REVOCATION_MIN;
         if synced == Err(Error::Fs(FsError::Io)) {
             let is_explained = *may_have_lost
                 || host.raftd_starts() != raftd_starts
                 || self.client.is_unmounted()
                 || self.workload.has_disk_faults.load(Ordering::Relaxed)
-                || self.client.longest_silence(start.time) >= REVOCATION_MIN;
+                || was_silent;
             if !is_explained {
                 fail!(
                     "loss without a fault: {}: {}",
@@ -106,26 +107,27 @@ impl Caller<'_> {
         }
         if self.is_ahead {
             *may_have_lost |= synced.is_err();
-            self.apply_fsync_result(synced.is_ok());
+            self.apply_fsync_result(synced.is_ok(), was_silent);
         }
         filled.and(synced).map(|()| count("op: directory filled"))
     }
 
-    fn apply_fsync_result(&mut self, is_synced: bool) {
+    fn apply_fsync_result(&mut self, is_synced: bool, was_silent: bool) {
         let synced = now();
         for (start, end) in self.history.intervals() {
             if !is_synced {
                 *end = None;
-            } else if synced.time - start.time >= REVOCATION_MIN {
+            } else if was_silent && synced.time - start.time >= REVOCATION_MIN {
                 *end = end.and(Some(synced));
             }
         }
     }
 
     fn create_files(&mut self, filling: &Filling) -> Result {
-        let (last, gap) = (WARM_UP + range(3..=14), millis(2, 80));
+        // Long gaps keep the delegation until a fault comes; short ones leave more uncommitted.
+        let (last, gap) = (WARM_UP + range(4..=16), millis(8, 450));
         let (mut linked, mut orphan) = (Vec::<(Area, InodeNo)>::new(), None);
-        let visit_at = range(WARM_UP..=last + 3);
+        let visit_at = range(WARM_UP + 2..=last);
         for number in 0..=last {
             filling.newest.store(number, Ordering::Relaxed);
             if number == visit_at {
@@ -164,7 +166,7 @@ impl Caller<'_> {
     /// Competes for the next name in another host's directory, or opens a recent file there.
     pub fn visit(&mut self, filling: &Filling) -> Result<Option<Handle>> {
         let newest = filling.newest.load(Ordering::Relaxed);
-        if chance(0.3) {
+        if chance(0.5) {
             return self.create(&filling.file(newest + below(2)), NEW).map(Some);
         }
         let area = filling.file(newest.saturating_sub(below(3)));

@@ -145,7 +145,7 @@ impl Caller<'_> {
             if !self.client.holds_lock(ino, owner) {
                 return Err(Error::NotExecuted);
             }
-            if kind == LockKind::Exclusive && (!has_lease || chance(0.2)) {
+            if kind == LockKind::Exclusive && (!has_lease || chance(0.3)) {
                 size = size.and_then(|size| self.append_locked(ino, owner, size));
             }
             Ok(has_lease)

@@ -94,7 +94,7 @@ impl Worker<'_> {
                 Ok(())
             }
             // A long hold can outlast the lease.
-            Action::Lock if chance(0.3) => caller.compete(millis(2000, 16_000)),
+            Action::Lock if chance(0.3) => caller.compete(millis(3000, 20_000)),
             Action::Lock => caller.compete(millis(2, 1000)),
             Action::ReadHeavily => self.read_heavily(&mut caller),
         }
