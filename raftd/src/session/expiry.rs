@@ -77,8 +77,8 @@ pub struct Liveness {
 #[derive(Default)]
 struct Renewals {
     last_contact: HashMap<NodeId, Duration>,
-    /// The nodes whose locks are being expired, with the time of the proposal.
-    expiring: HashMap<NodeId, Duration>,
+    /// The sessions whose locks are being expired, with their node and the time of the proposal.
+    expiring: HashMap<SessionId, (NodeId, Duration)>,
     /// The sessions that are being evicted, with their node and the time of the proposal.
     evicting: HashMap<SessionId, (NodeId, Duration)>,
     /// The sessions whose delegation is being revoked, with their node and the proposal's time.
@@ -96,9 +96,9 @@ impl Liveness {
     pub fn renew(&self, node: NodeId) -> bool {
         let mut table = self.table.lock();
         table.last_contact.insert(node, now());
-        let evicts = table.evicting.values().any(|(of, _)| *of == node);
-        let revokes = table.revoking.values().any(|(of, _)| *of == node);
-        !evicts && !revokes && !table.expiring.contains_key(&node)
+        let decisions = [&table.expiring, &table.revoking, &table.evicting];
+        let mut pending = decisions.into_iter().flat_map(HashMap::values);
+        !pending.any(|(of, _)| *of == node)
     }
 
     /// Records that another node waits for the delegation of `node`, which hastens its revocation.
@@ -138,20 +138,26 @@ impl Renewals {
     }
 
     /// Whether to propose now to release the session's locks: its node has been silent, after
-    /// `since`, for its lease plus a margin.  Records the proposal; repeats it after EXPIRE_AGAIN.
-    fn expires_locks(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
+    /// `since`, for its lease plus a margin.  The decision is recorded and final, and is proposed
+    /// again until it is applied.
+    fn expires_locks(
+        &mut self,
+        id: SessionId,
+        session: &SessionRecord,
+        since: Duration,
+        now: Duration,
+    ) -> bool {
         let node = session.node;
         let contact = self.last_contact.get(&node).copied().unwrap_or_default();
         let limit = session.lease.saturating_add(SLACK.max(session.lease / 10));
-        if now.saturating_sub(contact.max(since)) <= limit {
-            return false;
+        let expires = match self.expiring.get(&id) {
+            Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
+            None => now.saturating_sub(contact.max(since)) > limit,
+        };
+        if expires {
+            self.expiring.insert(id, (node, now));
         }
-        let started_at = self.expiring.get(&node);
-        let again = started_at.is_none_or(|at| now.saturating_sub(*at) > EXPIRE_AGAIN);
-        if again {
-            self.expiring.insert(node, now);
-        }
-        again
+        expires
     }
 
     /// Whether to propose now to revoke the delegation of `node`: it has been silent, counted from
@@ -244,7 +250,8 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
         m.state.is_leader().then_some(m.current_term)
     };
     // Read these before locking the table, which every ReadIndex request needs.
-    let sessions = term.map_or_else(Vec::new, |_| sessions(&peers.me.store));
+    let mut holders = term.map_or_else(Vec::new, |_| sessions(&peers.me.store));
+    holders.retain(|(_, record, has_locks)| *has_locks && record.node != peers.me.node);
     let mut table = liveness.table.lock();
     let Some(term) = term else {
         table.leads = None;
@@ -254,18 +261,15 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
     };
     let now = now();
     let since = table.begin_check(term, now);
-    let mut expired = Vec::new();
-    for (session, record, has_locks) in sessions {
-        if record.node == peers.me.node {
-            continue;
-        }
-        if !has_locks {
-            table.expiring.remove(&record.node);
-        } else if table.expires_locks(&record, since, now) {
-            expired.push((record.node, session));
-        }
-    }
-    expired
+    // An expiry is complete when the session has no locks, or has ended.
+    table
+        .expiring
+        .retain(|id, _| holders.iter().any(|(session, ..)| session == id));
+    holders.retain(|(id, record, _)| table.expires_locks(*id, record, since, now));
+    holders
+        .iter()
+        .map(|(id, record, _)| (record.node, *id))
+        .collect()
 }
 
 /// On the leader, the sessions of silent nodes whose write delegations must be revoked now.  Call
@@ -382,11 +386,23 @@ mod tests {
         let [short, long, ever] = sessions.map(|(node, lease)| session(NodeId(node), lease));
         let mut table = Renewals::default();
         let since = table.begin_check(1, Duration::ZERO);
-        assert!(!table.expires_locks(&short, since, 6 * S));
-        assert!(table.expires_locks(&short, since, 7 * S));
-        assert!(!table.expires_locks(&long, since, 110 * S), "clocks differ");
-        assert!(table.expires_locks(&long, since, 111 * S));
-        assert!(!table.expires_locks(&ever, since, Duration::MAX));
+        assert!(!table.expires_locks(SessionId(2), &short, since, 6 * S));
+        assert!(table.expires_locks(SessionId(2), &short, since, 7 * S));
+        assert!(
+            !table.expires_locks(SessionId(3), &long, since, 110 * S),
+            "clocks differ"
+        );
+        assert!(table.expires_locks(SessionId(3), &long, since, 111 * S));
+        assert!(!table.expires_locks(SessionId(4), &ever, since, Duration::MAX));
+    }
+
+    #[test]
+    fn a_lost_expiry_is_proposed_again_although_the_node_is_back() {
+        let (id, record) = (SessionId(7), session(NodeId(2), 5 * S));
+        let mut table = Renewals::default();
+        assert!(table.expires_locks(id, &record, S, 8 * S));
+        table.last_contact.insert(record.node, 13 * S);
+        assert!(table.expires_locks(id, &record, S, 14 * S));
     }
 
     #[test]
@@ -454,23 +470,30 @@ mod tests {
     #[test]
     fn a_new_or_stalled_leader_waits_a_full_lease() {
         let node = NodeId(2);
+        let (id, next) = (SessionId(7), SessionId(8));
         let ten = &session(node, 10 * S);
         let mut table = Renewals::default();
         let since = table.begin_check(1, 100 * S);
-        assert!(!table.expires_locks(ten, since, 111 * S), "a full lease");
-        assert!(table.expires_locks(ten, since, 112 * S));
-        assert!(!table.expires_locks(ten, since, 113 * S), "under way");
-        assert!(table.expires_locks(ten, since, 118 * S), "proposed again");
+        assert!(
+            !table.expires_locks(id, ten, since, 111 * S),
+            "a full lease"
+        );
+        assert!(table.expires_locks(id, ten, since, 112 * S));
+        assert!(!table.expires_locks(id, ten, since, 113 * S), "under way");
+        assert!(
+            table.expires_locks(id, ten, since, 118 * S),
+            "proposed again"
+        );
         table.last_contact.insert(node, 118 * S);
-        assert!(!table.expires_locks(ten, since, 129 * S));
+        assert!(!table.expires_locks(next, ten, since, 129 * S));
 
         // A check each second, then a stall.
         for at in 118..130 {
             assert_eq!(table.begin_check(1, at * S), 118 * S);
         }
         assert_eq!(table.begin_check(1, 140 * S), 140 * S);
-        assert!(!table.expires_locks(ten, 140 * S, 141 * S));
-        assert!(table.expiring.contains_key(&node), "it is still under way");
+        assert!(!table.expires_locks(next, ten, 140 * S, 141 * S));
+        assert!(table.expiring.contains_key(&id), "it is still under way");
         assert_eq!(table.begin_check(2, 141 * S), 141 * S, "another term");
         assert!(table.expiring.is_empty());
     }
