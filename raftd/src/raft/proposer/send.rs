@@ -173,6 +173,8 @@ impl Proposer {
         session_asked: &mut Option<Instant>,
     ) -> io::Result<bool> {
         if matches!(route, Route::None) {
+            // `pause` would return at once for as long as there is no leader.
+            self.window.lock().delay_until = None;
             return Ok(false);
         }
         let (mut batch, mut last, rewinds) = {
