@@ -282,7 +282,8 @@ fn run(store: &Store) {
         for done in waiting {
             let _ = done.send(result);
         }
-        if kind == Kind::Final {
+        // A commit that was abandoned on a full disk cannot be followed by another checkpoint.
+        if kind == Kind::Final || !result && store.trigger.state.lock().stop {
             store.trigger.end();
             return;
         }
