@@ -182,8 +182,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
         // A rejoining node keeps its old ID until it is up under the new one.
         let is_awaited = member.role == Leaving
             && table.iter().any(|(next, other)| {
-                let is_up = consensus.peers.view(*next).is_some_and(|view| view.up);
-                *next != node && rejoins_as(&member, other) && !is_up
+                *next != node && rejoins_as(&member, other) && !consensus.is_up(*next)
             });
         if !is_awaited && (!is_replaced || member.role == Leaving) {
             done = converge(consensus, node, member.role).await.and(done);
