@@ -53,9 +53,12 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
         tick(POLL_INTERVAL).await;
         keep_links(&consensus);
         let my_addr = own_addr(&consensus, &conf.borrow());
-        // `current_leader` still names a leader that is dead or has moved.
+        // `current_leader` still names a leader that is dead, has moved, or has been succeeded by
+        // a node that this one does not know.
+        let since_contact = consensus.leases.since_leader_contact();
         let leader = consensus.metrics().current_leader;
-        if leader.is_some_and(|leader| consensus.is_up(leader)) {
+        let hears_leader = consensus.raft.is_leader() || since_contact < LEADERLESS_AFTER;
+        if hears_leader && leader.is_some_and(|leader| consensus.is_up(leader)) {
             last_leader = Instant::now();
         } else if last_leader.elapsed() > LEADERLESS_AFTER {
             refresh_members(&consensus).await;
