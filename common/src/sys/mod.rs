@@ -26,6 +26,8 @@
 //! | regress/imsg/proc.rs       | what can be seen of another process        |
 //!
 //! raftd/Cargo.toml also does, to choose the semaphores of LMDB.
+//!
+//! intercept/ is not part of this library: it is the unsafe code of the simulator.
 
 pub mod bind;
 pub mod daemon;

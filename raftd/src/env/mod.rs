@@ -17,6 +17,9 @@
 //!
 //! These modules are thin wrappers.  The rest of raftd uses them in place of the standard
 //! library and tokio, so that the sources of nondeterminism are listed in one place.
+//!
+//! The simulator (regress/sim) runs many nodes in one process, so a static must hold no state of a
+//! node, and no lock that is held during I/O.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -22,8 +22,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// A run that exceeds one of these is in an endless loop.
-const SWITCHES_MAX: u64 = 5_000_000;
+/// The longest time without a moment in which all threads wait: half a million calls.
+const BUSY_MAX: Duration = Duration::from_millis(100);
+/// A run that takes longer will never end.
 const TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// Something for which a thread can wait.
@@ -66,7 +67,7 @@ pub struct Scheduler {
     waiting: BTreeMap<Channel, Vec<ThreadId>>,
     timers: BTreeMap<TimerId, Event>,
     timers_set: u64,
-    switches: u64,
+    busy_since: Duration,
     /// The probability that `preempt` stops a thread.
     preemption: f64,
 }
@@ -95,7 +96,7 @@ impl Default for Scheduler {
             waiting: BTreeMap::new(),
             timers: BTreeMap::new(),
             timers_set: 0,
-            switches: 0,
+            busy_since: Duration::ZERO,
             preemption: *random::pick(&[0.0, 0.01, 0.05, 0.2]),
         }
     }
@@ -177,7 +178,10 @@ impl Kernel {
             if timer.key().0 > now() && !self.sched.runnable.is_empty() {
                 return;
             }
-            advance_to(timer.key().0);
+            if timer.key().0 > now() {
+                advance_to(timer.key().0);
+                self.sched.busy_since = now();
+            }
             if now() > TIME_MAX {
                 fail!("hang: not finished after {TIME_MAX:?}");
             }
@@ -191,8 +195,7 @@ impl Kernel {
 
     /// Chooses the next thread to run.  The threads of a dead process are never chosen.
     fn choose(&mut self) -> &'static Baton {
-        self.sched.switches += 1;
-        if self.sched.switches > SWITCHES_MAX {
+        if now() > self.sched.busy_since + BUSY_MAX {
             fail!("hang: busy loop, last on host {}", self.me().host);
         }
         loop {
