@@ -24,7 +24,8 @@ use super::fault::Fault::*;
 use super::fault::Outage::*;
 use super::formation::Layout;
 use super::{ms, secs};
-use common::ctl::MemberRole::Witness;
+use common::ctl::CtlReq;
+use common::ctl::MemberRole::{Voter, Witness};
 
 pub const NAMED: &[(&str, fn())] = &[
     ("three_nodes", three_nodes),
@@ -35,6 +36,9 @@ pub const NAMED: &[(&str, fn())] = &[
     ),
     ("dead_connections", dead_connections),
     ("power_loss_after_checkpoint", power_loss_after_checkpoint),
+    ("majority_of_unknown_members", majority_of_unknown_members),
+    ("unknown_leader", unknown_leader),
+    ("stop_on_full_disk", stop_on_full_disk),
 ];
 
 /// No faults; measures the speed of the simulator.
@@ -93,6 +97,49 @@ fn power_loss_after_checkpoint() {
     });
     for host in cluster.hosts() {
         cluster.inject(Down(host, PowerLoss));
+    }
+    cluster.finish();
+}
+
+/// A node returns to a majority whose other members have all joined in its absence.
+fn majority_of_unknown_members() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let absence = cluster.inject(Down(3, Stop));
+    for _ in 0..2 {
+        cluster.join(&cluster.add_host(Voter), Voter, &cluster.node(1));
+    }
+    cluster.inject(Down(1, Kill));
+    cluster.inject(Down(2, Kill));
+    cluster.heal(absence);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A node returns to a leader that has joined in its absence, while its last leader is still up.
+fn unknown_leader() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let old = cluster.node(cluster.leader());
+    let absence = cluster.inject(Down(old.index() % 3 + 1, Stop));
+    let new = cluster.add_host(Voter);
+    cluster.join(&new, Voter, &old);
+    cluster.retry("transfer", || {
+        old.command(CtlReq::Transfer(Some(new.state().id)))
+    });
+    cluster.heal(absence);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A stop is clean although a checkpoint is waiting for space.
+fn stop_on_full_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    for host in cluster.hosts() {
+        let full = cluster.inject(FullDisk(host, 0));
+        (0..4).for_each(|_| cluster.work(ms(300)));
+        let stop = cluster.inject(Down(host, Stop));
+        cluster.heal(full);
+        cluster.heal(stop);
+        cluster.expect_liveness();
     }
     cluster.finish();
 }
