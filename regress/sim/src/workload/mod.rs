@@ -39,8 +39,10 @@ use crate::client::{self, Client, Error};
 use crate::host::Host;
 use crate::kernel;
 use crate::random::pick;
+use crate::{ctl, report};
 use caller::{attr_of, setattr, walk, Caller};
 use common::conf::{Mount, MountId};
+use common::ctl::{CtlRep, CtlReq};
 use common::fs::{FsError, InodeNo};
 use common::lock::LockKind;
 use common::msg::FsOp;
@@ -151,6 +153,15 @@ fn retry<T>(
             Err(_) if kernel::now() + RETRY_PAUSE < deadline => sleep(RETRY_PAUSE),
             result => return result.map_err(|e| format!("no success in {limit:?}: {e:?}")),
         }
+    }
+}
+
+/// Counts how often the host's present raftd has used a read lease or a delegation.
+fn count_lease_use(host: &Host) {
+    let replies = ctl::request(host, CtlReq::ShowLog, DFSCTL_TIMEOUT).unwrap_or_default();
+    if let Some(CtlRep::Log(log)) = replies.first() {
+        report::add("raftd: read under a read lease", log.unasked);
+        report::add("raftd: acknowledged before the commit", log.ahead);
     }
 }
 
@@ -292,6 +303,7 @@ impl Workload {
 
     fn read_back(&self, node: &Node) -> Result<(), String> {
         let (host, fillings) = (&node.host, self.fillings.lock().unwrap().clone());
+        count_lease_use(host);
         let read = |caller: &mut Caller| {
             for area in self.layout().areas() {
                 caller.read_tree(area, TOP)?;
