@@ -251,7 +251,10 @@ pub async fn send_heartbeats(consensus: Consensus) {
         tick(HEARTBEAT).await;
         let leads = raft.is_leader();
         let members = raft.metrics().borrow_watched().membership_config.clone();
-        consensus.leases.check_quorum(members.get_joint_config());
+        let term = leads.then(|| raft.metrics().borrow_watched().current_term);
+        consensus
+            .leases
+            .check_quorum(term, members.get_joint_config());
         let hears_leader = leads || consensus.leases.since_leader_contact() < 2 * HEARTBEAT;
         raft.runtime_config().tick(!hears_leader);
         if leads && raft.trigger().heartbeat().await.is_err() {

@@ -32,6 +32,8 @@ use tokio::sync::watch;
 
 /// A suspend shorter than this cannot have cost the lease.
 const SUSPEND_MIN: Duration = Duration::from_millis(50);
+/// A leader whose acknowledgements come too late for a lease gives way after this long.
+const LATE_MAX: Duration = Duration::from_secs(5);
 
 /// The state of the leader lease and of the read leases, in both roles.  It is created before
 /// openraft starts, because the network and the apply callback write to it.
@@ -48,6 +50,10 @@ pub struct Leases {
     pub(super) transferring: tokio::sync::Mutex<()>,
     /// The last result of `check_quorum`: a quorum is out of reach.
     in_minority: AtomicBool,
+    /// Likewise: a quorum answers, but has been too slow for a lease for LATE_MAX.
+    is_quorum_late: AtomicBool,
+    /// When `check_quorum` last found a lease, or that this node does not lead.
+    leased_at: Mutex<Instant>,
     /// Signalled at each acknowledgement from a follower.
     acks: watch::Sender<()>,
     /// When this node last heard from a leader that it follows.
@@ -65,6 +71,8 @@ impl Leases {
             transfer_term: AtomicU64::new(0),
             transferring: tokio::sync::Mutex::default(),
             in_minority: AtomicBool::new(false),
+            is_quorum_late: AtomicBool::new(false),
+            leased_at: Mutex::new(Instant::now()),
             acks: watch::Sender::new(()),
             leader_contact: Mutex::default(),
             clock: Mutex::default(),
@@ -104,8 +112,11 @@ impl Leases {
 
     /// Whether to send no heartbeat to `id`.  A leader without a quorum stops them to live
     /// followers, which refuse to vote while they hear a leader; a new leader may need their votes.
+    /// A leader with a late quorum cannot serve, and stops all so that another can be elected.
     pub(crate) fn withholds_heartbeat(&self, id: NodeId) -> bool {
-        self.in_minority.load(Ordering::Relaxed) && self.peers.view(id).is_some_and(|peer| peer.up)
+        self.is_quorum_late.load(Ordering::Relaxed)
+            || self.in_minority.load(Ordering::Relaxed)
+                && self.peers.view(id).is_some_and(|peer| peer.up)
     }
 
     /// The latest time at which this node is known to have been the leader of `term`: a majority
@@ -136,8 +147,18 @@ impl Leases {
         self.acks.subscribe()
     }
 
-    /// Records whether a majority of `voters` is out of reach, for `withholds_heartbeat`.
-    pub fn check_quorum(&self, voters: &[BTreeSet<NodeId>]) {
+    /// Records for `withholds_heartbeat` whether a majority of `voters` is out of reach or late.
+    /// `term` is None unless this node leads.
+    pub fn check_quorum(&self, term: Option<u64>, voters: &[BTreeSet<NodeId>]) {
+        let acked_at = term.and_then(|term| self.quorum_acked_at(term, voters));
+        let age = acked_at.map_or(Duration::MAX, |at| at.elapsed());
+        let mut leased_at = self.leased_at.lock();
+        if term.is_none() || age < LEASE {
+            *leased_at = Instant::now();
+        }
+        // Without heartbeats `age` grows, so they resume if no other leader is elected.
+        let is_late = leased_at.elapsed() > LATE_MAX && age < LATE_MAX;
+        self.is_quorum_late.store(is_late, Ordering::Relaxed);
         let in_minority = self.peers.lacks_quorum(voters);
         self.in_minority.store(in_minority, Ordering::Relaxed);
     }
