@@ -16,7 +16,7 @@
 //! Apply continues, and both the file and its remaining checksums are correct.
 
 use super::*;
-use common::checksum::{block_checksum, UNKNOWN};
+use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
 
 const INO: InodeNo = InodeNo(2);
 /// Checksums from block 1040 on are in the second block of the checksum file.
@@ -108,7 +108,11 @@ fn checksums_that_cannot_be_read() {
         let (node, want) = (Node::open(&dir), good.read(INO));
         assert!(node.read(INO) == want, "{call}");
         let known = node.store.checksums(INO, 0, BLOCKS).unwrap();
-        let right: Vec<u32> = want.chunks(BLOCK as usize).map(block_checksum).collect();
+        let mut right: Vec<u32> = want.chunks(BLOCK as usize).map(block_checksum).collect();
+        if call == "pread64" {
+            // The rest of the block could not be verified before the write.
+            right[200] = UNVERIFIED;
+        }
         let is_known = |n: usize| known.get(n).is_some_and(|known| *known != UNKNOWN);
         for (n, right) in right.iter().enumerate() {
             assert!(!is_known(n) || known[n] == *right, "{call}: block {n}");
@@ -120,6 +124,35 @@ fn checksums_that_cannot_be_read() {
             fs::remove_dir_all(copy).unwrap();
         }
     }
+}
+
+/// Flips a bit in each occurrence of `bytes` in a file.
+fn corrupt(path: &Path, bytes: &[u8]) {
+    let mut all = fs::read(path).unwrap();
+    assert!(all.windows(bytes.len()).any(|found| found == bytes));
+    while let Some(at) = all.windows(bytes.len()).position(|found| found == bytes) {
+        all[at] ^= 1;
+    }
+    fs::write(path, all).unwrap();
+}
+
+#[test]
+fn a_damaged_checksum_record_does_not_pass_corrupt_data() {
+    let (dir, block) = (Dir::new("record"), Random::new(1).bytes(BLOCK));
+    let mut node = Node::open(&dir.0);
+    node.run(head());
+    assert_eq!(node.create("f"), INO);
+    node.op(write(INO, WriteAt::End), &block).unwrap();
+    node.checkpoint();
+    drop(node);
+    corrupt(&dir.0.join("data/02/2"), &block);
+    corrupt(
+        &dir.0.join("meta/data.mdb"),
+        &block_checksum(&block).to_be_bytes(),
+    );
+    let node = Node::open(&dir.0);
+    assert_eq!(node.store.read_verified(INO, 0, 10).unwrap(), None);
+    assert_eq!(node.store.checksums(INO, 0, 16).unwrap(), [UNVERIFIED]);
 }
 
 /// Not a test: the child that the next test traces.

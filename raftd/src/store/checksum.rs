@@ -30,6 +30,7 @@
 //! During replay a block may hold the result of later entries, or may have been corrupted since the
 //! crash.  If replay changes part of a block that fails its checksum, the block is marked
 //! UNVERIFIED.  It is not served until a peer confirms it, or no peer could check it for some time.
+//! A block whose checksum is damaged or unreadable counts as UNVERIFIED too.
 
 use super::data::Data;
 use super::data_path::checksum_file;
@@ -43,6 +44,7 @@ use crate::meta::{Meta, MetaError, View, BLOCK_CHECKSUMS};
 use common::checksum::{self, block_checksum, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use common::{log_warn, log_warnx};
+use std::borrow::Cow;
 use std::io;
 
 const SUM_LEN: usize = 4;
@@ -59,11 +61,26 @@ fn key(ino: InodeNo) -> Vec<u8> {
     [BLOCK_CHECKSUMS, &ino.0.to_be_bytes()].concat()
 }
 
-/// The record with the checksums of a file's first blocks.  A damaged one counts as missing.
-fn record<'v>(v: &'v View<'_>, ino: InodeNo) -> io::Result<Option<&'v [u8]>> {
+/// The record with the checksums of a file's first blocks.  If it is damaged, they are UNVERIFIED.
+fn record<'v>(v: &'v View<'_>, ino: InodeNo) -> io::Result<Option<Cow<'v, [u8]>>> {
     match v.get(&key(ino)) {
-        Err(MetaError::Damaged { .. }) => Ok(None),
-        found => found.map_err(io::Error::other),
+        Err(MetaError::Damaged { .. }) => {
+            let count = block_count(v, ino).min(in_record(ino)) as usize;
+            Ok(Some(UNVERIFIED.to_be_bytes().repeat(count).into()))
+        }
+        found => Ok(found.map_err(io::Error::other)?.map(Cow::from)),
+    }
+}
+
+/// The size of a backing file in blocks.  A marker beyond it would fail reads and never be repaired.
+fn block_count(v: &View<'_>, ino: InodeNo) -> u64 {
+    match inode::get(v, ino)
+        .ok()
+        .flatten()
+        .map(|inode| inode.contents)
+    {
+        Some(Contents::Backing { size, .. }) => size.div_ceil(BLOCK),
+        _ => 0,
     }
 }
 
@@ -325,8 +342,10 @@ impl ChecksumTable<'_> {
             let len = (end - first) as usize * SUM_LEN;
             match self.data.read(checksum_file(ino), at, len) {
                 Ok(bytes) => found.extend(bytes.chunks(SUM_LEN).map(decode_sum)),
-                // Lost checksums are recomputed.
-                Err(e) if is_unreadable(&e) => {}
+                Err(e) if is_unreadable(&e) => {
+                    let end = end.min(block_count(&self.meta.read(), ino));
+                    found.extend((first..end).map(|_| UNVERIFIED));
+                }
                 Err(e) => return Err(e),
             }
         }
@@ -345,7 +364,7 @@ impl ChecksumTable<'_> {
         let (first, rest) = checksums.split_at(count);
         if !first.is_empty() {
             let mut meta = self.meta.write();
-            let mut value = record(&meta, ino)?.unwrap_or_default().to_vec();
+            let mut value = record(&meta, ino)?.unwrap_or_default().into_owned();
             let at = from as usize * SUM_LEN;
             let end = at + first.len() * SUM_LEN;
             value.resize(value.len().max(end), 0);
@@ -382,7 +401,7 @@ impl ChecksumTable<'_> {
         }
         if from < in_record(ino) {
             let mut meta = self.meta.write();
-            let value = record(&meta, ino)?.map(<[u8]>::to_vec);
+            let value = record(&meta, ino)?.map(Cow::into_owned);
             if let Some(mut value) = value {
                 let end = (to.min(in_record(ino)) as usize * SUM_LEN).min(value.len());
                 let start = (from as usize * SUM_LEN).min(end);
