@@ -59,7 +59,11 @@ impl MetaError {
             MetaError::Corrupt(_) | MetaError::Damaged { .. } => true,
             MetaError::Lmdb(heed::Error::Mdb(e)) => matches!(
                 e,
-                MdbError::Corrupted | MdbError::Invalid | MdbError::PageNotFound
+                MdbError::Corrupted
+                    | MdbError::Incompatible
+                    | MdbError::Invalid
+                    | MdbError::PageNotFound
+                    | MdbError::VersionMismatch
             ),
             _ => false,
         }

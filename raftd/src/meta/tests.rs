@@ -625,3 +625,15 @@ fn values() {
         assert_eq!(e.to_string(), "metadata: corrupt pair");
     }
 }
+
+#[test]
+fn a_flipped_bit_in_the_magic_or_version_is_damage() {
+    for at in [8, 12].map(|field| size_of::<usize>() + field) {
+        let dir = Dir::new("header");
+        drop(Meta::open(&dir.0, MIB).unwrap());
+        let mut bytes = fs::read(dir.0.join("data.mdb")).unwrap();
+        bytes[at] ^= 2;
+        fs::write(dir.0.join("data.mdb"), bytes).unwrap();
+        assert!(Meta::open(&dir.0, MIB).is_err_and(|e| e.is_damage()));
+    }
+}
