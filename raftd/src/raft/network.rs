@@ -16,7 +16,7 @@
 
 use super::config::SnapshotData;
 use super::leader_lease::Leases;
-use crate::env::clock::{sleep_until, timeout, Instant};
+use crate::env::clock::{sleep, sleep_until, timeout, Instant};
 use crate::peer::link::Link;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Activity;
@@ -48,6 +48,8 @@ const INFLIGHT_BYTES: usize = 8 << 20;
 const HEARTBEATS_MAX: usize = 32;
 /// How often replication to an unreachable follower is retried.
 const RETRY: Duration = Duration::from_millis(300);
+/// While openraft defers a purge, it answers a completed snapshot with another one at once.
+const SNAPSHOT_PAUSE: Duration = Duration::from_millis(20);
 /// An append that only carries a new commit index waits this long for entries to travel with.  With
 /// a single writer, most messages would otherwise be of that kind.
 const COMMIT_DELAY: Duration = Duration::from_millis(5);
@@ -464,6 +466,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         // A rolled-back follower lacks entries that it has reported as applied.
         let last = peers.view(self.target).map_or(0, |p| p.last_index);
         if peers.applied(self.target).min(last) >= begins {
+            sleep(SNAPSHOT_PAUSE).await;
             return Ok(SnapshotResponse::new(vote));
         }
         peers.mark_needs_resync(self.target);
