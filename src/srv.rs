@@ -27,7 +27,7 @@ pub fn query(name: &str) -> io::Result<Vec<(String, u16)>> {
 
 /// Extracts the host and port of each SRV record from a DNS response; None if it is malformed.  The
 /// header has 12 bytes, with the numbers of questions and answers at offset 4.
-fn decode(answer: &[u8]) -> Option<Vec<(String, u16)>> {
+pub fn decode(answer: &[u8]) -> Option<Vec<(String, u16)>> {
     let mut cursor = Cursor { answer, at: 4 };
     let (questions, answers) = (cursor.number()?, cursor.number()?);
     cursor.at = 12;

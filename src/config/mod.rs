@@ -21,6 +21,7 @@ mod check;
 mod file;
 mod grammar;
 mod hook;
+mod host;
 mod lex;
 mod parser;
 mod print;

@@ -15,13 +15,13 @@
 //! Parses the arguments of statements: numbers, sizes, paths and addresses.  Throughout,
 //! `what` names the statement or option for the error message.
 
+use super::host::first_address;
 use super::lex::{is_word_char, Kind};
 use super::parser::{Location, Parsed, Parser};
 use super::print;
 use common::conf;
-use common::log::reason;
 use common::text::parse_size;
-use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -159,10 +159,7 @@ fn resolve(text: &str) -> Result<IpAddr, String> {
     let ip = match text.parse::<IpAddr>() {
         Ok(ip) => ip,
         Err(_) if !is_host_name(text) => return Err("not an address or a host name".into()),
-        Err(_) => {
-            let mut found = (text, 0).to_socket_addrs().map_err(|e| reason(&e))?;
-            found.next().ok_or("host name without address")?.ip()
-        }
+        Err(_) => first_address(text)?,
     };
     match ip.to_canonical() {
         ip if ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {

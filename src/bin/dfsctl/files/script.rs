@@ -54,7 +54,7 @@ pub fn read(source: &Source) -> Outcome<Plan> {
     parse(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes))
 }
 
-fn parse(script: &[u8]) -> Outcome<Plan> {
+pub fn parse(script: &[u8]) -> Outcome<Plan> {
     let (mut plan, mut is_complete) = (Plan::default(), false);
     for (number, line) in (1..).zip(script.split(|byte| *byte == b'\n')) {
         let added = words(line).and_then(|words| {
