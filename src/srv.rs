@@ -19,6 +19,8 @@ use std::io;
 
 /// The record type.
 const SRV: u16 = 33;
+/// The longest domain name as text, with its final dot.
+const NAME_MAX: usize = 254;
 
 /// Returns the host and port of each SRV record of `name`.
 pub fn query(name: &str) -> io::Result<Vec<(String, u16)>> {
@@ -48,6 +50,9 @@ pub fn decode(answer: &[u8]) -> Option<Vec<(String, u16)>> {
             cursor.at += 4;
             let port = cursor.number()?;
             found.push((cursor.name()?, port));
+            if cursor.at != next {
+                return None;
+            }
         }
         cursor.at = next;
     }
@@ -76,11 +81,12 @@ impl Cursor<'_> {
             match len {
                 0 => {
                     self.at = end.unwrap_or(at);
-                    return Some(name);
+                    return (name.len() <= NAME_MAX).then_some(name);
                 }
                 1..=63 => {
                     let label = self.answer.get(at..at + len)?;
-                    name += std::str::from_utf8(label).ok()?;
+                    // As text, a label with a dot would name another host.
+                    name += str::from_utf8(label).ok().filter(|s| !s.contains('.'))?;
                     name.push('.');
                     at += len;
                 }
@@ -99,6 +105,19 @@ impl Cursor<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_host_is_a_valid_name_that_ends_with_its_record() {
+        let is_accepted = |labels: &[u8], excess: i16| {
+            let head = b"\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\x21\0\x01\0\0\0\0";
+            let len = (labels.len() as i16 + 7 + excess).to_be_bytes();
+            decode(&[&head[..], &len, &[0; 6], labels, &[0; 2]].concat()).is_some()
+        };
+        assert!(is_accepted(&b"\x01a".repeat(127), 0));
+        assert!(!is_accepted(&b"\x02ab".repeat(85), 0));
+        assert!(!is_accepted(b"\x03a.b", 0));
+        assert!(!is_accepted(b"\x01a", -1) && !is_accepted(b"\x01a", 1));
+    }
 
     #[test]
     fn compressed_truncated_and_looping_answers() {
