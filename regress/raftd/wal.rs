@@ -40,6 +40,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 mod dir;
+mod wal_invalid;
 
 /// An idle time that no test reaches, so that no standalone mark is written.
 const NEVER: Duration = Duration::from_secs(3600);

@@ -36,6 +36,7 @@ use super::{IndirectAppend, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
 use crate::env::random::random_u64;
+use crate::store::wal::ENTRY_MAX;
 use crate::util::{invalid, ByteReader};
 use common::fs::InodeNo;
 use std::collections::{HashMap, VecDeque};
@@ -102,6 +103,9 @@ impl IndirectRange {
         let (len, head) = (take.u32()?, take.u32()? as usize);
         let at = start..start.checked_add(u64::from(len))?;
         let all = len.checked_add(take.0.len() as u32)?;
+        if all as usize > ENTRY_MAX {
+            return None;
+        }
         take.bytes(head)?;
         let range = indirect.register(IndirectRange {
             indirect: indirect.clone(),

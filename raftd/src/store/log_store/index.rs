@@ -327,7 +327,7 @@ impl LogIndex {
             Kind::Vote => self.vote = Some(decode_replayed(record.body)?),
             Kind::Committed => self.committed = decode_replayed(record.body)?,
             Kind::Truncate => self.truncate(record.index),
-            Kind::Purge => self.purge(decode_replayed(record.body)?),
+            Kind::Purge => self.purge(check_index(decode_replayed(record.body)?)?),
             Kind::Base | Kind::Mark | Kind::Payload | Kind::Indirect => {
                 return Err(ReplayError::Misplaced)
             }
@@ -347,7 +347,7 @@ impl LogIndex {
         if entry.log_id.index != record.index || !is_match {
             return Err(ReplayError::Misplaced);
         }
-        self.push(entry.log_id);
+        self.push(check_index(entry.log_id)?);
         self.record_position(record.index, record.segment, record.offset, indirect_range);
         Ok(())
     }
@@ -367,6 +367,14 @@ impl LogIndex {
             vote: self.vote,
             committed: self.committed,
         }
+    }
+}
+
+/// Rejects the highest index, after which the log could not continue.
+fn check_index(id: LogId) -> Result<LogId, ReplayError> {
+    match id.index {
+        u64::MAX => Err(ReplayError::Misplaced),
+        _ => Ok(id),
     }
 }
 

@@ -115,7 +115,8 @@ impl DamagedLog {
             indirect_range: None,
         };
         let mut commit = |id: Option<LogId>| {
-            self.committed = self.committed.max(id.map_or(0, |id| id.index + 1));
+            let next = id.map_or(0, |id| id.index.saturating_add(1));
+            self.committed = self.committed.max(next);
         };
         match kind {
             Kind::Payload => return Some(here),

@@ -190,7 +190,9 @@ fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usi
             }),
             None => RecordHeader::decode(raw, salt).filter(|head| {
                 let is_base = head.kind == Kind::Base;
-                is_base == (at == START) && body(bytes, at, head).is_some()
+                // A header whose end is zeroed has the length and checksum of an empty body.
+                let is_zeroed = head.len == 0 && head.kind != Kind::Truncate;
+                is_base == (at == START) && !is_zeroed && body(bytes, at, head).is_some()
             }),
         });
         let Some(head) = head else {
