@@ -23,7 +23,8 @@
 
 use super::mirror::{Fact, Saved};
 use common::fs::InodeNo;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -32,6 +33,9 @@ const DEPTH_MAX: usize = 2048;
 
 /// How many removed names stay in the mirror.  The kernel drops a name after this table does.
 const OLD_MAX: usize = 4096;
+
+/// The hash table does not shrink below this many names.
+const CAPACITY_MIN: usize = 4096;
 
 /// A directory and a name in it.
 pub type Name = (InodeNo, Arc<[u8]>);
@@ -49,7 +53,8 @@ pub struct CachedDentry {
 
 #[derive(Default)]
 pub struct Dentries {
-    by_name: BTreeMap<Name, CachedDentry>,
+    /// Hashed, because each comparison of names in a B-tree would be a cache miss.
+    by_name: HashMap<Name, CachedDentry>,
     by_inode: BTreeMap<(InodeNo, Name), Saved>,
     old: VecDeque<Saved>,
     /// The old names of the predecessor, until they are made to expire.
@@ -65,19 +70,16 @@ impl Dentries {
     /// directory has one dentry, which the kernel moves to the name by which it last found it.
     pub fn record(&mut self, parent: InodeNo, name: &[u8], dentry: CachedDentry, is_dir: bool) {
         let name = (parent, name.into());
-        let moved = self.names(dentry.ino).next().filter(|_| is_dir).cloned();
-        let is_newer = |name| {
-            self.by_name
-                .get(name)
-                .is_some_and(|d| d.index > dentry.index)
-        };
-        if is_newer(&name) || moved.as_ref().is_some_and(is_newer) {
-            return;
-        }
-        if let Some(moved) = moved.filter(|moved| *moved != name) {
+        let known = is_dir.then(|| self.names(dentry.ino).next()).flatten();
+        let is_newer = |old: &CachedDentry| old.index > dentry.index;
+        if let Some(moved) = known.filter(|known| **known != name).cloned() {
+            let both = [&name, &moved].map(|name| self.by_name.get(name));
+            if both.into_iter().flatten().any(is_newer) {
+                return;
+            }
             self.take(&moved);
         }
-        self.put(name, dentry);
+        self.put_unless(name, dentry, is_newer);
     }
 
     /// Records that `name` did not exist as of log `index`, and that the kernel is told so.
@@ -117,6 +119,8 @@ impl Dentries {
             self.by_name.remove(&name);
             self.by_inode.remove(&(ino, name));
         }
+        let capacity = CAPACITY_MIN.max(2 * self.by_name.len());
+        self.by_name.shrink_to(capacity);
     }
 
     /// Records that all names are about to expire, and returns those whose TTL had not ended.
@@ -183,18 +187,38 @@ impl Dentries {
     }
 
     fn put(&mut self, name: Name, dentry: CachedDentry) {
+        self.put_unless(name, dentry, |_| false);
+    }
+
+    /// Stores `dentry`, unless `keep` is true of the present one.  A new name takes one search.
+    fn put_unless(
+        &mut self,
+        name: Name,
+        dentry: CachedDentry,
+        keep: impl Fn(&CachedDentry) -> bool,
+    ) {
         let (parent, ino) = (name.0, dentry.ino);
-        if self.by_name.get(&name).is_none_or(|old| old.ino != ino) {
-            self.take(&name);
-            let saved = Fact::Name {
-                parent,
-                name: &name.1,
-                ino,
+        match self.by_name.entry(name.clone()) {
+            Entry::Vacant(entry) => {
+                entry.insert(dentry);
             }
-            .save();
-            self.by_inode.insert((ino, name.clone()), saved);
+            Entry::Occupied(entry) if keep(entry.get()) => return,
+            Entry::Occupied(mut entry) => {
+                let old = entry.insert(dentry);
+                if old.ino == ino {
+                    return;
+                }
+                self.save_old(&name);
+                self.by_inode.remove(&(old.ino, name.clone()));
+            }
         }
-        self.by_name.insert(name, dentry);
+        let saved = Fact::Name {
+            parent,
+            name: &name.1,
+            ino,
+        }
+        .save();
+        self.by_inode.insert((ino, name), saved);
     }
 
     fn take(&mut self, name: &Name) -> Option<CachedDentry> {
@@ -246,6 +270,28 @@ mod tests {
         table.note_forget(FILE);
         assert_eq!(table.expire_all(Instant::now()).len(), 2);
         assert!(table.expire_all(Instant::now()).is_empty());
+    }
+
+    #[test]
+    fn the_newest_reply_decides_the_inode() {
+        let mut table = Dentries::default();
+        for (ino, index) in [(A, 1), (B, 2), (B, 4), (A, 3)] {
+            table.record(ROOT, b"f", dentry(ino, index), false);
+        }
+        assert_eq!(table.get(ROOT, b"f").map(|d| d.ino), Some(B));
+        assert_eq!([A, B].map(|ino| table.names(ino).count()), [0, 1]);
+        assert_eq!(table.old.len(), 1);
+    }
+
+    #[test]
+    fn forgotten_names_return_their_memory() {
+        let mut table = Dentries::default();
+        let inodes = (2..10 * CAPACITY_MIN as u64).map(InodeNo);
+        for ino in inodes.clone() {
+            table.record(ROOT, &ino.0.to_le_bytes(), dentry(ino, 1), false);
+        }
+        inodes.for_each(|ino| table.note_forget(ino));
+        assert!(table.by_name.capacity() <= 2 * CAPACITY_MIN);
     }
 
     #[test]
