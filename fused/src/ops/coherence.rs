@@ -66,21 +66,19 @@ impl State {
     /// TTL is zero if a newer change is known, if a remote change has suspended caching, if the
     /// inode is contended, on a `strict` mount, and on OpenBSD, where only fused caches attributes.
     pub(super) fn attr_out(&mut self, mut attr: Attr, index: u64) -> AttrOut {
-        let newest = self.inodes.get(attr.ino).is_none_or(|inode| {
+        let mut inode = self.inodes.get(attr.ino);
+        let newest = inode.as_mut().is_none_or(|inode| {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
             inode.kernel_cache.lower_min_size(attr.size);
             inode.record_sent(&attr, index)
         });
         let stale = !newest || self.changes.inode_changed_since(attr.ino, index);
-        if let Some(inode) = self.inodes.get(attr.ino).filter(|_| !stale) {
+        if let Some(inode) = inode.as_mut().filter(|_| !stale) {
             inode.has_xattrs = Some(attr.xattrs);
         }
         let cacheable = match self.cache_mode {
             CacheMode::Kernel if self.strict => false,
-            CacheMode::Kernel => {
-                let cache = self.inodes.kernel_cache(attr.ino);
-                cache.is_some_and(|cache| cache.send_attrs(stale))
-            }
+            CacheMode::Kernel => inode.is_some_and(|inode| inode.kernel_cache.send_attrs(stale)),
             CacheMode::Fused => {
                 self.inodes.cache_attr(&attr, !stale && !self.strict);
                 false
@@ -102,8 +100,7 @@ impl State {
     /// Prepares `attr` for a reply that counts as a lookup, and counts that lookup.
     pub(super) fn attr_out_of_lookup(&mut self, attr: Attr, index: u64) -> AttrOut {
         // No GETATTR can be in flight for an inode that the kernel has yet to instantiate.
-        let was_known = self.inodes.is_known(attr.ino);
-        self.inodes.looked_up(attr.ino);
+        let was_known = self.inodes.looked_up_with(&attr);
         let out = self.attr_out(attr, index);
         if was_known {
             self.note_ttl(ANY_THREAD, &out);

@@ -134,12 +134,13 @@ impl Ops {
             let (mut attr_ttl, mut entry_ttl) = (Duration::ZERO, Duration::ZERO);
             // The kernel counts no lookup for "." and "..".
             let attr = dirent.attr.take().filter(|_| plus && !is_dot(&dirent.name));
-            if let Some(attr) = attr {
+            if let Some(mut attr) = attr {
                 let out = state.attr_out_of_lookup(*attr, index);
                 entry_ttl =
                     self.send_name(&mut state, Dentry::new(dir, &dirent.name), &out.attr, index);
                 attr_ttl = out.ttl;
-                dirent.attr = Some(Box::new(out.attr));
+                *attr = out.attr;
+                dirent.attr = Some(attr);
             }
             listed.push(DirentOut {
                 dirent,

@@ -151,6 +151,13 @@ impl<W> Default for Inode<W> {
 }
 
 impl<W> Inode<W> {
+    fn new(ino: InodeNo) -> Box<Self> {
+        Box::new(Inode {
+            ino,
+            ..Inode::default()
+        })
+    }
+
     /// Records attributes as of log `index` that are sent to the kernel.  False if they are old.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
         self.mode = if attr.is_file() { attr.mode } else { 0 };
@@ -357,13 +364,7 @@ impl<W> Inodes<W> {
     }
 
     pub fn get_or_new(&mut self, ino: InodeNo) -> &mut Inode<W> {
-        let new = || {
-            Box::new(Inode {
-                ino,
-                ..Inode::default()
-            })
-        };
-        self.table.entry(ino).or_insert_with(new)
+        self.table.entry(ino).or_insert_with(|| Inode::new(ino))
     }
 
     pub fn if_active(&mut self, ino: InodeNo) -> Option<&mut Active<W>> {
@@ -402,20 +403,36 @@ impl<W> Inodes<W> {
     }
 
     /// Raises the FUSE lookup count of `ino`; call it before the reply is sent.
-    /// An inode that is new to the kernel gets a fresh cache state, and counts toward pruning.
     pub fn looked_up(&mut self, ino: InodeNo) {
-        if !self.is_known(ino) {
+        self.count_lookup(ino).0.save();
+    }
+
+    /// Like `looked_up`, for a reply with `attr`, whose type and owner are saved in the same step.
+    /// Returns whether the kernel already knew the inode.
+    pub fn looked_up_with(&mut self, attr: &Attr) -> bool {
+        let (inode, was_known) = self.count_lookup(attr.ino);
+        inode.kind = attr.mode & S_IFMT;
+        (inode.owner, inode.group) = (Some(attr.uid), Some(attr.gid));
+        inode.save();
+        was_known
+    }
+
+    /// Returns the inode, not saved yet, and whether the kernel knew it.  One that is new to the
+    /// kernel gets a fresh cache state, and counts toward pruning.
+    fn count_lookup(&mut self, ino: InodeNo) -> (&mut Inode<W>, bool) {
+        let is_full = self.table.len() >= KNOWN_MAX;
+        let inode = self.table.entry(ino).or_insert_with(|| Inode::new(ino));
+        let was_known = ino == InodeNo::ROOT || inode.nlookup > 0;
+        if !was_known {
             self.instantiations += 1;
-            let count = self.instantiations;
-            self.get_or_new(ino).kernel_cache.renew(count);
-            if self.table.len() > KNOWN_MAX {
+            inode.kernel_cache.renew(self.instantiations);
+            if is_full {
                 self.prune_due += PRUNE_PER_INODE;
             }
         }
-        let inode = self.get_or_new(ino);
         inode.nlookup += 1;
         inode.retries = inode.retries.and(Some(saved::RETRIES_MAX));
-        inode.save();
+        (inode, was_known)
     }
 
     /// Returns true if the kernel has now forgotten a removed directory, which must be released.
