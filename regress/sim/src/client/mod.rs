@@ -165,6 +165,11 @@ impl Client {
         }
     }
 
+    /// Whether this is a dfsctl whose raftd is exiting.  Unlike a mount, it does not outlast that.
+    pub fn is_interrupted(&self) -> bool {
+        self.key.is_none() && !self.host.is_ready()
+    }
+
     pub fn is_unmounted(&self) -> bool {
         self.key.is_some() && self.host.mount_key(self.conf.id) != self.key
     }

@@ -87,6 +87,7 @@ impl<'a> Caller<'a> {
         let has_disk_faults = self.workload.has_disk_faults.load(Ordering::Relaxed);
         match error {
             Error::Fs(FsError::Io) if has_disk_faults || self.is_ahead => Error::Indeterminate,
+            Error::Fs(FsError::Io) if self.client.is_interrupted() => Error::Indeterminate,
             Error::Fs(FsError::NoSpace) if has_disk_faults => Error::NotExecuted,
             Error::Fs(e @ (FsError::Io | FsError::NoSpace)) => self.unexpected(e, op),
             _ => error,
