@@ -70,6 +70,11 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
             }
             continue;
         }
+        // A node that was elected during its own demotion would lead on as a learner.
+        if !is_voter(&consensus.metrics(), consensus.id()) {
+            consensus.transfer_leadership().await;
+            continue;
+        }
         // A new leader may not yet have applied the latest changes to the member table.
         if !has_work(&consensus, my_addr) || consensus.sync(TIMEOUT).await.is_err() {
             continue;
