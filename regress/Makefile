@@ -91,7 +91,7 @@ thorough: setup
 ahead: setup before
 	OPTIONS="ahead yes" sh cluster/run
 
-# The POSIX and coherence scripts on Debian's own kernel, under qemu; about an hour.
+# The POSIX and coherence scripts on Debian's own kernel, under qemu; hours without KVM.
 kernels:
 	@sh ./setup kernels
 	@sh ./kernels
