@@ -22,7 +22,6 @@ use crate::fs::op::Op;
 use crate::fs::{orphan, session};
 use crate::raft::proposer::journal::SavedSession;
 use crate::raft::proposer::NO_DEADLINE;
-use common::fatal;
 use common::fs::SessionId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,8 +55,10 @@ impl Mounts {
             sleep(BARRIER_PAUSE).await;
         }
         let record = session::session(&self.store.meta().read(), saved.id);
-        self.proposer
-            .resume_session(saved, record.unwrap_or_else(|e| fatal!(e, "store")))
+        self.proposer.resume_session(
+            saved,
+            record.unwrap_or_else(|e| self.store.exit_on_error(e, "store")),
+        )
     }
 
     async fn release_inherited(self: &Arc<Self>, session: SessionId) {
@@ -68,7 +69,7 @@ impl Mounts {
             .await;
         self.locks.inherit(session).await;
         let orphans = orphan::list(&self.store.meta().read());
-        for (ino, holders) in orphans.unwrap_or_else(|e| fatal!(e, "store")) {
+        for (ino, holders) in orphans.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
             if holders.contains(&session) {
                 self.queue_release(ino);
             }

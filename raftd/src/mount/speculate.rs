@@ -31,8 +31,8 @@ use crate::session::delegation::LossPath;
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, ReqId, Time};
+use common::log_warnx;
 use common::msg::{ChannelKind, RaftdToFused};
-use common::{fatal, log_warnx};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -320,7 +320,7 @@ impl Client {
         let mut tx = self.mounts.store.meta().speculate(order + 1);
         match apply::speculate(&mut tx, &cmd, delegation.session) {
             Ok((outcome, effects)) => (cmd, outcome, effects),
-            Err(e) => fatal!(e, "speculative apply"),
+            Err(e) => self.mounts.store.exit_on_error(e, "speculative apply"),
         }
     }
 

@@ -23,7 +23,7 @@ use crate::peer::handshake::LocalNode;
 use crate::peer::Peers;
 use crate::raft::proposer::Proposer;
 use crate::raft::read_index::ReadIndex;
-use common::{fatal, log_info};
+use common::log_info;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -44,7 +44,7 @@ fn has_reported_capacity(me: &LocalNode) -> bool {
     }
     match capacity::reported(&me.store.meta().read(), me.node) {
         Ok(reported) => reported.is_some(),
-        Err(e) => fatal!(e, "store"),
+        Err(e) => me.store.exit_on_error(e, "store"),
     }
 }
 

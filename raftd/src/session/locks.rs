@@ -39,7 +39,7 @@ use crate::util::Mutex;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, NodeId, ReqId, SessionId};
 use common::lock::{LockInfo, LockRange};
-use common::{fatal, log_warnx};
+use common::log_warnx;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -139,7 +139,7 @@ impl Locks {
             }
         }
         let has_lost = lock::has_lost(&self.store.meta().read(), session);
-        if has_lost.unwrap_or_else(|e| fatal!(e, "store")) {
+        if has_lost.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
             self.table.lock().lost = true;
             self.lease_expired();
             self.reset();
@@ -185,7 +185,8 @@ impl Locks {
 
     /// The session's locks, each with its inode and whether it is held rather than awaited.
     fn of_session(&self, session: SessionId) -> Vec<(InodeNo, Lock, bool)> {
-        let all = lock::list(&self.store.meta().read()).unwrap_or_else(|e| fatal!(e, "store"));
+        let all = lock::list(&self.store.meta().read())
+            .unwrap_or_else(|e| self.store.exit_on_error(e, "store"));
         let mut found = Vec::new();
         for (ino, locks) in all {
             found.extend(locks.held.into_iter().map(|lock| (ino, lock, true)));
@@ -328,7 +329,7 @@ impl Locks {
         let owner = LockOwner { session, mount, id };
         match lock::holders(&self.store.meta().read(), ino, owner, request) {
             Ok(nodes) => nodes,
-            Err(e) => fatal!(e, "store"),
+            Err(e) => self.store.exit_on_error(e, "store"),
         }
     }
 
@@ -424,7 +425,7 @@ impl Locks {
         };
         let held = match lock::held_by(&self.store.meta().read(), session) {
             Ok(held) => held,
-            Err(e) => fatal!(e, "store"),
+            Err(e) => self.store.exit_on_error(e, "store"),
         };
         let held = held.into_iter().map(|(ino, o)| (ino, o.mount, o.id));
         self.report_loss(held.collect());

@@ -65,7 +65,7 @@ use crate::metrics::CHECKPOINT;
 use crate::util::{Condvar, Mutex};
 use common::fs::InodeNo;
 use common::log::reason;
-use common::{fatal, fatalx, log_debug, log_info, log_warn, log_warnx};
+use common::{fatal, fatalx, log_debug, log_info, log_warnx};
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -314,7 +314,7 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
         "a checkpoint covers only entries that are durable in the local log"
     );
     let dirty = store.data.take_dirty();
-    put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| fatal!(e, "checkpoint"));
+    put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| store.exit_on_error(e, "checkpoint"));
     if !store.meta.freeze() {
         fatalx!("checkpoint: the previous checkpoint is not committed");
     }
@@ -378,12 +378,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
                     return false;
                 }
             }
-            // Peers have an intact copy of the metadata.
-            Err(e) if e.is_damage() && store.can_rejoin() => {
-                log_warn!(e, "checkpoint");
-                store.restart_to_resync()
-            }
-            Err(e) => fatal!(e, "checkpoint"),
+            Err(e) => store.exit_on_error(e, "checkpoint"),
         }
     }
     if is_logged {

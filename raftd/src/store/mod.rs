@@ -466,6 +466,21 @@ impl Store {
         Resync::Begun.mark(&self.dir)
     }
 
+    /// Ends raftd because it cannot continue after `e`.  A resync repairs local damage, but not a
+    /// record that is inconsistent on all nodes.
+    pub fn exit_on_error(&self, e: MetaError, what: &str) -> ! {
+        let is_local = matches!(e, MetaError::Damaged { .. } | MetaError::Lmdb(_)) && e.is_damage();
+        if !is_local || !self.can_rejoin() {
+            fatal!(e, "{what}");
+        }
+        log_warn!(e, "{what}");
+        // A new marker could undo a resync that has just been completed.
+        match self.is_resyncing() {
+            true => exit::restart(),
+            false => self.restart_to_resync(),
+        }
+    }
+
     /// Restarts raftd to replace damaged metadata with a peer's.
     fn restart_to_resync(&self) -> ! {
         if let Err(e) = self.begin_resync() {
