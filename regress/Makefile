@@ -23,7 +23,7 @@ REGRESS_ROOT_TARGETS =	cluster-quick
 QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
 
 # The simulator draws the same faults as these scripts, so only "make thorough" runs them.
-SIMULATED =	joinkills|majority|rotany
+SIMULATED =	joinkills|majority
 
 # Selects the simulator and the fuzz targets too, where the simulator compiles.
 WORKSPACE =	$$(getconf GNU_LIBC_VERSION >/dev/null 2>&1 && echo --workspace)

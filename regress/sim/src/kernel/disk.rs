@@ -398,6 +398,22 @@ fn files_below(path: PathBuf) -> Vec<PathBuf> {
     }
 }
 
+/// Whether byte `at` of a database is in the header of a page or node, or in a page's offsets.  LMDB
+/// trusts those, and would overrun a buffer in the heap that all hosts share.
+fn is_lmdb_layout(file: &[u8], at: usize) -> bool {
+    const PAGE_HEADER: usize = 16;
+    const NODE_HEADER: usize = 8;
+    const OFFSETS_END: usize = 12;
+    let (page, at) = (&file[at - at % BLOCK..], at % BLOCK);
+    let word = |i: usize| {
+        page.get(i..i + 2)
+            .map_or(0, |w| usize::from(u16::from_ne_bytes([w[0], w[1]])))
+    };
+    let end = word(OFFSETS_END).clamp(PAGE_HEADER, BLOCK);
+    let mut nodes = (PAGE_HEADER..end).step_by(2).map(word);
+    at < end || nodes.any(|node| (node..node + NODE_HEADER).contains(&at))
+}
+
 /// Flips a bit in a synced, nonzero byte, on the disk and in the cache.  False if there is none.
 pub fn flip_bit(host: usize, area: Area) -> bool {
     let flipped = with(|k| {
@@ -413,8 +429,11 @@ pub fn flip_bit(host: usize, area: Area) -> bool {
         paths.into_iter().find_map(|path| {
             let cached = fs::read(&path).ok()?;
             let durable = &mut disk.file(ino_of(&path)?).contents.durable;
-            let is_eligible =
-                |at: &usize| cached[*at] != 0 && durable.get(*at) == Some(&cached[*at]);
+            let is_eligible = |&at: &usize| {
+                cached[at] != 0
+                    && durable.get(at) == Some(&cached[at])
+                    && !(area == Area::Meta && is_lmdb_layout(&cached, at))
+            };
             let eligible: Vec<_> = (0..cached.len()).filter(is_eligible).collect();
             let at = *eligible.get(random::index(eligible.len()))?;
             durable[at] ^= 1 << random::below(8);
