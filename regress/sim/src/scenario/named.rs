@@ -29,6 +29,9 @@ use common::ctl::MemberRole::{Voter, Witness};
 
 pub const NAMED: &[(&str, fn())] = &[
     ("three_nodes", three_nodes),
+    ("distant_leader", distant_leader),
+    ("demoted_leader", demoted_leader),
+    ("damaged_records", damaged_records),
     ("witness_has_newest_log", witness_has_newest_log),
     (
         "unhealthy_voter_has_newest_log",
@@ -45,6 +48,49 @@ pub const NAMED: &[(&str, fn())] = &[
 fn three_nodes() {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.work(secs(60));
+    cluster.finish();
+}
+
+/// A leader whose heartbeats arrive, but too late for a lease, gives way.
+fn distant_leader() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.inject(Delay(
+        around(cluster.leader()),
+        crate::random::millis(400, 1000),
+    ));
+    cluster.work(secs(1));
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A voter that is elected in the middle of its demotion does not lead on as a learner.
+fn demoted_leader() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let leader = cluster.node(cluster.leader());
+    let demoted = cluster.node(leader.index() % 3 + 1);
+    // Without the third node, the leader can neither commit the joint configuration nor be elected.
+    let links = super::fault::between(&[leader.index()], &[demoted.index() % 3 + 1]);
+    let cut = cluster.inject(Cut(links));
+    let (node, votes) = (demoted.state().id, false);
+    _ = leader.query(CtlReq::SetVoter { node, votes }, ms(400));
+    cluster.inject(KillRaftd(leader.index()));
+    cluster.work(secs(5));
+    cluster.heal(cut);
+    cluster.set_voter(&demoted, false);
+    cluster.finish();
+}
+
+/// Damaged metadata records lead to a resync, whichever part of raftd reads them first.
+fn damaged_records() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let host = cluster.leader() % 3 + 1;
+    // The stop moves all records from memory to the disk.
+    cluster.heal(cluster.inject(Down(host, Stop)));
+    cluster.expect_liveness();
+    for _ in 0..100 {
+        cluster.inject(FlipBit(host, crate::kernel::disk::Area::Meta));
+    }
+    cluster.heal(cluster.inject(Down(host, Stop)));
     cluster.finish();
 }
 
