@@ -60,6 +60,9 @@ impl MetaError {
             MetaError::Lmdb(heed::Error::Mdb(e)) => matches!(
                 e,
                 MdbError::Corrupted
+                    | MdbError::CursorFull
+                    | MdbError::MapResized
+                    | MdbError::PageFull
                     | MdbError::Incompatible
                     | MdbError::Invalid
                     | MdbError::PageNotFound
