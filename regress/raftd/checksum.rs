@@ -108,16 +108,14 @@ fn checksums_that_cannot_be_read() {
         let (node, want) = (Node::open(&dir), good.read(INO));
         assert!(node.read(INO) == want, "{call}");
         let known = node.store.checksums(INO, 0, BLOCKS).unwrap();
-        let mut right: Vec<u32> = want.chunks(BLOCK as usize).map(block_checksum).collect();
-        if call == "pread64" {
-            // The rest of the block could not be verified before the write.
-            right[200] = UNVERIFIED;
-        }
-        let is_known = |n: usize| known.get(n).is_some_and(|known| *known != UNKNOWN);
-        for (n, right) in right.iter().enumerate() {
-            assert!(!is_known(n) || known[n] == *right, "{call}: block {n}");
-            // The checksums in the metadata and in the second block survive.
-            assert!(is_known(n) || (16..1040).contains(&n), "{call}: block {n}");
+        for (n, block) in want.chunks(BLOCK as usize).enumerate() {
+            let is_right = match known.get(n).copied().unwrap_or(UNKNOWN) {
+                UNKNOWN => block.iter().all(|byte| *byte == 0),
+                // The checksums in the metadata and in the second block survive.
+                UNVERIFIED => (16..1040).contains(&n),
+                sum => sum == block_checksum(block),
+            };
+            assert!(is_right, "{call}: block {n}");
         }
         drop((node, good));
         for copy in [&dir, &other] {

@@ -175,9 +175,11 @@ fn read_extent(
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok((Vec::new(), vec![BAD; count])),
         // Find out which blocks are unreadable.
         Err(e) if is_unreadable(&e) => {
+            let known = store.checksums(ino, offset / BLOCK, count as u64)?;
             let blocks = (0..count as u64).map(|n| {
+                let known = known.get(n as usize).copied().unwrap_or(UNKNOWN);
                 let read = store.data().read(ino, offset + n * BLOCK, BLOCK as usize);
-                let recorded = read.as_ref().map_or(BAD, |_| UNKNOWN);
+                let recorded = read.as_ref().map_or(BAD, |_| known);
                 let mut block = read.unwrap_or_default();
                 block.resize(BLOCK as usize, 0);
                 (block, recorded)

@@ -421,8 +421,8 @@ impl ChecksumTable<'_> {
         Ok(())
     }
 
-    /// Runs `change` on the checksum file of `ino`.  If the disk cannot read it, zeroes `blocks` of
-    /// it, which makes them writable and their checksums unknown, and tries again.
+    /// Runs `change` on the checksum file of `ino`.  If the disk cannot read it, fills `blocks` of
+    /// it with UNVERIFIED, which also makes them writable, and tries again.
     fn retry_unreadable(
         &self,
         ino: InodeNo,
@@ -432,8 +432,15 @@ impl ChecksumTable<'_> {
         let file = checksum_file(ino);
         match change(file) {
             Err(e) if is_unreadable(&e) => {
+                let count = block_count(&self.meta.read(), ino).saturating_sub(in_record(ino));
+                let end = count * SUM_LEN as u64;
                 for block in blocks {
                     self.data.zero_block(file, block * BLOCK)?;
+                    let len = end.saturating_sub(block * BLOCK).min(BLOCK) as usize;
+                    let markers = UNVERIFIED.to_be_bytes().repeat(len / SUM_LEN);
+                    if len > 0 {
+                        self.data.write(file, block * BLOCK, &markers)?;
+                    }
                 }
                 change(file)
             }
