@@ -52,8 +52,8 @@ pub struct Leases {
     in_minority: AtomicBool,
     /// Likewise: a quorum answers, but has been too slow for a lease for LATE_MAX.
     is_quorum_late: AtomicBool,
-    /// When `check_quorum` last found a lease, or that this node does not lead.
-    leased_at: Mutex<Instant>,
+    /// Since when every `check_quorum` has found the quorum too slow for a lease.
+    late_since: Mutex<Instant>,
     /// Signalled at each acknowledgement from a follower.
     acks: watch::Sender<()>,
     /// When this node last heard from a leader that it follows.
@@ -72,7 +72,7 @@ impl Leases {
             transferring: tokio::sync::Mutex::default(),
             in_minority: AtomicBool::new(false),
             is_quorum_late: AtomicBool::new(false),
-            leased_at: Mutex::new(Instant::now()),
+            late_since: Mutex::new(Instant::now()),
             acks: watch::Sender::new(()),
             leader_contact: Mutex::default(),
             clock: Mutex::default(),
@@ -152,12 +152,12 @@ impl Leases {
     pub fn check_quorum(&self, term: Option<u64>, voters: &[BTreeSet<NodeId>]) {
         let acked_at = term.and_then(|term| self.quorum_acked_at(term, voters));
         let age = acked_at.map_or(Duration::MAX, |at| at.elapsed());
-        let mut leased_at = self.leased_at.lock();
-        if term.is_none() || age < LEASE {
-            *leased_at = Instant::now();
-        }
+        let mut late_since = self.late_since.lock();
         // Without heartbeats `age` grows, so they resume if no other leader is elected.
-        let is_late = leased_at.elapsed() > LATE_MAX && age < LATE_MAX;
+        if !(LEASE..LATE_MAX).contains(&age) {
+            *late_since = Instant::now();
+        }
+        let is_late = late_since.elapsed() > LATE_MAX;
         self.is_quorum_late.store(is_late, Ordering::Relaxed);
         let in_minority = self.peers.lacks_quorum(voters);
         self.in_minority.store(in_minority, Ordering::Relaxed);
