@@ -71,7 +71,9 @@ pub(super) fn rejoins_as(member: &Member, other: &Member) -> bool {
 /// Whether a session of `node` holds locks.  Such a node must not be removed until its lease has
 /// expired (session/expiry.rs): if it is only partitioned, it still relies on them.
 pub fn has_locks(consensus: &Consensus, node: NodeId) -> bool {
-    let mut sessions = expiry::sessions(&consensus.store).into_iter();
+    let Ok(mut sessions) = expiry::sessions(&consensus.store).map(Vec::into_iter) else {
+        return true;
+    };
     sessions.any(|(_, session, has_locks)| session.node == node && has_locks)
 }
 

@@ -166,10 +166,11 @@ impl Client {
         self.known.lock().add(root);
         let was = self.root.swap(root.0, Ordering::SeqCst);
         // Check again: a removal before the root was set would have gone unnoticed.
-        let attr = inode::getattr(&meta.read(), root);
-        if attr.map_or(true, |attr| attr.nlink == 0) {
+        let attr = inode::getattr(&meta.read(), root).map_err(fs_error);
+        if !matches!(&attr, Ok(attr) if attr.nlink > 0) {
             self.root.store(0, Ordering::SeqCst);
-            return Err(FsError::NotFound);
+            let damage = attr.err().filter(|e| *e == FsError::Io);
+            return Err(damage.unwrap_or(FsError::NotFound));
         }
         // Another thread may have set it already.
         if was != root.0 {

@@ -33,6 +33,7 @@ use crate::fs::op::Op;
 use crate::fs::payload::Payload;
 use crate::fs::session::{self, SessionRecord};
 use crate::fs::{delegation, lock, Delegation};
+use crate::meta::MetaResult;
 use crate::peer::wire::Proposal;
 use crate::peer::{PeerView, Peers};
 use crate::raft::config::Raft;
@@ -250,7 +251,9 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
         m.state.is_leader().then_some(m.current_term)
     };
     // Read these before locking the table, which every ReadIndex request needs.
-    let mut holders = term.map_or_else(Vec::new, |_| sessions(&peers.me.store));
+    let Ok(mut holders) = term.map_or(Ok(Vec::new()), |_| sessions(&peers.me.store)) else {
+        return Vec::new();
+    };
     holders.retain(|(_, record, has_locks)| *has_locks && record.node != peers.me.node);
     let mut table = liveness.table.lock();
     let Some(term) = term else {
@@ -275,7 +278,9 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
 /// On the leader, the sessions of silent nodes whose write delegations must be revoked now.  Call
 /// it after `expired_locks`, which records in `leads` whether and since when this node leads.
 fn expired_delegations(peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
-    let mut delegations = delegation::with_nodes(&peers.me.store.meta().read()).unwrap_or_default();
+    let Ok(mut delegations) = delegation::with_nodes(&peers.me.store.meta().read()) else {
+        return Vec::new();
+    };
     let mut table = liveness.table.lock();
     let Some((_, since)) = table.leads else {
         table.revoking.clear();
@@ -291,11 +296,12 @@ fn expired_delegations(peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, Sessi
 }
 
 /// All sessions, each with whether it holds or awaits a lock.
-pub fn sessions(store: &Store) -> Vec<(SessionId, SessionRecord, bool)> {
+pub fn sessions(store: &Store) -> MetaResult<Vec<(SessionId, SessionRecord, bool)>> {
     let meta = store.meta().read();
-    let sessions = session::sessions(&meta).unwrap_or_default().into_iter();
-    let has_locks = |id| lock::has_any(&meta, id).unwrap_or(false);
-    sessions.map(|(id, s)| (id, s, has_locks(id))).collect()
+    let sessions = session::sessions(&meta)?.into_iter();
+    sessions
+        .map(|(id, s)| Ok((id, s, lock::has_any(&meta, id)?)))
+        .collect()
 }
 
 /// On the leader, the sessions of presumed-dead nodes, to be evicted so that they keep no unlinked
@@ -309,7 +315,9 @@ fn dead_sessions(
     let store = &peers.me.store;
     let active = {
         let meta = store.meta().read();
-        let mut sessions = session::sessions(&meta).unwrap_or_default();
+        let Ok(mut sessions) = session::sessions(&meta) else {
+            return Vec::new();
+        };
         sessions.retain(|(id, _)| !session::is_evicted(&meta, *id).unwrap_or(true));
         sessions
     };

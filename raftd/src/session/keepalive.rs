@@ -88,7 +88,7 @@ pub async fn probe(
             delegations.lease.renew(sent);
             staleness.passed(asked.unwrap_or_default());
             let has_session = proposer.session().is_some() && *settled.borrow();
-            if !*recovered.borrow() && has_reported_capacity(&peers.me) && has_session {
+            if !*recovered.borrow() && has_session && has_reported_capacity(&peers.me) {
                 recovered.send_replace(true);
                 log_info!("recovered");
             }
