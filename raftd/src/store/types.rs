@@ -20,6 +20,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// The most bytes that an entry and its payload can take in a segment of the log.
+pub const ENTRY_MAX: usize = (1 << 20) + (64 << 10);
+
 openraft::declare_raft_types!(
     /// The types that dfsd plugs into openraft.
     pub TypeConfig:

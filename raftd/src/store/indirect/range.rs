@@ -36,7 +36,7 @@ use super::{IndirectAppend, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
 use crate::env::random::random_u64;
-use crate::store::wal::ENTRY_MAX;
+use crate::store::types::ENTRY_MAX;
 use crate::util::{invalid, ByteReader};
 use common::fs::InodeNo;
 use std::collections::{HashMap, VecDeque};

@@ -14,14 +14,13 @@
 
 //! Encodes and decodes WAL records; mod.rs has the format.  Decoding trusts no input.
 
+pub use crate::store::types::ENTRY_MAX;
 use crate::util::ByteReader;
 use std::fmt;
 
 /// The first page of a segment is its own header; records follow.
 pub(super) const SEGMENT_HEADER: u64 = 4096;
 pub(super) const HEADER_LEN: usize = 40;
-/// The most bytes that an entry and its payload can take in a segment.
-pub const ENTRY_MAX: usize = (1 << 20) + (64 << 10);
 /// Bytes that a mark record takes.
 pub(super) const MARK: usize = HEADER_LEN + MARK_BODY;
 
