@@ -22,11 +22,11 @@ REGRESS_ROOT_TARGETS =	cluster-quick
 # Prints the scripts that "make test" runs: one for each subject.
 QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
 
-# The simulator draws the same faults as these scripts, so only "make thorough" runs them.
-SIMULATED =	joinkills|majority
-
-# Selects the simulator and the fuzz targets too, where the simulator compiles.
-WORKSPACE =	$$(getconf GNU_LIBC_VERSION >/dev/null 2>&1 && echo --workspace)
+HAS_SIM =	getconf GNU_LIBC_VERSION >/dev/null 2>&1
+# Selects the simulator and the fuzz targets too.
+WORKSPACE =	$$($(HAS_SIM) && echo --workspace)
+# The simulator draws the same faults as these scripts, so "make full" omits them.
+SIMULATED =	$$($(HAS_SIM) && printf 'cluster/%s.sh\n' joinkills majority)
 
 # Read by each line that needs it: finds the cargo that setup chose, and goes
 # to the source tree.
@@ -166,7 +166,7 @@ cluster-quick:
 
 cluster-rest: before
 	@quick=$$($(QUICK)) && sh cluster/run \
-	    $$(ls cluster/*.sh | grep -vxF "$$quick" | grep -vE '/($(SIMULATED))\.sh')
+	    $$(ls cluster/*.sh | grep -vxF "$$quick" | grep -vxF "$(SIMULATED)")
 
 bench: setup
 	@sh bench/run

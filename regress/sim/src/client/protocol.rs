@@ -189,7 +189,9 @@ impl Protocol {
             let error = request
                 .sent
                 .map_or(Error::NotExecuted, |_| Error::Indeterminate);
-            let _ = request.caller.take().map(|caller| caller.send(Err(error)));
+            if let Some(caller) = request.caller.take() {
+                let _ = caller.send(Err(error));
+            }
         }
     }
 
@@ -311,7 +313,9 @@ impl Protocol {
             FsError::NoQuorum => Error::NotExecuted,
             e => Error::Fs(e),
         });
-        let _ = request.caller.map(|caller| caller.send(reply));
+        if let Some(caller) = request.caller {
+            let _ = caller.send(reply);
+        }
         self.send_deferred();
     }
 

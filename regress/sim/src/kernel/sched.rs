@@ -24,7 +24,8 @@ use std::time::Duration;
 
 /// The longest time without a moment in which all threads wait: half a million calls.
 const BUSY_MAX: Duration = Duration::from_millis(100);
-/// A run that takes longer will never end.
+/// A run that exceeds one of these will never end.
+const SWITCHES_MAX: u64 = 10_000_000;
 const TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// Something for which a thread can wait.
@@ -68,6 +69,7 @@ pub struct Scheduler {
     timers: BTreeMap<TimerId, Event>,
     timers_set: u64,
     busy_since: Duration,
+    switches: u64,
     /// The probability that `preempt` stops a thread.
     preemption: f64,
 }
@@ -97,6 +99,7 @@ impl Default for Scheduler {
             timers: BTreeMap::new(),
             timers_set: 0,
             busy_since: Duration::ZERO,
+            switches: 0,
             preemption: *random::pick(&[0.0, 0.01, 0.05, 0.2]),
         }
     }
@@ -195,7 +198,8 @@ impl Kernel {
 
     /// Chooses the next thread to run.  The threads of a dead process are never chosen.
     fn choose(&mut self) -> &'static Baton {
-        if now() > self.sched.busy_since + BUSY_MAX {
+        self.sched.switches += 1;
+        if self.sched.switches > SWITCHES_MAX || now() > self.sched.busy_since + BUSY_MAX {
             fail!("hang: busy loop, last on host {}", self.me().host);
         }
         loop {

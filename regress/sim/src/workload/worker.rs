@@ -121,7 +121,7 @@ impl Worker<'_> {
         count("op: read-heavy phase");
         for number in (0..READ_HEAVY + below(80)).take_while(|_| !self.workload.is_stopped()) {
             match &file {
-                Some(file) => drop(caller.stat(file)?),
+                Some(file) => _ = caller.stat(file)?,
                 None => drop(caller.list(&self.workload.layout().names, TOP)?),
             }
             if number >= READ_HEAVY {
