@@ -41,7 +41,6 @@ const PATHS: &[(&str, &str)] = &[
     ("no longer a voter", "member demoted"),
     ("has left", "member removed"),
     ("replacement complete", "member replaced"),
-    ("has moved to", "member moved"),
     ("apply resumed", "apply stalled"),
     ("wal: space available", "log stalled"),
     ("fatal in", "fatal exit"),

@@ -67,7 +67,7 @@ pub fn start() {
 
 /// Compares each sample with the history of each raftd.  Only the first call does, so that a run
 /// can go on to a forced recovery, after which indexes are reused.
-pub fn forget() {
+pub fn compare() {
     let mut checker = CHECKER.lock().unwrap();
     if std::mem::replace(&mut checker.is_finished, true) {
         return;

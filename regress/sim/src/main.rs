@@ -132,7 +132,7 @@ fn simulate(seed: u64, scenario: fn()) -> ! {
 
     digests::start();
     scenario();
-    digests::forget();
+    digests::compare();
     coverage::collect();
     report::finish(None)
 }

@@ -210,7 +210,7 @@ impl Cluster {
             node.edit().phase = Phase::Removed;
         }
         self.retry("recover", || survivor.command(CtlReq::Recover(NAME.into())));
-        digests::forget();
+        digests::compare();
         if chance(0.5) {
             sleep(millis(1, 2000));
             self.heal(self.inject(Fault::Down(survivor.index(), Outage::PowerLoss)));
