@@ -12,11 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Counts the rare paths that raftd takes, from its log and its metrics.
+//! Counts the rare paths that raftd takes, from its log and its metrics, and keeps the log
+//! events that the checkers need.
 
 use crate::{report, time};
 use common::fs::NodeId;
 use raftd::metrics;
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -52,6 +54,22 @@ static EVICTIONS: Mutex<Vec<(Duration, NodeId)>> = Mutex::new(Vec::new());
 /// When which host has begun to rejoin the cluster after damage.
 static REJOINS: Mutex<Vec<(Duration, usize)>> = Mutex::new(Vec::new());
 
+/// Parts of the log lines in which raftd reports a damaged data directory.
+const DAMAGE: &[&str] = &[
+    "log or metadata are lost",
+    "corrupt",
+    "damaged",
+    "wrong checksum",
+    "checksum mismatch",
+];
+
+/// The first such line of each host.
+static DAMAGE_REPORTS: Mutex<BTreeMap<usize, String>> = Mutex::new(BTreeMap::new());
+
+pub fn damage_report(host: usize) -> Option<String> {
+    DAMAGE_REPORTS.lock().unwrap().get(&host).cloned()
+}
+
 pub fn has_rejoined_since(host: usize, time: Duration) -> bool {
     let rejoins = REJOINS.lock().unwrap();
     rejoins.iter().any(|&(at, of)| of == host && at >= time)
@@ -64,6 +82,10 @@ pub fn evicted_since(time: Duration) -> Vec<NodeId> {
 }
 
 pub fn note_log_line(host: usize, line: &str) {
+    if DAMAGE.iter().any(|text| line.contains(text)) && !line.contains("corrupt on the peer") {
+        let mut reports = DAMAGE_REPORTS.lock().unwrap();
+        reports.entry(host).or_insert_with(|| line.into());
+    }
     if line.contains("log or metadata are lost") {
         REJOINS.lock().unwrap().push((time::now(), host));
     }

@@ -45,7 +45,14 @@ struct State {
     /// None while dfsd is not running.
     parent: Option<Parent>,
     raftd_starts: u64,
-    fatals: Vec<String>,
+    fatals: Vec<Fatal>,
+}
+
+/// A fatal exit of raftd.
+pub struct Fatal {
+    pub message: String,
+    /// raftd had not yet reported that it was ready.
+    pub is_at_startup: bool,
 }
 
 impl Host {
@@ -176,8 +183,8 @@ impl Host {
         Ok(socket.into())
     }
 
-    /// The messages of raftd's fatal exits since the last call.
-    pub fn take_fatals(&self) -> Vec<String> {
+    /// raftd's fatal exits since the last call.
+    pub fn take_fatals(&self) -> Vec<Fatal> {
         std::mem::take(&mut self.state().fatals)
     }
 

@@ -14,7 +14,7 @@
 
 //! Stands in for the parent process and the service manager, through raftd's real protocol.
 
-use super::{Host, State};
+use super::{Fatal, Host, State};
 use crate::kernel::process::{self, Death};
 use crate::kernel::{self, disk, Pid, HARNESS};
 use crate::{digests, random, report};
@@ -261,7 +261,9 @@ fn supervise(host: &Host, id: u64) -> Option<()> {
         state.raftd_starts += 1;
         Some(started)
     })?;
+    let mut is_at_startup = true;
     while let Ok(Some(imsg)) = channel.recv_blocking() {
+        is_at_startup &= !matches!(imsg.msg, RaftdToParent::Ready);
         update(host, id, |state| {
             state
                 .parent
@@ -275,7 +277,10 @@ fn supervise(host: &Host, id: u64) -> Option<()> {
         (parent.raftd, parent.is_ready) = (None, false);
         match death {
             Death::Exited(line) if line.starts_with("fatal in") => {
-                state.fatals.push(line);
+                state.fatals.push(Fatal {
+                    message: line,
+                    is_at_startup,
+                });
                 if !parent.is_stopping {
                     *parent = Parent::new(id, state.conf.clone());
                     return Some(FAILURE_PAUSE);

@@ -17,6 +17,8 @@
 use super::cluster::{Cluster, CONVERGENCE_BOUND};
 use super::membership::role_in_effect;
 use super::node::{Attempt, Node, Phase, State};
+use crate::coverage;
+use crate::host::Fatal;
 use crate::report::count;
 use common::ctl::{CtlRep, CtlReq, MemberRole};
 
@@ -99,24 +101,31 @@ impl Cluster {
         }
     }
 
-    /// Fails the seed if raftd has exited with an error that no fault of its disk explains.
+    /// Fails the seed if raftd has reported damage, or exited with an error, that no fault of its
+    /// disk explains.
     pub fn check_fatals(&self) {
         for node in self.select(|_| true) {
-            for message in node.host.take_fatals() {
-                match explanation(node.state(), &message) {
+            let report = coverage::damage_report(node.index());
+            if let Some(line) = report.filter(|_| !node.state().had_damage) {
+                fail!("damage without a fault: host {}: {line}", node.index());
+            }
+            for fatal in node.host.take_fatals() {
+                match explanation(node.state(), &fatal) {
                     Some(fault) => count(&format!("exit: {fault}")),
-                    None => fail!("fatal: host {}: {message}", node.index()),
+                    None => fail!("fatal: host {}: {}", node.index(), fatal.message),
                 }
             }
         }
     }
 }
 
-fn explanation(state: State, message: &str) -> Option<&'static str> {
-    let has = |text| message.contains(text);
+fn explanation(state: State, fatal: &Fatal) -> Option<&'static str> {
+    let has = |text| fatal.message.contains(text);
+    // A running node must wait for space instead ("Disk full" in dfsd(8)).
+    let may_lack_space = state.had_full_disk && fatal.is_at_startup;
     if state.had_io_error && has("Input/output error") {
         Some("I/O error")
-    } else if state.had_full_disk && (has("No space left") || has("a new node needs")) {
+    } else if may_lack_space && (has("No space left") || has("a new node needs")) {
         Some("disk full")
     } else {
         None

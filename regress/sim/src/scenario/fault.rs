@@ -236,10 +236,12 @@ impl Cluster {
                 self.node(host).edit().had_io_error = true;
                 // An unreadable log is set aside, and a failed sync drops written data.
                 self.node(host).edit().is_damaged |= !matches!(io, Io::Write);
+                self.node(host).edit().had_damage |= !matches!(io, Io::Write);
             }
             Fault::FlipBit(host, _) => {
                 self.node(host).edit().had_bit_flip = true;
                 self.node(host).edit().is_damaged = true;
+                self.node(host).edit().had_damage = true;
             }
             _ => return,
         }

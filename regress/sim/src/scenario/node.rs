@@ -18,7 +18,7 @@ use super::{ms, secs};
 use crate::ctl;
 use crate::host::Host;
 use crate::report::count;
-use common::ctl::{CtlLog, CtlPeer, CtlRep, CtlReq, CtlResult, CtlSummary, PeerState};
+use common::ctl::{CtlLock, CtlLog, CtlPeer, CtlRep, CtlReq, CtlResult, CtlSummary, PeerState};
 use common::fs::NodeId;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -63,6 +63,8 @@ pub struct State {
     pub is_disabled: bool,
     /// The data directory is lost, or may turn out to be.
     pub is_damaged: bool,
+    /// A disk fault may have corrupted the data directory at some time.
+    pub had_damage: bool,
     pub had_bit_flip: bool,
     pub had_io_error: bool,
     pub had_full_disk: bool,
@@ -149,14 +151,31 @@ impl Node {
         }
     }
 
-    /// The members as this node sees them, including itself.
-    pub fn peers(&self) -> Attempt<Vec<CtlPeer>> {
-        let replies = self.query(CtlReq::ShowPeers, QUERY_LIMIT)?;
-        let member = |reply| match reply {
-            CtlRep::Peer(peer) if peer.state != PeerState::NotMember => Some(peer),
+    /// The held locks and the waiting requests of all nodes.
+    pub fn locks(&self) -> Attempt<Vec<CtlLock>> {
+        let replies = self.query(CtlReq::ShowLocks, STATUS_LIMIT)?;
+        let lock = |reply| match reply {
+            CtlRep::Lock(lock) => Some(lock),
             _ => None,
         };
-        Ok(replies.into_iter().filter_map(member).collect())
+        Ok(replies.into_iter().filter_map(lock).collect())
+    }
+
+    /// The nodes that this one knows of, including itself.
+    pub fn known_nodes(&self) -> Attempt<Vec<CtlPeer>> {
+        let replies = self.query(CtlReq::ShowPeers, QUERY_LIMIT)?;
+        let peer = |reply| match reply {
+            CtlRep::Peer(peer) => Some(peer),
+            _ => None,
+        };
+        Ok(replies.into_iter().filter_map(peer).collect())
+    }
+
+    /// The members as this node sees them, including itself.
+    pub fn peers(&self) -> Attempt<Vec<CtlPeer>> {
+        let mut peers = self.known_nodes()?;
+        peers.retain(|peer| peer.state != PeerState::NotMember);
+        Ok(peers)
     }
 
     /// This node's own line in its member table.
