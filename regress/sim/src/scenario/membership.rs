@@ -18,7 +18,7 @@
 use super::cluster::{Cluster, NAME};
 use super::fault::{around, Fault, Outage};
 use super::node::{Attempt, Node, Phase};
-use super::{choose, ms};
+use super::{choose, ms, secs};
 use crate::digests;
 use crate::random::{chance, millis};
 use crate::report::count;
@@ -146,9 +146,15 @@ impl Cluster {
         count("membership: left");
     }
 
-    /// Removes a node that is dead or only unreachable, and then lets it return.
+    /// Removes a node that is dead or only unreachable, and then lets it return.  It often holds
+    /// the lock, which another node then waits for.
     pub fn remove(&self, node: &Node) {
         let (id, host) = (node.state().id, node.index());
+        if let Some(waiter) = self.any_member().ok().filter(|_| chance(0.6)) {
+            self.workload.hold_lock(&node.host, secs(8));
+            sleep(ms(100));
+            self.workload.hold_lock(&waiter.host, secs(1));
+        }
         let absence = self.inject(match chance(0.5) {
             true => Fault::Down(host, Outage::PowerLoss),
             false => Fault::Cut(around(host)),
@@ -161,6 +167,7 @@ impl Cluster {
         });
         self.retry("remove", || self.confirm_removal(id));
         node.edit().phase = Phase::Removed;
+        sleep(millis(300, 3000));
         self.heal(absence);
         count("membership: removed");
     }

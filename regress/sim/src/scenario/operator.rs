@@ -38,6 +38,8 @@ const COMMANDS: &[Command] = &[
     remount,
     quota,
     token,
+    log_verbose,
+    cancel,
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -50,9 +52,11 @@ enum Change {
     Address,
 }
 
+/// A removal is listed twice, because it is allowed less often than the others.
 const CHANGES: &[Change] = &[
     Change::Join,
     Change::Leave,
+    Change::Remove,
     Change::Remove,
     Change::ToggleVote,
     Change::ReplaceDisk,
@@ -251,7 +255,7 @@ fn remount(cluster: &Cluster, node: &Node) -> Attempt {
 /// Sets or drops limits that the workload does not reach.
 fn quota(_: &Cluster, node: &Node) -> Attempt {
     let (bytes, inodes) = (Some(1 << range(34..=40)), Some(1 << range(20..=30)));
-    let path = "/".into();
+    let path = (*pick(&["/", "/files", "/names", "/fill"])).into();
     let req = match chance(0.7) {
         true => CtlReq::SetQuota {
             path,
@@ -269,4 +273,14 @@ fn token(cluster: &Cluster, node: &Node) -> Attempt {
         .any_member()?
         .command(CtlReq::RevokeToken(token))
         .map(drop)
+}
+
+fn log_verbose(_: &Cluster, node: &Node) -> Attempt {
+    node.command(CtlReq::LogVerbose(chance(0.5))).map(drop)
+}
+
+fn cancel(_: &Cluster, node: &Node) -> Attempt {
+    let waiters = node.locks()?.into_iter().filter(|lock| !lock.held);
+    let waiter = choose(waiters).ok_or("no lock request is waiting")?;
+    node.command(CtlReq::CancelLock(waiter.id)).map(drop)
 }

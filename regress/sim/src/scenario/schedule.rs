@@ -59,6 +59,9 @@ const STEPS: &[Step] = &[
     Schedule::clock,
     Schedule::long_absence,
     Schedule::lagging_successor,
+    Schedule::leader_with_one_follower,
+    Schedule::suspended_leader,
+    Schedule::cut_during_name_changes,
 ];
 
 struct Schedule {
@@ -335,5 +338,51 @@ impl Schedule {
         self.begin(absent(leader));
         self.cluster.heal(lag);
         self.cluster.check_liveness();
+    }
+
+    /// Leaves the leader connected to one follower, whose vote the remaining majority needs.
+    fn leader_with_one_follower(&mut self, _: usize) {
+        let leader = self.leader();
+        let mut voters = self.others(leader);
+        voters.retain(|host| self.cluster.node(*host).state().votes == Some(true));
+        if voters.len() < 2 {
+            return;
+        }
+        count("fault: leader with one follower");
+        let (majority, spare) = voters.split_at(voters.len().div_ceil(2) + 1);
+        let links = [between(&[leader], &voters[1..]), between(majority, spare)];
+        self.begin(pick(&[Fault::Cut, Fault::Reject])(links.concat()));
+        self.cluster.check_liveness();
+    }
+
+    /// Suspends the leader while a successor commits, and reads on it as it wakes.
+    fn suspended_leader(&mut self, _: usize) {
+        count("fault: reads on a leader that wakes");
+        let (leader, length) = (self.leader(), millis(1500, 4000));
+        self.cluster.inject(Fault::Suspend(leader, length));
+        // The network of a machine often returns after its programs.
+        if chance(0.7) {
+            let cut = self.cluster.inject(Fault::Cut(around(leader)));
+            self.ends.push((now() + length + millis(5, 500), cut));
+        }
+        self.cluster.workload.burst();
+        self.wait(length);
+        let node = self.cluster.node(leader);
+        self.cluster.workload.read_all(&node.host);
+    }
+
+    /// Cuts off a node that is busy with a lock file, and then uses that file on another.
+    fn cut_during_name_changes(&mut self, host: usize) {
+        let Some(other) = self.others(host).pop() else {
+            return;
+        };
+        count("fault: cut during name changes");
+        let (cluster, workload) = (self.cluster.clone(), self.cluster.workload.clone());
+        workload.cycle_lock_file(&cluster.node(host).host, 10);
+        self.wait(millis(150, 300));
+        let cut = cluster.inject(Fault::Cut(around(host)));
+        self.ends.push((now() + millis(2000, 6000), cut));
+        self.wait(ms(200));
+        workload.cycle_lock_file(&cluster.node(other).host, 1);
     }
 }

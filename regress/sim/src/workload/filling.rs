@@ -44,6 +44,9 @@ use std::time::Duration;
 const REVOCATION_MIN: Duration = Duration::from_millis(700);
 /// raftd asks for a delegation after this many creations.
 const WARM_UP: u64 = 8;
+/// These touches of an unlinked file together outlast raftd's delay in releasing it.
+const TOUCHES: u32 = 40;
+const TOUCH_PAUSE: Duration = Duration::from_millis(4);
 /// The names of a file before and after its rename.
 const NEW: Name = Name(TOP, 'n');
 const RENAMED: Name = Name(TOP, 'r');
@@ -128,6 +131,7 @@ impl Caller<'_> {
         let (last, gap) = (WARM_UP + range(4..=16), millis(8, 450));
         let (mut linked, mut orphan) = (Vec::<(Area, InodeNo)>::new(), None);
         let visit_at = range(WARM_UP + 2..=last);
+        let touch_at = chance(0.5).then(|| range(WARM_UP + 2..=visit_at));
         for number in 0..=last {
             filling.newest.store(number, Ordering::Relaxed);
             if number == visit_at {
@@ -139,6 +143,10 @@ impl Caller<'_> {
                 file => file?,
             };
             if number < WARM_UP {
+                continue;
+            }
+            if touch_at == Some(number) {
+                self.unlink_and_touch(&area, file)?;
                 continue;
             }
             if chance(0.6) {
@@ -159,6 +167,18 @@ impl Caller<'_> {
             }
             // As touch(1) that races with rm(1).  The inode is not open, so it is freed soon.
             orphan.take_if(|ino| self.call(setattr(*ino, None)).is_err());
+        }
+        Ok(())
+    }
+
+    /// Closes and unlinks a new file, and keeps touching it until it is freed.
+    fn unlink_and_touch(&mut self, area: &Area, file: Handle) -> Result {
+        let ino = file.ino;
+        drop(file);
+        self.execute(area, DirOp::Unlink(NEW))?;
+        for _ in (0..TOUCHES).take_while(|_| self.call(setattr(ino, None)).is_ok()) {
+            count("op: touch of an unlinked file");
+            sleep(TOUCH_PAUSE);
         }
         Ok(())
     }

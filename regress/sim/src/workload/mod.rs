@@ -18,7 +18,7 @@
 //! | --- | --- | --- |
 //! | `/files` | writes, truncations and reads, also of unlinked files | `files` |
 //! | `/names` | creations, links, renames, removals, transactions | `names`, `transactions` |
-//! | `/fill` | new directories, which obtain write delegations | `filling` |
+//! | `/fill` | new directories, which obtain write delegations; a lock file | `filling`, `targeted` |
 //! | `/lock` | locks and fenced writes | `locks` |
 
 mod caller;
@@ -30,6 +30,7 @@ mod mix;
 mod names;
 mod pacer;
 mod snapshots;
+mod targeted;
 mod transactions;
 mod worker;
 
