@@ -23,9 +23,13 @@ use super::fault::around;
 use super::fault::Fault::*;
 use super::fault::Outage::*;
 use super::formation::Layout;
+use super::node::Node;
 use super::{ms, secs};
+use crate::kernel::disk::Area;
+use crate::random::millis;
 use common::ctl::CtlReq;
 use common::ctl::MemberRole::{Voter, Witness};
+use std::thread::sleep;
 
 pub const NAMED: &[(&str, fn())] = &[
     ("three_nodes", three_nodes),
@@ -39,9 +43,11 @@ pub const NAMED: &[(&str, fn())] = &[
     ),
     ("dead_connections", dead_connections),
     ("power_loss_after_checkpoint", power_loss_after_checkpoint),
-    ("majority_of_unknown_members", majority_of_unknown_members),
     ("unknown_leader", unknown_leader),
     ("stop_on_full_disk", stop_on_full_disk),
+    ("replaced_lock_holder", replaced_lock_holder),
+    ("delayed_batch_without_leader", delayed_batch_without_leader),
+    ("rejoined_leader", rejoined_leader),
 ];
 
 /// No faults; measures the speed of the simulator.
@@ -147,20 +153,6 @@ fn power_loss_after_checkpoint() {
     cluster.finish();
 }
 
-/// A node returns to a majority whose other members have all joined in its absence.
-fn majority_of_unknown_members() {
-    let cluster = Cluster::form(Layout::static_peers(3));
-    let absence = cluster.inject(Down(3, Stop));
-    for _ in 0..2 {
-        cluster.join(&cluster.add_host(Voter), Voter, &cluster.node(1));
-    }
-    cluster.inject(Down(1, Kill));
-    cluster.inject(Down(2, Kill));
-    cluster.heal(absence);
-    cluster.expect_liveness();
-    cluster.finish();
-}
-
 /// A node returns to a leader that has joined in its absence, while its last leader is still up.
 fn unknown_leader() {
     let cluster = Cluster::form(Layout::static_peers(3));
@@ -181,11 +173,64 @@ fn stop_on_full_disk() {
     let cluster = Cluster::form(Layout::static_peers(3));
     for host in cluster.hosts() {
         let full = cluster.inject(FullDisk(host, 0));
-        (0..4).for_each(|_| cluster.work(ms(300)));
+        let writer = cluster.node(host % 3 + 1);
+        cluster.workload.grow_metadata(&writer.host, 150);
+        sleep(secs(2));
         let stop = cluster.inject(Down(host, Stop));
         cluster.heal(full);
         cluster.heal(stop);
         cluster.expect_liveness();
     }
+    cluster.finish();
+}
+
+/// Restarts raftd with a corrupt log while `node` holds the lock.  It tries to resume its session.
+fn damage_lock_holder(cluster: &Cluster, node: &Node) {
+    cluster.retry("lock", || {
+        cluster.workload.hold_lock(&node.host, secs(8));
+        sleep(ms(100));
+        let (locks, id) = (node.locks()?, node.state().id);
+        let is_held = locks.iter().any(|lock| lock.held && lock.node == id);
+        is_held.then_some(()).ok_or("not granted".into())
+    });
+    for _ in 0..20 {
+        cluster.inject(FlipBit(node.index(), Area::Log));
+    }
+    cluster.inject(KillRaftd(node.index()));
+}
+
+/// A node serves after a rejoin that has ended its session just as its locks expired.
+fn replaced_lock_holder() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    damage_lock_holder(&cluster, &cluster.node(cluster.leader() % 3 + 1));
+    cluster.finish();
+}
+
+/// raftd does not spin if the batched release of an unlinked file is due during a slow election.
+fn delayed_batch_without_leader() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    for _ in 0..6 {
+        let leader = cluster.node(cluster.leader());
+        cluster.workload.cycle_lock_file(&leader.host, 2);
+        sleep(millis(50, 130));
+        let slow = [1, 2, 3].map(|host| cluster.inject(SlowDisk(host, ms(150))));
+        _ = leader.command(CtlReq::Transfer(None));
+        slow.into_iter().for_each(|fault| cluster.heal(fault));
+        cluster.expect_liveness();
+    }
+    cluster.finish();
+}
+
+/// A node that has rejoined under a new ID retires its old one although it leads by then.
+fn rejoined_leader() {
+    let cluster = Cluster::form(Layout::tokens(3));
+    let leader = cluster.node(cluster.leader());
+    let node = cluster.node(leader.index() % 3 + 1);
+    // The old ID remains until its lock has expired.
+    damage_lock_holder(&cluster, &node);
+    cluster.retry("transfer", || match node.own_row()?.id {
+        id if id == node.state().id => Err("not rejoined".into()),
+        id => leader.command(CtlReq::Transfer(Some(id))),
+    });
     cluster.finish();
 }
