@@ -18,7 +18,7 @@
 //! | --- | --- | --- |
 //! | `/files` | writes, truncations and reads, also of unlinked files | `files` |
 //! | `/names` | creations, links, renames, removals, transactions | `names`, `transactions` |
-//! | `/fill` | new directories, which obtain write delegations; a lock file | `filling`, `targeted` |
+//! | `/fill` | new directories with write delegations; a lock file | `filling`, `targeted` |
 //! | `/lock` | locks and fenced writes | `locks` |
 
 mod caller;
