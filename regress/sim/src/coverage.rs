@@ -48,10 +48,10 @@ const PATHS: &[(&str, &str)] = &[
     ("fatal in", "fatal exit"),
 ];
 
-/// When a leader has presumed which node dead.
+/// The time and node ID of each session eviction.
 static EVICTIONS: Mutex<Vec<(Duration, NodeId)>> = Mutex::new(Vec::new());
 
-/// When which host has begun to rejoin the cluster after damage.
+/// The start time and host of each rejoin after damage.
 static REJOINS: Mutex<Vec<(Duration, usize)>> = Mutex::new(Vec::new());
 
 /// Parts of the log lines in which raftd reports a damaged data directory.

@@ -90,7 +90,7 @@ pub fn suspend(host: usize, time: Duration) {
         let clock = &mut k.clocks[host];
         let from = clock.suspended_until.max(now());
         clock.suspended_until = from.max(now() + time);
-        // Slightly less, so that the monotonic clock does not step back if it runs slow.
-        clock.slept += (clock.suspended_until - from) * 99 / 100;
+        // Only 95 percent, so that a monotonic clock that is 4 percent slow does not step back.
+        clock.slept += (clock.suspended_until - from) * 95 / 100;
     });
 }

@@ -325,7 +325,7 @@ pub(super) fn dispatch(call: FileCall<'_>, real: Real<'_>) -> Outcome {
     let Some(Object::File(Some(file))) = with(|k| k.processes.object(fd)) else {
         return real();
     };
-    // heed opens a database under a lock in a static.
+    // Do not preempt I/O on LMDB's files: heed opens them under a lock that all hosts share.
     if !file.is_lmdb {
         sched::preempt();
     }
@@ -379,7 +379,7 @@ pub fn fail_next(host: usize, io: Io, count: u32) {
     with(|k| k.disks[host].failures[io as usize] = count);
 }
 
-/// Returns true while a sync is in progress, or false after `limit`.
+/// Waits until the next sync on `host` begins.  False if none does within `limit`.
 pub fn wait_for_sync(host: usize, limit: Duration) -> bool {
     sched::wait(&[Channel::Sync(host)], Timeout::After(limit))
 }

@@ -28,7 +28,7 @@ use std::ffi::OsString;
 pub const BLOCK: usize = 4096;
 const SECTOR: usize = 512;
 
-/// An inode number of the real file system.  It differs between runs, so it must decide no order.
+/// An inode number of the real file system.  It varies, so no ordering may depend on it.
 pub type Ino = u64;
 pub type Name = (Ino, OsString);
 
@@ -40,7 +40,7 @@ pub enum Change {
 #[derive(Default)]
 pub struct Contents {
     pub durable: Vec<u8>,
-    /// With their stamps.
+    /// Each with its sequence number from `stamp`.
     pub unsynced: VecDeque<(u64, Change)>,
 }
 
@@ -104,7 +104,7 @@ pub type Operation = Vec<(Name, Option<Ino>)>;
 #[derive(Default)]
 pub struct Namespace {
     pub durable: BTreeMap<Name, Ino>,
-    /// With their stamps.
+    /// Each with its sequence number from `stamp`.
     pub unsynced: Vec<(u64, Operation)>,
 }
 

@@ -25,7 +25,6 @@ use std::thread::sleep;
 use std::time::Duration;
 
 pub const NAME: &str = "sim";
-pub const HOSTS_MAX: usize = 10;
 /// Every procedure and repair completes within this time after the last change of the faults.  A
 /// failed resync or repair alone may pause for a minute.
 pub const CONVERGENCE_BOUND: Duration = secs(150);

@@ -18,7 +18,7 @@
 //! | --- | --- |
 //! | `node`, `cluster` | the machines, and what their administrator knows about them |
 //! | `formation` | draws the layout of a cluster, and forms it |
-//! | `fault` | injects and heals single faults |
+//! | `fault`, `inject` | the kinds of fault; injects and heals them |
 //! | `schedule` | draws the faults of a seed, and their times |
 //! | `operator` | issues administrative commands at random times |
 //! | `membership` | the procedures of dfsd(8) that change the members |
@@ -30,6 +30,7 @@ mod cluster;
 mod convergence;
 mod fault;
 mod formation;
+mod inject;
 mod liveness;
 mod membership;
 mod named;
@@ -43,6 +44,8 @@ use formation::Layout;
 pub use named::NAMED;
 use operator::Operator;
 use std::time::Duration;
+
+const HOSTS_MAX: usize = 10;
 
 /// Runs the scenario that the seed draws.  Returns if it has passed.
 pub fn run() {

@@ -19,9 +19,9 @@
 //! procedures of membership.rs, and last `finish`, which heals all faults and runs all checks.
 
 use super::cluster::Cluster;
-use super::fault::around;
 use super::fault::Fault::*;
 use super::fault::Outage::*;
+use super::fault::{around, between};
 use super::formation::Layout;
 use super::node::Node;
 use super::{ms, secs};
@@ -60,22 +60,19 @@ fn three_nodes() {
 /// A leader whose heartbeats arrive, but too late for a lease, gives way.
 fn distant_leader() {
     let cluster = Cluster::form(Layout::static_peers(3));
-    cluster.inject(Delay(
-        around(cluster.leader()),
-        crate::random::millis(400, 1000),
-    ));
+    cluster.inject(Delay(around(cluster.leader()), millis(400, 1000)));
     cluster.work(secs(1));
     cluster.expect_liveness();
     cluster.finish();
 }
 
-/// A voter that is elected in the middle of its demotion does not lead on as a learner.
+/// A voter that is elected in the middle of its demotion does not remain leader as a learner.
 fn demoted_leader() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let leader = cluster.node(cluster.leader());
     let demoted = cluster.node(leader.index() % 3 + 1);
     // Without the third node, the leader can neither commit the joint configuration nor be elected.
-    let links = super::fault::between(&[leader.index()], &[demoted.index() % 3 + 1]);
+    let links = between(&[leader.index()], &[demoted.index() % 3 + 1]);
     let cut = cluster.inject(Cut(links));
     let (node, votes) = (demoted.state().id, false);
     _ = leader.query(CtlReq::SetVoter { node, votes }, ms(400));
@@ -94,7 +91,7 @@ fn damaged_records() {
     cluster.heal(cluster.inject(Down(host, Stop)));
     cluster.expect_liveness();
     for _ in 0..100 {
-        cluster.inject(FlipBit(host, crate::kernel::disk::Area::Meta));
+        cluster.inject(FlipBit(host, Area::Meta));
     }
     cluster.heal(cluster.inject(Down(host, Stop)));
     cluster.finish();

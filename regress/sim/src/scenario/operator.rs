@@ -15,9 +15,9 @@
 //! Issues administrative commands at random times, whichever faults are active.  Each command has a
 //! thread of its own, so commands overlap too.
 
-use super::cluster::{Cluster, HOSTS_MAX};
+use super::cluster::Cluster;
 use super::node::{Attempt, Node, Phase};
-use super::{choose, subset};
+use super::{choose, subset, HOSTS_MAX};
 use crate::random::{chance, millis, pick, range};
 use common::conf::VOTERS_MAX;
 use common::ctl::MemberRole::{self, Learner, Voter, Witness};
