@@ -286,7 +286,10 @@ impl Node {
         self.mounts.disconnect();
         self.consensus.transfer_leadership().await;
         self.stopping.store(true, Ordering::Relaxed);
-        let _ = timeout(SHUTDOWN_TIMEOUT, self.consensus.raft.shutdown()).await;
+        // In a task, because later calls to openraft panic if its shutdown is cancelled.
+        let raft = self.consensus.raft.clone();
+        let stopped = spawn(async move { raft.shutdown().await });
+        let _ = timeout(SHUTDOWN_TIMEOUT, stopped).await;
         block_in_place(|| checkpoint.shutdown());
     }
 }

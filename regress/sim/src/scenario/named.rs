@@ -35,6 +35,7 @@ pub const NAMED: &[(&str, fn())] = &[
     ("three_nodes", three_nodes),
     ("distant_leader", distant_leader),
     ("demoted_leader", demoted_leader),
+    ("stop_on_slow_disk", stop_on_slow_disk),
     ("damaged_records", damaged_records),
     ("witness_has_newest_log", witness_has_newest_log),
     (
@@ -94,6 +95,18 @@ fn damaged_records() {
         cluster.inject(FlipBit(host, Area::Meta));
     }
     cluster.heal(cluster.inject(Down(host, Stop)));
+    cluster.finish();
+}
+
+/// raftd does not crash at a stop while openraft is waiting for the flush of a vote.
+fn stop_on_slow_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let leader = cluster.node(cluster.leader());
+    let slow = leader.index() % 3 + 1;
+    cluster.inject(SlowDisk(slow, secs(3)));
+    cluster.work(ms(100));
+    _ = leader.command(CtlReq::Transfer(None));
+    cluster.inject(Down(slow, Stop));
     cluster.finish();
 }
 
