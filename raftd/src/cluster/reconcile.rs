@@ -70,7 +70,7 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
             }
             continue;
         }
-        // A node that was elected during its own demotion would lead on as a learner.
+        // A node that was elected during its own demotion would otherwise remain the leader.
         if !is_voter(&consensus.metrics(), consensus.id()) {
             consensus.transfer_leadership().await;
             continue;

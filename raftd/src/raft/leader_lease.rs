@@ -32,7 +32,7 @@ use tokio::sync::watch;
 
 /// A suspend shorter than this cannot have cost the lease.
 const SUSPEND_MIN: Duration = Duration::from_millis(50);
-/// A leader whose acknowledgements come too late for a lease gives way after this long.
+/// A leader stops its heartbeats when their answers have been too late for a lease for this long.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
 /// The state of the leader lease and of the read leases, in both roles.  It is created before
@@ -50,7 +50,7 @@ pub struct Leases {
     pub(super) transferring: tokio::sync::Mutex<()>,
     /// The last result of `check_quorum`: a quorum is out of reach.
     in_minority: AtomicBool,
-    /// Likewise: a quorum answers, but has been too slow for a lease for LATE_MAX.
+    /// Set by `check_quorum`: for LATE_MAX, a quorum has answered too late to renew the lease.
     is_quorum_late: AtomicBool,
     /// Since when every `check_quorum` has found the quorum too slow for a lease.
     late_since: Mutex<Instant>,
@@ -112,7 +112,7 @@ impl Leases {
 
     /// Whether to send no heartbeat to `id`.  A leader without a quorum stops them to live
     /// followers, which refuse to vote while they hear a leader; a new leader may need their votes.
-    /// A leader with a late quorum cannot serve, and stops all so that another can be elected.
+    /// A leader with a late quorum cannot serve, and sends none, so that another node is elected.
     pub(crate) fn withholds_heartbeat(&self, id: NodeId) -> bool {
         self.is_quorum_late.load(Ordering::Relaxed)
             || self.in_minority.load(Ordering::Relaxed)

@@ -48,7 +48,7 @@ const INFLIGHT_BYTES: usize = 8 << 20;
 const HEARTBEATS_MAX: usize = 32;
 /// How often replication to an unreachable follower is retried.
 const RETRY: Duration = Duration::from_millis(300);
-/// While openraft defers a purge, it answers a completed snapshot with another one at once.
+/// Delays the completion of a snapshot: while openraft defers a purge, it sends the next at once.
 const SNAPSHOT_PAUSE: Duration = Duration::from_millis(20);
 /// An append that only carries a new commit index waits this long for entries to travel with.  With
 /// a single writer, most messages would otherwise be of that kind.

@@ -72,7 +72,7 @@ fn record<'v>(v: &'v View<'_>, ino: InodeNo) -> io::Result<Option<Cow<'v, [u8]>>
     }
 }
 
-/// The size of a backing file in blocks.  A marker beyond it would fail reads and never be repaired.
+/// The size of a backing file in blocks.  An UNVERIFIED block beyond it would never be repaired.
 fn block_count(v: &View<'_>, ino: InodeNo) -> u64 {
     match inode::get(v, ino)
         .ok()
