@@ -31,7 +31,7 @@ mod script;
 mod token;
 
 // The included production modules look for these in the root of their crate.
-use raftd::util;
+use raftd::{store, util};
 use script::output;
 
 use mutate::{Mutator, Random};
