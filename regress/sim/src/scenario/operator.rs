@@ -253,7 +253,8 @@ fn remount(cluster: &Cluster, node: &Node) -> Attempt {
 }
 
 /// Sets or drops limits that the workload does not reach.
-fn quota(_: &Cluster, node: &Node) -> Attempt {
+fn quota(cluster: &Cluster, node: &Node) -> Attempt {
+    cluster.workload.allow_quota_errors();
     let (bytes, inodes) = (Some(1 << range(34..=40)), Some(1 << range(20..=30)));
     let path = (*pick(&["/", "/files", "/names", "/fill"])).into();
     let req = match chance(0.7) {

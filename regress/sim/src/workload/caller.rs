@@ -82,10 +82,12 @@ impl<'a> Caller<'a> {
         reply.map_err(|e| self.classify(e, &op))
     }
 
-    /// Translates EIO and ENOSPC, which the models do not have, where they are permitted.
+    /// Translates EIO, ENOSPC and EXDEV, which the models do not have, where they are permitted.
     pub fn classify(&self, error: Error, op: &impl Debug) -> Error {
         let has_disk_faults = self.workload.has_disk_faults.load(Ordering::Relaxed);
+        let has_quotas = self.workload.has_quotas.load(Ordering::Relaxed);
         match error {
+            Error::Fs(FsError::CrossTree) if has_quotas => Error::NotExecuted,
             Error::Fs(FsError::Io) if has_disk_faults || self.is_ahead => Error::Indeterminate,
             Error::Fs(FsError::Io) if self.client.is_interrupted() => Error::Indeterminate,
             Error::Fs(FsError::NoSpace) if has_disk_faults => Error::NotExecuted,

@@ -137,6 +137,7 @@ pub struct Workload {
     visits: Arc<Pacer>,
     last_unique: AtomicU64,
     has_disk_faults: AtomicBool,
+    has_quotas: AtomicBool,
     history: Mutex<History>,
     grants: Mutex<Vec<Grant>>,
     fillings: Mutex<Vec<Arc<Filling>>>,
@@ -182,6 +183,7 @@ impl Workload {
             visits: Pacer::new(2500, 3.0).into(),
             last_unique: AtomicU64::new(0),
             has_disk_faults: AtomicBool::new(false),
+            has_quotas: AtomicBool::new(false),
             history: Mutex::default(),
             grants: Mutex::default(),
             fillings: Mutex::default(),
@@ -260,6 +262,11 @@ impl Workload {
             })
         });
         prober.join().unwrap()
+    }
+
+    /// Permits EXDEV from now on: a file is outside a new quota until it is counted (dfs(7)).
+    pub fn allow_quota_errors(&self) {
+        self.has_quotas.store(true, Ordering::Relaxed);
     }
 
     /// Permits EIO and ENOSPC from now on.

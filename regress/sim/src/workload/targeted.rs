@@ -47,7 +47,8 @@ impl Workload {
 
     /// Reads the shared files and names, with several readers at once.
     pub fn read_all(self: &Arc<Self>, host: &Host) {
-        for area in self.layout().areas().repeat(2).into_iter().cloned() {
+        for area in self.layout().areas().repeat(2) {
+            let area = area.clone();
             self.start(host, move |caller| caller.read_tree(&area, TOP));
         }
     }
