@@ -113,7 +113,7 @@ impl Protocol {
         known.chain(lost).chain(locks).chain(pins).collect()
     }
 
-    /// Repeats the requests that are held during an outage, or the others.
+    /// Repeats the requests that wait out an outage if `held`, and otherwise those that do not.
     fn retry(&mut self, held: bool) {
         let mut requests = take(&mut self.requests);
         for (&id, request) in requests.iter_mut().filter(|(_, r)| r.op.is_held() == held) {

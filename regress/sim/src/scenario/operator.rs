@@ -52,7 +52,7 @@ enum Change {
     Address,
 }
 
-/// A removal is listed twice, because it is allowed less often than the others.
+/// A removal is listed twice, because it is allowed less often than the other changes.
 const CHANGES: &[Change] = &[
     Change::Join,
     Change::Leave,

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The part of the workload that a seed runs.  As in swarm testing, each seed omits some actions
-//! entirely, so that the others collide more often.
+//! entirely, so that the remaining actions collide more often.
 
 use crate::random::{chance, pick, range};
 use common::conf::{Mount, MountId};
