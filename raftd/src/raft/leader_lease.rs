@@ -50,7 +50,7 @@ pub struct Leases {
     pub(super) transferring: tokio::sync::Mutex<()>,
     /// The last result of `check_quorum`: a quorum is out of reach.
     in_minority: AtomicBool,
-    /// Set by `check_quorum`: for LATE_MAX, a quorum has answered too late to renew the lease.
+    /// Set by `check_quorum`: for LATE_MAX, no quorum has answered in time to renew the lease.
     is_quorum_late: AtomicBool,
     /// Since when every `check_quorum` has found the quorum too slow for a lease.
     late_since: Mutex<Instant>,
@@ -152,14 +152,16 @@ impl Leases {
     pub fn check_quorum(&self, term: Option<u64>, voters: &[BTreeSet<NodeId>]) {
         let acked_at = term.and_then(|term| self.quorum_acked_at(term, voters));
         let age = acked_at.map_or(Duration::MAX, |at| at.elapsed());
+        let in_minority = self.peers.lacks_quorum(voters);
+        // Beyond a round trip of a few seconds no answer counts, although heartbeats still arrive.
+        let is_unanswered = term.is_some() && in_minority;
         let mut late_since = self.late_since.lock();
-        // Without heartbeats `age` grows, so they resume if no other leader is elected.
-        if !(LEASE..LATE_MAX).contains(&age) {
+        // If no other leader is elected, heartbeats resume once `age` has grown and pings succeed.
+        if !(LEASE..LATE_MAX).contains(&age) && !is_unanswered {
             *late_since = Instant::now();
         }
         let is_late = late_since.elapsed() > LATE_MAX;
         self.is_quorum_late.store(is_late, Ordering::Relaxed);
-        let in_minority = self.peers.lacks_quorum(voters);
         self.in_minority.store(in_minority, Ordering::Relaxed);
     }
 

@@ -26,7 +26,7 @@ use super::formation::Layout;
 use super::node::Node;
 use super::{ms, secs};
 use crate::kernel::disk::Area;
-use crate::random::millis;
+use crate::random::{millis, range};
 use common::ctl::CtlReq;
 use common::ctl::MemberRole::{Voter, Witness};
 use std::thread::sleep;
@@ -34,6 +34,7 @@ use std::thread::sleep;
 pub const NAMED: &[(&str, fn())] = &[
     ("three_nodes", three_nodes),
     ("distant_leader", distant_leader),
+    ("receding_leader", receding_leader),
     ("demoted_leader", demoted_leader),
     ("stop_on_slow_disk", stop_on_slow_disk),
     ("damaged_records", damaged_records),
@@ -63,6 +64,18 @@ fn distant_leader() {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.inject(Delay(around(cluster.leader()), millis(400, 1000)));
     cluster.work(secs(1));
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A leader gives way if its round trip grows to many seconds, in steps that cause no election.
+fn receding_leader() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let leader = cluster.leader();
+    for step in 1..=range(13..=20) {
+        cluster.inject(Delay(around(leader), ms(200 * step)));
+        cluster.work(ms(100));
+    }
     cluster.expect_liveness();
     cluster.finish();
 }
