@@ -17,7 +17,8 @@
 //! A majority can commit without the leader's disk.  A leader whose disk is full, stalled or much
 //! slower than its peers would therefore stay leader, and its unflushed entries would fill its
 //! memory.  Instead it transfers leadership, and does not stand for election until it has been
-//! healthy for a while.  So does a node with much higher latency to a quorum than another voter.
+//! healthy for a while.  So does a node with much higher latency to a quorum than another voter,
+//! and one to which a member cannot connect.
 //!
 //! An unhealthy node still stands for election if no voter is healthy, or if there is no leader: it
 //! may be the only node with the newest entries.
@@ -61,6 +62,7 @@ pub const DISK_PRESSURE: &str =
 pub const DIVERGED: &str = "state: diverged from the majority";
 pub const ROLLED_BACK: &str = "rolled back to an old copy of the data directory";
 pub const SLOW_DISK: &str = "log: disk is much slower than those of the peers";
+const UNREACHABLE: &str = "network: a member cannot connect to this node";
 const WITNESS: &str = "witness: stores no file data";
 
 /// The fault, if any, that keeps this node from leading.
@@ -182,6 +184,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         *health.0.lock() = cause.filter(|cause| *cause != WITNESS);
         let is_distant = latency.is_high_latency(peers.has_high_latency(), frame::traffic(), now);
         let cause = cause.or(is_distant.then_some("network: high latency to the other voters"));
+        let cause = cause.or(peers.is_unreachable_for_member().then_some(UNREACHABLE));
         if cause.is_some() {
             unhealthy_at = Some(now);
         }

@@ -107,7 +107,10 @@ async fn route(
             peers.diverged.notify_one();
             return Ok(());
         }
-        PeerMsg::Ping => PeerMsg::Pong(peers.own_status()),
+        PeerMsg::Ping => {
+            peers.note_pinged(peer);
+            PeerMsg::Pong(peers.own_status())
+        }
         PeerMsg::RollbackCheck => PeerMsg::RollbackCheckRep {
             once_applied: peers.once_applied(peer),
             committed: node.consensus.store.known_committed(),

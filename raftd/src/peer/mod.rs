@@ -102,6 +102,8 @@ struct Peer {
     /// The peer has reported that it should not lead.
     unhealthy: bool,
     since: Instant,
+    /// How many pings in a row the peer has answered without sending one of its own.
+    pongs_since_pinged: u32,
     /// Moving average of the round-trip times of pings.
     round_trip: Option<Duration>,
     /// The peer's own round-trip time to a quorum, as last reported.
@@ -382,6 +384,7 @@ impl Peer {
             needs_resync: false,
             unhealthy: false,
             since: Instant::now(),
+            pongs_since_pinged: 0,
             round_trip: None,
             quorum_rtt: None,
             last_index: 0,

@@ -34,6 +34,8 @@ const SILENT_AFTER: Duration = Duration::from_secs(10);
 const LOST_AFTER: Duration = Duration::from_secs(2);
 /// The ping interval until the peer has answered the rollback check.
 const UNCHECKED_INTERVAL: Duration = Duration::from_millis(100);
+/// A peer that answers this many pings and sends none cannot connect.  Reconnecting takes fewer.
+const ONE_WAY_PONGS: u32 = 8;
 /// A smaller advantage in round-trip time is not worth an election.
 const RTT_MARGIN: Duration = Duration::from_millis(20);
 
@@ -105,6 +107,10 @@ impl Peers {
                     log_info!("{}: caught up: resync no longer needed", peer.label());
                 }
             }
+            peer.pongs_since_pinged = match pong {
+                Ok(_) => peer.pongs_since_pinged.saturating_add(1),
+                Err(_) => 0,
+            };
             let silent = peer.round_trip.is_none() && peer.since.elapsed() > SILENT_AFTER;
             let reason = match &pong {
                 Err(e) if e.kind() == io::ErrorKind::InvalidData => Some(e.to_string()),
@@ -205,6 +211,20 @@ impl Peers {
         let table = self.table.lock();
         let mut fit = table.values().filter(|p| p.is_fit_to_lead());
         fit.any(|p| p.quorum_rtt.is_some_and(is_much_lower))
+    }
+
+    /// Records that the peer has pinged this node, and so has a connection to it.
+    pub fn note_pinged(&self, id: NodeId) {
+        self.update(id, |peer| peer.pongs_since_pinged = 0);
+    }
+
+    /// Whether a data node cannot connect to this node, although it answers pings and reaches a
+    /// quorum.  It would follow this node as its leader, but could neither propose nor read.
+    pub fn is_unreachable_for_member(&self) -> bool {
+        let can_serve = |p: &Peer| p.up && !p.is_witness && p.resync.is_none();
+        let table = self.table.lock();
+        let mut serving = table.values().filter(|p| can_serve(p));
+        serving.any(|p| p.quorum_rtt.is_some() && p.pongs_since_pinged >= ONE_WAY_PONGS)
     }
 
     /// Whether so many voters have been out of reach for some time that the rest are no majority.

@@ -23,18 +23,20 @@ use super::fault::Fault::*;
 use super::fault::Outage::*;
 use super::fault::{around, between};
 use super::formation::Layout;
-use super::node::Node;
+use super::node::{Node, Phase};
 use super::{ms, secs};
 use crate::kernel::disk::Area;
 use crate::random::{millis, range};
 use common::ctl::CtlReq;
 use common::ctl::MemberRole::{Voter, Witness};
+use std::net::SocketAddr;
 use std::thread::sleep;
 
 pub const NAMED: &[(&str, fn())] = &[
     ("three_nodes", three_nodes),
     ("distant_leader", distant_leader),
     ("receding_leader", receding_leader),
+    ("unreachable_leader", unreachable_leader),
     ("demoted_leader", demoted_leader),
     ("stop_on_slow_disk", stop_on_slow_disk),
     ("damaged_records", damaged_records),
@@ -77,6 +79,28 @@ fn receding_leader() {
         cluster.work(ms(100));
     }
     cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A leader gives way if one or both followers cannot connect to it, although it reaches them.
+fn unreachable_leader() {
+    let cluster = Cluster::form(Layout::tokens(3));
+    let leader = cluster.node(cluster.leader());
+    let (host, node, right) = (leader.index(), leader.state().id, leader.host.addr());
+    let set = |addr| {
+        let member = cluster.any_member()?;
+        member.command(CtlReq::SetAddress { node, addr })
+    };
+    leader.edit().phase = Phase::Changing;
+    let wrong = SocketAddr::new(right.ip(), right.port() + 1);
+    cluster.retry("address", || set(wrong));
+    cluster.work(ms(500));
+    for follower in 0..range(1..=2) as usize {
+        cluster.inject(Reset(host, (host + follower) % 3 + 1));
+    }
+    cluster.expect_liveness();
+    cluster.retry("address", || set(right));
+    leader.edit().phase = Phase::Member;
     cluster.finish();
 }
 
