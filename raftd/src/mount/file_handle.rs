@@ -20,7 +20,7 @@
 //! not: the subtree is searched, and all its files are remembered for the next handles.  A search
 //! that does not find its file delays the next one, which limits the cost of guessed handles.
 
-use super::{Client, FsResult, KnownInodes};
+use super::{Client, FsResult};
 use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::inode_set::InodeSet;
@@ -97,7 +97,7 @@ impl SubtreeFiles {
 impl Client {
     /// Serves the lookup of "." in `ino`.  The handle may be from another node, and new.
     pub(super) async fn serve_handle(self: Arc<Self>, id: ReqId, ino: InodeNo, deadline: Instant) {
-        let is_given = matches!(&*self.known.lock(), KnownInodes::Some(set) if set.contains(&ino));
+        let is_given = self.known.lock().is_recorded(ino);
         if !is_given && ino != InodeNo::ROOT {
             if let Err(e) = self.check_handle(id, ino, deadline).await {
                 return self.reply(id, 0, Err(e));

@@ -36,7 +36,7 @@
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
 //! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
-//! | `invalidate` | cache invalidation and fences |
+//! | `invalidate`, `known` | cache invalidation and fences; the inodes that need them |
 //! | `lock`, `closed_locks` | file locks; waiting for those of closed files to be released |
 //! | `atime`, `low_space` | access times; writes when space is low |
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
@@ -50,6 +50,7 @@ mod dfsctl;
 mod dir_path;
 mod file_handle;
 mod invalidate;
+mod known;
 mod latency;
 mod live;
 mod lock;
@@ -89,6 +90,7 @@ use common::ctl::{CtlMount, MountState};
 use common::fs::{FsError, InodeNo};
 use common::msg::{ChannelKind, FsRep, MountKey, RaftdToFused};
 use file_handle::SubtreeFiles;
+use known::KnownInodes;
 use latency::LatencyQueries;
 pub use latency::MountStats;
 use live::LiveMounts;
@@ -99,7 +101,7 @@ use pace::Pace;
 use pending::PendingMutations;
 use resume::Resumption;
 use slow_log::SlowLog;
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -110,9 +112,6 @@ use waiting::Unanswered;
 use write::Mutation;
 
 type FsResult<T = FsRep> = Result<T, FsError>;
-
-/// With more known inodes than this, a kernel is assumed to know all.
-const KNOWN_MAX: usize = 1 << 18;
 
 /// All mounts of this node, and what they share.
 pub struct Mounts {
@@ -220,12 +219,6 @@ struct OpenCount {
     confirmed: bool,
 }
 
-/// The inodes that a kernel may have cached.
-enum KnownInodes {
-    Some(HashSet<InodeNo>),
-    All,
-}
-
 impl Mounts {
     pub fn new(
         locks: Arc<Locks>,
@@ -329,11 +322,9 @@ impl Mounts {
             Peer::Dfsctl(slot) => (None, Some(slot), self.recovered.clone()),
         };
         let (root, known) = match slot {
-            Some(_) => (InodeNo::ROOT.0, KnownInodes::All),
-            None if conf.snapshots.is_some() => {
-                (InodeNo::ROOT.0, KnownInodes::Some(HashSet::new()))
-            }
-            None => (0, KnownInodes::Some(HashSet::new())),
+            Some(_) => (InodeNo::ROOT.0, KnownInodes::all()),
+            None if conf.snapshots.is_some() => (InodeNo::ROOT.0, KnownInodes::default()),
+            None => (0, KnownInodes::default()),
         };
         let client = Arc::new_cyclic(|client: &Weak<Client>| Client {
             mounts: self.clone(),
@@ -447,26 +438,5 @@ impl Mounts {
             }
         };
         confs.iter().map(show).collect()
-    }
-}
-
-impl KnownInodes {
-    /// Records that the kernel may cache `ino`; true if that is new.
-    fn add(&mut self, ino: InodeNo) -> bool {
-        let KnownInodes::Some(set) = self else {
-            return false;
-        };
-        let new = set.insert(ino);
-        if set.len() > KNOWN_MAX {
-            *self = KnownInodes::All;
-        }
-        new
-    }
-
-    fn has(&self, ino: InodeNo) -> bool {
-        match self {
-            KnownInodes::Some(set) => set.contains(&ino),
-            KnownInodes::All => true,
-        }
     }
 }

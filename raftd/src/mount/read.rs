@@ -489,8 +489,10 @@ impl Client {
             let is_queued = |ino| queued.contains(&ino) || self.mounts.has_pending(ino);
             let is_attr_current =
                 |ino| !self.is_uncertain(ino) && (is_speculating || !is_queued(ino));
-            let attr = entry.attr.take().filter(|_| is_attr_current(entry.ino));
-            entry.attr = attr.map(|attr| Box::new(self.to_local_attr(*attr)));
+            entry.attr.take_if(|_| !is_attr_current(entry.ino));
+            if let Some(attr) = entry.attr.as_deref_mut() {
+                *attr = self.to_local_attr(attr.clone());
+            }
             entry.ino = self.to_local_ino(entry.ino).unwrap_or(entry.ino);
         }
         Ok(FsRep::Dirents { entries, last })
