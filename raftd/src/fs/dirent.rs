@@ -205,7 +205,7 @@ pub fn readdir(
     let mut bytes = 0;
     for (cookie, ino, name) in [(DOT, dir, &b"."[..]), (DOTDOT, parent, b"..")] {
         if after < cookie {
-            bytes += DIRENT_COST + name.len();
+            bytes += DIRENT_COST + name.len().next_multiple_of(8);
             entries.push(Dirent {
                 ino,
                 next: cookie,
@@ -217,7 +217,9 @@ pub fn readdir(
     }
     for item in entries_after(v, dir, after)? {
         let (next, listed) = item?;
-        bytes += DIRENT_COST + listed.name.len() + if plus { ATTR_COST } else { 0 };
+        // The kernel pads each name.  Entries that do not fit its buffer would be read again.
+        let name_cost = listed.name.len().next_multiple_of(8);
+        bytes += DIRENT_COST + name_cost + if plus { ATTR_COST } else { 0 };
         if bytes > max_bytes && !entries.is_empty() {
             return Ok((entries, false));
         }
