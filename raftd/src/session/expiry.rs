@@ -33,7 +33,7 @@ use crate::fs::op::Op;
 use crate::fs::payload::Payload;
 use crate::fs::session::{self, SessionRecord};
 use crate::fs::{delegation, lock, Delegation};
-use crate::meta::MetaResult;
+use crate::meta::{Meta, MetaResult};
 use crate::peer::wire::Proposal;
 use crate::peer::{PeerView, Peers};
 use crate::raft::config::Raft;
@@ -208,10 +208,11 @@ pub fn dead_after() -> Duration {
 /// The task that, on the leader, expires the locks, delegations and sessions of unresponsive nodes.
 pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
     let peers = &leases.peers;
+    let (meta, me) = (peers.me.store.meta(), peers.me.node);
     let dead_after = dead_after();
     loop {
         tick(TICK).await;
-        for (node, session) in expired_locks(&raft, peers, &liveness) {
+        for (node, session) in expired_locks(meta, me, leader_term(&raft), &liveness) {
             // Revoke the delegation first: writes made under the locks must not commit after
             // another node has acquired them.
             let release = Op::ReleaseDelegation { session };
@@ -219,7 +220,7 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
                 log_warnx!("node {node}: unresponsive: releasing its locks");
             }
         }
-        for (node, session) in expired_delegations(peers, &liveness) {
+        for (node, session) in expired_delegations(meta, me, &liveness) {
             if submit_ops(&raft, &leases, [Op::ReleaseDelegation { session }]).await {
                 log_warnx!("node {node}: unresponsive: revoking its delegation");
             }
@@ -242,19 +243,24 @@ async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = 
     submit(raft, leases, ops.into_iter().map(proposal).collect()).await
 }
 
-/// On the leader, the sessions of other nodes whose lease on their file locks has run out.  Also
-/// records since when this node leads (`leads`), for the checks of delegations and dead nodes.
-fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
-    let term = {
-        let m = raft.metrics();
-        let m = m.borrow_watched();
-        m.state.is_leader().then_some(m.current_term)
-    };
+/// The current term, if this node is the leader.
+fn leader_term(raft: &Raft) -> Option<u64> {
+    let m = raft.metrics();
+    let m = m.borrow_watched();
+    m.state.is_leader().then_some(m.current_term)
+}
+
+/// On the leader of `term`, the sessions of other nodes whose lease on their file locks has run
+/// out.  Also records since when this node leads (`leads`), even if the sessions are unreadable:
+/// the checks of delegations and dead nodes depend on that.
+fn expired_locks(
+    meta: &Meta,
+    me: NodeId,
+    term: Option<u64>,
+    liveness: &Liveness,
+) -> Vec<(NodeId, SessionId)> {
     // Read these before locking the table, which every ReadIndex request needs.
-    let Ok(mut holders) = term.map_or(Ok(Vec::new()), |_| sessions(&peers.me.store)) else {
-        return Vec::new();
-    };
-    holders.retain(|(_, record, has_locks)| *has_locks && record.node != peers.me.node);
+    let holders = term.map_or(Ok(Vec::new()), |_| sessions_in(meta));
     let mut table = liveness.table.lock();
     let Some(term) = term else {
         table.leads = None;
@@ -264,6 +270,10 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
     };
     let now = now();
     let since = table.begin_check(term, now);
+    let Ok(mut holders) = holders else {
+        return Vec::new();
+    };
+    holders.retain(|(_, record, has_locks)| *has_locks && record.node != me);
     // An expiry is complete when the session has no locks, or has ended.
     table
         .expiring
@@ -277,8 +287,8 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
 
 /// On the leader, the sessions of silent nodes whose write delegations must be revoked now.  Call
 /// it after `expired_locks`, which records in `leads` whether and since when this node leads.
-fn expired_delegations(peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
-    let Ok(mut delegations) = delegation::with_nodes(&peers.me.store.meta().read()) else {
+fn expired_delegations(meta: &Meta, me: NodeId, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
+    let Ok(mut delegations) = delegation::with_nodes(&meta.read()) else {
         return Vec::new();
     };
     let mut table = liveness.table.lock();
@@ -288,16 +298,19 @@ fn expired_delegations(peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, Sessi
     };
     let exists = |id: &SessionId| delegations.iter().any(|(_, d)| d.session == *id);
     table.revoking.retain(|id, _| exists(id));
-    delegations.retain(|(node, delegation)| {
-        *node != peers.me.node && table.revokes(delegation, *node, since, now())
-    });
+    delegations
+        .retain(|(node, delegation)| *node != me && table.revokes(delegation, *node, since, now()));
     let sessions = delegations.iter().map(|(node, d)| (*node, d.session));
     sessions.collect()
 }
 
 /// All sessions, each with whether it holds or awaits a lock.
 pub fn sessions(store: &Store) -> MetaResult<Vec<(SessionId, SessionRecord, bool)>> {
-    let meta = store.meta().read();
+    sessions_in(store.meta())
+}
+
+fn sessions_in(meta: &Meta) -> MetaResult<Vec<(SessionId, SessionRecord, bool)>> {
+    let meta = meta.read();
     let sessions = session::sessions(&meta)?.into_iter();
     sessions
         .map(|(id, s)| Ok((id, s, lock::has_any(&meta, id)?)))
@@ -435,6 +448,35 @@ mod tests {
         let mut table = Renewals::default();
         assert!(!table.revokes(&delegation, NodeId(2), S, 31 * S));
         assert!(table.revokes(&delegation, NodeId(2), S, 32 * S));
+    }
+
+    #[test]
+    fn a_damaged_record_does_not_hide_a_stall() {
+        use crate::meta::schema::{key, PARTIAL_DELEGATIONS, SESSION};
+        let dir = std::env::temp_dir().join(format!("dfsd-expiry-{}", std::process::id()));
+        std::fs::create_dir(&dir).unwrap();
+        let meta = Meta::open(&dir, 1 << 20).unwrap();
+        let (me, holder, held) = (NodeId(1), NodeId(2), delegation_of(InodeSet::default()));
+        let mut tx = meta.write();
+        tx.save(
+            &key(SESSION, held.session.0),
+            &session(holder, S),
+            "session",
+        )
+        .unwrap();
+        tx.save(PARTIAL_DELEGATIONS, &vec![held], "delegation")
+            .unwrap();
+        tx.put(&key(SESSION, 9), vec![0xff]);
+        drop(tx);
+        assert!(sessions_in(&meta).is_err());
+
+        // This node led and last checked when the machine started.
+        let liveness = Liveness::default();
+        liveness.table.lock().begin_check(1, Duration::ZERO);
+        liveness.note_wanted(holder);
+        assert_eq!(expired_locks(&meta, me, Some(1), &liveness), []);
+        assert_eq!(expired_delegations(&meta, me, &liveness), []);
+        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

@@ -42,6 +42,7 @@ use crate::env::clock::{tick, Instant};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, RenameHow};
 use crate::fs::{delegation, footprint, session, Change, Delegation, Verdict};
+use crate::meta::MetaResult;
 use crate::peer::Peers;
 use crate::raft::proposer::{Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
 use crate::raft::read_index::ReadIndex;
@@ -151,10 +152,10 @@ impl Delegations {
     }
 
     /// The delegations of other nodes, as far as this one has applied the log.
-    fn of_others(&self) -> Vec<(NodeId, Delegation)> {
-        let mut delegations = delegation::with_nodes(&self.store.meta().read()).unwrap_or_default();
+    fn of_others(&self) -> MetaResult<Vec<(NodeId, Delegation)>> {
+        let mut delegations = delegation::with_nodes(&self.store.meta().read())?;
         delegations.retain(|(node, _)| *node != self.peers.me.node);
-        delegations
+        Ok(delegations)
     }
 
     /// Whether no mount has a mutation that it has accepted and not yet been able to propose.

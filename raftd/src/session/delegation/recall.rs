@@ -25,6 +25,7 @@ use crate::fs::op::Op;
 use crate::fs::Delegation;
 use crate::metrics::RECALL;
 use crate::peer::wire::PeerMsg;
+use crate::store::read_error::fs_error;
 use crate::util::Mutex;
 use common::fs::{FsError, NodeId, SessionId};
 use common::log_debug;
@@ -101,7 +102,11 @@ impl Delegations {
     /// the leader notes that the delegation is wanted, and forwards the recall.  None on failure.
     pub async fn serve_recall(&self, holder: NodeId, kind: RecallKind) -> Option<u64> {
         if holder != self.peers.me.node {
-            let is_known = self.of_others().iter().any(|(node, _)| *node == holder);
+            let is_known = self
+                .of_others()
+                .ok()?
+                .iter()
+                .any(|(node, _)| *node == holder);
             if !is_known || !self.read_barrier.is_leader() {
                 return None;
             }
@@ -126,14 +131,15 @@ impl Delegations {
             true => RecallKind::Flush,
             false => RecallKind::Return,
         };
-        let mut delegations = self.of_others();
+        let mut delegations = self.of_others().map_err(fs_error)?;
         delegations.retain(|(_, d)| d.scope.intersects(scope));
         self.recall_all(&delegations, kind, deadline).await
     }
 
-    /// The other nodes' delegations that include an inode of `op`, and so would block it.
+    /// The other nodes' delegations that include an inode of `op`, and so would block it.  None
+    /// if they are unreadable, which is safe because apply checks again.
     pub fn conflicting(&self, op: &Op) -> Vec<(NodeId, Delegation)> {
-        let mut delegations = self.of_others();
+        let mut delegations = self.of_others().unwrap_or_default();
         if !delegations.is_empty() {
             let touched = self.touched(op);
             delegations.retain(|(_, d)| d.scope.intersects(&touched));
@@ -185,9 +191,11 @@ impl Delegations {
         }
     }
 
-    /// Whether another node still has this delegation, as far as this node has applied the log.
+    /// Whether another node may still have this delegation, as far as this node has applied the log.
     fn is_still_held(&self, delegation: &Delegation) -> bool {
-        let delegations = self.of_others();
+        let Ok(delegations) = self.of_others() else {
+            return true;
+        };
         delegations.iter().any(|(_, d)| d.since == delegation.since)
     }
 
@@ -276,7 +284,8 @@ impl Delegations {
         let mut blockers = self.recalls.blockers.subscribe();
         loop {
             let sessions = blockers.borrow_and_update().clone();
-            let mut delegations = self.of_others();
+            // After an error the proposals stay blocked until the delegations end by themselves.
+            let mut delegations = self.of_others().unwrap_or_default();
             delegations.retain(|(_, delegation)| sessions.contains(&delegation.session));
             let recalls = async {
                 let held = delegations.iter();
