@@ -18,7 +18,7 @@
 //! repair.  A peer's copy is as of an entry that this node may not have applied yet.  So the repair
 //! first waits for that entry, and then writes only the blocks that are corrupt here and that no
 //! entry has written since they were examined.  If a block has a recorded checksum, the peer's copy
-//! must match it.
+//! must match it, unless all members agree on another one: the checksum is then corrupt too.
 
 use super::{applied_index, is_replaying, no_source, request, source, wait_applied, wait_replayed};
 use crate::env::clock::{sleep, timeout_at};
@@ -34,9 +34,11 @@ use crate::raft::Consensus;
 use crate::store::damage::ExtentId;
 use crate::store::Store;
 use crate::util::invalid;
+use bytes::Bytes;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use common::{log_debug, log_info, log_warn, log_warnx};
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -135,6 +137,51 @@ impl LocalExtent {
         self.suspect.iter().all(recorded)
     }
 
+    /// A peer's reply as the state of each block, with the bytes of those that it includes.
+    fn split_reply(&self, blocks: &Blocks) -> io::Result<Vec<(Block, Bytes)>> {
+        let mut rest = blocks.bytes.bytes()?;
+        let Some(states) = blocks.states.first() else {
+            return Err(invalid("reply has no blocks"));
+        };
+        if states.len() != self.recorded.len() {
+            return Err(invalid("reply is too short"));
+        }
+        let split = |(n, state): (usize, &Block)| match (*state, self.block_len(n)) {
+            (Block::Included, len) if len <= rest.len() => Ok((*state, rest.split_to(len))),
+            (Block::Included, _) => Err(invalid("reply is too short")),
+            _ => Ok((*state, Bytes::new())),
+        };
+        states.iter().enumerate().map(split).collect()
+    }
+
+    fn block_len(&self, n: usize) -> usize {
+        (u64::from(self.len) - n as u64 * BLOCK).min(BLOCK) as usize
+    }
+
+    /// Replaces by BAD each checksum for which `replies` agree on another value, so that their copy
+    /// is accepted.  Returns whether there was any.
+    fn discard_corrupt_checksums(&mut self, replies: &[Blocks]) -> io::Result<bool> {
+        let replies = replies.iter().map(|blocks| self.split_reply(blocks));
+        let replies = replies.collect::<io::Result<Vec<_>>>()?;
+        let mut is_any = false;
+        for (n, recorded) in self.recorded.iter_mut().enumerate() {
+            if *recorded <= UNVERIFIED || !self.suspect.contains(&n) {
+                continue;
+            }
+            let checksum = |(state, bytes): &(Block, Bytes)| match *state {
+                Block::Same => Some(*recorded),
+                Block::Zeros | Block::Included => Some(block_checksum(bytes)),
+                Block::Corrupt(was) => Some(was).filter(|was| *was > UNVERIFIED),
+            };
+            let copies = replies.iter().filter_map(|reply| reply.get(n));
+            let checksums: BTreeSet<u32> = copies.filter_map(checksum).collect();
+            if checksums.len() == 1 && !checksums.contains(recorded) {
+                (*recorded, is_any) = (BAD, true);
+            }
+        }
+        Ok(is_any)
+    }
+
     /// A stand-in for a peer's reply, for when no peer can check the blocks whose checksum is in
     /// doubt after a crash (UNVERIFIED).  It confirms those as they are, and repairs no others.
     fn accept_unverified(&self) -> Blocks {
@@ -145,7 +192,7 @@ impl LocalExtent {
         Blocks {
             upto: 0,
             states: vec![self.recorded.iter().map(state).collect()],
-            bytes: Payload::new(bytes::Bytes::new()),
+            bytes: Payload::new(Bytes::new()),
         }
     }
 }
@@ -214,7 +261,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         None => return Ok(RepairOutcome::Retry),
     };
     // Apply continues meanwhile, since a failing disk can take long.
-    let local = block_in_place(|| examine(store, at))?;
+    let mut local = block_in_place(|| examine(store, at))?;
     if local.suspect.is_empty() {
         return Ok(RepairOutcome::Intact);
     }
@@ -249,7 +296,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         sums: local.hashes.clone(),
     }];
     let fetch = Fetch { after, extents };
-    let (mut last, mut answered) = (no_source(), vec![consensus.id()]);
+    let (mut last, mut answered, mut replies) = (no_source(), vec![consensus.id()], Vec::new());
     for node in consensus.peers.sources() {
         let blocks = match request(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
             Ok(PeerMsg::FetchRep(blocks)) => blocks,
@@ -271,11 +318,21 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             Err(e) => last = e,
         }
         answered.push(node);
+        replies.push(blocks);
     }
     let is_witness = |id| consensus.peers.view(id).is_some_and(|peer| peer.is_witness);
     let metrics = consensus.metrics();
     let mut members = metrics.membership_config.nodes().map(|(id, _)| *id);
     let have_all_answered = members.all(|id| answered.contains(&id) || is_witness(id));
+    if have_all_answered && matches!(local.discard_corrupt_checksums(&replies), Ok(true)) {
+        let Some(_between) = store.between_entries().await else {
+            return Ok(RepairOutcome::Retry);
+        };
+        let write = |blocks| block_in_place(|| write_blocks(store, at, &local, blocks)).ok();
+        if let Some(outcome) = replies.iter().find_map(write) {
+            return Ok(outcome);
+        }
+    }
     store.damage.note_no_copy(at, have_all_answered);
     if is_placeholder && store.damage.age(at) > UNVERIFIED_MAX && store.damage.confirm(at) {
         log_warn!(last, "{}: cannot fetch", store.describe(ino));
@@ -295,23 +352,10 @@ fn write_blocks(
     if extent_len(store, ino, extent)? != local.len {
         return Ok(RepairOutcome::Retry);
     }
-    let mut rest = blocks.bytes.bytes()?;
-    let Some(states) = blocks.states.first() else {
-        return Err(invalid("reply has no blocks"));
-    };
-    if states.len() != local.recorded.len() {
-        return Err(invalid("reply is too short"));
-    }
+    let reply = local.split_reply(blocks)?;
     let (data, written) = (store.data(), store.damage.written(at));
     let (mut is_repaired, mut is_complete, mut failed) = (false, true, None);
-    for (n, (state, recorded)) in states.iter().zip(&local.recorded).enumerate() {
-        let begin = n as u64 * BLOCK;
-        let size = (u64::from(local.len) - begin).min(BLOCK) as usize;
-        let received = match state {
-            Block::Included if size <= rest.len() => rest.split_to(size),
-            Block::Included => return Err(invalid("reply is too short")),
-            _ => bytes::Bytes::new(),
-        };
+    for (n, ((state, received), recorded)) in reply.iter().zip(&local.recorded).enumerate() {
         if !local.suspect.contains(&n) {
             continue;
         }
@@ -319,7 +363,7 @@ fn write_blocks(
             is_complete = false;
             continue;
         }
-        let at = extent * EXTENT_BYTES + begin;
+        let (at, size) = (extent * EXTENT_BYTES + n as u64 * BLOCK, local.block_len(n));
         let own = || io::Result::Ok(block_checksum(&data.read_direct(ino, at, size)?));
         let is_own = match state {
             // The peer's block is corrupt, but its recorded checksum confirms the local block.
@@ -330,7 +374,7 @@ fn write_blocks(
             }
             // The peer has the same bytes, so at most the local checksum was wrong.
             Block::Same => true,
-            _ if *recorded > UNVERIFIED && block_checksum(&received) != *recorded => {
+            _ if *recorded > UNVERIFIED && block_checksum(received) != *recorded => {
                 failed = Some("the peer's block fails the local checksum");
                 continue;
             }
@@ -354,7 +398,7 @@ fn write_blocks(
         if size < BLOCK as usize {
             data.shorten(ino, at + size as u64)?;
         }
-        store.set_checksums(ino, at / BLOCK, &[block_checksum(&received)])?;
+        store.set_checksums(ino, at / BLOCK, &[block_checksum(received)])?;
         is_repaired = true;
     }
     if let Some(cause) = failed {
