@@ -62,11 +62,9 @@ fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
         PeerMsg::Ping | PeerMsg::RollbackCheck | PeerMsg::Report { .. } => false,
         _ if store.rejoin_id().is_some() => true,
         PeerMsg::Verify(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
-        // During a resync the node votes and takes heartbeats, but its log will be replaced.
-        PeerMsg::Append(_)
-        | PeerMsg::AppendOwn(..)
-        | PeerMsg::TransferLeader { .. }
-        | PeerMsg::SnapshotRequest { .. } => store.is_resyncing(),
+        // During a resync the node votes and takes heartbeats, but entries only if its source lags.
+        PeerMsg::Append(_) | PeerMsg::AppendOwn(..) => store.is_resyncing() && !store.source_lags(),
+        PeerMsg::TransferLeader { .. } | PeerMsg::SnapshotRequest { .. } => store.is_resyncing(),
         _ => false,
     }
 }

@@ -243,6 +243,10 @@ fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(Lease
 /// On the leader, the index that a linearizable read must wait for; None if it cannot confirm that
 /// it leads.  Needs a round of heartbeats unless the lease holds; a suspend or transfer voids that.
 pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
+    // A leader in a resync applies nothing, so it does not know what was acknowledged.
+    if leases.peers.me.store.is_resyncing() {
+        return None;
+    }
     let asked = Instant::now();
     let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
     let term = raft.metrics().borrow_watched().current_term;

@@ -33,6 +33,11 @@
 //! reads.  File data are copied as they are at the time, newer than the checkpoint; replaying the
 //! log makes them consistent.  The leader retains that log up to its limit (space/compaction.rs).
 //! If that is not enough the resync starts over, with less to fetch.
+//!
+//! The source must have applied at least this node's checkpoint.  If it has not, it may be unable
+//! to commit anything without this node.  So this node then accepts entries, without applying them,
+//! and if necessary leads until the source has caught up.  As leader it proposes nothing from its
+//! stale metadata, because it has no session and grants no read barrier.
 
 use super::divergence::wait_diverged;
 use super::resync_data::{DataTransfer, Progress, BATCH_BYTES};
@@ -43,7 +48,7 @@ use crate::env::task::block_in_place;
 use crate::meta::Meta;
 use crate::metrics::RESYNC_FAILURES;
 use crate::peer::wire::PeerMsg;
-use crate::raft::Consensus;
+use crate::raft::{vote_guard, Consensus};
 use crate::util::invalid;
 use bytes::Bytes;
 use common::{log_info, log_warn, log_warnx};
@@ -54,6 +59,8 @@ const TRIES: u32 = 5;
 /// The pause before a failed resync starts over doubles within these bounds.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Without a leader for this long, no other node can be elected.
+const LEADERLESS_AFTER: Duration = Duration::from_secs(5);
 
 /// Waits until a resync is needed, and marks that on disk.  If raftd was started so marked, does
 /// the transfer, or first gets a new node ID if the log was lost.  Returns when raftd must restart.
@@ -61,7 +68,10 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
     if consensus.store.is_resyncing() {
         return match consensus.store.rejoin_id() {
             Some(store) => rejoin(consensus, store.0).await,
-            None => resync(consensus, progress).await,
+            None => tokio::select! {
+                () = resync(consensus, progress) => {}
+                () = lead_lagging_source(consensus) => {}
+            },
         };
     }
     let cause = tokio::select! {
@@ -134,6 +144,30 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
     };
     retry(|| consensus.store.end_resync(upto)).await;
     log_info!("resync: complete");
+}
+
+/// Stands for election while the source lags and there is no leader, since this node may have the
+/// newest log.  Transfers leadership once a source has caught up.  Never returns.
+async fn lead_lagging_source(consensus: &Consensus) {
+    let (raft, peers, store) = (&consensus.raft, &consensus.peers, &consensus.store);
+    let has_caught_up = |node| Some(peers.applied(node)) >= store.checkpointed().index();
+    let mut leaderless = Duration::ZERO;
+    loop {
+        sleep(RETRY).await;
+        leaderless = (leaderless + RETRY).min(consensus.leases.since_leader_contact());
+        if raft.is_leader() {
+            leaderless = Duration::ZERO;
+            if peers.sources().into_iter().any(has_caught_up) {
+                consensus.transfer_leadership().await;
+            }
+        } else if store.source_lags()
+            && leaderless >= LEADERLESS_AFTER
+            && vote_guard::may_vote(raft, peers, peers.own_last_index())
+        {
+            let pre_vote = true;
+            let _ = raft.trigger().elect(pre_vote).await;
+        }
+    }
 }
 
 /// Returns when the first attempt can succeed: a new raftd is not yet connected to its peers.  If

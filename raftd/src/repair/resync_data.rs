@@ -182,7 +182,9 @@ impl<'a> DataTransfer<'a> {
         debug_assert!(self.store.is_resyncing(), "files change outside the log");
         self.meta_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
         // A lagging peer may have less than this node had.
-        if Some(self.meta_index) < self.store.checkpointed().index() {
+        let lags = Some(self.meta_index) < self.store.checkpointed().index();
+        block_in_place(|| self.store.set_source_lags(lags));
+        if lags {
             let cause = "the peer's checkpoint is older than the local state";
             return Err(io::Error::other(cause));
         }

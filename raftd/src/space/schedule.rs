@@ -112,7 +112,8 @@ impl Scheduler {
 
     /// Follows the state and the clock.  On the leader, returns the next operation to commit.
     pub fn next_op(&mut self, consensus: &Consensus) -> MetaResult<Option<Op>> {
-        let (leads, now) = (consensus.raft.is_leader(), unix_time().as_secs());
+        let leads = consensus.raft.is_leader() && !consensus.store.is_resyncing();
+        let now = unix_time().as_secs();
         let state = Some((consensus.store.committed(), leads));
         let is_examined = |(period, p): (&u64, &Progress)| p.examined == now.checked_div(*period);
         if self.idle_at == state && self.schedules.iter().all(is_examined) {

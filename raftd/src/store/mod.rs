@@ -244,6 +244,7 @@ pub struct Store {
     /// A checkpoint is syncing backing files.
     syncing: AtomicBool,
     resync: Mutex<Option<Resync>>,
+    source_lags: AtomicBool,
     /// The extents of file data that await repair.
     pub damage: DamageMap,
     rejoin_id: Option<StoreId>,
@@ -303,6 +304,7 @@ impl Store {
             checkpoints: AtomicU64::new(0),
             syncing: AtomicBool::new(false),
             resync: Mutex::new(found.resync),
+            source_lags: AtomicBool::new(false),
             damage: DamageMap::default(),
             rejoin_id: found.rejoin_id,
             lost_peers: Mutex::new(found.lost_peers),
@@ -450,6 +452,17 @@ impl Store {
     /// Whether this run copies the state of a peer.  It then applies nothing and serves no reads.
     pub fn is_resyncing(&self) -> bool {
         *self.resync.lock() == Some(Resync::Begun)
+    }
+
+    /// Whether the source of this node's resync may need this node's log to catch up.
+    pub fn source_lags(&self) -> bool {
+        self.source_lags.load(Ordering::SeqCst)
+    }
+
+    /// Sets `source_lags`, except on a node that has lost its log and vote.
+    pub fn set_source_lags(&self, lags: bool) {
+        let lags = lags && matches!(quarantine::load(&self.dir), Ok(None));
+        self.source_lags.store(lags, Ordering::SeqCst);
     }
 
     /// After a copy of a peer's state: the highest entry whose effects the copied file data may
