@@ -24,10 +24,11 @@
 //! | `membership` | the procedures of dfsd(8) that change the members |
 //! | `liveness` | checks that a healthy majority serves while faults are active |
 //! | `convergence` | checks the cluster after all faults are healed |
-//! | `named` | scripted regression tests |
+//! | `named`, `damage` | scripted regression tests |
 
 mod cluster;
 mod convergence;
+mod damage;
 mod fault;
 mod formation;
 mod inject;

@@ -19,6 +19,7 @@
 //! procedures of membership.rs, and last `finish`, which heals all faults and runs all checks.
 
 use super::cluster::Cluster;
+use super::damage;
 use super::fault::Fault::*;
 use super::fault::Outage::*;
 use super::fault::{around, between};
@@ -28,7 +29,7 @@ use super::{ms, secs};
 use crate::kernel::disk::Area;
 use crate::random::{millis, range};
 use common::ctl::CtlReq;
-use common::ctl::MemberRole::{Voter, Witness};
+use common::ctl::MemberRole::{Learner, Voter, Witness};
 use std::net::SocketAddr;
 use std::thread::sleep;
 
@@ -37,9 +38,19 @@ pub const NAMED: &[(&str, fn())] = &[
     ("distant_leader", distant_leader),
     ("receding_leader", receding_leader),
     ("unreachable_leader", unreachable_leader),
+    ("unreachable_successor", unreachable_successor),
     ("demoted_leader", demoted_leader),
     ("stop_on_slow_disk", stop_on_slow_disk),
     ("damaged_records", damaged_records),
+    (
+        "corrupt_block_and_checksum",
+        damage::corrupt_block_and_checksum,
+    ),
+    (
+        "lagging_source_without_leader",
+        damage::lagging_source_without_leader,
+    ),
+    ("lagging_source_as_leader", damage::lagging_source_as_leader),
     ("witness_has_newest_log", witness_has_newest_log),
     (
         "unhealthy_voter_has_newest_log",
@@ -70,7 +81,7 @@ fn distant_leader() {
     cluster.finish();
 }
 
-/// A leader gives way if its round trip grows to many seconds, in steps that cause no election.
+/// The leader is replaced if its round trip grows to many seconds in steps that cause no election.
 fn receding_leader() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let leader = cluster.leader();
@@ -82,26 +93,54 @@ fn receding_leader() {
     cluster.finish();
 }
 
-/// A leader gives way if one or both followers cannot connect to it, although it reaches them.
+/// The leader is replaced if one or both followers cannot connect to it, although it reaches them.
 fn unreachable_leader() {
     let cluster = Cluster::form(Layout::tokens(3));
-    let leader = cluster.node(cluster.leader());
-    let (host, node, right) = (leader.index(), leader.state().id, leader.host.addr());
+    let leader = cluster.leader();
+    with_wrong_address(&cluster, leader, || {
+        for follower in 0..range(1..=2) as usize {
+            cluster.inject(Reset(leader, (leader + follower) % 3 + 1));
+        }
+        cluster.expect_liveness();
+    });
+    cluster.finish();
+}
+
+/// A leader with a slow disk is replaced by the only other candidate, although a learner cannot
+/// connect to that.
+fn unreachable_successor() {
+    let cluster = Cluster::form(Layout::tokens(2).with(Witness).with(Learner));
+    let (leader, learner) = (cluster.leader(), 4);
+    let successor = 3 - leader;
+    with_wrong_address(&cluster, successor, || {
+        cluster.inject(Reset(successor, learner));
+        sleep(secs(15));
+        let slow = cluster.inject(SlowDisk(leader, secs(2)));
+        cluster.retry("transfer", || {
+            _ = cluster.node(successor).commit();
+            let is_done = cluster.current_leader()?.index() == successor;
+            is_done.then_some(()).ok_or("the leader remains".into())
+        });
+        cluster.heal(slow);
+    });
+    cluster.finish();
+}
+
+/// Runs `test` while the member table has a wrong port for `host`.  Open connections remain.
+fn with_wrong_address(cluster: &Cluster, host: usize, test: impl FnOnce()) {
+    let member = cluster.node(host);
+    let (node, right) = (member.state().id, member.host.addr());
     let set = |addr| {
-        let member = cluster.any_member()?;
-        member.command(CtlReq::SetAddress { node, addr })
+        let other = cluster.any_member()?;
+        other.command(CtlReq::SetAddress { node, addr })
     };
-    leader.edit().phase = Phase::Changing;
+    member.edit().phase = Phase::Changing;
     let wrong = SocketAddr::new(right.ip(), right.port() + 1);
     cluster.retry("address", || set(wrong));
     cluster.work(ms(500));
-    for follower in 0..range(1..=2) as usize {
-        cluster.inject(Reset(host, (host + follower) % 3 + 1));
-    }
-    cluster.expect_liveness();
+    test();
     cluster.retry("address", || set(right));
-    leader.edit().phase = Phase::Member;
-    cluster.finish();
+    member.edit().phase = Phase::Member;
 }
 
 /// A voter that is elected in the middle of its demotion does not remain leader as a learner.

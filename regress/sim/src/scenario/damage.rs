@@ -1,0 +1,174 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Scripted tests that damage chosen bytes of a data directory.  named.rs lists them.
+//!
+//! They change files in the page cache only, so they must not cut the power.
+
+use super::cluster::Cluster;
+use super::fault::Fault::*;
+use super::fault::Outage::*;
+use super::formation::Layout;
+use super::node::Attempt;
+use super::{ms, secs};
+use crate::client::{Client, Reply};
+use crate::kernel::disk;
+use common::fs::{InodeNo, KillPriv, BLOCK};
+use common::msg::{ChannelKind, FsOp, FsRep};
+use std::fs;
+use std::path::PathBuf;
+use std::thread::sleep;
+
+/// The offset of the first block whose checksum is in the checksum file.
+const OFFSET: u64 = 16 * BLOCK;
+const BYTE: u8 = 7;
+
+fn data_directory(host: usize) -> PathBuf {
+    let prefix = format!("h{host}.");
+    let mut entries = fs::read_dir(".").expect("working directory").flatten();
+    let found = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+    found.expect("data directory").path()
+}
+
+/// Sends one request as dfsctl on `host`.
+fn call(cluster: &Cluster, host: usize, op: FsOp, data: Vec<u8>) -> Reply {
+    let host = cluster.node(host).host.clone();
+    let caller = host.clone().spawn("caller", move || {
+        Client::with_dfsctl(&host, secs(5), |client| {
+            client.wait(client.send(op, data, ChannelKind::Control))
+        })
+    });
+    caller.join().unwrap()
+}
+
+/// A file with one block of `BYTE` at `OFFSET`.
+struct TestFile<'a> {
+    cluster: &'a Cluster,
+    ino: InodeNo,
+}
+
+impl<'a> TestFile<'a> {
+    /// Returns when all data nodes have the file.
+    fn create(cluster: &'a Cluster, name: &str) -> TestFile<'a> {
+        let op = FsOp::Create {
+            parent: InodeNo::ROOT,
+            name: name.into(),
+            mode: 0o644,
+            umask: 0,
+            excl: true,
+        };
+        let ino = match call(cluster, cluster.leader(), op, Vec::new()) {
+            Ok((FsRep::Entry { attr, .. } | FsRep::Opened { attr, .. }, _)) => attr.ino,
+            other => fail!("damage: create: {other:?}"),
+        };
+        let file = TestFile { cluster, ino };
+        file.write();
+        for node in cluster.select(|node| !node.is_witness) {
+            file.expect_readable(node.index());
+        }
+        file
+    }
+
+    fn write(&self) {
+        let op = FsOp::Write {
+            ino: self.ino,
+            offset: OFFSET,
+            len: BLOCK as u32,
+            append: false,
+            kill_priv: KillPriv::No,
+            sync: true,
+        };
+        self.cluster.retry("write", || {
+            let (host, data) = (self.cluster.leader(), vec![BYTE; BLOCK as usize]);
+            call(self.cluster, host, op.clone(), data).map_err(|e| format!("{e:?}"))
+        });
+    }
+
+    /// Reads the block, and fails the seed if it has a wrong byte.
+    fn read(&self, host: usize) -> Attempt {
+        let (ino, offset, size) = (self.ino, OFFSET, BLOCK as u32);
+        let op = FsOp::Read { ino, offset, size };
+        match call(self.cluster, host, op, Vec::new()) {
+            Ok((_, data)) if data.iter().any(|byte| *byte != BYTE) => {
+                fail!("damage: host {host}: inode {ino}: corrupt data returned")
+            }
+            Ok((_, data)) if data.len() as u64 == BLOCK => Ok(()),
+            other => Err(format!("host {host}: inode {ino}: {other:?}")),
+        }
+    }
+
+    fn expect_readable(&self, host: usize) {
+        self.cluster.retry("read", || self.read(host));
+    }
+
+    /// The backing file or its checksum file.  The checkers then expect damage on `host`.
+    fn damage(&self, host: usize, suffix: &str) -> PathBuf {
+        let (node, ino) = (self.cluster.node(host), self.ino.0);
+        node.edit().had_damage = true;
+        node.edit().had_bit_flip = true;
+        data_directory(host).join(format!("data/{:02x}/{ino:x}{suffix}", ino % 256))
+    }
+
+    fn corrupt_block(&self, host: usize) {
+        let path = self.damage(host, "");
+        let mut bytes = fs::read(&path).expect("backing file");
+        bytes[(OFFSET + BLOCK) as usize - 1] ^= 1;
+        fs::write(path, bytes).expect("backing file");
+    }
+
+    fn set_checksum(&self, host: usize, checksum: u32) {
+        fs::write(self.damage(host, ".sums"), checksum.to_be_bytes()).expect("checksum file");
+    }
+}
+
+/// A block is repaired although its checksum is corrupt too.
+pub fn corrupt_block_and_checksum() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let stop = cluster.inject(Down(3, Stop));
+    file.corrupt_block(3);
+    file.set_checksum(3, 0x1234_5678);
+    cluster.heal(stop);
+    file.expect_readable(3);
+    cluster.finish();
+}
+
+/// Stops both nodes, and schedules a resync of the leader.  The follower has not yet recorded that
+/// the leader's last checkpoint is committed.
+fn resync_leader(cluster: &Cluster, meanwhile: impl FnOnce()) {
+    let leader = cluster.leader();
+    cluster.retry("commit", || cluster.node(leader).commit());
+    cluster.inject(Down(3 - leader, Kill));
+    meanwhile();
+    cluster.inject(Down(leader, Stop));
+    // raftd writes this marker when it cannot continue without a corrupt record.
+    disk::leave_marker(leader, "resync");
+    fs::write(data_directory(leader).join("resync"), "begun\n").expect("marker");
+}
+
+/// The source of a resync lags, and cannot be elected because its log is shorter.
+pub fn lagging_source_without_leader() {
+    let cluster = Cluster::form(Layout::static_peers(2));
+    resync_leader(&cluster, || cluster.work(ms(300)));
+    cluster.finish();
+}
+
+/// The source of a resync lags and leads, but cannot commit alone.
+pub fn lagging_source_as_leader() {
+    let cluster = Cluster::form(Layout::static_peers(2));
+    cluster.workload.finish(&[]);
+    sleep(secs(2));
+    resync_leader(&cluster, || {});
+    cluster.finish();
+}
