@@ -18,7 +18,8 @@
 //! repair.  A peer's copy is as of an entry that this node may not have applied yet.  So the repair
 //! first waits for that entry, and then writes only the blocks that are corrupt here and that no
 //! entry has written since they were examined.  If a block has a recorded checksum, the peer's copy
-//! must match it, unless all members agree on another one: the checksum is then corrupt too.
+//! must match it.  The checksum is presumed corrupt too only if every data node has answered, and
+//! at least two agree on another value that none contradicts.
 
 use super::{applied_index, is_replaying, no_source, request, source, wait_applied, wait_replayed};
 use crate::env::clock::{sleep, timeout_at};
@@ -38,7 +39,6 @@ use bytes::Bytes;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use common::{log_debug, log_info, log_warn, log_warnx};
-use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ impl LocalExtent {
             return Err(invalid("reply has no blocks"));
         };
         if states.len() != self.recorded.len() {
-            return Err(invalid("reply is too short"));
+            return Err(invalid("reply has the wrong number of blocks"));
         }
         let split = |(n, state): (usize, &Block)| match (*state, self.block_len(n)) {
             (Block::Included, len) if len <= rest.len() => Ok((*state, rest.split_to(len))),
@@ -159,7 +159,7 @@ impl LocalExtent {
     }
 
     /// Replaces by BAD each checksum for which `replies` agree on another value, so that their copy
-    /// is accepted.  Returns whether there was any.
+    /// is accepted.  One reply is not enough: it may be unchecked.  Returns whether there was any.
     fn discard_corrupt_checksums(&mut self, replies: &[Blocks]) -> io::Result<bool> {
         let replies = replies.iter().map(|blocks| self.split_reply(blocks));
         let replies = replies.collect::<io::Result<Vec<_>>>()?;
@@ -174,8 +174,9 @@ impl LocalExtent {
                 Block::Corrupt(was) => Some(was).filter(|was| *was > UNVERIFIED),
             };
             let copies = replies.iter().filter_map(|reply| reply.get(n));
-            let checksums: BTreeSet<u32> = copies.filter_map(checksum).collect();
-            if checksums.len() == 1 && !checksums.contains(recorded) {
+            let sums: Vec<u32> = copies.filter_map(checksum).collect();
+            let is_agreed = sums.len() >= 2 && sums.iter().min() == sums.iter().max();
+            if is_agreed && !sums.contains(recorded) {
                 (*recorded, is_any) = (BAD, true);
             }
         }
@@ -278,17 +279,6 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             log_warnx!("{file}: wrong checksum in megabyte {extent}");
         }
     }
-    let is_single_node = consensus.metrics().membership_config.nodes().count() < 2;
-    if is_single_node || store.damage.age(at) > UNVERIFIED_MAX {
-        let Some(_between) = store.between_entries().await else {
-            return Ok(RepairOutcome::Retry);
-        };
-        let outcome =
-            block_in_place(|| write_blocks(store, at, &local, &local.accept_unverified()));
-        if local.is_only_unverified() {
-            return outcome;
-        }
-    }
     let extents = vec![ExtentRequest {
         ino,
         extent,
@@ -328,9 +318,22 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         let Some(_between) = store.between_entries().await else {
             return Ok(RepairOutcome::Retry);
         };
-        let write = |blocks| block_in_place(|| write_blocks(store, at, &local, blocks)).ok();
-        if let Some(outcome) = replies.iter().find_map(write) {
-            return Ok(outcome);
+        for blocks in &replies {
+            match block_in_place(|| write_blocks(store, at, &local, blocks)) {
+                Ok(outcome) => return Ok(outcome),
+                Err(e) => last = e,
+            }
+        }
+    }
+    let is_single_node = consensus.metrics().membership_config.nodes().count() < 2;
+    if is_single_node || store.damage.age(at) > UNVERIFIED_MAX {
+        let Some(_between) = store.between_entries().await else {
+            return Ok(RepairOutcome::Retry);
+        };
+        let outcome =
+            block_in_place(|| write_blocks(store, at, &local, &local.accept_unverified()));
+        if local.is_only_unverified() {
+            return outcome;
         }
     }
     store.damage.note_no_copy(at, have_all_answered);
