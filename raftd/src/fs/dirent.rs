@@ -27,10 +27,12 @@ pub(super) const DOT: Cookie = Cookie(1);
 pub const DOTDOT: Cookie = Cookie(2);
 pub(super) const FIRST_COOKIE: Cookie = Cookie(3);
 
-/// Minimum bytes that an entry, without its name, and its attributes take in the kernel's readdir
-/// buffer.  A reply sized by them can fill that buffer, and is smaller on the wire.
-pub(super) const DIRENT_COST: usize = 24;
-pub(super) const ATTR_COST: usize = 128;
+/// The bytes that an entry takes in the kernel's readdir buffer, with attributes if `plus`.  A
+/// reply sized by this fills that buffer, and is smaller on the wire.
+pub(super) fn entry_cost(name: &[u8], plus: bool) -> usize {
+    let header = if plus { 152 } else { 24 };
+    header + name.len().next_multiple_of(8)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameRecord {
@@ -205,7 +207,7 @@ pub fn readdir(
     let mut bytes = 0;
     for (cookie, ino, name) in [(DOT, dir, &b"."[..]), (DOTDOT, parent, b"..")] {
         if after < cookie {
-            bytes += DIRENT_COST + name.len().next_multiple_of(8);
+            bytes += entry_cost(name, plus);
             entries.push(Dirent {
                 ino,
                 next: cookie,
@@ -217,9 +219,7 @@ pub fn readdir(
     }
     for item in entries_after(v, dir, after)? {
         let (next, listed) = item?;
-        // The kernel pads each name.  Entries that do not fit its buffer would be read again.
-        let name_cost = listed.name.len().next_multiple_of(8);
-        bytes += DIRENT_COST + name_cost + if plus { ATTR_COST } else { 0 };
+        bytes += entry_cost(listed.name, plus);
         if bytes > max_bytes && !entries.is_empty() {
             return Ok((entries, false));
         }

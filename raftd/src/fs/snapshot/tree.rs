@@ -16,7 +16,7 @@
 
 use super::version::{self, Found};
 use super::{get, quotas, Snapshot};
-use crate::fs::dirent::{decode_listed, name_key, NameRecord, ATTR_COST, DIRENT_COST, DOT, DOTDOT};
+use crate::fs::dirent::{decode_listed, entry_cost, name_key, NameRecord, DOT, DOTDOT};
 use crate::fs::extent::{self, SearchResult, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, kind_bits, Contents, Inode};
 use crate::fs::xattr::xattr_key;
@@ -168,7 +168,7 @@ impl<'v, 'm> Tree<'v, 'm> {
                 attr: None,
             });
         let mut entries: Vec<Dirent> = dots.collect();
-        let (mut bytes, mut done) = (entries.len() * (DIRENT_COST + 2), after.max(DOTDOT));
+        let (mut bytes, mut done) = (entries.len() * entry_cost(b"..", plus), after.max(DOTDOT));
         let from = key2(BY_COOKIE, dir.0, done.0.saturating_add(1));
         let records = version::range(self.v, &from, &key(BY_COOKIE, dir.0), self.id())?;
         for (examined, item) in records.enumerate() {
@@ -178,8 +178,7 @@ impl<'v, 'm> Tree<'v, 'm> {
                 break;
             }
             let listed = found.value().map(decode_listed).transpose()?;
-            let cost = DIRENT_COST + if plus { ATTR_COST } else { 0 };
-            bytes += listed.as_ref().map_or(0, |it| cost + it.name.len());
+            bytes += listed.as_ref().map_or(0, |it| entry_cost(it.name, plus));
             if examined == READDIR_STEP || (bytes > max_bytes && !entries.is_empty()) {
                 return Ok((entries, Some(done)));
             }
