@@ -184,7 +184,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         *health.0.lock() = cause.filter(|cause| *cause != WITNESS);
         let is_distant = latency.is_high_latency(peers.has_high_latency(), frame::traffic(), now);
         let cause = cause.or(is_distant.then_some("network: high latency to the other voters"));
-        // Without a healthy voter this node must remain eligible: the others may have worse faults.
+        // Without a healthy voter this node must stay eligible: the leader may have a worse fault.
         let is_unreachable = peers.is_unreachable_for_member() && peers.has_healthy_voter();
         let cause = cause.or(is_unreachable.then_some(UNREACHABLE));
         if cause.is_some() {

@@ -34,7 +34,8 @@ const SILENT_AFTER: Duration = Duration::from_secs(10);
 const LOST_AFTER: Duration = Duration::from_secs(2);
 /// The ping interval until the peer has answered the rollback check.
 const UNCHECKED_INTERVAL: Duration = Duration::from_millis(100);
-/// A peer that answers this many pings and sends none cannot connect.  Reconnecting takes fewer.
+/// A peer that answers this many pings and sends none cannot connect.  One that is only
+/// reconnecting sends a ping sooner.
 const ONE_WAY_PONGS: u32 = 8;
 /// A smaller advantage in round-trip time is not worth an election.
 const RTT_MARGIN: Duration = Duration::from_millis(20);

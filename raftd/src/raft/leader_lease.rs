@@ -153,7 +153,8 @@ impl Leases {
         let acked_at = term.and_then(|term| self.quorum_acked_at(term, voters));
         let age = acked_at.map_or(Duration::MAX, |at| at.elapsed());
         let in_minority = self.peers.lacks_quorum(voters);
-        // Replies that take many seconds are discarded, but the followers still get heartbeats.
+        // Very late replies are discarded, so the followers seem down.  Count that as late, or they
+        // would keep getting heartbeats.
         let is_unanswered = term.is_some() && in_minority;
         let mut late_since = self.late_since.lock();
         // If no other leader is elected, heartbeats resume once `age` has grown and pings succeed.

@@ -29,10 +29,10 @@
 //! ```
 //!
 //! store/datadir/resync.rs explains why a crash at any point is safe; source.rs is the peer's side.
-//! During the transfer this node votes and takes heartbeats, but accepts no entries and serves no
-//! reads.  File data are copied as they are at the time, newer than the checkpoint; replaying the
-//! log makes them consistent.  The leader retains that log up to its limit (space/compaction.rs).
-//! If that is not enough the resync starts over, with less to fetch.
+//! During the transfer this node votes and takes heartbeats, but serves no reads and normally
+//! accepts no entries.  File data are copied as they are at the time, newer than the checkpoint;
+//! replaying the log makes them consistent.  The leader retains that log up to its limit
+//! (space/compaction.rs).  If that is not enough the resync starts over, with less to fetch.
 //!
 //! The source must have applied at least this node's checkpoint.  If it has not, it may be unable
 //! to commit anything without this node.  So this node then accepts entries, without applying them,

@@ -136,7 +136,7 @@ impl Delegations {
         self.recall_all(&delegations, kind, deadline).await
     }
 
-    /// The other nodes' delegations that include an inode of `op`, and so would block it.  None
+    /// The other nodes' delegations that include an inode of `op`, and so would block it.  Empty
     /// if they are unreadable, which is safe because apply checks again.
     pub fn conflicting(&self, op: &Op) -> Vec<(NodeId, Delegation)> {
         let mut delegations = self.of_others().unwrap_or_default();
@@ -191,7 +191,7 @@ impl Delegations {
         }
     }
 
-    /// Whether another node may still have this delegation, as far as this node has applied the log.
+    /// Whether another node may still have `delegation`, as far as this node has applied the log.
     fn is_still_held(&self, delegation: &Delegation) -> bool {
         let Ok(delegations) = self.of_others() else {
             return true;

@@ -107,7 +107,7 @@ fn unreachable_leader() {
 }
 
 /// A leader with a slow disk is replaced by the only other candidate, although a learner cannot
-/// connect to that.
+/// connect to that candidate.
 fn unreachable_successor() {
     let cluster = Cluster::form(Layout::tokens(2).with(Witness).with(Learner));
     let (leader, learner) = (cluster.leader(), 4);
