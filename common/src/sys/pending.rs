@@ -98,10 +98,14 @@ impl Processes {
         use std::io::Read;
         let path = format!("{thread}/status");
         let file = openat(&self.0, path.as_str(), OFlag::O_CLOEXEC, Mode::empty()).ok()?;
-        let mut text = Vec::new();
-        std::fs::File::from(file).read_to_end(&mut text).ok()?;
+        // Each SETATTR reads this.  With the buffer, and `take` to skip a query of the size, it
+        // takes two system calls instead of ten.
+        let mut text = Vec::with_capacity(4096);
+        let mut file = std::fs::File::from(file).take(u64::MAX);
+        file.read_to_end(&mut text).ok()?;
         // The thread's name may be any bytes.
-        Some(String::from_utf8_lossy(&text).into_owned())
+        let lossy = |e: std::string::FromUtf8Error| String::from_utf8_lossy(e.as_bytes()).into();
+        Some(String::from_utf8(text).unwrap_or_else(lossy))
     }
 }
 
