@@ -545,6 +545,19 @@ fn tmpfiles(log: &mut Log) {
     log.by(s, link);
 }
 
+fn groups(log: &mut Log) {
+    let s = log.start(1, 101);
+    let ino = superblock::load(&log.meta.read()).unwrap().next_ino;
+    log.by(s, create(ROOT, "grouped"));
+    let write = |offset| Op::Write {
+        ino,
+        at: WriteAt::Offset(offset),
+        kill_priv: KillPriv::No,
+    };
+    let group = batch::group([(&write(0), 3), (&write(3), 2)]).unwrap();
+    log.entry(Some(s), group, b"abcde");
+}
+
 fn whiteouts(log: &mut Log) {
     let s = log.start(1, 100);
     let (no_replace, cred) = (true, Default::default());
@@ -633,6 +646,7 @@ fn script(log: &mut Log) {
     snapshots(log);
     tmpfiles(log);
     whiteouts(log);
+    groups(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

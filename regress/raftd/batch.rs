@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Batches: all nodes reach the same state however operations are grouped into entries and resent.
+//! Batches and groups: all nodes reach the same state however operations are grouped into entries and resent.
 
 use super::*;
 use raftd::fs::batch;
@@ -103,4 +103,56 @@ fn grouping_does_not_matter() {
     // Without a checkpoint, a restart replays everything.
     drop(a);
     assert!(Node::open(&one.0).dump() == Node::open(&many.0).dump());
+}
+
+#[test]
+fn a_group_has_the_results_of_its_operations() {
+    let (one, many) = (Dir::new("group-one"), Dir::new("group-many"));
+    let (mut a, mut b) = (Node::open(&one.0), Node::open(&many.0));
+    a.run(head());
+    b.run(head());
+    let ops = random_entries(12, FIRST..FIRST + 600).into_iter();
+    let ops = ops.filter_map(|entry| match entry.payload {
+        EntryPayload::Normal(cmd) if cmd.op.is_mutation() => Some(cmd),
+        _ => None,
+    });
+    let ops: Vec<Command> = ops.collect();
+    let entry = |index, seq, acked, op, bytes: &[u8], time| {
+        let mut entry = normal(index, op, bytes);
+        if let EntryPayload::Normal(cmd) = &mut entry.payload {
+            let origin = cmd.origin.as_mut().unwrap();
+            (origin.seq, origin.acked, cmd.time) = (seq, acked, time);
+        }
+        entry
+    };
+    let (mut seq, mut grouped) = (1, 0);
+    let joins = |a: &Command, b: &Command| batch::is_groupable(&a.op) && batch::is_groupable(&b.op);
+    for run in ops.chunk_by(joins) {
+        let (time, acked) = (run[0].time, seq - 1);
+        let mut results = Vec::new();
+        for (seq, cmd) in (seq..).zip(run) {
+            let bytes = cmd.payload.bytes().unwrap();
+            let alone = entry(a.end(), seq, acked, cmd.op.clone(), &bytes, time);
+            results.append(&mut a.run(vec![alone])[0].verdicts);
+        }
+        let op = batch::group(run.iter().map(|cmd| (&cmd.op, cmd.payload.len))).unwrap();
+        let bytes = run.iter().flat_map(|cmd| cmd.payload.bytes().unwrap());
+        let bytes: Vec<u8> = bytes.collect();
+        let first = entry(b.end(), seq, acked, op.clone(), &bytes, time);
+        assert_eq!(b.run(vec![first])[0].verdicts, results);
+
+        // A resend gets the stored results.
+        let stored = results.into_iter().map(|verdict| match verdict {
+            Verdict::Done(outcome) => Verdict::Duplicate(Some(outcome)),
+            other => panic!("{other:?}"),
+        });
+        let again = entry(b.end(), seq, acked, op, &bytes, time);
+        assert_eq!(b.run(vec![again])[0].verdicts, Vec::from_iter(stored));
+        seq += run.len() as u64;
+        grouped += run.len() - 1;
+    }
+    assert!(grouped > 30, "{grouped}");
+    assert!(a.dump() == b.dump());
+    drop(b);
+    assert!(a.dump() == Node::open(&many.0).dump());
 }

@@ -12,24 +12,28 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! `Op::Batch`: several already acknowledged operations in one log entry.
+//! Several operations in one log entry: `Op::Batch` for those that were acknowledged under a write
+//! delegation, and `Op::Group` for ordinary ones.
 //!
-//! Its items are concatenated, each in postcard:
+//! The items of both are concatenated, each in postcard:
 //!
 //! ```text
-//!  time     Time   when the operation was acknowledged
+//!  time     Time   when the operation was acknowledged; 0 in a group, which has the entry's time
 //!  payload  u32    length of its part of the entry's payload
 //!  op       Op
 //! ```
 //!
-//! The first item has the sequence number of the entry's origin, and the others follow
-//! consecutively.  Their session already knows the results, so no reply is stored.
+//! The first item has the sequence number of the entry's origin, and the rest follow consecutively.
+//! The session of a batch already knows the results, so no reply is stored for its items.
 
 use super::op::{Command, Op, Origin, WriteAt};
 use super::payload::Payload;
 use bytes::Bytes;
 use common::fs::{InodeNo, Time, FILE_MAX};
 use std::io;
+
+/// The cluster version from which `Op::Group` is proposed.
+pub const GROUP_SINCE: u16 = 16;
 
 /// One operation of a log entry and, if it was already acknowledged, the `since` of its delegation.
 pub type Step = (Command, Option<u64>);
@@ -39,6 +43,23 @@ type BatchItem = (Time, u32, Op);
 /// Encodes one operation as an item of a batch.
 pub fn item(cmd: &Command) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(&(cmd.time, cmd.payload.len, &cmd.op))
+}
+
+/// Whether `op` may be part of a group: its result must not depend on the log index, and it must
+/// be complete after one entry.
+pub fn is_groupable(op: &Op) -> bool {
+    match op {
+        Op::Write { .. } => true,
+        Op::Setattr { set, .. } => set.size.is_none(),
+        _ => false,
+    }
+}
+
+/// Joins operations, each given with the length of its payload.
+pub fn group<'o>(ops: impl IntoIterator<Item = (&'o Op, u32)>) -> Result<Op, postcard::Error> {
+    let append = |items, (op, len)| postcard::to_extend(&(Time::default(), len, op), items);
+    let items = ops.into_iter().try_fold(Vec::new(), append)?;
+    Ok(Op::Group { items })
 }
 
 /// Decodes items up to the first undecodable one.  The session sends the rest again.
@@ -69,8 +90,23 @@ impl Command {
                 Ok(vec![(Command { time, op, ..self }, Some(delegation))])
             }
             Op::Batch { delegation, items } => {
-                let commands = split(items, self.origin, &self.payload)?.into_iter();
-                Ok(commands.map(|cmd| (cmd, Some(*delegation))).collect())
+                let step = |mut cmd: Command| {
+                    // The proposer has predicted the result.
+                    cmd.origin.iter_mut().for_each(|o| o.acked = o.seq);
+                    (cmd, Some(*delegation))
+                };
+                Ok(split(items, self.origin, &self.payload)?
+                    .into_iter()
+                    .map(step)
+                    .collect())
+            }
+            Op::Group { items } => {
+                let time = self.time;
+                let step = |cmd| (Command { time, ..cmd }, None);
+                Ok(split(items, self.origin, &self.payload)?
+                    .into_iter()
+                    .map(step)
+                    .collect())
             }
             _ => Ok(vec![(self, None)]),
         }
@@ -80,7 +116,7 @@ impl Command {
     /// there instead of in the log.  None unless it belongs to a single write with a known offset.
     pub fn target(&self) -> Option<(InodeNo, u64)> {
         let op = match &self.op {
-            Op::Batch { items: batch, .. } => {
+            Op::Batch { items: batch, .. } | Op::Group { items: batch } => {
                 &items(batch).find(|item| item.1 == self.payload.len)?.2
             }
             op => op,
@@ -95,17 +131,18 @@ impl Command {
     }
 }
 
-/// The operations of an entry: the contents of a batch, or else `op` itself.
+/// The operations of an entry: the contents of a batch or group, or else `op` itself.
 pub fn ops(op: &Op) -> Vec<Op> {
     match op {
         Op::Speculative { op, .. } => vec![decode_op(op)],
-        Op::Batch { items: batch, .. } => items(batch).map(|(_, _, op)| op).collect(),
+        Op::Batch { items: batch, .. } | Op::Group { items: batch } => {
+            items(batch).map(|(_, _, op)| op).collect()
+        }
         op => vec![op.clone()],
     }
 }
 
-/// Turns the items of a batch into commands, each with its sequence number and part of the payload.
-/// `acked` equals `seq` because the proposer has predicted the results.
+/// Turns items into commands, each with its sequence number and part of the payload.
 fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Vec<Command>> {
     let mut bytes: Option<Bytes> = None;
     let step = |(i, (time, len, op)): (u64, BatchItem)| {
@@ -123,7 +160,6 @@ fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<
         };
         let origin = origin.map(|mut origin| {
             origin.seq = origin.seq.saturating_add(i);
-            origin.acked = origin.seq;
             origin
         });
         Ok(Command {

@@ -106,7 +106,9 @@ impl Execution<'_, '_> {
                 Some(session) if session == *holder => done(self.end_delegation(session)),
                 Some(_) => Err(FsError::Invalid.into()),
             },
-            Op::Speculative { .. } | Op::Batch { .. } => Err(FsError::Invalid.into()),
+            Op::Speculative { .. } | Op::Batch { .. } | Op::Group { .. } => {
+                Err(FsError::Invalid.into())
+            }
             Op::SetCompactionIndex { index } => {
                 // The index can neither go back nor pass this entry.
                 self.sup.compaction_index = self.sup.compaction_index.max((*index).min(self.index));

@@ -349,6 +349,10 @@ pub enum Op {
         umask: u32,
         cred: Cred,
     },
+    /// Several ordinary operations; see `batch`.
+    Group {
+        items: Vec<u8>,
+    },
 }
 
 impl Op {
@@ -374,6 +378,7 @@ impl Op {
                 | Op::Fallocate { .. }
                 | Op::Speculative { .. }
                 | Op::Batch { .. }
+                | Op::Group { .. }
                 | Op::Stage { .. }
                 | Op::Tmpfile { .. }
                 | Op::Transaction(_)
@@ -402,7 +407,7 @@ impl Op {
     /// The size of a batch's items or a transaction's paths; 0 for other operations, which are small.
     pub fn body_len(&self) -> usize {
         match self {
-            Op::Batch { items, .. } => items.len(),
+            Op::Batch { items, .. } | Op::Group { items } => items.len(),
             Op::Transaction(transaction) => transaction.path_bytes(),
             _ => 0,
         }
@@ -420,7 +425,7 @@ impl Op {
             Op::UpdateMember { .. } | Op::SetRole { .. } | Op::EvictSession { .. } => vec![],
             Op::AcquireGlobal | Op::AcquirePartial { .. } | Op::ReleaseDelegation { .. } => vec![],
             // The caller examines the operations inside them.
-            Op::Speculative { .. } | Op::Batch { .. } => vec![],
+            Op::Speculative { .. } | Op::Batch { .. } | Op::Group { .. } => vec![],
             Op::ReleaseOrphans { .. } | Op::ReapOrphans { .. } => vec![],
             Op::TakeSnapshot { .. } | Op::DropSnapshot { .. } | Op::PinSnapshot { .. } => vec![],
             Op::SetSchedule(_) | Op::PurgeSnapshot | Op::CopyExtents { .. } => vec![],

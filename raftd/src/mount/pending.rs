@@ -91,6 +91,10 @@ impl Mounts {
         pending.or_else(|| Some(inode::getattr(&self.view(), ino).ok()?.size))
     }
 
+    pub(super) fn has_any_pending(&self) -> bool {
+        !self.pending.lock().is_empty()
+    }
+
     pub(super) fn has_pending(&self, ino: InodeNo) -> bool {
         self.pending.lock().contains_key(&ino)
     }

@@ -120,6 +120,9 @@ impl Client {
     /// The inode whose unapplied mutations the read `op` must wait for, if any.  Under a write
     /// delegation their predicted metadata is already visible, so only reads of file data wait.
     fn pending_inode(&self, op: &FsOp) -> Option<InodeNo> {
+        if !self.mounts.has_any_pending() {
+            return None;
+        }
         let is_speculating = self.mounts.delegations.is_speculating();
         let ino = match op {
             FsOp::LastByte { ino } if is_speculating => self.to_global_ino(*ino).ok()?,

@@ -29,7 +29,7 @@
 //!    15    indirect writes
 //!    16    keep-alives, overwrite limits, revoked delegations whose operations still
 //!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
-//!          tokens, transactions, AwaitUnlocks
+//!          tokens, transactions, AwaitUnlocks, groups of operations
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.

@@ -75,7 +75,7 @@ const SMALL: usize = 16 << 10;
 /// Limit on this node's operations between request and apply.
 const WINDOW_OPS: usize = 4096;
 /// Operations that no caller awaits are held back until one of these limits is reached.  One log
-/// flush then covers, for example, a write and the setattr that follows it.
+/// entry then holds, for example, a write and the setattr that follows it.
 const DELAY: BatchDelay = BatchDelay {
     time: Duration::from_millis(2),
     ops: 32,
@@ -197,6 +197,10 @@ impl Proposer {
     /// This node's session; None until the log has opened it.
     pub fn session(&self) -> Option<SessionId> {
         self.window.lock().session
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.leases.peers.me.store.cluster_version()
     }
 
     /// The limit on pending bytes for a payload of this size; small ones do not wait for bulk data.
@@ -401,7 +405,7 @@ impl Proposer {
     fn send_now(&self, window: &mut Window) {
         window.delay_until = None;
         let (batch, last) = match window.local && !window.sending {
-            true => window.batch(),
+            true => window.batch(self.cluster_version()),
             false => (Vec::new(), None),
         };
         // If tokio's task budget interrupted this, the sending task would submit the batch again.
@@ -417,7 +421,7 @@ impl Proposer {
         }
     }
 
-    /// The local fused process that requested the applied entry, if it still awaits the result.
+    /// The local fused process that requested the applied entry, if it still awaits all results.
     /// The entry has one verdict per operation, for consecutive sequence numbers from `origin.seq`.
     pub fn client_of(&self, applied: &Applied) -> Option<ClientId> {
         let origin = applied.origin?;
@@ -427,8 +431,12 @@ impl Proposer {
         if window.session != Some(origin.session) || !seqs.contains(&window.first) {
             return None;
         }
-        let pending = window.pending.front()?;
-        pending.done.as_ref().and(pending.client)
+        let mut pending = window
+            .pending
+            .iter()
+            .take((seqs.end - window.first) as usize);
+        let client = window.pending.front()?.client;
+        client.filter(|_| pending.all(|p| p.done.is_some()))
     }
 
     /// Called for each applied entry, in log order.  Completes this node's operations in it, and
@@ -455,8 +463,12 @@ impl Proposer {
             let resolved = verdicts.filter_map(|(seq, verdict)| window.resolve(seq, verdict));
             (resolved.collect::<Vec<_>>(), window.first - 1, now)
         };
+        // An operation that is not resolved may have to be resent.
+        if resolved.len() < applied.verdicts.len().max(1) {
+            self.wake.notify_one();
+        }
         if resolved.is_empty() {
-            return self.wake.notify_one();
+            return;
         }
         if let Some(number) = resolved.iter().filter_map(|(p, _)| p.speculative).max() {
             self.leases.peers.me.store.meta().drop_speculative(number);

@@ -27,7 +27,7 @@
 use crate::env::clock::Instant;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
-use crate::fs::{delegation, inode, revoked, Change};
+use crate::fs::{batch, delegation, inode, revoked, Change};
 use crate::meta::{Meta, MetaError, View};
 use common::lock::LockRange;
 use std::time::Duration;
@@ -108,9 +108,17 @@ impl WriteSet {
         }
         let v = meta.read();
         let mut changed = InodeSet::default();
-        for scope in ops.iter().filter_map(|op| may_change(&v, op)) {
-            changed.add(&scope);
-            changed.add(&self.unallocated);
+        let mut note = |op: &Op| {
+            if let Some(scope) = may_change(&v, op) {
+                changed.add(&scope);
+                changed.add(&self.unallocated);
+            }
+        };
+        for op in ops {
+            match op {
+                Op::Group { .. } => batch::ops(op).iter().for_each(&mut note),
+                op => note(op),
+            }
         }
         self.add(&changed);
         changed

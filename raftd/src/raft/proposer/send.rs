@@ -183,7 +183,7 @@ impl Proposer {
                 return Ok(false);
             }
             window.delay_until = None;
-            let (batch, last) = window.batch();
+            let (batch, last) = window.batch(self.cluster_version());
             window.sending = !batch.is_empty();
             (batch, last, window.rewinds)
         };

@@ -19,7 +19,7 @@ use crate::env::clock::Instant;
 use crate::env::tuning::Tunable;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
-use crate::fs::{Outcome, Verdict};
+use crate::fs::{batch, Outcome, Verdict};
 use crate::peer::wire::Proposal;
 use common::fatalx;
 use common::fs::{FsError, SessionId, Time};
@@ -30,8 +30,8 @@ use tokio::sync::OwnedSemaphorePermit;
 /// Limits on one batch of proposals to the leader.
 const BATCH_OPS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
-/// Limit on the speculative operations and payloads that are joined into one log entry.  A single
-/// operation may be larger.
+/// Limit on the operations and payloads that are joined into one log entry.  A single operation may
+/// be larger.
 const ENTRY_BYTES: usize = 64 << 10;
 /// A probe is sent after this long without a result: openraft silently drops a
 /// proposal that reaches it just as its lease expires.  Doubled for each further probe.
@@ -208,9 +208,9 @@ impl Window {
     }
 
     /// The next proposals for the leader, and the last sequence number in them.  Consecutive
-    /// speculative operations are joined into one log entry.  While another node's write delegation
-    /// blocks this node, the batch ends before the first mutation.
-    pub fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
+    /// operations are joined into one log entry where `cluster_version` allows that.  While another
+    /// node's write delegation blocks this node, the batch ends before the first mutation.
+    pub fn batch(&self, cluster_version: u16) -> (Vec<Proposal>, Option<u64>) {
         debug_assert!(self.sent <= self.last(), "an issued seq is never dropped");
         let Some(session) = self.session else {
             return (Vec::new(), None);
@@ -226,8 +226,8 @@ impl Window {
                 break;
             }
             last = Some(self.first + i as u64);
-            let is_joinable =
-                |group: &&mut Vec<&Pending>| group.last().is_some_and(|q| p.can_join(q));
+            let can_join = |q: &&Pending| p.can_join(q, cluster_version);
+            let is_joinable = |group: &&mut Vec<&Pending>| group.last().is_some_and(can_join);
             match groups.last_mut().filter(is_joinable) {
                 Some(group) if group_bytes <= Tunable::BatchEntryBytes.or(ENTRY_BYTES) => {
                     group.push(p)
@@ -284,14 +284,15 @@ impl Pending {
         self.done.take()
     }
 
-    /// Whether both can share a log entry: speculative, under one delegation and for one client.
-    fn can_join(&self, other: &Pending) -> bool {
-        match (&self.op, &other.op) {
-            (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => {
-                a == b && self.client == other.client
-            }
-            _ => false,
-        }
+    /// Whether both can share a log entry.  They must be for one client, and either speculative
+    /// under one delegation or groupable.
+    fn can_join(&self, other: &Pending, cluster_version: u16) -> bool {
+        let fit = match (&self.op, &other.op) {
+            (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => a == b,
+            _ if cluster_version < batch::GROUP_SINCE => false,
+            (a, b) => batch::is_groupable(a) && batch::is_groupable(b),
+        };
+        fit && self.client == other.client
     }
 }
 
@@ -307,20 +308,26 @@ pub fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payloa
     }
 }
 
-/// One log entry's operation and payload: a single operation, or several `Op::Batch` concatenated.
+/// One log entry's operation and payload: a single operation, several `Op::Batch` concatenated, or
+/// an `Op::Group`.
 fn join_group(group: &[&Pending]) -> (Op, Payload) {
-    let [first, others @ ..] = group else {
-        return (Op::Nop, Payload::none());
-    };
-    let mut op = first.op.clone();
-    let Op::Batch { items, .. } = &mut op else {
-        return (op, first.payload.clone());
-    };
-    for p in others {
-        if let Op::Batch { items: more, .. } = &p.op {
-            items.extend_from_slice(more);
+    let op = match group {
+        [] => Op::Nop,
+        [only] => only.op.clone(),
+        [Pending {
+            op: Op::Batch { delegation, .. },
+            ..
+        }, ..] => {
+            let items = group.iter().flat_map(|p| match &p.op {
+                Op::Batch { items, .. } => items.as_slice(),
+                _ => &[],
+            });
+            let (delegation, items) = (*delegation, items.copied().collect());
+            Op::Batch { delegation, items }
         }
-    }
+        _ => batch::group(group.iter().map(|p| (&p.op, p.payload.len)))
+            .unwrap_or_else(|e| fatalx!("cannot encode a proposal: {e}")),
+    };
     (op, concat(group.iter().map(|p| &p.payload)))
 }
 

@@ -301,7 +301,10 @@ impl Delegations {
             }
         }
         let session = applied.origin.map(|origin| origin.session);
-        match (session, applied.verdicts.first()) {
+        // Any operation of a group may be the one that is refused.
+        let is_blocked = |verdict: &&Verdict| matches!(verdict, Verdict::Blocked { .. });
+        let blocked = applied.verdicts.iter().find(is_blocked);
+        match (session, blocked.or(applied.verdicts.last())) {
             (_, Some(Verdict::Blocked { by })) if session == own => self.refused_for(by),
             (Some(other), Some(Verdict::Blocked { .. })) => {
                 self.refused.lock().insert(other, Instant::now());
