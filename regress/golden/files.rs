@@ -19,6 +19,7 @@ use crate::samples::Samples;
 use common::fs::{InodeNo, NodeId};
 use raftd::fs::op::Identity;
 use raftd::meta::{self, Meta};
+use raftd::store::datadir::certificate::Certificate;
 use raftd::store::datadir::crash;
 use raftd::store::datadir::key::{self, PublicKey};
 use raftd::store::datadir::known_peers::{KnownPeers, StoreId};
@@ -126,11 +127,33 @@ fn markers(samples: &mut Samples) {
     check_text(samples, "reading", &path("reading"));
 }
 
+fn pkcs8() -> Vec<u8> {
+    let prefix = "302e020100300506032b657004220420";
+    common::conf::parse_hex(&format!("{prefix}{}", "07".repeat(32))).unwrap()
+}
+
 /// The key pair is random, so the sample tests only reading it.
 fn key_pair(samples: &mut Samples) {
-    let prefix = "302e020100300506032b657004220420";
-    let pkcs8 = common::conf::parse_hex(&format!("{prefix}{}", "07".repeat(32))).unwrap();
-    samples.check_bytes("public key", &key::public(&pkcs8).unwrap().0);
+    samples.check_bytes("public key", &key::public(&pkcs8()).unwrap().0);
+}
+
+/// Ed25519 is deterministic, so the sample also fixes the bytes that a certificate signs.
+fn chain(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let (store, path) = (store(&dir.0), dir.0.join("chain"));
+    let identity = Identity {
+        store: 0xa4,
+        key: [4; 32],
+        addr: "192.0.2.4:7400".parse().unwrap(),
+    };
+    let chain = [Certificate::new(NodeId(2), &pkcs8(), NodeId(4), &identity).unwrap()];
+    store.save_chain(&chain).unwrap();
+    assert_eq!(store.chain(), chain);
+    let mut bytes = fs::read(&path).unwrap();
+    samples.check_bytes("chain", &bytes);
+    bytes[9] ^= 1;
+    fs::write(path, bytes).unwrap();
+    assert_eq!(store.chain(), []);
 }
 
 fn log(samples: &mut Samples) {
@@ -191,6 +214,7 @@ fn data_directory() {
     peers(&mut samples);
     markers(&mut samples);
     key_pair(&mut samples);
+    chain(&mut samples);
     log(&mut samples);
     block_checksums(&mut samples);
     database(&mut samples);

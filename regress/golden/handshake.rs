@@ -151,6 +151,6 @@ async fn hello_and_frames() {
 
     let with_token = |_: &Session| [claim(0, 0), vec![9; 32]].concat();
     let (_session, caller) = connect(&server, &client, PeerStatus::Unknown, with_token).await;
-    assert!(matches!(caller, Ok(Caller::Joining(_, secret, _)) if secret == [9; 32]));
+    assert!(matches!(caller, Ok(Caller::Joining(_, secret)) if secret == [9; 32]));
     samples.finish();
 }

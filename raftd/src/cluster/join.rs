@@ -29,7 +29,7 @@
 
 use super::membership::{has_voter_slot, member_table, TIMEOUT};
 use super::token::{fingerprint, is_revoked, sha256, Token};
-use super::{address, fit};
+use super::{address, fit, introduce};
 use crate::env::clock::{now, timeout};
 use crate::env::net::TcpStream;
 use crate::env::task::block_in_place;
@@ -145,7 +145,8 @@ impl Refusal {
 }
 
 /// Serves the join request of a node that has connected from address `from`.  `proof` begins with
-/// the token's secret; `key` is the node's public key.
+/// the token's secret; `key` is the node's public key.  The caller may instead be a member that
+/// introduces itself.
 pub async fn admit(
     consensus: &Consensus,
     conf: &Conf,
@@ -157,8 +158,12 @@ pub async fn admit(
     let (mut reader, mut writer, version) = (conn.reader, conn.writer, conn.version);
     reader.restrict();
     let frame = timeout(TIMEOUT, reader.read()).await?;
-    let Some((id, PeerMsg::Join(request))) = frame? else {
-        return Err(invalid("expected a join request"));
+    let (id, request) = match frame? {
+        Some((id, PeerMsg::Join(request))) => (id, request),
+        Some((_, PeerMsg::Introduce { addr, chain })) => {
+            return introduce::accept(consensus, key, addr, &chain)
+        }
+        _ => return Err(invalid("expected a join request")),
     };
     let token = sha256(&proof.first_chunk::<16>().copied().unwrap_or_default());
     let addr = SocketAddr::new(request.addr.unwrap_or(from), request.port);

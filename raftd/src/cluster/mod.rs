@@ -24,6 +24,8 @@
 //! | `reconcile` | makes the Raft membership follow the member table |
 //! | `admin` | dfsctl leave, remove, promote, demote and address |
 //! | `join`, `rejoin` | dfsctl init and join; readmission after the loss of Raft state |
+//! | `introduce` | proves this node's membership to a member that has missed its join |
+//! | `pins` | drops the keys that a node has accepted while it was behind, if they were wrong |
 //! | `token` | dfsctl token, show tokens and revoke |
 //! | `address`, `fit` | whether a member's address can work, and its disk is large enough |
 //! | `replace` | dfsctl replace: a node of dfsd.conf returns with an empty disk |
@@ -36,8 +38,10 @@ pub mod admin;
 pub mod discovery;
 mod fit;
 pub mod health;
+pub mod introduce;
 pub mod join;
 pub mod membership;
+mod pins;
 pub mod reconcile;
 pub mod recover;
 pub mod rejoin;

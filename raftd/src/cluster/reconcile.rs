@@ -22,11 +22,11 @@ use super::membership::{
     can_spare, change_membership, commit, has_locks, is_caught_up, is_departing, is_member,
     is_voter, member_table, next_cluster_version, own_addr, rejoins_as, POLL_INTERVAL, TIMEOUT,
 };
-use super::replace;
+use super::{pins, replace};
 use crate::env::clock::{tick, timeout, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::op::{Identity, Op, ReplaceStep};
-use crate::fs::Member;
+use crate::fs::{member, Member};
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::store::datadir::known_peers::StoreId;
@@ -60,6 +60,9 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
         let hears_leader = consensus.raft.is_leader() || since_contact < LEADERLESS_AFTER;
         if hears_leader && leader.is_some_and(|leader| consensus.is_up(leader)) {
             last_leader = Instant::now();
+            if let Err(e) = pins::check(&consensus).await {
+                log_debug!("members: {e}");
+            }
         } else if last_leader.elapsed() > LEADERLESS_AFTER {
             refresh_members(&consensus).await;
             last_leader = Instant::now();
@@ -131,6 +134,7 @@ async fn introduce_replaced(
     }
     let current = consensus.sync(TIMEOUT / 5).await;
     current.map_err(|e| e.to_string())?;
+    pins::check(consensus).await?;
     for (node, identity) in returned() {
         commit(consensus, Op::UpdateMember { node, identity }).await?;
     }
@@ -180,6 +184,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     for (store, lost) in &replaced {
         done = replace::advance(consensus, *store, *lost).await.and(done);
     }
+    pins::check(consensus).await?;
     for (node, identity) in outdated_identities(consensus, my_addr, &member_table(consensus)) {
         let op = Op::UpdateMember { node, identity };
         done = commit(consensus, op).await.and(done);
@@ -308,12 +313,20 @@ fn outdated_identities(
     members.nodes().filter_map(|(id, _)| update(*id)).collect()
 }
 
-/// Opens and closes peer connections to match the Raft membership.  Also records on disk which
-/// voters store file data: a node that loses its log needs one of them to rejoin.
+/// Opens and closes peer connections to match the Raft membership and any newer members.  Also
+/// records on disk which voters store file data: a node that loses its log needs one to rejoin.
 fn keep_links(consensus: &Consensus) {
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     let config = consensus.metrics().membership_config;
-    let members = config.nodes().map(|(id, _)| *id).collect();
+    let mut members: BTreeSet<NodeId> = config.nodes().map(|(id, _)| *id).collect();
+    if !members.is_empty() {
+        // The members that have joined in this node's absence may be the only sources for a resync.
+        let meta = consensus.store.meta().read();
+        let pinned = known_peers.addresses().into_iter().map(|(node, _)| node);
+        let mut newer: Vec<NodeId> = pinned.filter(|node| !members.contains(node)).collect();
+        newer.retain(|node| matches!(member::get(&meta, *node), Ok(None)));
+        members.extend(newer);
+    }
     let mut voters: BTreeSet<NodeId> = config.voter_ids().collect();
     peers.keep_links(&members, &voters);
     voters.retain(|id| !peers.view(*id).is_some_and(|p| p.is_witness));

@@ -15,7 +15,7 @@
 //! Routes each request of a peer to the service that answers it.
 
 use super::Node;
-use crate::cluster::{join, membership, rejoin};
+use crate::cluster::{introduce, join, membership, rejoin};
 use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
@@ -124,6 +124,7 @@ async fn route(
         | PeerMsg::Recall { .. }
         | PeerMsg::RequestTransfer(_)
         | PeerMsg::CanReach(_)
+        | PeerMsg::Certify
         | PeerMsg::Rejoin(_)
         | PeerMsg::Report { .. }
         | PeerMsg::Verify(_)
@@ -139,6 +140,8 @@ async fn route(
         | PeerMsg::RequestTransferRep
         | PeerMsg::CanReachRep(_)
         | PeerMsg::ResyncStatusRep(_)
+        | PeerMsg::CertifyRep(_)
+        | PeerMsg::Introduce { .. }
         | PeerMsg::Join(_)
         | PeerMsg::JoinAccept
         | PeerMsg::JoinOffer { .. }
@@ -186,6 +189,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             Some(PeerMsg::RequestTransferRep)
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
+        PeerMsg::Certify => introduce::certify(consensus, peer).map(PeerMsg::CertifyRep),
         PeerMsg::Report { probe } => Some(PeerMsg::ReportRep(node.report(probe).await.report)),
         PeerMsg::AwaitUnlocks(ino) => Some(PeerMsg::Unlocked(node.mounts.await_unlocks(ino).await)),
         PeerMsg::Rejoin(store) => {

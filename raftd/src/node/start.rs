@@ -18,7 +18,7 @@ use super::applied::{apply_callback, restore_members};
 use super::hooks::Hooks;
 use super::parent::Parent;
 use super::Node;
-use crate::cluster::{health, reconcile, recover};
+use crate::cluster::{health, introduce, reconcile, recover};
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
@@ -208,6 +208,7 @@ impl Node {
         spawn(gc::sweep(consensus().store));
         spawn(gc::run(consensus(), Scheduler::new(self.schedules.clone())));
         spawn(reconcile::run(consensus(), conf()));
+        spawn(introduce::run(consensus()));
         spawn(divergence::watch_peers(consensus()));
         spawn(health::send_heartbeats(consensus()));
         if !is_resyncing {

@@ -202,6 +202,12 @@ impl Peers {
             .is_ok_and(|link| link.refusal() == Some(Refusal::Removed))
     }
 
+    /// Whether the peer refused the last handshake as if it lacked this node's present key.
+    pub fn needs_introduction(&self, id: NodeId) -> bool {
+        let refusal = self.control(id).ok().and_then(|link| link.refusal());
+        matches!(refusal, Some(Refusal::Closed | Refusal::OwnStoreChanged))
+    }
+
     /// The members that have been down long enough to be searched for at other addresses.
     pub fn missing(&self) -> Vec<NodeId> {
         self.ids(|p| p.links.is_some() && !p.up && p.since.elapsed() > MISSING_AFTER)

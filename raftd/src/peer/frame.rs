@@ -24,12 +24,13 @@
 //!               payloads, in the order in which the head lists their lengths and checksums
 //! ```
 
-use super::tls::TlsStream;
+use super::tls::{Session, TlsStream};
 use super::wire::{Body, Entry, PeerMsg, RequestId};
 use crate::env::clock::timeout;
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
 use crate::fs::payload::{Location, Payload};
+use crate::store::datadir::key::PublicKey;
 use crate::store::datadir::known_peers::StoreId;
 use crate::util::invalid;
 use bytes::{Buf, Bytes, BytesMut};
@@ -42,8 +43,8 @@ use tokio::io::{split, AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 const HEADER_LEN: usize = 12;
 /// Large enough for a full batch of entries with long names or link targets.
 const HEAD_MAX: usize = 8 << 20;
-/// HEAD_MAX for a caller that is not a member.
-const JOINING_HEAD_MAX: usize = 256;
+/// HEAD_MAX for a caller that is not known as a member.  A full chain of certificates fits.
+const JOINING_HEAD_MAX: usize = 2048;
 /// A batch of payloads is at most 1 MiB, or one payload.
 const PAYLOAD_MAX: usize = 4 << 20;
 /// Payloads up to this total are copied behind the head, to go in one write.
@@ -102,17 +103,18 @@ impl Incarnation {
 pub struct Conn {
     pub reader: FrameReader,
     pub writer: FrameWriter,
-    /// The node ID and the store ID of the other end.
+    /// The node ID, the store ID and the key of the other end.
     pub peer: NodeId,
     pub store: StoreId,
+    pub key: PublicKey,
     /// The highest protocol version of the other end.
     pub version: u16,
     pub incarnation: Incarnation,
 }
 
 impl Conn {
-    pub fn new(stream: TlsStream, peer: NodeId, store: StoreId, version: u16) -> Conn {
-        let (reader, writer) = split(stream);
+    pub fn new(session: Session, peer: NodeId, store: StoreId, version: u16) -> Conn {
+        let (reader, writer) = split(session.stream);
         Conn {
             reader: FrameReader {
                 half: reader,
@@ -125,6 +127,7 @@ impl Conn {
             },
             peer,
             store,
+            key: session.key,
             version,
             incarnation: Incarnation::default(),
         }

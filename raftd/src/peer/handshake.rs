@@ -42,11 +42,13 @@
 //! secret does not suffice to impersonate a node whose key is pinned.
 //!
 //! A node that wants to join has no ID yet, and sends 0 for both IDs.  It checks the server's key
-//! against its token (cluster/join.rs), and sends the token's secret in place of the proof.
+//! against its token (cluster/join.rs), and sends the token's secret in place of the proof.  A
+//! member that introduces itself (cluster/introduce.rs) begins likewise, with a proof of zeros.
 
 use super::frame::{Conn, Incarnation};
 use super::refusal::Refusal;
 use super::tls::{Session, Tls};
+use super::wire::{PeerMsg, RequestId};
 use crate::env::clock::{timeout, timeout_at, Instant};
 use crate::env::net::TcpStream;
 use crate::env::task::block_in_place;
@@ -130,8 +132,8 @@ const DUPLICATE: u64 = u64::MAX - 1;
 
 pub enum Caller {
     Peer(Conn),
-    /// A node that wants to join, with the token secret that it sent and its public key.
-    Joining(Conn, [u8; 32], PublicKey),
+    /// A node that wants to join, with the token secret that it sent.
+    Joining(Conn, [u8; 32]),
 }
 
 impl LocalNode {
@@ -343,7 +345,7 @@ pub async fn connect(
             return Err(Refusal::OtherNode { expected, found }.into());
         }
         me.verify_or_pin(&hello, session.key, Side::Server)?;
-        let mut conn = Conn::new(session.stream, peer, hello.store, hello.version);
+        let mut conn = Conn::new(session, peer, hello.store, hello.version);
         conn.incarnation = hello.incarnation;
         Ok(conn)
     };
@@ -369,13 +371,32 @@ pub async fn join(
         }
         let mut hello = me.hello(NO_NODE_ID, None, Side::Client, &session);
         hello[12] = cluster.len() as u8;
+        hello[16..24].fill(0);
         hello[32..32 + cluster.len()].copy_from_slice(cluster.as_bytes());
         hello[CLAIM_LEN..CLAIM_LEN + secret.len()].copy_from_slice(secret);
         write_hello(&mut session, hello).await?;
         let (store, version) = (StoreId(0), *VERSIONS.end());
-        Ok(Conn::new(session.stream, NO_NODE_ID, store, version))
+        Ok(Conn::new(session, NO_NODE_ID, store, version))
     };
     timeout(HELLO_TIMEOUT, connecting).await?
+}
+
+/// Sends `introduction` to the member `to`, which must be at `addr` and own its pinned key, and
+/// waits until it hangs up.
+pub async fn introduce(
+    me: &LocalNode,
+    to: NodeId,
+    addr: SocketAddr,
+    introduction: PeerMsg,
+) -> io::Result<()> {
+    let is_pinned = |key: &PublicKey| me.store.known_peers().key_of(to) == Some(*key);
+    let mut conn = join(me, &me.cluster, addr, is_pinned, &[0; 32]).await?;
+    conn.reader.restrict();
+    let exchange = async {
+        conn.writer.write(RequestId(1), introduction).await?;
+        conn.reader.read().await.map(drop)
+    };
+    timeout(HELLO_TIMEOUT, exchange).await?
 }
 
 /// Whether a connection to `addr` arrives at this node.  Sends no hello.
@@ -399,8 +420,8 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
         let hello = read_hello(&mut session).await?;
         let hello = me.parse_hello(&hello, Side::Client, &session)?;
         if hello.from == NO_NODE_ID {
-            let conn = Conn::new(session.stream, NO_NODE_ID, hello.store, hello.version);
-            return Ok(Caller::Joining(conn, hello.proof, session.key));
+            let conn = Conn::new(session, NO_NODE_ID, hello.store, hello.version);
+            return Ok(Caller::Joining(conn, hello.proof));
         }
         let cause = match status_of(hello.from, hello.incarnation).await {
             PeerStatus::Known => None,
@@ -416,7 +437,7 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
             return Err(invalid(cause));
         }
         me.verify_or_pin(&hello, session.key, Side::Client)?;
-        let conn = Conn::new(session.stream, hello.from, hello.store, hello.version);
+        let conn = Conn::new(session, hello.from, hello.store, hello.version);
         Ok(Caller::Peer(conn))
     };
     timeout(HELLO_TIMEOUT, greeting).await?

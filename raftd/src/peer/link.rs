@@ -209,8 +209,8 @@ async fn maintain(
 
 type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
 
-/// Writes requests and delivers replies until the connection fails or falls silent, or the peer's
-/// data directory is retired.  A peer that sends keep-alives is pinged only when the link is idle,
+/// Writes requests and delivers replies until the connection fails or falls silent, or the peer is
+/// no longer trusted.  A peer that sends keep-alives is pinged only when the link is idle,
 /// an older one often.  NotLeader refuses a one-way message, and counts as a loss.
 async fn exchange(
     conn: &mut Conn,
@@ -218,7 +218,8 @@ async fn exchange(
     state: &watch::Sender<State>,
     known_peers: &KnownPeers,
 ) -> io::Result<Infallible> {
-    let (reader, writer, store) = (&mut conn.reader, &mut conn.writer, conn.store);
+    let (peer, store, key) = (conn.peer, conn.store, conn.key);
+    let (reader, writer) = (&mut conn.reader, &mut conn.writer);
     let waiting = Mutex::<Waiting>::default();
     let sends_keep_alives = AtomicBool::new(false);
     let write = async {
@@ -242,7 +243,7 @@ async fn exchange(
                     Request { msg, answer }
                 }
             };
-            if known_peers.is_retired(store) {
+            if known_peers.is_revoked(peer, store, key) {
                 return Err(lost());
             }
             if sends_keep_alives.load(Ordering::Relaxed) {

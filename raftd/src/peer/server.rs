@@ -104,7 +104,8 @@ pub async fn serve(
             let status_of = |id, incarnation| peers.status_of(id, incarnation);
             let caller = handshake::accept(&peers.me, status_of, stream).await;
             let (conn, slot) = match (caller, slots.try_acquire_owned()) {
-                (Ok(Caller::Joining(conn, secret, key)), _) => {
+                (Ok(Caller::Joining(conn, secret)), _) => {
+                    let key = conn.key;
                     let served = handler.serve_joining(conn, from, secret, key).await;
                     return served.unwrap_or_else(|e| log_debug!("{addr}: refused: {e}"));
                 }
@@ -135,6 +136,7 @@ async fn serve_peer(conn: Conn, peers: Arc<Peers>, handler: impl Handler) -> io:
         peers,
         peer: conn.peer,
         store: conn.store,
+        key: conn.key,
         reader: conn.reader,
         idle_max: match conn.version >= PINGS_SINCE {
             true => IDLE_MAX,
@@ -174,8 +176,9 @@ impl ReplyWriter {
 pub struct Accepted {
     peers: Arc<Peers>,
     pub peer: NodeId,
-    /// The peer's data directory, as named in the handshake.
+    /// The peer's data directory and key, as in the handshake.
     store: StoreId,
+    key: PublicKey,
     reader: FrameReader,
     idle_max: Duration,
     pub writer: ReplyWriter,
@@ -185,14 +188,17 @@ pub struct Accepted {
 
 impl Accepted {
     /// Reads the next request; None at the end.  Calls `on_partial` while a frame is incomplete.
-    /// Fails if the peer is idle for too long, or the cluster has retired its data directory.
+    /// Fails if the peer is idle for too long, or is no longer trusted.
     pub async fn read(
         &mut self,
         on_partial: impl Fn(),
     ) -> io::Result<Option<(RequestId, PeerMsg)>> {
         let frame = self.reader.read_within(self.idle_max, on_partial).await?;
-        if frame.is_some() && self.peers.me.store.known_peers().is_retired(self.store) {
-            return Err(invalid("its data directory was retired"));
+        let known_peers = self.peers.me.store.known_peers();
+        if frame.is_some() && known_peers.is_revoked(self.peer, self.store, self.key) {
+            return Err(invalid(
+                "its data directory was retired, or its key revoked",
+            ));
         }
         Ok(frame)
     }

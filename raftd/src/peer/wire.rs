@@ -29,7 +29,7 @@
 //!    15    indirect writes
 //!    16    keep-alives, overwrite limits, revoked delegations whose operations still
 //!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
-//!          tokens, transactions, AwaitUnlocks, groups of operations
+//!          tokens, transactions, AwaitUnlocks, groups of operations, certificates
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -38,6 +38,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Identity, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::meta::digest::{Digest, DigestSum};
+use crate::store::datadir::certificate::Certificate;
 use common::ctl::health::NodeReport;
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
@@ -180,6 +181,14 @@ pub enum PeerMsg {
     AwaitUnlocks(InodeNo),
     /// The log index by which they are released.
     Unlocked(u64),
+    /// Since version 16: asks for a chain of certificates for the sender (cluster/introduce.rs).
+    Certify,
+    CertifyRep(Vec<Certificate>),
+    /// Since version 16: sent in place of Join by a member whose key the receiver lacks.  No reply.
+    Introduce {
+        addr: SocketAddr,
+        chain: Vec<Certificate>,
+    },
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

@@ -71,7 +71,7 @@ pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool 
 
 /// Whether openraft would accept a proposal now.  It silently drops proposals while the leader has
 /// no valid lease, as a new leader has none before its first acknowledgements.
-pub(super) fn may_write(raft: &Raft) -> bool {
+pub fn may_write(raft: &Raft) -> bool {
     lease_age(raft).is_some_and(|age| age < LEASE)
 }
 

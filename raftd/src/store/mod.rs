@@ -38,6 +38,7 @@
 //! runs        the last incarnation number, decimal: the start time in seconds since 1970, or higher
 //! key         the node's key pair                                  datadir/key.rs
 //! peers       pinned store ID and key of each peer                 datadir/known_peers.rs
+//! chain       certificates that prove this node's membership       datadir/certificate.rs
 //! wal/        log segments; markers and copies of indirect writes  wal/, indirect/
 //! meta/       LMDB: data.mdb, lock.mdb                             ../meta/
 //! data/XX/N   backing file of inode N                              data_path.rs

@@ -28,8 +28,8 @@
 //! ```
 //!
 //! A line is durable before any message is exchanged with the peer, so everything that the peer
-//! acknowledges is tied to that directory.  Lines are removed only for nodes that were replaced or
-//! have left.
+//! acknowledges is tied to that directory.  Lines are removed only for nodes that were replaced,
+//! have left, or have never been members (cluster/pins.rs).
 
 use super::key::PublicKey;
 use crate::env::file;
@@ -90,6 +90,8 @@ pub struct KnownPeers {
     retired: Mutex<Vec<(NodeId, StoreId)>>,
     /// Nodes that were removed from the cluster, and cannot return (fs/member.rs).
     removed: Mutex<BTreeSet<NodeId>>,
+    /// Pins that the member table has contradicted.  Their connections must end.
+    revoked: Mutex<Vec<(NodeId, PublicKey)>>,
     /// Nodes whose last handshake showed that they have lost their log.
     awaiting_rejoin: Mutex<BTreeSet<NodeId>>,
 }
@@ -103,6 +105,7 @@ impl KnownPeers {
             peers: Mutex::new(peers.ok_or(io::ErrorKind::InvalidData)?),
             retired: Mutex::default(),
             removed: Mutex::default(),
+            revoked: Mutex::default(),
             awaiting_rejoin: Mutex::default(),
         })
     }
@@ -157,6 +160,32 @@ impl KnownPeers {
         self.retired.lock().iter().any(|(_, id)| *id == store)
     }
 
+    /// Whether a connection that was authenticated like this must end.  Never waits for the disk.
+    pub fn is_revoked(&self, node: NodeId, store: StoreId, key: PublicKey) -> bool {
+        self.is_retired(store) || self.revoked.lock().contains(&(node, key))
+    }
+
+    /// Replaces a wrong pin by `identity`, or else removes it, and ends its connections.
+    pub fn correct(&self, node: NodeId, identity: Option<&Identity>) -> io::Result<()> {
+        if let Some(key) = self.key_of(node) {
+            self.unrevoke(node, key);
+            self.revoked.lock().push((node, key));
+        }
+        if let Some(identity) = identity {
+            return self.pin_member(node, identity);
+        }
+        let mut peers = self.peers.lock();
+        let mut all = peers.clone();
+        all.remove(&node);
+        self.save(&all)?;
+        *peers = all;
+        Ok(())
+    }
+
+    fn unrevoke(&self, node: NodeId, key: PublicKey) {
+        self.revoked.lock().retain(|pin| *pin != (node, key));
+    }
+
     /// Whether the cluster has retired a data directory of `node`.
     pub fn is_replaced(&self, node: NodeId) -> bool {
         self.retired.lock().iter().any(|(id, _)| *id == node)
@@ -208,6 +237,7 @@ impl KnownPeers {
             addr: Some(identity.addr),
             is_voter: peers.get(&node).is_some_and(|peer| peer.is_voter),
         };
+        self.unrevoke(node, PublicKey(identity.key));
         if peers.get(&node) == Some(&peer) {
             return Ok(());
         }
@@ -255,6 +285,7 @@ impl KnownPeers {
         all.insert(node, peer);
         self.save(&all)?;
         *peers = all;
+        self.unrevoke(node, key);
         Ok(PinResult::Pinned)
     }
 

@@ -126,18 +126,6 @@ impl Cluster {
         {
             return Some("the leader serves another majority");
         }
-        // A known limitation: a node learns the keys of new members only from one that it knows.
-        let is_needed = |member: &Node| {
-            let mut rest = group.to_vec();
-            rest.retain(|other| other.index() != member.index());
-            member.index() == node.index() || !self.is_connected_majority(&rest)
-        };
-        if group
-            .iter()
-            .any(|member| is_needed(member) && self.reaches_only_unknown(member, group))
-        {
-            return Some("a member knows none of the reachable ones");
-        }
         // A witness cannot serve a resync.
         let first = group
             .iter()
@@ -148,21 +136,6 @@ impl Cluster {
             |node: &Arc<Node>| node.is_witness || is_behind(node) || node.is_resyncing();
         let has_witness = group.iter().any(|node| node.is_witness);
         (has_witness && group.iter().all(lacks_data)).then_some("no complete copy of the file data")
-    }
-
-    /// Whether `node` knows neither another member of `group` nor any other that it can reach.
-    fn reaches_only_unknown(&self, node: &Node, group: &[Arc<Node>]) -> bool {
-        let Ok(known) = node.known_nodes() else {
-            return false;
-        };
-        let is_known = |id| known.iter().any(|peer| peer.id == id);
-        let can_ask = |other: &Arc<Node>| match contains(group, other) {
-            true => other.index() != node.index() && is_known(other.state().id),
-            false => {
-                self.are_connected(node, other) && other.own_row().is_ok_and(|own| is_known(own.id))
-            }
-        };
-        group.len() > 1 && !self.nodes().iter().any(can_ask)
     }
 }
 

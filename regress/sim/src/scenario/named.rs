@@ -59,6 +59,9 @@ pub const NAMED: &[(&str, fn())] = &[
     ("dead_connections", dead_connections),
     ("power_loss_after_checkpoint", power_loss_after_checkpoint),
     ("unknown_leader", unknown_leader),
+    ("missed_joins", missed_joins),
+    ("missed_turnover", missed_turnover),
+    ("missed_replacements", missed_replacements),
     ("stop_on_full_disk", stop_on_full_disk),
     ("replaced_lock_holder", replaced_lock_holder),
     ("delayed_batch_without_leader", delayed_batch_without_leader),
@@ -249,6 +252,57 @@ fn unknown_leader() {
     cluster.retry("transfer", || {
         old.command(CtlReq::Transfer(Some(new.state().id)))
     });
+    cluster.heal(absence);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A node forms a majority with two members that have joined in its absence.
+fn missed_joins() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let absence = cluster.inject(Down(1, Stop));
+    for issuer in [2, 4] {
+        cluster.join(&cluster.add_host(Voter), Voter, &cluster.node(issuer));
+    }
+    cluster.inject(Down(2, Kill));
+    cluster.inject(Down(3, Kill));
+    cluster.heal(absence);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A node resyncs from a member that has joined after all those that it knew had left.
+fn missed_turnover() {
+    let cluster = Cluster::form(Layout::tokens(3));
+    let absence = cluster.inject(Down(1, Stop));
+    for old in [2, 3, 4] {
+        let (old, new) = (cluster.node(old), cluster.add_host(Voter));
+        new.host.edit_conf(|conf| conf.log_limit = 1);
+        cluster.join(&new, Voter, &old);
+        cluster.leave(&old);
+    }
+    let newest = cluster.node(6);
+    let missed = cluster.retry("log", || newest.log()).last;
+    cluster.retry("compaction", || {
+        cluster.work(ms(500));
+        let is_compacted = newest.log()?.first > missed;
+        is_compacted.then_some(()).ok_or("the log is kept".into())
+    });
+    cluster.inject(Down(5, Kill));
+    cluster.heal(absence);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A node forms a majority with two members whose disks and keys were replaced in its absence.
+fn missed_replacements() {
+    let cluster = Cluster::form(Layout::static_peers(5));
+    let absence = cluster.inject(Down(1, Stop));
+    for host in [2, 3] {
+        cluster.replace_disk(&cluster.node(host), Voter, &cluster.node(4));
+    }
+    cluster.inject(Down(4, Kill));
+    cluster.inject(Down(5, Kill));
     cluster.heal(absence);
     cluster.expect_liveness();
     cluster.finish();

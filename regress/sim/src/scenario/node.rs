@@ -161,21 +161,14 @@ impl Node {
         Ok(replies.into_iter().filter_map(lock).collect())
     }
 
-    /// The nodes that this one knows of, including itself.
-    pub fn known_nodes(&self) -> Attempt<Vec<CtlPeer>> {
-        let replies = self.query(CtlReq::ShowPeers, QUERY_LIMIT)?;
-        let peer = |reply| match reply {
-            CtlRep::Peer(peer) => Some(peer),
-            _ => None,
-        };
-        Ok(replies.into_iter().filter_map(peer).collect())
-    }
-
     /// The members as this node sees them, including itself.
     pub fn peers(&self) -> Attempt<Vec<CtlPeer>> {
-        let mut peers = self.known_nodes()?;
-        peers.retain(|peer| peer.state != PeerState::NotMember);
-        Ok(peers)
+        let replies = self.query(CtlReq::ShowPeers, QUERY_LIMIT)?;
+        let member = |reply| match reply {
+            CtlRep::Peer(peer) if peer.state != PeerState::NotMember => Some(peer),
+            _ => None,
+        };
+        Ok(replies.into_iter().filter_map(member).collect())
     }
 
     /// This node's own line in its member table.

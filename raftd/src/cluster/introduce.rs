@@ -1,0 +1,159 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Introduces this node to a member that was absent when it joined or got a new data directory.
+//!
+//! Such a member normally gets the new key from a peer that it knows (reconcile.rs), but a majority
+//! may contain no such peer.  So each node obtains a chain of certificates from a peer
+//! (store/datadir/certificate.rs), and presents it to any member that refuses its handshake:
+//!
+//! ```text
+//!  this node                            absent member
+//!    handshake without IDs; Introduce -> verifies the chain, pins the key, and hangs up
+//!    ordinary handshake -------------->  accepts
+//! ```
+//!
+//! Each signer has either joined before the member's absence and is pinned there, or has joined
+//! later and passed on its own chain.  The pin is checked when the member has caught up (pins.rs).
+
+use super::membership::{find_member, is_departing, POLL_INTERVAL};
+use crate::env::clock::{sleep, tick};
+use crate::env::task::block_in_place;
+use crate::fs::op::Identity;
+use crate::peer::handshake;
+use crate::peer::wire::PeerMsg;
+use crate::raft::submit::may_write;
+use crate::raft::Consensus;
+use crate::store::datadir::certificate::{self, Certificate, CHAIN_MAX};
+use crate::store::datadir::key::PublicKey;
+use crate::util::invalid;
+use common::fs::NodeId;
+use common::{log_debug, log_info};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// The protocol version that has certificates.
+const SINCE: u16 = 16;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(1);
+/// A node that has heard from a leader within this time learns of new members from the log.
+const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
+
+/// Task: obtains a chain for this node, then presents it to the members that do not know its key.
+pub async fn run(consensus: Consensus) {
+    if consensus.store.is_expelled() {
+        return;
+    }
+    let chain = obtain_chain(&consensus).await;
+    loop {
+        tick(RETRY).await;
+        let mut members = consensus.peers.members();
+        members.retain(|node| consensus.peers.needs_introduction(*node));
+        for node in members {
+            if let Err(e) = introduce(&consensus, node, &chain).await {
+                log_debug!("node {node}: introduction: {e}");
+            }
+        }
+    }
+}
+
+/// This node's entry in the member table, if that names its present data directory.  The node has
+/// then applied its own admission, and so every earlier removal.
+fn own_identity(consensus: &Consensus) -> Option<Identity> {
+    let own = find_member(consensus, consensus.id()).ok()?.identity;
+    (own.store == consensus.store.id().0).then_some(own)
+}
+
+/// Returns the stored chain, or else waits for one from a peer.  Asks only after it has applied its
+/// own admission: a replaced node must not reach a stale peer while it lacks its former log.
+async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
+    let (store, peers) = (&consensus.store, &consensus.peers);
+    let (node, store_id) = (consensus.id(), store.id());
+    let is_own = |chain: &[Certificate]| {
+        let last = chain.last().map(|last| (last.node, last.store, last.key));
+        chain.len() <= CHAIN_MAX && last == Some((node, store_id.0, peers.me.key.0))
+    };
+    let stored = block_in_place(|| store.chain());
+    if is_own(&stored) {
+        return stored;
+    }
+    loop {
+        tick(POLL_INTERVAL).await;
+        if own_identity(consensus).is_none() {
+            continue;
+        }
+        // The oldest member is the one that an absent member is most likely to know.
+        for signer in peers.members() {
+            let can_sign = consensus.is_up(signer) && peers.version(signer) >= Some(SINCE);
+            let Some(link) = peers.control(signer).ok().filter(|_| can_sign) else {
+                continue;
+            };
+            let chain = match link.call(PeerMsg::Certify, REQUEST_TIMEOUT).await {
+                Ok(PeerMsg::CertifyRep(chain)) if is_own(&chain) => chain,
+                _ => continue,
+            };
+            match block_in_place(|| store.save_chain(&chain)) {
+                Ok(()) => return chain,
+                Err(e) => log_debug!("certificate: {e}"),
+            }
+            sleep(RETRY).await;
+        }
+    }
+}
+
+/// Serves Certify: this node's chain, extended by a certificate for the member `node`.
+pub fn certify(consensus: &Consensus, node: NodeId) -> Option<Vec<Certificate>> {
+    let member = find_member(consensus, node).ok();
+    let identity = member.filter(|member| !is_departing(member))?.identity;
+    let store = &consensus.store;
+    let (mut chain, pkcs8) = block_in_place(|| (store.chain(), store.key()));
+    chain.push(Certificate::new(consensus.id(), &pkcs8.ok()?, node, &identity).ok()?);
+    Some(chain.split_off(chain.len().saturating_sub(CHAIN_MAX)))
+}
+
+/// Presents `chain` and this node's address to the member `node`.
+async fn introduce(consensus: &Consensus, node: NodeId, chain: &[Certificate]) -> io::Result<()> {
+    let peers = &consensus.peers;
+    let own = own_identity(consensus).map(|own| own.addr);
+    let (Some(addr), Some((to, _))) = (own, peers.nodes().remove(&node)) else {
+        return Ok(());
+    };
+    let chain = chain.to_vec();
+    handshake::introduce(&peers.me, node, to, PeerMsg::Introduce { addr, chain }).await
+}
+
+/// Serves Introduce from a caller that has proven that it owns `key`, and claims to be at `addr`.
+/// Only this node's own state tells which certificates are revoked, so it must have one.
+pub(super) fn accept(
+    consensus: &Consensus,
+    key: PublicKey,
+    addr: SocketAddr,
+    chain: &[Certificate],
+) -> io::Result<()> {
+    let has_leader = consensus.leases.since_leader_contact() < LEADERLESS_AFTER;
+    if has_leader || may_write(&consensus.raft) || own_identity(consensus).is_none() {
+        return Err(invalid("introduction: not accepted now"));
+    }
+    let known_peers = consensus.store.known_peers();
+    let valid = certificate::verify(chain, known_peers);
+    let valid = valid.filter(|valid| valid.key == key.0 && valid.node != consensus.id());
+    let Certificate {
+        node, store, key, ..
+    } = valid.ok_or_else(|| invalid("introduction: no valid certificate"))?;
+    block_in_place(|| known_peers.pin_member(node, &Identity { store, key, addr }))?;
+    consensus.peers.add_if_unknown(node, addr);
+    log_info!("node {node}: has proven its membership with a certificate");
+    Ok(())
+}

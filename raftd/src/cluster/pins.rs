@@ -1,0 +1,70 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Checks the pinned keys against the member table.
+//!
+//! A node that is behind takes keys from its peers (reconcile.rs) and from certificates
+//! (introduce.rs).  These may come from a node whose removal it has missed, so they last only until
+//! it has caught up.  Such pins have an address, like those from the table.  A pin without one was
+//! authenticated by the cluster secret, and may be newer than the table.
+
+use super::membership::{member_table, TIMEOUT};
+use crate::env::task::block_in_place;
+use crate::fs::op::Identity;
+use crate::raft::Consensus;
+use crate::store::datadir::key::PublicKey;
+use crate::store::datadir::known_peers::StoreId;
+use common::fs::NodeId;
+use common::log_info;
+
+/// Corrects the pins that differ from the member table once this node is current.  Call it before
+/// a pin is copied to the table.
+pub(super) async fn check(consensus: &Consensus) -> Result<(), String> {
+    if differing(consensus).is_empty() {
+        return Ok(());
+    }
+    let current = consensus.sync(TIMEOUT / 5).await;
+    current.map_err(|e| e.to_string())?;
+    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
+    for (node, identity) in differing(consensus) {
+        let corrected = block_in_place(|| known_peers.correct(node, identity.as_ref()));
+        corrected.map_err(|e| e.to_string())?;
+        log_info!("node {node}: dropped a key that the member table does not have");
+        let is_member = member_table(consensus).iter().any(|(id, _)| *id == node);
+        if !is_member {
+            peers.remove(node);
+        }
+    }
+    Ok(())
+}
+
+/// The peers whose pins differ from this node's member table, each with the identity that it has
+/// there, unless that is retired.
+fn differing(consensus: &Consensus) -> Vec<(NodeId, Option<Identity>)> {
+    let (known_peers, table) = (consensus.store.known_peers(), member_table(consensus));
+    let recorded = |node| table.iter().find(|(id, _)| *id == node);
+    // The table is incomplete or unreadable.
+    if consensus.store.is_resyncing() || recorded(consensus.id()).is_none() {
+        return Vec::new();
+    }
+    let difference = |(node, _)| {
+        let identity = recorded(node).map(|(_, member)| member.identity);
+        let identity = identity.filter(|of| !known_peers.is_retired(StoreId(of.store)));
+        let pinned = known_peers.store_of(node).zip(known_peers.key_of(node));
+        let expected = identity.map(|of| (StoreId(of.store), PublicKey(of.key)));
+        (node != consensus.id() && pinned != expected).then_some((node, identity))
+    };
+    let pins = known_peers.addresses().into_iter();
+    pins.filter_map(difference).collect()
+}
