@@ -128,14 +128,20 @@ fn a_group_has_the_results_of_its_operations() {
     let (mut seq, mut grouped) = (1, 0);
     let joins = |a: &Command, b: &Command| batch::is_groupable(&a.op) && batch::is_groupable(&b.op);
     for run in ops.chunk_by(joins) {
+        let is_group = batch::is_groupable(&run[0].op);
         let (time, acked) = (run[0].time, seq - 1);
         let mut results = Vec::new();
-        for (seq, cmd) in (seq..).zip(run) {
+        for (i, cmd) in (0..).zip(run) {
             let bytes = cmd.payload.bytes().unwrap();
+            let (seq, nsec) = (seq + u64::from(i), time.nsec + i);
+            let time = Time { nsec, ..time };
             let alone = entry(a.end(), seq, acked, cmd.op.clone(), &bytes, time);
             results.append(&mut a.run(vec![alone])[0].verdicts);
         }
-        let op = batch::group(run.iter().map(|cmd| (&cmd.op, cmd.payload.len))).unwrap();
+        let op = match is_group {
+            true => batch::group(run.iter().map(|cmd| (&cmd.op, cmd.payload.len))).unwrap(),
+            false => run[0].op.clone(),
+        };
         let bytes = run.iter().flat_map(|cmd| cmd.payload.bytes().unwrap());
         let bytes: Vec<u8> = bytes.collect();
         let first = entry(b.end(), seq, acked, op.clone(), &bytes, time);
@@ -155,4 +161,22 @@ fn a_group_has_the_results_of_its_operations() {
     assert!(a.dump() == b.dump());
     drop(b);
     assert!(a.dump() == Node::open(&many.0).dump());
+}
+
+#[test]
+fn a_group_ends_before_an_operation_that_needs_its_own_entry() {
+    let write = Op::Write {
+        ino: InodeNo(2),
+        at: WriteAt::End,
+        kill_priv: KillPriv::No,
+    };
+    let steps = |ops: Vec<&Op>| {
+        let op = batch::group(ops.into_iter().map(|op| (op, 0))).unwrap();
+        match normal(FIRST, op, b"").payload {
+            EntryPayload::Normal(cmd) => cmd.steps().unwrap().len(),
+            _ => unreachable!(),
+        }
+    };
+    assert_eq!(steps(vec![&write, &Op::AcquireGlobal, &write]), 1);
+    assert_eq!(steps(vec![&write; 1000]), batch::GROUP_MAX as usize);
 }

@@ -18,13 +18,16 @@
 //! The items of both are concatenated, each in postcard:
 //!
 //! ```text
-//!  time     Time   when the operation was acknowledged; 0 in a group, which has the entry's time
+//!  time     Time   when the operation was acknowledged; 0 in a group
 //!  payload  u32    length of its part of the entry's payload
 //!  op       Op
 //! ```
 //!
 //! The first item has the sequence number of the entry's origin, and the rest follow consecutively.
 //! The session of a batch already knows the results, so no reply is stored for its items.
+//!
+//! Item N of a group, counted from 0, has the entry's time plus N nanoseconds: a reader can see the
+//! state between two items, and tells states apart by their ctime.
 
 use super::op::{Command, Op, Origin, WriteAt};
 use super::payload::Payload;
@@ -34,6 +37,8 @@ use std::io;
 
 /// The cluster version from which `Op::Group` is proposed.
 pub const GROUP_SINCE: u16 = 16;
+/// The most operations of a group that are applied.
+pub const GROUP_MAX: u32 = 256;
 
 /// One operation of a log entry and, if it was already acknowledged, the `since` of its delegation.
 pub type Step = (Command, Option<u64>);
@@ -60,6 +65,15 @@ pub fn group<'o>(ops: impl IntoIterator<Item = (&'o Op, u32)>) -> Result<Op, pos
     let append = |items, (op, len)| postcard::to_extend(&(Time::default(), len, op), items);
     let items = ops.into_iter().try_fold(Vec::new(), append)?;
     Ok(Op::Group { items })
+}
+
+fn nanos_after(time: Time, nanos: u32) -> Time {
+    const SECOND: u32 = 1_000_000_000;
+    let nsec = time.nsec.saturating_add(nanos);
+    Time {
+        sec: time.sec.saturating_add(i64::from(nsec / SECOND)),
+        nsec: nsec % SECOND,
+    }
 }
 
 /// Decodes items up to the first undecodable one.  The session sends the rest again.
@@ -101,12 +115,13 @@ impl Command {
                     .collect())
             }
             Op::Group { items } => {
-                let time = self.time;
-                let step = |cmd| (Command { time, ..cmd }, None);
-                Ok(split(items, self.origin, &self.payload)?
-                    .into_iter()
-                    .map(step)
-                    .collect())
+                let commands = split(items, self.origin, &self.payload)?.into_iter();
+                let valid = commands.take_while(|cmd| is_groupable(&cmd.op));
+                let step = |(i, cmd)| {
+                    let time = nanos_after(self.time, i);
+                    (Command { time, ..cmd }, None)
+                };
+                Ok((0..GROUP_MAX).zip(valid).map(step).collect())
             }
             _ => Ok(vec![(self, None)]),
         }

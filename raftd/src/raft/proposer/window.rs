@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Limits on one batch of proposals to the leader.
-const BATCH_OPS: usize = 256;
+const BATCH_OPS: usize = batch::GROUP_MAX as usize;
 const BATCH_BYTES: usize = 1 << 20;
 /// Limit on the operations and payloads that are joined into one log entry.  A single operation may
 /// be larger.
