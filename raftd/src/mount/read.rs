@@ -295,7 +295,9 @@ impl Client {
         let ino = self.to_global_ino(ino)?;
         let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
         let count = count.min(2 * CHECKSUM_WINDOW);
-        let loaded = self.mounts.store.checksums(ino, block, count);
+        // Beyond the end of a small file, the store would search for a checksum file in vain.
+        let within = size.div_ceil(BLOCK).saturating_sub(block).min(count);
+        let loaded = self.mounts.store.checksums(ino, block, within);
         let loaded = loaded.inspect_err(|e| log_warn!(e, "inode {ino}: checksums"));
         let mut checksums = loaded.map_err(|_| FsError::Io)?;
         // Unapplied writes may have given the kernel a larger size, and it would take a short read
