@@ -281,7 +281,7 @@ pub struct Records {
 }
 
 /// A request for file data as of the log index `after`, or later.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Fetch {
     pub after: u64,
     pub extents: Vec<ExtentRequest>,

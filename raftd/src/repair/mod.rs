@@ -37,6 +37,7 @@ pub mod verify;
 use crate::env::clock::{sleep, Instant};
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
+use crate::store::types::LogId;
 use crate::store::Store;
 use common::fs::NodeId;
 use std::io;
@@ -88,7 +89,11 @@ async fn wait_replayed(store: &Store) {
 /// That holds until this node has applied the log that it had at the start, all of which may have
 /// been written before a crash, and the entries that data copied from a peer may include.
 fn is_replaying(store: &Store) -> bool {
-    let last = [store.log().recovered().last, store.log().last()];
-    let tail = last.map(|id| id.map_or(0, |id| id.index)).into_iter().min();
-    applied_index(store) < tail.unwrap_or(0).max(store.resync_upto())
+    applied_index(store) < inherited_tail(store).max(store.resync_upto())
+}
+
+/// The last entry that the log had at the start, or its last one now if it has been truncated.
+fn inherited_tail(store: &Store) -> u64 {
+    let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+    index(store.log().recovered().last).min(index(store.log().last()))
 }

@@ -14,7 +14,7 @@
 
 //! Serves a peer's resync or repair: the metadata as of a checkpoint, and current file data.
 
-use super::{applied_index, wait_applied};
+use super::{applied_index, inherited_tail, wait_applied};
 use crate::env::clock::timeout;
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
@@ -148,8 +148,11 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
         // The data must include nothing of entry `upto`, for which a repair does not wait: the
         // peer would then copy that entry's own bytes for a snapshot.
         let between = store.between_entries_blocking();
+        let applied = applied_index(&store) + u64::from(between.is_none());
+        // After a crash or a resync, the files can be newer than the applied index.
+        let written = applied.max(inherited_tail(&store));
         io::Result::Ok(Blocks {
-            upto: applied_index(&store) + 1 + u64::from(between.is_none()),
+            upto: store.resync_upto().max(written + 1),
             states,
             bytes: Payload::new(bytes.into()),
         })
@@ -231,6 +234,33 @@ fn read_extent(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::types::{Entry, EntryPayload, LogId, Vote};
+    use crate::store::{test_dir, StoreOptions};
+    use openraft::storage::RaftLogStorageExt;
+
+    /// Before a crash, the files may have received the writes of any entry in the log.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn data_of_a_replaying_node_may_be_as_new_as_its_log() {
+        let dir = test_dir("replaying");
+        let mut opts = StoreOptions {
+            map_size: 1 << 20,
+            open_files: 16,
+            log: Default::default(),
+        };
+        opts.log.wal.segment_size = 1 << 16;
+        let open = || Arc::new(Store::open(&dir, "test", NodeId(1), &opts).unwrap());
+        let entry = |index| Entry {
+            log_id: LogId::new(Vote::new(1, NodeId(1)).leader_id, index),
+            payload: EntryPayload::Blank,
+        };
+        let store = open();
+        let entries = (0..=9).map(entry);
+        store.log().clone().blocking_append(entries).await.unwrap();
+        drop(store);
+        let blocks = serve_blocks(open(), Fetch::default()).await.unwrap();
+        assert_eq!(blocks.upto, 10);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
 
     #[test]
     fn golden_bytes() {

@@ -217,7 +217,7 @@ fn with_context(what: impl fmt::Display, e: &io::Error) -> io::Error {
 
 /// Creates an empty directory for one test.
 #[cfg(test)]
-fn test_dir(name: &str) -> PathBuf {
+pub(crate) fn test_dir(name: &str) -> PathBuf {
     let dir = std::env::temp_dir().join(format!("dfsd-{name}-{}", std::process::id()));
     let _ = file::fs::remove_dir_all(&dir);
     file::fs::create_dir(&dir).unwrap();
