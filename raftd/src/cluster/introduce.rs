@@ -40,6 +40,7 @@ use crate::store::datadir::key::PublicKey;
 use crate::util::invalid;
 use common::fs::NodeId;
 use common::{log_debug, log_info};
+use futures_util::future::join_all;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -61,11 +62,12 @@ pub async fn run(consensus: Consensus) {
         tick(RETRY).await;
         let mut members = consensus.peers.members();
         members.retain(|node| consensus.peers.needs_introduction(*node));
-        for node in members {
+        let introductions = members.into_iter().map(async |node| {
             if let Err(e) = introduce(&consensus, node, &chain).await {
                 log_debug!("node {node}: introduction: {e}");
             }
-        }
+        });
+        join_all(introductions).await;
     }
 }
 
@@ -76,17 +78,36 @@ fn own_identity(consensus: &Consensus) -> Option<Identity> {
     (own.store == consensus.store.id().0).then_some(own)
 }
 
+/// Whether `chain` certifies this node's present ID, data directory and key.
+fn is_own(consensus: &Consensus, chain: &[Certificate]) -> bool {
+    let own = (
+        consensus.id(),
+        consensus.store.id().0,
+        consensus.peers.me.key.0,
+    );
+    let last = chain.last().map(|last| (last.node, last.store, last.key));
+    chain.len() <= CHAIN_MAX && last == Some(own)
+}
+
+fn stored_chain(consensus: &Consensus) -> Option<Vec<Certificate>> {
+    Some(block_in_place(|| consensus.store.chain())).filter(|chain| is_own(consensus, chain))
+}
+
+/// Whether this node has the oldest key of the running members, as far as their IDs tell.
+fn is_oldest(consensus: &Consensus) -> bool {
+    let age = |node| (consensus.store.known_peers().is_replaced(node), node);
+    let mut running = consensus.peers.members();
+    running.retain(|node| consensus.is_up(*node));
+    running
+        .into_iter()
+        .all(|node| age(consensus.id()) < age(node))
+}
+
 /// Returns the stored chain, or else waits for one from a peer.  Asks only after it has applied its
 /// own admission: a replaced node must not reach a stale peer while it lacks its former log.
 async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
     let (store, peers) = (&consensus.store, &consensus.peers);
-    let (node, store_id) = (consensus.id(), store.id());
-    let is_own = |chain: &[Certificate]| {
-        let last = chain.last().map(|last| (last.node, last.store, last.key));
-        chain.len() <= CHAIN_MAX && last == Some((node, store_id.0, peers.me.key.0))
-    };
-    let stored = block_in_place(|| store.chain());
-    if is_own(&stored) {
+    if let Some(stored) = stored_chain(consensus) {
         return stored;
     }
     loop {
@@ -94,14 +115,13 @@ async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
         if own_identity(consensus).is_none() {
             continue;
         }
-        // The oldest member is the one that an absent member is most likely to know.
         for signer in peers.members() {
             let can_sign = consensus.is_up(signer) && peers.version(signer) >= Some(SINCE);
             let Some(link) = peers.control(signer).ok().filter(|_| can_sign) else {
                 continue;
             };
             let chain = match link.call(PeerMsg::Certify, REQUEST_TIMEOUT).await {
-                Ok(PeerMsg::CertifyRep(chain)) if is_own(&chain) => chain,
+                Ok(PeerMsg::CertifyRep(chain)) if is_own(consensus, &chain) => chain,
                 _ => continue,
             };
             match block_in_place(|| store.save_chain(&chain)) {
@@ -113,12 +133,13 @@ async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
     }
 }
 
-/// Serves Certify: this node's chain, extended by a certificate for the member `node`.
+/// Serves Certify: this node's chain, extended by a certificate for the member `node`.  Only the
+/// oldest member starts a new chain, since an absent member must know the first signer.
 pub fn certify(consensus: &Consensus, node: NodeId) -> Option<Vec<Certificate>> {
     let member = find_member(consensus, node).ok();
     let identity = member.filter(|member| !is_departing(member))?.identity;
-    let store = &consensus.store;
-    let (mut chain, pkcs8) = block_in_place(|| (store.chain(), store.key()));
+    let mut chain = stored_chain(consensus).or_else(|| is_oldest(consensus).then(Vec::new))?;
+    let pkcs8 = block_in_place(|| consensus.store.key());
     chain.push(Certificate::new(consensus.id(), &pkcs8.ok()?, node, &identity).ok()?);
     Some(chain.split_off(chain.len().saturating_sub(CHAIN_MAX)))
 }

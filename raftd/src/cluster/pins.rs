@@ -16,8 +16,8 @@
 //!
 //! A node that is behind takes keys from its peers (reconcile.rs) and from certificates
 //! (introduce.rs).  These may come from a node whose removal it has missed, so they last only until
-//! it has caught up.  Such pins have an address, like those from the table.  A pin without one was
-//! authenticated by the cluster secret, and may be newer than the table.
+//! it has caught up.  Such pins have an address, like those from the table.  A pin without one comes
+//! from a handshake, and may be newer than the table.
 
 use super::membership::{member_table, TIMEOUT};
 use crate::env::task::block_in_place;
@@ -37,8 +37,11 @@ pub(super) async fn check(consensus: &Consensus) -> Result<(), String> {
     let current = consensus.sync(TIMEOUT / 5).await;
     current.map_err(|e| e.to_string())?;
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
-    for (node, identity) in differing(consensus) {
-        let corrected = block_in_place(|| known_peers.correct(node, identity.as_ref()));
+    for (node, key, identity) in differing(consensus) {
+        let corrected = block_in_place(|| match identity {
+            Some(identity) => known_peers.pin_member(node, &identity),
+            None => known_peers.forget(node, key),
+        });
         corrected.map_err(|e| e.to_string())?;
         log_info!("node {node}: dropped a key that the member table does not have");
         let is_member = member_table(consensus).iter().any(|(id, _)| *id == node);
@@ -49,22 +52,24 @@ pub(super) async fn check(consensus: &Consensus) -> Result<(), String> {
     Ok(())
 }
 
-/// The peers whose pins differ from this node's member table, each with the identity that it has
-/// there, unless that is retired.
-fn differing(consensus: &Consensus) -> Vec<(NodeId, Option<Identity>)> {
-    let (known_peers, table) = (consensus.store.known_peers(), member_table(consensus));
+/// The peers whose pins differ from this node's member table.  Each comes with its pinned key, and
+/// with its identity in the table unless that is retired.
+fn differing(consensus: &Consensus) -> Vec<(NodeId, PublicKey, Option<Identity>)> {
+    let known_peers = consensus.store.known_peers();
+    let pin = |(node, _)| Some((node, known_peers.store_of(node)?, known_peers.key_of(node)?));
+    // Read the pins first: apply changes them after the table.
+    let pins = Vec::from_iter(known_peers.addresses().into_iter().filter_map(pin));
+    let table = member_table(consensus);
     let recorded = |node| table.iter().find(|(id, _)| *id == node);
     // The table is incomplete or unreadable.
     if consensus.store.is_resyncing() || recorded(consensus.id()).is_none() {
         return Vec::new();
     }
-    let difference = |(node, _)| {
+    let difference = |(node, store, key): (NodeId, StoreId, PublicKey)| {
         let identity = recorded(node).map(|(_, member)| member.identity);
         let identity = identity.filter(|of| !known_peers.is_retired(StoreId(of.store)));
-        let pinned = known_peers.store_of(node).zip(known_peers.key_of(node));
-        let expected = identity.map(|of| (StoreId(of.store), PublicKey(of.key)));
-        (node != consensus.id() && pinned != expected).then_some((node, identity))
+        let matches = identity.is_some_and(|of| (of.store, of.key) == (store.0, key.0));
+        (node != consensus.id() && !matches).then_some((node, key, identity))
     };
-    let pins = known_peers.addresses().into_iter();
-    pins.filter_map(difference).collect()
+    pins.into_iter().filter_map(difference).collect()
 }

@@ -324,7 +324,8 @@ fn keep_links(consensus: &Consensus) {
         let meta = consensus.store.meta().read();
         let pinned = known_peers.addresses().into_iter().map(|(node, _)| node);
         let mut newer: Vec<NodeId> = pinned.filter(|node| !members.contains(node)).collect();
-        newer.retain(|node| matches!(member::get(&meta, *node), Ok(None)));
+        let stays = |member: Option<Member>| !member.is_some_and(|member| is_departing(&member));
+        newer.retain(|node| member::get(&meta, *node).is_ok_and(stays));
         members.extend(newer);
     }
     let mut voters: BTreeSet<NodeId> = config.voter_ids().collect();

@@ -202,10 +202,14 @@ impl Peers {
             .is_ok_and(|link| link.refusal() == Some(Refusal::Removed))
     }
 
-    /// Whether the peer refused the last handshake as if it lacked this node's present key.
+    /// Whether the peer may be down only because it lacks this node's present key.  If it has no
+    /// key for this node's ID, it completes the handshake and then hangs up, which is no refusal.
     pub fn needs_introduction(&self, id: NodeId) -> bool {
         let refusal = self.control(id).ok().and_then(|link| link.refusal());
-        matches!(refusal, Some(Refusal::Closed | Refusal::OwnStoreChanged))
+        match refusal {
+            Some(refusal) => matches!(refusal, Refusal::Closed | Refusal::OwnStoreChanged),
+            None => self.missing().contains(&id),
+        }
     }
 
     /// The members that have been down long enough to be searched for at other addresses.

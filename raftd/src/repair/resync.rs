@@ -47,7 +47,7 @@ use crate::env::clock::{sleep, timeout};
 use crate::env::task::block_in_place;
 use crate::meta::Meta;
 use crate::metrics::RESYNC_FAILURES;
-use crate::peer::wire::PeerMsg;
+use crate::peer::wire::{Fetch, PeerMsg};
 use crate::raft::{vote_guard, Consensus};
 use crate::util::invalid;
 use bytes::Bytes;
@@ -88,7 +88,14 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
 async fn wait_log_gone(consensus: &Consensus) {
     let peers = &consensus.peers;
     peers.log_gone.notified().await;
-    while peers.sources().is_empty() {
+    loop {
+        for node in peers.sources() {
+            // The role of a newer member is unknown here, but a witness refuses this request.
+            let reply = request(consensus, node, PeerMsg::Fetch(Fetch::default())).await;
+            if matches!(reply, Ok(PeerMsg::FetchRep(_))) {
+                return;
+            }
+        }
         sleep(RETRY).await;
     }
 }

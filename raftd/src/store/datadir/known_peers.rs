@@ -90,7 +90,7 @@ pub struct KnownPeers {
     retired: Mutex<Vec<(NodeId, StoreId)>>,
     /// Nodes that were removed from the cluster, and cannot return (fs/member.rs).
     removed: Mutex<BTreeSet<NodeId>>,
-    /// Pins that the member table has contradicted.  Their connections must end.
+    /// Keys that were pinned and no longer are.  Their connections must end.
     revoked: Mutex<Vec<(NodeId, PublicKey)>>,
     /// Nodes whose last handshake showed that they have lost their log.
     awaiting_rejoin: Mutex<BTreeSet<NodeId>>,
@@ -162,28 +162,26 @@ impl KnownPeers {
 
     /// Whether a connection that was authenticated like this must end.  Never waits for the disk.
     pub fn is_revoked(&self, node: NodeId, store: StoreId, key: PublicKey) -> bool {
-        self.is_retired(store) || self.revoked.lock().contains(&(node, key))
+        let is_unpinned = self.revoked.lock().contains(&(node, key));
+        is_unpinned || self.is_retired(store) || self.is_removed(node)
     }
 
-    /// Replaces a wrong pin by `identity`, or else removes it, and ends its connections.
-    pub fn correct(&self, node: NodeId, identity: Option<&Identity>) -> io::Result<()> {
-        if let Some(key) = self.key_of(node) {
-            self.unrevoke(node, key);
-            self.revoked.lock().push((node, key));
-        }
-        if let Some(identity) = identity {
-            return self.pin_member(node, identity);
-        }
+    /// Durably removes the pin of `node`, if that still has `key`.
+    pub fn forget(&self, node: NodeId, key: PublicKey) -> io::Result<()> {
         let mut peers = self.peers.lock();
         let mut all = peers.clone();
-        all.remove(&node);
-        self.save(&all)?;
-        *peers = all;
+        if all.remove(&node).is_some_and(|peer| peer.key == Some(key)) {
+            self.save(&all)?;
+            self.note_key_change(node, Some(key), None);
+            *peers = all;
+        }
         Ok(())
     }
 
-    fn unrevoke(&self, node: NodeId, key: PublicKey) {
-        self.revoked.lock().retain(|pin| *pin != (node, key));
+    fn note_key_change(&self, node: NodeId, old: Option<PublicKey>, new: Option<PublicKey>) {
+        let mut revoked = self.revoked.lock();
+        revoked.extend(old.map(|old| (node, old)));
+        revoked.retain(|(of, key)| (*of, Some(*key)) != (node, new));
     }
 
     /// Whether the cluster has retired a data directory of `node`.
@@ -237,13 +235,13 @@ impl KnownPeers {
             addr: Some(identity.addr),
             is_voter: peers.get(&node).is_some_and(|peer| peer.is_voter),
         };
-        self.unrevoke(node, PublicKey(identity.key));
         if peers.get(&node) == Some(&peer) {
             return Ok(());
         }
         let mut all = peers.clone();
-        all.insert(node, peer);
+        let old = all.insert(node, peer);
         self.save(&all)?;
+        self.note_key_change(node, old.and_then(|old| old.key), peer.key);
         self.awaiting_rejoin.lock().remove(&node);
         *peers = all;
         Ok(())
@@ -285,7 +283,7 @@ impl KnownPeers {
         all.insert(node, peer);
         self.save(&all)?;
         *peers = all;
-        self.unrevoke(node, key);
+        self.note_key_change(node, None, Some(key));
         Ok(PinResult::Pinned)
     }
 
@@ -396,6 +394,32 @@ mod tests {
             fs::write(dir.join("peers"), bad).unwrap();
             assert!(KnownPeers::open(&dir).is_err(), "{bad}");
         }
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_connection_lasts_only_while_its_key_is_pinned() {
+        let dir = test_dir("revoked");
+        let (pins, node) = (KnownPeers::open(&dir).unwrap(), NodeId(2));
+        let pin = |key| {
+            let (store, addr) = (7, "192.0.2.2:7400".parse().unwrap());
+            let key = [key; 32];
+            pins.pin_member(node, &Identity { store, key, addr })
+        };
+        let revoked = || [1, 2].map(|key| pins.is_revoked(node, StoreId(7), PublicKey([key; 32])));
+        pin(1).unwrap();
+        pin(2).unwrap();
+        assert_eq!(revoked(), [true, false]);
+        pin(1).unwrap();
+        pins.forget(node, PublicKey([2; 32])).unwrap();
+        assert_eq!(revoked(), [false, true]);
+        pins.forget(node, PublicKey([1; 32])).unwrap();
+        assert_eq!(revoked(), [true, true]);
+        assert_eq!(KnownPeers::open(&dir).unwrap().all(), []);
+        pin(2).unwrap();
+        assert_eq!(revoked(), [true, false]);
+        pins.mark_removed(node);
+        assert_eq!(revoked(), [true, true]);
         fs::remove_dir_all(dir).unwrap();
     }
 

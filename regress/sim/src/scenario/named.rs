@@ -61,6 +61,7 @@ pub const NAMED: &[(&str, fn())] = &[
     ("unknown_leader", unknown_leader),
     ("missed_joins", missed_joins),
     ("missed_turnover", missed_turnover),
+    ("missed_witness", missed_witness),
     ("missed_replacements", missed_replacements),
     ("stop_on_full_disk", stop_on_full_disk),
     ("replaced_lock_holder", replaced_lock_holder),
@@ -291,6 +292,32 @@ fn missed_turnover() {
     cluster.inject(Down(5, Kill));
     cluster.heal(absence);
     cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A node keeps its copy while its only possible source is a witness that has joined in its absence.
+fn missed_witness() {
+    let cluster = Cluster::form(Layout::tokens(2));
+    let (first, second, third) = (cluster.node(1), cluster.node(2), cluster.add_host(Voter));
+    third.host.edit_conf(|conf| conf.log_limit = 1);
+    cluster.join(&third, Voter, &second);
+    let missed = cluster.retry("log", || first.log()).last;
+    let absence = cluster.inject(Down(1, Stop));
+    let witness = cluster.add_host(Witness);
+    witness.host.edit_conf(|conf| conf.log_limit = 1);
+    cluster.join(&witness, Witness, &second);
+    cluster.leave(&second);
+    cluster.retry("compaction", || {
+        cluster.work(ms(500));
+        let is_compacted = witness.log()?.first > missed + 100;
+        is_compacted.then_some(()).ok_or("the log is kept".into())
+    });
+    cluster.inject(Down(3, Kill));
+    cluster.heal(absence);
+    cluster.work(secs(20));
+    if first.is_resyncing() {
+        fail!("node 1 has given up the last copy of the file data");
+    }
     cluster.finish();
 }
 
