@@ -287,6 +287,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     }];
     let fetch = Fetch { after, extents };
     let (mut last, mut answered, mut replies) = (no_source(), vec![consensus.id()], Vec::new());
+    let mut is_behind = false;
     for node in consensus.peers.sources() {
         let blocks = match request(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
             Ok(PeerMsg::FetchRep(blocks)) => blocks,
@@ -298,7 +299,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         };
         // The peer's data may be ahead of this node.  `upto` itself may never be committed.
         if !wait_applied(store, blocks.upto.saturating_sub(1)).await {
-            return Ok(RepairOutcome::Retry);
+            is_behind = true;
+            continue;
         }
         let Some(_between) = store.between_entries().await else {
             return Ok(RepairOutcome::Retry);
@@ -309,6 +311,9 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         }
         answered.push(node);
         replies.push(blocks);
+    }
+    if is_behind {
+        return Ok(RepairOutcome::Retry);
     }
     let is_witness = |id| consensus.peers.view(id).is_some_and(|peer| peer.is_witness);
     let metrics = consensus.metrics();

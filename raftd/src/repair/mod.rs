@@ -92,7 +92,7 @@ fn is_replaying(store: &Store) -> bool {
     applied_index(store) < inherited_tail(store).max(store.resync_upto())
 }
 
-/// The last entry that the log had at the start, or its last one now if it has been truncated.
+/// The lower of the log's last index at startup and now.
 fn inherited_tail(store: &Store) -> u64 {
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     index(store.log().recovered().last).min(index(store.log().last()))

@@ -551,7 +551,7 @@ impl<'a> DataTransfer<'a> {
 /// Fetches file data from the peers in turn, starting with the one that `attempt` selects, and
 /// retries forever.  A reply with corrupt blocks is accepted only after two tries per peer.
 async fn fetch_blocks(consensus: &Consensus, mut attempt: usize, fetch: Fetch) -> Blocks {
-    let mut tried = 0;
+    let (first, mut tried) = (attempt, 0);
     loop {
         let sources = consensus.peers.sources();
         if let Some(node) = sources.get(attempt % sources.len().max(1)) {
@@ -568,6 +568,9 @@ async fn fetch_blocks(consensus: &Consensus, mut attempt: usize, fetch: Fetch) -
             }
         }
         attempt += 1;
-        sleep(RETRY).await;
+        // Pause only after all have failed: one of them may be a witness whose role is unknown.
+        if (attempt - first).is_multiple_of(sources.len().max(1)) {
+            sleep(RETRY).await;
+        }
     }
 }

@@ -150,9 +150,9 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
         let between = store.between_entries_blocking();
         let applied = applied_index(&store) + u64::from(between.is_none());
         // After a crash or a resync, the files can be newer than the applied index.
-        let written = applied.max(inherited_tail(&store));
+        let written = applied.max(inherited_tail(&store)).max(store.resync_upto());
         io::Result::Ok(Blocks {
-            upto: store.resync_upto().max(written + 1),
+            upto: written + 1,
             states,
             bytes: Payload::new(bytes.into()),
         })
