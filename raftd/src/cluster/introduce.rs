@@ -16,7 +16,8 @@
 //!
 //! Such a member normally gets the new key from a peer that it knows (reconcile.rs), but a majority
 //! may contain no such peer.  So each node obtains a chain of certificates from a peer
-//! (store/datadir/certificate.rs), and presents it to any member that refuses its handshake:
+//! (store/datadir/certificate.rs), and presents it to any member that refuses its handshake or
+//! stays unreachable:
 //!
 //! ```text
 //!  this node                            absent member
@@ -93,14 +94,22 @@ fn stored_chain(consensus: &Consensus) -> Option<Vec<Certificate>> {
     Some(block_in_place(|| consensus.store.chain())).filter(|chain| is_own(consensus, chain))
 }
 
-/// Whether this node has the oldest key of the running members, as far as their IDs tell.
+/// Whether this node probably has the oldest key of the running members that can sign: the lowest
+/// ID, with replaced nodes last.  A node without a leader may not know yet which are running.
 fn is_oldest(consensus: &Consensus) -> bool {
     let age = |node| (consensus.store.known_peers().is_replaced(node), node);
     let mut running = consensus.peers.members();
-    running.retain(|node| consensus.is_up(*node));
-    running
-        .into_iter()
-        .all(|node| age(consensus.id()) < age(node))
+    running.retain(|node| can_sign(consensus, *node));
+    running.retain(|node| age(*node) < age(consensus.id()));
+    running.is_empty() && has_leader(consensus)
+}
+
+fn can_sign(consensus: &Consensus, node: NodeId) -> bool {
+    consensus.is_up(node) && consensus.peers.version(node) >= Some(SINCE)
+}
+
+fn has_leader(consensus: &Consensus) -> bool {
+    consensus.leases.since_leader_contact() < LEADERLESS_AFTER || may_write(&consensus.raft)
 }
 
 /// Returns the stored chain, or else waits for one from a peer.  Asks only after it has applied its
@@ -115,11 +124,9 @@ async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
         if own_identity(consensus).is_none() {
             continue;
         }
-        for signer in peers.members() {
-            let can_sign = consensus.is_up(signer) && peers.version(signer) >= Some(SINCE);
-            let Some(link) = peers.control(signer).ok().filter(|_| can_sign) else {
-                continue;
-            };
+        let mut signers = peers.members();
+        signers.retain(|signer| can_sign(consensus, *signer));
+        for link in signers.into_iter().filter_map(|id| peers.control(id).ok()) {
             let chain = match link.call(PeerMsg::Certify, REQUEST_TIMEOUT).await {
                 Ok(PeerMsg::CertifyRep(chain)) if is_own(consensus, &chain) => chain,
                 _ => continue,
@@ -134,7 +141,7 @@ async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
 }
 
 /// Serves Certify: this node's chain, extended by a certificate for the member `node`.  Only the
-/// oldest member starts a new chain, since an absent member must know the first signer.
+/// oldest member starts a new chain, because an absent member is most likely to know its key.
 pub fn certify(consensus: &Consensus, node: NodeId) -> Option<Vec<Certificate>> {
     let member = find_member(consensus, node).ok();
     let identity = member.filter(|member| !is_departing(member))?.identity;
@@ -156,15 +163,15 @@ async fn introduce(consensus: &Consensus, node: NodeId, chain: &[Certificate]) -
 }
 
 /// Serves Introduce from a caller that has proven that it owns `key`, and claims to be at `addr`.
-/// Only this node's own state tells which certificates are revoked, so it must have one.
+/// Refuses until this node has applied its own admission, because only its state shows which
+/// certificates are revoked.
 pub(super) fn accept(
     consensus: &Consensus,
     key: PublicKey,
     addr: SocketAddr,
     chain: &[Certificate],
 ) -> io::Result<()> {
-    let has_leader = consensus.leases.since_leader_contact() < LEADERLESS_AFTER;
-    if has_leader || may_write(&consensus.raft) || own_identity(consensus).is_none() {
+    if has_leader(consensus) || own_identity(consensus).is_none() {
         return Err(invalid("introduction: not accepted now"));
     }
     let known_peers = consensus.store.known_peers();

@@ -25,7 +25,7 @@
 //! | `admin` | dfsctl leave, remove, promote, demote and address |
 //! | `join`, `rejoin` | dfsctl init and join; readmission after the loss of Raft state |
 //! | `introduce` | proves this node's membership to a member that has missed its join |
-//! | `pins` | drops the keys that a node has accepted while it was behind, if they were wrong |
+//! | `pins` | drops pinned keys that the member table does not confirm |
 //! | `token` | dfsctl token, show tokens and revoke |
 //! | `address`, `fit` | whether a member's address can work, and its disk is large enough |
 //! | `replace` | dfsctl replace: a node of dfsd.conf returns with an empty disk |

@@ -102,7 +102,8 @@ async fn refresh_members(consensus: &Consensus) {
             continue;
         };
         if let Ok(PeerMsg::MembersRep(members)) = link.call(PeerMsg::Members, TIMEOUT / 5).await {
-            for (node, identity) in members {
+            // The peer may be further behind than this node, so a key that works stays.
+            for (node, identity) in members.into_iter().filter(|(id, _)| !consensus.is_up(*id)) {
                 if let Err(e) = block_in_place(|| known_peers.pin_member(node, &identity)) {
                     log_debug!("peers: {e}");
                 }

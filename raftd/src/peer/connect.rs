@@ -202,8 +202,8 @@ impl Peers {
             .is_ok_and(|link| link.refusal() == Some(Refusal::Removed))
     }
 
-    /// Whether the peer may be down only because it lacks this node's present key.  If it has no
-    /// key for this node's ID, it completes the handshake and then hangs up, which is no refusal.
+    /// Whether the peer may be down only because it lacks this node's present key.  A peer that
+    /// knows this node's ID but has no key for it hangs up after the handshake, without a refusal.
     pub fn needs_introduction(&self, id: NodeId) -> bool {
         let refusal = self.control(id).ok().and_then(|link| link.refusal());
         match refusal {

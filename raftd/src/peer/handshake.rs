@@ -132,7 +132,7 @@ const DUPLICATE: u64 = u64::MAX - 1;
 
 pub enum Caller {
     Peer(Conn),
-    /// A node that wants to join, with the token secret that it sent.
+    /// A node that wants to join, with the token secret that it sent, or that introduces itself.
     Joining(Conn, [u8; 32]),
 }
 

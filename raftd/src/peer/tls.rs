@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Mutually authenticated TLS 1.3 between nodes.  There are no certificates: each side proves that
+//! Mutually authenticated TLS 1.3 between nodes.  It uses no X.509: each side proves that
 //! it owns a raw public key (RFC 7250), and handshake.rs decides whether that key is the right one.
 
 use crate::env::net::TcpStream;

@@ -47,7 +47,7 @@ pub struct Certificate {
     pub node: NodeId,
     pub store: u64,
     pub key: [u8; 32],
-    /// In two halves, because serde has no longer arrays.
+    /// In two halves, because serde supports arrays of at most 32 elements.
     signature: [[u8; 32]; 2],
 }
 
@@ -74,7 +74,8 @@ impl Certificate {
 }
 
 /// The last certificate of `chain`, if it is valid.  A certificate is valid if its signer is pinned
-/// or has the valid certificate before it, and its node is not known to be removed or replaced.
+/// or is certified by the preceding valid one, neither node is known to be removed, and its store
+/// is not retired.
 pub fn verify(chain: &[Certificate], known_peers: &KnownPeers) -> Option<Certificate> {
     if chain.len() > CHAIN_MAX {
         return None;

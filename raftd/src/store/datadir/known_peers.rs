@@ -23,7 +23,7 @@
 //!   N      node ID, decimal
 //!   ID     store ID, 16 hexadecimal digits
 //!   KEY    public key, 64 hexadecimal digits; missing if the last handshake predates keys
-//!   ADDR   address and port, if the member table has them
+//!   ADDR   address and port, if the pin is from the member table, a peer or a certificate
 //!   voter  this word, if the peer was last known to vote and to store file data
 //! ```
 //!
@@ -160,7 +160,8 @@ impl KnownPeers {
         self.retired.lock().iter().any(|(_, id)| *id == store)
     }
 
-    /// Whether a connection that was authenticated like this must end.  Never waits for the disk.
+    /// Whether a connection authenticated with these IDs and this key must be closed.  Never
+    /// waits for the disk.
     pub fn is_revoked(&self, node: NodeId, store: StoreId, key: PublicKey) -> bool {
         let is_unpinned = self.revoked.lock().contains(&(node, key));
         is_unpinned || self.is_retired(store) || self.is_removed(node)
