@@ -75,6 +75,22 @@ for n in $(others "$(leader)"); do
 	must_within "$LIMIT" need_not_ask "$n"
 done
 
+# A follower that fills and empties a directory keeps its lease on it.
+fills_unasked() {
+	before=$(unasked "$1")
+	python3 -c '
+import os, sys
+names = [f"{sys.argv[1]}/own.{n}" for n in range(200)]
+for name in names:
+    open(name, "x").close()
+for name in names:
+    os.unlink(name)' "$(mnt "$1")"
+	[ "$(unasked "$1")" -gt $((before + 300)) ]
+}
+for n in $(others "$(leader)"); do
+	must_within "$LIMIT" fills_unasked "$n"
+done
+
 # Leadership goes round.
 : >"$CLUSTER/goes_round"
 while [ -e "$CLUSTER/goes_round" ]; do

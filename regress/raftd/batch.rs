@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Batches and groups: all nodes reach the same state however operations are grouped into entries and resent.
+//! Batches and groups: all nodes reach the same state however operations are joined and resent.
 
 use super::*;
 use raftd::fs::batch;

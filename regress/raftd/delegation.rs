@@ -320,13 +320,14 @@ fn moving_a_directory_is_blocked() {
 }
 
 /// Simulates a leader that applies `log` late and keeps granting read leases, and a follower that
-/// applies each entry at once.  Returns the number of leases granted while entries were in flight.
-fn lead(log: &[Entry], seed: u64) -> usize {
+/// applies each entry at once.  The leases are for the node with session `reader`, which checks its
+/// own self-contained operations.  Returns the number granted while entries were in flight.
+fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
     let [mut leader, mut follower] = [(); 2].map(|()| Node {
         session: SessionId(0),
         ..nodes().remove(0)
     });
-    let (mut busy, mut dice, mut now) = (WriteSet::default(), Rng(seed), Instant::now());
+    let (mut busy, mut dice, mut now) = (WriteSet::new(None), Rng(seed), Instant::now());
     let (mut leases, mut given) = (VecDeque::<InodeSet>::new(), 0);
     let mut unapplied = VecDeque::new();
     for (logged, entry) in (1..).zip(log) {
@@ -337,12 +338,30 @@ fn lead(log: &[Entry], seed: u64) -> usize {
             },
             None => entry.cmd.op.clone(),
         };
-        let may = busy.note_proposed(&leader.t.meta, &[&op], now);
+        let is_own = entry.cmd.origin.unwrap().session == reader && op.is_self_contained();
+        let ops = Vec::from_iter((!is_own).then_some(&op));
+        let may = busy.note_proposed(&leader.t.meta, &ops, now);
         leases.retain(|except| except.covers(&may));
         let touched = InodeSet::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
-        let is_any = |change: &Change| matches!(change, Change::Inode { .. });
-        let is_done = follower.apply(log).unwrap().iter().any(is_any);
-        let touched = if is_done {
+        let new = superblock::load(&follower.t.meta.read()).unwrap().next_ino;
+        let is_foreseen = |ino: &InodeNo| {
+            let scope = InodeSet::of([*ino]);
+            op.may_change(&follower.t.meta.read(), &scope).unwrap()
+        };
+        let modified = InodeSet::modified(&follower.t.meta.read(), &op).unwrap();
+        let candidates = modified.inodes().chain([new]);
+        let foreseen = Vec::from_iter(candidates.filter(|ino| is_own && is_foreseen(ino)));
+        let changes = follower.apply(log).unwrap();
+        let changed = changes.iter().filter_map(|change| match change {
+            Change::Inode { ino, .. } => Some(*ino),
+            _ => None,
+        });
+        let is_done = changed.clone().next().is_some();
+        if is_own && is_done {
+            let mut all = changed.chain(op.creates().then_some(new));
+            assert!(all.all(|ino| foreseen.contains(&ino)), "{op:?}");
+        }
+        let touched = if is_done && !is_own {
             touched
         } else {
             InodeSet::default()
@@ -350,8 +369,11 @@ fn lead(log: &[Entry], seed: u64) -> usize {
         assert!(leases.iter().all(|except| except.covers(&touched)));
         unapplied.push_back(touched);
         while unapplied.len() as u64 > dice.below(20) {
+            let Entry { cmd, answered } = &log[leader.applied];
             let changes = leader.apply(log).unwrap();
-            busy.note_applied(&leader.t.meta, &changes);
+            if answered.is_some() || !cmd.op.is_self_contained() {
+                busy.note_applied(&leader.t.meta, &changes);
+            }
             unapplied.pop_front();
         }
         now += Duration::from_millis(dice.below(2000));
@@ -368,9 +390,29 @@ fn lead(log: &[Entry], seed: u64) -> usize {
 #[test]
 fn nothing_changes_under_a_lease() {
     for seed in 5..=6 {
-        let (_, log) = random_log(seed, SINCE);
-        assert!(lead(&log, seed) > log.len() / 4);
+        let (nodes, log) = random_log(seed, SINCE);
+        for reader in [SessionId(0), nodes[0].session] {
+            assert!(lead(&log, seed, reader) > log.len() / 4);
+        }
     }
+}
+
+/// Without delegations, on few names, so that an operation often finds an inode that an unapplied
+/// entry of the reader has put there.
+#[test]
+fn nothing_changes_under_the_lease_of_a_writer() {
+    let (mut nodes, mut log, mut dice) = (nodes(), Vec::new(), Rng(8));
+    for _ in 0..6000 {
+        let [a, b] = [(); 2].map(|()| dice.below(6).to_string());
+        let node = &mut nodes[usize::from(dice.below(8) == 0)];
+        node.propose(match dice.below(5) {
+            0 | 1 => create(ROOT, &a),
+            2 => unlink(ROOT, &a),
+            _ => rename(ROOT, &a, ROOT, &b),
+        });
+        node.send(&mut log);
+    }
+    assert!(lead(&log, 8, nodes[0].session) > log.len() / 4);
 }
 
 /// Read leases also cover a file that is renamed so often that the leader's state never has its
@@ -386,6 +428,6 @@ fn nothing_changes_under_a_lease_with_repeated_renames() {
             node.propose(rename(ROOT, &n.to_string(), ROOT, &(n + 1).to_string()));
         }
         node.send(&mut log);
-        lead(&log, 7);
+        lead(&log, 7, node.session);
     }
 }

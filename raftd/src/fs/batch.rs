@@ -37,7 +37,7 @@ use std::io;
 
 /// The cluster version from which `Op::Group` is proposed.
 pub const GROUP_SINCE: u16 = 16;
-/// The most operations of a group that are applied.
+/// Maximum number of operations in a group; apply ignores the rest.
 pub const GROUP_MAX: u32 = 256;
 
 /// One operation of a log entry and, if it was already acknowledged, the `since` of its delegation.

@@ -14,6 +14,7 @@
 
 //! The inodes that an operation depends on or changes.
 
+use super::delegation::unallocated;
 use super::dirent::{self, NameRecord};
 use super::inode_set::InodeSet;
 use super::op::{Op, RenameHow};
@@ -71,6 +72,29 @@ impl InodeSet {
     fn with_named(op: &Op, named: [Option<NameRecord>; 2]) -> InodeSet {
         let named = named.into_iter().flatten().map(|entry| entry.ino);
         InodeSet::of(op.inodes().into_iter().chain(named))
+    }
+}
+
+impl Op {
+    /// Whether the operation gives no existing inode a new name, so that a later operation cannot
+    /// reach an existing inode through it.
+    pub fn is_self_contained(&self) -> bool {
+        let removes = matches!(self, Op::Unlink { .. } | Op::Rmdir { .. });
+        let writes = matches!(
+            self,
+            Op::Write { .. } | Op::Setattr { .. } | Op::Group { .. }
+        );
+        self.creates() || removes || writes
+    }
+
+    /// Whether this self-contained operation, which is not a group, may change or create an inode
+    /// in `scope` in the state `v`.
+    pub fn may_change(&self, v: &View<'_>, scope: &InodeSet) -> MetaResult<bool> {
+        if let Op::Write { ino, .. } | Op::Setattr { ino, .. } = self {
+            return Ok(scope.contains(*ino));
+        }
+        let may_create = self.creates() && unallocated(v)?.intersects(scope);
+        Ok(may_create || InodeSet::touched(v, self)?.intersects(scope))
     }
 }
 

@@ -404,7 +404,8 @@ impl Op {
         )
     }
 
-    /// The size of a batch's items or a transaction's paths; 0 for other operations, which are small.
+    /// The size of the items of a batch or group, or of a transaction's paths; 0 for other
+    /// operations, which are small.
     pub fn body_len(&self) -> usize {
         match self {
             Op::Batch { items, .. } | Op::Group { items } => items.len(),

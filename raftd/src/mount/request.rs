@@ -245,7 +245,7 @@ impl Client {
             return Ok(());
         }
         let (barrier, delegations) = (&self.mounts.read_barrier, &self.mounts.delegations);
-        let passed = barrier.wait_for_inodes(scope, deadline);
+        let passed = barrier.wait_for_inodes(scope, &self.mounts.proposer, deadline);
         self.in_step(id, Wait::Barrier, passed).await?;
         let recalled = delegations.recall_others(scope, deadline);
         self.in_step(id, Wait::Delegation(None), recalled).await?;

@@ -29,7 +29,8 @@
 //!    15    indirect writes
 //!    16    keep-alives, overwrite limits, revoked delegations whose operations still
 //!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
-//!          tokens, transactions, AwaitUnlocks, groups of operations, certificates
+//!          tokens, transactions, AwaitUnlocks, groups of operations, certificates,
+//!          read leases that a follower's own operations do not revoke
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.

@@ -175,7 +175,7 @@ impl Inbound {
         let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
         let activity = self.leases.peers.activity(self.conn.peer);
         activity.note_proposal(session);
-        match submit::submit(&self.raft, &self.leases, batch).await {
+        match submit::submit(&self.raft, &self.leases, self.conn.peer, batch).await {
             true => Ok(()),
             false => self.conn.reply(id, PeerMsg::NotLeader).await,
         }

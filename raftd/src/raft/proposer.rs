@@ -47,10 +47,12 @@ use super::config::Raft;
 use super::leader_lease::Leases;
 use super::submit::submit;
 use crate::env::clock::{timeout_at, Instant};
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::Outcome;
 use crate::metrics::COMMIT;
+use crate::peer::wire::Proposal;
 use crate::store::state_machine::Applied;
 use crate::util::Mutex;
 use bytes::Bytes;
@@ -58,6 +60,7 @@ use common::fs::{FsError, InodeNo, SessionId};
 use common::{fatalx, log_info};
 use futures_util::FutureExt;
 use journal::{Journal, Receipt, RequestKey};
+use std::cell::LazyCell;
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 use std::time::Duration;
@@ -409,7 +412,7 @@ impl Proposer {
             false => (Vec::new(), None),
         };
         // If tokio's task budget interrupted this, the sending task would submit the batch again.
-        let taken = unconstrained(submit(&self.raft, &self.leases, batch));
+        let taken = unconstrained(self.submit_locally(batch));
         match last {
             Some(seq) if taken.now_or_never() == Some(true) => {
                 window.sent = seq;
@@ -419,6 +422,24 @@ impl Proposer {
             }
             _ => self.wake.notify_one(),
         }
+    }
+
+    async fn submit_locally(&self, batch: Vec<Proposal>) -> bool {
+        submit(&self.raft, &self.leases, self.leases.peers.me.node, batch).await
+    }
+
+    /// Whether a pending self-contained operation may change an inode in `scope`.  The leader does
+    /// not revoke this node's read lease for those.  Do not call while holding a metadata view.
+    pub fn may_change(&self, scope: &InodeSet) -> bool {
+        let (window, meta) = (self.window.lock(), self.leases.peers.me.store.meta());
+        let v = LazyCell::new(|| meta.read());
+        let may_change = |pending: &Pending| match &pending.op {
+            // A filler or an abandoned operation: the original may still be executed.
+            op if pending.is_filler || *op == Op::Nop => true,
+            op => op.is_self_contained() && op.may_change(&v, scope).unwrap_or(true),
+        };
+        // Until the session is open, proposals of the previous raftd may still be executed.
+        window.session.is_none() || window.pending.iter().any(may_change)
     }
 
     /// The local fused process that requested the applied entry, if it still awaits all results.

@@ -22,10 +22,11 @@
 //! otherwise after a round of heartbeats.
 //!
 //! A follower has one request in flight, which serves all callers that arrived before it was sent.
-//! It needs none while it holds a read lease (read_lease.rs).
+//! A read lease (read_lease.rs) avoids most requests.
 
 use super::config::{Raft, LEASE};
 use super::leader_lease::Leases;
+use super::proposer::Proposer;
 use super::read_lease::{self, LogProgress};
 use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
@@ -37,6 +38,7 @@ use common::fs::{FsError, NodeId};
 use common::log_debug;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -86,17 +88,29 @@ impl ReadIndex {
     }
 
     /// Waits until this node has applied every acknowledged change to the inodes in `scope`.  Asks
-    /// the leader for a read index, unless it has granted this node a read lease on them.
+    /// the leader for a read index, unless it has granted this node a read lease on them and no
+    /// pending operation of `proposer` may change them.
     pub async fn wait_for_inodes(
         &self,
         scope: &InodeSet,
+        proposer: &Proposer,
         deadline: Instant,
     ) -> Result<(), FsError> {
         let began = Instant::now();
-        let passed = match self.leases.held.check(scope) {
-            Some(index) => self.wait_applied(index, deadline).await,
-            None => self.wait(deadline).await,
+        let passed = async {
+            if let Some(index) = self.leases.held.check(scope) {
+                // Apply the lease's index first: `may_change` resolves names in the local state.
+                self.wait_applied(index, deadline).await?;
+                if !proposer.may_change(scope) {
+                    self.leases.held.local_reads.fetch_add(1, Ordering::Relaxed);
+                    // An own operation may be half applied, and so no longer show what it changes.
+                    let visible = self.leases.peers.me.store.visible_index();
+                    return self.wait_applied(visible, deadline).await;
+                }
+            }
+            self.wait(deadline).await
         };
+        let passed = passed.await;
         BARRIER.record(began.elapsed());
         passed
     }

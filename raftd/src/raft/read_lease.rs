@@ -23,6 +23,11 @@
 //!    --- ReadLeaseRevoked ----->    now it can be logged
 //! ```
 //!
+//! A follower's own operations, if they are self-contained (fs/footprint.rs), neither revoke its
+//! lease nor enter its write set.  While such an operation is pending, the follower sends a
+//! ReadIndex request for reads that it may affect.  A node that creates or removes files one at a
+//! time thus needs none for its lookups.
+//!
 //! A read lease counts from when the follower sent its request, and ends before the leader lease
 //! does, so no other leader can be elected during it.  A leader revokes all read leases before it
 //! transfers leadership.
@@ -38,7 +43,8 @@ use crate::peer::Peers;
 use crate::util::Mutex;
 use common::fs::NodeId;
 use futures_util::future::join_all;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// The length of a lease, from when the follower sent its request.
@@ -51,6 +57,10 @@ const READ_HEAVY: u32 = 16;
 pub const RTT_MAX: Duration = Duration::from_millis(20);
 /// The cluster version from which read leases are used.
 pub const SINCE: u16 = 14;
+/// The cluster version from which a follower's own operations need not revoke its lease.
+const OWN_SINCE: u16 = 16;
+/// The write set of a follower is dropped this long after its last request for a lease.
+const WRITE_SET_KEPT: Duration = Duration::from_secs(60);
 
 /// The read leases that this node has granted as the leader.
 #[derive(Default)]
@@ -67,7 +77,10 @@ struct Grants {
     last: u64,
     /// When a proposal last had to wait for a revocation.
     revoked_at: Option<Instant>,
-    write_set: WriteSet,
+    /// When the last proposal was submitted.
+    proposed_at: Option<Instant>,
+    /// Each follower's write set, and the time of its last lease request.
+    write_sets: BTreeMap<NodeId, (WriteSet, Instant)>,
 }
 
 #[derive(Clone)]
@@ -91,7 +104,10 @@ impl GrantedLeases {
     ) -> Option<(LeaseId, InodeSet)> {
         let now = Instant::now();
         let mut table = self.table.lock();
-        let except = table.write_set.inodes(&meta.read(), log, now);
+        let new = (WriteSet::new(table.proposed_at), now);
+        let (write_set, asked_at) = table.write_sets.entry(node).or_insert(new);
+        *asked_at = now;
+        let except = write_set.inodes(&meta.read(), log, now);
         // A writer that changes one existing file after another must not wait for each.
         if except.is_all() || table.revoked_at.is_some_and(|at| at.elapsed() < LENGTH) {
             return None;
@@ -113,24 +129,28 @@ impl GrantedLeases {
 
     /// In log order: excludes from future leases what an entry has renamed, linked or delegated.
     pub fn applied(&self, meta: &Meta, changes: &[Change]) {
-        self.table.lock().write_set.note_applied(meta, changes);
+        for (write_set, _) in self.table.lock().write_sets.values_mut() {
+            write_set.note_applied(meta, changes);
+        }
     }
 
     /// Revokes all read leases, and waits.  `AcquireGlobal` only stands for a change to any inode.
     pub async fn revoke_all(&self, peers: &Peers) {
-        self.revoke_for(peers, &[&Op::AcquireGlobal]).await;
+        self.revoke_for(peers, peers.me.node, &[&Op::AcquireGlobal])
+            .await;
     }
 
-    /// Before the leader logs `ops`: revokes the read leases on inodes that they may change, and
-    /// waits for confirmation or expiry.  Later leases exclude those inodes.
-    pub async fn revoke_for(&self, peers: &Peers, ops: &[&Op]) {
+    /// Before the leader logs `ops` for node `from`: revokes the read leases on inodes that they may
+    /// change, and waits for confirmation or expiry.  Later leases exclude those inodes.
+    pub async fn revoke_for(&self, peers: &Peers, from: NodeId, ops: &[&Op]) {
         let meta = peers.me.store.meta();
-        if self.conflicting(meta, ops).is_empty() {
+        let from = Some(from).filter(|_| peers.me.store.cluster_version() >= OWN_SINCE);
+        if self.conflicting(meta, from, ops).is_empty() {
             return;
         }
         let _guard = self.revoking.lock().await;
         loop {
-            let leases = self.conflicting(meta, ops);
+            let leases = self.conflicting(meta, from, ops);
             if leases.is_empty() {
                 return;
             }
@@ -143,13 +163,22 @@ impl GrantedLeases {
 
     /// Excludes the inodes that `ops` may change from future read leases, and returns the current
     /// leases that include any of them.  `revoked_at` then pauses new grants for a moment.
-    fn conflicting(&self, meta: &Meta, ops: &[&Op]) -> Vec<Grant> {
+    /// Self-contained operations do not affect the leases of `from`.
+    fn conflicting(&self, meta: &Meta, from: Option<NodeId>, ops: &[&Op]) -> Vec<Grant> {
         let now = Instant::now();
-        let mut table = self.table.lock();
-        let changed = table.write_set.note_proposed(meta, ops, now);
+        let table = &mut *self.table.lock();
+        table.proposed_at = Some(now);
         table.leases.retain(|lease| lease.until > now);
-        let conflicts = |lease: &&Grant| !lease.except.covers(&changed);
-        let leases: Vec<Grant> = table.leases.iter().filter(conflicts).cloned().collect();
+        let write_sets = &mut table.write_sets;
+        write_sets.retain(|_, (_, asked_at)| now < *asked_at + WRITE_SET_KEPT);
+        let mut leases = Vec::new();
+        for (node, (write_set, _)) in write_sets {
+            let mut ops = ops.to_vec();
+            ops.retain(|op| from != Some(*node) || !op.is_self_contained());
+            let changed = write_set.note_proposed(meta, &ops, now);
+            let conflicts = |lease: &&Grant| lease.node == *node && !lease.except.covers(&changed);
+            leases.extend(table.leases.iter().filter(conflicts).cloned());
+        }
         if !leases.is_empty() {
             table.revoked_at = Some(now);
         }
@@ -208,9 +237,6 @@ impl HeldLease {
         }
         lease.reads = lease.reads.saturating_add(1);
         let is_leased = now < lease.until && !lease.except.intersects(scope);
-        if is_leased {
-            self.local_reads.fetch_add(1, Ordering::Relaxed);
-        }
         is_leased.then_some(lease.index)
     }
 

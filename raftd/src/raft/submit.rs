@@ -19,6 +19,7 @@ use super::leader_lease::Leases;
 use crate::env::clock::{now, sleep, timeout};
 use crate::fs::op::{Command, Op};
 use crate::peer::wire::Proposal;
+use common::fs::NodeId;
 use openraft::async_runtime::{watch::WatchReceiver, Instant as _};
 use std::time::Duration;
 
@@ -30,10 +31,11 @@ const LEASE_GRACE: Duration = Duration::from_secs(2);
 /// Interval at which a waiting batch checks the lease and the log's queue again.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// On the leader, stamps the proposals with the time and logs them in order, after waiting for the
-/// log to drain and revoking conflicting read leases.  False if this node is not the leader.  A
-/// part may be logged even then; the state machine recognizes a resend by its sequence number.
-pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool {
+/// On the leader, stamps the proposals of node `from` with the time and logs them in order, after
+/// waiting for the log to drain and revoking conflicting read leases.  False if this node is not
+/// the leader.  A part may be logged even then; the state machine recognizes a resend by its
+/// sequence number.
+pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Proposal>) -> bool {
     let peers = &leases.peers;
     let log = peers.me.store.log();
     let mut flushed = log.flushed();
@@ -49,7 +51,7 @@ pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool 
     }
     if batch.iter().any(|p| p.op.is_visible()) {
         let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
-        leases.granted.revoke_for(peers, &ops).await;
+        leases.granted.revoke_for(peers, from, &ops).await;
         // The leader lease may have expired during the revocation.
         if !may_write(raft) {
             return false;

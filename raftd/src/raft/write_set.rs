@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The write set: the inodes that the leader excludes from read leases.  It contains those that
-//! logged but unapplied entries may change, delegated ones, and recently changed ones, which are
-//! likely to change again.
+//! A write set: the inodes that the leader excludes from one follower's read leases.  It contains
+//! those that logged but unapplied entries may change, delegated ones, and recently changed ones,
+//! which are likely to change again.  The follower's own self-contained operations are left out
+//! (read_lease.rs).
 //!
 //! Inodes are collected in periods.  A closed one is dropped once APPEND_TIME_MAX has passed since
 //! its last proposal, so that all its entries are in the log, and those entries are applied.
@@ -22,7 +23,8 @@
 //! When the leader logs an operation on a name, it does not know which inode the name will have at
 //! apply.  But that is either the inode it has now, or one that an earlier unapplied entry puts
 //! there, which is in the set already.  That inode is added again when the earlier entry is
-//! applied, to a period that lasts until the later entry is applied too.
+//! applied, to a period that lasts until the later entry is applied too.  An inode that an unapplied
+//! entry creates needs no such tracking: the later operation adds all unallocated inode numbers.
 
 use crate::env::clock::Instant;
 use crate::fs::inode_set::InodeSet;
@@ -61,18 +63,17 @@ struct Period {
     last: u64,
 }
 
-impl Default for WriteSet {
-    fn default() -> WriteSet {
+impl WriteSet {
+    /// `logged` is when the last proposal was submitted.
+    pub fn new(logged: Option<Instant>) -> WriteSet {
         WriteSet {
             scope: InodeSet::all(),
             unallocated: InodeSet::all(),
-            logged: None,
+            logged,
             closed: None,
         }
     }
-}
 
-impl WriteSet {
     /// The inodes being written, which a read lease must exclude: those of the current period and
     /// of a closed one.  Once the closed one is dropped, the next call closes the current one.
     pub fn inodes(&mut self, v: &View<'_>, log: LogProgress, now: Instant) -> InodeSet {
@@ -102,6 +103,9 @@ impl WriteSet {
     /// Before `ops` are logged: adds the inodes that they may change to the write set, and returns
     /// them.  Any change also adds all unallocated inode numbers, for the files that it may create.
     pub fn note_proposed(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> InodeSet {
+        if ops.is_empty() {
+            return InodeSet::default();
+        }
         self.logged = Some(now);
         if self.scope.is_all() {
             return InodeSet::all();

@@ -240,7 +240,8 @@ async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = 
         op,
         payload: Payload::none(),
     };
-    submit(raft, leases, ops.into_iter().map(proposal).collect()).await
+    let batch = ops.into_iter().map(proposal).collect();
+    submit(raft, leases, leases.peers.me.node, batch).await
 }
 
 /// The current term, if this node is the leader.

@@ -29,7 +29,7 @@
 //!    So is a copy for a snapshot: a reader that finds no file for it repeats between two entries.
 //! 4. Notify the rest of raftd, then openraft.
 //!
-//! A batch (fs/batch.rs) takes steps 2 and 3 once for each of its operations.
+//! A batch or group (fs/batch.rs) takes steps 2 and 3 once for each of its operations.
 //!
 //! After a start, the entries that the log knows to be committed are replayed first.  openraft is
 //! told that they are applied as soon as it has read them, because it would not start before that.
@@ -90,6 +90,8 @@ pub struct Applied {
     /// One for each operation of the entry; their sequence numbers are consecutive.
     pub verdicts: Vec<Verdict>,
     pub changes: Vec<Change>,
+    /// See `Op::is_self_contained`.
+    pub is_self_contained: bool,
 }
 
 /// Receives the outcome of each entry.  It must never block.
@@ -257,6 +259,7 @@ impl Applier {
     ) -> MutexGuard<'s, ApplyCursor> {
         let index = log_id.index;
         (applied.time, applied.origin) = (cmd.time, cmd.origin);
+        applied.is_self_contained = cmd.op.is_self_contained();
         let is_only_voter = cursor.position.membership.voter_ids().count() < 2;
         let steps = blocking(self.slow, || cmd.steps());
         let steps = steps.unwrap_or_else(|e| self.lost_payload(index, e));

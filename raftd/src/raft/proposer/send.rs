@@ -21,7 +21,7 @@ use crate::fs::op::Op;
 use crate::fs::payload::Payload;
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Proposal};
-use crate::raft::submit::{may_write, submit};
+use crate::raft::submit::may_write;
 use common::fs::{FsError, NodeId};
 use common::log_debug;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -203,7 +203,7 @@ impl Proposer {
             Route::None => return Ok(false),
             Route::Local { .. } => {
                 // Retry only this batch: earlier ones stay in the log while the term lasts.
-                if !may_write(&self.raft) || !submit(&self.raft, &self.leases, batch).await {
+                if !may_write(&self.raft) || !self.submit_locally(batch).await {
                     sleep(RETRY).await;
                     return Ok(true);
                 }
