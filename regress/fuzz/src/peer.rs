@@ -33,7 +33,7 @@ pub const TARGET: Target = Target {
 
 /// The longest frames of a member and of a node that is joining.
 const MEMBER_MAX: usize = 12 + (12 << 20);
-const JOINING_MAX: usize = 12 + 256;
+const JOINING_MAX: usize = 12 + 2048;
 
 fn samples() -> Vec<Vec<u8>> {
     let mut values = golden("types.ok", "PeerMsg");
