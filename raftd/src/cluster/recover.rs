@@ -18,13 +18,15 @@
 //! hears from a known peer that it is no longer a member records that on disk and restarts.  From
 //! then on it neither stands for election nor accepts peers, so it is part of no quorum.
 
-use super::membership::{has_left, wait_until, POLL_INTERVAL, TIMEOUT};
+use super::membership::{has_left, member_table, wait_until, POLL_INTERVAL, TIMEOUT};
 use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
 use crate::peer::PeerView;
 use crate::raft::Consensus;
+use crate::store::datadir::known_peers::StoreId;
+use common::ctl::MemberRole;
 use common::fs::NodeId;
 use common::{fatal, log_warnx};
 use std::time::Duration;
@@ -74,6 +76,12 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     }
     check_log_is_newest(consensus, &others).await?;
     let mut lost = store.known_peers().all();
+    // A member that is being replaced has no pin until its new disk has connected.
+    for (node, member) in member_table(consensus) {
+        if member.role != MemberRole::Removed && store.known_peers().store_of(node).is_none() {
+            lost.push((node, StoreId(member.identity.store)));
+        }
+    }
     lost.retain(|(node, _)| *node != me.node);
     block_in_place(|| store.force_single_node(&lost)).map_err(|e| e.to_string())
 }

@@ -66,7 +66,8 @@ pub async fn advance(
     let (is_voter, is_member) = (is_voter(&m, node), is_member(&m, node));
     let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
     let member = member::get(&consensus.store.meta().read(), node);
-    let is_learner = matches!(member, Ok(Some(m)) if m.role == MemberRole::Learner);
+    let role = member.ok().flatten().map(|member| member.role);
+    let is_learner = role == Some(MemberRole::Learner);
     let change = |change| change_membership(consensus, change, false);
     let step = match step {
         // `is_up` is from the last periodic ping, and the node may have stopped since.
@@ -79,6 +80,8 @@ pub async fn advance(
             return Err(format!("node {node}: waiting for its locks to expire"));
         }
         ReplaceStep::Leaving => ReplaceStep::Joining,
+        // A forced recovery has removed the node, so no successor can come.
+        ReplaceStep::Joining if role == Some(MemberRole::Removed) => ReplaceStep::Member,
         ReplaceStep::Joining if is_voter => ReplaceStep::Member,
         ReplaceStep::Joining if !is_member => {
             let added = consensus.raft.add_learner(node, PeerNode, false).await;
@@ -91,6 +94,7 @@ pub async fn advance(
     };
     commit(consensus, Op::ReplaceStore { node, store, step }).await?;
     match step {
+        _ if role == Some(MemberRole::Removed) => {}
         ReplaceStep::Member => log_info!("node {node}: replacement complete"),
         ReplaceStep::Alive => log_info!("node {node}: is up: replacement cancelled"),
         _ => log_info!("node {node}: ready for replacement: start it with an empty data directory"),

@@ -242,7 +242,7 @@ impl Cluster {
     }
 }
 
-fn wipe(node: &Node) {
+pub fn wipe(node: &Node) {
     trace!("fault: host {}: disk lost", node.index());
     count("fault: lost disk");
     node.edit().is_disabled = true;

@@ -24,10 +24,11 @@ use super::fault::Fault::*;
 use super::fault::Outage::*;
 use super::fault::{around, between};
 use super::formation::Layout;
+use super::membership::wipe;
 use super::node::{Node, Phase};
 use super::{ms, secs};
 use crate::kernel::disk::Area;
-use crate::random::{millis, range};
+use crate::random::{chance, millis, range};
 use common::ctl::CtlReq;
 use common::ctl::MemberRole::{Learner, Voter, Witness};
 use std::net::SocketAddr;
@@ -61,6 +62,7 @@ pub const NAMED: &[(&str, fn())] = &[
     ("unknown_leader", unknown_leader),
     ("missed_joins", missed_joins),
     ("missed_turnover", missed_turnover),
+    ("recovery_during_replacement", recovery_during_replacement),
     ("missed_witness", missed_witness),
     ("missed_replacements", missed_replacements),
     ("stop_on_full_disk", stop_on_full_disk),
@@ -333,6 +335,23 @@ fn missed_replacements() {
     cluster.heal(absence);
     cluster.expect_liveness();
     cluster.finish();
+}
+
+/// A forced recovery ends a replacement, whether or not the new disk has connected yet.
+fn recovery_during_replacement() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let (replaced, helper) = (cluster.node(3), cluster.node(1));
+    cluster.finish();
+    let id = replaced.state().id;
+    wipe(&replaced);
+    cluster.retry("replace", || helper.command(CtlReq::Replace(id)));
+    if chance(0.5) {
+        replaced.edit().is_disabled = false;
+        cluster.start(&replaced);
+        sleep(millis(300, 2000));
+    }
+    replaced.edit().phase = Phase::Changing;
+    cluster.force_recovery();
 }
 
 /// A stop is clean although a checkpoint is waiting for space.
