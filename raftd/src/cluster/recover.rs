@@ -76,9 +76,9 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     }
     check_log_is_newest(consensus, &others).await?;
     let mut lost = store.known_peers().all();
-    // A member that is being replaced has no pin until its new disk has connected.
+    // A replaced member has no pin from the retirement of its old disk until its new one connects.
     for (node, member) in member_table(consensus) {
-        if member.role != MemberRole::Removed && store.known_peers().store_of(node).is_none() {
+        if member.role != MemberRole::Removed && !lost.iter().any(|(id, _)| *id == node) {
             lost.push((node, StoreId(member.identity.store)));
         }
     }

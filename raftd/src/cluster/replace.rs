@@ -70,6 +70,7 @@ pub async fn advance(
     let is_learner = role == Some(MemberRole::Learner);
     let change = |change| change_membership(consensus, change, false);
     let step = match step {
+        ReplaceStep::Leaving if is_voter && node == consensus.id() => ReplaceStep::Alive,
         // `is_up` is from the last periodic ping, and the node may have stopped since.
         ReplaceStep::Leaving if is_up && is_voter && consensus.peers.is_alive(node).await => {
             ReplaceStep::Alive
@@ -94,6 +95,7 @@ pub async fn advance(
     };
     commit(consensus, Op::ReplaceStore { node, store, step }).await?;
     match step {
+        // The replacement was abandoned, not completed.
         _ if role == Some(MemberRole::Removed) => {}
         ReplaceStep::Member => log_info!("node {node}: replacement complete"),
         ReplaceStep::Alive => log_info!("node {node}: is up: replacement cancelled"),

@@ -18,7 +18,7 @@
 //! ```text
 //! Leaving   the node is being removed from the Raft membership, which needs a majority
 //! Joining   a node with its ID and the cluster secret is accepted in its place
-//! Member    the new data directory is a full member
+//! Member    the new data directory is a full member, or the node was removed
 //! ```
 //!
 //! The record is kept forever, so that the old directory is never mistaken for its successor.
