@@ -37,6 +37,8 @@ pub(super) enum Resolution {
     /// Through a descriptor, or through names that have just been checked.
     Verified,
     Cached,
+    /// Like `Cached`, but fused checked the names earlier, when it knew of this many removals.
+    CachedAsOf(u64),
 }
 
 /// Why the path of a request may be stale.
@@ -106,12 +108,14 @@ impl State {
         cred: Cred,
         op: FsOp,
     ) -> FusedToRaftd {
-        let seen = self.lost_name_count;
-        match resolution {
-            Resolution::Cached if self.kernel_caches_names() => {
-                FusedToRaftd::ReqByPath { id, cred, op, seen }
-            }
-            _ => FusedToRaftd::Req { id, cred, op },
+        let seen = match resolution {
+            Resolution::Verified => None,
+            Resolution::Cached => Some(self.lost_name_count),
+            Resolution::CachedAsOf(seen) => Some(seen),
+        };
+        match seen.filter(|_| self.kernel_caches_names()) {
+            Some(seen) => FusedToRaftd::ReqByPath { id, cred, op, seen },
+            None => FusedToRaftd::Req { id, cred, op },
         }
     }
 }
@@ -150,7 +154,7 @@ impl Ops {
     }
 
     /// Checks a mutation of `ino` itself for stale dentries.  `then` gets `Moved` (ESTALE) if the
-    /// kernel may have followed one, and `Cached` if raftd must check too.
+    /// kernel may have followed one, and `CachedAsOf` if raftd must check too.
     ///
     /// The requests of chmod(2) and fchmod(2) look the same, and the kernel does not retry the
     /// latter.  So if the inode may be open, the lookup process is asked which call it is.  The
@@ -177,8 +181,10 @@ impl Ops {
                     ops.refuse_stale(state, suspect, |ops, _| then(ops, Err(FsError::Moved)));
                 }
                 (Call::Changes, None) => {
+                    // A removal that arrives from now on is unchecked, so raftd must find it.
+                    let resolution = Resolution::CachedAsOf(state.lost_name_count);
                     drop(state);
-                    then(ops, Ok(Resolution::Cached));
+                    then(ops, Ok(resolution));
                 }
                 _ => {
                     drop(state);
@@ -246,5 +252,22 @@ impl Ops {
         let req = state.request_message(resolution, id, caller.cred, op);
         drop(state);
         self.control.send(&req);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_after_the_check_does_not_count_as_seen() {
+        let state = State {
+            cache_mode: CacheMode::Kernel,
+            lost_name_count: 8,
+            ..State::default()
+        };
+        let (id, cred, checked) = (ReqId(1), Cred::default(), Resolution::CachedAsOf(7));
+        let message = state.request_message(checked, id, cred, FsOp::Statfs);
+        assert!(matches!(message, FusedToRaftd::ReqByPath { seen: 7, .. }));
     }
 }
