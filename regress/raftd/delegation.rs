@@ -344,13 +344,13 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
         leases.retain(|except| except.covers(&may));
         let touched = InodeSet::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
         let new = superblock::load(&follower.t.meta.read()).unwrap().next_ino;
-        let is_foreseen = |ino: &InodeNo| {
+        let is_predicted = |ino: &InodeNo| {
             let scope = InodeSet::of([*ino]);
             op.may_change(&follower.t.meta.read(), &scope).unwrap()
         };
         let modified = InodeSet::modified(&follower.t.meta.read(), &op).unwrap();
         let candidates = modified.inodes().chain([new]);
-        let foreseen = Vec::from_iter(candidates.filter(|ino| is_own && is_foreseen(ino)));
+        let predicted = Vec::from_iter(candidates.filter(|ino| is_own && is_predicted(ino)));
         let changes = follower.apply(log).unwrap();
         let changed = changes.iter().filter_map(|change| match change {
             Change::Inode { ino, .. } => Some(*ino),
@@ -359,7 +359,7 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
         let is_done = changed.clone().next().is_some();
         if is_own && is_done {
             let mut all = changed.chain(op.creates().then_some(new));
-            assert!(all.all(|ino| foreseen.contains(&ino)), "{op:?}");
+            assert!(all.all(|ino| predicted.contains(&ino)), "{op:?}");
         }
         let touched = if is_done && !is_own {
             touched
