@@ -90,8 +90,8 @@ pub struct KnownPeers {
     retired: Mutex<Vec<(NodeId, StoreId)>>,
     /// Nodes that were removed from the cluster, and cannot return (fs/member.rs).
     removed: Mutex<BTreeSet<NodeId>>,
-    /// Keys that were pinned and no longer are.  Their connections must end.
-    revoked: Mutex<Vec<(NodeId, PublicKey)>>,
+    /// A copy of the pinned keys, whose lock is not held while the file is written.
+    keys: Mutex<BTreeMap<NodeId, PublicKey>>,
     /// Nodes whose last handshake showed that they have lost their log.
     awaiting_rejoin: Mutex<BTreeSet<NodeId>>,
 }
@@ -100,12 +100,13 @@ impl KnownPeers {
     pub fn open(dir: &Path) -> io::Result<KnownPeers> {
         let text = file::read_optional(&dir.join(NAME))?.unwrap_or_default();
         let peers: Option<_> = text.lines().map(parse).collect();
+        let peers = peers.ok_or(io::ErrorKind::InvalidData)?;
         Ok(KnownPeers {
             dir: dir.to_owned(),
-            peers: Mutex::new(peers.ok_or(io::ErrorKind::InvalidData)?),
+            keys: Mutex::new(keys(&peers)),
+            peers: Mutex::new(peers),
             retired: Mutex::default(),
             removed: Mutex::default(),
-            revoked: Mutex::default(),
             awaiting_rejoin: Mutex::default(),
         })
     }
@@ -163,7 +164,7 @@ impl KnownPeers {
     /// Whether a connection authenticated with these IDs and this key must be closed.  Never
     /// waits for the disk.
     pub fn is_revoked(&self, node: NodeId, store: StoreId, key: PublicKey) -> bool {
-        let is_unpinned = self.revoked.lock().contains(&(node, key));
+        let is_unpinned = self.keys.lock().get(&node) != Some(&key);
         is_unpinned || self.is_retired(store) || self.is_removed(node)
     }
 
@@ -173,16 +174,9 @@ impl KnownPeers {
         let mut all = peers.clone();
         if all.remove(&node).is_some_and(|peer| peer.key == Some(key)) {
             self.save(&all)?;
-            self.note_key_change(node, Some(key), None);
             *peers = all;
         }
         Ok(())
-    }
-
-    fn note_key_change(&self, node: NodeId, old: Option<PublicKey>, new: Option<PublicKey>) {
-        let mut revoked = self.revoked.lock();
-        revoked.extend(old.map(|old| (node, old)));
-        revoked.retain(|(of, key)| (*of, Some(*key)) != (node, new));
     }
 
     /// Whether the cluster has retired a data directory of `node`.
@@ -240,9 +234,8 @@ impl KnownPeers {
             return Ok(());
         }
         let mut all = peers.clone();
-        let old = all.insert(node, peer);
+        all.insert(node, peer);
         self.save(&all)?;
-        self.note_key_change(node, old.and_then(|old| old.key), peer.key);
         self.awaiting_rejoin.lock().remove(&node);
         *peers = all;
         Ok(())
@@ -284,7 +277,6 @@ impl KnownPeers {
         all.insert(node, peer);
         self.save(&all)?;
         *peers = all;
-        self.note_key_change(node, None, Some(key));
         Ok(PinResult::Pinned)
     }
 
@@ -303,8 +295,15 @@ impl KnownPeers {
             }
             text.push('\n');
         }
-        file::replace(&self.dir, NAME, 0o644, text.as_bytes())
+        file::replace(&self.dir, NAME, 0o644, text.as_bytes())?;
+        *self.keys.lock() = keys(peers);
+        Ok(())
     }
+}
+
+fn keys(peers: &BTreeMap<NodeId, KnownPeer>) -> BTreeMap<NodeId, PublicKey> {
+    let known = peers.iter().filter_map(|(node, p)| Some((*node, p.key?)));
+    known.collect()
 }
 
 fn parse(line: &str) -> Option<(NodeId, KnownPeer)> {
