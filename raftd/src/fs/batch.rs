@@ -29,7 +29,7 @@
 //! Item N of a group, counted from 0, has the entry's time plus N nanoseconds: a reader can see the
 //! state between two items, and tells states apart by their ctime.
 
-use super::op::{Command, Op, Origin, WriteAt};
+use super::op::{Command, Op, WriteAt};
 use super::payload::Payload;
 use bytes::Bytes;
 use common::fs::{InodeNo, Time, FILE_MAX};
@@ -76,13 +76,20 @@ fn nanos_after(time: Time, nanos: u32) -> Time {
     }
 }
 
-/// Decodes items up to the first undecodable one.  The session sends the rest again.
-fn items(mut bytes: &[u8]) -> impl Iterator<Item = BatchItem> + '_ {
-    std::iter::from_fn(move || {
+/// Decodes the items of a batch or group, up to the first undecodable one.  The session sends the
+/// rest again.
+fn items(op: &Op) -> impl Iterator<Item = BatchItem> + '_ {
+    let (mut bytes, max) = match op {
+        Op::Batch { items, .. } => (&items[..], usize::MAX),
+        Op::Group { items } => (&items[..], GROUP_MAX as usize),
+        _ => (&[][..], 0),
+    };
+    let next = move || {
         let (item, rest) = postcard::take_from_bytes(bytes).ok()?;
         bytes = rest;
         Some(item)
-    })
+    };
+    std::iter::from_fn(next).take(max)
 }
 
 /// Decodes the operation inside `Op::Speculative`.  An undecodable one becomes `Nop`; the proposer
@@ -103,25 +110,22 @@ impl Command {
                 let (delegation, time, op) = (*delegation, *time, decode_op(op));
                 Ok(vec![(Command { time, op, ..self }, Some(delegation))])
             }
-            Op::Batch { delegation, items } => {
+            Op::Batch { delegation, .. } => {
                 let step = |mut cmd: Command| {
                     // The proposer has predicted the result.
                     cmd.origin.iter_mut().for_each(|o| o.acked = o.seq);
                     (cmd, Some(*delegation))
                 };
-                Ok(split(items, self.origin, &self.payload)?
-                    .into_iter()
-                    .map(step)
-                    .collect())
+                Ok(split(&self)?.into_iter().map(step).collect())
             }
-            Op::Group { items } => {
-                let commands = split(items, self.origin, &self.payload)?.into_iter();
+            Op::Group { .. } => {
+                let commands = split(&self)?.into_iter();
                 let valid = commands.take_while(|cmd| is_groupable(&cmd.op));
                 let step = |(i, cmd)| {
                     let time = nanos_after(self.time, i);
                     (Command { time, ..cmd }, None)
                 };
-                Ok((0..GROUP_MAX).zip(valid).map(step).collect())
+                Ok((0..).zip(valid).map(step).collect())
             }
             _ => Ok(vec![(self, None)]),
         }
@@ -131,8 +135,8 @@ impl Command {
     /// there instead of in the log.  None unless it belongs to a single write with a known offset.
     pub fn target(&self) -> Option<(InodeNo, u64)> {
         let op = match &self.op {
-            Op::Batch { items: batch, .. } | Op::Group { items: batch } => {
-                &items(batch).find(|item| item.1 == self.payload.len)?.2
+            op @ (Op::Batch { .. } | Op::Group { .. }) => {
+                &items(op).find(|item| item.1 == self.payload.len)?.2
             }
             op => op,
         };
@@ -150,15 +154,14 @@ impl Command {
 pub fn ops(op: &Op) -> Vec<Op> {
     match op {
         Op::Speculative { op, .. } => vec![decode_op(op)],
-        Op::Batch { items: batch, .. } | Op::Group { items: batch } => {
-            items(batch).map(|(_, _, op)| op).collect()
-        }
+        Op::Batch { .. } | Op::Group { .. } => items(op).map(|(_, _, op)| op).collect(),
         op => vec![op.clone()],
     }
 }
 
-/// Turns items into commands, each with its sequence number and part of the payload.
-fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Vec<Command>> {
+/// Turns the items of `entry` into commands, each with its sequence number and part of the payload.
+fn split(entry: &Command) -> io::Result<Vec<Command>> {
+    let (origin, payload) = (entry.origin, &entry.payload);
     let mut bytes: Option<Bytes> = None;
     let step = |(i, (time, len, op)): (u64, BatchItem)| {
         let payload = match len {
@@ -184,5 +187,5 @@ fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<
             payload,
         })
     };
-    (0..).zip(items(batch)).map(step).collect()
+    (0..).zip(items(&entry.op)).map(step).collect()
 }
