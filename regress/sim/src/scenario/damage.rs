@@ -24,6 +24,8 @@ use super::node::Attempt;
 use super::{ms, secs};
 use crate::client::{Client, Reply};
 use crate::kernel::disk;
+use common::checksum::UNVERIFIED;
+use common::ctl::CtlReq;
 use common::fs::{InodeNo, KillPriv, BLOCK};
 use common::msg::{ChannelKind, FsOp, FsRep};
 use std::fs;
@@ -152,9 +154,13 @@ fn resync_leader(cluster: &Cluster, meanwhile: impl FnOnce()) {
     cluster.inject(Down(3 - leader, Kill));
     meanwhile();
     cluster.inject(Down(leader, Stop));
-    // raftd writes this marker when it cannot continue without a corrupt record.
-    disk::leave_marker(leader, "resync");
-    fs::write(data_directory(leader).join("resync"), "begun\n").expect("marker");
+    schedule_resync(leader);
+}
+
+/// Writes the marker that raftd leaves when it cannot continue without a corrupt record.
+fn schedule_resync(host: usize) {
+    disk::leave_marker(host, "resync");
+    fs::write(data_directory(host).join("resync"), "begun\n").expect("marker");
 }
 
 /// The source of a resync lags, and cannot be elected because its log is shorter.
@@ -170,5 +176,31 @@ pub fn lagging_source_as_leader() {
     cluster.workload.finish(&[]);
     sleep(secs(2));
     resync_leader(&cluster, || {});
+    cluster.finish();
+}
+
+/// A resync that the quorum needs completes, although its sources must first verify a block, and
+/// each has a log entry that cannot be committed before then.
+pub fn unverified_sources_without_quorum() {
+    let cluster = Cluster::form(Layout::static_peers(4));
+    cluster.workload.finish(&[]);
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.leader();
+    let [follower, resyncing, absent] = [0, 1, 2].map(|n| (leader + n) % 4 + 1);
+    let lag = cluster.inject(Down(resyncing, Stop));
+    file.write();
+    file.expect_readable(follower);
+    cluster.inject(Down(absent, Kill));
+    _ = cluster
+        .node(leader)
+        .query(CtlReq::DropQuota("/".into()), ms(100));
+    let stops = [leader, follower].map(|host| cluster.inject(Down(host, Stop)));
+    file.set_checksum(leader, UNVERIFIED);
+    file.set_checksum(follower, UNVERIFIED);
+    file.corrupt_block(resyncing);
+    schedule_resync(resyncing);
+    cluster.heal(lag);
+    stops.into_iter().for_each(|stop| cluster.heal(stop));
+    cluster.expect_liveness();
     cluster.finish();
 }

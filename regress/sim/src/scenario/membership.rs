@@ -204,13 +204,17 @@ impl Cluster {
         count("membership: address changed");
     }
 
-    /// Loses all nodes but one, recovers that one, and sometimes adds another again.
+    /// Runs a forced recovery on a random node, if one is suitable.
     pub fn force_recovery(&self) {
         let is_suitable =
             |n: &Node| n.is_intact() && !n.is_witness && !self.other_voters(n).is_empty();
-        let Some(survivor) = choose(self.select(is_suitable)) else {
-            return;
-        };
+        if let Some(survivor) = choose(self.select(is_suitable)) {
+            self.recover_on(&survivor, 0.5);
+        }
+    }
+
+    /// Loses all other nodes, recovers `survivor`, and adds a node with probability `regrowth`.
+    pub fn recover_on(&self, survivor: &Node, regrowth: f64) {
         let lost = self.select(|node| node.index() != survivor.index());
         for node in &lost {
             wipe(node);
@@ -222,15 +226,12 @@ impl Cluster {
             sleep(millis(1, 2000));
             self.heal(self.inject(Fault::Down(survivor.index(), Outage::PowerLoss)));
         }
-        self.await_role(&survivor, Voter);
+        self.await_role(survivor, Voter);
         count("membership: forced recovery");
-        if let Some(node) = choose(lost).filter(|_| chance(0.5)) {
+        if let Some(node) = choose(lost).filter(|_| chance(regrowth)) {
             remove_peer_statements(&node);
-            self.join(
-                &node,
-                if node.is_witness { Witness } else { Voter },
-                &survivor,
-            );
+            let role = if node.is_witness { Witness } else { Voter };
+            self.join(&node, role, survivor);
         }
         self.expect_members();
         self.expect_clean();

@@ -52,6 +52,10 @@ pub const NAMED: &[(&str, fn())] = &[
         damage::lagging_source_without_leader,
     ),
     ("lagging_source_as_leader", damage::lagging_source_as_leader),
+    (
+        "unverified_sources_without_quorum",
+        damage::unverified_sources_without_quorum,
+    ),
     ("witness_has_newest_log", witness_has_newest_log),
     (
         "unhealthy_voter_has_newest_log",
@@ -63,6 +67,7 @@ pub const NAMED: &[(&str, fn())] = &[
     ("missed_joins", missed_joins),
     ("missed_turnover", missed_turnover),
     ("recovery_during_replacement", recovery_during_replacement),
+    ("recovery_of_replaced_node", recovery_of_replaced_node),
     ("missed_witness", missed_witness),
     ("missed_replacements", missed_replacements),
     ("stop_on_full_disk", stop_on_full_disk),
@@ -352,6 +357,25 @@ fn recovery_during_replacement() {
     }
     replaced.edit().phase = Phase::Changing;
     cluster.force_recovery();
+}
+
+/// A node that is recovered by force after its own replacement has begun cancels that replacement.
+fn recovery_of_replaced_node() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.finish();
+    sleep(secs(5));
+    let leader = cluster.leader();
+    let [helper, replaced] = [0, 1].map(|n| cluster.node((leader + n) % 3 + 1));
+    // The helper takes the node for dead, but the leader still replicates to it.
+    let cut = cluster.inject(Reject(between(&[helper.index()], &[replaced.index()])));
+    let last = || cluster.retry("log", || replaced.log()).last;
+    let (id, before) = (replaced.state().id, last());
+    _ = helper.query(CtlReq::Replace(id), ms(5));
+    if last() != before + 1 {
+        fail!("scenario: the replacement is not the last entry");
+    }
+    cluster.heal(cut);
+    cluster.recover_on(&replaced, 1.0);
 }
 
 /// A stop is clean although a checkpoint is waiting for space.
