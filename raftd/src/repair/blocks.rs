@@ -299,9 +299,10 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         };
         // The peer's data may be ahead of this node.  `upto` itself may never be committed.
         if !wait_applied(store, blocks.upto.saturating_sub(1)).await {
-            // If this node lacks no committed entry, waiting could last as long as the cluster has
-            // no quorum, and a resync that the quorum needs may be waiting for this repair.
-            is_behind |= applied_index(store) < consensus.read_barrier.committed();
+            // Retry only for committed entries.  Others may need a quorum, and a resync that the
+            // quorum needs may be waiting for this repair.
+            let committed = consensus.peers.applied(node);
+            is_behind |= applied_index(store) < committed.max(consensus.read_barrier.committed());
             continue;
         }
         let Some(_between) = store.between_entries().await else {

@@ -17,6 +17,7 @@
 //! They change files in the page cache only, so they must not cut the power.
 
 use super::cluster::Cluster;
+use super::fault::between;
 use super::fault::Fault::*;
 use super::fault::Outage::*;
 use super::formation::Layout;
@@ -61,8 +62,10 @@ struct TestFile<'a> {
 }
 
 impl<'a> TestFile<'a> {
-    /// Returns when all data nodes have the file.
+    /// Returns when all data nodes have the file.  Ends the workload first, whose checker would find
+    /// the file in a snapshot without knowing of the write.
     fn create(cluster: &'a Cluster, name: &str) -> TestFile<'a> {
+        cluster.workload.finish(&[]);
         let op = FsOp::Create {
             parent: InodeNo::ROOT,
             name: name.into(),
@@ -146,6 +149,25 @@ pub fn corrupt_block_and_checksum() {
     cluster.finish();
 }
 
+/// A node that is behind does not accept an unverified block while a peer has a copy to check it.
+pub fn unverified_block_on_lagging_node() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.leader();
+    let lagging = leader % 3 + 1;
+    let stop = cluster.inject(Down(lagging, Stop));
+    file.corrupt_block(lagging);
+    file.set_checksum(lagging, UNVERIFIED);
+    cluster.retry("commit", || cluster.node(leader).commit());
+    cluster.inject(Reject(between(&[leader], &[lagging])));
+    cluster.heal(stop);
+    // The scrub finds the block in its second pass at the latest, and then the repair times out.
+    sleep(secs(35));
+    cluster.heal_all();
+    file.expect_readable(lagging);
+    cluster.finish();
+}
+
 /// Stops both nodes, and schedules a resync of the leader.  The follower has not yet recorded that
 /// the leader's last checkpoint is committed.
 fn resync_leader(cluster: &Cluster, meanwhile: impl FnOnce()) {
@@ -183,7 +205,6 @@ pub fn lagging_source_as_leader() {
 /// each has a log entry that cannot be committed before then.
 pub fn unverified_sources_without_quorum() {
     let cluster = Cluster::form(Layout::static_peers(4));
-    cluster.workload.finish(&[]);
     let file = TestFile::create(&cluster, "file");
     let leader = cluster.leader();
     let [follower, resyncing, absent] = [0, 1, 2].map(|n| (leader + n) % 4 + 1);

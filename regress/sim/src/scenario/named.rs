@@ -56,6 +56,10 @@ pub const NAMED: &[(&str, fn())] = &[
         "unverified_sources_without_quorum",
         damage::unverified_sources_without_quorum,
     ),
+    (
+        "unverified_block_on_lagging_node",
+        damage::unverified_block_on_lagging_node,
+    ),
     ("witness_has_newest_log", witness_has_newest_log),
     (
         "unhealthy_voter_has_newest_log",
