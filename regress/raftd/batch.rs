@@ -179,4 +179,6 @@ fn a_group_ends_before_an_operation_that_needs_its_own_entry() {
     };
     assert_eq!(steps(vec![&write, &Op::AcquireGlobal, &write]), 1);
     assert_eq!(steps(vec![&write; 1000]), batch::GROUP_MAX as usize);
+    let long = batch::group([(&write, 0); 1000]).unwrap();
+    assert_eq!(batch::ops(&long).len(), batch::GROUP_MAX as usize);
 }

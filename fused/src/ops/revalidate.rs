@@ -219,8 +219,8 @@ impl Ops {
     }
 
     /// Sends `op`, whose targets `inodes` the kernel may have resolved from cached dentries.  Fails
-    /// with `Moved` (ESTALE) if one of those is stale.  With `Resolution::Cached`, raftd first
-    /// checks for removals of names that fused has not heard of yet.
+    /// with `Moved` (ESTALE) if one of those is stale.  Unless the resolution is `Verified`, raftd
+    /// first checks for removals of names that fused has not heard of yet.
     pub(super) fn request_by_path(
         &self,
         deadline: Instant,

@@ -90,7 +90,7 @@ pub struct KnownPeers {
     retired: Mutex<Vec<(NodeId, StoreId)>>,
     /// Nodes that were removed from the cluster, and cannot return (fs/member.rs).
     removed: Mutex<BTreeSet<NodeId>>,
-    /// A copy of the pinned keys, whose lock is not held while the file is written.
+    /// A copy of the pinned keys that can be read while the file is being written.
     keys: Mutex<BTreeMap<NodeId, PublicKey>>,
     /// Nodes whose last handshake showed that they have lost their log.
     awaiting_rejoin: Mutex<BTreeSet<NodeId>>,

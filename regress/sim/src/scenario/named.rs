@@ -370,14 +370,14 @@ fn recovery_of_replaced_node() {
     sleep(secs(5));
     let leader = cluster.leader();
     let [helper, replaced] = [0, 1].map(|n| cluster.node((leader + n) % 3 + 1));
-    // The helper takes the node for dead, but the leader still replicates to it.
+    // The helper presumes the node dead, but the leader still replicates to it.
     let cut = cluster.inject(Reject(between(&[helper.index()], &[replaced.index()])));
-    let last = || cluster.retry("log", || replaced.log()).last;
-    let (id, before) = (replaced.state().id, last());
-    _ = helper.query(CtlReq::Replace(id), ms(5));
-    if last() != before + 1 {
-        fail!("scenario: the replacement is not the last entry");
-    }
+    cluster.retry("replace", || {
+        let before = replaced.log()?.last;
+        _ = helper.query(CtlReq::Replace(replaced.state().id), ms(5));
+        let is_last = replaced.log()?.last == before + 1;
+        is_last.then_some(()).ok_or("already cancelled".into())
+    });
     cluster.heal(cut);
     cluster.recover_on(&replaced, 1.0);
 }
