@@ -32,7 +32,7 @@ SIMULATED =	$$($(HAS_SIM) && printf 'cluster/%s.sh\n' joinkills majority)
 # to the source tree.
 RUST =	. ./lib.sh && find_cargo && cd ..
 
-.PHONY: all setup setup-test build demo test regress full thorough ahead kernels bench
+.PHONY: all setup setup-test build demo test regress full thorough ahead kernels bench compare
 .PHONY: fmt lint man semantics walls openbsd install packages clippy unit sim fuzz before
 .PHONY: packages-source packages-install cluster cluster-quick cluster-rest openbsd-kit clean
 .NOTPARALLEL:
@@ -170,6 +170,10 @@ cluster-rest: before
 
 bench: setup
 	@sh bench/run
+
+compare:
+	@sh ./setup compare
+	@ONLY=compare sh bench/run
 
 # For a real OpenBSD machine.
 openbsd-kit: setup

@@ -1,0 +1,152 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+"""The workloads of compare.py.
+
+A worker is a generator that gets a directory and a unique number, and yields after each operation.
+"""
+
+import fcntl
+import io
+import itertools
+import os
+import random
+import tarfile
+from collections.abc import Callable, Generator, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+Operations = Generator[None, None, None]
+Worker = Callable[[Path, int], Operations]
+
+BLOCK = 4096
+SESSIONS = 200
+PAGES = 500
+DATABASE_BLOCKS = 16384
+
+
+def store(path: Path, size: int, sync: bool = False) -> None:
+    with path.open("wb", buffering=0) as file:
+        file.write(b"d" * size)
+        if sync:
+            os.fsync(file.fileno())
+
+
+def deliver_mail(top: Path, worker: int) -> Operations:
+    for serial in itertools.count():
+        draft = top / "tmp" / f"{serial}.{worker}"
+        store(draft, BLOCK, sync=True)
+        draft.rename(top / "new" / draft.name)
+        yield
+
+
+def create_files(top: Path, worker: int) -> Operations:
+    for serial in itertools.count():
+        store(top / "new" / f"{serial}.{worker}", 1024)
+        yield
+
+
+def random_files(top: Path, worker: int, count: int) -> Iterator[str]:
+    names = [str(top / "new" / str(number)) for number in range(count)]
+    choose = random.Random(worker).choice
+    while True:
+        yield choose(names)
+
+
+def update_sessions(top: Path, worker: int) -> Operations:
+    for name in random_files(top, worker, SESSIONS):
+        fd = os.open(name, os.O_RDWR)
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        os.pwrite(fd, os.read(fd, BLOCK)[::-1], 0)
+        os.close(fd)
+        yield
+
+
+def serve_pages(top: Path, worker: int) -> Operations:
+    for name in random_files(top, worker, PAGES):
+        with open(name, "rb", buffering=0) as page:
+            page.readall()
+        yield
+
+
+def count_under_lock(top: Path, _worker: int) -> Operations:
+    with (top / "new" / "0").open("r+b", buffering=0) as counter:
+        fd = counter.fileno()
+        while True:
+            fcntl.flock(fd, fcntl.LOCK_EX)
+            value = int.from_bytes(os.pread(fd, 8, 0), "big")
+            os.pwrite(fd, (value + 1).to_bytes(8, "big"), 0)
+            fcntl.flock(fd, fcntl.LOCK_UN)
+            yield
+
+
+def append_lines(top: Path, worker: int) -> Operations:
+    line = f"{worker:<119}\n".encode()
+    with (top / "new" / "0").open("ab", buffering=0) as log:
+        while True:
+            log.write(line)
+            yield
+
+
+def overwrite_blocks(top: Path, worker: int) -> Operations:
+    source = random.Random(worker)
+    with (top / "new" / "0").open("r+b", buffering=0) as database:
+        while True:
+            offset = BLOCK * source.randrange(DATABASE_BLOCKS)
+            os.pwrite(database.fileno(), source.randbytes(BLOCK), offset)
+            os.fdatasync(database.fileno())
+            yield
+
+
+@dataclass(frozen=True)
+class Workload:
+    title: str
+    worker: Worker
+    # The mount of each worker, from 0.
+    mounts: tuple[int, ...]
+    # The target: dfsd's rate divided by that of the faster of MooseFS and GlusterFS.
+    target: float
+    # The number and the size of the files that exist at the start.
+    files: int = 0
+    size: int = 0
+    # Runs on mount 0, and is not counted.
+    background: Worker | None = None
+
+
+EACH = (0, 1, 2)
+WORKLOADS = {
+    "mail": Workload("mail into one maildir", deliver_mail, 2 * EACH, 3),
+    "create": Workload("small files into one directory", create_files, 2 * EACH, 4),
+    "sessions": Workload("open, flock, read, write, close", update_sessions, EACH, 2, SESSIONS, 300),
+    "lock": Workload("one contended lock", count_under_lock, EACH, 1.3, 1, 8),
+    "append": Workload("lines appended to one log", append_lines, EACH, 1, 1),
+    "serve": Workload("open, read, close", serve_pages, (1, 2), 4, PAGES, 2 * BLOCK),
+    "serve-busy": Workload(
+        "the same beside a writer", serve_pages, (1, 2), 5, PAGES, 2 * BLOCK, create_files
+    ),
+    "overwrite": Workload(
+        "synced overwrites of 4 KiB", overwrite_blocks, (1,), 2, 1, DATABASE_BLOCKS * BLOCK
+    ),
+}
+
+
+def write_archive(path: Path, files: int) -> None:
+    """A source tree: ten files in a directory, with a median size of 4 KiB and a mean of 7."""
+    source = random.Random(1)
+    with tarfile.open(path, "w") as archive:
+        for number in range(files):
+            size = min(round(BLOCK * source.lognormvariate(0, 1.1)), 50 * BLOCK)
+            member = tarfile.TarInfo(f"tree/{number // 100}/{number // 10}/{number}.c")
+            member.size = size
+            archive.addfile(member, io.BytesIO(source.randbytes(size)))
