@@ -37,7 +37,7 @@ use crate::store::Store;
 use crate::util::invalid;
 use bytes::Bytes;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{InodeNo, NodeId, BLOCK};
 use common::{log_debug, log_info, log_warn, log_warnx};
 use std::io;
 use std::time::Duration;
@@ -250,7 +250,7 @@ pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result
 
 /// Repairs one extent: finds its bad blocks, and asks the peers in turn for copies.  Blocks that
 /// apply writes meanwhile (`damage.watch`) are left alone.  Those whose checksum is only in doubt
-/// after a crash are accepted as they are if no peer exists, or none has checked them in time.
+/// after a crash are accepted as they are if no peer exists, or none has offered a copy in time.
 async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome> {
     let (store, (ino, extent)) = (&consensus.store, at);
     let after = match store.between_entries().await {
@@ -299,10 +299,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         };
         // The peer's data may be ahead of this node.  `upto` itself may never be committed.
         if !wait_applied(store, blocks.upto.saturating_sub(1)).await {
-            // Retry only for committed entries.  Others may need a quorum, and a resync that the
-            // quorum needs may be waiting for this repair.
-            let committed = consensus.peers.applied(node);
-            is_behind |= applied_index(store) < committed.max(consensus.read_barrier.committed());
+            is_behind |= may_wait_for(consensus, node);
             continue;
         }
         let Some(_between) = store.between_entries().await else {
@@ -316,6 +313,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         replies.push(blocks);
     }
     if is_behind {
+        store.damage.note_pending_copy(at);
         return Ok(RepairOutcome::Retry);
     }
     let is_witness = |id| consensus.peers.view(id).is_some_and(|peer| peer.is_witness);
@@ -349,6 +347,15 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         log_warn!(last, "{}: cannot fetch", store.describe(ino));
     }
     Err(last)
+}
+
+/// Whether a repair may keep waiting for the entries that a copy from `node` needs.  Uncommitted
+/// entries need a quorum, which may need a peer's resync, which may be waiting for this repair.
+fn may_wait_for(consensus: &Consensus, node: NodeId) -> bool {
+    let peers = &consensus.peers;
+    let committed = peers.applied(node).max(consensus.read_barrier.committed());
+    let is_resyncing = |id| peers.view(id).is_some_and(|p| p.up && p.resync.is_some());
+    applied_index(&consensus.store) < committed || !peers.members().into_iter().any(is_resyncing)
 }
 
 /// Repairs the suspect blocks of an extent from a peer's reply, and records their checksums; fails

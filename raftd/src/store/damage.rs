@@ -165,7 +165,14 @@ impl DamageMap {
         extent.map_or_else(WrittenBlocks::default, |extent| extent.written)
     }
 
-    /// Time since the extent was queued.
+    /// Restarts `age`, because a peer has a copy that cannot be used yet.
+    pub fn note_pending_copy(&self, at: ExtentId) {
+        if let Some(extent) = self.extents.lock().get_mut(&at) {
+            extent.since = Instant::now();
+        }
+    }
+
+    /// Time since the extent was queued, or since a peer last had a pending copy.
     pub fn age(&self, at: ExtentId) -> Duration {
         let extents = self.extents.lock();
         let extent = extents.get(&at);
