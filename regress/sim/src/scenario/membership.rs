@@ -201,6 +201,7 @@ impl Cluster {
         }
         self.retry("address", || set(right));
         node.edit().phase = Phase::Member;
+        node.edit().is_damaged = false;
         count("membership: address changed");
     }
 

@@ -140,7 +140,11 @@ impl Procedure {
             Change::ToggleVote => node.edit().votes = None,
             _ => node.edit().phase = Phase::Changing,
         }
-        node.edit().is_damaged = matches!(change, Change::Remove | Change::ReplaceDisk);
+        // A node with a wrong address counts as lost, so that no other is lost meanwhile.
+        node.edit().is_damaged = matches!(
+            change,
+            Change::Remove | Change::ReplaceDisk | Change::Address
+        );
         let procedure = Procedure {
             change,
             node,

@@ -26,6 +26,10 @@ use common::msg::{FsOp, FsRep};
 use std::fmt::Debug;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// raftd's deadline for a request may be this much earlier than the client's.
+const DEADLINE_ROUNDING: Duration = Duration::from_millis(2);
 
 pub struct Caller<'a> {
     pub workload: &'a Workload,
@@ -78,8 +82,14 @@ impl<'a> Caller<'a> {
     }
 
     pub fn call_for_data(&self, op: FsOp) -> Reply {
+        let deadline = Instant::now() + self.client.conf.timeout;
         let reply = self.client.wait(self.client.start(op.clone()));
-        reply.map_err(|e| self.classify(e, &op))
+        let is_due = Instant::now() + DEADLINE_ROUNDING >= deadline;
+        reply.map_err(|e| match e {
+            // raftd ends a wait for an unverified block with EIO, at the same time as the client.
+            Error::Fs(FsError::Io) if is_due => Error::Indeterminate,
+            e => self.classify(e, &op),
+        })
     }
 
     /// Translates EIO, ENOSPC and EXDEV, which the models do not have, where they are permitted.
