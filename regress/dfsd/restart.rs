@@ -91,9 +91,23 @@ fn stops_while_raftd_keeps_crashing() {
     if skip("stops_while_raftd_keeps_crashing") {
         return;
     }
-    let dir = Dir::new("raftd-crashes");
+    stops_during_backoff("raftd-crashes", "kill -USR1 $$");
+}
+
+#[test]
+fn stops_while_raftd_restarts_on_a_full_disk() {
+    if skip("stops_while_raftd_restarts_on_a_full_disk") {
+        return;
+    }
+    let command = format!("exit {}", common::proc::RESTART_LATER);
+    stops_during_backoff("raftd-full", &command);
+}
+
+/// Replaces raftd by a shell command that ends it.
+fn stops_during_backoff(name: &str, command: &str) {
+    let dir = Dir::new(name);
     let mut dfsd = start_installed(&dir);
-    let script = dir.put("script", "#!/bin/sh\nkill -USR1 $$\n");
+    let script = dir.put("script", &format!("#!/bin/sh\n{command}\n"));
     fs::remove_file(dir.path.join("raftd")).expect("unlink");
     copy_program(script.to_str().expect("UTF-8"), &dir.path.join("raftd"));
     kill(one(dfsd.children("raftd")), "KILL");

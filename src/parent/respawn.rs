@@ -21,7 +21,7 @@ use crate::child::Child;
 use crate::{mount, setup};
 use common::conf::Conf;
 use common::msg::ParentToRaftd;
-use common::proc::{self, Exit};
+use common::proc::{self, Exit, RESTART_LATER};
 use common::{log_info, log_warnx};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -114,9 +114,9 @@ impl Parent {
         self.cancel_restart_check("raftd has exited");
         let mut pause = Duration::ZERO;
         match (&self.raftd_state, exit) {
-            (RaftdState::Running { since }, Exit::Signaled(signal)) => {
+            (RaftdState::Running { since }, Exit::Signaled(_) | Exit::Exited(RESTART_LATER)) => {
                 log_warnx!("lost child: raftd {exit}");
-                if signal == libc::SIGKILL || since.elapsed() > CRASH_WINDOW {
+                if matches!(exit, Exit::Signaled(libc::SIGKILL)) || since.elapsed() > CRASH_WINDOW {
                     self.raftd_backoff = Duration::ZERO;
                 } else {
                     pause = self.raftd_backoff;

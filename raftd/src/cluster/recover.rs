@@ -20,6 +20,7 @@
 
 use super::membership::{has_left, member_table, wait_until, POLL_INTERVAL, TIMEOUT};
 use crate::env::clock::{sleep, tick, Instant};
+use crate::env::exit;
 use crate::env::task::block_in_place;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
@@ -28,7 +29,7 @@ use crate::raft::Consensus;
 use crate::store::datadir::known_peers::StoreId;
 use common::ctl::MemberRole;
 use common::fs::NodeId;
-use common::{fatal, log_warnx};
+use common::log_warnx;
 use std::time::Duration;
 
 /// This long after the start, every live peer has connected or has refused this node.
@@ -141,6 +142,6 @@ pub async fn wait_expelled(consensus: &Consensus) {
     };
     log_warnx!("node {by}: reports that this node was removed: stopping service");
     if let Err(e) = block_in_place(|| store.expel()) {
-        fatal!(e, "expelled");
+        exit::without_marker(e, "removal");
     }
 }

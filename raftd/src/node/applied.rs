@@ -15,7 +15,6 @@
 //! Hands each applied entry to the services.
 
 use super::hooks::Hooks;
-use crate::env::exit;
 use crate::env::task::block_in_place;
 use crate::fs::op::ReplaceStep;
 use crate::fs::{self, member, Change, Member};
@@ -28,7 +27,7 @@ use crate::store::datadir::known_peers::StoreId;
 use crate::store::state_machine::{Applied, Sink};
 use common::ctl::MemberRole;
 use common::fs::NodeId;
-use common::{fatal, log_warn};
+use common::log_warn;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
@@ -103,8 +102,7 @@ pub(super) fn restore_members(peers: &Peers) {
         if store.is_resyncing() || !store.can_rejoin() {
             return Default::default();
         }
-        store.begin_resync().unwrap_or_else(|e| fatal!(e, "resync"));
-        exit::restart()
+        store.restart_to_resync()
     });
     for (id, lost) in lost.iter().filter(|(_, l)| l.step != ReplaceStep::Leaving) {
         retire_store(peers, lost.node, *id);

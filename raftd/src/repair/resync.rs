@@ -44,6 +44,7 @@ use super::resync_data::{DataTransfer, Progress, BATCH_BYTES};
 use super::{no_source, request, source::unpack, POLL, RETRY};
 use crate::cluster::{membership::can_spare, rejoin::rejoin};
 use crate::env::clock::{sleep, timeout};
+use crate::env::file::is_full;
 use crate::env::task::block_in_place;
 use crate::meta::Meta;
 use crate::metrics::RESYNC_FAILURES;
@@ -194,9 +195,8 @@ async fn wait_for_source(consensus: &Consensus) {
 
 /// Whether lack of space has caused `e`.  An error of the database does not say so in its kind.
 fn is_disk_full(consensus: &Consensus, e: &io::Error) -> bool {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
     let disk = consensus.store.data().free_space();
-    matches!(e.kind(), StorageFull | QuotaExceeded) || disk.is_ok_and(|disk| disk.bytes == 0)
+    is_full(e) || disk.is_ok_and(|disk| disk.bytes == 0)
 }
 
 /// Copies a peer's last metadata checkpoint, in parts, into a new database, and verifies its

@@ -155,6 +155,14 @@ impl StoreError {
     pub fn is_damage(&self) -> bool {
         !open::damaged_parts(self).is_empty()
     }
+
+    pub fn is_full_disk(&self) -> bool {
+        match self {
+            StoreError::Io(_, e) | StoreError::Log(WalError::Io(e)) => file::is_full(e),
+            StoreError::Meta(e) => e.is_full_disk(false),
+            _ => false,
+        }
+    }
 }
 
 impl std::error::Error for StoreError {}
@@ -496,9 +504,9 @@ impl Store {
     }
 
     /// Restarts raftd to replace damaged metadata with a peer's.
-    fn restart_to_resync(&self) -> ! {
+    pub fn restart_to_resync(&self) -> ! {
         if let Err(e) = self.begin_resync() {
-            fatal!(e, "resync: cannot write the marker");
+            exit::without_marker(e, "resync");
         }
         exit::restart()
     }

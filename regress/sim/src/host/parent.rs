@@ -286,6 +286,9 @@ fn supervise(host: &Host, id: u64) -> Option<()> {
                     return Some(FAILURE_PAUSE);
                 }
             }
+            Death::Exited(line) if line.ends_with("waiting for space") => {
+                return Some(FAILURE_PAUSE)
+            }
             Death::Signal(_) if disk::has_corrupt_metadata(host.index) => {
                 report::count("raftd: crash in a corrupt database");
                 disk::leave_marker(host.index, "fault");

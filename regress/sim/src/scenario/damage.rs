@@ -17,9 +17,9 @@
 //! They change files in the page cache only, so they must not cut the power.
 
 use super::cluster::Cluster;
-use super::fault::between;
 use super::fault::Fault::*;
 use super::fault::Outage::*;
+use super::fault::{around, between, FaultId};
 use super::formation::Layout;
 use super::node::Attempt;
 use super::{ms, secs};
@@ -163,9 +163,41 @@ pub fn unverified_block_on_lagging_node() {
     cluster.heal(stop);
     // The scrub finds the block in its second pass at the latest, and then the repair times out.
     sleep(secs(35));
+    // Nor does it if the peer is absent for a moment when the repair is retried.
+    for _ in 0..3 {
+        let absence = cluster.inject(Reject(around(lagging)));
+        sleep(secs(5));
+        cluster.heal(absence);
+        sleep(secs(18));
+    }
     cluster.heal_all();
     file.expect_readable(lagging);
     cluster.finish();
+}
+
+/// A node does not accept an unverified block if a peer has a copy, but an uncommitted entry too.
+pub fn unverified_block_without_quorum() {
+    let cluster = Cluster::form(Layout::static_peers(4));
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.leader();
+    let [follower, third, fourth] = [0, 1, 2].map(|n| (leader + n) % 4 + 1);
+    cluster.inject(Down(third, Kill));
+    cluster.inject(Down(fourth, Kill));
+    let stops = stop_with_uncommitted_entry(&cluster, leader, follower);
+    file.corrupt_block(follower);
+    file.set_checksum(follower, UNVERIFIED);
+    stops.into_iter().for_each(|stop| cluster.heal(stop));
+    sleep(secs(35));
+    cluster.heal_all();
+    file.expect_readable(follower);
+    cluster.finish();
+}
+
+/// Appends an entry on a leader that has lost its quorum, and stops it and its follower.
+fn stop_with_uncommitted_entry(cluster: &Cluster, leader: usize, follower: usize) -> [FaultId; 2] {
+    let request = CtlReq::DropQuota("/".into());
+    _ = cluster.node(leader).query(request, ms(100));
+    [leader, follower].map(|host| cluster.inject(Down(host, Stop)))
 }
 
 /// Stops both nodes, and schedules a resync of the leader.  The follower has not yet recorded that
@@ -212,10 +244,7 @@ pub fn unverified_sources_without_quorum() {
     file.write();
     file.expect_readable(follower);
     cluster.inject(Down(absent, Kill));
-    _ = cluster
-        .node(leader)
-        .query(CtlReq::DropQuota("/".into()), ms(100));
-    let stops = [leader, follower].map(|host| cluster.inject(Down(host, Stop)));
+    let stops = stop_with_uncommitted_entry(&cluster, leader, follower);
     file.set_checksum(leader, UNVERIFIED);
     file.set_checksum(follower, UNVERIFIED);
     file.corrupt_block(resyncing);

@@ -43,6 +43,7 @@ pub const NAMED: &[(&str, fn())] = &[
     ("demoted_leader", demoted_leader),
     ("stop_on_slow_disk", stop_on_slow_disk),
     ("damaged_records", damaged_records),
+    ("damaged_records_on_full_disk", damaged_records_on_full_disk),
     (
         "corrupt_block_and_checksum",
         damage::corrupt_block_and_checksum,
@@ -59,6 +60,10 @@ pub const NAMED: &[(&str, fn())] = &[
     (
         "unverified_block_on_lagging_node",
         damage::unverified_block_on_lagging_node,
+    ),
+    (
+        "unverified_block_without_quorum",
+        damage::unverified_block_without_quorum,
     ),
     ("witness_has_newest_log", witness_has_newest_log),
     (
@@ -186,6 +191,23 @@ fn damaged_records() {
         cluster.inject(FlipBit(host, Area::Meta));
     }
     cluster.heal(cluster.inject(Down(host, Stop)));
+    cluster.finish();
+}
+
+/// dfsd keeps running if it finds damaged metadata and has no space to record the resync.
+fn damaged_records_on_full_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let host = cluster.leader() % 3 + 1;
+    cluster.heal(cluster.inject(Down(host, Stop)));
+    cluster.expect_liveness();
+    cluster.inject(FullDisk(host, 0));
+    for _ in 0..100 {
+        cluster.inject(FlipBit(host, Area::Meta));
+    }
+    cluster.work(secs(3));
+    if let Some(fatal) = cluster.node(host).host.take_fatals().pop() {
+        fail!("fatal: host {host}: {}", fatal.message);
+    }
     cluster.finish();
 }
 
