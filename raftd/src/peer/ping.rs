@@ -37,6 +37,8 @@ const UNCHECKED_INTERVAL: Duration = Duration::from_millis(100);
 /// A peer that answers this many pings and sends none cannot connect.  One that is only
 /// reconnecting sends a ping sooner.
 const ONE_WAY_PONGS: u32 = 8;
+/// A peer that can connect sends a ping before it has answered this many.
+const UNCONNECTED_PONGS: u32 = 3;
 /// A smaller advantage in round-trip time is not worth an election.
 const RTT_MARGIN: Duration = Duration::from_millis(20);
 
@@ -226,6 +228,13 @@ impl Peers {
         let table = self.table.lock();
         let mut serving = table.values().filter(|p| can_serve(p));
         serving.any(|p| p.quorum_rtt.is_some() && p.pongs_since_pinged >= ONE_WAY_PONGS)
+    }
+
+    /// Whether a peer would lose any election: it reaches neither a quorum nor this node.
+    pub fn is_unelectable(&self, id: NodeId) -> bool {
+        let is_cut_off =
+            |p: &Peer| p.quorum_rtt.is_none() && p.pongs_since_pinged >= UNCONNECTED_PONGS;
+        self.get(id, is_cut_off) == Some(true)
     }
 
     /// Whether so many voters have been out of reach for some time that the rest are no majority.

@@ -76,7 +76,7 @@ pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
     true
 }
 
-/// Chooses a live voter that matches `to` and has all entries up to `committed`; it receives later
+/// Chooses an electable voter that matches `to` and has all entries up to `committed`; it receives later
 /// ones before it stands for election.  Prefers a healthy voter, then the longest log.
 fn choose_target(
     raft: &Raft,
@@ -87,7 +87,7 @@ fn choose_target(
     let m = raft.metrics().borrow_watched().clone();
     let is_voter = |id: NodeId| m.membership_config.voter_ids().any(|voter| voter == id);
     let matched = m.replication.iter().flatten();
-    let matched = matched.filter(|(id, _)| is_voter(**id));
+    let matched = matched.filter(|(id, _)| is_voter(**id) && !peers.is_unelectable(**id));
     let target = |(id, matched): (&NodeId, &Option<LogId>)| {
         let view = peers.view(*id).filter(|view| view.up)?;
         let has_all = matched.map(|id| id.index) >= committed.map(|id| id.index);

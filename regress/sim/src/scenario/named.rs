@@ -40,6 +40,7 @@ pub const NAMED: &[(&str, fn())] = &[
     ("receding_leader", receding_leader),
     ("unreachable_leader", unreachable_leader),
     ("unreachable_successor", unreachable_successor),
+    ("unreachable_leader_of_two", unreachable_leader_of_two),
     ("demoted_leader", demoted_leader),
     ("stop_on_slow_disk", stop_on_slow_disk),
     ("damaged_records", damaged_records),
@@ -143,6 +144,21 @@ fn unreachable_successor() {
         });
         cluster.heal(slow);
     });
+    cluster.finish();
+}
+
+/// An unreachable leader does not transfer to a voter that would need its vote.
+fn unreachable_leader_of_two() {
+    let cluster = Cluster::form(Layout::tokens(2).with(Learner));
+    let (leader, learner) = (cluster.node(cluster.leader()), 3);
+    let (host, node, right) = (leader.index(), leader.state().id, leader.host.addr());
+    let set = |addr| leader.command(CtlReq::SetAddress { node, addr });
+    cluster.retry("address", || set(SocketAddr::new(right.ip(), 1)));
+    cluster.work(ms(500));
+    cluster.inject(Reset(host, 3 - host));
+    cluster.inject(Reset(host, learner));
+    sleep(secs(15));
+    cluster.retry("address", || set(right));
     cluster.finish();
 }
 
