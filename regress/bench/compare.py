@@ -12,7 +12,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""compare.py DIRECTORY: runs the same workloads on dfsd and on the file systems that "others" has
+"""compare.py DIRECTORY: runs the same workloads on dfsd and on the file systems that "systems" has
 mounted below the directory, and prints their rates and ratios.
 
     ROWS      the rows to measure (all): the keys in workloads.py, and "tree"
@@ -57,14 +57,14 @@ REMOVE: Row = ("files removed by rm -rf", 0.7)
 serials = itertools.count()
 
 
-def mounts_of(system: str, others: Path) -> list[Path]:
+def mounts_of(system: str, directory: Path) -> list[Path]:
     if system == "dfsd":
         return [Path(os.environ["CLUSTER"], f"n{node}", "mnt") for node in (1, 2, 3)]
-    return [others / f"{system}.{node}" for node in (1, 2, 3)]
+    return [directory / f"{system}.{node}" for node in (1, 2, 3)]
 
 
-def run_worker(worker: Worker, top: Path, number: int, start: Barrier) -> float:
-    """Returns the operations per second.  The time includes the last close, which may flush."""
+def run_worker(worker: Worker, top: Path, number: int, start: Barrier) -> tuple[int, float]:
+    """Returns the operations, and their seconds including the last close, which may flush."""
     start.wait(timeout=60)
     began, count = time.monotonic(), 0
     operations = worker(top, number)
@@ -73,7 +73,7 @@ def run_worker(worker: Worker, top: Path, number: int, start: Barrier) -> float:
         if time.monotonic() - began >= DURATION:
             break
     operations.close()
-    return count / (time.monotonic() - began)
+    return count, time.monotonic() - began
 
 
 def measure(workload: Workload, mounts: list[Path]) -> float:
@@ -84,6 +84,9 @@ def measure(workload: Workload, mounts: list[Path]) -> float:
         (tops[0] / name).mkdir(parents=True)
     for number in range(workload.files):
         store(tops[0] / "new" / str(number), workload.size, sync=True)
+    # Warm the caches, or the first reads would weigh more on a slower system.
+    for top, number in itertools.product(tops, range(workload.files)):
+        (top / "new" / str(number)).read_bytes()
     time.sleep(PAUSE)
     jobs = [(workload.worker, tops[mount]) for mount in workload.mounts]
     if workload.background:
@@ -91,8 +94,13 @@ def measure(workload: Workload, mounts: list[Path]) -> float:
     with multiprocessing.Manager() as manager, ProcessPoolExecutor(len(jobs)) as pool:
         start = manager.Barrier(len(jobs))
         running = [pool.submit(run_worker, *job, n, start) for n, job in enumerate(jobs)]
-        rates = [job.result() for job in running]
-    return sum(rates[: len(workload.mounts)])
+        results = [job.result() for job in running][: len(workload.mounts)]
+    if workload.count:
+        time.sleep(PAUSE)
+        done = sum(count for count, _ in results)
+        if lost := done - workload.count(tops[0] / "new" / "0"):
+            print(f"{tops[0]}: {workload.title}: {lost} of {done} updates lost", flush=True)
+    return sum(count / seconds for count, seconds in results)
 
 
 def measure_tree(archive: Path, mount: Path) -> Iterator[tuple[Row, float]]:
@@ -121,16 +129,16 @@ def verdict(ours: list[float], theirs: list[float], target: float) -> str:
     return f"{ratio:7.2f}{target:7.1f} {'PASS' if ratio >= target else 'MISS'}"
 
 
-def compare(name: str, others: Path) -> None:
+def compare(name: str, directory: Path) -> None:
     systems = [*SYSTEMS, "bindfs"] if name == "serve" else list(SYSTEMS)
     rates: dict[Row, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    archive = others / "tree.tar"
+    archive = directory / "tree.tar"
     if name == "tree":
         write_archive(archive, FILES)
     for run in range(RUNS):
         first = run % len(systems)
         for system in systems[first:] + systems[:first]:
-            mounts = mounts_of(system, others)
+            mounts = mounts_of(system, directory)
             if name == "tree":
                 for row, rate in measure_tree(archive, mounts[1]):
                     rates[row][system].append(rate)

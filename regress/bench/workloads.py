@@ -23,6 +23,7 @@ import itertools
 import os
 import random
 import tarfile
+import time
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,6 +32,9 @@ Operations = Generator[None, None, None]
 Worker = Callable[[Path, int], Operations]
 
 BLOCK = 4096
+FILLER = b"d"
+LINE = 120
+BACKGROUND_RATE = 50
 SESSIONS = 200
 PAGES = 500
 DATABASE_BLOCKS = 16384
@@ -38,7 +42,7 @@ DATABASE_BLOCKS = 16384
 
 def store(path: Path, size: int, sync: bool = False) -> None:
     with path.open("wb", buffering=0) as file:
-        file.write(b"d" * size)
+        file.write(FILLER * size)
         if sync:
             os.fsync(file.fileno())
 
@@ -54,6 +58,15 @@ def deliver_mail(top: Path, worker: int) -> Operations:
 def create_files(top: Path, worker: int) -> Operations:
     for serial in itertools.count():
         store(top / "new" / f"{serial}.{worker}", 1024)
+        yield
+
+
+def create_slowly(top: Path, worker: int) -> Operations:
+    """Creates files at a rate that all systems reach, so that their readers face the same load."""
+    due = time.monotonic()
+    for _ in create_files(top, worker):
+        due += 1 / BACKGROUND_RATE
+        time.sleep(max(0, due - time.monotonic()))
         yield
 
 
@@ -92,7 +105,7 @@ def count_under_lock(top: Path, _worker: int) -> Operations:
 
 
 def append_lines(top: Path, worker: int) -> Operations:
-    line = f"{worker:<119}\n".encode()
+    line = f"{worker}\n".rjust(LINE).encode()
     with (top / "new" / "0").open("ab", buffering=0) as log:
         while True:
             log.write(line)
@@ -109,6 +122,14 @@ def overwrite_blocks(top: Path, worker: int) -> Operations:
             yield
 
 
+def counter_value(path: Path) -> int:
+    return int.from_bytes(path.read_bytes(), "big") - int.from_bytes(8 * FILLER, "big")
+
+
+def line_count(path: Path) -> int:
+    return len(path.read_bytes()) // LINE
+
+
 @dataclass(frozen=True)
 class Workload:
     title: str
@@ -122,18 +143,22 @@ class Workload:
     size: int = 0
     # Runs on mount 0, and is not counted.
     background: Worker | None = None
+    # Reads the number of operations from the first file, to detect lost updates.
+    count: Callable[[Path], int] | None = None
 
 
 EACH = (0, 1, 2)
 WORKLOADS = {
     "mail": Workload("mail into one maildir", deliver_mail, 2 * EACH, 3),
     "create": Workload("small files into one directory", create_files, 2 * EACH, 4),
-    "sessions": Workload("open, flock, read, write, close", update_sessions, EACH, 2, SESSIONS, 300),
-    "lock": Workload("one contended lock", count_under_lock, EACH, 1.3, 1, 8),
-    "append": Workload("lines appended to one log", append_lines, EACH, 1, 1),
+    "sessions": Workload(
+        "open, flock, read, write, close", update_sessions, EACH, 2, SESSIONS, 300
+    ),
+    "lock": Workload("one contended lock", count_under_lock, EACH, 1.3, 1, 8, count=counter_value),
+    "append": Workload("lines appended to one log", append_lines, EACH, 1, 1, count=line_count),
     "serve": Workload("open, read, close", serve_pages, (1, 2), 4, PAGES, 2 * BLOCK),
     "serve-busy": Workload(
-        "the same beside a writer", serve_pages, (1, 2), 5, PAGES, 2 * BLOCK, create_files
+        "reads with a concurrent writer", serve_pages, (1, 2), 5, PAGES, 2 * BLOCK, create_slowly
     ),
     "overwrite": Workload(
         "synced overwrites of 4 KiB", overwrite_blocks, (1,), 2, 1, DATABASE_BLOCKS * BLOCK
