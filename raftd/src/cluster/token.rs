@@ -128,6 +128,8 @@ pub async fn create(
     };
     commit(consensus, op).await?;
     log_info!("token {}: created", id(&token));
+    // Before the commit, this node may have been unaware of a change of its address.
+    let addr = own_addr(consensus, conf).unwrap_or(addr);
     let token = Token {
         secret,
         fingerprint: fingerprint(&me.key),

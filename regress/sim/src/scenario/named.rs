@@ -41,6 +41,7 @@ pub const NAMED: &[(&str, fn())] = &[
     ("unreachable_leader", unreachable_leader),
     ("unreachable_successor", unreachable_successor),
     ("unreachable_leader_of_two", unreachable_leader_of_two),
+    ("token_of_lagging_node", token_of_lagging_node),
     ("demoted_leader", demoted_leader),
     ("stop_on_slow_disk", stop_on_slow_disk),
     ("damaged_records", damaged_records),
@@ -159,6 +160,26 @@ fn unreachable_leader_of_two() {
     cluster.inject(Reset(host, learner));
     sleep(secs(15));
     cluster.retry("address", || set(right));
+    cluster.finish();
+}
+
+/// A token has the issuer's current address, although the issuer had missed a change of it.
+fn token_of_lagging_node() {
+    let cluster = Cluster::form(Layout::tokens(3));
+    let leader = cluster.node(cluster.leader());
+    let issuer = cluster.node(leader.index() % 3 + 1);
+    let (node, right) = (issuer.state().id, issuer.host.addr());
+    let set = |addr| leader.command(CtlReq::SetAddress { node, addr });
+    cluster.retry("address", || set(SocketAddr::new(right.ip(), 1)));
+    cluster.retry("commit", || issuer.commit());
+    let cut = cluster.inject(Cut(around(issuer.index())));
+    cluster.retry("address", || set(right));
+    let new = cluster.add_host(Voter);
+    std::thread::scope(|threads| {
+        threads.spawn(|| cluster.join(&new, Voter, &issuer));
+        sleep(ms(100));
+        cluster.heal(cut);
+    });
     cluster.finish();
 }
 
