@@ -509,7 +509,8 @@ impl<'a> DataTransfer<'a> {
         };
         let checksums: Vec<u32> = (from..from + count).map(checksum).collect();
         let lost = checksums.iter().filter(|sum| **sum == BAD).count();
-        if lost > 0 {
+        // A replaying peer cannot tell damage from a write that this node will replay too.
+        if lost > 0 && known != UNKNOWN {
             let file = format!("inode {ino}{}", hidden_note(&self.new, ino));
             log_warnx!(
                 "{file}: {lost} blocks from {from} on: corrupt on all nodes: restore the file"
