@@ -51,6 +51,7 @@ mod time;
 mod tuning;
 mod workload;
 
+use scenario::named::{self, Scenario};
 use std::process::ExitCode;
 
 /// A run is killed after this many real seconds.
@@ -67,7 +68,7 @@ fn main() -> ExitCode {
     match command(&Vec::from_iter(args.iter().map(String::as_str))) {
         Some(passed) => ExitCode::from(u8::from(!passed)),
         None => {
-            let names = Vec::from_iter(scenario::NAMED.iter().map(|named| named.0));
+            let names = Vec::from_iter(named::all().into_iter().map(|named| named.0));
             eprintln!("{USAGE}\nscenarios: {}", names.join(" "));
             ExitCode::from(2)
         }
@@ -95,13 +96,10 @@ fn command(args: &[&str]) -> Option<bool> {
     })
 }
 
-fn find(name: &[&str]) -> Option<(&'static str, fn())> {
+fn find(name: &[&str]) -> Option<Scenario> {
     match name {
         [] | [runner::RANDOM] => Some((runner::RANDOM, scenario::run)),
-        [name] => scenario::NAMED
-            .iter()
-            .find(|named| named.0 == *name)
-            .copied(),
+        [name] => named::all().into_iter().find(|named| named.0 == *name),
         _ => None,
     }
 }

@@ -14,7 +14,7 @@
 
 //! Runs each seed in a process of its own, $JOBS at a time, and sums up what they print.
 
-use crate::scenario::NAMED;
+use crate::scenario::named;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::process::{Command, Stdio};
@@ -142,7 +142,8 @@ pub fn twice(seeds: Range<u64>) -> bool {
 
 pub fn named(seeds: Range<u64>) -> bool {
     let failed = |name| each_seed(name, seeds.clone(), |seed| child("child", seed, name)).failed;
-    NAMED.iter().map(|named| failed(named.0)).sum::<u64>() == 0
+    let names = named::all().into_iter().map(|(name, _)| name);
+    names.map(failed).sum::<u64>() == 0
 }
 
 pub fn trace(seed: u64, scenario: &str) -> bool {

@@ -24,17 +24,16 @@
 //! | `membership` | the procedures of dfsd(8) that change the members |
 //! | `liveness` | checks that a healthy majority serves while faults are active |
 //! | `convergence` | checks the cluster after all faults are healed |
-//! | `named`, `damage` | scripted regression tests |
+//! | `named` | scripted regression tests |
 
 mod cluster;
 mod convergence;
-mod damage;
 mod fault;
 mod formation;
 mod inject;
 mod liveness;
 mod membership;
-mod named;
+pub mod named;
 mod node;
 mod operator;
 mod schedule;
@@ -42,7 +41,6 @@ mod schedule;
 use crate::random::{below, chance};
 use cluster::Cluster;
 use formation::Layout;
-pub use named::NAMED;
 use operator::Operator;
 use std::time::Duration;
 

@@ -12,19 +12,21 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Scripted tests that damage chosen bytes of a data directory.  named.rs lists them.
+//! Scripted tests that damage chosen bytes of a data directory.
 //!
 //! They change files in the page cache only, so they must not cut the power.
 
-use super::cluster::Cluster;
-use super::fault::Fault::*;
-use super::fault::Outage::*;
-use super::fault::{around, between, FaultId};
-use super::formation::Layout;
-use super::node::Attempt;
-use super::{ms, secs};
+use super::Scenario;
 use crate::client::{Client, Reply};
+use crate::coverage::damage_report;
 use crate::kernel::disk;
+use crate::scenario::cluster::Cluster;
+use crate::scenario::fault::Fault::*;
+use crate::scenario::fault::Outage::*;
+use crate::scenario::fault::{around, between, FaultId};
+use crate::scenario::formation::Layout;
+use crate::scenario::node::Attempt;
+use crate::scenario::{ms, secs};
 use common::checksum::UNVERIFIED;
 use common::ctl::CtlReq;
 use common::fs::{InodeNo, KillPriv, BLOCK};
@@ -32,6 +34,16 @@ use common::msg::{ChannelKind, FsOp, FsRep};
 use std::fs;
 use std::path::PathBuf;
 use std::thread::sleep;
+
+pub const SCENARIOS: &[Scenario] = scenarios![
+    corrupt_block_and_checksum,
+    unverified_block_on_lagging_node,
+    unverified_block_without_quorum,
+    lagging_source_without_leader,
+    lagging_source_as_leader,
+    unverified_sources_without_quorum,
+    mismatch_on_replaying_sources,
+];
 
 /// The offset of the first block whose checksum is in the checksum file.
 const OFFSET: u64 = 16 * BLOCK;
@@ -138,7 +150,7 @@ impl<'a> TestFile<'a> {
 }
 
 /// A block is repaired although its checksum is corrupt too.
-pub fn corrupt_block_and_checksum() {
+fn corrupt_block_and_checksum() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
     let stop = cluster.inject(Down(3, Stop));
@@ -150,7 +162,7 @@ pub fn corrupt_block_and_checksum() {
 }
 
 /// A node that is behind does not accept an unverified block while a peer has a copy to check it.
-pub fn unverified_block_on_lagging_node() {
+fn unverified_block_on_lagging_node() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
     let leader = cluster.leader();
@@ -176,7 +188,7 @@ pub fn unverified_block_on_lagging_node() {
 }
 
 /// A node does not accept an unverified block if a peer has a copy, but an uncommitted entry too.
-pub fn unverified_block_without_quorum() {
+fn unverified_block_without_quorum() {
     let cluster = Cluster::form(Layout::static_peers(4));
     let file = TestFile::create(&cluster, "file");
     let leader = cluster.leader();
@@ -218,14 +230,14 @@ fn schedule_resync(host: usize) {
 }
 
 /// The source of a resync lags, and cannot be elected because its log is shorter.
-pub fn lagging_source_without_leader() {
+fn lagging_source_without_leader() {
     let cluster = Cluster::form(Layout::static_peers(2));
     resync_leader(&cluster, || cluster.work(ms(300)));
     cluster.finish();
 }
 
 /// The source of a resync lags and leads, but cannot commit alone.
-pub fn lagging_source_as_leader() {
+fn lagging_source_as_leader() {
     let cluster = Cluster::form(Layout::static_peers(2));
     cluster.workload.finish(&[]);
     sleep(secs(2));
@@ -235,7 +247,18 @@ pub fn lagging_source_as_leader() {
 
 /// A resync that the quorum needs completes, although its sources must first verify a block, and
 /// each has a log entry that cannot be committed before then.
-pub fn unverified_sources_without_quorum() {
+fn unverified_sources_without_quorum() {
+    resync_from_replaying_sources(|file, source| file.set_checksum(source, UNVERIFIED));
+}
+
+/// A resync does not report a block as lost because it fails its checksum on replaying sources.  It
+/// may hold the write of an entry that they have not applied again.
+fn mismatch_on_replaying_sources() {
+    resync_from_replaying_sources(|file, source| file.corrupt_block(source));
+}
+
+/// Resyncs one of three running nodes of four, after `damage` to the other two.
+fn resync_from_replaying_sources(damage: fn(&TestFile, usize)) {
     let cluster = Cluster::form(Layout::static_peers(4));
     let file = TestFile::create(&cluster, "file");
     let leader = cluster.leader();
@@ -245,12 +268,15 @@ pub fn unverified_sources_without_quorum() {
     file.expect_readable(follower);
     cluster.inject(Down(absent, Kill));
     let stops = stop_with_uncommitted_entry(&cluster, leader, follower);
-    file.set_checksum(leader, UNVERIFIED);
-    file.set_checksum(follower, UNVERIFIED);
-    file.corrupt_block(resyncing);
+    damage(&file, leader);
+    damage(&file, follower);
+    fs::write(file.damage(resyncing, ""), b"").expect("backing file");
     schedule_resync(resyncing);
     cluster.heal(lag);
     stops.into_iter().for_each(|stop| cluster.heal(stop));
     cluster.expect_liveness();
+    if let Some(line) = damage_report(resyncing).filter(|line| line.contains("on all nodes")) {
+        fail!("damage: host {resyncing}: {line}");
+    }
     cluster.finish();
 }

@@ -1,0 +1,106 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Scripted tests of slow, full and corrupt disks.
+
+use super::Scenario;
+use crate::kernel::disk::Area;
+use crate::scenario::cluster::Cluster;
+use crate::scenario::fault::Fault::*;
+use crate::scenario::fault::Outage::*;
+use crate::scenario::formation::Layout;
+use crate::scenario::{ms, secs};
+use common::ctl::CtlReq;
+use std::thread::sleep;
+
+pub const SCENARIOS: &[Scenario] = scenarios![
+    damaged_records,
+    damaged_records_on_full_disk,
+    stop_on_slow_disk,
+    power_loss_after_checkpoint,
+    stop_on_full_disk,
+];
+
+/// Damaged metadata records lead to a resync, whichever part of raftd reads them first.
+fn damaged_records() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let host = cluster.leader() % 3 + 1;
+    // The stop moves all records from memory to the disk.
+    cluster.heal(cluster.inject(Down(host, Stop)));
+    cluster.expect_liveness();
+    for _ in 0..100 {
+        cluster.inject(FlipBit(host, Area::Meta));
+    }
+    cluster.heal(cluster.inject(Down(host, Stop)));
+    cluster.finish();
+}
+
+/// dfsd keeps running if it finds damaged metadata and has no space to record the resync.
+fn damaged_records_on_full_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let host = cluster.leader() % 3 + 1;
+    cluster.heal(cluster.inject(Down(host, Stop)));
+    cluster.expect_liveness();
+    cluster.inject(FullDisk(host, 0));
+    for _ in 0..100 {
+        cluster.inject(FlipBit(host, Area::Meta));
+    }
+    cluster.work(secs(3));
+    if let Some(fatal) = cluster.node(host).host.take_fatals().pop() {
+        fail!("fatal: host {host}: {}", fatal.message);
+    }
+    cluster.finish();
+}
+
+/// raftd does not crash at a stop while openraft is waiting for the flush of a vote.
+fn stop_on_slow_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let leader = cluster.node(cluster.leader());
+    let slow = leader.index() % 3 + 1;
+    cluster.inject(SlowDisk(slow, secs(3)));
+    cluster.work(ms(100));
+    _ = leader.command(CtlReq::Transfer(None));
+    cluster.inject(Down(slow, Stop));
+    cluster.finish();
+}
+
+/// A checkpoint is on the disk before the log that it covers is freed.
+fn power_loss_after_checkpoint() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.retry("compaction", || {
+        cluster.work(ms(500));
+        let is_compacted = cluster.node(1).log()?.first > 1;
+        is_compacted.then_some(()).ok_or("no log was freed".into())
+    });
+    for host in cluster.hosts() {
+        cluster.inject(Down(host, PowerLoss));
+    }
+    cluster.finish();
+}
+
+/// A stop is clean although a checkpoint is waiting for space.
+fn stop_on_full_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    for host in cluster.hosts() {
+        let full = cluster.inject(FullDisk(host, 0));
+        let writer = cluster.node(host % 3 + 1);
+        cluster.workload.grow_metadata(&writer.host, 150);
+        sleep(secs(2));
+        let stop = cluster.inject(Down(host, Stop));
+        cluster.heal(full);
+        cluster.heal(stop);
+        cluster.expect_liveness();
+    }
+    cluster.finish();
+}

@@ -1,0 +1,53 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Scripted regression tests.  The seed still decides the workload, the thresholds and the order of
+//! the threads.
+//!
+//! A script calls `Cluster::form`, then `inject`, `heal`, `work`, `expect_liveness` and the
+//! procedures of ../membership.rs, and last `finish`, which heals all faults and runs all checks.
+
+/// Pairs each function with its name.
+macro_rules! scenarios {
+    ($($function:ident,)+) => { &[$((stringify!($function), $function)),+] };
+}
+
+mod blocks;
+mod disks;
+mod leadership;
+mod members;
+
+use super::cluster::Cluster;
+use super::formation::Layout;
+use super::secs;
+
+pub type Scenario = (&'static str, fn());
+
+pub fn all() -> Vec<Scenario> {
+    let lists: [&[Scenario]; 5] = [
+        scenarios![three_nodes,],
+        leadership::SCENARIOS,
+        members::SCENARIOS,
+        disks::SCENARIOS,
+        blocks::SCENARIOS,
+    ];
+    lists.concat()
+}
+
+/// No faults; measures the speed of the simulator.
+fn three_nodes() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.work(secs(60));
+    cluster.finish();
+}
