@@ -154,6 +154,8 @@ pub(super) struct DataTransfer<'a> {
     /// The peers' last log index at the previous check for load, and the time of that check.
     last_sample: (u64, Instant),
     is_busy: bool,
+    /// Whether the reply that is being stored comes from a peer that was replaying its log.
+    is_source_replaying: bool,
 }
 
 impl<'a> DataTransfer<'a> {
@@ -172,6 +174,7 @@ impl<'a> DataTransfer<'a> {
             requests: 0,
             last_sample: (0, Instant::now()),
             is_busy: true,
+            is_source_replaying: false,
         }
     }
 
@@ -222,9 +225,10 @@ impl<'a> DataTransfer<'a> {
                 let reply = fetch_blocks(self.consensus, self.requests, fetch);
                 in_flight.push_back(async move { (requested, reply.await) });
             }
-            let Some((requested, blocks)) = in_flight.next().await else {
+            let Some((requested, (blocks, is_replaying))) = in_flight.next().await else {
                 break;
             };
+            self.is_source_replaying = is_replaying;
             let started = Instant::now();
             block_in_place(|| self.store_blocks(&requested, &blocks))?;
             if self.is_busy() {
@@ -509,8 +513,8 @@ impl<'a> DataTransfer<'a> {
         };
         let checksums: Vec<u32> = (from..from + count).map(checksum).collect();
         let lost = checksums.iter().filter(|sum| **sum == BAD).count();
-        // A replaying peer cannot tell damage from a write that this node will replay too.
-        if lost > 0 && known != UNKNOWN {
+        // On a replaying peer, a block may merely hold a write that this node will replay too.
+        if lost > 0 && !self.is_source_replaying {
             let file = format!("inode {ino}{}", hidden_note(&self.new, ino));
             log_warnx!(
                 "{file}: {lost} blocks from {from} on: corrupt on all nodes: restore the file"
@@ -550,8 +554,9 @@ impl<'a> DataTransfer<'a> {
 }
 
 /// Fetches file data from the peers in turn, starting with the one that `attempt` selects, and
-/// retries forever.  A reply with corrupt blocks is accepted only after two tries per peer.
-async fn fetch_blocks(consensus: &Consensus, mut attempt: usize, fetch: Fetch) -> Blocks {
+/// retries forever.  A reply with corrupt blocks is accepted only after two tries per peer; the
+/// flag is set if that peer is replaying its log.
+async fn fetch_blocks(consensus: &Consensus, mut attempt: usize, fetch: Fetch) -> (Blocks, bool) {
     let (first, mut tried) = (attempt, 0);
     loop {
         let sources = consensus.peers.sources();
@@ -564,7 +569,8 @@ async fn fetch_blocks(consensus: &Consensus, mut attempt: usize, fetch: Fetch) -
                 tried += usize::from(!states().any(|state| *state == Block::Corrupt(UNVERIFIED)));
                 let is_intact = !states().any(|state| matches!(state, Block::Corrupt(_)));
                 if is_intact || tried >= 2 * sources.len() {
-                    return blocks;
+                    let is_replaying = !is_intact && has_unapplied(consensus, *node, &blocks).await;
+                    return (blocks, is_replaying);
                 }
             }
         }
@@ -574,4 +580,13 @@ async fn fetch_blocks(consensus: &Consensus, mut attempt: usize, fetch: Fetch) -
             sleep(RETRY).await;
         }
     }
+}
+
+/// Whether `blocks` may include the writes of entries that their sender has not applied yet.
+async fn has_unapplied(consensus: &Consensus, node: NodeId, blocks: &Blocks) -> bool {
+    let Ok(link) = consensus.peers.control(node) else {
+        return false;
+    };
+    let pong = link.call(PeerMsg::Ping, RETRY).await;
+    matches!(pong, Ok(PeerMsg::Pong(pong)) if pong.applied < blocks.upto.saturating_sub(1))
 }

@@ -14,7 +14,7 @@
 
 //! Serves a peer's resync or repair: the metadata as of a checkpoint, and current file data.
 
-use super::{applied_index, inherited_tail, is_replaying, wait_applied};
+use super::{applied_index, inherited_tail, wait_applied};
 use crate::env::clock::timeout;
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
@@ -163,14 +163,13 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
 /// Classifies each block of an extent for the requesting peer: Same if the peer's hash matches,
 /// Zeros, or Included, whose data are appended to `bytes`.  A block that is corrupt here is never
 /// sent, and is queued for repair.  In place of a checksum, BAD marks an unreadable block, UNKNOWN
-/// one that may only be ahead of the replay, and UNVERIFIED one that is in doubt after a crash.
+/// one without a checksum, and UNVERIFIED one whose checksum is in doubt after a crash.
 fn read_extent(
     store: &Store,
     extent: &ExtentRequest,
     bytes: &mut Vec<u8>,
 ) -> io::Result<Vec<Block>> {
     let (ino, len) = (extent.ino, extent.len as usize);
-    let is_replaying = is_replaying(store);
     // Read whole blocks: the file may have grown, and a checksum covers the entire block.
     let aligned_len = len.next_multiple_of(BLOCK as usize);
     let offset = extent.extent.saturating_mul(EXTENT_BYTES);
@@ -218,7 +217,6 @@ fn read_extent(
         states.push(match block.iter().all(|byte| *byte == 0) {
             // Two disks do not corrupt a block in the same way, so a match verifies it.
             _ if is_same && (is_intact || recorded == UNVERIFIED) => Block::Same,
-            _ if !is_intact && recorded > UNVERIFIED && is_replaying => Block::Corrupt(UNKNOWN),
             _ if !is_intact => Block::Corrupt(recorded),
             true => Block::Zeros,
             false => {
