@@ -332,7 +332,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         }
     }
     let is_single_node = consensus.metrics().membership_config.nodes().count() < 2;
-    if is_single_node || store.damage.age(at) > UNVERIFIED_MAX {
+    let is_overdue = store.damage.time_without_copy(at) > UNVERIFIED_MAX;
+    if is_single_node || is_overdue {
         let Some(_between) = store.between_entries().await else {
             return Ok(RepairOutcome::Retry);
         };
@@ -343,7 +344,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         }
     }
     store.damage.note_no_copy(at, have_all_answered);
-    if is_placeholder && store.damage.age(at) > UNVERIFIED_MAX && store.damage.confirm(at) {
+    if is_placeholder && is_overdue && store.damage.confirm(at) {
         log_warn!(last, "{}: cannot fetch", store.describe(ino));
     }
     Err(last)

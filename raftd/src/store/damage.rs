@@ -60,6 +60,8 @@ struct SuspectExtent {
     /// Consecutive repairs in which every member with data answered, and none had a good copy.
     failures: u32,
     since: Instant,
+    /// In the last attempt, a peer had a copy that could not be used yet.
+    has_pending_copy: bool,
     /// When it was last reported, and when repair tries it next.
     reported: Instant,
     due: Instant,
@@ -73,6 +75,7 @@ impl SuspectExtent {
             is_corrupt: false,
             failures: 0,
             since: now,
+            has_pending_copy: false,
             reported: now,
             due: now,
         }
@@ -165,18 +168,24 @@ impl DamageMap {
         extent.map_or_else(WrittenBlocks::default, |extent| extent.written)
     }
 
-    /// Restarts `age`, because a peer has a copy that cannot be used yet.
+    /// Records that a peer has a copy that cannot be used yet.
     pub fn note_pending_copy(&self, at: ExtentId) {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
-            extent.since = Instant::now();
+            extent.has_pending_copy = true;
         }
     }
 
-    /// Time since the extent was queued, or since a peer last had a pending copy.
-    pub fn age(&self, at: ExtentId) -> Duration {
-        let extents = self.extents.lock();
-        let extent = extents.get(&at);
-        extent.map_or(Duration::ZERO, |extent| extent.since.elapsed())
+    /// After an attempt in which no peer had a copy: for how long that has been so.  After a
+    /// pending copy the time starts only now, since other extents may have delayed this attempt.
+    pub fn time_without_copy(&self, at: ExtentId) -> Duration {
+        let mut extents = self.extents.lock();
+        let Some(extent) = extents.get_mut(&at) else {
+            return Duration::ZERO;
+        };
+        if std::mem::take(&mut extent.has_pending_copy) {
+            extent.since = Instant::now();
+        }
+        extent.since.elapsed()
     }
 
     /// Removes an extent from the repair queue, and wakes the reads that wait for it.

@@ -74,8 +74,8 @@ struct TestFile<'a> {
 }
 
 impl<'a> TestFile<'a> {
-    /// Returns when all data nodes have the file.  Ends the workload first, whose checker would find
-    /// the file in a snapshot without knowing of the write.
+    /// Returns when all data nodes have the file.  Ends the workload first, whose checker would
+    /// find the file in a snapshot without knowing of the write.
     fn create(cluster: &'a Cluster, name: &str) -> TestFile<'a> {
         cluster.workload.finish(&[]);
         let op = FsOp::Create {
@@ -164,12 +164,14 @@ fn corrupt_block_and_checksum() {
 /// A node that is behind does not accept an unverified block while a peer has a copy to check it.
 fn unverified_block_on_lagging_node() {
     let cluster = Cluster::form(Layout::static_peers(3));
-    let file = TestFile::create(&cluster, "file");
+    let files = ["first", "second"].map(|name| TestFile::create(&cluster, name));
     let leader = cluster.leader();
     let lagging = leader % 3 + 1;
     let stop = cluster.inject(Down(lagging, Stop));
-    file.corrupt_block(lagging);
-    file.set_checksum(lagging, UNVERIFIED);
+    for file in &files {
+        file.corrupt_block(lagging);
+        file.set_checksum(lagging, UNVERIFIED);
+    }
     cluster.retry("commit", || cluster.node(leader).commit());
     cluster.inject(Reject(between(&[leader], &[lagging])));
     cluster.heal(stop);
@@ -183,7 +185,7 @@ fn unverified_block_on_lagging_node() {
         sleep(secs(18));
     }
     cluster.heal_all();
-    file.expect_readable(lagging);
+    files.iter().for_each(|file| file.expect_readable(lagging));
     cluster.finish();
 }
 

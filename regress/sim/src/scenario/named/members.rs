@@ -115,7 +115,7 @@ fn missed_turnover() {
     cluster.finish();
 }
 
-/// A node keeps its copy while its only possible source is a witness that has joined in its absence.
+/// A node keeps its copy while its only possible source is a witness that joined in its absence.
 fn missed_witness() {
     let cluster = Cluster::form(Layout::tokens(2));
     let (first, second, third) = (cluster.node(1), cluster.node(2), cluster.add_host(Voter));
