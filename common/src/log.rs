@@ -222,6 +222,10 @@ pub fn limited(priority: Priority, args: fmt::Arguments<'_>) {
 
 /// Logs the message under the name of the process, and exits with status 1.
 pub fn fatalx(args: fmt::Arguments<'_>) -> ! {
+    fatal_with_status(1, args)
+}
+
+pub fn fatal_with_status(status: i32, args: fmt::Arguments<'_>) -> ! {
     let ident = IDENT.get().copied().unwrap_or("dfsd");
     // The cause is the last line.
     state().write_counts();
@@ -229,7 +233,7 @@ pub fn fatalx(args: fmt::Arguments<'_>) -> ! {
         Some(name) => logit(Priority::Crit, format_args!("fatal in {name}: {args}")),
         None => logit(Priority::Crit, format_args!("{ident}: {args}")),
     }
-    exit(1)
+    exit(status)
 }
 
 #[doc(hidden)]

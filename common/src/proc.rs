@@ -34,8 +34,8 @@ pub use process::spawn;
 
 /// The exit status with which raftd asks to be started again.
 pub const RESTART: i32 = 75;
-/// Like `RESTART`, but after a growing pause: the next raftd may meet the same condition.
-pub const RESTART_LATER: i32 = 76;
+/// The exit status with which raftd reports that the disk is too full to go on.
+pub const DISK_FULL: i32 = 76;
 
 /// The user that raftd and fused run as.
 pub const DFSD_USER: &str = "_dfsd";

@@ -91,7 +91,8 @@ fn stops_while_raftd_keeps_crashing() {
     if skip("stops_while_raftd_keeps_crashing") {
         return;
     }
-    stops_during_backoff("raftd-crashes", "kill -USR1 $$");
+    let lines = [1, 2].map(|seconds| format!("raftd: keeps crashing: next start in {seconds} s"));
+    stops_during_backoff("raftd-crashes", "kill -USR1 $$", &lines);
 }
 
 #[test]
@@ -99,20 +100,22 @@ fn stops_while_raftd_restarts_on_a_full_disk() {
     if skip("stops_while_raftd_restarts_on_a_full_disk") {
         return;
     }
-    let command = format!("exit {}", common::proc::RESTART_LATER);
-    stops_during_backoff("raftd-full", &command);
+    let command = format!("exit {}", common::proc::DISK_FULL);
+    let lines = ["raftd: disk full: waiting for space", "raftd: restarting"].map(String::from);
+    stops_during_backoff("raftd-full", &command, &lines);
 }
 
-/// Replaces raftd by a shell command that ends it.
-fn stops_during_backoff(name: &str, command: &str) {
+/// Replaces raftd by a shell command that ends it, and expects `lines` in the log.
+fn stops_during_backoff(name: &str, command: &str, lines: &[String]) {
     let dir = Dir::new(name);
     let mut dfsd = start_installed(&dir);
     let script = dir.put("script", &format!("#!/bin/sh\n{command}\n"));
     fs::remove_file(dir.path.join("raftd")).expect("unlink");
     copy_program(script.to_str().expect("UTF-8"), &dir.path.join("raftd"));
     kill(one(dfsd.children("raftd")), "KILL");
-    dfsd.wait_for("raftd: keeps crashing: next start in 1 s");
-    dfsd.wait_for("raftd: keeps crashing: next start in 2 s");
+    for line in lines {
+        dfsd.wait_for(line);
+    }
     must_stop(&dir, dfsd);
 }
 

@@ -106,6 +106,8 @@ pub struct Parent {
     /// The sockets of the discovery sources, kept for a restart of raftd.
     sources: Vec<OwnedFd>,
     ready: bool,
+    /// Some raftd of this parent has been ready.
+    was_ready: bool,
     /// The command that started dfsd is still waiting to hear that it serves.
     starter_waits: bool,
     mounts: BTreeMap<MountId, Slot>,
@@ -186,6 +188,7 @@ impl Parent {
             secret,
             sources,
             ready: false,
+            was_ready: false,
             starter_waits: !options.debug && inherited.is_none(),
             mounts: conf.mounts.iter().map(slot).collect(),
             added: Vec::new(),

@@ -58,7 +58,7 @@ impl Parent {
             let stopping = self.stop != Stop::No;
             match msg {
                 RaftdToParent::Ready if !self.ready => {
-                    self.ready = true;
+                    (self.ready, self.was_ready) = (true, true);
                     log_info!("ready");
                 }
                 RaftdToParent::Ready => fatalx!("dispatch_raftd: unexpected {}", msg.name()),

@@ -21,7 +21,7 @@ use crate::child::Child;
 use crate::{mount, setup};
 use common::conf::Conf;
 use common::msg::ParentToRaftd;
-use common::proc::{self, Exit, RESTART_LATER};
+use common::proc::{self, Exit};
 use common::{log_info, log_warnx};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -114,14 +114,17 @@ impl Parent {
         self.cancel_restart_check("raftd has exited");
         let mut pause = Duration::ZERO;
         match (&self.raftd_state, exit) {
-            (RaftdState::Running { since }, Exit::Signaled(_) | Exit::Exited(RESTART_LATER)) => {
+            (RaftdState::Running { since }, Exit::Signaled(signal)) => {
                 log_warnx!("lost child: raftd {exit}");
-                if matches!(exit, Exit::Signaled(libc::SIGKILL)) || since.elapsed() > CRASH_WINDOW {
-                    self.raftd_backoff = Duration::ZERO;
-                } else {
-                    pause = self.raftd_backoff;
-                    self.raftd_backoff = (2 * pause).clamp(BACKOFF_MIN, BACKOFF_MAX);
+                pause = self.next_pause(signal != libc::SIGKILL && since.elapsed() <= CRASH_WINDOW);
+                if !pause.is_zero() {
+                    log_warnx!("raftd: keeps crashing: next start in {} s", pause.as_secs());
                 }
+            }
+            // At the start of dfsd, its caller must see the failure.
+            (RaftdState::Running { since }, Exit::Exited(proc::DISK_FULL)) if self.was_ready => {
+                pause = self.next_pause(since.elapsed() <= CRASH_WINDOW);
+                log_warnx!("raftd: disk full: waiting for space");
             }
             (RaftdState::Running { .. }, Exit::Exited(code)) if code != proc::RESTART => {
                 log_warnx!("lost child: raftd {exit}");
@@ -132,12 +135,21 @@ impl Parent {
         }
         let mut control = None;
         if !pause.is_zero() {
-            log_warnx!("raftd: keeps crashing: next start in {} s", pause.as_secs());
             // On failure, the next start tries again and logs the error.
             control = setup::control_socket(&self.conf.socket).ok();
         }
         let start_at = Instant::now() + pause;
         self.raftd_state = RaftdState::Down { start_at, control };
+    }
+
+    /// The pause before the next raftd, which doubles as long as each one fails early.
+    fn next_pause(&mut self, is_early: bool) -> Duration {
+        let pause = std::mem::take(&mut self.raftd_backoff);
+        if !is_early {
+            return Duration::ZERO;
+        }
+        self.raftd_backoff = (2 * pause).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        pause
     }
 
     fn raftd_failed(&mut self) -> ! {

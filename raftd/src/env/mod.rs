@@ -36,17 +36,17 @@ pub mod exit {
         common::log::exit(common::proc::RESTART)
     }
 
-    /// Exits because `what` has found the disk full.  dfsd starts raftd again after a pause.
-    pub fn wait_for_space(what: impl std::fmt::Display) -> ! {
-        common::log_warnx!("{what}: disk full: waiting for space");
-        common::log::exit(common::proc::RESTART_LATER)
+    /// Exits for lack of space.  Once dfsd has started, it keeps trying raftd again.
+    pub fn disk_full(what: impl std::fmt::Display) -> ! {
+        let text = format!("{what}: disk full: No space left on device");
+        common::log::fatal_with_status(common::proc::DISK_FULL, format_args!("{text}"))
     }
 
     /// Exits after a failure to write a marker file for the next start.  A full disk must not end
     /// dfsd: the next raftd finds the same reason for the marker, as it would after a crash here.
     pub fn without_marker(e: std::io::Error, what: &str) -> ! {
         if super::file::is_full(&e) {
-            wait_for_space(what);
+            disk_full(what);
         }
         common::fatal!(e, "{what}: cannot write the marker")
     }

@@ -55,7 +55,7 @@ pub fn open_store(dir: &Path, conf: &Conf, open_files: usize) -> Arc<Store> {
         Ok(store) => store,
         // Paths in the error are relative to the data directory.
         Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfsd(8)"),
-        Err(e) if e.is_full_disk() => exit::wait_for_space(data),
+        Err(e) if e.is_full_disk() => exit::disk_full(data),
         Err(e) => fatalx!("{data}: {e}"),
     };
     check_owner(conf, store.identity(), store.known_peers());

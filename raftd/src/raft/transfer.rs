@@ -76,8 +76,8 @@ pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
     true
 }
 
-/// Chooses an electable voter that matches `to` and has all entries up to `committed`; it receives later
-/// ones before it stands for election.  Prefers a healthy voter, then the longest log.
+/// Chooses an electable voter that matches `to` and has all entries up to `committed`; it receives
+/// later ones before it stands for election.  Prefers a healthy voter, then the longest log.
 fn choose_target(
     raft: &Raft,
     peers: &Peers,

@@ -49,6 +49,7 @@ pub struct Parent {
     mounts: BTreeMap<MountId, (MountKey, Vec<RawFd>)>,
     raftd: Option<(Pid, ImsgWriter<ParentToRaftd>)>,
     is_ready: bool,
+    was_ready: bool,
     pub is_stopping: bool,
 }
 
@@ -61,6 +62,7 @@ impl Parent {
             mounts: BTreeMap::new(),
             raftd: None,
             is_ready: false,
+            was_ready: false,
             is_stopping: false,
         };
         parent.reload(conf);
@@ -274,8 +276,13 @@ fn supervise(host: &Host, id: u64) -> Option<()> {
     let death = reap(pid);
     let pause = update(host, id, |state| {
         let parent = state.parent.as_mut()?;
+        parent.was_ready |= !is_at_startup;
         (parent.raftd, parent.is_ready) = (None, false);
         match death {
+            // The exit status is not available here.
+            Death::Exited(line) if parent.was_ready && line.contains(": disk full: No space") => {
+                return Some(FAILURE_PAUSE)
+            }
             Death::Exited(line) if line.starts_with("fatal in") => {
                 state.fatals.push(Fatal {
                     message: line,
@@ -285,9 +292,6 @@ fn supervise(host: &Host, id: u64) -> Option<()> {
                     *parent = Parent::new(id, state.conf.clone());
                     return Some(FAILURE_PAUSE);
                 }
-            }
-            Death::Exited(line) if line.ends_with("waiting for space") => {
-                return Some(FAILURE_PAUSE)
             }
             Death::Signal(_) if disk::has_corrupt_metadata(host.index) => {
                 report::count("raftd: crash in a corrupt database");

@@ -85,9 +85,10 @@ impl<'a> Caller<'a> {
         let deadline = Instant::now() + self.client.conf.timeout;
         let reply = self.client.wait(self.client.start(op.clone()));
         let is_due = Instant::now() + DEADLINE_ROUNDING >= deadline;
+        let is_read = matches!(op, FsOp::Read { .. } | FsOp::ListTree { .. });
         reply.map_err(|e| match e {
             // raftd ends a wait for an unverified block with EIO, at the same time as the client.
-            Error::Fs(FsError::Io) if is_due => Error::Indeterminate,
+            Error::Fs(FsError::Io) if is_due && is_read => Error::Indeterminate,
             e => self.classify(e, &op),
         })
     }
