@@ -105,13 +105,28 @@ fn stops_while_raftd_restarts_on_a_full_disk() {
     stops_during_backoff("raftd-full", &command, &lines);
 }
 
+#[test]
+fn start_fails_on_a_full_disk() {
+    if skip("start_fails_on_a_full_disk") {
+        return;
+    }
+    let dir = Dir::new("start-full");
+    let command = dir.dfsd_with(install_children(&dir));
+    replace_raftd(&dir, &format!("exit {}", common::proc::DISK_FULL));
+    assert_eq!(Running::start(command).wait().code(), Some(1));
+}
+
+fn replace_raftd(dir: &Dir, command: &str) {
+    let script = dir.put("script", &format!("#!/bin/sh\n{command}\n"));
+    fs::remove_file(dir.path.join("raftd")).expect("unlink");
+    copy_program(script.to_str().expect("UTF-8"), &dir.path.join("raftd"));
+}
+
 /// Replaces raftd by a shell command that ends it, and expects `lines` in the log.
 fn stops_during_backoff(name: &str, command: &str, lines: &[String]) {
     let dir = Dir::new(name);
     let mut dfsd = start_installed(&dir);
-    let script = dir.put("script", &format!("#!/bin/sh\n{command}\n"));
-    fs::remove_file(dir.path.join("raftd")).expect("unlink");
-    copy_program(script.to_str().expect("UTF-8"), &dir.path.join("raftd"));
+    replace_raftd(&dir, command);
     kill(one(dfsd.children("raftd")), "KILL");
     for line in lines {
         dfsd.wait_for(line);
