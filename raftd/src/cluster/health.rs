@@ -29,6 +29,7 @@ use crate::env::task::block_in_place;
 use crate::fs::capacity;
 use crate::peer::frame;
 use crate::raft::config::HEARTBEAT;
+use crate::raft::transfer::{transfer_leadership, Target};
 use crate::raft::{vote_guard, Consensus};
 use crate::util::Mutex;
 use common::fs::NodeId;
@@ -207,10 +208,14 @@ async fn watch(consensus: &Consensus, health: &Health) {
         log_reason(&mut logged, declines, cause);
         let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let term = consensus.metrics().current_term;
+        let is_stalled = store.log().stats().stalled || store.alarm().is_some();
         let is_transferring = consensus.leases.began_transfer(term);
         if (declines || is_transferring) && again && raft.is_leader() {
             transferred_at = Some(now);
             consensus.transfer_leadership().await;
+        } else if is_stalled && again && raft.is_leader() {
+            transferred_at = Some(now);
+            transfer_to_witness(consensus).await;
         }
         diverged_at = has_diverged.then_some(diverged_at.unwrap_or(now));
         is_recomputed &= has_diverged;
@@ -224,6 +229,19 @@ async fn watch(consensus: &Consensus, health: &Health) {
             is_recomputed = true;
         }
         tick(POLL_INTERVAL).await;
+    }
+}
+
+/// On a stalled leader without a healthy successor.  A witness may reach a data node that this one
+/// cannot, and then passes the leadership on to it.
+async fn transfer_to_witness(consensus: &Consensus) {
+    let members = consensus.metrics().membership_config;
+    let peer = |id| Some((id, consensus.peers.view(id)?));
+    let voters = Vec::from_iter(members.voter_ids().filter_map(peer));
+    let witness = voters.iter().find(|(_, peer)| peer.up && peer.is_witness);
+    let lacks_data_node = voters.iter().any(|(_, peer)| !peer.up && !peer.is_witness);
+    if let Some((id, _)) = witness.filter(|_| lacks_data_node && !consensus.store.is_witness()) {
+        transfer_leadership(consensus, Target::Healthy(Some(*id))).await;
     }
 }
 

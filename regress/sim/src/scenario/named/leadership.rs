@@ -37,6 +37,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     demoted_leader,
     witness_has_newest_log,
     unhealthy_voter_has_newest_log,
+    stalled_leader_with_witness,
     dead_connections,
     delayed_batch_without_leader,
 ];
@@ -168,6 +169,24 @@ fn unhealthy_voter_has_newest_log() {
     cluster.inject(Down(leader, Kill));
     cluster.heal(lag);
     cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A leader that cannot apply entries gives way, although it reaches only the witness.
+fn stalled_leader_with_witness() {
+    let cluster = Cluster::form(Layout::tokens(2).with(Witness));
+    let leader = cluster.node(cluster.leader());
+    let (host, other) = (leader.index(), 3 - leader.index());
+    cluster.inject(Cut(between(&[host], &[other])));
+    sleep(secs(2));
+    cluster.inject(FullDisk(host, 0));
+    cluster.retry("stall", || {
+        cluster.workload.grow_metadata(&leader.host, 150);
+        let alarm = leader.summary()?.alarm.unwrap_or_default();
+        let is_stalled = alarm.contains("No space") || alarm.contains("waiting for space");
+        is_stalled.then_some(()).ok_or(format!("alarm: {alarm}"))
+    });
+    cluster.retry("service", || cluster.node(other).commit());
     cluster.finish();
 }
 
