@@ -267,7 +267,9 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         return Ok(RepairOutcome::Intact);
     }
     // A placeholder (store/copy.rs) is normal after a resync, unless no peer can fill it.
-    let is_placeholder = is_copy(ino) && local.recorded.iter().all(|sum| *sum == BAD);
+    // An earlier attempt may have filled a part of it.
+    let is_bad = |n: &usize| local.recorded.get(*n) == Some(&BAD);
+    let is_placeholder = is_copy(ino) && local.suspect.iter().all(is_bad);
     if !local.is_only_unverified() && !is_placeholder && !is_replaying(store) {
         // A block that apply wrote while it was being read only seemed corrupt.
         let between = store.between_entries().await;
@@ -343,7 +345,12 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             return outcome;
         }
     }
-    store.damage.note_no_copy(at, have_all_answered);
+    // A peer that has yet to verify a block may have a good copy soon.
+    let mut states = replies
+        .iter()
+        .flat_map(|reply| reply.states.iter().flatten());
+    let is_final = have_all_answered && states.all(|state| *state != Block::Corrupt(UNVERIFIED));
+    store.damage.note_no_copy(at, is_final);
     if is_placeholder && is_overdue && store.damage.confirm(at) {
         log_warn!(last, "{}: cannot fetch", store.describe(ino));
     }
@@ -387,6 +394,10 @@ fn write_blocks(
         let is_own = match state {
             // The peer's block is corrupt, but its recorded checksum confirms the local block.
             Block::Corrupt(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
+            Block::Corrupt(UNVERIFIED) => {
+                failed = Some("not yet verified on the peer");
+                continue;
+            }
             Block::Corrupt(_) => {
                 failed = Some("corrupt on the peer too");
                 continue;

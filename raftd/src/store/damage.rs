@@ -122,11 +122,11 @@ impl DamageMap {
         }
     }
 
-    /// Counts a repair that found no good copy.  Unless all members with data have answered, a
-    /// later one may find one.
-    pub fn note_no_copy(&self, at: ExtentId, have_all_answered: bool) {
+    /// Counts a repair that found no good copy.  Unless all members with data have given a final
+    /// answer, a later one may find one.
+    pub fn note_no_copy(&self, at: ExtentId, is_final: bool) {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
-            extent.failures = match have_all_answered && extent.is_corrupt {
+            extent.failures = match is_final && extent.is_corrupt {
                 true => extent.failures.saturating_add(1),
                 false => 0,
             };
@@ -175,7 +175,7 @@ impl DamageMap {
         }
     }
 
-    /// After an attempt in which no peer had a copy: for how long that has been so.  After a
+    /// The time for which no peer has had a copy, after an attempt without one.  After a
     /// pending copy the time starts only now, since other extents may have delayed this attempt.
     pub fn time_without_copy(&self, at: ExtentId) -> Duration {
         let mut extents = self.extents.lock();
@@ -230,9 +230,9 @@ mod tests {
         let (damage, at) = (DamageMap::default(), (InodeNo(2), 0));
         damage.report(at);
         damage.confirm(at);
-        for have_all_answered in [false, true, false] {
-            (0..FAILURES_MAX).for_each(|_| damage.note_no_copy(at, have_all_answered));
-            assert_eq!(damage.is_unrepairable(at), have_all_answered);
+        for is_final in [false, true, false] {
+            (0..FAILURES_MAX).for_each(|_| damage.note_no_copy(at, is_final));
+            assert_eq!(damage.is_unrepairable(at), is_final);
         }
     }
 }

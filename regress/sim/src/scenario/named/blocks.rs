@@ -27,10 +27,11 @@ use crate::scenario::fault::{around, between, FaultId};
 use crate::scenario::formation::Layout;
 use crate::scenario::node::Attempt;
 use crate::scenario::{ms, secs};
-use common::checksum::UNVERIFIED;
+use common::checksum::{BAD, UNVERIFIED};
 use common::ctl::CtlReq;
 use common::fs::{InodeNo, KillPriv, BLOCK};
 use common::msg::{ChannelKind, FsOp, FsRep};
+use common::snapshot::{join_ino, split_ino, OpenSnapshot};
 use std::fs;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -39,6 +40,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     corrupt_block_and_checksum,
     unverified_block_on_lagging_node,
     unverified_block_without_quorum,
+    backup_waits_for_unverified_copy,
     lagging_source_without_leader,
     lagging_source_as_leader,
     unverified_sources_without_quorum,
@@ -205,6 +207,37 @@ fn unverified_block_without_quorum() {
     cluster.heal_all();
     file.expect_readable(follower);
     cluster.finish();
+}
+
+/// A read of a snapshot does not give up on a block that a peer has yet to verify.
+fn backup_waits_for_unverified_copy() {
+    let cluster = Cluster::form(Layout::static_peers(2));
+    let file = TestFile::create(&cluster, "file");
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || cluster.node(1).command(take.clone()));
+    let stops = [1, 2].map(|host| cluster.inject(Down(host, Stop)));
+    file.set_checksum(1, UNVERIFIED);
+    file.corrupt_block(2);
+    file.set_checksum(2, BAD);
+    stops.into_iter().for_each(|stop| cluster.heal(stop));
+    cluster.retry("commit", || cluster.node(2).commit());
+    let (host, ino) = (cluster.node(2).host.clone(), file.ino);
+    let backup = host.clone().spawn("backup", move || {
+        Client::with_dfsctl(&host, secs(30), |client| {
+            let call = |op| client.wait(client.start(op));
+            let open = FsOp::OpenSnapshot(OpenSnapshot::Existing("backup".into()));
+            let (FsRep::Snapshot(snapshot), _) = call(open)? else {
+                fail!("damage: no snapshot");
+            };
+            let ino = join_ino(split_ino(snapshot.root).0, ino);
+            let (offset, size) = (OFFSET, BLOCK as u32);
+            call(FsOp::Read { ino, offset, size })
+        })
+    });
+    match backup.join().unwrap() {
+        Ok((_, data)) if data == [BYTE; BLOCK as usize] => cluster.finish(),
+        other => fail!("damage: backup: {:?}", other.map(|(reply, _)| reply)),
+    }
 }
 
 /// Appends an entry on a leader that has lost its quorum, and stops it and its follower.
