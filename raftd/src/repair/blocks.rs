@@ -267,9 +267,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         return Ok(RepairOutcome::Intact);
     }
     // A placeholder (store/copy.rs) is normal after a resync, unless no peer can fill it.
-    // An earlier attempt may have filled a part of it.
-    let is_bad = |n: &usize| local.recorded.get(*n) == Some(&BAD);
-    let is_placeholder = is_copy(ino) && local.suspect.iter().all(is_bad);
+    let is_empty_copy = is_copy(ino) && local.recorded.iter().all(|sum| *sum == BAD);
+    let is_placeholder = store.damage.note_placeholder(at, is_empty_copy);
     if !local.is_only_unverified() && !is_placeholder && !is_replaying(store) {
         // A block that apply wrote while it was being read only seemed corrupt.
         let between = store.between_entries().await;
