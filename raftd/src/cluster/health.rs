@@ -208,7 +208,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
         log_reason(&mut logged, declines, cause);
         let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let term = consensus.metrics().current_term;
-        let is_stalled = store.log().stats().stalled || store.alarm().is_some();
+        // With a stalled log this node could not vote for the witness, and it still serves reads.
+        let is_stalled = store.alarm().is_some() && !store.log().stats().stalled;
         let is_transferring = consensus.leases.began_transfer(term);
         if (declines || is_transferring) && again && raft.is_leader() {
             transferred_at = Some(now);
