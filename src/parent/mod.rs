@@ -106,7 +106,7 @@ pub struct Parent {
     /// The sockets of the discovery sources, kept for a restart of raftd.
     sources: Vec<OwnedFd>,
     ready: bool,
-    /// Some raftd of this parent has been ready.
+    /// A raftd has been ready since dfsd was started, which dfsctl restart does not undo.
     was_ready: bool,
     /// The command that started dfsd is still waiting to hear that it serves.
     starter_waits: bool,
@@ -188,7 +188,7 @@ impl Parent {
             secret,
             sources,
             ready: false,
-            was_ready: false,
+            was_ready: inherited.is_some(),
             starter_waits: !options.debug && inherited.is_none(),
             mounts: conf.mounts.iter().map(slot).collect(),
             added: Vec::new(),

@@ -18,8 +18,8 @@ use super::control::Control;
 use super::parent::{Parent, ParentChannel, Startup};
 use super::Node;
 use crate::cluster::discovery::Discovery;
-use crate::env::exit;
 use crate::env::task::spawn;
+use crate::env::{exit, file};
 use crate::peer::handshake::{LocalNode, NO_NODE_ID};
 use crate::store::checkpoint::Checkpoint;
 use crate::store::datadir::identity::{self, StoreIdentity};
@@ -120,7 +120,10 @@ pub fn run(channel: ParentChannel, mut startup: Startup, store: Arc<Store>, opts
 async fn serve(channel: ParentChannel, startup: Startup, store: Arc<Store>, opts: &Options) {
     let incarnation = store
         .next_incarnation()
-        .unwrap_or_else(|e| fatal!(e, "runs"));
+        .unwrap_or_else(|e| match file::is_full(&e) {
+            true => exit::disk_full("runs"),
+            false => fatal!(e, "runs"),
+        });
     let parent = Parent::new(channel).unwrap_or_else(|e| fatal!(e, "parent"));
     let checkpoint = Checkpoint::start(store.clone()).unwrap_or_else(|e| fatal!(e, "checkpoint"));
     let local =
