@@ -89,8 +89,15 @@ impl<'a> Caller<'a> {
         reply.map_err(|e| match e {
             // raftd ends a wait for an unverified block with EIO, at the same time as the client.
             Error::Fs(FsError::Io) if is_due && is_read => Error::Indeterminate,
+            Error::Fs(FsError::Io) if self.may_depend_on_loss(&op) => Error::Indeterminate,
             e => self.classify(e, &op),
         })
+    }
+
+    /// A pending snapshot fails with the changes that an "ahead" mount of its node has lost.
+    fn may_depend_on_loss(&self, op: &FsOp) -> bool {
+        let has_ahead = || self.client.host.conf().mounts.iter().any(|m| m.ahead);
+        matches!(op, FsOp::OpenSnapshot(_)) && has_ahead()
     }
 
     /// Translates EIO, ENOSPC and EXDEV, which the models do not have, where they are permitted.
