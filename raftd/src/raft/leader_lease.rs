@@ -58,7 +58,7 @@ pub struct Leases {
     acks: watch::Sender<()>,
     /// When this node last heard from a leader that it follows.
     leader_contact: Mutex<Option<Instant>>,
-    clock: Mutex<Option<ClockSample>>,
+    clock: Mutex<ClockSample>,
 }
 
 impl Leases {
@@ -75,7 +75,12 @@ impl Leases {
             late_since: Mutex::new(Instant::now()),
             acks: watch::Sender::new(()),
             leader_contact: Mutex::default(),
-            clock: Mutex::default(),
+            // The first suspend may come before the first read.
+            clock: Mutex::new(ClockSample {
+                monotonic: Instant::now(),
+                boottime: boottime().unwrap_or_default(),
+                trusted_from: Instant::now(),
+            }),
         })
     }
 
@@ -174,11 +179,6 @@ impl Leases {
         };
         let now = Instant::now();
         let mut clock = self.clock.lock();
-        let clock = clock.get_or_insert(ClockSample {
-            monotonic: now,
-            boottime,
-            trusted_from: now,
-        });
         let slept = boottime
             .saturating_sub(clock.boottime)
             .saturating_sub(now.saturating_duration_since(clock.monotonic));

@@ -38,6 +38,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     witness_has_newest_log,
     unhealthy_voter_has_newest_log,
     stalled_leader_with_witness,
+    suspend_before_first_read,
     dead_connections,
     delayed_batch_without_leader,
 ];
@@ -187,6 +188,27 @@ fn stalled_leader_with_witness() {
         is_stalled.then_some(()).ok_or(format!("alarm: {alarm}"))
     });
     cluster.retry("service", || cluster.node(other).commit());
+    cluster.finish();
+}
+
+/// A leader notices a suspend, which ends its lease, although it had not used the lease before.
+fn suspend_before_first_read() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let old = cluster.node(cluster.leader());
+    sleep(secs(3));
+    // A transfer by dfsctl would end with a read barrier on the new leader.
+    cluster.inject(Down(old.index(), Stop));
+    let new = cluster.retry("election", || {
+        cluster.claimed_leaders().pop().ok_or("no leader".into())
+    });
+    sleep(ms(50));
+    cluster.inject(Suspend(new.index(), secs(5)));
+    cluster.inject(Cut(around(new.index())));
+    sleep(secs(5));
+    if new.is_current() {
+        fail!("lease: host {}: current after a suspend", new.index());
+    }
     cluster.finish();
 }
 
