@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Starts raftd, and starts it again when it asks for that or is killed.  The mounts stay as they
-//! are: each fused waits, and asks for new channels.
+//! Starts raftd, and starts it again when it asks for that, is killed, or finds the disk full.  The
+//! mounts stay as they are: each fused waits, and asks for new channels.
 
 use super::slot::Slot;
 use super::{dup, Parent, Stop, STOP_LIMIT};

@@ -220,7 +220,7 @@ impl Ops {
 
     /// Sends `op`, whose targets `inodes` the kernel may have resolved from cached dentries.  Fails
     /// with `Moved` (ESTALE) if one of those is stale.  Unless the resolution is `Verified`, raftd
-    /// first checks for removals of names that fused has not heard of yet.
+    /// first checks for removals of names whose invalidations fused has not received.
     pub(super) fn request_by_path(
         &self,
         deadline: Instant,

@@ -233,8 +233,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
     }
 }
 
-/// On a stalled leader without a healthy successor.  A witness may reach a data node that this one
-/// cannot, and then passes the leadership on to it.
+/// Transfers leadership from a stalled leader to the witness, if a data voter is unreachable.  The
+/// witness may reach that voter, and then transfers leadership to it.
 async fn transfer_to_witness(consensus: &Consensus) {
     let members = consensus.metrics().membership_config;
     let peer = |id| Some((id, consensus.peers.view(id)?));

@@ -36,7 +36,7 @@ pub mod exit {
         common::log::exit(common::proc::RESTART)
     }
 
-    /// Exits for lack of space.  Once dfsd has started, it keeps trying raftd again.
+    /// Exits for lack of space.  The parent restarts raftd, unless none has been ready yet.
     pub fn disk_full(what: impl std::fmt::Display) -> ! {
         let text = format!("{what}: disk full: No space left on device");
         common::log::fatal_with_status(common::proc::DISK_FULL, format_args!("{text}"))
