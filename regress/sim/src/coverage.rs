@@ -18,9 +18,11 @@
 use crate::{report, time};
 use common::fs::NodeId;
 use raftd::metrics;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
+
+const LOSS: &str = "acknowledged changes: not committed";
 
 /// A part of a log line, and the path that it shows.
 const PATHS: &[(&str, &str)] = &[
@@ -34,10 +36,7 @@ const PATHS: &[(&str, &str)] = &[
     ("presumed dead: releasing", "session eviction"),
     ("releasing its locks", "lock expiry"),
     ("revoking its delegation", "delegation revoked"),
-    (
-        "acknowledged changes: not committed",
-        "uncommitted changes lost",
-    ),
+    (LOSS, "uncommitted changes lost"),
     ("joining from", "member added"),
     ("promoted to voter", "member promoted"),
     ("no longer a voter", "member demoted"),
@@ -66,6 +65,13 @@ const DAMAGE: &[&str] = &[
 /// The first such line of each host.
 static DAMAGE_REPORTS: Mutex<BTreeMap<usize, String>> = Mutex::new(BTreeMap::new());
 
+/// The hosts that have reported the loss of changes that an "ahead" mount had acknowledged.
+static LOSSES: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
+
+pub fn has_lost_changes(host: usize) -> bool {
+    LOSSES.lock().unwrap().contains(&host)
+}
+
 pub fn damage_report(host: usize) -> Option<String> {
     DAMAGE_REPORTS.lock().unwrap().get(&host).cloned()
 }
@@ -88,6 +94,9 @@ pub fn note_log_line(host: usize, line: &str) {
     }
     if line.contains("log or metadata are lost") {
         REJOINS.lock().unwrap().push((time::now(), host));
+    }
+    if line.contains(LOSS) {
+        LOSSES.lock().unwrap().insert(host);
     }
     if let Some((subject, _)) = line.split_once(": presumed dead: releasing") {
         let id = subject.rsplit(' ').next().and_then(|id| id.parse().ok());

@@ -20,12 +20,14 @@ use super::Workload;
 use crate::check::linearize::Event;
 use crate::check::Moment;
 use crate::client::{Client, Error, Reply, Result};
+use crate::coverage::has_lost_changes;
 use crate::report::count;
 use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};
 use common::msg::{FsOp, FsRep};
 use std::fmt::Debug;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// raftd's deadline for a request may be this much earlier than the client's.
@@ -96,8 +98,12 @@ impl<'a> Caller<'a> {
 
     /// A pending snapshot fails with the changes that an "ahead" mount of its node has lost.
     fn may_depend_on_loss(&self, op: &FsOp) -> bool {
-        let has_ahead = || self.client.host.conf().mounts.iter().any(|m| m.ahead);
-        matches!(op, FsOp::OpenSnapshot(_)) && has_ahead()
+        if !matches!(op, FsOp::OpenSnapshot(_)) {
+            return false;
+        }
+        // raftd replies before it logs the loss.
+        sleep(Duration::from_millis(100));
+        has_lost_changes(self.client.host.index)
     }
 
     /// Translates EIO, ENOSPC and EXDEV, which the models do not have, where they are permitted.
