@@ -38,7 +38,7 @@ use crate::util::invalid;
 use bytes::Bytes;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, NodeId, BLOCK};
-use common::{log_debug, log_info, log_warn, log_warnx};
+use common::{log_debug, log_info, log_warn};
 use std::io;
 use std::time::Duration;
 
@@ -266,18 +266,19 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     if local.suspect.is_empty() {
         return Ok(RepairOutcome::Intact);
     }
-    // A placeholder (store/copy.rs) is normal after a resync, unless no peer can fill it.
-    let is_empty_copy = is_copy(ino) && local.recorded.iter().all(|sum| *sum == BAD);
-    let is_placeholder = store.damage.note_placeholder(at, is_empty_copy);
-    if !local.is_only_unverified() && !is_placeholder && !is_replaying(store) {
+    // A BAD block in a copy (store/copy.rs) is not new damage: the copy is a placeholder, or its
+    // source was corrupt.  It is logged only if no peer can fill it.
+    let recorded = |n: &usize| local.recorded.get(*n).copied();
+    let is_unfetched = |n: &usize| is_copy(ino) && recorded(n) == Some(BAD);
+    let has_unfetched = local.suspect.iter().any(is_unfetched);
+    let is_mismatch = |n: &&usize| !is_unfetched(n) && recorded(n) != Some(UNVERIFIED);
+    let mismatched = Vec::from_iter(local.suspect.iter().filter(is_mismatch));
+    if !mismatched.is_empty() && !is_replaying(store) {
         // A block that apply wrote while it was being read only seemed corrupt.
         let between = store.between_entries().await;
         let written = store.damage.written(at);
-        let is_corrupt =
-            |n: &usize| !written.has(*n) && local.recorded.get(*n) != Some(&UNVERIFIED);
-        if between.is_some() && local.suspect.iter().any(is_corrupt) && store.damage.confirm(at) {
-            let file = store.describe(ino);
-            log_warnx!("{file}: wrong checksum in megabyte {extent}");
+        if between.is_some() && mismatched.iter().any(|n| !written.has(**n)) {
+            store.confirm_corrupt(at);
         }
     }
     let extents = vec![ExtentRequest {
@@ -350,7 +351,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         .flat_map(|reply| reply.states.iter().flatten());
     let is_final = have_all_answered && states.all(|state| *state != Block::Corrupt(UNVERIFIED));
     store.damage.note_no_copy(at, is_final);
-    if is_placeholder && is_overdue && store.damage.confirm(at) {
+    if has_unfetched && is_overdue && store.damage.confirm(at) {
         log_warn!(last, "{}: cannot fetch", store.describe(ino));
     }
     Err(last)
@@ -366,13 +367,34 @@ fn may_wait_for(consensus: &Consensus, node: NodeId) -> bool {
 }
 
 /// Repairs the suspect blocks of an extent from a peer's reply, and records their checksums; fails
-/// if the reply cannot repair all.  Apply must be paused.  A block written since it was examined is
-/// skipped, and causes Retry.  Values up to UNVERIFIED are markers, not checksums.
+/// if the reply cannot repair all.  Apply must be paused.
 fn write_blocks(
+    store: &Store,
+    at @ (ino, _): ExtentId,
+    local: &LocalExtent,
+    blocks: &Blocks,
+) -> io::Result<RepairOutcome> {
+    let mut checksums = Vec::new();
+    let outcome = write_data(store, at, local, blocks, &mut checksums);
+    // After a power loss, the hole of a placeholder would seem corrupt beside its new checksum.
+    if is_copy(ino) && !checksums.is_empty() {
+        store.data().sync_copy(ino)?;
+    }
+    for (block, checksum) in checksums {
+        store.set_checksums(ino, block, &[checksum])?;
+    }
+    outcome
+}
+
+/// Writes the data for `write_blocks`, and adds the number and checksum of each good block to
+/// `checksums`.  A block written since it was examined is skipped, and causes Retry.  Values up to
+/// UNVERIFIED are markers, not checksums.
+fn write_data(
     store: &Store,
     at @ (ino, extent): ExtentId,
     local: &LocalExtent,
     blocks: &Blocks,
+    checksums: &mut Vec<(u64, u32)>,
 ) -> io::Result<RepairOutcome> {
     if extent_len(store, ino, extent)? != local.len {
         return Ok(RepairOutcome::Retry);
@@ -410,7 +432,7 @@ fn write_blocks(
             Block::Zeros | Block::Included => false,
         };
         if is_own {
-            store.set_checksums(ino, at / BLOCK, &[own()?])?;
+            checksums.push((at / BLOCK, own()?));
             is_repaired |= *recorded != UNVERIFIED;
             continue;
         }
@@ -427,7 +449,7 @@ fn write_blocks(
         if size < BLOCK as usize {
             data.shorten(ino, at + size as u64)?;
         }
-        store.set_checksums(ino, at / BLOCK, &[block_checksum(received)])?;
+        checksums.push((at / BLOCK, block_checksum(received)));
         is_repaired = true;
     }
     if let Some(cause) = failed {

@@ -22,7 +22,7 @@ use super::wait_replayed;
 use crate::env::clock::{sleep, unix_time, Instant};
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
-use crate::fs::extent::{self, EXTENT_BYTES};
+use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
@@ -31,7 +31,7 @@ use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT
 use crate::metrics::{SCRUB_BYTES, SCRUB_INODE, SCRUB_PASSES};
 use crate::store::wal::{ScrubPos, SegmentId};
 use crate::store::Store;
-use common::checksum::{block_checksum, verify_blocks, UNKNOWN};
+use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN};
 use common::conf::Conf;
 use common::fs::{InodeNo, BLOCK};
 use common::log_warn;
@@ -55,6 +55,7 @@ const UNSYNCED_MAX: usize = 4 << 20;
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let (store, conf) = (&*store, &conf);
     wait_replayed(store).await;
+    queue_placeholders(store).await;
     let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next_ino(store).max(1)));
     // Bytes of new checksums that await a checkpoint.
     let mut unsynced = 0;
@@ -94,6 +95,28 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
                 unsynced += scrub_file(store, conf, ino).await;
             }
         }
+    }
+}
+
+/// Queues the placeholders (store/copy.rs) that the previous run had not filled.  This reads only
+/// checksums, and ignores the schedule: the node lacks these data until they are fetched.
+async fn queue_placeholders(store: &Store) {
+    let mut from = InodeNo(COPY_BIT);
+    while !store.is_witness() {
+        let listed = block_in_place(|| inode::list(&store.meta().read(), from, INODES));
+        // Damaged metadata lead to a resync, after which this runs again.
+        let copies = listed.unwrap_or_default();
+        let Some((last, _)) = copies.last() else {
+            return;
+        };
+        from = InodeNo(last.0 + 1);
+        for (ino, _) in copies {
+            let checksums = block_in_place(|| store.checksums(ino, 0, EXTENT_BLOCKS));
+            if checksums.is_ok_and(|checksums| checksums.contains(&BAD)) {
+                store.damage.report((ino, 0));
+            }
+        }
+        sleep(RETRY_SOON).await;
     }
 }
 

@@ -29,12 +29,14 @@
 //! after its removal (`Data::truncate_dead`).  Its source is ahead too, so rule 3 applies.
 
 use super::checksum::ChecksumTable;
+use super::damage::ExtentId;
 use super::Store;
 use crate::env::file::is_unreadable;
 use crate::fs::inode;
 use crate::meta::Meta;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
+use common::log_warnx;
 use std::io;
 
 /// The text that follows the number of a hidden inode in a message; empty for other inodes.
@@ -51,6 +53,14 @@ impl Store {
         format!("inode {ino}{}", hidden_note(&self.meta, ino))
     }
 
+    /// Marks a queued extent as corrupt, and logs that the first time.
+    pub fn confirm_corrupt(&self, at @ (ino, extent): ExtentId) {
+        if self.damage.confirm(at) {
+            let file = self.describe(ino);
+            log_warnx!("{file}: wrong checksum in megabyte {extent}");
+        }
+    }
+
     /// Makes the copy `ino` for entry `index`, and queues it for repair if it needs one.
     pub(super) fn copy(
         &self,
@@ -61,11 +71,15 @@ impl Store {
         len: u64,
     ) -> io::Result<()> {
         let source = (index > self.resync_upto()).then_some((from, offset));
-        self.checksum_table().copy(ino, source, len)?;
+        let is_source_corrupt = self.checksum_table().copy(ino, source, len)?;
         self.damage.touch(ino, 0, len);
         let checksums = self.checksums(ino, 0, len.div_ceil(BLOCK))?;
         if checksums.iter().any(|sum| matches!(*sum, BAD | UNVERIFIED)) {
             self.damage.report((ino, 0));
+        }
+        // The repair cannot tell the BAD blocks from those of a placeholder.
+        if is_source_corrupt {
+            self.confirm_corrupt((ino, 0));
         }
         Ok(())
     }
@@ -73,29 +87,38 @@ impl Store {
 
 impl ChecksumTable<'_> {
     /// Durably makes the copy `ino` of `len` bytes, unless it exists.  `source` is a file and an
-    /// offset at a block boundary, or None if that file may be ahead.
-    pub fn copy(&self, ino: InodeNo, source: Option<(InodeNo, u64)>, len: u64) -> io::Result<()> {
-        let found = self.data.file_size(ino)?;
+    /// offset at a block boundary, or None if that file may be ahead.  Returns whether it has found
+    /// corruption in the source that was not known.
+    pub fn copy(&self, ino: InodeNo, source: Option<(InodeNo, u64)>, len: u64) -> io::Result<bool> {
+        let (found, mut is_corrupt) = (self.data.file_size(ino)?, false);
         if found.unwrap_or(0) == 0 {
-            let (bytes, checksums) = match source.filter(|_| found.is_none()) {
-                Some((from, offset)) => self.read_source(from, offset, len as usize)?,
-                None => (Vec::new(), vec![BAD; len.div_ceil(BLOCK) as usize]),
-            };
+            let count = len.div_ceil(BLOCK);
+            let (mut bytes, mut checksums) = (Vec::new(), vec![BAD; count as usize]);
+            if let Some((from, offset)) = source.filter(|_| found.is_none()) {
+                checksums = self.checksums(from, offset / BLOCK, count)?;
+                checksums.resize(count as usize, UNKNOWN);
+                let known = count_bad(&checksums);
+                bytes = self.read_source(from, offset, len as usize, &mut checksums)?;
+                is_corrupt = count_bad(&checksums) > known;
+            }
             self.put_checksums(ino, 0, &checksums)?;
             self.data.create_copy(ino, &bytes, len)?;
         }
         // Also for a copy that exists: the last run may have been killed right after the rename.
         self.data.sync_name(ino);
-        Ok(())
+        Ok(is_corrupt)
     }
 
-    /// Reads `len` bytes of a backing file, and returns them with the checksums for their copy.
-    fn read_source(&self, from: InodeNo, at: u64, len: usize) -> io::Result<(Vec<u8>, Vec<u32>)> {
-        let count = len.div_ceil(BLOCK as usize);
-        let mut checksums = self.checksums(from, at / BLOCK, count as u64)?;
-        checksums.resize(count, UNKNOWN);
+    /// Reads `len` bytes of a backing file, and replaces its `checksums` by those for the copy.
+    fn read_source(
+        &self,
+        from: InodeNo,
+        at: u64,
+        len: usize,
+        checksums: &mut [u32],
+    ) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(len);
-        for sum in &mut checksums {
+        for sum in checksums {
             // Read all of the last block too: its checksum covers what was appended since.
             let mut block = match self
                 .data
@@ -116,6 +139,10 @@ impl ChecksumTable<'_> {
             };
             bytes.extend(block);
         }
-        Ok((bytes, checksums))
+        Ok(bytes)
     }
+}
+
+fn count_bad(checksums: &[u32]) -> usize {
+    checksums.iter().filter(|sum| **sum == BAD).count()
 }

@@ -55,14 +55,13 @@ impl WrittenBlocks {
 struct SuspectExtent {
     /// Blocks written since the current repair attempt began.
     written: WrittenBlocks,
-    /// Repair has read it and found a checksum mismatch.
+    /// It has a checksum mismatch, or is a copy that no peer has filled in time.
     is_corrupt: bool,
     /// Consecutive repairs in which every member with data answered, and none had a good copy.
     failures: u32,
     since: Instant,
     /// In the last attempt, a peer had a copy that could not be used yet.
     has_pending_copy: bool,
-    is_placeholder: bool,
     /// When it was last reported, and when repair tries it next.
     reported: Instant,
     due: Instant,
@@ -77,7 +76,6 @@ impl SuspectExtent {
             failures: 0,
             since: now,
             has_pending_copy: false,
-            is_placeholder: false,
             reported: now,
             due: now,
         }
@@ -168,15 +166,6 @@ impl DamageMap {
         let extents = self.extents.lock();
         let extent = extents.get(&at);
         extent.map_or_else(WrittenBlocks::default, |extent| extent.written)
-    }
-
-    /// Whether the extent is a placeholder (copy.rs) now, or was before a repair filled part of it.
-    pub fn note_placeholder(&self, at: ExtentId, is_now: bool) -> bool {
-        let mut extents = self.extents.lock();
-        extents.get_mut(&at).map_or(is_now, |extent| {
-            extent.is_placeholder |= is_now;
-            extent.is_placeholder
-        })
     }
 
     /// Records that a peer has a copy that cannot be used yet.

@@ -61,6 +61,13 @@ impl Data {
         sync_dir(&dir).unwrap_or_else(|e| fatal!(e, "{}: fsync", dir.display()));
     }
 
+    /// Makes the data of a copy durable, or exits like `sync_name`.
+    pub fn sync_copy(&self, ino: InodeNo) -> io::Result<()> {
+        let synced = self.writable(ino)?.sync_data();
+        synced.unwrap_or_else(|e| fatal!(e, "{}: fsync", self.path(ino).display()));
+        Ok(())
+    }
+
     /// Removes the unfinished copy that a crash may have left in a subdirectory.  It must not be
     /// reused: after a power cut in rename(2) on FFS it is a second name of a finished one.
     pub fn remove_new_copy(&self, dir: u8) -> io::Result<()> {

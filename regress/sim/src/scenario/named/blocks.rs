@@ -14,12 +14,13 @@
 
 //! Scripted tests that damage chosen bytes of a data directory.
 //!
-//! They change files in the page cache only, so they must not cut the power.
+//! The damage is in the page cache only, so a test that causes any must not cut the power.
 
 use super::Scenario;
 use crate::client::{Client, Reply};
 use crate::coverage::damage_report;
-use crate::kernel::disk;
+use crate::kernel::{disk, now};
+use crate::random::range;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
@@ -32,6 +33,7 @@ use common::ctl::CtlReq;
 use common::fs::{InodeNo, KillPriv, BLOCK};
 use common::msg::{ChannelKind, FsOp, FsRep};
 use common::snapshot::{join_ino, split_ino, OpenSnapshot};
+use raftd::metrics::{Number, REPAIRS, RESYNCS_SERVED};
 use std::fs;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -45,6 +47,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     lagging_source_as_leader,
     unverified_sources_without_quorum,
     mismatch_on_replaying_sources,
+    power_loss_after_fetching_copies,
 ];
 
 /// The offset of the first block whose checksum is in the checksum file.
@@ -314,4 +317,40 @@ fn resync_from_replaying_sources(damage: fn(&TestFile, usize)) {
         fail!("damage: host {resyncing}: {line}");
     }
     cluster.finish();
+}
+
+/// Snapshot data that a node has fetched after a resync do not seem corrupt after a power loss.
+fn power_loss_after_fetching_copies() {
+    const FILES: u64 = 6;
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let create = |n| TestFile::create(&cluster, &format!("file{n}"));
+    let (stale, files) = (create(0), Vec::from_iter((1..=FILES).map(create)));
+    let leader = cluster.node(cluster.leader());
+    let host = leader.index() % 3 + 1;
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || leader.command(take.clone()));
+    let stop = cluster.inject(Down(host, Stop));
+    // The fetch of this file tells the resync how new the data of its source are.
+    stale.write();
+    schedule_resync(host);
+    let slow = cluster.inject(SlowDisk(host, ms(300)));
+    cluster.heal(stop);
+    await_count(&RESYNCS_SERVED, 1);
+    // The node cannot make the copies for writes during its resync.
+    files.iter().for_each(TestFile::write);
+    cluster.heal(slow);
+    await_count(&REPAIRS, range(1..=FILES));
+    cluster.inject(Down(host, PowerLoss));
+    cluster.finish();
+}
+
+/// Returns within a millisecond when a metric of raftd has reached `count`.
+fn await_count(metric: &Number, count: u64) {
+    let deadline = now() + secs(30);
+    while metric.get() < count {
+        if now() > deadline {
+            fail!("scenario: a metric is {}, not {count}", metric.get());
+        }
+        sleep(ms(1));
+    }
 }
