@@ -356,7 +356,7 @@ pub struct CtlVerified {
     pub records: u64,
     /// Bytes of file data compared.
     pub bytes: u64,
-    /// Records and file ranges that were skipped because they kept changing.
+    /// Records and file ranges that were skipped: they kept changing, or were being fetched.
     pub changing: u64,
     pub complete: bool,
 }

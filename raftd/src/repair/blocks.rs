@@ -62,7 +62,8 @@ pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec
 }
 
 /// Whether an extent (1 MiB of a file) is certainly corrupt on the disk.  Pauses apply, so that no
-/// write is half done.  False if that fails, or while file data and checksums need not agree.
+/// write is half done.  False if that fails, while file data and checksums need not agree, or while
+/// the extent is being fetched.
 pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
     let between = store.between_entries_blocking();
     if between.is_none() || store.is_witness() || store.is_resyncing() || is_replaying(store) {
@@ -70,7 +71,13 @@ pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
     }
     let (data, offset) = (store.data(), extent * EXTENT_BYTES);
     let fails = |len| mismatches(store, at, &data.read_direct(ino, offset, len as usize));
-    extent_len(store, ino, extent).is_ok_and(|len| len > 0 && fails(len))
+    !is_being_fetched(store, at)
+        && extent_len(store, ino, extent).is_ok_and(|len| len > 0 && fails(len))
+}
+
+/// Whether an extent is a copy (store/copy.rs) with BAD blocks that a peer may still supply.
+pub fn is_being_fetched(store: &Store, at @ (ino, _): ExtentId) -> bool {
+    is_copy(ino) && !store.damage.has_no_source(at) && store.has_bad_blocks(ino)
 }
 
 /// Task: repairs the extents reported as damaged one by one, and postpones those that fail.

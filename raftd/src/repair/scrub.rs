@@ -22,7 +22,7 @@ use super::wait_replayed;
 use crate::env::clock::{sleep, unix_time, Instant};
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
-use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES};
+use crate::fs::extent::{self, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
@@ -31,7 +31,7 @@ use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT
 use crate::metrics::{SCRUB_BYTES, SCRUB_INODE, SCRUB_PASSES};
 use crate::store::wal::{ScrubPos, SegmentId};
 use crate::store::Store;
-use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN};
+use common::checksum::{block_checksum, verify_blocks, UNKNOWN};
 use common::conf::Conf;
 use common::fs::{InodeNo, BLOCK};
 use common::log_warn;
@@ -98,7 +98,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     }
 }
 
-/// Queues the placeholders (store/copy.rs) that the previous run had not filled.  This reads only
+/// Queues the placeholders (store/copy.rs) that were not filled before a restart.  This reads only
 /// checksums, and ignores the schedule: the node lacks these data until they are fetched.
 async fn queue_placeholders(store: &Store) {
     let mut from = InodeNo(COPY_BIT);
@@ -111,8 +111,7 @@ async fn queue_placeholders(store: &Store) {
         };
         from = InodeNo(last.0 + 1);
         for (ino, _) in copies {
-            let checksums = block_in_place(|| store.checksums(ino, 0, EXTENT_BLOCKS));
-            if checksums.is_ok_and(|checksums| checksums.contains(&BAD)) {
+            if block_in_place(|| store.has_bad_blocks(ino)) {
                 store.damage.report((ino, 0));
             }
         }

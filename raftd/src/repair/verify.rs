@@ -33,6 +33,7 @@
 use super::{applied_index, blocks, wait_applied};
 use crate::cluster::membership::member_table;
 use crate::env::clock::{sleep, Instant};
+use crate::env::random::random_u64;
 use crate::env::task::spawn_blocking;
 use crate::fs::extent::{extent_at, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
@@ -193,9 +194,14 @@ fn read_contents(
         let DataRange { ino, offset, len } = extent;
         let at = (ino, offset / EXTENT_BYTES);
         let read = store.data().read_direct(ino, offset, len);
-        let is_corrupt = blocks::mismatches(store, at, &read) && blocks::is_corrupt(store, at);
+        let mismatches = blocks::mismatches(store, at, &read);
         let sum = match read {
-            _ if is_corrupt => corrupt(node),
+            _ if mismatches && blocks::is_corrupt(store, at) => corrupt(node),
+            // A new digest each time makes the extent count as changing, not as corrupt.
+            _ if mismatches && blocks::is_being_fetched(store, at) => {
+                store.damage.report(at);
+                DigestSum(random_u64()?)
+            }
             Ok(bytes) => meta::digest_of(&key, Some(&bytes)),
             // It may have been removed just now.
             Err(e) if e.kind() == io::ErrorKind::NotFound => unreadable(node),

@@ -32,6 +32,7 @@ use super::checksum::ChecksumTable;
 use super::damage::ExtentId;
 use super::Store;
 use crate::env::file::is_unreadable;
+use crate::fs::extent::EXTENT_BLOCKS;
 use crate::fs::inode;
 use crate::meta::Meta;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
@@ -59,6 +60,12 @@ impl Store {
             let file = self.describe(ino);
             log_warnx!("{file}: wrong checksum in megabyte {extent}");
         }
+    }
+
+    /// Whether the copy `ino` has blocks that must be fetched from a peer.
+    pub fn has_bad_blocks(&self, ino: InodeNo) -> bool {
+        let checksums = self.checksums(ino, 0, EXTENT_BLOCKS);
+        checksums.is_ok_and(|checksums| checksums.contains(&BAD))
     }
 
     /// Makes the copy `ino` for entry `index`, and queues it for repair if it needs one.

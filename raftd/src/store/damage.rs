@@ -59,6 +59,7 @@ struct SuspectExtent {
     is_corrupt: bool,
     /// Consecutive repairs in which every member with data answered, and none had a good copy.
     failures: u32,
+    has_no_source: bool,
     since: Instant,
     /// In the last attempt, a peer had a copy that could not be used yet.
     has_pending_copy: bool,
@@ -74,6 +75,7 @@ impl SuspectExtent {
             written: WrittenBlocks::default(),
             is_corrupt: false,
             failures: 0,
+            has_no_source: false,
             since: now,
             has_pending_copy: false,
             reported: now,
@@ -126,6 +128,7 @@ impl DamageMap {
     /// answer, a later one may find one.
     pub fn note_no_copy(&self, at: ExtentId, is_final: bool) {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
+            extent.has_no_source = is_final;
             extent.failures = match is_final && extent.is_corrupt {
                 true => extent.failures.saturating_add(1),
                 false => 0,
@@ -134,6 +137,12 @@ impl DamageMap {
                 self.repaired.notify_waiters();
             }
         }
+    }
+
+    /// Whether all members with data answered the last failed repair, and none had a good copy.
+    pub fn has_no_source(&self, at: ExtentId) -> bool {
+        let extents = self.extents.lock();
+        extents.get(&at).is_some_and(|extent| extent.has_no_source)
     }
 
     /// Whether repeated attempts have found no good copy of a corrupt extent.

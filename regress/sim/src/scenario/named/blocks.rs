@@ -20,7 +20,7 @@ use super::Scenario;
 use crate::client::{Client, Reply};
 use crate::coverage::damage_report;
 use crate::kernel::{disk, now};
-use crate::random::range;
+use crate::random::{chance, range};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
@@ -48,11 +48,14 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     unverified_sources_without_quorum,
     mismatch_on_replaying_sources,
     power_loss_after_fetching_copies,
+    verify_while_fetching_copies,
+    verify_lost_copy,
 ];
 
 /// The offset of the first block whose checksum is in the checksum file.
 const OFFSET: u64 = 16 * BLOCK;
 const BYTE: u8 = 7;
+const PLACEHOLDERS: u64 = 6;
 
 fn data_directory(host: usize) -> PathBuf {
     let prefix = format!("h{host}.");
@@ -321,10 +324,55 @@ fn resync_from_replaying_sources(damage: fn(&TestFile, usize)) {
 
 /// Snapshot data that a node has fetched after a resync do not seem corrupt after a power loss.
 fn power_loss_after_fetching_copies() {
-    const FILES: u64 = 6;
     let cluster = Cluster::form(Layout::static_peers(3));
-    let create = |n| TestFile::create(&cluster, &format!("file{n}"));
-    let (stale, files) = (create(0), Vec::from_iter((1..=FILES).map(create)));
+    let (host, slow) = resync_with_placeholders(&cluster);
+    cluster.heal(slow);
+    await_count(&REPAIRS, range(1..=PLACEHOLDERS));
+    cluster.inject(Down(host, PowerLoss));
+    cluster.finish();
+}
+
+/// dfsctl verify does not report the snapshot data that a node is still fetching after a resync.
+fn verify_while_fetching_copies() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let (host, _) = resync_with_placeholders(&cluster);
+    await_count(&REPAIRS, 1);
+    // In this time the node raises its alarm for them.
+    if chance(0.5) {
+        let absence = cluster.inject(Reject(around(host)));
+        sleep(secs(15));
+        cluster.heal(absence);
+    }
+    cluster.retry("verify", || cluster.verify(&cluster.node(host % 3 + 1)));
+    cluster.finish();
+}
+
+/// dfsctl verify reports the snapshot data that no peer can supply.
+fn verify_lost_copy() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let (file, node) = (TestFile::create(&cluster, "file"), cluster.node(1));
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || node.command(take.clone()));
+    let stop = cluster.inject(Down(1, Stop));
+    file.corrupt_block(1);
+    file.set_checksum(1, BAD);
+    cluster.heal(stop);
+    file.write();
+    sleep(secs(1));
+    match cluster.verify(&node) {
+        Err(difference) if difference.contains("kept for a snapshot") => {}
+        other => fail!("verify: no difference in the snapshot: {other:?}"),
+    }
+    let drop = CtlReq::DropSnapshot("backup".into());
+    cluster.retry("drop", || node.command(drop.clone()));
+    cluster.finish();
+}
+
+/// Overwrites the files of a snapshot during the resync of a follower, which then cannot make their
+/// copies.  Returns that follower, and the fault that slows its disk.
+fn resync_with_placeholders(cluster: &Cluster) -> (usize, FaultId) {
+    let create = |n| TestFile::create(cluster, &format!("file{n}"));
+    let (stale, files) = (create(0), Vec::from_iter((1..=PLACEHOLDERS).map(create)));
     let leader = cluster.node(cluster.leader());
     let host = leader.index() % 3 + 1;
     let take = CtlReq::TakeSnapshot("backup".into());
@@ -336,17 +384,13 @@ fn power_loss_after_fetching_copies() {
     let slow = cluster.inject(SlowDisk(host, ms(300)));
     cluster.heal(stop);
     await_count(&RESYNCS_SERVED, 1);
-    // The node cannot make the copies for writes during its resync.
     files.iter().for_each(TestFile::write);
-    cluster.heal(slow);
-    await_count(&REPAIRS, range(1..=FILES));
-    cluster.inject(Down(host, PowerLoss));
-    cluster.finish();
+    (host, slow)
 }
 
-/// Returns within a millisecond when a metric of raftd has reached `count`.
+/// Waits until a metric of raftd has reached `count`, polling every millisecond.
 fn await_count(metric: &Number, count: u64) {
-    let deadline = now() + secs(30);
+    let deadline = now() + secs(120);
     while metric.get() < count {
         if now() > deadline {
             fail!("scenario: a metric is {}, not {count}", metric.get());
