@@ -34,7 +34,7 @@ pub mod scrub;
 pub mod source;
 pub mod verify;
 
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{sleep, timeout, Instant};
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::store::types::LogId;
@@ -76,6 +76,17 @@ async fn wait_applied(store: &Store, index: u64) -> bool {
         sleep(POLL).await;
     }
     true
+}
+
+/// Waits until replay has ended and apply is not stalled; until then, backing files may contain
+/// data of unapplied entries.  False after a timeout.
+async fn wait_consistent(store: &Store) -> bool {
+    let consistent = async {
+        while is_replaying(store) || store.between_entries().await.is_none() {
+            sleep(POLL).await;
+        }
+    };
+    timeout(APPLY_TIMEOUT, consistent).await.is_ok()
 }
 
 /// Waits until the entries that were committed before the start are applied again.  Until then,

@@ -30,7 +30,7 @@
 //! Writes continue meanwhile, so a difference counts only if it persists (`confirm_difference`).
 //! A checksum mismatch has a reserved digest, so it is found on a single node too.
 
-use super::{applied_index, blocks, wait_applied};
+use super::{applied_index, blocks, wait_applied, wait_consistent};
 use crate::cluster::membership::member_table;
 use crate::env::clock::{sleep, Instant};
 use crate::env::random::random_u64;
@@ -268,9 +268,13 @@ fn extents(
 
 /// Serves dfsctl verify: once entry `range.after` is applied, returns the digest of a range of
 /// metadata or file data, and with `range.each` that of each key.  Only then are corrupt extents
-/// queued for repair, or they would be gone before they could be named.  None on failure.
+/// queued for repair, or they would be gone before they could be named.  With `range.each` it also
+/// waits until the backing files match the applied log.  None on failure.
 pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
     if range.from.len().max(range.to.len()) > KEY_MAX || !wait_applied(&store, range.after).await {
+        return None;
+    }
+    if range.each && !wait_consistent(&store).await {
         return None;
     }
     let read_task = spawn_blocking(move || {
@@ -474,6 +478,7 @@ impl Verify {
             return;
         }
         let mut range = range_of(&key);
+        range.each = true;
         let (mut last, mut stable_rounds) = (BTreeMap::new(), 0);
         for _ in 0..ROUNDS {
             let answers = self.request_all(self.nodes.clone(), &range).await;

@@ -50,6 +50,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     power_loss_after_fetching_copies,
     verify_while_fetching_copies,
     verify_lost_copy,
+    verify_replaying_node,
 ];
 
 /// The offset of the first block whose checksum is in the checksum file.
@@ -106,6 +107,10 @@ impl<'a> TestFile<'a> {
     }
 
     fn write(&self) {
+        self.fill(BYTE);
+    }
+
+    fn fill(&self, byte: u8) {
         let op = FsOp::Write {
             ino: self.ino,
             offset: OFFSET,
@@ -115,7 +120,7 @@ impl<'a> TestFile<'a> {
             sync: true,
         };
         self.cluster.retry("write", || {
-            let (host, data) = (self.cluster.leader(), vec![BYTE; BLOCK as usize]);
+            let (host, data) = (self.cluster.leader(), vec![byte; BLOCK as usize]);
             call(self.cluster, host, op.clone(), data).map_err(|e| format!("{e:?}"))
         });
     }
@@ -365,6 +370,30 @@ fn verify_lost_copy() {
     }
     let drop = CtlReq::DropSnapshot("backup".into());
     cluster.retry("drop", || node.command(drop.clone()));
+    cluster.finish();
+}
+
+/// dfsctl verify does not report a write that a crashed node has in its files, but cannot apply
+/// again for lack of a quorum.
+fn verify_replaying_node() {
+    let cluster = Cluster::form(Layout::static_peers(4));
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.leader();
+    let [follower, third, fourth] = [0, 1, 2].map(|n| (leader + n) % 4 + 1);
+    // Wait for a checkpoint, or the replay would restore the block's first contents.
+    sleep(secs(40));
+    let lag = cluster.inject(Reject(around(follower)));
+    file.fill(BYTE + 1);
+    let [crash, ..] = [leader, third, fourth].map(|host| cluster.inject(Down(host, Kill)));
+    sleep(secs(3));
+    cluster.heal(crash);
+    cluster.heal(lag);
+    sleep(secs(2));
+    for host in [leader, follower] {
+        if cluster.verify(&cluster.node(host)).is_ok() {
+            fail!("verify: host {host}: complete without two of the nodes");
+        }
+    }
     cluster.finish();
 }
 
