@@ -40,6 +40,7 @@ impl Mounts {
             });
         }
         drop(live);
+        self.proposer.journal().retain_unreported(keys);
         for (key, client) in gone {
             let locks = self.locks.clone();
             let finished = client.map(|client| client.finished.subscribe());

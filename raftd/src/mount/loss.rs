@@ -32,7 +32,6 @@ use common::log::{logit, Priority};
 use common::log_warnx;
 use common::msg::RaftdToFused;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::sync::atomic::Ordering;
 
 #[derive(Default)]
 pub(super) struct Losses {
@@ -176,6 +175,7 @@ impl Mounts {
     }
 
     /// Forgets the lost changes: clears the alarm, and the errors still due for the affected files.
+    /// The next fsync(2) on their mount still fails.
     pub fn clear_loss_alarm(&self) {
         self.proposer.clear_losses();
         self.losses.lock().unsynced = HashSet::new();
@@ -186,7 +186,7 @@ impl Client {
     /// Records that an acknowledged operation will never be committed, so that fsync(2) fails and
     /// `loss_path` is logged.  `file` is the inode that it created or changed, if any.
     pub(super) fn record_loss(&self, loss_path: LossPath, file: Option<InodeNo>) {
-        self.has_lost.store(true, Ordering::SeqCst);
+        self.fail_next_fsync();
         if let Some(ino) = file.filter(|ino| self.has_open(*ino)) {
             self.push(&RaftdToFused::Lost { ino });
         }
@@ -197,13 +197,19 @@ impl Client {
         journal.set_losses(journal.losses() + 1);
     }
 
+    fn fail_next_fsync(&self) {
+        if let Some(key) = self.key {
+            self.mounts.proposer.journal().add_unreported(key);
+        }
+    }
+
     /// Tells a new connection of the losses that an earlier one may not have reported.
     pub(super) fn report_earlier_losses(&self) {
         if !self.conf.ahead {
             return;
         }
         if self.mounts.proposer.journal().losses() > 0 {
-            self.has_lost.store(true, Ordering::SeqCst);
+            self.fail_next_fsync();
         }
         let unsynced = self.mounts.losses.lock().unsynced.clone();
         for ino in unsynced.into_iter().filter(|ino| self.has_open(*ino)) {
@@ -214,7 +220,8 @@ impl Client {
     /// For fsync(2) of `ino`: fails with EIO if an acknowledged change to this inode, or any made
     /// through this mount, could not be committed.  Each loss is reported once.
     pub(super) fn take_loss(&self, ino: InodeNo) -> Result<(), FsError> {
-        let of_mount = self.has_lost.swap(false, Ordering::SeqCst);
+        let journal = self.mounts.proposer.journal();
+        let of_mount = self.key.is_some_and(|key| journal.take_unreported(key));
         let of_inode = self.mounts.losses.lock().unsynced.remove(&ino);
         match of_mount || of_inode {
             true => Err(FsError::Io),

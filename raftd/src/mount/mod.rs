@@ -194,8 +194,6 @@ pub struct Client {
     moved: AtomicU64,
     /// The last fence that the client has acknowledged.
     fenced: watch::Sender<u64>,
-    /// An acknowledged operation of this mount was lost, and no fsync(2) has failed since.
-    has_lost: AtomicBool,
     /// This dfsctl has proposed to pin a snapshot.
     has_pins: AtomicBool,
     /// The ID of the snapshot that each slot in this client's inode numbers means.
@@ -349,7 +347,6 @@ impl Mounts {
             subtree_files: SubtreeFiles::default(),
             moved: AtomicU64::new(0),
             fenced: watch::Sender::new(0),
-            has_lost: AtomicBool::new(false),
             has_pins: AtomicBool::new(false),
             snapshot_slots: Mutex::default(),
             drain_failed_at: Mutex::default(),

@@ -17,7 +17,8 @@
 //! of raftd, and ends with the mounts.  It is written under the window's lock.
 //!
 //! It consists of 64-bit words.  A header is followed by a ring of `SLOTS` slots, one for each
-//! mutation of a mount.  After any change to this layout, `MAGIC` must change too.
+//! mutation of a mount.  Last come `UNREPORTED` words, each 0 or the key of a mount whose next
+//! fsync(2) must report a lost change.  After any change to this layout, `MAGIC` must change too.
 //!
 //! | word | header                                    | slot                                   |
 //! | ---- | ----------------------------------------- | -------------------------------------- |
@@ -34,6 +35,7 @@
 
 use crate::env::clock::boottime;
 use crate::fs::{Outcome, Reply};
+use common::conf::MOUNTS_MAX;
 use common::fs::{FsError, InodeNo, ReqId, SessionId};
 use common::msg::MountKey;
 use std::io;
@@ -41,10 +43,13 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-const MAGIC: u64 = u64::from_be_bytes(*b"dfsjrnl1");
+const MAGIC: u64 = u64::from_be_bytes(*b"dfsjrnl2");
 /// Four times the window, so that a slot normally outlasts the delivery of its reply.
 const SLOTS: u64 = 16384;
 const ROW: usize = 8;
+/// Leaves room for mounts that have just been replaced.
+const UNREPORTED: usize = 2 * MOUNTS_MAX;
+const WORDS: usize = (1 + SLOTS as usize) * ROW + UNREPORTED;
 /// The operation was acknowledged, and is not known to be committed.  Its result is a prediction.
 const SPECULATIVE: u64 = 1 << 8;
 
@@ -153,9 +158,15 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
+/// Stores `new` in `word` if that holds `old`; returns whether it did.
+fn replace(word: &AtomicU64, old: u64, new: u64) -> bool {
+    let exchange = || word.compare_exchange(old, new, Ordering::SeqCst, Ordering::SeqCst);
+    word.load(Ordering::SeqCst) == old && exchange().is_ok()
+}
+
 impl Journal {
     pub fn map(object: OwnedFd) -> io::Result<Journal> {
-        let words = common::sys::shared::map(object, (1 + SLOTS as usize) * ROW)?;
+        let words = common::sys::shared::map(object, WORDS)?;
         Ok(Journal::open(words))
     }
 
@@ -270,6 +281,7 @@ impl Journal {
         let mut count = 0;
         for slot in self.slots().filter(|slot| slot.is_speculative()) {
             self.set_losses(self.losses() + 1);
+            self.add_unreported(MountKey(slot.get(Field::Mount)));
             slot.abandon();
             count += 1;
         }
@@ -303,6 +315,36 @@ impl Journal {
 
     pub fn set_losses(self, count: u64) {
         self.set(Header::Losses, count);
+    }
+
+    fn unreported(self) -> impl Iterator<Item = &'static AtomicU64> {
+        self.0.iter().skip(WORDS - UNREPORTED)
+    }
+
+    /// Records that the next fsync(2) of `mount` must fail.
+    pub fn add_unreported(self, mount: MountKey) {
+        if !self
+            .unreported()
+            .any(|word| replace(word, mount.0, mount.0))
+        {
+            self.unreported().any(|word| replace(word, 0, mount.0));
+        }
+    }
+
+    /// Whether `add_unreported` was called for `mount` since the last call of this.
+    pub fn take_unreported(self, mount: MountKey) -> bool {
+        let taken = self.unreported().filter(|word| replace(word, mount.0, 0));
+        taken.count() > 0
+    }
+
+    /// Frees the words of the mounts that are not `live`.
+    pub fn retain_unreported(self, live: &[MountKey]) {
+        for word in self.unreported() {
+            let key = word.load(Ordering::SeqCst);
+            if !live.contains(&MountKey(key)) {
+                replace(word, key, 0);
+            }
+        }
     }
 }
 
@@ -450,7 +492,7 @@ mod tests {
 
     impl Journal {
         pub fn for_test() -> Journal {
-            let words = (0..(1 + SLOTS as usize) * ROW).map(|_| AtomicU64::new(0));
+            let words = (0..WORDS).map(|_| AtomicU64::new(0));
             Journal::open(words.collect::<Vec<_>>().leak())
         }
     }
@@ -520,5 +562,21 @@ mod tests {
         }
         old.clear_losses();
         assert_eq!((old.lost().count(), old.losses()), (0, 0));
+        assert!(old.take_unreported(MOUNT) && !old.take_unreported(MOUNT));
+    }
+
+    #[test]
+    fn an_unreported_loss_outlasts_the_ring_and_other_mounts() {
+        let journal = journal();
+        journal.add_unreported(MOUNT);
+        for n in 1..=SLOTS + 1 {
+            let other = MountKey(MOUNT.0 + n);
+            journal.add((MOUNT, ReqId(n)), n);
+            journal.retain_unreported(&[MOUNT, other]);
+            journal.add_unreported(other);
+        }
+        assert!(!journal.take_unreported(MountKey(MOUNT.0 + SLOTS)));
+        assert!(journal.take_unreported(MountKey(MOUNT.0 + SLOTS + 1)));
+        assert!(journal.take_unreported(MOUNT));
     }
 }

@@ -41,7 +41,10 @@ use crate::host::Host;
 use crate::kernel;
 use crate::random::pick;
 use crate::{ctl, report};
-use caller::{attr_of, setattr, walk, Caller};
+pub use caller::attr_of;
+pub use names::{create, mkdir};
+
+use caller::{setattr, walk, Caller};
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{FsError, InodeNo};
@@ -224,6 +227,11 @@ impl Workload {
             });
             self.workers.lock().unwrap().push(worker);
         }
+    }
+
+    /// A random live mount of `host`.
+    pub fn mount(&self, host: &Host) -> Option<Arc<Client>> {
+        self.node(host)?.mount()
     }
 
     /// Creates the permanent files in the new cluster, and lets the workers begin.

@@ -37,7 +37,7 @@ impl Workload {
         host: &Host,
         action: impl FnOnce(&mut Caller) -> Result + Send + 'static,
     ) {
-        if let Some(mount) = self.node(host).and_then(|node| node.mount()) {
+        if let Some(mount) = self.mount(host) {
             let workload = self.clone();
             let run = move || _ = action(&mut Caller::new(&workload, &mount));
             let worker = host.spawn("worker", run);

@@ -27,6 +27,7 @@ mod blocks;
 mod disks;
 mod leadership;
 mod members;
+mod mounts;
 
 use super::cluster::Cluster;
 use super::formation::Layout;
@@ -35,10 +36,11 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 5] = [
+    let lists: [&[Scenario]; 6] = [
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
+        mounts::SCENARIOS,
         disks::SCENARIOS,
         blocks::SCENARIOS,
     ];
