@@ -98,7 +98,7 @@ impl<'a> Caller<'a> {
 
     /// A pending snapshot fails with the changes that an "ahead" mount of its node has lost.
     fn may_depend_on_loss(&self, op: &FsOp) -> bool {
-        if !matches!(op, FsOp::OpenSnapshot(_)) {
+        if !matches!(op, FsOp::OpenSnapshot(_)) || self.client.is_interrupted() {
             return false;
         }
         // raftd replies before it logs the loss.
