@@ -18,8 +18,9 @@
 //!
 //! A node acknowledges an entry only after applying it, and so only after the leader has told it
 //! that the entry is committed.  The read index is therefore the highest index that the leader has
-//! applied itself or reported as committed.  The leader answers at once while its lease holds, and
-//! otherwise after a round of heartbeats.
+//! applied itself or reported as committed.  A reply to a follower also covers the leader's commit
+//! index, because a read on the leader can see an entry that is still being applied.  The leader
+//! answers at once while its lease holds, and otherwise after a round of heartbeats.
 //!
 //! A follower has one request in flight, which serves all callers that arrived before it was sent.
 //! A read lease (read_lease.rs) avoids most requests.
@@ -219,6 +220,7 @@ async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
 
 /// The leader's reply to a ReadIndex request; `reader` is a follower that wants a read lease too.
 pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> PeerMsg {
+    leases.raise_acked_index(leases.peers.me.store.log().commit_index());
     let index = read_index(raft, leases).await;
     let reader = reader.filter(|_| index.is_some());
     let lease = reader.and_then(|node| grant_read_lease(raft, leases, node));

@@ -212,6 +212,11 @@ impl LogStore {
         Some((first.segment.clone(), u64::from(*offset)))
     }
 
+    /// openraft saves the commit index before it applies the entries up to it.
+    pub fn commit_index(&self) -> u64 {
+        self.shared.lock().committed.map_or(0, |id| id.index)
+    }
+
     pub fn purged(&self) -> Option<LogId> {
         self.shared.lock().purged
     }
