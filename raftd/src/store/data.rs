@@ -67,7 +67,7 @@ pub struct DirtyFiles {
     files: BTreeSet<InodeNo>,
     /// Files created since then, which a replay rewrites completely.  Only kept for ffs.rs.
     spilled: BTreeSet<InodeNo>,
-    /// Subdirectories in which files were created or unlinked since then.
+    /// Subdirectories in which files were created or unlinked since then, or first written.
     dirs: BTreeSet<u8>,
     /// Files of removed inodes, to be unlinked after the checkpoint.
     pub dead: Vec<InodeNo>,
@@ -95,6 +95,8 @@ struct FileTable {
     /// A use counter, to find the least recently used file.
     uses: u64,
     dirty: DirtyFiles,
+    /// The subdirectories in which this process has opened a file for writing.
+    used_dirs: BTreeSet<u8>,
     /// A checkpoint is about to unlink files.
     is_unlinking: bool,
     /// Bytes written since free space was last checked.
@@ -423,12 +425,12 @@ impl Data {
     pub fn unlink(&self, dead: &[InodeNo]) -> Vec<InodeNo> {
         let mut left = Vec::new();
         for ino in dead {
-            match self.indirect.lock_file(*ino).unlink() {
-                // The next checkpoint drops the file from its list, so it must sync the directory.
+            match ignore_missing(self.indirect.lock_file(*ino).unlink()) {
+                // The next checkpoint drops the file from its list, so it must sync the directory,
+                // even if a killed raftd has done the unlink.
                 Ok(()) => {
                     self.files.lock().dirty.dirs.insert(dir_of(*ino));
                 }
-                Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) => {
                     log_warn!(e, "{}", self.path(*ino).display());
                     left.push(*ino);
@@ -581,6 +583,10 @@ impl Data {
         files.dirty.files.insert(ino);
         if let Some(file) = self.cached(&mut files, ino) {
             return Ok(file);
+        }
+        // A killed raftd may have left unsynced names in this directory, so sync it once.
+        if files.used_dirs.insert(dir_of(ino)) {
+            files.dirty.dirs.insert(dir_of(ino));
         }
         // Close first: the open below may need this descriptor.
         if files.open.len() >= self.open_max {

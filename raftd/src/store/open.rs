@@ -30,6 +30,7 @@ use super::datadir::{quarantine, recover};
 use super::log_store::LogStore;
 use super::position::Position;
 use super::{at, salvage, StoreError, StoreOptions};
+use crate::env::file::sync_dir;
 use crate::fs;
 use crate::meta::{Meta, MetaError};
 use common::fs::NodeId;
@@ -61,6 +62,8 @@ pub(super) struct Cached {
 impl Markers {
     /// Reads the marker files in `dir`, and completes an interrupted salvage, resync or quarantine.
     pub fn of(dir: &Path, identity: StoreIdentity) -> Result<Markers, StoreError> {
+        // A killed raftd may have left a marker that is not durable yet.
+        sync_dir(dir).map_err(at(dir))?;
         salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
         let resync = match identity.node {

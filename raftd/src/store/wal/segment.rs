@@ -212,6 +212,8 @@ impl SegmentPool {
             sync_dir(dir.parent().unwrap_or(dir))?;
         }
         ignore_missing(fs::remove_file(dir.join(NEW)))?;
+        // A killed raftd may have renamed a segment without syncing its name.
+        sync_dir(dir)?;
         Ok(Arc::new(SegmentPool {
             files: Arc::new(ReadFiles {
                 dir: dir.to_path_buf(),
