@@ -120,6 +120,8 @@ struct StaleFile {
     blocks: u64,
     /// A local backing file exists, and parts of it may be current.
     exists: bool,
+    /// Its version is unchanged, but the backing file is missing.
+    is_lost: bool,
     /// The next extent to request.
     extent: u64,
     /// Below this byte offset, everything is requested or is a hole.
@@ -330,7 +332,7 @@ impl<'a> DataTransfer<'a> {
     }
 
     /// The next file whose local data are outdated; None if there is no more.  On its first visit,
-    /// its backing file is set to the new size, and its old checksums are dropped.
+    /// its backing file is set to the new size, and outdated checksums are dropped.
     fn next_file(&mut self) -> io::Result<Option<StaleFile>> {
         while self.files.is_empty() {
             let Some(from) = self.next else {
@@ -340,8 +342,13 @@ impl<'a> DataTransfer<'a> {
         }
         let file = self.files.pop_front();
         if let Some(file) = file.as_ref().filter(|file| file.extent == 0) {
+            if file.is_lost {
+                // If this attempt is interrupted, the next one keeps the file as unchanged.
+                self.store.mark_missing(&self.new, file.ino, file.size)?;
+            } else {
+                self.store.data().clear_checksums(file.ino)?;
+            }
             self.store.data().truncate(file.ino, file.size)?;
-            self.store.data().clear_checksums(file.ino)?;
             self.unsynced_files += 1;
         }
         Ok(file)
@@ -373,6 +380,7 @@ impl<'a> DataTransfer<'a> {
                 size,
                 blocks,
                 exists: self.store.data().exists(ino),
+                is_lost: is_same,
                 extent: 0,
                 done: 0,
             });

@@ -160,27 +160,37 @@ impl Store {
         let Some(Contents::Backing { size, .. }) = inode.map(|inode| inode.contents) else {
             return Ok(());
         };
-        let extents = extent::extents(&self.meta.read(), ino, 0, usize::MAX);
-        for (extent, bitmap) in extents.map_err(io::Error::other)? {
+        for extent in self.mark_missing(&self.meta, ino, size)? {
+            self.damage.report((ino, extent));
+        }
+        self.data.truncate(ino, size)?;
+        self.trigger_checkpoint();
+        log_warnx!("{}: backing file is missing", self.describe(ino));
+        Ok(())
+    }
+
+    /// Before a hole replaces the missing backing file of `ino` in `meta`: marks its allocated
+    /// blocks that have no real checksum, or the hole would pass for data.  Returns its extents.
+    pub fn mark_missing(&self, meta: &Meta, ino: InodeNo, size: u64) -> io::Result<Vec<u64>> {
+        let data = &self.data;
+        let table = ChecksumTable { meta, data };
+        let extents = extent::extents(&meta.read(), ino, 0, usize::MAX);
+        let extents = extents.map_err(io::Error::other)?;
+        for (extent, bitmap) in &extents {
             let first = extent * EXTENT_BLOCKS;
             let count = EXTENT_BLOCKS.min(size.div_ceil(BLOCK).saturating_sub(first));
-            let mut checksums = self.checksums(ino, first, count)?;
+            let mut checksums = table.checksums(ino, first, count)?;
             checksums.resize(count as usize, UNKNOWN);
-            // Mark allocated blocks without a real checksum, or the hole would pass for data.
             for (block, sum) in (0..).zip(&mut checksums) {
                 if bitmap.has(block) && *sum <= UNVERIFIED {
                     *sum = BAD;
                 }
             }
-            self.set_checksums(ino, first, &checksums)?;
-            self.damage.report((ino, extent));
+            table.put_checksums(ino, first, &checksums)?;
         }
         // After a power cut the hole must not exist without these markers.
-        self.data.sync_checksums(ino)?;
-        self.data.truncate(ino, size)?;
-        self.trigger_checkpoint();
-        log_warnx!("{}: backing file is missing", self.describe(ino));
-        Ok(())
+        data.sync_checksums(ino)?;
+        Ok(extents.into_iter().map(|(extent, _)| extent).collect())
     }
 
     /// Before `op`, with a payload of `len` bytes, changes a file: verifies its edges, so that new

@@ -47,7 +47,7 @@ const MAGIC: u64 = u64::from_be_bytes(*b"dfsjrnl2");
 /// Four times the window, so that a slot normally outlasts the delivery of its reply.
 const SLOTS: u64 = 16384;
 const ROW: usize = 8;
-/// Leaves room for mounts that have just been replaced.
+/// The most mounts with an unreported loss, including those that have just been replaced.
 const UNREPORTED: usize = 2 * MOUNTS_MAX;
 const WORDS: usize = (1 + SLOTS as usize) * ROW + UNREPORTED;
 /// The operation was acknowledged, and is not known to be committed.  Its result is a prediction.
@@ -331,7 +331,7 @@ impl Journal {
         }
     }
 
-    /// Whether `add_unreported` was called for `mount` since the last call of this.
+    /// Clears the unreported loss of `mount`; returns whether there was one.
     pub fn take_unreported(self, mount: MountKey) -> bool {
         let taken = self.unreported().filter(|word| replace(word, mount.0, 0));
         taken.count() > 0
