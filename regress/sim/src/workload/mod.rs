@@ -41,10 +41,10 @@ use crate::host::Host;
 use crate::kernel;
 use crate::random::pick;
 use crate::{ctl, report};
-pub use caller::attr_of;
+pub use caller::{attr_of, setattr, walk};
 pub use names::{create, mkdir};
 
-use caller::{setattr, walk, Caller};
+use caller::Caller;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{FsError, InodeNo};

@@ -28,6 +28,8 @@ mod disks;
 mod leadership;
 mod members;
 mod mounts;
+mod resync;
+mod test_file;
 
 use super::cluster::Cluster;
 use super::formation::Layout;
@@ -36,13 +38,14 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 6] = [
+    let lists: [&[Scenario]; 7] = [
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
         mounts::SCENARIOS,
         disks::SCENARIOS,
         blocks::SCENARIOS,
+        resync::SCENARIOS,
     ];
     lists.concat()
 }

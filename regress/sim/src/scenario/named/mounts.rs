@@ -12,8 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Scripted tests of the mounts' clients.
+//! Scripted tests of what the clients of raftd see.
 
+use super::test_file::{call, TestFile, OFFSET};
 use super::Scenario;
 use crate::client::{Client, Error, Reply};
 use crate::scenario::cluster::Cluster;
@@ -21,16 +22,16 @@ use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use crate::workload::{attr_of, create, mkdir};
+use crate::workload::{attr_of, create, mkdir, setattr, walk};
 use common::ctl::CtlReq;
 use common::fs::{FsError, InodeNo};
 use common::msg::FsOp;
 use std::sync::Arc;
-use std::thread::sleep;
+use std::thread::{scope, sleep};
 
-pub const SCENARIOS: &[Scenario] = scenarios![reload_after_loss,];
+pub const SCENARIOS: &[Scenario] = scenarios![reload_after_loss, read_during_slow_apply,];
 
-fn call(mount: &Arc<Client>, op: FsOp) -> Reply {
+fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
     let (host, mount) = (mount.host.clone(), mount.clone());
     let caller = host.spawn("caller", move || mount.wait(mount.start(op)));
     caller.join().unwrap()
@@ -54,13 +55,14 @@ fn reload_after_loss() {
     command(CtlReq::Reload);
     let mount = cluster.workload.mount(&node.host).expect("mount");
     let ino = attr_of(
-        call(&mount, mkdir(InodeNo::ROOT, "new".into()))
+        call_mount(&mount, mkdir(InodeNo::ROOT, "new".into()))
             .expect("mkdir")
             .0,
     )
     .ino;
     let mut names = (0..).map(|number: u32| number.to_string());
-    let mut add_file = || call(&mount, create(ino, names.next().unwrap().into())).expect("create");
+    let mut add_file =
+        || call_mount(&mount, create(ino, names.next().unwrap().into())).expect("create");
     for _ in 0..20 {
         add_file();
         sleep(ms(20));
@@ -76,10 +78,37 @@ fn reload_after_loss() {
     command(CtlReq::Reload);
     for expected in [Err(Error::Fs(FsError::Io)), Ok(())] {
         command(CtlReq::Restart);
-        let synced = call(&mount, FsOp::Fsync { ino }).map(drop);
+        let synced = call_mount(&mount, FsOp::Fsync { ino }).map(drop);
         if synced != expected {
             fail!("loss: fsync: {synced:?}, not {expected:?}");
         }
+    }
+    cluster.finish();
+}
+
+/// A follower's read sees a truncation that a read on the leader has seen while it was applied.
+fn read_during_slow_apply() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let (file, leader) = (TestFile::create(&cluster, "file"), cluster.leader());
+    let size = |host| {
+        let reply = call(&cluster, host, walk(InodeNo::ROOT, "file"), Vec::new());
+        reply.map(|(reply, _)| attr_of(reply).size)
+    };
+    for new in (OFFSET..OFFSET + 10).rev() {
+        // The copy for a snapshot makes apply wait for the disk.
+        let take = CtlReq::TakeSnapshot(format!("s{new}"));
+        cluster.retry("snapshot", || cluster.node(leader).command(take.clone()));
+        scope(|threads| {
+            let truncate = setattr(file.ino, Some(new));
+            let writer = threads.spawn(|| call(&cluster, leader, truncate, Vec::new()));
+            while size(leader) != Ok(new) && !writer.is_finished() {
+                sleep(ms(1) / 10);
+            }
+            let seen = size(leader % 3 + 1);
+            if seen != Ok(new) {
+                fail!("stale read: size {seen:?}, not {new}");
+            }
+        });
     }
     cluster.finish();
 }

@@ -1,0 +1,190 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Scripted tests of resyncs, and of the snapshot data that a node must fetch after one.
+
+use super::test_file::{await_that, schedule_resync, stop_with_uncommitted_entry, TestFile};
+use super::Scenario;
+use crate::coverage::damage_report;
+use crate::random::{chance, range};
+use crate::scenario::cluster::Cluster;
+use crate::scenario::fault::Fault::*;
+use crate::scenario::fault::Outage::*;
+use crate::scenario::fault::{around, FaultId};
+use crate::scenario::formation::Layout;
+use crate::scenario::{ms, secs};
+use common::checksum::UNVERIFIED;
+use common::ctl::CtlReq;
+use raftd::metrics::{REPAIRS, RESYNCS_SERVED};
+use std::fs;
+use std::thread::sleep;
+
+pub const SCENARIOS: &[Scenario] = scenarios![
+    lagging_source_without_leader,
+    lagging_source_as_leader,
+    unverified_sources_without_quorum,
+    mismatch_on_replaying_sources,
+    power_loss_after_fetching_copies,
+    verify_while_fetching_copies,
+    power_loss_after_repeated_resync,
+    missing_file_in_repeated_resync,
+];
+
+const PLACEHOLDERS: u64 = 6;
+
+/// Stops both nodes, and schedules a resync of the leader.  The follower has not yet recorded that
+/// the leader's last checkpoint is committed.
+fn resync_leader(cluster: &Cluster, meanwhile: impl FnOnce()) {
+    let leader = cluster.leader();
+    cluster.retry("commit", || cluster.node(leader).commit());
+    cluster.inject(Down(3 - leader, Kill));
+    meanwhile();
+    cluster.inject(Down(leader, Stop));
+    schedule_resync(leader);
+}
+
+/// The source of a resync lags, and cannot be elected because its log is shorter.
+fn lagging_source_without_leader() {
+    let cluster = Cluster::form(Layout::static_peers(2));
+    resync_leader(&cluster, || cluster.work(ms(300)));
+    cluster.finish();
+}
+
+/// The source of a resync lags and leads, but cannot commit alone.
+fn lagging_source_as_leader() {
+    let cluster = Cluster::form(Layout::static_peers(2));
+    cluster.workload.finish(&[]);
+    sleep(secs(2));
+    resync_leader(&cluster, || {});
+    cluster.finish();
+}
+
+/// A resync that the quorum needs completes, although its sources must first verify a block, and
+/// each has a log entry that cannot be committed before then.
+fn unverified_sources_without_quorum() {
+    resync_from_replaying_sources(|file, source| file.set_checksum(source, UNVERIFIED));
+}
+
+/// A resync does not report a block as lost because it fails its checksum on replaying sources.  It
+/// may hold the write of an entry that they have not applied again.
+fn mismatch_on_replaying_sources() {
+    resync_from_replaying_sources(|file, source| file.corrupt_block(source));
+}
+
+/// Resyncs one of three running nodes of four, after `damage` to the other two.
+fn resync_from_replaying_sources(damage: fn(&TestFile, usize)) {
+    let cluster = Cluster::form(Layout::static_peers(4));
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.leader();
+    let [follower, resyncing, absent] = [0, 1, 2].map(|n| (leader + n) % 4 + 1);
+    let lag = cluster.inject(Down(resyncing, Stop));
+    file.write();
+    file.expect_readable(follower);
+    cluster.inject(Down(absent, Kill));
+    let stops = stop_with_uncommitted_entry(&cluster, leader, follower);
+    damage(&file, leader);
+    damage(&file, follower);
+    fs::write(file.damage(resyncing, ""), b"").expect("backing file");
+    schedule_resync(resyncing);
+    cluster.heal(lag);
+    stops.into_iter().for_each(|stop| cluster.heal(stop));
+    cluster.expect_liveness();
+    if let Some(line) = damage_report(resyncing).filter(|line| line.contains("on all nodes")) {
+        fail!("damage: host {resyncing}: {line}");
+    }
+    cluster.finish();
+}
+
+/// Snapshot data that a node has fetched after a resync do not seem corrupt after a power loss.
+fn power_loss_after_fetching_copies() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let (host, slow) = resync_with_placeholders(&cluster);
+    cluster.heal(slow);
+    let repairs = range(1..=PLACEHOLDERS);
+    await_that("repair", || REPAIRS.get() >= repairs);
+    cluster.inject(Down(host, PowerLoss));
+    cluster.finish();
+}
+
+/// dfsctl verify does not report the snapshot data that a node is still fetching after a resync.
+fn verify_while_fetching_copies() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let (host, _) = resync_with_placeholders(&cluster);
+    await_that("repair", || REPAIRS.get() > 0);
+    // In this time the node raises its alarm for them.
+    if chance(0.5) {
+        let absence = cluster.inject(Reject(around(host)));
+        sleep(secs(15));
+        cluster.heal(absence);
+    }
+    cluster.retry("verify", || cluster.verify(&cluster.node(host % 3 + 1)));
+    cluster.finish();
+}
+
+/// The files that an interrupted resync has created survive a power loss after the next one.
+fn power_loss_after_repeated_resync() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    let files = ["a", "b", "c"].map(|name| TestFile::create(&cluster, name));
+    schedule_resync(host);
+    let slow = cluster.inject(SlowDisk(host, ms(100)));
+    cluster.heal(stop);
+    await_that("fetch", || files[2].path(host, "").exists());
+    cluster.inject(KillRaftd(host));
+    cluster.heal(slow);
+    files[2].expect_readable(host);
+    cluster.inject(Down(host, PowerLoss));
+    cluster.finish();
+}
+
+/// The empty file that an interrupted resync has created for a missing one does not pass for data.
+fn missing_file_in_repeated_resync() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    for suffix in ["", ".sums"] {
+        fs::remove_file(file.damage(host, suffix)).expect("backing file");
+    }
+    schedule_resync(host);
+    let delay = cluster.inject(Delay(around(host), ms(50)));
+    cluster.heal(stop);
+    await_that("fetch", || file.path(host, "").exists());
+    cluster.inject(KillRaftd(host));
+    cluster.heal(delay);
+    file.expect_readable(host);
+    cluster.finish();
+}
+
+/// Overwrites the files of a snapshot during the resync of a follower, which then cannot make their
+/// copies.  Returns that follower, and the fault that slows its disk.
+fn resync_with_placeholders(cluster: &Cluster) -> (usize, FaultId) {
+    let create = |n| TestFile::create(cluster, &format!("file{n}"));
+    let (stale, files) = (create(0), Vec::from_iter((1..=PLACEHOLDERS).map(create)));
+    let leader = cluster.node(cluster.leader());
+    let host = leader.index() % 3 + 1;
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || leader.command(take.clone()));
+    let stop = cluster.inject(Down(host, Stop));
+    // The fetch of this file tells the resync how new the data of its source are.
+    stale.write();
+    schedule_resync(host);
+    let slow = cluster.inject(SlowDisk(host, ms(300)));
+    cluster.heal(stop);
+    await_that("resync", || RESYNCS_SERVED.get() > 0);
+    files.iter().for_each(TestFile::write);
+    (host, slow)
+}
