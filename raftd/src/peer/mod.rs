@@ -64,6 +64,8 @@ use tokio::sync::Notify;
 pub struct Peers {
     pub me: LocalNode,
     table: Mutex<HashMap<NodeId, Peer>>,
+    /// The peer of each accepted connection.
+    callers: Mutex<Vec<NodeId>>,
     compaction_index: AtomicU64,
     /// This node is unhealthy and should not lead.  Reported in every pong.
     unhealthy: AtomicBool,
@@ -102,7 +104,7 @@ struct Peer {
     /// The peer has reported that it should not lead.
     unhealthy: bool,
     since: Instant,
-    /// How many pings in a row the peer has answered without sending one of its own.
+    /// How many pings in a row the peer has answered without showing that it can connect.
     pongs_since_pinged: u32,
     /// Moving average of the round-trip times of pings.
     round_trip: Option<Duration>,
@@ -167,6 +169,7 @@ impl Peers {
             resync_index: AtomicU64::new(0),
             once_applied: AtomicU64::new(0),
             known_committed: AtomicU64::new(0),
+            callers: Mutex::default(),
             started: Instant::now(),
         };
         peers.reconf(nodes);

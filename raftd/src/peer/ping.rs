@@ -15,6 +15,7 @@
 //! The failure detector: pings every member, and records the status in its reply.
 
 use super::link::Link;
+use super::server::PINGS_SINCE;
 use super::wire::{PeerMsg, Pong};
 use super::{Peer, Peers, PING_INTERVAL};
 use crate::env::clock::{tick, timeout, Instant};
@@ -34,11 +35,13 @@ const SILENT_AFTER: Duration = Duration::from_secs(10);
 const LOST_AFTER: Duration = Duration::from_secs(2);
 /// The ping interval until the peer has answered the rollback check.
 const UNCHECKED_INTERVAL: Duration = Duration::from_millis(100);
-/// A peer that answers this many pings and sends none cannot connect.  One that is only
-/// reconnecting sends a ping sooner.
+/// A peer that answers this many pings without connecting (`note_pinged`) cannot connect.  One that
+/// is only reconnecting does so sooner.
 const ONE_WAY_PONGS: u32 = 8;
-/// A peer that can connect sends a ping before it has answered this many.
+/// A peer that can connect does so before it has answered this many.
 const UNCONNECTED_PONGS: u32 = 3;
+/// The links that a node keeps to each member (link.rs).
+const LINKS: usize = 2;
 /// A smaller advantage in round-trip time is not worth an election.
 const RTT_MARGIN: Duration = Duration::from_millis(20);
 
@@ -216,9 +219,14 @@ impl Peers {
         fit.any(|p| p.quorum_rtt.is_some_and(is_much_lower))
     }
 
-    /// Records that the peer has pinged this node, and so has a connection to it.
+    /// Records a ping from the peer.  It shows that the peer can connect only if both of its links
+    /// are up: one connection can outlast the fault that keeps the other from being replaced.
     pub fn note_pinged(&self, id: NodeId) {
-        self.update(id, |peer| peer.pongs_since_pinged = 0);
+        let connections = self.callers.lock().iter().filter(|of| **of == id).count();
+        // An older peer need not keep an idle link connected.
+        if connections >= LINKS || self.me.store.cluster_version() < PINGS_SINCE {
+            self.update(id, |peer| peer.pongs_since_pinged = 0);
+        }
     }
 
     /// Whether a data node cannot connect to this node, although it answers pings and reaches a

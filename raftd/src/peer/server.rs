@@ -40,7 +40,7 @@ use tokio::task::{AbortHandle, JoinSet};
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// The limit for a peer older than PINGS_SINCE, which can leave a connection idle.
 const IDLE_MAX_UNPINGED: Duration = Duration::from_secs(120);
-const PINGS_SINCE: u16 = 16;
+pub(super) const PINGS_SINCE: u16 = 16;
 /// Time limit for writing a reply.  Several large replies can be queued for a slow link.
 pub const REPLY_MAX: Duration = Duration::from_secs(60);
 /// Interval of the keep-alives from which the peer learns that the connection works (link.rs).
@@ -132,6 +132,7 @@ pub async fn serve(
 /// Passes the connection to the handler, and sends keep-alives for as long as it is served.
 async fn serve_peer(conn: Conn, peers: Arc<Peers>, handler: impl Handler) -> io::Result<()> {
     let writer = ReplyWriter(Arc::new(tokio::sync::Mutex::new(conn.writer)));
+    peers.callers.lock().push(conn.peer);
     let accepted = Accepted {
         peers,
         peer: conn.peer,
@@ -184,6 +185,15 @@ pub struct Accepted {
     pub writer: ReplyWriter,
     /// The tasks of `reply_later`, which end with the connection.
     deferred: JoinSet<()>,
+}
+
+impl Drop for Accepted {
+    fn drop(&mut self) {
+        let mut callers = self.peers.callers.lock();
+        if let Some(at) = callers.iter().position(|id| *id == self.peer) {
+            callers.swap_remove(at);
+        }
+    }
 }
 
 impl Accepted {

@@ -32,6 +32,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     distant_leader,
     receding_leader,
     unreachable_leader,
+    leader_reachable_on_one_link,
     unreachable_successor,
     unreachable_leader_of_two,
     demoted_leader,
@@ -74,6 +75,22 @@ fn unreachable_leader() {
         }
         cluster.expect_liveness();
     });
+    cluster.finish();
+}
+
+/// The leader is replaced if a follower has lost one of its two links to it, and cannot reconnect.
+fn leader_reachable_on_one_link() {
+    let cluster = Cluster::form(Layout::tokens(3));
+    // The fault breaks a random part of the connections, so repeat it.
+    for _ in 0..6 {
+        let leader = cluster.leader();
+        with_wrong_address(&cluster, leader, || {
+            cluster.inject(DeadConnections(leader, leader % 3 + 1));
+            cluster.inject(DeadConnections(leader, (leader + 1) % 3 + 1));
+            cluster.expect_liveness();
+        });
+        sleep(secs(15));
+    }
     cluster.finish();
 }
 
