@@ -23,6 +23,9 @@
 //! open files  the node is presumed dead                     EvictSession (fs/session.rs)
 //! ```
 //!
+//! A holder whose apply is stalled may be unable to return its delegation.  If another node waits
+//! for it, the leader ignores its renewals after STALLED_HOLDER_MAX, which leads to the revocation.
+//!
 //! Renewals are not logged, so a new leader, or one that was stalled, first gives every node a full
 //! lease.  Until a decision in this table is applied, the leader answers no ReadIndex request of
 //! that node: the answer would renew a lease without showing the node what it has lost.
@@ -52,6 +55,10 @@ use std::time::Duration;
 const WANTED_MAX: Duration = Duration::from_secs(2);
 // The holder stops acknowledging before the leader revokes.
 const _: () = assert!(DELEGATION_LEASE.as_millis() < WANTED_MAX.as_millis());
+/// How long an awaited holder may be behind the leader without applying any entry.
+const STALLED_HOLDER_MAX: Duration = Duration::from_secs(10);
+/// A node that waits for a delegation repeats its recall within this time.
+const RECALL_GAP: Duration = Duration::from_secs(3);
 /// A partial delegation is revoked by then even if no node waits: it has a share of every quota.
 const UNWANTED_MAX: Duration = Duration::from_secs(30);
 /// To allow for clock drift, the leader waits a tenth longer than the lease, but at least this.
@@ -86,6 +93,8 @@ struct Renewals {
     revoking: HashMap<SessionId, (NodeId, Duration)>,
     /// For each node, when a recall of its delegation was last forwarded by the leader or failed.
     wanted: HashMap<NodeId, Duration>,
+    /// For each awaited holder that is behind, its applied index and since when it has had that.
+    behind: HashMap<NodeId, (u64, Duration)>,
     /// This node's term as the leader, and since when it has been checking without a gap.
     leads: Option<(u64, Duration)>,
     checked_at: Duration,
@@ -94,8 +103,12 @@ struct Renewals {
 impl Liveness {
     /// Records a ReadIndex request of `node`, and returns whether to answer it, which renews its
     /// leases.  Not while an expiry, revocation or eviction for the node is yet to be applied.
+    /// The request of a stalled holder is neither recorded nor answered.
     pub fn renew(&self, node: NodeId) -> bool {
         let mut table = self.table.lock();
+        if table.is_stalled_holder(node) {
+            return false;
+        }
         table.last_contact.insert(node, now());
         let decisions = [&table.expiring, &table.revoking, &table.evicting];
         let mut pending = decisions.into_iter().flat_map(HashMap::values);
@@ -132,6 +145,7 @@ impl Renewals {
                     self.expiring.clear();
                     self.evicting.clear();
                 }
+                self.behind.clear();
                 self.leads = Some((term, now));
                 now
             }
@@ -159,6 +173,24 @@ impl Renewals {
             self.expiring.insert(id, (node, now));
         }
         expires
+    }
+
+    /// Records the applied index of each holder that is behind, as long as another node waits.
+    fn note_behind(&mut self, holders: Vec<(NodeId, u64)>, now: Duration) {
+        let before = std::mem::take(&mut self.behind);
+        for (node, applied) in holders {
+            let is_recent = |at: &Duration| now.saturating_sub(*at) < RECALL_GAP;
+            if self.wanted.get(&node).is_some_and(is_recent) {
+                let same = before.get(&node).filter(|(was, _)| *was == applied);
+                self.behind.insert(node, *same.unwrap_or(&(applied, now)));
+            }
+        }
+    }
+
+    /// The result is as of the last check, so that a stall of the leader does not count.
+    fn is_stalled_holder(&self, node: NodeId) -> bool {
+        let since = self.behind.get(&node).map(|(_, since)| *since);
+        since.is_some_and(|since| self.checked_at.saturating_sub(since) > STALLED_HOLDER_MAX)
     }
 
     /// Whether to propose now to revoke the delegation of `node`: it has been silent, counted from
@@ -209,7 +241,7 @@ pub fn dead_after() -> Duration {
 pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
     let peers = &leases.peers;
     let (meta, me) = (peers.me.store.meta(), peers.me.node);
-    let dead_after = dead_after();
+    let (dead_after, applied) = (dead_after(), |node| peers.applied(node));
     loop {
         tick(TICK).await;
         for (node, session) in expired_locks(meta, me, leader_term(&raft), &liveness) {
@@ -220,7 +252,7 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
                 log_warnx!("node {node}: unresponsive: releasing its locks");
             }
         }
-        for (node, session) in expired_delegations(meta, me, &liveness) {
+        for (node, session) in expired_delegations(meta, me, &liveness, applied) {
             if submit_ops(&raft, &leases, [Op::ReleaseDelegation { session }]).await {
                 log_warnx!("node {node}: unresponsive: revoking its delegation");
             }
@@ -288,11 +320,20 @@ fn expired_locks(
 
 /// On the leader, the sessions of silent nodes whose write delegations must be revoked now.  Call
 /// it after `expired_locks`, which records in `leads` whether and since when this node leads.
-fn expired_delegations(meta: &Meta, me: NodeId, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
+fn expired_delegations(
+    meta: &Meta,
+    me: NodeId,
+    liveness: &Liveness,
+    applied: impl Fn(NodeId) -> u64,
+) -> Vec<(NodeId, SessionId)> {
     let Ok(mut delegations) = delegation::with_nodes(&meta.read()) else {
+        liveness.table.lock().behind.clear();
         return Vec::new();
     };
+    let holders = delegations.iter().map(|(node, _)| (*node, applied(*node)));
+    let behind = Vec::from_iter(holders.filter(|(_, index)| *index < applied(me)));
     let mut table = liveness.table.lock();
+    table.note_behind(behind, now());
     let Some((_, since)) = table.leads else {
         table.revoking.clear();
         return Vec::new();
@@ -452,6 +493,20 @@ mod tests {
     }
 
     #[test]
+    fn a_holder_is_stalled_only_while_it_is_awaited_and_applies_nothing() {
+        let (mut table, node) = (Renewals::default(), NodeId(2));
+        let mut is_stalled = |applied, wanted: u32, at: u32| {
+            table.wanted.insert(node, wanted * S);
+            table.checked_at = at * S;
+            table.note_behind(vec![(node, applied)], at * S);
+            table.is_stalled_holder(node)
+        };
+        assert!(!is_stalled(5, 100, 100) && !is_stalled(6, 111, 111));
+        assert!(is_stalled(6, 122, 122));
+        assert!(!is_stalled(6, 122, 126) && !is_stalled(6, 127, 127));
+    }
+
+    #[test]
     fn a_damaged_record_does_not_hide_a_stall() {
         use crate::meta::schema::{key, PARTIAL_DELEGATIONS, SESSION};
         let dir = std::env::temp_dir().join(format!("dfsd-expiry-{}", std::process::id()));
@@ -476,7 +531,7 @@ mod tests {
         liveness.table.lock().begin_check(1, Duration::ZERO);
         liveness.note_wanted(holder);
         assert_eq!(expired_locks(&meta, me, Some(1), &liveness), []);
-        assert_eq!(expired_delegations(&meta, me, &liveness), []);
+        assert_eq!(expired_delegations(&meta, me, &liveness, |_| 0), []);
         std::fs::remove_dir_all(dir).unwrap();
     }
 

@@ -43,7 +43,7 @@ use std::time::Duration;
 /// less the lease of 1 s on a slow one.
 const REVOCATION_MIN: Duration = Duration::from_millis(700);
 /// raftd asks for a delegation after this many creations.
-const WARM_UP: u64 = 8;
+pub const WARM_UP: u64 = 8;
 /// These touches of an unlinked file together outlast raftd's delay in releasing it.
 const TOUCHES: u32 = 40;
 const TOUCH_PAUSE: Duration = Duration::from_millis(4);

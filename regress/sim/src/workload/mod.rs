@@ -42,6 +42,7 @@ use crate::kernel;
 use crate::random::pick;
 use crate::{ctl, report};
 pub use caller::{attr_of, setattr, walk};
+pub use filling::WARM_UP;
 pub use names::{create, mkdir};
 
 use caller::Caller;

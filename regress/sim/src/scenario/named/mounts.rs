@@ -21,20 +21,39 @@ use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::formation::Layout;
+use crate::scenario::node::Node;
 use crate::scenario::{ms, secs};
-use crate::workload::{attr_of, create, mkdir, setattr, walk};
+use crate::workload::{attr_of, create, mkdir, setattr, walk, WARM_UP};
 use common::ctl::CtlReq;
 use common::fs::{FsError, InodeNo};
 use common::msg::FsOp;
 use std::sync::Arc;
 use std::thread::{scope, sleep};
 
-pub const SCENARIOS: &[Scenario] = scenarios![reload_after_loss, read_during_slow_apply,];
+pub const SCENARIOS: &[Scenario] = scenarios![
+    reload_after_loss,
+    stalled_delegation_holder,
+    read_during_slow_apply,
+];
 
 fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
     let (host, mount) = (mount.host.clone(), mount.clone());
     let caller = host.spawn("caller", move || mount.wait(mount.start(op)));
     caller.join().unwrap()
+}
+
+/// Gives the node mounts with "ahead yes".  Returns one, and a directory that it has just made.
+fn new_directory_ahead(cluster: &Cluster, node: &Node) -> (Arc<Client>, InodeNo) {
+    node.host.edit_conf(|conf| {
+        for mount in &mut conf.mounts {
+            (mount.ahead, mount.strict, mount.timeout) = (true, false, secs(30));
+        }
+    });
+    cluster.retry("reload", || node.command(CtlReq::Reload));
+    sleep(secs(2));
+    let mount = cluster.workload.mount(&node.host).expect("mount");
+    let (made, _) = call_mount(&mount, mkdir(InodeNo::ROOT, "new".into())).expect("mkdir");
+    (mount, attr_of(made).ino)
 }
 
 /// The next fsync reports a lost change, and only that one, although a reload has cleared the alarm
@@ -43,23 +62,11 @@ fn reload_after_loss() {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     let node = cluster.node(cluster.leader() % 3 + 1);
-    node.host.edit_conf(|conf| {
-        for mount in &mut conf.mounts {
-            (mount.ahead, mount.strict, mount.timeout) = (true, false, secs(30));
-        }
-    });
+    let (mount, ino) = new_directory_ahead(&cluster, &node);
     let command = |request: CtlReq| {
         cluster.retry("command", || node.command(request.clone()));
         sleep(secs(2));
     };
-    command(CtlReq::Reload);
-    let mount = cluster.workload.mount(&node.host).expect("mount");
-    let ino = attr_of(
-        call_mount(&mount, mkdir(InodeNo::ROOT, "new".into()))
-            .expect("mkdir")
-            .0,
-    )
-    .ino;
     let mut names = (0..).map(|number: u32| number.to_string());
     let mut add_file =
         || call_mount(&mount, create(ino, names.next().unwrap().into())).expect("create");
@@ -83,6 +90,37 @@ fn reload_after_loss() {
             fail!("loss: fsync: {synced:?}, not {expected:?}");
         }
     }
+    cluster.finish();
+}
+
+/// A node does not block the others with a delegation whose grant it cannot apply.
+fn stalled_delegation_holder() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let (file, leader) = (
+        TestFile::create(&cluster, "file"),
+        cluster.node(cluster.leader()),
+    );
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || leader.command(take.clone()));
+    let holder = cluster.node(leader.index() % 3 + 1);
+    let (mount, dir) = new_directory_ahead(&cluster, &holder);
+    cluster.inject(FullDisk(holder.index(), 0));
+    cluster.inject(Delay(around(holder.index()), ms(15)));
+    let create = |number: u64| create(dir, number.to_string().into());
+    for number in 0..WARM_UP {
+        call_mount(&mount, create(number)).expect("create");
+    }
+    // The truncation overtakes the request for a delegation.  Its snapshot copy stalls apply.
+    let _pending = mount.start(create(WARM_UP));
+    let truncate = setattr(file.ino, Some(OFFSET));
+    call(&cluster, leader.index(), truncate, Vec::new()).expect("truncate");
+    sleep(secs(1));
+    cluster.retry("lookup", || {
+        match call(&cluster, leader.index(), walk(dir, "missing"), Vec::new()) {
+            Err(Error::Fs(FsError::NotFound)) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
     cluster.finish();
 }
 
