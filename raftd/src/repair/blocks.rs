@@ -273,12 +273,11 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     if local.suspect.is_empty() {
         return Ok(RepairOutcome::Intact);
     }
-    // A BAD block in a copy (store/copy.rs) is not new damage: the copy is a placeholder, or its
-    // source was corrupt.  It is logged only if no peer can fill it.
+    // A BAD block is not new damage: a resync has left it, or its corruption was logged when it was
+    // marked.  It is logged only if no peer can fill it.
     let recorded = |n: &usize| local.recorded.get(*n).copied();
-    let is_unfetched = |n: &usize| is_copy(ino) && recorded(n) == Some(BAD);
-    let has_unfetched = local.suspect.iter().any(is_unfetched);
-    let is_mismatch = |n: &&usize| !is_unfetched(n) && recorded(n) != Some(UNVERIFIED);
+    let has_unfetched = local.suspect.iter().any(|n| recorded(n) == Some(BAD));
+    let is_mismatch = |n: &&usize| !matches!(recorded(n), Some(BAD | UNVERIFIED));
     let mismatched = Vec::from_iter(local.suspect.iter().filter(is_mismatch));
     if !mismatched.is_empty() && !is_replaying(store) {
         // A block that apply wrote while it was being read only seemed corrupt.
@@ -357,10 +356,14 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         .iter()
         .flat_map(|reply| reply.states.iter().flatten());
     let is_final = have_all_answered && states.all(|state| *state != Block::Corrupt(UNVERIFIED));
-    store.damage.note_no_copy(at, is_final);
-    if has_unfetched && is_overdue && store.damage.confirm(at) {
-        log_warn!(last, "{}: cannot fetch", store.describe(ino));
+    if has_unfetched && is_copy(ino) {
+        if is_overdue && store.damage.confirm(at) {
+            log_warn!(last, "{}: cannot fetch", store.describe(ino));
+        }
+    } else if has_unfetched && (is_final || is_overdue) && !is_replaying(store) {
+        store.confirm_corrupt(at);
     }
+    store.damage.note_no_copy(at, is_final);
     Err(last)
 }
 

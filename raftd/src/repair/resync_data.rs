@@ -120,8 +120,10 @@ struct StaleFile {
     blocks: u64,
     /// A local backing file exists, and parts of it may be current.
     exists: bool,
-    /// Its version is unchanged, but the backing file is missing.
-    is_lost: bool,
+    /// The old metadata have a backing file for this inode, but that is missing.
+    is_missing: bool,
+    /// `next_file` has prepared the backing file.
+    is_begun: bool,
     /// The next extent to request.
     extent: u64,
     /// Below this byte offset, everything is requested or is a hole.
@@ -332,7 +334,7 @@ impl<'a> DataTransfer<'a> {
     }
 
     /// The next file whose local data are outdated; None if there is no more.  On its first visit,
-    /// its backing file is set to the new size, and outdated checksums are dropped.
+    /// its backing file is set to the new size, and its old checksums are dropped.
     fn next_file(&mut self) -> io::Result<Option<StaleFile>> {
         while self.files.is_empty() {
             let Some(from) = self.next else {
@@ -340,13 +342,14 @@ impl<'a> DataTransfer<'a> {
             };
             self.find_stale_files(from).map_err(io::Error::other)?;
         }
-        let file = self.files.pop_front();
-        if let Some(file) = file.as_ref().filter(|file| file.extent == 0) {
-            if file.is_lost {
-                // If this attempt is interrupted, the next one keeps the file as unchanged.
+        let mut file = self.files.pop_front();
+        if let Some(file) = file.as_mut().filter(|file| !file.is_begun) {
+            file.is_begun = true;
+            self.store.data().clear_checksums(file.ino)?;
+            // After an interruption, the next attempt may take the new file for an unchanged one.
+            // Its blocks then fail their old checksums or these markers, and so are fetched.
+            if file.is_missing {
                 self.store.mark_missing(&self.new, file.ino, file.size)?;
-            } else {
-                self.store.data().clear_checksums(file.ino)?;
             }
             self.store.data().truncate(file.ino, file.size)?;
             self.unsynced_files += 1;
@@ -367,9 +370,13 @@ impl<'a> DataTransfer<'a> {
                 continue;
             };
             // If the old inode is unreadable, the file counts as stale.
-            let is_same = matches!(inode::get(&old, ino), Ok(Some(was))
-                if was.data_version == inode.data_version && was.contents == inode.contents);
-            if is_same && self.store.data().exists(ino) {
+            let was = inode::get(&old, ino).ok().flatten();
+            let was = was.filter(|was| matches!(was.contents, Contents::Backing { .. }));
+            let (had_file, exists) = (was.is_some(), self.store.data().exists(ino));
+            let is_same = was.is_some_and(|was| {
+                was.data_version == inode.data_version && was.contents == inode.contents
+            });
+            if is_same && exists {
                 files += 1;
                 blocks_same += blocks;
                 same.push(ino);
@@ -379,8 +386,9 @@ impl<'a> DataTransfer<'a> {
                 ino,
                 size,
                 blocks,
-                exists: self.store.data().exists(ino),
-                is_lost: is_same,
+                exists,
+                is_missing: had_file && !exists,
+                is_begun: false,
                 extent: 0,
                 done: 0,
             });

@@ -169,8 +169,8 @@ impl Store {
         Ok(())
     }
 
-    /// Before a hole replaces the missing backing file of `ino` in `meta`: marks its allocated
-    /// blocks that have no real checksum, or the hole would pass for data.  Returns its extents.
+    /// Prepares for a hole to replace the missing backing file of `ino`, which must not pass for
+    /// data: marks the allocated blocks without a real checksum as BAD.  Returns its extents.
     pub fn mark_missing(&self, meta: &Meta, ino: InodeNo, size: u64) -> io::Result<Vec<u64>> {
         let data = &self.data;
         let table = ChecksumTable { meta, data };
@@ -188,8 +188,10 @@ impl Store {
             }
             table.put_checksums(ino, first, &checksums)?;
         }
-        // After a power cut the hole must not exist without these markers.
-        data.sync_checksums(ino)?;
+        // After a power cut the hole must not exist without the markers in the checksum file.
+        if table.has_checksum_file(ino) {
+            data.sync_checksums(ino)?;
+        }
         Ok(extents.into_iter().map(|(extent, _)| extent).collect())
     }
 
@@ -293,7 +295,11 @@ impl Store {
         self.damage.touch(ino, from, to);
         for (block, marker) in edges.markers.into_iter().flatten() {
             self.set_checksums(ino, block, &[marker])?;
-            self.damage.report((ino, block * BLOCK / EXTENT_BYTES));
+            let at = (ino, block * BLOCK / EXTENT_BYTES);
+            self.damage.report(at);
+            if edges.is_new_damage && marker == BAD {
+                self.confirm_corrupt(at);
+            }
         }
         if edges.is_new_damage {
             // Persist the marker: replay could not tell this corruption from a later write.

@@ -67,7 +67,7 @@ pub struct DirtyFiles {
     files: BTreeSet<InodeNo>,
     /// Files created since then, which a replay rewrites completely.  Only kept for ffs.rs.
     spilled: BTreeSet<InodeNo>,
-    /// Subdirectories in which files were created or unlinked since then, or first written.
+    /// Subdirectories that may have unsynced names.
     dirs: BTreeSet<u8>,
     /// Files of removed inodes, to be unlinked after the checkpoint.
     pub dead: Vec<InodeNo>,

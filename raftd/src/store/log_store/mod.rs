@@ -212,7 +212,7 @@ impl LogStore {
         Some((first.segment.clone(), u64::from(*offset)))
     }
 
-    /// openraft saves the commit index before it applies the entries up to it.
+    /// The commit index, or 0.  openraft saves it before it applies the entries up to it.
     pub fn commit_index(&self) -> u64 {
         self.shared.lock().committed.map_or(0, |id| id.index)
     }

@@ -24,7 +24,7 @@ use crate::scenario::fault::Outage::*;
 use crate::scenario::fault::{around, FaultId};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use common::checksum::UNVERIFIED;
+use common::checksum::{BAD, UNVERIFIED};
 use common::ctl::CtlReq;
 use raftd::metrics::{REPAIRS, RESYNCS_SERVED};
 use std::fs;
@@ -39,6 +39,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     verify_while_fetching_copies,
     power_loss_after_repeated_resync,
     missing_file_in_repeated_resync,
+    block_left_by_resync,
 ];
 
 const PLACEHOLDERS: u64 = 6;
@@ -165,6 +166,18 @@ fn missing_file_in_repeated_resync() {
     await_that("fetch", || file.path(host, "").exists());
     cluster.inject(KillRaftd(host));
     cluster.heal(delay);
+    file.expect_readable(host);
+    cluster.finish();
+}
+
+/// A block that a resync has marked, because its source was replaying, is fetched without a report.
+fn block_left_by_resync() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    fs::write(file.path(host, ".sums"), BAD.to_be_bytes()).expect("checksum file");
+    cluster.heal(stop);
     file.expect_readable(host);
     cluster.finish();
 }

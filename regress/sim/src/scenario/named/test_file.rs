@@ -60,8 +60,8 @@ pub struct TestFile<'a> {
 }
 
 impl<'a> TestFile<'a> {
-    /// Returns when the running data nodes have the file.  Ends the workload first, whose checker would
-    /// find the file in a snapshot without knowing of the write.
+    /// Returns when the running data nodes have the file.  Ends the workload first, whose checker
+    /// would find the file in a snapshot without knowing of the write.
     pub fn create(cluster: &'a Cluster, name: &str) -> TestFile<'a> {
         cluster.workload.finish(&[]);
         let op = FsOp::Create {
