@@ -20,7 +20,8 @@ use crc32c::{crc32c, crc32c_append};
 
 /// No checksum has been computed, or the block is a hole.
 pub const UNKNOWN: u32 = 0;
-/// The block was corrupt before a write changed it.
+/// The block must be fetched from a peer: it was corrupt before a write changed it, or this node
+/// lacks its data.
 pub const BAD: u32 = 1;
 /// The block did not match its checksum before a write changed part of it.  It may still be intact:
 /// after a crash, a block can already hold the data of later log entries.

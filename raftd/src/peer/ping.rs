@@ -35,8 +35,8 @@ const SILENT_AFTER: Duration = Duration::from_secs(10);
 const LOST_AFTER: Duration = Duration::from_secs(2);
 /// The ping interval until the peer has answered the rollback check.
 const UNCHECKED_INTERVAL: Duration = Duration::from_millis(100);
-/// A peer that answers this many pings without connecting (`note_pinged`) cannot connect.  One that
-/// is only reconnecting does so sooner.
+/// A peer counts as unable to connect after it has answered this many pings without sending one
+/// while both of its links are up.  A reconnect takes less time.
 const ONE_WAY_PONGS: u32 = 8;
 /// A peer that can connect does so before it has answered this many.
 const UNCONNECTED_PONGS: u32 = 3;

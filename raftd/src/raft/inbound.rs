@@ -142,7 +142,7 @@ impl Inbound {
 
     /// Serves a follower's ReadIndex request; with `wants_lease` it also asks for a read lease.  An
     /// index in the reply renews the leases on the follower's locks and delegation.  So a removed
-    /// node gets none, nor does one for which `may_renew` says that they are being revoked.
+    /// node gets none, nor does one that `may_renew` refuses (session/expiry.rs).
     pub async fn read_index(
         &mut self,
         id: RequestId,

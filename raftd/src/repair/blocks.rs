@@ -75,9 +75,9 @@ pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
         && extent_len(store, ino, extent).is_ok_and(|len| len > 0 && fails(len))
 }
 
-/// Whether an extent is a copy (store/copy.rs) with BAD blocks that a peer may still supply.
-pub fn is_being_fetched(store: &Store, at @ (ino, _): ExtentId) -> bool {
-    is_copy(ino) && !store.damage.has_no_source(at) && store.has_bad_blocks(ino)
+/// Whether an extent has BAD blocks that a peer may still supply.
+pub fn is_being_fetched(store: &Store, at: ExtentId) -> bool {
+    !store.damage.has_no_source(at) && store.has_bad_blocks(at)
 }
 
 /// Task: repairs the extents reported as damaged one by one, and postpones those that fail.
@@ -273,8 +273,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     if local.suspect.is_empty() {
         return Ok(RepairOutcome::Intact);
     }
-    // A BAD block is not new damage: a resync has left it, or its corruption was logged when it was
-    // marked.  It is logged only if no peer can fill it.
+    // A BAD block is not new damage: a resync could not fetch it, or the code that marked it has
+    // logged the cause.  The repair logs it only if no peer supplies it.
     let recorded = |n: &usize| local.recorded.get(*n).copied();
     let has_unfetched = local.suspect.iter().any(|n| recorded(n) == Some(BAD));
     let is_mismatch = |n: &&usize| !matches!(recorded(n), Some(BAD | UNVERIFIED));
@@ -356,12 +356,10 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         .iter()
         .flat_map(|reply| reply.states.iter().flatten());
     let is_final = have_all_answered && states.all(|state| *state != Block::Corrupt(UNVERIFIED));
-    if has_unfetched && is_copy(ino) {
-        if is_overdue && store.damage.confirm(at) {
-            log_warn!(last, "{}: cannot fetch", store.describe(ino));
-        }
-    } else if has_unfetched && (is_final || is_overdue) && !is_replaying(store) {
+    if has_unfetched && is_final && !is_copy(ino) && !is_replaying(store) {
         store.confirm_corrupt(at);
+    } else if has_unfetched && is_overdue && store.damage.confirm(at) {
+        log_warn!(last, "{}: cannot fetch", store.describe(ino));
     }
     store.damage.note_no_copy(at, is_final);
     Err(last)

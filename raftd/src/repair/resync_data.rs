@@ -346,8 +346,8 @@ impl<'a> DataTransfer<'a> {
         if let Some(file) = file.as_mut().filter(|file| !file.is_begun) {
             file.is_begun = true;
             self.store.data().clear_checksums(file.ino)?;
-            // After an interruption, the next attempt may take the new file for an unchanged one.
-            // Its blocks then fail their old checksums or these markers, and so are fetched.
+            // After an interruption, the next attempt may keep the empty file as unchanged.  Its
+            // blocks then fail their old checksums or these markers, and the repair fetches them.
             if file.is_missing {
                 self.store.mark_missing(&self.new, file.ino, file.size)?;
             }

@@ -111,7 +111,7 @@ async fn queue_placeholders(store: &Store) {
         };
         from = InodeNo(last.0 + 1);
         for (ino, _) in copies {
-            if block_in_place(|| store.has_bad_blocks(ino)) {
+            if block_in_place(|| store.has_bad_blocks((ino, 0))) {
                 store.damage.report((ino, 0));
             }
         }

@@ -187,7 +187,8 @@ impl Renewals {
         }
     }
 
-    /// The result is as of the last check, so that a stall of the leader does not count.
+    /// Whether the awaited holder `node` has applied nothing for STALLED_HOLDER_MAX.  Measured at
+    /// the last check, so that a stall of the leader does not count.
     fn is_stalled_holder(&self, node: NodeId) -> bool {
         let since = self.behind.get(&node).map(|(_, since)| *since);
         since.is_some_and(|since| self.checked_at.saturating_sub(since) > STALLED_HOLDER_MAX)
@@ -318,8 +319,8 @@ fn expired_locks(
         .collect()
 }
 
-/// On the leader, the sessions of silent nodes whose write delegations must be revoked now.  Call
-/// it after `expired_locks`, which records in `leads` whether and since when this node leads.
+/// On the leader, the sessions of silent or stalled nodes whose delegations must be revoked now.
+/// Call it after `expired_locks`, which records in `leads` whether and since when this node leads.
 fn expired_delegations(
     meta: &Meta,
     me: NodeId,

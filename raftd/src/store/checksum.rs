@@ -32,6 +32,7 @@
 //! UNVERIFIED.  It is not served until a peer confirms it, or no peer could check it for some time.
 //! A block whose checksum is damaged or unreadable counts as UNVERIFIED too.
 
+use super::damage::ExtentId;
 use super::data::Data;
 use super::data_path::checksum_file;
 use super::Store;
@@ -125,6 +126,20 @@ impl Store {
     ) -> io::Result<()> {
         let data = &self.data;
         ChecksumTable { meta, data }.put_checksums(ino, from, checksums)
+    }
+
+    /// Whether an extent has blocks that are marked to be fetched from a peer.
+    pub fn has_bad_blocks(&self, (ino, extent): ExtentId) -> bool {
+        let checksums = self.checksums(ino, extent * EXTENT_BLOCKS, EXTENT_BLOCKS);
+        checksums.is_ok_and(|checksums| checksums.contains(&BAD))
+    }
+
+    /// Marks a queued extent as corrupt, and logs that the first time.
+    pub fn confirm_corrupt(&self, at @ (ino, extent): ExtentId) {
+        if self.damage.confirm(at) {
+            let file = self.describe(ino);
+            log_warnx!("{file}: wrong checksum in megabyte {extent}");
+        }
     }
 
     /// Reads and verifies up to `len` bytes.  None if they are corrupt, unreadable or missing.
@@ -262,7 +277,8 @@ impl Store {
         }
     }
 
-    /// Updates the checksums after `op`.  Stores the markers of `edges`, and queues their repair.
+    /// Updates the checksums after `op`.  Stores the markers of `edges`, queues their repair, and
+    /// logs new corruption.
     pub(super) fn update_checksums(
         &self,
         op: &DataOp,

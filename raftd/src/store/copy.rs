@@ -29,15 +29,12 @@
 //! after its removal (`Data::truncate_dead`).  Its source is ahead too, so rule 3 applies.
 
 use super::checksum::ChecksumTable;
-use super::damage::ExtentId;
 use super::Store;
 use crate::env::file::is_unreadable;
-use crate::fs::extent::EXTENT_BLOCKS;
 use crate::fs::inode;
 use crate::meta::Meta;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
-use common::log_warnx;
 use std::io;
 
 /// The text that follows the number of a hidden inode in a message; empty for other inodes.
@@ -52,20 +49,6 @@ impl Store {
     /// Names an inode in a message.  A hidden one has no path, so the name says what it is for.
     pub fn describe(&self, ino: InodeNo) -> String {
         format!("inode {ino}{}", hidden_note(&self.meta, ino))
-    }
-
-    /// Marks a queued extent as corrupt, and logs that the first time.
-    pub fn confirm_corrupt(&self, at @ (ino, extent): ExtentId) {
-        if self.damage.confirm(at) {
-            let file = self.describe(ino);
-            log_warnx!("{file}: wrong checksum in megabyte {extent}");
-        }
-    }
-
-    /// Whether the copy `ino` has blocks that must be fetched from a peer.
-    pub fn has_bad_blocks(&self, ino: InodeNo) -> bool {
-        let checksums = self.checksums(ino, 0, EXTENT_BLOCKS);
-        checksums.is_ok_and(|checksums| checksums.contains(&BAD))
     }
 
     /// Makes the copy `ino` for entry `index`, and queues it for repair if it needs one.

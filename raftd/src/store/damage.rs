@@ -55,7 +55,7 @@ impl WrittenBlocks {
 struct SuspectExtent {
     /// Blocks written since the current repair attempt began.
     written: WrittenBlocks,
-    /// It has a checksum mismatch, or is a copy that no peer has filled in time.
+    /// It has a checksum mismatch, or BAD blocks that no peer has supplied.
     is_corrupt: bool,
     /// Consecutive repairs in which every member with data answered, and none had a good copy.
     failures: u32,
@@ -96,7 +96,7 @@ pub struct DamageMap {
 }
 
 impl DamageMap {
-    /// Queues an extent for repair, which decides whether it is corrupt.
+    /// Queues an extent for repair.  It counts as corrupt only after `confirm`.
     pub fn report(&self, at: ExtentId) {
         let mut extents = self.extents.lock();
         let extent = extents.entry(at).or_insert_with(SuspectExtent::new);

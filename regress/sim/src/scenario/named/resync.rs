@@ -175,9 +175,11 @@ fn block_left_by_resync() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
     let host = cluster.leader() % 3 + 1;
-    let stop = cluster.inject(Down(host, Stop));
+    let (node, stop) = (cluster.node(host), cluster.inject(Down(host, Stop)));
     fs::write(file.path(host, ".sums"), BAD.to_be_bytes()).expect("checksum file");
+    node.host.edit_conf(|conf| conf.scrub_rate = 0);
     cluster.heal(stop);
+    cluster.retry("verify", || cluster.verify(&node));
     file.expect_readable(host);
     cluster.finish();
 }
