@@ -195,6 +195,9 @@ async fn watch(consensus: &Consensus, health: &Health) {
         peers.set_unhealthy(is_unhealthy);
         if raft.is_leader() {
             last_leading = now;
+        } else if store.is_witness() {
+            // Once elected, wait for pings to show whether the last leader has become unhealthy.
+            transferred_at = Some(now);
         }
         // Not by `current_leader`, which names a dead leader until the next election.
         let since_contact = consensus.leases.since_leader_contact();
@@ -213,7 +216,12 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let is_transferring = consensus.leases.began_transfer(term);
         if (declines || is_transferring) && again && raft.is_leader() {
             transferred_at = Some(now);
-            consensus.transfer_leadership().await;
+            // An unhealthy data node would only transfer leadership back to the witness.
+            let to = match store.is_witness() && !is_transferring {
+                true => Target::OnlyHealthy,
+                false => Target::Any,
+            };
+            transfer_leadership(consensus, to).await;
         } else if is_stalled && again && raft.is_leader() {
             transferred_at = Some(now);
             transfer_to_witness(consensus).await;

@@ -41,6 +41,8 @@ const POLL: Duration = Duration::from_millis(10);
 pub enum Target {
     /// Any voter, preferably a healthy one.
     Any,
+    /// Any healthy voter, even if this node is unhealthy.
+    OnlyHealthy,
     /// The named voter, or else any.  It must be healthy, unless this node is unhealthy too.
     Healthy(Option<NodeId>),
 }
@@ -93,6 +95,7 @@ fn choose_target(
         let has_all = matched.map(|id| id.index) >= committed.map(|id| id.index);
         let is_wanted = match to {
             Target::Any => true,
+            Target::OnlyHealthy => !view.unhealthy,
             Target::Healthy(wanted) => {
                 let is_as_healthy = !view.unhealthy || peers.is_unhealthy();
                 is_as_healthy && wanted.is_none_or(|wanted| wanted == *id)
