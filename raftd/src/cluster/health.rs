@@ -217,7 +217,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         if (declines || is_transferring) && again && raft.is_leader() {
             transferred_at = Some(now);
             // An unhealthy data node would only transfer leadership back to the witness.
-            let to = match store.is_witness() && !is_transferring {
+            let to = match cause == Some(WITNESS) && !is_transferring {
                 true => Target::OnlyHealthy,
                 false => Target::Any,
             };
