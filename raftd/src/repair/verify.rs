@@ -91,6 +91,8 @@ const PATH_MAX: usize = 4096;
 struct KeyDigests {
     items: Vec<(Vec<u8>, DigestSum)>,
     bytes: u64,
+    /// The keys of the extents that wait to be fetched from a peer.
+    unfetched: Vec<Vec<u8>>,
     /// The key at which the next range begins; None at the end.
     next: Option<Vec<u8>>,
 }
@@ -200,6 +202,7 @@ fn read_contents(
             // A new digest each time makes the extent count as changing, not as corrupt.
             _ if mismatches && blocks::is_being_fetched(store, at) => {
                 store.damage.report(at);
+                found.unfetched.push(key.clone());
                 DigestSum(random_u64()?)
             }
             Ok(bytes) => meta::digest_of(&key, Some(&bytes)),
@@ -411,6 +414,12 @@ impl Verify {
         let start = from.clone();
         let read = spawn_blocking(move || read_range(&store, node, &start, END, 1));
         let part = read.await.map_err(io::Error::other)??;
+        // The only data node has no peer to fetch from.
+        if !part.unfetched.is_empty() && data_nodes(&self.consensus).len() == 1 {
+            for key in &part.unfetched {
+                self.record(key.clone(), vec![node]);
+            }
+        }
         let mut range = KeyRange {
             after: applied_index(&self.consensus.store),
             from,

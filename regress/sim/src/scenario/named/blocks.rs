@@ -128,7 +128,7 @@ fn backup_waits_for_unverified_copy() {
     }
 }
 
-/// dfsctl verify reports the snapshot data that no peer can supply.
+/// dfsctl verify reports the data of a file, and of its snapshot, that no peer can supply.
 fn verify_lost_copy() {
     let cluster = Cluster::form(Layout::static_peers(1));
     let (file, node) = (TestFile::create(&cluster, "file"), cluster.node(1));
@@ -137,7 +137,13 @@ fn verify_lost_copy() {
     let stop = cluster.inject(Down(1, Stop));
     file.corrupt_block(1);
     file.set_checksum(1, BAD);
+    node.host.edit_conf(|conf| conf.scrub_rate = 0);
     cluster.heal(stop);
+    cluster.retry("commit", || node.commit());
+    match cluster.verify(&node) {
+        Err(difference) if difference.contains("contents") => {}
+        other => fail!("verify: no difference in the file: {other:?}"),
+    }
     file.write();
     sleep(secs(1));
     match cluster.verify(&node) {
