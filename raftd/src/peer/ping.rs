@@ -223,7 +223,7 @@ impl Peers {
     /// are up: one connection can outlast the fault that keeps the other from being replaced.
     pub fn note_pinged(&self, id: NodeId) {
         let connections = self.callers.lock().iter().filter(|of| **of == id).count();
-        // An older peer need not keep an idle link connected.
+        // Before PINGS_SINCE, dead connections stay open for minutes, so the count is unreliable.
         if connections >= LINKS || self.me.store.cluster_version() < PINGS_SINCE {
             self.update(id, |peer| peer.pongs_since_pinged = 0);
         }

@@ -59,6 +59,7 @@ struct SuspectExtent {
     is_corrupt: bool,
     /// Consecutive repairs in which every member with data answered, and none had a good copy.
     failures: u32,
+    /// In the last failed repair, every member with data answered, and none had a good copy.
     has_no_source: bool,
     since: Instant,
     /// In the last attempt, a peer had a copy that could not be used yet.

@@ -14,7 +14,7 @@
 
 //! The journal: what the next raftd needs to continue this session, and to tell which requests of
 //! the mounts have been executed.  It is in memory that the parent holds, so it survives the death
-//! of raftd, and ends with the mounts.  It is written under the window's lock.
+//! of raftd, and ends with the mounts.  Its slots are written under the window's lock.
 //!
 //! It consists of 64-bit words.  A header is followed by a ring of `SLOTS` slots, one for each
 //! mutation of a mount.  Last come `UNREPORTED` words, each 0 or the key of a mount whose next

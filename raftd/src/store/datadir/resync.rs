@@ -23,9 +23,10 @@
 //! ```
 //!
 //! In the state `begun`, `meta` does not change.  The files to compare are those whose version
-//! differs between `meta` and `meta.new`.  Versions only grow, so that holds however often the
-//! resync restarts.  The finished copy resembles the state after a crash: metadata as of one entry,
-//! and file data as of that or later ones.  Replaying the log makes them consistent.
+//! differs between `meta` and `meta.new`.  That holds after a restart too, provided that the new
+//! source is not older than an earlier one; nothing records which files an attempt has changed.
+//! The finished copy resembles the state after a crash: metadata as of one entry, and file data as
+//! of that or later ones.  Replaying the log makes them consistent.
 
 use crate::env::file::fs::{self, create_dir, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};

@@ -93,7 +93,7 @@ fn reload_after_loss() {
     cluster.finish();
 }
 
-/// A node does not block the others with a delegation whose grant it cannot apply.
+/// The leader revokes a delegation whose holder cannot apply the grant, so that lookups complete.
 fn stalled_delegation_holder() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let (file, leader) = (
