@@ -27,7 +27,7 @@ use crate::fs::op::{Op, RenameHow};
 use crate::fs::{footprint, path, Verdict};
 use crate::session::delegation::LossPath;
 use crate::store::state_machine::Applied;
-use common::fs::{FsError, InodeNo};
+use common::fs::{FsError, InodeNo, ReqId};
 use common::log::{logit, Priority};
 use common::log_warnx;
 use common::msg::RaftdToFused;
@@ -219,9 +219,9 @@ impl Client {
 
     /// For fsync(2) of `ino`: fails with EIO if an acknowledged change to this inode, or any made
     /// through this mount, could not be committed.  Each loss is reported once.
-    pub(super) fn take_loss(&self, ino: InodeNo) -> Result<(), FsError> {
-        let journal = self.mounts.proposer.journal();
-        let of_mount = self.key.is_some_and(|key| journal.take_unreported(key));
+    pub(super) fn take_loss(&self, id: ReqId, ino: InodeNo) -> Result<(), FsError> {
+        let (proposer, request) = (&self.mounts.proposer, self.request_key(id));
+        let of_mount = request.is_some_and(|request| proposer.report_loss(request));
         let of_inode = self.mounts.losses.lock().unsynced.remove(&ino);
         match of_mount || of_inode {
             true => Err(FsError::Io),

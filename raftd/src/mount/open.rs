@@ -51,7 +51,7 @@ impl Client {
         let client = self.clone();
         run_or_spawn(async move {
             let synced = match client.to_global_ino(ino) {
-                Ok(ino) if flushes => client.fsync(ino, until).await,
+                Ok(ino) if flushes => client.fsync(id, ino, until).await,
                 Ok(ino) => client.mounts.wait_pending(ino, until).await,
                 Err(e) => Err(e),
             };
@@ -62,11 +62,11 @@ impl Client {
     /// Waits until the file's pending writes, and all operations that this node has acknowledged
     /// before their commit, are committed.  Fails if one was lost.  `synced` only informs the
     /// policy that decides where to acknowledge early.
-    async fn fsync(&self, ino: InodeNo, deadline: Instant) -> FsResult<()> {
+    async fn fsync(&self, id: ReqId, ino: InodeNo, deadline: Instant) -> FsResult<()> {
         self.mounts.delegations.synced(ino);
         self.mounts.wait_pending(ino, deadline).await?;
         self.mounts.proposer.flush(deadline).await?;
-        self.take_loss(ino)
+        self.take_loss(id, ino)
     }
 
     pub(super) async fn serve_lookup_pin(

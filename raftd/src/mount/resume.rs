@@ -151,6 +151,13 @@ impl Client {
             seen,
             sent,
         } = received;
+        if sent.is_some() && matches!(request.op, FsOp::Fsync { .. }) {
+            // It has a receipt only if it has reported a loss, so its age does not matter.
+            let find = |key| self.mounts.proposer.receipt(key, Duration::MAX);
+            if let Some(Receipt::Failed(e)) = self.request_key(request.id).map(find) {
+                return self.reply(request.id, 0, Err(e));
+            }
+        }
         let held = sent.filter(|_| request.op.is_held() && !self.is_for_snapshot(&request.op));
         let held = held.zip(self.resumption.index.get());
         if let Some(((sent, index), key)) = held.zip(self.request_key(request.id)) {

@@ -17,8 +17,9 @@
 //! of raftd, and ends with the mounts.  Its slots are written under the window's lock.
 //!
 //! It consists of 64-bit words.  A header is followed by a ring of `SLOTS` slots, one for each
-//! mutation of a mount.  Last come `UNREPORTED` words, each 0 or the key of a mount whose next
-//! fsync(2) must report a lost change.  After any change to this layout, `MAGIC` must change too.
+//! mutation of a mount and each fsync(2) that reports a lost change.  Last come `UNREPORTED` words,
+//! each 0 or the key of a mount whose next fsync(2) must report one.  After any change to this
+//! layout, `MAGIC` must change too.
 //!
 //! | word | header                                    | slot                                   |
 //! | ---- | ----------------------------------------- | -------------------------------------- |
@@ -323,18 +324,29 @@ impl Journal {
 
     /// Records that the next fsync(2) of `mount` must fail.
     pub fn add_unreported(self, mount: MountKey) {
-        if !self
-            .unreported()
-            .any(|word| replace(word, mount.0, mount.0))
-        {
+        if !self.has_unreported(mount) {
             self.unreported().any(|word| replace(word, 0, mount.0));
         }
     }
 
+    fn has_unreported(self, mount: MountKey) -> bool {
+        let mut keys = self.unreported().map(|word| word.load(Ordering::SeqCst));
+        keys.any(|key| key == mount.0)
+    }
+
     /// Clears the unreported loss of `mount`; returns whether there was one.
-    pub fn take_unreported(self, mount: MountKey) -> bool {
+    fn take_unreported(self, mount: MountKey) -> bool {
         let taken = self.unreported().filter(|word| replace(word, mount.0, 0));
         taken.count() > 0
+    }
+
+    /// Moves a mount's unreported loss to the receipt of its fsync(2) `request`, which fused
+    /// repeats if raftd dies before the reply.  Returns whether there was one.
+    pub(super) fn report_loss(self, request @ (mount, _): RequestKey) -> bool {
+        self.has_unreported(mount) && {
+            self.add(request, 0).record(Receipt::Failed(FsError::Io));
+            self.take_unreported(mount)
+        }
     }
 
     /// Frees the words of the mounts that are not `live`.

@@ -117,4 +117,10 @@ impl Proposer {
         let _window = self.window.lock();
         self.journal.find(request, sent)
     }
+
+    /// Whether the fsync(2) `request` must report a lost change, which then counts as reported.
+    pub fn report_loss(&self, request: RequestKey) -> bool {
+        let _window = self.window.lock();
+        self.journal.report_loss(request)
+    }
 }

@@ -131,6 +131,11 @@ impl Client {
         self.protocol().close();
     }
 
+    /// Discards the replies on this connection, as if raftd had died before sending them.
+    pub fn drop_replies(&self) {
+        self.protocol().drops_replies = true;
+    }
+
     fn protocol(&self) -> MutexGuard<'_, Protocol> {
         self.protocol.lock().unwrap()
     }

@@ -50,6 +50,8 @@ pub struct Protocol {
     writers: Vec<ImsgWriter<FusedToRaftd>>,
     is_resumed: bool,
     is_closed: bool,
+    /// Replies are discarded until the connection ends.
+    pub drops_replies: bool,
     last_id: u64,
     requests: BTreeMap<ReqId, Request>,
     pub known: BTreeSet<InodeNo>,
@@ -88,7 +90,7 @@ impl Protocol {
     }
 
     pub fn disconnect(&mut self) {
-        self.is_resumed = false;
+        (self.is_resumed, self.drops_replies) = (false, false);
         for writer in take(&mut self.writers) {
             let _ = writer.shutdown();
         }
@@ -267,6 +269,7 @@ impl Protocol {
     pub fn dispatch(&mut self, msg: RaftdToFused, data: Vec<u8>) {
         self.expire_locks();
         match msg {
+            RaftdToFused::Rep { .. } if self.drops_replies => {}
             RaftdToFused::Rep { id, result, .. } => self.complete(id, result, data),
             RaftdToFused::Resumed { index } => {
                 trace!("{}: resumed at index {index}", self.name);

@@ -32,6 +32,7 @@ use std::thread::{scope, sleep};
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     reload_after_loss,
+    loss_in_undelivered_reply,
     stalled_delegation_holder,
     read_during_slow_apply,
 ];
@@ -56,17 +57,12 @@ fn new_directory_ahead(cluster: &Cluster, node: &Node) -> (Arc<Client>, InodeNo)
     (mount, attr_of(made).ino)
 }
 
-/// The next fsync reports a lost change, and only that one, although a reload has cleared the alarm
-/// and raftd has restarted.
-fn reload_after_loss() {
+/// Makes a node lose an acknowledged change in a new directory, and clears its alarm.
+fn lose_change_and_reload() -> (Arc<Cluster>, Arc<Node>, Arc<Client>, InodeNo) {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     let node = cluster.node(cluster.leader() % 3 + 1);
     let (mount, ino) = new_directory_ahead(&cluster, &node);
-    let command = |request: CtlReq| {
-        cluster.retry("command", || node.command(request.clone()));
-        sleep(secs(2));
-    };
     let mut names = (0..).map(|number: u32| number.to_string());
     let mut add_file =
         || call_mount(&mount, create(ino, names.next().unwrap().into())).expect("create");
@@ -82,13 +78,38 @@ fn reload_after_loss() {
         Some(alarm) if alarm.contains("acknowledged changes: lost") => Ok(()),
         alarm => Err(format!("alarm: {alarm:?}")),
     });
-    command(CtlReq::Reload);
+    cluster.retry("reload", || node.command(CtlReq::Reload));
+    sleep(secs(2));
+    (cluster, node, mount, ino)
+}
+
+/// The next fsync reports a lost change, and only that one, although a reload has cleared the alarm
+/// and raftd has restarted.
+fn reload_after_loss() {
+    let (cluster, node, mount, ino) = lose_change_and_reload();
     for expected in [Err(Error::Fs(FsError::Io)), Ok(())] {
-        command(CtlReq::Restart);
+        cluster.retry("restart", || node.command(CtlReq::Restart));
+        sleep(secs(2));
         let synced = call_mount(&mount, FsOp::Fsync { ino }).map(drop);
         if synced != expected {
             fail!("loss: fsync: {synced:?}, not {expected:?}");
         }
+    }
+    cluster.finish();
+}
+
+/// An fsync reports a lost change although raftd has died before it could deliver that reply.
+fn loss_in_undelivered_reply() {
+    let (cluster, node, mount, ino) = lose_change_and_reload();
+    mount.drop_replies();
+    let pending = mount.start(FsOp::Fsync { ino });
+    sleep(secs(2));
+    cluster.inject(KillRaftd(node.index()));
+    let first = pending.poll(secs(20)).map(|reply| reply.map(drop));
+    let second = call_mount(&mount, FsOp::Fsync { ino }).map(drop);
+    // The client reports EIO for a repeated request as Indeterminate.
+    if (first, second) != (Some(Err(Error::Indeterminate)), Ok(())) {
+        fail!("loss: fsync: {first:?}, then {second:?}");
     }
     cluster.finish();
 }
