@@ -118,13 +118,21 @@ removed two
 removed three
 is_gone "$top/lost+found" || fail "a hidden file is in lost+found"
 
-# A record is lost.
+# A resync has begun; then a record is lost.
 echo rotten-record >"$top/small" || fail "write"
 take four
 overwrite overwritten again
 rm "$top/appended" || fail "rm"
 kept four
-{ ctl stop 1 && rm -r "$db/wal"; } || fail "stop"
+ctl stop 1 || fail "stop"
+echo begun >"$db/resync"
+run_salvage -s || fail "dry run"
+reported "snapshot four: kept"
+# An earlier attempt of that resync has changed files.
+echo "inode 6" >"$db/resync.history"
+run_salvage -s || fail "dry run"
+reported "snapshot four: removed"
+rm -r "$db/resync" "$db/resync.history" "$db/wal" || fail "rm"
 py flip rotten-record "$db/meta/data.mdb" || fail "flip"
 salvage
 [ -z "$(copies)" ] || fail "copies are left"

@@ -384,9 +384,13 @@ fn write_blocks(
 ) -> io::Result<RepairOutcome> {
     let mut checksums = Vec::new();
     let outcome = write_data(store, at, local, blocks, &mut checksums);
-    // After a power loss, the hole of a placeholder would seem corrupt beside its new checksum.
-    if is_copy(ino) && !checksums.is_empty() {
-        store.data().sync_copy(ino)?;
+    // After a power loss, the old bytes would seem corrupt beside a checksum in place of a marker.
+    let has_marker = local
+        .recorded
+        .iter()
+        .any(|r| matches!(*r, BAD | UNVERIFIED));
+    if has_marker && !checksums.is_empty() {
+        store.data().sync_file(ino)?;
     }
     for (block, checksum) in checksums {
         store.set_checksums(ino, block, &[checksum])?;

@@ -128,11 +128,11 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
     let (mut attempt, mut pause) = (0, PAUSE_MIN / 2);
     let _ = timeout(PAUSE_MIN, wait_for_source(consensus)).await;
     let upto = loop {
-        let result = match transfer_metadata(consensus, attempt).await {
-            Ok(new) => DataTransfer::new(consensus, progress, new).run().await,
-            Err(e) => Err(e),
+        let transfer = async {
+            let new = transfer_metadata(consensus, attempt).await?;
+            DataTransfer::new(consensus, progress, new)?.run().await
         };
-        let cause = match result {
+        let cause = match transfer.await {
             Ok(upto) => break upto,
             Err(e) => {
                 progress.set_disk_full(is_disk_full(consensus, &e));

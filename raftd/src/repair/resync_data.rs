@@ -14,8 +14,8 @@
 
 //! The second phase of a resync: brings the backing files up to the new metadata.
 //!
-//! Files whose data version is unchanged are kept.  For the others, this node sends the hashes of
-//! its blocks, and the peer returns only the blocks that differ.
+//! A file is kept if its data version is unchanged and no earlier attempt has changed it.  For the
+//! others, this node sends the hashes of its blocks, and the peer returns only those that differ.
 
 use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
 use super::{request, RETRY};
@@ -31,6 +31,7 @@ use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::checksum::in_record;
 use crate::store::copy::hidden_note;
+use crate::store::datadir::resync_history::ResyncHistory;
 use crate::store::{position, Store};
 use crate::util::invalid;
 use bytes::Bytes;
@@ -120,8 +121,8 @@ struct StaleFile {
     blocks: u64,
     /// A local backing file exists, and parts of it may be current.
     exists: bool,
-    /// The old metadata have a backing file for this inode, but that is missing.
-    is_missing: bool,
+    /// The old metadata may have a backing file for this inode, which a later attempt could keep.
+    had_file: bool,
     /// `next_file` has prepared the backing file.
     is_begun: bool,
     /// The next extent to request.
@@ -146,6 +147,7 @@ pub(super) struct DataTransfer<'a> {
     store: &'a Store,
     progress: &'a Progress,
     new: Meta,
+    history: ResyncHistory,
     /// The metadata are as of this entry.  File data are as of entries from there to `upto`.
     meta_index: u64,
     upto: u64,
@@ -163,12 +165,13 @@ pub(super) struct DataTransfer<'a> {
 }
 
 impl<'a> DataTransfer<'a> {
-    pub fn new(consensus: &'a Consensus, progress: &'a Progress, new: Meta) -> DataTransfer<'a> {
-        DataTransfer {
+    pub fn new(consensus: &'a Consensus, progress: &'a Progress, new: Meta) -> io::Result<Self> {
+        Ok(DataTransfer {
             consensus,
             store: &consensus.store,
             progress,
             new,
+            history: block_in_place(|| consensus.store.resync_history())?,
             meta_index: 0,
             upto: 0,
             next: Some(InodeNo(0)),
@@ -179,7 +182,7 @@ impl<'a> DataTransfer<'a> {
             last_sample: (0, Instant::now()),
             is_busy: true,
             is_source_replaying: false,
-        }
+        })
     }
 
     /// Fetches and syncs the extents that differ from those of `new`, pausing while the cluster is
@@ -196,7 +199,7 @@ impl<'a> DataTransfer<'a> {
             return Err(io::Error::other(cause));
         }
         self.consensus.peers.set_resync_index(self.meta_index);
-        self.upto = self.meta_index;
+        self.upto = self.meta_index.max(self.history.upto);
         if self.store.is_witness() {
             return Ok(self.upto);
         }
@@ -247,7 +250,7 @@ impl<'a> DataTransfer<'a> {
             self.sync();
             self.commit_checksums(0)
         })?;
-        // An earlier attempt may have fetched newer data, from another peer.
+        // A kept file may have writes from after this node's checkpoint, whose log may be lost.
         Ok(self.upto.max(self.consensus.peers.max_applied()))
     }
 
@@ -336,21 +339,18 @@ impl<'a> DataTransfer<'a> {
     /// The next file whose local data are outdated; None if there is no more.  On its first visit,
     /// its backing file is set to the new size, and its old checksums are dropped.
     fn next_file(&mut self) -> io::Result<Option<StaleFile>> {
-        while self.files.is_empty() {
-            let Some(from) = self.next else {
-                return Ok(None);
-            };
-            self.find_stale_files(from).map_err(io::Error::other)?;
+        if self.files.is_empty() {
+            // Collect many files, so that they share one sync of the history.
+            while let Some(from) = self.next.filter(|_| self.files.len() < INODES) {
+                self.find_stale_files(from).map_err(io::Error::other)?;
+            }
+            let old = self.files.iter().filter(|file| file.had_file);
+            self.history.record(old.map(|file| file.ino))?;
         }
         let mut file = self.files.pop_front();
         if let Some(file) = file.as_mut().filter(|file| !file.is_begun) {
             file.is_begun = true;
             self.store.data().clear_checksums(file.ino)?;
-            // After an interruption, the next attempt may keep the empty file as unchanged.  Its
-            // blocks then fail their old checksums or these markers, and the repair fetches them.
-            if file.is_missing {
-                self.store.mark_missing(&self.new, file.ino, file.size)?;
-            }
             self.store.data().truncate(file.ino, file.size)?;
             self.unsynced_files += 1;
         }
@@ -370,13 +370,16 @@ impl<'a> DataTransfer<'a> {
                 continue;
             };
             // If the old inode is unreadable, the file counts as stale.
-            let was = inode::get(&old, ino).ok().flatten();
-            let was = was.filter(|was| matches!(was.contents, Contents::Backing { .. }));
-            let (had_file, exists) = (was.is_some(), self.store.data().exists(ino));
-            let is_same = was.is_some_and(|was| {
-                was.data_version == inode.data_version && was.contents == inode.contents
-            });
-            if is_same && exists {
+            let (had_file, is_same) = match inode::get(&old, ino) {
+                Ok(Some(was)) if matches!(was.contents, Contents::Backing { .. }) => {
+                    let has_version = was.data_version == inode.data_version;
+                    (true, has_version && was.contents == inode.contents)
+                }
+                other => (other.is_err(), false),
+            };
+            // An earlier attempt's `free_space` removes and shortens files without a record.
+            let len = self.store.data().file_size(ino).ok().flatten();
+            if is_same && len >= Some(size) && !self.history.has_changed(ino) {
                 files += 1;
                 blocks_same += blocks;
                 same.push(ino);
@@ -386,8 +389,8 @@ impl<'a> DataTransfer<'a> {
                 ino,
                 size,
                 blocks,
-                exists,
-                is_missing: had_file && !exists,
+                exists: len.is_some(),
+                had_file,
                 is_begun: false,
                 extent: 0,
                 done: 0,

@@ -175,7 +175,7 @@ impl Store {
         let Some(Contents::Backing { size, .. }) = inode.map(|inode| inode.contents) else {
             return Ok(());
         };
-        for extent in self.mark_missing(&self.meta, ino, size)? {
+        for extent in self.mark_missing(ino, size)? {
             self.damage.report((ino, extent));
         }
         self.data.truncate(ino, size)?;
@@ -186,10 +186,9 @@ impl Store {
 
     /// Prepares for a hole to replace the missing backing file of `ino`, which must not pass for
     /// data: marks the allocated blocks without a real checksum as BAD.  Returns its extents.
-    pub fn mark_missing(&self, meta: &Meta, ino: InodeNo, size: u64) -> io::Result<Vec<u64>> {
-        let data = &self.data;
-        let table = ChecksumTable { meta, data };
-        let extents = extent::extents(&meta.read(), ino, 0, usize::MAX);
+    fn mark_missing(&self, ino: InodeNo, size: u64) -> io::Result<Vec<u64>> {
+        let table = self.checksum_table();
+        let extents = extent::extents(&self.meta.read(), ino, 0, usize::MAX);
         let extents = extents.map_err(io::Error::other)?;
         for (extent, bitmap) in &extents {
             let first = extent * EXTENT_BLOCKS;
@@ -205,7 +204,7 @@ impl Store {
         }
         // After a power cut the hole must not exist without the markers in the checksum file.
         if table.has_checksum_file(ino) {
-            data.sync_checksums(ino)?;
+            self.data.sync_checksums(ino)?;
         }
         Ok(extents.into_iter().map(|(extent, _)| extent).collect())
     }

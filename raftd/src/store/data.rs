@@ -67,6 +67,8 @@ pub struct DirtyFiles {
     files: BTreeSet<InodeNo>,
     /// Files created since then, which a replay rewrites completely.  Only kept for ffs.rs.
     spilled: BTreeSet<InodeNo>,
+    /// Files that a replay has synced since then.  Only kept for ffs.rs.
+    replayed: BTreeSet<InodeNo>,
     /// Subdirectories that may have unsynced names.
     dirs: BTreeSet<u8>,
     /// Files of removed inodes, to be unlinked after the checkpoint.
@@ -116,8 +118,7 @@ pub struct Data {
     allocates: AtomicBool,
     /// The most backing files that are kept open.
     open_max: usize,
-    /// Whether writes fail when only the reserve is left.
-    keep_reserve: AtomicBool,
+    is_replaying: AtomicBool,
     files: Mutex<FileTable>,
     indirect: Arc<IndirectWrites>,
 }
@@ -141,7 +142,7 @@ impl Data {
             counted: AtomicU64::new(0),
             allocates: AtomicBool::new(false),
             open_max,
-            keep_reserve: AtomicBool::new(true),
+            is_replaying: AtomicBool::new(false),
             files: Mutex::default(),
             indirect,
         })
@@ -515,10 +516,10 @@ impl Data {
         })
     }
 
-    /// Sets whether writes fail rather than use the disk's reserved space.  In a replay they do
-    /// not: it must not stall for space that its entries may already occupy.
-    pub fn keep_reserve(&self, keep: bool) {
-        self.keep_reserve.store(keep, Ordering::Relaxed);
+    /// Sets whether the following changes may have been made before the start.  They may then use
+    /// the disk's reserve: a replay must not stall for space that its entries already occupy.
+    pub fn set_replaying(&self, is_replaying: bool) {
+        self.is_replaying.store(is_replaying, Ordering::Relaxed);
     }
 
     fn account_write(&self, len: u64) -> io::Result<()> {
@@ -530,7 +531,7 @@ impl Data {
     /// Fails if writing `len` bytes would use the space reserved for the log and checkpoints.
     /// Checks only once per SPACE_CHECK_BYTES, and then also updates `allocates`.
     fn check_reserve(&self, len: u64) -> io::Result<()> {
-        if !self.keep_reserve.load(Ordering::Relaxed) {
+        if self.is_replaying.load(Ordering::Relaxed) {
             return Ok(());
         }
         let mut files = self.files.lock();
@@ -566,7 +567,10 @@ impl Data {
             return change();
         }
         let (result, must_sync) = ffs::guard(file, range, change)?;
-        if must_sync {
+        // A killed raftd may have allocated the blocks without syncing them.
+        let is_replaying = self.is_replaying.load(Ordering::Relaxed);
+        let is_inherited = is_replaying && self.files.lock().dirty.replayed.insert(ino);
+        if must_sync || is_inherited {
             file.sync_data()?;
         }
         Ok(result)

@@ -44,6 +44,7 @@
 //! data/XX/N   backing file of inode N                              data_path.rs
 //! tmp/        /tmp of the chroot: OpenBSD keeps LMDB's semaphores there
 //! resync      a resync is in progress                              datadir/resync.rs
+//! resync.history  the backing files that resyncs have changed      datadir/resync_history.rs
 //! forgot      the log or the database was lost                     datadir/quarantine.rs
 //! recover     forced recovery as a one-node cluster is pending     datadir/recover.rs
 //! expelled    a peer's forced recovery has excluded this node      datadir/recover.rs
@@ -90,6 +91,7 @@ use data::Data;
 use datadir::identity::{self, StoreIdentity};
 use datadir::known_peers::{KnownPeers, StoreId};
 use datadir::resync::{self, Resync};
+use datadir::resync_history::ResyncHistory;
 use datadir::{key, quarantine, recover};
 use limits::TooSmall;
 use log_store::LogStore;
@@ -514,6 +516,11 @@ impl Store {
     /// Creates the empty database that receives a peer's metadata during a resync.
     pub fn new_meta(&self) -> Result<Meta, MetaError> {
         Meta::open(&resync::new_meta(&self.dir)?, self.map_size)
+    }
+
+    /// Loads the record of what earlier resyncs have done to the backing files.
+    pub fn resync_history(&self) -> io::Result<ResyncHistory> {
+        ResyncHistory::load(&self.dir)
     }
 
     /// Durably ends a resync, with file data as of at most entry `upto`.  Takes effect at restart.

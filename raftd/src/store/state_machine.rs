@@ -213,8 +213,7 @@ impl Applier {
             let text = format!("apply: entry {index} after {:?}", cursor.position.index());
             return Err(invalid(text));
         }
-        // An entry that was in the log at startup may already occupy its disk space.
-        store.data.keep_reserve(Some(index) > self.tail);
+        store.data.set_replaying(Some(index) <= self.tail);
         debug_assert!(!cursor.unfinished, "the previous entry is fully applied");
         let mut applied = Applied {
             index,

@@ -25,7 +25,7 @@ use std::io;
 
 impl Data {
     /// The length of a backing file; None if it does not exist.
-    pub(in crate::store) fn file_size(&self, ino: InodeNo) -> io::Result<Option<u64>> {
+    pub fn file_size(&self, ino: InodeNo) -> io::Result<Option<u64>> {
         match fs::metadata(self.path(ino)) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             found => Ok(Some(found?.len())),
@@ -61,8 +61,8 @@ impl Data {
         sync_dir(&dir).unwrap_or_else(|e| fatal!(e, "{}: fsync", dir.display()));
     }
 
-    /// Makes the data of a copy durable, or exits like `sync_name`.
-    pub fn sync_copy(&self, ino: InodeNo) -> io::Result<()> {
+    /// Makes the data of a backing file durable, or exits like `sync_name`.
+    pub fn sync_file(&self, ino: InodeNo) -> io::Result<()> {
         let synced = self.writable(ino)?.sync_data();
         synced.unwrap_or_else(|e| fatal!(e, "{}: fsync", self.path(ino).display()));
         Ok(())

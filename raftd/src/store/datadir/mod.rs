@@ -23,3 +23,4 @@ pub mod known_peers;
 pub mod quarantine;
 pub mod recover;
 pub mod resync;
+pub mod resync_history;

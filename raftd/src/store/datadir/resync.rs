@@ -23,11 +23,12 @@
 //! ```
 //!
 //! In the state `begun`, `meta` does not change.  The files to compare are those whose version
-//! differs between `meta` and `meta.new`.  That holds after a restart too, provided that the new
-//! source is not older than an earlier one; nothing records which files an attempt has changed.
+//! differs between `meta` and `meta.new`, and those that an earlier attempt may have changed
+//! (resync_history.rs).
 //! The finished copy resembles the state after a crash: metadata as of one entry, and file data as
 //! of that or later ones.  Replaying the log makes them consistent.
 
+use super::resync_history;
 use crate::env::file::fs::{self, create_dir, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
 use crate::util::ignore_missing;
@@ -76,8 +77,14 @@ impl Resync {
     /// Reads the marker, if there is one.  If the copy is complete, also installs the new metadata.
     pub fn of(dir: &Path) -> io::Result<Option<Resync>> {
         let found = Resync::load(dir)?;
-        if let Some(Resync::Complete(_)) = found {
-            replace_meta(dir)?;
+        match found {
+            Some(Resync::Complete(upto)) => {
+                replace_meta(dir)?;
+                resync_history::reset(dir, upto)?;
+            }
+            // A crash in `end`, a salvage or an older release may have left the history.
+            None => resync_history::remove(dir)?,
+            Some(Resync::Begun | Resync::Upto(_)) => {}
         }
         Ok(found)
     }
@@ -113,12 +120,13 @@ fn replace_meta(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the marker durably.
+/// Removes the marker durably, and then the history.
 pub(crate) fn end(dir: &Path) -> io::Result<()> {
     match remove_file(dir.join(MARK)) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_dir(dir)),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+        removed => removed.and_then(|()| sync_dir(dir))?,
     }
+    resync_history::remove(dir)
 }
 
 #[cfg(test)]

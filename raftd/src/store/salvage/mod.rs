@@ -46,6 +46,7 @@ use super::data_path::checksum_file;
 use super::datadir::identity::{self, StoreIdentity};
 use super::datadir::known_peers::{KnownPeers, StoreId};
 use super::datadir::resync::Resync;
+use super::datadir::resync_history;
 use super::datadir::{quarantine, recover};
 use super::log_store::remains::DamagedLog;
 use super::types::{self, LogId, StoredMembership, Vote};
@@ -148,7 +149,7 @@ fn build(
 
     let meta = &open()?;
     let data = Data::open(&files, opts.open_files, log.indirect.clone()).map_err(at(&files))?;
-    data.keep_reserve(false);
+    data.set_replaying(true);
     let mut salvage = Salvage::new(dir, meta, &data, &log, &database, last);
     salvage.may_write = may_write;
     salvage.replay(next(database.position)..next(last), |_| Ok(()))?;
@@ -266,9 +267,13 @@ impl<'a> Salvage<'a> {
         last: Option<LogId>,
     ) -> Salvage<'a> {
         let sec = unix_time().as_secs() as i64;
+        let has_copied = || {
+            resync_history::exists(dir)
+                || database::has_records(&dir.join("meta.new")).unwrap_or(true)
+        };
         let resynced = match resynced(dir) {
             // A node that only waits for a peer has none of its data.
-            u64::MAX if !database::has_records(&dir.join("meta.new")).unwrap_or(true) => 0,
+            u64::MAX if !has_copied() => 0,
             upto => upto,
         };
         // The list also has checksum files, whose numbers must not be taken for those of inodes.

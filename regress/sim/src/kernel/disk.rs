@@ -448,6 +448,17 @@ pub fn flip_bit(host: usize, area: Area) -> bool {
         .is_some()
 }
 
+/// Makes the present contents of a file durable, including what the harness has written to it.
+pub fn persist(host: usize, path: &Path) {
+    let (ino, durable) = (ino_of(path).expect("stat"), fs::read(path).expect("read"));
+    with(|k| {
+        k.disks[host].file(ino).contents = Contents {
+            durable,
+            ..Contents::default()
+        }
+    });
+}
+
 /// Creates an empty file in the data directory, as raftd's handler of fatal signals does.
 pub fn leave_marker(host: usize, name: &str) {
     with(|k| {

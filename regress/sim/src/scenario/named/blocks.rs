@@ -14,9 +14,10 @@
 
 //! Scripted tests of block repair and of dfsctl verify.
 
-use super::test_file::{stop_with_uncommitted_entry, TestFile, BYTE, OFFSET};
+use super::test_file::{await_that, stop_with_uncommitted_entry, TestFile, BYTE, OFFSET};
 use super::Scenario;
 use crate::client::Client;
+use crate::kernel::disk;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
@@ -28,10 +29,12 @@ use common::ctl::CtlReq;
 use common::fs::BLOCK;
 use common::msg::{FsOp, FsRep};
 use common::snapshot::{join_ino, split_ino, OpenSnapshot};
+use raftd::metrics::REPAIRS;
 use std::thread::sleep;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     corrupt_block_and_checksum,
+    power_loss_after_fetching_block,
     unverified_block_on_lagging_node,
     unverified_block_without_quorum,
     backup_waits_for_unverified_copy,
@@ -48,6 +51,30 @@ fn corrupt_block_and_checksum() {
     file.set_checksum(3, 0x1234_5678);
     cluster.heal(stop);
     file.expect_readable(3);
+    cluster.finish();
+}
+
+/// A block that a resync has left to the repair does not seem corrupt after a power loss.
+fn power_loss_after_fetching_block() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    file.corrupt_block(host);
+    file.set_checksum(host, BAD);
+    for suffix in ["", ".sums"] {
+        disk::persist(host, &file.path(host, suffix));
+    }
+    cluster.heal(stop);
+    file.expect_readable(host);
+    await_that("repair", || REPAIRS.get() > 0);
+    // The kernel may write the checksum file first.
+    disk::persist(host, &file.path(host, ".sums"));
+    cluster.heal(cluster.inject(Down(host, PowerLoss)));
+    file.expect_readable(host);
+    if REPAIRS.get() > 1 {
+        fail!("damage: host {host}: the checksum was durable before its block");
+    }
     cluster.finish();
 }
 

@@ -14,6 +14,7 @@
 
 //! Scripted tests of slow, full and corrupt disks.
 
+use super::test_file::{await_that, call, TestFile, BYTE, OFFSET};
 use super::Scenario;
 use crate::kernel::disk::Area;
 use crate::scenario::cluster::Cluster;
@@ -22,6 +23,8 @@ use crate::scenario::fault::Outage::*;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
+use common::fs::{KillPriv, BLOCK};
+use common::msg::FsOp;
 use std::thread::sleep;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
@@ -29,6 +32,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     damaged_records_on_full_disk,
     stop_on_slow_disk,
     power_loss_after_checkpoint,
+    power_loss_after_killed_write,
     stop_on_full_disk,
 ];
 
@@ -101,6 +105,42 @@ fn stop_on_full_disk() {
         cluster.heal(full);
         cluster.heal(stop);
         cluster.expect_liveness();
+    }
+    cluster.finish();
+}
+
+/// On OpenBSD, the zeros beside a write into a new block survive a power loss, although raftd was
+/// killed before it had synced that block.
+fn power_loss_after_killed_write() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let file = TestFile::create(&cluster, "file");
+    // After this checkpoint, a replay no longer rewrites the whole file.
+    cluster.heal(cluster.inject(Down(1, Stop)));
+    file.expect_readable(1);
+    let (ino, offset) = (file.ino, OFFSET + 2 * BLOCK);
+    let write = FsOp::Write {
+        ino,
+        offset: offset + BLOCK - 1,
+        len: 1,
+        append: false,
+        kill_priv: KillPriv::No,
+        sync: true,
+    };
+    let slow = cluster.inject(SlowDisk(1, ms(100)));
+    let (host, writer) = (cluster.node(1).host.clone(), cluster.clone());
+    let writer = host.spawn("writer", move || call(&writer, 1, write, vec![BYTE]));
+    let is_written = || file.path(1, "").metadata().is_ok_and(|m| m.len() > offset);
+    await_that("write", is_written);
+    cluster.inject(KillRaftd(1));
+    cluster.heal(slow);
+    _ = writer.join();
+    file.expect_readable(1);
+    cluster.heal(cluster.inject(Down(1, PowerLoss)));
+    let size = BLOCK as u32 - 1;
+    let read = || call(&cluster, 1, FsOp::Read { ino, offset, size }, Vec::new());
+    let (_, data) = cluster.retry("read", || read().map_err(|e| format!("{e:?}")));
+    if data != vec![0; size as usize] {
+        fail!("damage: inode {ino}: garbage beside a write");
     }
     cluster.finish();
 }

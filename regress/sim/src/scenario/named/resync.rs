@@ -14,14 +14,15 @@
 
 //! Scripted tests of resyncs, and of the snapshot data that a node must fetch after one.
 
-use super::test_file::{await_that, schedule_resync, stop_with_uncommitted_entry, TestFile};
+use super::test_file::{await_that, data_directory, schedule_resync, stop_with_uncommitted_entry};
+use super::test_file::{TestFile, BYTE};
 use super::Scenario;
 use crate::coverage::damage_report;
 use crate::random::{chance, range};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
-use crate::scenario::fault::{around, FaultId};
+use crate::scenario::fault::{around, between, FaultId};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::checksum::{BAD, UNVERIFIED};
@@ -39,6 +40,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     verify_while_fetching_copies,
     power_loss_after_repeated_resync,
     missing_file_in_repeated_resync,
+    lagging_source_after_interrupted_resync,
+    lagging_source_after_complete_resync,
     block_left_by_resync,
 ];
 
@@ -167,6 +170,62 @@ fn missing_file_in_repeated_resync() {
     cluster.inject(KillRaftd(host));
     cluster.heal(delay);
     file.expect_readable(host);
+    if REPAIRS.get() > 0 {
+        fail!("resync: complete without the missing file");
+    }
+    cluster.finish();
+}
+
+/// The data that an interrupted resync has fetched do not enter an older snapshot.
+fn lagging_source_after_interrupted_resync() {
+    resync_again_from_lagging_source(false);
+}
+
+/// Nor do those of a complete resync, if the node starts another before it has replayed the log.
+fn lagging_source_after_complete_resync() {
+    resync_again_from_lagging_source(true);
+}
+
+/// A node fetches a block that was overwritten after a snapshot.  It then resyncs from a peer that
+/// does not know of that write.
+fn resync_again_from_lagging_source(is_first_complete: bool) {
+    let cluster = Cluster::form(Layout::static_peers(5));
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.node(cluster.leader());
+    let [host, lagging, third, fourth] = [0, 1, 2, 3].map(|n| (leader.index() + n) % 5 + 1);
+    let current = [leader.index(), third, fourth];
+    let cut_off_lagging = || cluster.inject(Reject(around(lagging)));
+    let stop = cluster.inject(Down(host, Stop));
+    let early_lag = (!is_first_complete).then(cut_off_lagging);
+    file.fill_at(0, BYTE);
+    schedule_resync(host);
+    let slow = cluster.inject(SlowDisk(host, ms(300)));
+    cluster.heal(stop);
+    await_that("resync", || RESYNCS_SERVED.get() > 0);
+    let lag = early_lag.unwrap_or_else(cut_off_lagging);
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || leader.command(take.clone()));
+    file.fill(BYTE + 1);
+    let last_byte = || fs::read(file.path(host, "")).ok()?.pop();
+    await_that("fetch", || last_byte() == Some(BYTE + 1));
+
+    cluster.inject(Reject(between(&[host, lagging], &current)));
+    let is_installed = || {
+        let marker = fs::read_to_string(data_directory(host).join("resync"));
+        marker.is_ok_and(|marker| marker.starts_with("upto"))
+    };
+    cluster.heal(slow);
+    if is_first_complete {
+        await_that("end of the resync", is_installed);
+        let stop = cluster.inject(Down(host, Stop));
+        schedule_resync(host);
+        cluster.heal(stop);
+    } else {
+        cluster.inject(KillRaftd(host));
+    }
+    cluster.heal(lag);
+    await_that("second resync", || RESYNCS_SERVED.get() > 1);
+    sleep(secs(20));
     cluster.finish();
 }
 

@@ -14,7 +14,8 @@
 
 //! A file that scripted tests write, read and damage, and their other common steps.
 //!
-//! The damage is in the page cache only, so a test that causes any must not cut the power.
+//! The damage is in the page cache only, so a test that causes any must not cut the power,
+//! unless it calls `disk::persist`.
 
 use crate::client::{Client, Reply};
 use crate::kernel::{disk, now};
@@ -35,7 +36,7 @@ use std::thread::sleep;
 pub const OFFSET: u64 = 16 * BLOCK;
 pub const BYTE: u8 = 7;
 
-fn data_directory(host: usize) -> PathBuf {
+pub fn data_directory(host: usize) -> PathBuf {
     let prefix = format!("h{host}.");
     let mut entries = fs::read_dir(".").expect("working directory").flatten();
     let found = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
@@ -88,9 +89,13 @@ impl<'a> TestFile<'a> {
     }
 
     pub fn fill(&self, byte: u8) {
+        self.fill_at(OFFSET, byte);
+    }
+
+    pub fn fill_at(&self, offset: u64, byte: u8) {
         let op = FsOp::Write {
             ino: self.ino,
-            offset: OFFSET,
+            offset,
             len: BLOCK as u32,
             append: false,
             kill_priv: KillPriv::No,
