@@ -25,8 +25,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::OnceLock;
 
-/// A failed assertion in C code raises SIGABRT.
-const SIGNALS: [Signal; 3] = [Signal::SIGBUS, Signal::SIGSEGV, Signal::SIGABRT];
+/// In C code, a failed assertion raises SIGABRT, and a division by zero SIGFPE.
+const SIGNALS: [Signal; 4] = [
+    Signal::SIGBUS,
+    Signal::SIGSEGV,
+    Signal::SIGABRT,
+    Signal::SIGFPE,
+];
 
 /// If a write of this many bytes succeeds, a full disk was not the cause.
 const PROBE: usize = 64 << 10;
@@ -86,7 +91,7 @@ pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
     Ok(())
 }
 
-/// Restores the default action for SIGBUS, SIGSEGV and SIGABRT, which kills the process.
+/// Restores the default action for `SIGNALS`, which kills the process.
 pub fn die() -> io::Result<()> {
     SIGNALS.into_iter().try_for_each(signal::default)
 }

@@ -270,6 +270,7 @@ pub(super) fn open_env(
     map_size: usize,
     write_map: bool,
 ) -> MetaResult<Env<WithoutTls>> {
+    check_sizes(dir)?;
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options
         .map_size(map_size)
@@ -289,6 +290,7 @@ pub(super) fn open_env(
 /// Opens an existing environment without writing to any file, not even to the lock file.
 #[allow(unsafe_code)]
 pub(super) fn open_env_read_only(dir: &Path) -> MetaResult<Env<WithoutTls>> {
+    check_sizes(dir)?;
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     // LMDB enlarges the map to the size of the database.
     options.map_size(HEAD).max_dbs(1);
@@ -298,6 +300,14 @@ pub(super) fn open_env_read_only(dir: &Path) -> MetaResult<Env<WithoutTls>> {
         options.flags(EnvFlags::READ_ONLY | EnvFlags::NO_LOCK);
         options.open(dir)
     }?)
+}
+
+/// Fails if the header of an existing database has sizes with which LMDB cannot open it.
+fn check_sizes(dir: &Path) -> MetaResult<()> {
+    match pages::Pages::open(dir)?.is_some_and(|pages| pages.has_bad_sizes()) {
+        true => Err(MetaError::Corrupt("database header")),
+        false => Ok(()),
+    }
 }
 
 pub(super) fn decode_format(value: Option<&[u8]>) -> MetaResult<u32> {

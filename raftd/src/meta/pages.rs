@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads what is left of a damaged database, page by page and without LMDB, which trusts
+//! Reads a database that may be damaged, page by page and without LMDB, which trusts
 //! its file.  Only records with valid checksums are passed on.
 //! Integers are in the byte order of the machine; W is the size of its word.
 //!
@@ -33,6 +33,7 @@
 //!           3 W + 16        two trees, 5 W + 8 bytes each.  The first begins with the
 //!                           page size; the second has the tree of each named database.
 //!                           A tree ends in the number of its root.
+//!          13 W + 32     W  the number of the last page in use
 //!          14 W + 32     W  the number of the commit
 //! ```
 //!
@@ -51,12 +52,16 @@ const W: usize = size_of::<usize>();
 const HEAD: usize = W + 8;
 const TREES: usize = 3 * W + 16;
 const TREE: usize = 5 * W + 8;
+const LAST_PAGE: usize = TREES + 2 * TREE;
+const COMMIT: usize = LAST_PAGE + W;
 const NODE: usize = 8;
 const MAGIC: usize = 0xbeef_c0de;
 const BRANCH: usize = 1;
 const LEAF: usize = 2;
 const OVERFLOW: usize = 1;
 const PAGE_SIZES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
+/// LMDB does not write the pages that a commit has freed again, so the file may end before them.
+const UNWRITTEN_MAX: usize = 1 << 30;
 const DEPTH_MAX: usize = 32;
 const ROOTS_MAX: usize = 64;
 const VALUE_MAX: usize = 64 << 20;
@@ -190,16 +195,33 @@ impl Pages {
         self.read(number.checked_mul(self.size)?, self.size)
     }
 
+    /// Whether the page size or the page count is corrupt.  LMDB would divide by the first and size
+    /// its map by the second, without checking either.  False if they are unreadable.
+    pub fn has_bad_sizes(&self) -> bool {
+        let field = |page: usize, at, len| int(&self.read(page + at, len)?, 0, len);
+        let check = || {
+            let size = field(0, TREES, 4)?;
+            if !PAGE_SIZES.contains(&size) {
+                return Some(true);
+            }
+            let is_second = field(0, COMMIT, W)? < field(size, COMMIT, W)?;
+            let current = if is_second { size } else { 0 };
+            let last_max = 2 * self.count + UNWRITTEN_MAX / size;
+            Some(field(current, TREES, 4)? != size || field(current, LAST_PAGE, W)? > last_max)
+        };
+        check().unwrap_or(false)
+    }
+
     /// The root pages of the last two commits; None where a meta page is unreadable.
     pub fn roots(&self) -> [Option<usize>; 2] {
-        [0, 1].map(|number| self.root_in(int(&self.page(number)?, TREES + 2 * TREE - W, W)?))
+        [0, 1].map(|number| self.root_in(int(&self.page(number)?, LAST_PAGE - W, W)?))
     }
 
     /// The root page that LMDB would use: that of the later commit.  None if a meta page is damaged.
     pub fn current_root(&self) -> Option<usize> {
         let commit = |number| {
             let page = self.page(number)?;
-            int(&page, TREES + 2 * TREE + W, W).filter(|_| int(&page, HEAD, 4) == Some(MAGIC))
+            int(&page, COMMIT, W).filter(|_| int(&page, HEAD, 4) == Some(MAGIC))
         };
         let [first, second] = self.roots();
         match commit(0)? < commit(1)? {

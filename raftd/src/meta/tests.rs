@@ -637,3 +637,29 @@ fn a_flipped_bit_in_the_magic_or_version_is_damage() {
         assert!(Meta::open(&dir.0, MIB).is_err_and(|e| e.is_damage()));
     }
 }
+
+#[test]
+#[cfg(all(target_pointer_width = "64", target_endian = "little"))]
+fn corrupt_sizes_in_the_header_are_damage() {
+    let (dir, meta) = create("header", MIB);
+    let page = meta.lmdb.env.stat().page_size as usize;
+    drop(meta);
+    let path = dir.0.join("data.mdb");
+    let intact = fs::read(&path).unwrap();
+    // The page size, and the high bits of the last page's number.
+    for bit in (40 * 8..44 * 8).chain(136 * 8 + 20..144 * 8) {
+        let is_damage = [0, page].map(|start| {
+            let mut bytes = intact.clone();
+            bytes[start + bit / 8] ^= 1 << (bit % 8);
+            fs::write(&path, bytes).unwrap();
+            let error = Meta::open(&dir.0, MIB).err();
+            assert!(
+                error.as_ref().is_none_or(MetaError::is_damage),
+                "{bit}: {error:?}"
+            );
+            error.is_some()
+        });
+        // LMDB ignores most of the older meta page.
+        assert!(is_damage.contains(&true), "{bit}");
+    }
+}

@@ -14,7 +14,7 @@
 
 //! Scripted tests of slow, full and corrupt disks.
 
-use super::test_file::{await_that, call, TestFile, BYTE, OFFSET};
+use super::test_file::{await_that, call, data_directory, TestFile, BYTE, OFFSET};
 use super::Scenario;
 use crate::kernel::disk::Area;
 use crate::scenario::cluster::Cluster;
@@ -25,11 +25,13 @@ use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
 use common::fs::{KillPriv, BLOCK};
 use common::msg::FsOp;
+use std::fs;
 use std::thread::sleep;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     damaged_records,
     damaged_records_on_full_disk,
+    zero_page_size,
     stop_on_slow_disk,
     power_loss_after_checkpoint,
     power_loss_after_killed_write,
@@ -64,6 +66,23 @@ fn damaged_records_on_full_disk() {
     if let Some(fatal) = cluster.node(host).host.take_fatals().pop() {
         fail!("fatal: host {host}: {}", fatal.message);
     }
+    cluster.finish();
+}
+
+/// A node rejoins if the header of its database has lost the page size.
+fn zero_page_size() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    let (node, path) = (
+        cluster.node(host),
+        data_directory(host).join("meta/data.mdb"),
+    );
+    let mut bytes = fs::read(&path).expect("database");
+    bytes[40..44].fill(0);
+    fs::write(path, bytes).expect("database");
+    node.edit().had_damage = true;
+    cluster.heal(stop);
     cluster.finish();
 }
 
