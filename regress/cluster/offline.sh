@@ -123,6 +123,13 @@ mv "$CLUSTER/data" "$db/data" || fail "mv"
 
 # Damaged metadata.  While the log is complete, it replaces them.
 cp -p "$db/meta/data.mdb" "$CLUSTER/data.mdb" || fail "cp"
+# In both meta pages, the number of the last page.
+for at in 140 4236; do
+	printf '\001' | dd of="$db/meta/data.mdb" bs=1 seek=$at conv=notrunc 2>/dev/null || fail "dd"
+done
+offline 0 -S
+same_as live
+cp -p "$CLUSTER/data.mdb" "$db/meta/data.mdb" || fail "cp"
 py flip rotten-record "$db/meta/data.mdb" || fail "flip"
 offline 0 -S
 same_as live

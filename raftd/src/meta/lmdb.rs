@@ -302,7 +302,7 @@ pub(super) fn open_env_read_only(dir: &Path) -> MetaResult<Env<WithoutTls>> {
     }?)
 }
 
-/// Fails if the header of an existing database has sizes with which LMDB cannot open it.
+/// Fails if the header of an existing database has a corrupt page size or last page number.
 fn check_sizes(dir: &Path) -> MetaResult<()> {
     match pages::Pages::open(dir)?.is_some_and(|pages| pages.has_bad_sizes()) {
         true => Err(MetaError::Corrupt("database header")),

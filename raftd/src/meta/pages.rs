@@ -60,8 +60,9 @@ const BRANCH: usize = 1;
 const LEAF: usize = 2;
 const OVERFLOW: usize = 1;
 const PAGE_SIZES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
-/// LMDB does not write the pages that a commit has freed again, so the file may end before them.
-const UNWRITTEN_MAX: usize = 1 << 30;
+/// Bytes by which the last page may lie beyond twice the file's length.  LMDB does not write pages
+/// that one commit both allocates and frees.
+const UNWRITTEN_MAX: usize = 512 << 20;
 const DEPTH_MAX: usize = 32;
 const ROOTS_MAX: usize = 64;
 const VALUE_MAX: usize = 64 << 20;
@@ -195,8 +196,8 @@ impl Pages {
         self.read(number.checked_mul(self.size)?, self.size)
     }
 
-    /// Whether the page size or the page count is corrupt.  LMDB would divide by the first and size
-    /// its map by the second, without checking either.  False if they are unreadable.
+    /// Whether the page size or the number of the last page is corrupt.  LMDB would divide by the
+    /// first and size its map by the second, both unchecked.  False if they are unreadable.
     pub fn has_bad_sizes(&self) -> bool {
         let field = |page: usize, at, len| int(&self.read(page + at, len)?, 0, len);
         let check = || {

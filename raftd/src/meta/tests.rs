@@ -641,8 +641,8 @@ fn a_flipped_bit_in_the_magic_or_version_is_damage() {
 #[test]
 #[cfg(all(target_pointer_width = "64", target_endian = "little"))]
 fn corrupt_sizes_in_the_header_are_damage() {
-    let (dir, meta) = create("header", MIB);
-    let page = meta.lmdb.env.stat().page_size as usize;
+    let (dir, meta) = create("sizes", MIB);
+    let page = meta.lmdb.env.unnamed_database_stat().page_size as usize;
     drop(meta);
     let path = dir.0.join("data.mdb");
     let intact = fs::read(&path).unwrap();

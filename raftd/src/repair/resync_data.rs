@@ -165,15 +165,26 @@ pub(super) struct DataTransfer<'a> {
 }
 
 impl<'a> DataTransfer<'a> {
+    /// Fails if `new` is older than the local metadata.
     pub fn new(consensus: &'a Consensus, progress: &'a Progress, new: Meta) -> io::Result<Self> {
+        let store = &consensus.store;
+        let meta_index = position::last_applied(&new.read()).map_err(io::Error::other)?;
+        let lags = Some(meta_index) < store.checkpointed().index();
+        block_in_place(|| store.set_source_lags(lags));
+        if lags {
+            let cause = "the peer's checkpoint is older than the local state";
+            return Err(io::Error::other(cause));
+        }
+        consensus.peers.set_resync_index(meta_index);
+        let history = block_in_place(|| store.resync_history())?;
         Ok(DataTransfer {
             consensus,
-            store: &consensus.store,
+            store,
             progress,
             new,
-            history: block_in_place(|| consensus.store.resync_history())?,
-            meta_index: 0,
-            upto: 0,
+            meta_index,
+            upto: meta_index.max(history.upto),
+            history,
             next: Some(InodeNo(0)),
             files: VecDeque::new(),
             unsynced_bytes: 0,
@@ -190,16 +201,6 @@ impl<'a> DataTransfer<'a> {
     /// include; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
         debug_assert!(self.store.is_resyncing(), "files change outside the log");
-        self.meta_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
-        // A lagging peer may have less than this node had.
-        let lags = Some(self.meta_index) < self.store.checkpointed().index();
-        block_in_place(|| self.store.set_source_lags(lags));
-        if lags {
-            let cause = "the peer's checkpoint is older than the local state";
-            return Err(io::Error::other(cause));
-        }
-        self.consensus.peers.set_resync_index(self.meta_index);
-        self.upto = self.meta_index.max(self.history.upto);
         if self.store.is_witness() {
             return Ok(self.upto);
         }

@@ -16,13 +16,14 @@
 //! source of a later attempt may be older than that of an earlier one.
 //!
 //! ```text
-//! resync.history   text, one record per line; it exists only with the marker `resync`
+//! resync.history   text, one record per line; ignored without the marker `resync`
 //!                    upto N    the last complete resync has left data as of at most entry N
 //!                    inode N   an attempt since then may have changed the backing file of inode N
 //! ```
 //!
 //! A record is durable before the change.  So a line that a crash has left incomplete can be
 //! ignored.  A file that the old metadata lack needs no record, because every attempt fetches it.
+//! Nor does removing or shortening a file, which its length shows.
 
 use crate::env::file::fs::{self, File};
 use crate::env::file::{self, FileExt};
@@ -84,7 +85,7 @@ impl ResyncHistory {
     }
 }
 
-/// Whether a resync may have changed any backing file.  Older releases keep no history.
+/// Whether a resync may have changed any backing file.  It misses those by older releases.
 pub(in crate::store) fn exists(dir: &Path) -> bool {
     dir.join(HISTORY).try_exists().unwrap_or(true)
 }

@@ -169,8 +169,8 @@ impl Database {
 
     /// The subdirectory in which LMDB can safely read this candidate, if there is one.
     pub fn in_place(&self) -> Option<&'static str> {
-        let (name, ..) = self.source.as_ref().filter(|_| self.is_current)?;
-        Some(name)
+        let (name, pages, _) = self.source.as_ref()?;
+        (self.is_current && !pages.has_bad_sizes()).then_some(name)
     }
 
     pub fn lost(&self) -> &LostKeys {
