@@ -123,7 +123,7 @@ mv "$CLUSTER/data" "$db/data" || fail "mv"
 
 # Damaged metadata.  While the log is complete, it replaces them.
 cp -p "$db/meta/data.mdb" "$CLUSTER/data.mdb" || fail "cp"
-# In both meta pages, the number of the last page.
+# Corrupt the last page's number in both meta pages.
 for at in 140 4236; do
 	printf '\001' | dd of="$db/meta/data.mdb" bs=1 seek=$at conv=notrunc 2>/dev/null || fail "dd"
 done

@@ -573,11 +573,19 @@ impl<'a> DataTransfer<'a> {
     }
 }
 
-/// Fetches file data from the peers in turn, starting with the one that `attempt` selects, and
-/// retries forever.  A reply with corrupt blocks is accepted only after two tries per peer; the
-/// flag is set if that peer is replaying its log.
-async fn fetch_blocks(consensus: &Consensus, mut attempt: usize, fetch: Fetch) -> (Blocks, bool) {
-    let (first, mut tried) = (attempt, 0);
+/// Fetches file data from the peers in turn, and retries forever.  `number` selects the first among
+/// those that have applied `fetch.after`, which `sources` lists first; any other peer would hold
+/// the request until its timeout.  A reply with corrupt blocks is accepted only after two tries per
+/// peer; the flag is set if that peer is replaying its log.
+async fn fetch_blocks(consensus: &Consensus, number: usize, fetch: Fetch) -> (Blocks, bool) {
+    let has_caught_up = |node: &NodeId| consensus.peers.applied(*node) >= fetch.after;
+    let ready = consensus
+        .peers
+        .sources()
+        .into_iter()
+        .take_while(has_caught_up);
+    let first = number % ready.count().max(1);
+    let (mut attempt, mut tried) = (first, 0);
     loop {
         let sources = consensus.peers.sources();
         if let Some(node) = sources.get(attempt % sources.len().max(1)) {

@@ -85,7 +85,7 @@ impl ResyncHistory {
     }
 }
 
-/// Whether a resync may have changed any backing file.  It misses those by older releases.
+/// Whether a resync may have changed any backing file.  Older releases leave no history.
 pub(in crate::store) fn exists(dir: &Path) -> bool {
     dir.join(HISTORY).try_exists().unwrap_or(true)
 }

@@ -18,6 +18,7 @@ use super::test_file::{await_that, data_directory, schedule_resync, stop_with_un
 use super::test_file::{TestFile, BYTE};
 use super::Scenario;
 use crate::coverage::damage_report;
+use crate::kernel::now;
 use crate::random::{chance, range};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
@@ -42,6 +43,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     missing_file_in_repeated_resync,
     lagging_source_after_interrupted_resync,
     lagging_source_after_complete_resync,
+    stalled_source,
     block_left_by_resync,
 ];
 
@@ -226,6 +228,30 @@ fn resync_again_from_lagging_source(is_first_complete: bool) {
     cluster.heal(lag);
     await_that("second resync", || RESYNCS_SERVED.get() > 1);
     sleep(secs(20));
+    cluster.finish();
+}
+
+/// A resync does not wait for a peer that cannot apply entries, while another has the data.
+fn stalled_source() {
+    let cluster = Cluster::form(Layout::static_peers(4));
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.node(cluster.leader());
+    let [host, stalled @ ..] = [0, 1, 2].map(|n| (leader.index() + n) % 4 + 1);
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || leader.command(take.clone()));
+    let stop = cluster.inject(Down(host, Stop));
+    // The write needs space for a copy.
+    for host in stalled {
+        cluster.inject(FullDisk(host, 0));
+    }
+    file.write();
+    schedule_resync(host);
+    cluster.heal(stop);
+    let start = now();
+    file.expect_readable(host);
+    if now() > start + secs(9) {
+        fail!("resync: a fetch has timed out");
+    }
     cluster.finish();
 }
 
