@@ -62,7 +62,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     if consensus.store.is_witness() {
         return;
     }
-    let (mut reported, mut reported_pressure) = (None, None);
+    let (mut reported, mut proposed_pressure) = (None, None);
     let mut detector = PressureDetector::default();
     let mut overwrites = LimitReporter::default();
     let mut log_to_come = u64::MAX;
@@ -81,9 +81,11 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             }
         }
         if let Some(disk) = disk.filter(|disk| !detector.should_wait(disk, &consensus.store)) {
-            // Prefer the last proposal: while apply is stalled, the state does not show it.
-            let applied = || capacity::has_disk_pressure(&consensus.store.meta().read(), node);
-            let was_active = reported_pressure.unwrap_or_else(|| applied().unwrap_or(false));
+            // Prefer a proposal that is not applied yet: apply may be stalled.  Otherwise use the
+            // state, which a proposal of the previous raftd can still change.
+            let applied = capacity::has_disk_pressure(&consensus.store.meta().read(), node);
+            let applied = applied.unwrap_or(false);
+            let was_active = proposed_pressure.unwrap_or(applied);
             let active = detector.has_pressure(&disk, was_active);
             let mut mark = (active != was_active).then_some(Op::DiskPressure { node, active });
             let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), disk.capacity);
@@ -99,7 +101,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
                 });
             }
             ops.extend(mark);
-            reported_pressure = Some(active);
+            proposed_pressure = Some(active).filter(|_| active != applied);
             for op in ops {
                 consensus.submit(op, FOREVER).await;
             }

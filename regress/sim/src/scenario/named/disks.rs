@@ -36,6 +36,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     power_loss_after_checkpoint,
     power_loss_after_killed_write,
     stop_on_full_disk,
+    late_report_of_full_disk,
 ];
 
 /// Damaged metadata records lead to a resync, whichever part of raftd reads them first.
@@ -161,5 +162,24 @@ fn power_loss_after_killed_write() {
     if data != vec![0; size as usize] {
         fail!("damage: inode {ino}: garbage beside a write");
     }
+    cluster.finish();
+}
+
+/// A node withdraws the report of a full disk that its previous raftd has sent, although that is
+/// committed only after the new raftd has found the space again.
+fn late_report_of_full_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    sleep(secs(3));
+    let leader = cluster.leader();
+    let [host, third] = [0, 1].map(|n| (leader + n) % 3 + 1);
+    for slow in [leader, third] {
+        cluster.inject(SlowDisk(slow, secs(12)));
+    }
+    let full = cluster.inject(FullDisk(host, 0));
+    sleep(secs(2));
+    cluster.inject(KillRaftd(host));
+    cluster.heal(full);
+    sleep(secs(20));
     cluster.finish();
 }
