@@ -29,14 +29,23 @@ impl InodeSet {
     /// changes and snapshots touch all inodes.  So does moving a directory: that changes the path
     /// of everything beneath it, and a file does not record its directory.
     pub fn touched(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
+        InodeSet::collect(v, op, true)
+    }
+
+    /// Like `touched`, but moving a directory does not touch the inodes beneath it.
+    pub fn touched_directly(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
+        InodeSet::collect(v, op, false)
+    }
+
+    fn collect(v: &View<'_>, op: &Op, with_subtrees: bool) -> MetaResult<InodeSet> {
         if let Op::Transaction(transaction) = op {
-            return InodeSet::touched_by(v, transaction);
+            return InodeSet::touched_by(v, transaction, with_subtrees);
         }
         let named @ [source, target] = named(v, op)?;
         let needs_all = match op {
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } => true,
             Op::TakeSnapshot { .. } => true,
-            Op::Rename { how, .. } => {
+            Op::Rename { how, .. } if with_subtrees => {
                 let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
                 moved.iter().flatten().any(NameRecord::is_dir)
             }
@@ -54,11 +63,15 @@ impl InodeSet {
     }
 
     /// The directories further up a path are not included: only moving a directory can change where
-    /// the path leads, and that touches all inodes.
-    fn touched_by(v: &View<'_>, transaction: &Transaction) -> MetaResult<InodeSet> {
+    /// the path leads, and `with_subtrees` that touches all inodes.
+    fn touched_by(
+        v: &View<'_>,
+        transaction: &Transaction,
+        with_subtrees: bool,
+    ) -> MetaResult<InodeSet> {
         let mut touched = InodeSet::default();
         for op in equivalent_ops(v, transaction)? {
-            touched.add(&InodeSet::touched(v, &op)?);
+            touched.add(&InodeSet::collect(v, &op, with_subtrees)?);
         }
         for condition in &transaction.conditions {
             let place = locate(v, &condition.path)?;
@@ -104,6 +117,23 @@ pub fn ordinary_ops<'o>(v: &View<'_>, op: &'o Op) -> MetaResult<Cow<'o, [Op]>> {
         Op::Transaction(transaction) => equivalent_ops(v, transaction)?.into(),
         op => std::slice::from_ref(op).into(),
     })
+}
+
+/// The existing inodes to which `op` gives a new name in the state `v`.
+pub fn published(v: &View<'_>, op: &Op) -> MetaResult<Vec<InodeNo>> {
+    let mut inodes = Vec::new();
+    for op in ordinary_ops(v, op)?.iter() {
+        match op {
+            Op::Link { ino, .. } => inodes.push(*ino),
+            Op::Rename { how, .. } => {
+                let [source, target] = named(v, op)?;
+                let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
+                inodes.extend(moved.iter().flatten().map(|entry| entry.ino));
+            }
+            _ => {}
+        }
+    }
+    Ok(inodes)
 }
 
 /// The entry that the operation removes or moves, and the one at the target of a rename.

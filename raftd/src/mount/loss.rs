@@ -23,8 +23,9 @@ use super::{Client, Mounts};
 use crate::env::task::block_in_place;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
-use crate::fs::op::{Op, RenameHow};
+use crate::fs::op::Op;
 use crate::fs::{footprint, path, Verdict};
+use crate::meta::MetaResult;
 use crate::session::delegation::LossPath;
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo, ReqId};
@@ -68,11 +69,13 @@ impl Mounts {
     }
 
     /// Fails with EIO all operations that were acknowledged before their commit, and pending ones
-    /// on the same inodes, so that no rename publishes an incomplete file.  Then drops their
+    /// that depend on them, so that no rename publishes an incomplete file.  Then drops their
     /// predicted results, and the kernels' caches as of log index `index`.
     fn discard(&self, index: u64) {
         let order = self.proposer.stop_speculation();
-        let depends = |op: &Op, lost: &InodeSet| self.delegations.touched(op).intersects(lost);
+        let depends = |op: &Op, lost: &InodeSet, dirs: &[InodeNo]| {
+            self.depends_on_loss(op, lost, dirs).unwrap_or(true)
+        };
         for done in self.proposer.take_speculative(&order, depends) {
             done(0, Err(FsError::Io));
         }
@@ -95,18 +98,36 @@ impl Mounts {
         self.mark_directories(journal.lost().map(|loss| loss.dir).collect());
     }
 
+    /// Whether `op` uses an inode in `lost`, or moves a directory that is or is above one of `lost`
+    /// and `dirs`, the directories with lost changes.
+    fn depends_on_loss(&self, op: &Op, lost: &InodeSet, dirs: &[InodeNo]) -> MetaResult<bool> {
+        if InodeSet::touched_directly(&self.view(), op)?.intersects(lost) {
+            return Ok(true);
+        }
+        let published = footprint::published(&self.view(), op)?;
+        let affected = || self.with_ancestors(lost.inodes().chain(dirs.iter().copied()));
+        Ok(published.iter().any(|ino| affected().contains(ino)))
+    }
+
     /// Makes the next fsync(2) fail for every directory above a lost change.
     fn mark_directories(&self, parents: Vec<InodeNo>) {
-        let (meta, mut dirs) = (self.view(), HashSet::new());
-        for mut dir in parents {
-            while dirs.insert(dir) {
+        let dirs = self.with_ancestors(parents.into_iter());
+        self.losses.lock().unsynced.extend(dirs);
+    }
+
+    /// `dirs` and all directories above them.  Uses the committed state, because the speculative
+    /// one hides that another node has moved a directory.
+    fn with_ancestors(&self, dirs: impl Iterator<Item = InodeNo>) -> HashSet<InodeNo> {
+        let (meta, mut all) = (self.store.meta().read(), HashSet::new());
+        for mut dir in dirs {
+            while all.insert(dir) {
                 let inode = inode::get(&meta, dir).ok().flatten();
                 if let Some(Contents::Directory { parent, .. }) = inode.map(|i| i.contents) {
                     dir = parent;
                 }
             }
         }
-        self.losses.lock().unsynced.extend(dirs);
+        all
     }
 
     /// Makes every mount drop everything that it has cached before log index `index`.
@@ -146,22 +167,9 @@ impl Mounts {
         if self.losses.lock().unsynced.is_empty() {
             return Ok(());
         }
-        let published = match op {
-            Op::Transaction(_) => {
-                let ops = footprint::ordinary_ops(&self.view(), op).unwrap_or_default();
-                return ops.iter().try_for_each(|op| self.check_publishes(op));
-            }
-            Op::Link { ino, .. } => [Some(*ino), None],
-            Op::Rename { how, .. } => {
-                let named = footprint::named(&self.view(), op);
-                let [source, target] = named.unwrap_or_default().map(|n| n.map(|n| n.ino));
-                [source, target.filter(|_| *how == RenameHow::Exchange)]
-            }
-            _ => return Ok(()),
-        };
+        let published = footprint::published(&self.view(), op).unwrap_or_default();
         let unsynced = &mut self.losses.lock().unsynced;
-        let published = published.iter().flatten();
-        match published.filter(|ino| unsynced.remove(ino)).count() {
+        match published.iter().filter(|ino| unsynced.remove(ino)).count() {
             0 => Ok(()),
             _ => Err(FsError::Io),
         }

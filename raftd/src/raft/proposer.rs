@@ -56,10 +56,10 @@ use crate::peer::wire::Proposal;
 use crate::store::state_machine::Applied;
 use crate::util::Mutex;
 use bytes::Bytes;
-use common::fs::{FsError, InodeNo, SessionId};
+use common::fs::{FsError, SessionId};
 use common::{fatalx, log_info};
 use futures_util::FutureExt;
-use journal::{Journal, Receipt, RequestKey};
+use journal::{Journal, RequestKey};
 use std::cell::LazyCell;
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch, Notify, Semaphore};
 use tokio::task::unconstrained;
 use window::{concat, Pending, Window};
-pub use window::{ClientId, Done, Permit};
+pub use window::{ClientId, Done, Permit, Speculative};
 
 /// Limit on this node's payload bytes between request and apply.  Every other proposal waits behind
 /// them in the log, so this is just enough to keep disks and links busy.
@@ -120,16 +120,6 @@ impl ProposeOptions {
         options.awaited = false;
         options
     }
-}
-
-/// What is known of an operation that is acknowledged before its commit.
-#[derive(Clone, Copy)]
-pub struct Speculative {
-    /// Its number among such operations.
-    pub number: u64,
-    pub predicted: Receipt,
-    /// The directory in which it changes something.
-    pub dir: InodeNo,
 }
 
 struct BatchDelay {
@@ -304,7 +294,7 @@ impl Proposer {
             done: Some(done),
             permit: Some(permit),
             client: options.client,
-            speculative: speculative.map(|early| early.number),
+            speculative,
             slot,
             is_filler: false,
         });
@@ -491,7 +481,8 @@ impl Proposer {
         if resolved.is_empty() {
             return;
         }
-        if let Some(number) = resolved.iter().filter_map(|(p, _)| p.speculative).max() {
+        let speculative = resolved.iter().filter_map(|(p, _)| p.speculative);
+        if let Some(number) = speculative.map(|early| early.number).max() {
             self.leases.peers.me.store.meta().drop_speculative(number);
         }
         for (mut pending, outcome) in resolved {

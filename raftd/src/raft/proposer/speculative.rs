@@ -25,7 +25,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Op};
 use crate::util::MutexGuard;
 use common::fatalx;
-use common::fs::{SessionId, Time};
+use common::fs::{InodeNo, SessionId, Time};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -110,20 +110,22 @@ impl Proposer {
         is_speculative && window.session == Some(session) && window.first == seq
     }
 
-    /// After the loss of a write delegation: turns the pending speculative operations, and each
-    /// later mutation that `depends` on their inodes, into Nops, which keep the sequence numbers.
-    /// Resends everything pending, and returns the callbacks of the discarded operations.
+    /// After the loss of a write delegation: turns the pending speculative operations into Nops,
+    /// which keep the sequence numbers, and also each later mutation that `depends` on them.  That
+    /// gets the mutation, the inodes that the lost operations name, and their directories.  Resends
+    /// everything pending, and returns the callbacks of the discarded operations.
     pub fn take_speculative(
         &self,
         _order: &MutexGuard<'_, u64>,
-        depends: impl Fn(&Op, &InodeSet) -> bool,
+        depends: impl Fn(&Op, &InodeSet, &[InodeNo]) -> bool,
     ) -> Vec<Done> {
         let mut window = self.window.lock();
-        let (mut lost, mut taken) = (InodeSet::default(), Vec::new());
+        let (mut lost, mut dirs, mut taken) = (InodeSet::default(), Vec::new(), Vec::new());
         for p in &mut window.pending {
-            if p.speculative.take().is_some() {
+            if let Some(speculative) = p.speculative.take() {
+                dirs.push(speculative.dir);
                 lost.add(&InodeSet::of(batch::ops(&p.op).iter().flat_map(Op::inodes)));
-            } else if !p.op.is_mutation() || !depends(&p.op, &lost) {
+            } else if !p.op.is_mutation() || !depends(&p.op, &lost, &dirs) {
                 continue;
             }
             taken.extend(p.abandon());

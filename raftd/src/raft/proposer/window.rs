@@ -14,7 +14,7 @@
 
 //! The window of pending proposals: their order, batching, and when to resend or probe.
 
-use super::journal::{Journal, Slot};
+use super::journal::{Journal, Receipt, Slot};
 use crate::env::clock::Instant;
 use crate::env::tuning::Tunable;
 use crate::fs::op::{Op, Origin};
@@ -22,7 +22,7 @@ use crate::fs::payload::Payload;
 use crate::fs::{batch, Outcome, Verdict};
 use crate::peer::wire::Proposal;
 use common::fatalx;
-use common::fs::{FsError, SessionId, Time};
+use common::fs::{FsError, InodeNo, SessionId, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -54,6 +54,16 @@ pub struct Permit {
     pub(super) _bytes: Option<OwnedSemaphorePermit>,
 }
 
+/// What is known of an operation that is acknowledged before its commit.
+#[derive(Clone, Copy)]
+pub struct Speculative {
+    /// Its number among such operations.
+    pub number: u64,
+    pub predicted: Receipt,
+    /// The directory in which it changes something.
+    pub dir: InodeNo,
+}
+
 /// An operation that is queued and not yet resolved.
 pub struct Pending {
     pub op: Op,
@@ -63,8 +73,7 @@ pub struct Pending {
     pub done: Option<Done>,
     pub permit: Option<Permit>,
     pub client: Option<ClientId>,
-    /// Its number among the speculative operations, if it is one.
-    pub speculative: Option<u64>,
+    pub speculative: Option<Speculative>,
     /// Where its result is recorded, if a mount has requested it.
     pub slot: Option<Slot>,
     /// It stands for a proposal of the previous raftd (resume.rs).

@@ -33,6 +33,8 @@ use std::thread::{scope, sleep};
 pub const SCENARIOS: &[Scenario] = scenarios![
     reload_after_loss,
     loss_in_undelivered_reply,
+    renames_behind_lost_change,
+    renames_behind_moved_lost_change,
     stalled_delegation_holder,
     read_during_slow_apply,
 ];
@@ -110,6 +112,61 @@ fn loss_in_undelivered_reply() {
     // The client reports EIO for a repeated request as Indeterminate.
     if (first, second) != (Some(Err(Error::Indeterminate)), Ok(())) {
         fail!("loss: fsync: {first:?}, then {second:?}");
+    }
+    cluster.finish();
+}
+
+/// Of the pending renames of directories, only one above a lost change fails.
+fn renames_behind_lost_change() {
+    rename_during_loss(false);
+}
+
+/// The same if another node has moved the directory of that change.
+fn renames_behind_moved_lost_change() {
+    rename_during_loss(true);
+}
+
+fn rename(parent: InodeNo, name: &str, new_parent: InodeNo) -> FsOp {
+    FsOp::Rename {
+        parent,
+        name: name.into(),
+        new_parent,
+        new_name: format!("{name}.moved").into(),
+        no_replace: true,
+        exchange: false,
+        whiteout: false,
+    }
+}
+
+fn rename_during_loss(is_moved: bool) {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let leader = cluster.leader();
+    let node = cluster.node(leader % 3 + 1);
+    let (mount, top) = new_directory_ahead(&cluster, &node);
+    let make = |parent, name: &str| {
+        let (made, _) = call_mount(&mount, mkdir(parent, name.into())).expect("mkdir");
+        attr_of(made).ino
+    };
+    let other = make(InodeNo::ROOT, "other");
+    let dir = make(top, "sub");
+    let create = |number: u64| create(dir, number.to_string().into());
+    for number in 1..=2 * WARM_UP {
+        call_mount(&mount, create(number)).expect("create");
+        sleep(ms(20));
+    }
+    let cut = cluster.inject(Reject(around(node.index())));
+    call_mount(&mount, create(0)).expect("create");
+    let (names, conflict) = match is_moved {
+        true => (["new", "other"], rename(top, "sub", other)),
+        false => (["other", "new"], create(0)),
+    };
+    let renames = names.map(|name| mount.start(rename(InodeNo::ROOT, name, InodeNo::ROOT)));
+    call(&cluster, leader, conflict, Vec::new()).expect("conflicting change");
+    cluster.heal(cut);
+    let results = renames.map(|rename| rename.poll(secs(20)).map(|reply| reply.map(drop)));
+    if results != [Some(Ok(())), Some(Err(Error::Fs(FsError::Io)))] {
+        fail!("loss: renames: {results:?}");
     }
     cluster.finish();
 }
