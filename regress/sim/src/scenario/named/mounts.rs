@@ -121,7 +121,7 @@ fn renames_behind_lost_change() {
     rename_during_loss(false);
 }
 
-/// The same if another node has moved the directory of that change.
+/// If another node moves the directory of a lost change, a pending rename of its new parent fails.
 fn renames_behind_moved_lost_change() {
     rename_during_loss(true);
 }
