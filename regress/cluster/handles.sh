@@ -43,6 +43,10 @@ def read(mount, buf):
     with open(by_handle(mount, buf), "rb") as f:
         return f.read()
 
+def open_files(node):
+    shown = subprocess.check_output(dfsctl(node, "-j", "show", "mounts"))
+    return sum(mount["open"] for mount in json.loads(shown)["mounts"])
+
 # The kernels of the other nodes have never seen these inodes.
 os.makedirs(f"{A}/a/b/c")
 put(f"{A}/a/b/c/file", b"first")
@@ -65,9 +69,26 @@ os.rename(f"{A}/a/b", f"{A}/b")
 same([read(mount, file) for mount in MOUNTS], [b"second"] * 3)
 fd = by_handle(B, deep)
 same(sorted(os.listdir(fd)), ["link", "new"])
+# Linux sends RELEASE asynchronously, and the handle stays valid while the file is open.
+eventually(lambda: not any(open_files(node) for node in (1, 2, 3)))
 os.unlink(f"{A}/moved")
 for mount in MOUNTS:
     fails(errno.ESTALE, read, mount, file)
+
+# The handle is also stale if the kernel caches the inode, and retries the open after ESTALE.
+for _ in range(20):
+    put(f"{A}/removed", b"removed")
+    removed = handle(f"{A}/removed")
+    fd = by_handle(B, removed, os.O_PATH)
+    os.unlink(f"{A}/removed")
+    fails(errno.ESTALE, read, B, removed)
+    os.close(fd)
+
+put(f"{A}/used", b"used")
+used = handle(f"{A}/used")
+with open(f"{B}/used"):
+    os.unlink(f"{A}/used")
+    same(read(B, used), b"used")
 
 # A new file is found at once.
 for number in range(50):

@@ -80,8 +80,8 @@ impl Ops {
         lock(&self.state).cannot_map_direct = true;
     }
 
-    /// Handles OPEN.  `held` tells raftd that this is a retry after ESTALE for which the inode is
-    /// valid, even if it has been unlinked since.
+    /// Handles OPEN.  `held` lets raftd open an unlinked file that a lookup has pinned during this
+    /// thread's retry after ESTALE.  An open by file handle looks up no name, so it pins nothing.
     pub fn open(&self, caller: Caller, ino: InodeNo, flags: i32, reply: Reply<OpenOut>) {
         let Caller { cred, pid } = caller;
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
@@ -91,7 +91,7 @@ impl Ops {
         if let Some(opened) = self.take_preopened(pid, ino, flags) {
             return reply(Ok(opened));
         }
-        let held = lock(&self.state).estale.trusts(pid, ino);
+        let held = lock(&self.state).estale.has_pinned(pid, ino);
         let (op, began) = (FsOp::Open { ino, write, held }, Instant::now());
         self.request(cred, op, move |ops, response| {
             ops.finish_open((pid, began), ino, flags, response, reply);

@@ -113,6 +113,11 @@ impl EstaleRetries {
         retry.is_some_and(|retry| retry.trusted.contains(&ino))
     }
 
+    pub fn has_pinned(&self, pid: u32, ino: InodeNo) -> bool {
+        let retry = self.retries.get(&pid);
+        retry.is_some_and(|retry| retry.pins.contains(&ino))
+    }
+
     /// Whether the names of `ino` must get no TTL.
     pub fn forbids_caching(&self, ino: InodeNo) -> bool {
         let mut retries = self.retries.values();
@@ -169,6 +174,7 @@ mod tests {
         assert!(!retries.trusts(1, C) && !retries.trusts(2, A));
         assert!(retries.add_pin(1, C) && !retries.add_pin(1, C));
         assert!(retries.trusts(1, C) && retries.forbids_caching(C));
+        assert!(retries.has_pinned(1, C) && !retries.has_pinned(1, A));
         assert_eq!(retries.end(1).len(), 3);
         assert!(!retries.forbids_caching(C));
         assert_eq!(retries.tick(false, &HashSet::new()), [C]);
