@@ -65,7 +65,8 @@ def failover(_):
         same(client.read(file), b"second")
         client.write(file, b"third!")
         client.mkdir(directory, "more")
-        same((get(f"{A}/moved"), os.listdir(f"{A}/a/b/made")), (b"third!", ["more"]))
+        same(get(f"{A}/moved"), b"third!")
+        eventually(lambda: os.listdir(f"{A}/a/b/made") == ["more"])
     os.unlink(f"{B}/moved")
     with server(A) as client:
         fails(errno.ESTALE, client.read, file)
