@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Finds the paths of inodes, for messages.  A file does not record its names, so directory entries
-//! are scanned, in small batches to let apply continue.
+//! Finds the paths and directories of inodes.  A file does not record its names, so directory
+//! entries are scanned, in small batches that each hold the metadata lock briefly.
 
 use super::dirent::decode_listed;
 use super::inode::{self, Contents};
@@ -34,7 +34,7 @@ type Names = BTreeMap<InodeNo, (InodeNo, Vec<u8>)>;
 pub fn of(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeMap<InodeNo, Vec<u8>> {
     let mut names = Names::new();
     if !inodes.is_empty() {
-        scan(meta, &[BY_COOKIE], inodes, &mut names);
+        add_names(meta, &[BY_COOKIE], inodes, &mut names);
     }
     let path = |ino: &InodeNo| Some((*ino, path(meta, *ino, &mut names)?));
     inodes.iter().filter_map(path).collect()
@@ -43,6 +43,41 @@ pub fn of(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeMap<InodeNo, Vec<u8>>
 /// The path of a directory.  Only the directories above it are scanned.
 pub fn of_directory(meta: &Meta, dir: InodeNo) -> Option<Vec<u8>> {
     path(meta, dir, &mut Names::new())
+}
+
+/// `inodes` and their ancestors, through every hard link.  The entire file system is scanned only if
+/// a file has a name outside the directories in `inodes`.
+pub fn with_ancestors(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeSet<InodeNo> {
+    let get = |ino| inode::get(&meta.read(), ino).ok().flatten();
+    let (mut dirs, mut files, mut links) = (Vec::new(), BTreeSet::new(), 0);
+    for &ino in inodes {
+        match get(ino).map(|inode| (inode.contents, inode.nlink)) {
+            Some((Contents::Directory { .. }, _)) => dirs.push(ino),
+            Some((_, nlink @ 1..)) => {
+                files.insert(ino);
+                links += u64::from(nlink);
+            }
+            _ => {}
+        }
+    }
+    let mut found = 0;
+    for dir in &dirs {
+        if found < links {
+            scan(meta, &key(BY_COOKIE, dir.0), &files, |_, _, _| found += 1);
+        }
+    }
+    if found < links {
+        scan(meta, &[BY_COOKIE], &files, |_, dir, _| dirs.push(dir));
+    }
+    let mut all = BTreeSet::new();
+    for mut dir in dirs {
+        while all.insert(dir) {
+            if let Some(Contents::Directory { parent, .. }) = get(dir).map(|dir| dir.contents) {
+                dir = parent;
+            }
+        }
+    }
+    &all | inodes
 }
 
 /// Builds the absolute path of `ino` upwards.  `names` caches each inode's directory and name, and
@@ -58,7 +93,7 @@ fn path(meta: &Meta, ino: InodeNo, names: &mut Names) -> Option<Vec<u8>> {
             let Contents::Directory { parent, .. } = dir.contents else {
                 return None;
             };
-            scan(meta, &key(BY_COOKIE, parent.0), &[at].into(), names);
+            add_names(meta, &key(BY_COOKIE, parent.0), &[at].into(), names);
         }
         let (parent, name) = names.get(&at)?;
         path.splice(0..0, [b"/", name.as_slice()].concat());
@@ -67,9 +102,20 @@ fn path(meta: &Meta, ino: InodeNo, names: &mut Names) -> Option<Vec<u8>> {
     None
 }
 
-/// Scans the directory entries with this key prefix, and adds those of the `wanted` inodes to
-/// `names`.  Releases the metadata lock after each batch, and skips unreadable records.
-fn scan(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Names) {
+fn add_names(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Names) {
+    scan(meta, prefix, wanted, |ino, dir, name| {
+        names.insert(ino, (dir, name.to_vec()));
+    });
+}
+
+/// Scans the directory entries with this key prefix, and calls `each` with the inode, the directory
+/// and the name of each entry whose inode is in `wanted`.  Skips unreadable records.
+fn scan(
+    meta: &Meta,
+    prefix: &[u8],
+    wanted: &BTreeSet<InodeNo>,
+    mut each: impl FnMut(InodeNo, InodeNo, &[u8]),
+) {
     let mut next = Some(prefix.to_vec());
     while let Some(from) = next.take() {
         let reader = meta.read();
@@ -83,7 +129,7 @@ fn scan(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Name
             }
             if let (Ok(entry), Ok(parent)) = (decode_listed(value), number(key, 1)) {
                 if wanted.contains(&entry.ino) {
-                    names.insert(entry.ino, (InodeNo(parent), entry.name.to_vec()));
+                    each(entry.ino, InodeNo(parent), entry.name);
                 }
             }
         }

@@ -21,7 +21,6 @@
 
 use super::{Client, Mounts};
 use crate::env::task::block_in_place;
-use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::{footprint, path, Verdict};
@@ -69,19 +68,20 @@ impl Mounts {
     }
 
     /// Fails with EIO all operations that were acknowledged before their commit, and pending ones
-    /// that depend on them, so that no rename publishes an incomplete file.  Then drops their
-    /// predicted results, and the kernels' caches as of log index `index`.
+    /// that depend on them, so that no rename publishes an incomplete file.  Marks the affected
+    /// inodes, and drops the predicted results and the kernels' caches as of log index `index`.
+    ///
+    /// If a changed file also has a name in another directory, apply and all local mutations wait
+    /// for a scan of every name.  That is rare, because only new files are changed speculatively.
     fn discard(&self, index: u64) {
         let order = self.proposer.stop_speculation();
-        let depends = |op: &Op, lost: &InodeSet, dirs: &[InodeNo]| {
-            self.depends_on_loss(op, lost, dirs).unwrap_or(true)
-        };
+        let (lost, dirs) = self.proposer.speculative_targets(&order);
+        let affected = self.with_ancestors(lost.inodes().chain(dirs));
+        let depends = |op: &Op| self.depends_on_loss(op, &lost, &affected).unwrap_or(true);
         for done in self.proposer.take_speculative(&order, depends) {
             done(0, Err(FsError::Io));
         }
-        let parent = |loss_path: &LossPath| loss_path.parent;
-        let parents = self.losses.lock().unlogged.iter().map(parent).collect();
-        self.mark_directories(parents);
+        self.losses.lock().unsynced.extend(affected);
         self.store.meta().drop_speculative(u64::MAX);
         self.invalidate(index);
     }
@@ -93,41 +93,30 @@ impl Mounts {
         if count > 0 {
             log_warnx!("{count} acknowledged changes: not committed: lost with raftd");
         }
-        let files = journal.lost().filter_map(|loss| loss.ino);
-        self.losses.lock().unsynced.extend(files);
-        self.mark_directories(journal.lost().map(|loss| loss.dir).collect());
+        let lost = journal.lost().flat_map(|loss| [loss.ino, Some(loss.dir)]);
+        let affected = self.with_ancestors(lost.flatten());
+        self.losses.lock().unsynced.extend(affected);
     }
 
-    /// Whether `op` uses an inode in `lost`, or moves a directory that is or is above one of `lost`
-    /// and `dirs`, the directories with lost changes.
-    fn depends_on_loss(&self, op: &Op, lost: &InodeSet, dirs: &[InodeNo]) -> MetaResult<bool> {
+    /// Whether `op` uses an inode in `lost`, or renames or links one that is `affected`.
+    fn depends_on_loss(
+        &self,
+        op: &Op,
+        lost: &InodeSet,
+        affected: &BTreeSet<InodeNo>,
+    ) -> MetaResult<bool> {
         if InodeSet::touched_directly(&self.view(), op)?.intersects(lost) {
             return Ok(true);
         }
         let published = footprint::published(&self.view(), op)?;
-        let affected = || self.with_ancestors(lost.inodes().chain(dirs.iter().copied()));
-        Ok(published.iter().any(|ino| affected().contains(ino)))
+        Ok(published.iter().any(|ino| affected.contains(ino)))
     }
 
-    /// Makes the next fsync(2) fail for every directory above a lost change.
-    fn mark_directories(&self, parents: Vec<InodeNo>) {
-        let dirs = self.with_ancestors(parents.into_iter());
-        self.losses.lock().unsynced.extend(dirs);
-    }
-
-    /// `dirs` and all directories above them.  Uses the committed state, because the speculative
-    /// one hides that another node has moved a directory.
-    fn with_ancestors(&self, dirs: impl Iterator<Item = InodeNo>) -> HashSet<InodeNo> {
-        let (meta, mut all) = (self.store.meta().read(), HashSet::new());
-        for mut dir in dirs {
-            while all.insert(dir) {
-                let inode = inode::get(&meta, dir).ok().flatten();
-                if let Some(Contents::Directory { parent, .. }) = inode.map(|i| i.contents) {
-                    dir = parent;
-                }
-            }
-        }
-        all
+    /// `inodes` and all directories above them.  Uses the committed state, because the speculative
+    /// one hides the renames and links of other nodes.
+    fn with_ancestors(&self, inodes: impl Iterator<Item = InodeNo>) -> BTreeSet<InodeNo> {
+        let inodes = inodes.collect();
+        block_in_place(|| path::with_ancestors(self.store.meta(), &inodes))
     }
 
     /// Makes every mount drop everything that it has cached before log index `index`.

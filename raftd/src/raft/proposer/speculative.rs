@@ -110,22 +110,30 @@ impl Proposer {
         is_speculative && window.session == Some(session) && window.first == seq
     }
 
-    /// After the loss of a write delegation: turns the pending speculative operations into Nops,
-    /// which keep the sequence numbers, and also each later mutation that `depends` on them.  That
-    /// gets the mutation, the inodes that the lost operations name, and their directories.  Resends
+    /// The inodes that the pending speculative operations refer to by number, and the directories
+    /// in which they make their changes.
+    pub fn speculative_targets(&self, _order: &MutexGuard<'_, u64>) -> (InodeSet, Vec<InodeNo>) {
+        let (mut inodes, mut dirs) = (InodeSet::default(), Vec::new());
+        for p in &self.window.lock().pending {
+            if let Some(speculative) = p.speculative {
+                dirs.push(speculative.dir);
+                inodes.add(&InodeSet::of(batch::ops(&p.op).iter().flat_map(Op::inodes)));
+            }
+        }
+        (inodes, dirs)
+    }
+
+    /// After the loss of a write delegation: turns the pending speculative operations, and each
+    /// later mutation that `depends` on them, into Nops, which keep the sequence numbers.  Resends
     /// everything pending, and returns the callbacks of the discarded operations.
     pub fn take_speculative(
         &self,
         _order: &MutexGuard<'_, u64>,
-        depends: impl Fn(&Op, &InodeSet, &[InodeNo]) -> bool,
+        depends: impl Fn(&Op) -> bool,
     ) -> Vec<Done> {
-        let mut window = self.window.lock();
-        let (mut lost, mut dirs, mut taken) = (InodeSet::default(), Vec::new(), Vec::new());
+        let (mut window, mut taken) = (self.window.lock(), Vec::new());
         for p in &mut window.pending {
-            if let Some(speculative) = p.speculative.take() {
-                dirs.push(speculative.dir);
-                lost.add(&InodeSet::of(batch::ops(&p.op).iter().flat_map(Op::inodes)));
-            } else if !p.op.is_mutation() || !depends(&p.op, &lost, &dirs) {
+            if p.speculative.take().is_none() && !(p.op.is_mutation() && depends(&p.op)) {
                 continue;
             }
             taken.extend(p.abandon());

@@ -35,6 +35,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     loss_in_undelivered_reply,
     renames_behind_lost_change,
     renames_behind_moved_lost_change,
+    renames_behind_moved_lost_file,
+    renames_behind_linked_lost_file,
+    renames_after_linked_file_lost_with_raftd,
     stalled_delegation_holder,
     read_during_slow_apply,
 ];
@@ -116,14 +119,39 @@ fn loss_in_undelivered_reply() {
     cluster.finish();
 }
 
-/// Of the pending renames of directories, only one above a lost change fails.
-fn renames_behind_lost_change() {
-    rename_during_loss(false);
+/// How the leader's change conflicts with the uncommitted ones in the directory /new/sub.
+enum Conflict {
+    SameName,
+    MoveDirectory,
+    MoveFile,
+    LinkFile,
+    /// The changes are lost with raftd, and the renames wait for its successor.
+    LinkFileAfterKill,
 }
 
-/// If another node moves the directory of a lost change, a pending rename of its new parent fails.
+/// Of the pending renames of directories, only one above a lost change fails.
+fn renames_behind_lost_change() {
+    rename_during_loss(Conflict::SameName, "other", "new");
+}
+
+/// If another node moves the directory of a lost change, a rename of its new parent fails.
 fn renames_behind_moved_lost_change() {
-    rename_during_loss(true);
+    rename_during_loss(Conflict::MoveDirectory, "new", "other");
+}
+
+/// If another node moves a file with a lost change, a rename of its new directory fails.
+fn renames_behind_moved_lost_file() {
+    rename_during_loss(Conflict::MoveFile, "unrelated", "other");
+}
+
+/// A rename of the directory of another hard link to a file with a lost change fails.
+fn renames_behind_linked_lost_file() {
+    rename_during_loss(Conflict::LinkFile, "unrelated", "other");
+}
+
+/// The same holds if the change was lost with raftd.
+fn renames_after_linked_file_lost_with_raftd() {
+    rename_during_loss(Conflict::LinkFileAfterKill, "unrelated", "other");
 }
 
 fn rename(parent: InodeNo, name: &str, new_parent: InodeNo) -> FsOp {
@@ -138,35 +166,61 @@ fn rename(parent: InodeNo, name: &str, new_parent: InodeNo) -> FsOp {
     }
 }
 
-fn rename_during_loss(is_moved: bool) {
+/// A pending rename of the directory `unaffected` must succeed.  A pending rename of `affected`
+/// must fail, as must the first retry; the second succeeds.
+fn rename_during_loss(conflict: Conflict, unaffected: &str, affected: &str) {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     let leader = cluster.leader();
     let node = cluster.node(leader % 3 + 1);
     let (mount, top) = new_directory_ahead(&cluster, &node);
-    let make = |parent, name: &str| {
-        let (made, _) = call_mount(&mount, mkdir(parent, name.into())).expect("mkdir");
-        attr_of(made).ino
-    };
-    let other = make(InodeNo::ROOT, "other");
-    let dir = make(top, "sub");
-    let create = |number: u64| create(dir, number.to_string().into());
-    for number in 1..=2 * WARM_UP {
-        call_mount(&mount, create(number)).expect("create");
+    let make = |op| attr_of(call_mount(&mount, op).expect("create").0).ino;
+    make(mkdir(InodeNo::ROOT, "unrelated".into()));
+    let other = make(mkdir(InodeNo::ROOT, "other".into()));
+    let dir = make(mkdir(top, "sub".into()));
+    for number in 0..2 * WARM_UP {
+        make(create(dir, number.to_string().into()));
         sleep(ms(20));
     }
+    let file = make(create(dir, "file".into()));
+    sleep(ms(200));
     let cut = cluster.inject(Reject(around(node.index())));
-    call_mount(&mount, create(0)).expect("create");
-    let (names, conflict) = match is_moved {
-        true => (["new", "other"], rename(top, "sub", other)),
-        false => (["other", "new"], create(0)),
+    call_mount(&mount, setattr(file, None)).expect("setattr");
+    make(create(dir, "lost".into()));
+    let is_killed = matches!(conflict, Conflict::LinkFileAfterKill);
+    if is_killed {
+        cluster.inject(KillRaftd(node.index()));
+    }
+    let conflict = match conflict {
+        Conflict::SameName => create(dir, "lost".into()),
+        Conflict::MoveDirectory => rename(top, "sub", other),
+        Conflict::MoveFile => rename(dir, "file", other),
+        Conflict::LinkFile | Conflict::LinkFileAfterKill => FsOp::Link {
+            ino: file,
+            parent: other,
+            name: "link".into(),
+        },
     };
-    let renames = names.map(|name| mount.start(rename(InodeNo::ROOT, name, InodeNo::ROOT)));
+    let rename = |name| rename(InodeNo::ROOT, name, InodeNo::ROOT);
+    let pending = [unaffected, affected].map(|name| mount.start(rename(name)));
     call(&cluster, leader, conflict, Vec::new()).expect("conflicting change");
     cluster.heal(cut);
-    let results = renames.map(|rename| rename.poll(secs(20)).map(|reply| reply.map(drop)));
-    if results != [Some(Ok(())), Some(Err(Error::Fs(FsError::Io)))] {
-        fail!("loss: renames: {results:?}");
+    let results = pending.map(|rename| rename.poll(secs(20)).map(|reply| reply.map(drop)));
+    // The client reports EIO for a repeated request as Indeterminate.
+    let error = match is_killed {
+        true => Error::Indeterminate,
+        false => Error::Fs(FsError::Io),
+    };
+    if results != [Some(Ok(())), Some(Err(error))] {
+        fail!("loss: pending renames: {results:?}");
+    }
+    // A rename that raftd receives after the loss has taken the one error that is due.
+    let retries = [Err(Error::Fs(FsError::Io)), Ok(())];
+    for expected in retries.into_iter().skip(is_killed.into()) {
+        let result = call_mount(&mount, rename(affected)).map(drop);
+        if result != expected {
+            fail!("loss: later rename: {result:?}, not {expected:?}");
+        }
     }
     cluster.finish();
 }
