@@ -102,12 +102,17 @@ fn markers(samples: &mut Samples) {
 
     store.begin_resync().unwrap();
     check_text(samples, "resync begun", &path("resync"));
+    let changed = [9, 5].into_iter().map(InodeNo);
+    store.resync_history().unwrap().record(changed).unwrap();
+    check_text(samples, "resync.history begun", &path("resync.history"));
     store.end_resync(77).unwrap();
     check_text(samples, "resync whole", &path("resync"));
     drop(store);
     let store = open(&dir.0, 2).unwrap();
     assert_eq!(store.resync_upto(), 77);
     check_text(samples, "resync upto", &path("resync"));
+    check_text(samples, "resync.history upto", &path("resync.history"));
+    assert_eq!(store.resync_history().unwrap().upto, 77);
     drop(store);
 
     fs::write(path("forgot"), "00000000000000b2\n").unwrap();

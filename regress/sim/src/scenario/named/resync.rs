@@ -42,6 +42,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     power_loss_after_repeated_resync,
     missing_file_in_repeated_resync,
     lagging_source_after_interrupted_resync,
+    lagging_source_after_power_loss,
     lagging_source_after_complete_resync,
     stalled_source,
     block_left_by_resync,
@@ -180,17 +181,27 @@ fn missing_file_in_repeated_resync() {
 
 /// The data that an interrupted resync has fetched do not enter an older snapshot.
 fn lagging_source_after_interrupted_resync() {
-    resync_again_from_lagging_source(false);
+    resync_again_from_lagging_source(Some(|cluster, host| {
+        cluster.inject(KillRaftd(host));
+    }));
 }
 
-/// Nor do those of a complete resync, if the node starts another before it has replayed the log.
+/// Fetched data that survive a power loss during a resync do not enter an older snapshot.
+fn lagging_source_after_power_loss() {
+    resync_again_from_lagging_source(Some(|cluster, host| {
+        cluster.heal(cluster.inject(Down(host, PowerLoss)));
+    }));
+}
+
+/// The data of a complete resync do not enter an older snapshot, if the node starts another resync
+/// before it has replayed the log.
 fn lagging_source_after_complete_resync() {
-    resync_again_from_lagging_source(true);
+    resync_again_from_lagging_source(None);
 }
 
 /// A node fetches a block that was overwritten after a snapshot.  It then resyncs from a peer that
-/// does not know of that write.
-fn resync_again_from_lagging_source(is_first_complete: bool) {
+/// does not know of that write.  Without `interrupt`, the first resync completes.
+fn resync_again_from_lagging_source(interrupt: Option<fn(&Cluster, usize)>) {
     let cluster = Cluster::form(Layout::static_peers(5));
     let file = TestFile::create(&cluster, "file");
     let leader = cluster.node(cluster.leader());
@@ -198,7 +209,7 @@ fn resync_again_from_lagging_source(is_first_complete: bool) {
     let current = [leader.index(), third, fourth];
     let cut_off_lagging = || cluster.inject(Reject(around(lagging)));
     let stop = cluster.inject(Down(host, Stop));
-    let early_lag = (!is_first_complete).then(cut_off_lagging);
+    let early_lag = interrupt.is_some().then(cut_off_lagging);
     file.fill_at(0, BYTE);
     schedule_resync(host);
     let slow = cluster.inject(SlowDisk(host, ms(300)));
@@ -217,13 +228,13 @@ fn resync_again_from_lagging_source(is_first_complete: bool) {
         marker.is_ok_and(|marker| marker.starts_with("upto"))
     };
     cluster.heal(slow);
-    if is_first_complete {
+    if let Some(interrupt) = interrupt {
+        interrupt(&cluster, host);
+    } else {
         await_that("end of the resync", is_installed);
         let stop = cluster.inject(Down(host, Stop));
         schedule_resync(host);
         cluster.heal(stop);
-    } else {
-        cluster.inject(KillRaftd(host));
     }
     cluster.heal(lag);
     await_that("second resync", || RESYNCS_SERVED.get() > 1);

@@ -163,7 +163,9 @@ pub fn stop_with_uncommitted_entry(
 /// Writes the marker that raftd leaves when it cannot continue without a corrupt record.
 pub fn schedule_resync(host: usize) {
     disk::leave_marker(host, "resync");
-    fs::write(data_directory(host).join("resync"), "begun\n").expect("marker");
+    let marker = data_directory(host).join("resync");
+    fs::write(&marker, "begun\n").expect("marker");
+    disk::persist(host, &marker);
 }
 
 /// Waits until `is_met`, polling every millisecond.
