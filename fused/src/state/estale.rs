@@ -21,8 +21,9 @@
 //! it can return to those without a lookup only from a working directory or a descriptor.
 //!
 //! fused does not see the end of a retry that the kernel completes by itself, such as stat(2), and
-//! takes the thread's next calls for a part of it until it expires.  That does no harm: the names
-//! of trusted inodes get no TTL, so those calls look them up again too.
+//! takes the thread's next calls for a part of it until it expires.  The names of trusted inodes
+//! get no TTL, so those calls look them up again too.  An open by file handle has no lookup, so it
+//! can reach a removed file until the retry's pin expires.
 
 use common::fs::InodeNo;
 use std::collections::{HashMap, HashSet};

@@ -45,8 +45,8 @@ pub fn of_directory(meta: &Meta, dir: InodeNo) -> Option<Vec<u8>> {
     path(meta, dir, &mut Names::new())
 }
 
-/// `inodes` and their ancestors, through every hard link.  The entire file system is scanned only if
-/// a file has a name outside the directories in `inodes`.
+/// `inodes` and their ancestors, through every hard link.  The entire file system is scanned only
+/// if a file has a name outside the directories in `inodes`.
 pub fn with_ancestors(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeSet<InodeNo> {
     let get = |ino| inode::get(&meta.read(), ino).ok().flatten();
     let (mut dirs, mut files, mut links) = (Vec::new(), BTreeSet::new(), 0);

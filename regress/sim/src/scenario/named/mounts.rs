@@ -149,7 +149,8 @@ fn renames_behind_linked_lost_file() {
     rename_during_loss(Conflict::LinkFile, "unrelated", "other");
 }
 
-/// The same holds if the change was lost with raftd.
+/// After a crash of raftd loses a change to a file, a rename of the directory of another hard link
+/// to that file fails.
 fn renames_after_linked_file_lost_with_raftd() {
     rename_during_loss(Conflict::LinkFileAfterKill, "unrelated", "other");
 }
