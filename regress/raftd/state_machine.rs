@@ -822,6 +822,26 @@ fn checkpoint_is_the_snapshot() {
 }
 
 #[test]
+fn the_error_for_a_corrupt_marker_names_the_file() {
+    let dir = Dir::new("sm");
+    drop(open(&dir.0).unwrap());
+    let mut unnamed = Vec::new();
+    for name in ["forgot", "peers", "recover", "resync", "salvage"] {
+        for garbage in [b"x\n", b"\xff\n"] {
+            fs::write(dir.0.join(name), garbage).unwrap();
+            let error = open(&dir.0).err().expect(name).to_string();
+            let after_dir = error.strip_prefix(dir.0.to_str().unwrap()).unwrap();
+            if !after_dir.contains(name) {
+                unnamed.push((name, error));
+            }
+            fs::remove_file(dir.0.join(name)).unwrap();
+        }
+    }
+    assert_eq!(unnamed, []);
+    drop(open(&dir.0).unwrap());
+}
+
+#[test]
 fn foreign_directories() {
     let refused = |dir: &Path, text: &str| match open(dir) {
         Ok(_) => panic!("opened, want {text}"),

@@ -31,7 +31,8 @@
 use super::resync_history;
 use crate::env::file::fs::{self, create_dir, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
-use crate::util::ignore_missing;
+use crate::store::with_context;
+use crate::util::{ignore_missing, invalid};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -69,9 +70,10 @@ impl Resync {
 
     /// Reads the marker, if there is one.
     pub fn load(dir: &Path) -> io::Result<Option<Resync>> {
-        let parse = |text: String| Resync::parse(&text).ok_or(io::ErrorKind::InvalidData);
-        let text = file::read_optional(&dir.join(MARK))?;
-        Ok(text.map(parse).transpose()?)
+        let parse = |text: String| Resync::parse(&text).ok_or_else(|| invalid("invalid data"));
+        file::read_optional(&dir.join(MARK))
+            .and_then(|text| text.map(parse).transpose())
+            .map_err(|e| with_context(MARK, &e))
     }
 
     /// Reads the marker, if there is one.  If the copy is complete, also installs the new metadata.

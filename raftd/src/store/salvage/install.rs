@@ -33,6 +33,7 @@ use crate::env::file::{self, sync_dir};
 use crate::store::log_store::{remains::DamagedLog, LogOptions};
 use crate::store::position::Position;
 use crate::store::types::{EntryPayload, Vote};
+use crate::store::with_context;
 use crate::util::ignore_missing;
 use common::fs::NodeId;
 use common::log_warnx;
@@ -128,7 +129,7 @@ impl Stage<'_> {
 }
 
 fn mark(dir: &Path) -> io::Result<Option<String>> {
-    file::read_optional(&dir.join(MARK))
+    file::read_optional(&dir.join(MARK)).map_err(|e| with_context(MARK, &e))
 }
 
 /// Whether a salvage was interrupted, so that its parts may not belong together.
