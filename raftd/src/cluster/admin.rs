@@ -18,11 +18,10 @@
 
 use super::address;
 use super::membership::{
-    can_spare, commit, find_member, has_left, has_voter_slot, is_member, is_voter, member_table,
-    next_cluster_version, rejoins_as, wait_until, TIMEOUT,
+    can_spare, commit, find_member, has_left, has_voter_slot, is_member, is_reachable_from,
+    is_voter, member_table, next_cluster_version, rejoins_as, wait_until, TIMEOUT,
 };
 use crate::fs::op::Op;
-use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::session::delegation::Delegations;
 use common::ctl::MemberRole::{Learner, Leaving, Removed, Voter, Witness};
@@ -65,19 +64,6 @@ fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String>
     match can_spare(consensus, without) {
         true => Ok(()),
         false => Err("the other voters would have no majority, or no file data: start them".into()),
-    }
-}
-
-/// Asks member `other` whether it can reach `node`.
-async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
-    let peers = &consensus.peers;
-    let is_up = other != node && peers.view(other).is_some_and(|view| view.up);
-    match peers.control(other) {
-        Ok(link) if is_up => {
-            let answer = link.call(PeerMsg::CanReach(node), TIMEOUT / 2).await;
-            matches!(answer, Ok(PeerMsg::CanReachRep(true)))
-        }
-        _ => false,
     }
 }
 

@@ -23,7 +23,7 @@
 //! An unhealthy node still stands for election if no voter is healthy, or if there is no leader: it
 //! may be the only node with the newest entries.
 
-use super::membership::POLL_INTERVAL;
+use super::membership::{is_reachable_from, POLL_INTERVAL};
 use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::capacity;
@@ -38,8 +38,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A committed entry must be flushed to the local log within this time.
+/// An entry that peers have flushed must be flushed to the local log within this time.
 const FLUSH_LAG_MAX: Duration = Duration::from_secs(1);
+/// A leader whose flush lag reaches this limit counts as stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
 const HEALTHY_AFTER: Duration = Duration::from_secs(10);
 /// Without a leader for this long, no healthy node can be elected.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
@@ -76,20 +78,20 @@ impl Health {
     }
 }
 
-/// Detects a local log that is flushed too long after the commit.
+/// Measures how much later than its peers this node flushes its log.
 #[derive(Default)]
 struct FlushLag {
-    /// A commit index that was not flushed locally, and when that was first seen.
+    /// An index that only peers had flushed, and when that was first seen.
     behind: Option<(u64, Instant)>,
 }
 
 impl FlushLag {
-    /// Whether an entry that was committed `FLUSH_LAG_MAX` ago is still not flushed.
-    fn is_lagging(&mut self, flushed: u64, committed: u64, now: Instant) -> bool {
+    /// How long an entry that peers have flushed has been waiting for the local flush.
+    fn update(&mut self, flushed: u64, by_peers: u64, now: Instant) -> Duration {
         if self.behind.is_none_or(|(index, _)| flushed >= index) {
-            self.behind = (flushed < committed).then_some((committed, now));
+            self.behind = (flushed < by_peers).then_some((by_peers, now));
         }
-        matches!(self.behind, Some((_, since)) if now - since >= FLUSH_LAG_MAX)
+        self.behind.map_or(Duration::ZERO, |(_, since)| now - since)
     }
 }
 
@@ -160,7 +162,7 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
 /// healthy voter.  A node whose state digest differs from the majority's recomputes it once.
 async fn watch(consensus: &Consensus, health: &Health) {
     let (raft, store, peers) = (&consensus.raft, &consensus.store, &consensus.peers);
-    let mut lag = FlushLag::default();
+    let mut flush_lag = FlushLag::default();
     let (mut unhealthy_at, mut transferred_at) = (None, None);
     let mut logged = Vec::new();
     let (mut diverged_at, mut is_recomputed) = (None, false);
@@ -169,13 +171,14 @@ async fn watch(consensus: &Consensus, health: &Health) {
     loop {
         let now = Instant::now();
         let has_diverged = peers.has_diverged();
-        let committed = consensus.metrics().local_committed.map_or(0, |id| id.index);
         let flushed = *store.log().flushed().borrow();
         let is_rolled_back = peers.is_rolled_back();
-        let cause = match lag.is_lagging(flushed, committed, now) {
+        let lag = flush_lag.update(flushed, flushed_by_peers(consensus), now);
+        let is_log_full = store.log().stats().stalled;
+        let cause = match lag >= FLUSH_LAG_MAX {
             _ if is_rolled_back => Some(ROLLED_BACK),
+            _ if is_log_full => Some(NO_SPACE),
             true => Some(SLOW_DISK),
-            false if store.log().stats().stalled => Some(NO_SPACE),
             // A leader that cannot apply entries would block all reads.
             false if store.alarm().is_some() => Some("disk: cannot apply committed entries"),
             false if has_diverged => Some(DIVERGED),
@@ -211,8 +214,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         log_reason(&mut logged, declines, cause);
         let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let term = consensus.metrics().current_term;
-        // With a stalled log this node could not vote for the witness, and it still serves reads.
-        let is_stalled = store.alarm().is_some() && !store.log().stats().stalled;
+        let is_stalled = is_log_full || lag >= STALLED_AFTER || store.alarm().is_some();
         let is_transferring = consensus.leases.began_transfer(term);
         if (declines || is_transferring) && again && raft.is_leader() {
             transferred_at = Some(now);
@@ -222,9 +224,9 @@ async fn watch(consensus: &Consensus, health: &Health) {
                 false => Target::Any,
             };
             transfer_leadership(consensus, to).await;
-        } else if is_stalled && again && raft.is_leader() {
-            transferred_at = Some(now);
+        } else if is_stalled && again && raft.is_leader() && !store.is_witness() {
             transfer_to_witness(consensus).await;
+            transferred_at = Some(Instant::now());
         }
         diverged_at = has_diverged.then_some(diverged_at.unwrap_or(now));
         is_recomputed &= has_diverged;
@@ -241,16 +243,42 @@ async fn watch(consensus: &Consensus, health: &Health) {
     }
 }
 
-/// Transfers leadership from a stalled leader to the witness, if a data voter is unreachable.  The
-/// witness may reach that voter, and then transfers leadership to it.
+/// The index up to which peers have flushed the log.  That is the commit index, unless this node
+/// leads and no other voter is healthy.  Commits may then be waiting for this node's disk, so it is
+/// the highest matched index.
+fn flushed_by_peers(consensus: &Consensus) -> u64 {
+    let metrics = consensus.metrics();
+    let matched = metrics.replication.iter().flatten().map(|(_, id)| *id);
+    let matched = matched
+        .max()
+        .filter(|_| !consensus.peers.has_healthy_voter());
+    let newest = metrics.local_committed.max(matched.flatten());
+    newest.map_or(0, |id| id.index)
+}
+
+/// Transfers leadership from a stalled leader to the witness, if only the witness reaches a data
+/// voter that needs no resync.  The witness then transfers leadership to that voter.  If there is
+/// no such voter, this node remains the leader, since it may still serve reads.
 async fn transfer_to_witness(consensus: &Consensus) {
-    let members = consensus.metrics().membership_config;
+    let metrics = consensus.metrics();
+    let (members, matched) = (metrics.membership_config, metrics.replication);
+    let matched = |id| Some((*matched.as_ref()?.get(&id)?)?.index);
     let peer = |id| Some((id, consensus.peers.view(id)?));
-    let voters = Vec::from_iter(members.voter_ids().filter_map(peer));
-    let witness = voters.iter().find(|(_, peer)| peer.up && peer.is_witness);
-    let lacks_data_node = voters.iter().any(|(_, peer)| !peer.up && !peer.is_witness);
-    if let Some((id, _)) = witness.filter(|_| lacks_data_node && !consensus.store.is_witness()) {
-        transfer_leadership(consensus, Target::Healthy(Some(*id))).await;
+    let others = members.voter_ids().filter(|id| *id != consensus.id());
+    let voters = Vec::from_iter(others.filter_map(peer));
+    let Some(&(witness, _)) = voters.iter().find(|(_, peer)| peer.up && peer.is_witness) else {
+        return;
+    };
+    for (id, peer) in voters {
+        // The witness cannot be the source of a resync.  A last index of 0 is unknown.
+        let last_index = matched(id).unwrap_or(peer.last_index);
+        let is_compacted = (1..consensus.store.compaction_index()).contains(&last_index);
+        let needs_resync = is_compacted || peer.resync.is_some();
+        let is_candidate = !peer.up && !peer.is_witness && !needs_resync;
+        if is_candidate && is_reachable_from(consensus, witness, id).await {
+            transfer_leadership(consensus, Target::Healthy(Some(witness))).await;
+            return;
+        }
     }
 }
 
@@ -319,18 +347,21 @@ mod tests {
     }
 
     #[test]
-    fn lag_counts_from_the_commit() {
+    fn lag_counts_from_the_flush_by_peers() {
         let (mut lag, start) = (FlushLag::default(), Instant::now());
-        let at = |ms| start + Duration::from_millis(ms);
-        assert!(!lag.is_lagging(7, 7, at(0)));
-        assert!(!lag.is_lagging(7, 9, at(100)));
-        assert!(!lag.is_lagging(8, 50, at(900)));
-        assert!(lag.is_lagging(8, 90, at(1100)));
+        let mut lag_ms = |flushed, by_peers, ms| {
+            let now = start + Duration::from_millis(ms);
+            lag.update(flushed, by_peers, now).as_millis()
+        };
+        assert_eq!(lag_ms(7, 7, 0), 0);
+        assert_eq!(lag_ms(7, 9, 100), 0);
+        assert_eq!(lag_ms(8, 50, 900), 800);
+        assert_eq!(lag_ms(8, 90, 1100), 1000);
         // The flush advances, always a little behind.
-        assert!(!lag.is_lagging(9, 99, at(1200)));
-        assert!(!lag.is_lagging(98, 200, at(2100)));
-        assert!(!lag.is_lagging(150, 300, at(2190)));
-        assert!(lag.is_lagging(150, 300, at(3190)));
-        assert!(!lag.is_lagging(300, 300, at(3200)));
+        assert_eq!(lag_ms(9, 99, 1200), 0);
+        assert_eq!(lag_ms(98, 200, 2100), 900);
+        assert_eq!(lag_ms(150, 300, 2190), 0);
+        assert_eq!(lag_ms(150, 300, 3190), 1000);
+        assert_eq!(lag_ms(300, 300, 3200), 0);
     }
 }

@@ -18,6 +18,7 @@ use crate::env::clock::{sleep, Instant};
 use crate::fs::op::{Identity, Op};
 use crate::fs::{member, Member};
 use crate::peer::handshake::VERSIONS;
+use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::session::expiry;
 use crate::store::types::{PeerNode, TypeConfig};
@@ -94,6 +95,19 @@ pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
     let view = consensus.peers.view(node);
     let is_complete = view.is_some_and(|view| view.up && view.resync.is_none());
     matched > 0 && is_complete && last.saturating_sub(matched) <= MAX_LAG
+}
+
+/// Asks member `other` whether it can reach `node`.
+pub(super) async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
+    let peers = &consensus.peers;
+    let is_up = other != node && peers.view(other).is_some_and(|view| view.up);
+    match peers.control(other) {
+        Ok(link) if is_up => {
+            let answer = link.call(PeerMsg::CanReach(node), TIMEOUT / 2).await;
+            matches!(answer, Ok(PeerMsg::CanReachRep(true)))
+        }
+        _ => false,
+    }
 }
 
 /// Whether the cluster can continue without `node`, as seen from here: a majority of the other

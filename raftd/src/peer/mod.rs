@@ -60,7 +60,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The peer table: the address and the last known status of every other node.
+/// The peer table: the address and the last known status of each node.
 pub struct Peers {
     pub me: LocalNode,
     table: Mutex<HashMap<NodeId, Peer>>,
@@ -251,6 +251,7 @@ impl Peers {
             && self.table.lock().contains_key(&id)
     }
 
+    /// This node may have an entry too, which is never `up`.
     pub fn view(&self, id: NodeId) -> Option<PeerView> {
         self.get(id, |p| PeerView {
             up: p.up,

@@ -14,6 +14,7 @@
 
 //! Scripted tests of elections and leadership transfers.
 
+use super::test_file::{TestFile, BYTE, OFFSET};
 use super::Scenario;
 use crate::random::{millis, range};
 use crate::scenario::cluster::Cluster;
@@ -39,6 +40,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     witness_has_newest_log,
     unhealthy_voter_has_newest_log,
     stalled_leader_with_witness,
+    full_log_with_witness,
+    slow_leader_with_witness,
+    slow_leader_without_successor,
     suspend_before_first_read,
     dead_connections,
     delayed_batch_without_leader,
@@ -205,6 +209,67 @@ fn stalled_leader_with_witness() {
         is_stalled.then_some(()).ok_or(format!("alarm: {alarm}"))
     });
     cluster.retry("service", || cluster.node(other).commit());
+    cluster.finish();
+}
+
+/// A leader with a full log serves reads while the other data node is isolated, and transfers
+/// leadership once the witness reaches that node.
+fn full_log_with_witness() {
+    let cluster = Cluster::form(Layout::tokens(2).with(Witness));
+    let [written, read] = ["written", "read"].map(|name| TestFile::create(&cluster, name));
+    let host = cluster.leader();
+    let other = 3 - host;
+    let isolation = cluster.inject(Cut(around(other)));
+    sleep(secs(2));
+    cluster.inject(FullDisk(host, 0));
+    cluster.retry("stall", || {
+        while written.try_fill(host, OFFSET, BYTE).is_ok() {}
+        let log = cluster.node(host).log()?;
+        let is_stalled = log.flushed < log.last;
+        is_stalled.then_some(()).ok_or("the log is flushed".into())
+    });
+    sleep(secs(8));
+    if let Err(cause) = read.read(host) {
+        fail!("full log: {cause}");
+    }
+    cluster.inject(Cut(between(&[host], &[other])));
+    cluster.heal(isolation);
+    cluster.retry("service", || cluster.node(other).commit());
+    cluster.finish();
+}
+
+/// A leader whose flushes take seconds transfers leadership, although it reaches only the witness.
+fn slow_leader_with_witness() {
+    let cluster = Cluster::form(Layout::tokens(2).with(Witness));
+    let host = cluster.leader();
+    let other = 3 - host;
+    cluster.inject(Cut(between(&[host], &[other])));
+    sleep(secs(2));
+    cluster.inject(SlowDisk(host, secs(12)));
+    cluster.workload.grow_metadata(&cluster.node(host).host, 10);
+    cluster.retry("service", || cluster.node(other).commit());
+    cluster.finish();
+}
+
+/// A slow leader stays if the other data node needs a resync, although the witness reaches it.
+fn slow_leader_without_successor() {
+    let cluster = Cluster::form(Layout::tokens(2).with(Witness));
+    let file = TestFile::create(&cluster, "file");
+    let host = cluster.leader();
+    cluster.inject(Cut(between(&[host], &[3 - host])));
+    cluster.retry("compaction", || {
+        (0..50).try_for_each(|_| file.try_fill(host, OFFSET, BYTE))?;
+        let is_compacted = cluster.node(host).log()?.floor > cluster.node(3 - host).log()?.last;
+        is_compacted.then_some(()).ok_or("the log is kept".into())
+    });
+    let term = || cluster.retry("term", || cluster.node(host).summary()).term;
+    let before = term();
+    cluster.inject(SlowDisk(host, secs(12)));
+    _ = cluster.node(host).commit();
+    sleep(secs(5));
+    if term() != before {
+        fail!("leadership: host {host}: transferred without a successor");
+    }
     cluster.finish();
 }
 

@@ -93,6 +93,12 @@ impl<'a> TestFile<'a> {
     }
 
     pub fn fill_at(&self, offset: u64, byte: u8) {
+        let write = || self.try_fill(self.cluster.leader(), offset, byte);
+        self.cluster.retry("write", write);
+    }
+
+    /// Writes one block through `host`.
+    pub fn try_fill(&self, host: usize, offset: u64, byte: u8) -> Attempt {
         let op = FsOp::Write {
             ino: self.ino,
             offset,
@@ -101,10 +107,8 @@ impl<'a> TestFile<'a> {
             kill_priv: KillPriv::No,
             sync: true,
         };
-        self.cluster.retry("write", || {
-            let (host, data) = (self.cluster.leader(), vec![byte; BLOCK as usize]);
-            call(self.cluster, host, op.clone(), data).map_err(|e| format!("{e:?}"))
-        });
+        let reply = call(self.cluster, host, op, vec![byte; BLOCK as usize]);
+        reply.map(drop).map_err(|e| format!("{e:?}"))
     }
 
     /// Reads the block, and fails the seed if it has a wrong byte.
