@@ -110,7 +110,7 @@ lint:
 
 clippy:
 	@$(RUST) && if $$CARGO clippy --version >/dev/null 2>&1; then \
-		echo "==> clippy" && $$CARGO clippy --release --locked \
+		echo "==> clippy" && $$CARGO clippy --locked \
 		    $(WORKSPACE) --all-targets -- -D warnings; \
 	else \
 		echo "SKIPPED: clippy: no clippy"; \
