@@ -41,6 +41,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     unhealthy_voter_has_newest_log,
     stalled_leader_with_witness,
     full_log_with_witness,
+    kill_during_transfer_to_witness,
     slow_leader_with_witness,
     slow_leader_without_successor,
     suspend_before_first_read,
@@ -215,6 +216,19 @@ fn stalled_leader_with_witness() {
 /// A leader with a full log serves reads while the other data node is isolated, and transfers
 /// leadership once the witness reaches that node.
 fn full_log_with_witness() {
+    transfer_with_full_log(|_| {});
+}
+
+/// The other data node serves although raftd is killed on one node during that transfer.
+fn kill_during_transfer_to_witness() {
+    transfer_with_full_log(|cluster| {
+        sleep(millis(0, 300));
+        cluster.inject(KillRaftd(range(1..=3) as usize));
+    });
+}
+
+/// Fills the leader's log, and runs `disturb` when the witness can reach the other data node.
+fn transfer_with_full_log(disturb: impl FnOnce(&Cluster)) {
     let cluster = Cluster::form(Layout::tokens(2).with(Witness));
     let [written, read] = ["written", "read"].map(|name| TestFile::create(&cluster, name));
     let host = cluster.leader();
@@ -234,6 +248,7 @@ fn full_log_with_witness() {
     }
     cluster.inject(Cut(between(&[host], &[other])));
     cluster.heal(isolation);
+    disturb(&cluster);
     cluster.retry("service", || cluster.node(other).commit());
     cluster.finish();
 }
