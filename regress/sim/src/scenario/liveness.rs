@@ -106,6 +106,11 @@ impl Cluster {
                 bound = CONVERGENCE_BOUND;
             }
             if now() - start >= bound {
+                // The leader's majority may share only a witness with `group`.
+                let works = |node: &Arc<Node>| self.workload.probe(&node.host, BOUND).is_ok();
+                if self.peers_of_unreachable_leader(node).iter().any(works) {
+                    return count("liveness: exempt, the leader serves only other nodes");
+                }
                 self.trace_status();
                 fail!("liveness: host {host}: no service in {bound:?}: {cause}");
             }
@@ -120,10 +125,9 @@ impl Cluster {
     /// The reason, if any, for which `node` need not serve.
     fn exemption(&self, node: &Node, group: &[Arc<Node>]) -> Option<&'static str> {
         // In a partial partition, another majority may have the leader ("quorum" in dfs(7)).
-        if self
-            .current_leader()
-            .is_ok_and(|leader| !self.are_connected(node, &leader))
-        {
+        // If that majority has a data node in `group`, the check of that node covers the leader.
+        let peers = self.peers_of_unreachable_leader(node);
+        if peers.iter().any(|peer| contains(group, peer)) {
             return Some("the leader serves another majority");
         }
         // A witness cannot serve a resync.
@@ -136,6 +140,16 @@ impl Cluster {
             |node: &Arc<Node>| node.is_witness || is_behind(node) || node.is_resyncing();
         let has_witness = group.iter().any(|node| node.is_witness);
         (has_witness && group.iter().all(lacks_data)).then_some("no complete copy of the file data")
+    }
+
+    /// If `node` cannot reach the leader, returns the data nodes that can, including the leader.
+    fn peers_of_unreachable_leader(&self, node: &Node) -> Vec<Arc<Node>> {
+        match self.current_leader() {
+            Ok(leader) if !self.are_connected(node, &leader) => {
+                self.select(|other| !other.is_witness && self.are_connected(other, &leader))
+            }
+            _ => Vec::new(),
+        }
     }
 }
 
