@@ -99,7 +99,7 @@ pub enum PeerMsg {
     RequestTransfer(Option<NodeId>),
     /// The leader has attempted the transfer; this does not say whether it succeeded.
     RequestTransferRep,
-    /// From the leader: its log begins at `first`, and the receiver lacks earlier entries.
+    /// From the leader: its log begins at `first`, and the receiver may lack earlier entries.
     LogGone {
         from: Vote,
         first: u64,

@@ -134,10 +134,11 @@ impl Inbound {
         self.conn.reply_later(id, answer).await
     }
 
-    /// Whether this node's log ends too early to be continued by a log that begins at `first`.
+    /// Whether this node's committed entries end too early to be continued by a log that begins at
+    /// `first`.  Uncommitted entries may conflict with those that the leader has purged.
     pub fn has_gap_before(&self, first: u64) -> bool {
-        let last = self.raft.metrics().borrow_watched().last_log_index;
-        first > last.map_or(0, |last| last.saturating_add(1))
+        let committed = self.raft.metrics().borrow_watched().local_committed;
+        first > committed.map_or(0, |id| id.index.saturating_add(1))
     }
 
     /// Serves a follower's ReadIndex request; with `wants_lease` it also asks for a read lease.  An

@@ -30,7 +30,7 @@ use common::checksum::{BAD, UNVERIFIED};
 use common::ctl::CtlReq;
 use raftd::metrics::{REPAIRS, RESYNCS_SERVED};
 use std::fs;
-use std::thread::sleep;
+use std::thread::{scope, sleep};
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     lagging_source_without_leader,
@@ -46,6 +46,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     lagging_source_after_complete_resync,
     stalled_source,
     block_left_by_resync,
+    conflict_in_compacted_log,
 ];
 
 const PLACEHOLDERS: u64 = 6;
@@ -277,6 +278,48 @@ fn block_left_by_resync() {
     cluster.heal(stop);
     cluster.retry("verify", || cluster.verify(&node));
     file.expect_readable(host);
+    cluster.finish();
+}
+
+/// A former leader resyncs if its uncommitted entries conflict with entries that the new leader has
+/// purged, even if its log has no gap.
+fn conflict_in_compacted_log() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    for node in cluster.nodes() {
+        node.host.edit_conf(|conf| conf.log_limit = 1);
+        cluster.heal(cluster.inject(Down(node.index(), Stop)));
+    }
+    cluster.expect_liveness();
+    let former = cluster.node(cluster.leader());
+    // A read lease would hold back the writes.
+    sleep(secs(3));
+    let last_shared = cluster.retry("log", || former.log()).last;
+    let cut = cluster.inject(Cut(around(former.index())));
+    scope(|threads| {
+        for _ in 0..120 {
+            threads.spawn(|| file.try_fill(former.index(), 0, BYTE));
+            sleep(ms(3));
+        }
+    });
+    let last = cluster.retry("log", || former.log()).last;
+    let others = cluster.other_voters(&former);
+    let absence = cluster.inject(Down(former.index(), Kill));
+    cluster.heal(cut);
+    cluster.retry("commit", || (0..50).try_for_each(|_| others[0].commit()));
+    let leader = cluster.node(cluster.leader());
+    cluster.retry("compaction", || {
+        let is_compacted = leader.log()?.first > last_shared + 20;
+        is_compacted.then_some(()).ok_or("the log is kept".into())
+    });
+    // Without a quorum, the leader cannot compact its log any further.
+    let follower = 6 - former.index() - leader.index();
+    cluster.inject(Down(follower, Kill));
+    if cluster.retry("log", || leader.log()).committed > last {
+        fail!("scenario: too few uncommitted entries");
+    }
+    cluster.heal(absence);
+    cluster.expect_liveness();
     cluster.finish();
 }
 
