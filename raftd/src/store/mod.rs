@@ -385,6 +385,8 @@ impl Store {
         log_warnx!("wal: corrupt: quarantining it and restarting");
         match quarantine::begin(&self.dir).and_then(|_| quarantine::set_aside(&self.dir, "wal")) {
             Ok(()) => exit::restart(),
+            // dfsd restarts raftd after this exit; the caller's `fatal!` would end dfsd.
+            Err(e) if file::is_full(&e) => exit::disk_full("wal: cannot quarantine"),
             Err(e) => log_warn!(e, "wal: cannot quarantine"),
         }
     }

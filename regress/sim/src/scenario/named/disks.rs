@@ -31,6 +31,7 @@ use std::thread::sleep;
 pub const SCENARIOS: &[Scenario] = scenarios![
     damaged_records,
     damaged_records_on_full_disk,
+    damaged_log_on_full_disk,
     zero_page_size,
     stop_on_slow_disk,
     power_loss_after_checkpoint,
@@ -64,6 +65,30 @@ fn damaged_records_on_full_disk() {
         cluster.inject(FlipBit(host, Area::Meta));
     }
     cluster.work(secs(3));
+    if let Some(fatal) = cluster.node(host).host.take_fatals().pop() {
+        fail!("fatal: host {host}: {}", fatal.message);
+    }
+    cluster.finish();
+}
+
+/// dfsd keeps running if its Raft log is corrupt and the disk is too full to quarantine it.
+fn damaged_log_on_full_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let lagging = cluster.leader() % 3 + 1;
+    let lag = cluster.inject(Down(lagging, Stop));
+    cluster.work(ms(300));
+    // A restart empties the log cache, so the leader must read the missing entries from disk.
+    for node in cluster.other_voters(&cluster.node(lagging)) {
+        cluster.inject(KillRaftd(node.index()));
+    }
+    sleep(ms(200));
+    let host = cluster.leader();
+    cluster.inject(FullDisk(host, 0));
+    for _ in 0..100 {
+        cluster.inject(FlipBit(host, Area::Log));
+    }
+    cluster.heal(lag);
+    sleep(secs(3));
     if let Some(fatal) = cluster.node(host).host.take_fatals().pop() {
         fail!("fatal: host {host}: {}", fatal.message);
     }
