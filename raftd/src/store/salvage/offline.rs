@@ -129,7 +129,8 @@ impl OfflineStore {
             for op in &step.effects.data {
                 overlay.apply(&disk, op, payload, index <= ahead_upto)?;
             }
-            if index >= log.committed {
+            // Housekeeping, such as an access time, changes nothing that an archive contains.
+            if index >= log.committed && step.op.is_visible() {
                 for change in &step.effects.changes {
                     note_uncertain(&meta, change, &mut uncertain, &mut notes);
                 }

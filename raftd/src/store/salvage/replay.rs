@@ -33,6 +33,7 @@ pub struct Step<'a> {
     pub index: u64,
     /// Its position within the entry.
     pub number: usize,
+    pub op: &'a Op,
     pub effects: &'a Effects,
     pub payload: &'a Payload,
     /// The previous size of the file that it writes or resizes; u64::MAX if it makes none grow.
@@ -66,6 +67,7 @@ fn apply(
         each(&Step {
             index,
             number,
+            op: &cmd.op,
             effects: &effects,
             payload: &cmd.payload,
             old_size,
