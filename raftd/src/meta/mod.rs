@@ -37,7 +37,7 @@
 //! | `record`, `digest` | checksums of one record; the digest of all records |
 //! | `export` | reading a whole checkpoint, for a resync or the scrub |
 //! | `migrate` | conversion from format 1 |
-//! | `pages` | reading a damaged file without LMDB, for salvage |
+//! | `pages` | reading a damaged file without LMDB, for salvage or after a crash |
 //! | `error` | `MetaError`; encoding and decoding of values |
 
 pub mod digest;
@@ -359,6 +359,15 @@ impl Meta {
     /// Reads all records of the last checkpoint, and fails at the first corrupt one.
     pub fn verify_records(&self) -> MetaResult<()> {
         self.lmdb.verify_records()
+    }
+
+    /// Verifies LMDB's page headers and free list.  Must not run during an LMDB commit.
+    pub fn verify_structure(&self) -> MetaResult<()> {
+        let pages = pages::Pages::open(self.lmdb.path.parent().unwrap_or(Path::new("")))?;
+        match pages.is_some_and(|pages| pages.has_valid_structure()) {
+            true => Ok(()),
+            false => Err(MetaError::Corrupt("database structure")),
+        }
     }
 
     /// Whether the records in LMDB add up to the saved digest, as they do after a complete import.

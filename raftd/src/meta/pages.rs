@@ -39,6 +39,8 @@
 //!
 //! Pages 0 and 1 describe the last two commits.
 
+mod structure;
+
 use super::record::{is_key_intact, verified_value};
 use super::schema::RECORDS;
 use crate::env::file::fs::File;

@@ -663,3 +663,72 @@ fn corrupt_sizes_in_the_header_are_damage() {
         assert!(is_damage.contains(&true), "{bit}");
     }
 }
+
+/// Commits a seeded mix of insertions and removals, with some values in overflow pages.
+fn churn(meta: &Meta, seed: u32, changes: u32) {
+    let mut tx = meta.write();
+    for n in 0..changes {
+        let random = crc32c_append(seed, &n.to_be_bytes()).wrapping_mul(0x9e37_79b1) >> 8;
+        let key = format!("k{:01$}", random % 997, random as usize % 997 % 200);
+        match random / 997 % 16 {
+            kind if kind < seed % 16 => tx.delete(key.as_bytes()).unwrap(),
+            14 => tx.put(key.as_bytes(), vec![1; random as usize % 40_000]),
+            _ => tx.put(key.as_bytes(), vec![1; random as usize % 1500]),
+        }
+    }
+    drop(tx);
+    checkpoint(meta);
+}
+
+/// The verification accepts whatever LMDB writes, also while a reader keeps the free list growing.
+#[test]
+fn intact_structure_verifies() {
+    for write_map in [false, true] {
+        let dir = Dir::new("structure");
+        let meta = Meta::open_as(&dir.0, 256 * MIB, write_map).unwrap();
+        meta.verify_structure().unwrap();
+        for seed in 0..240 {
+            if seed == 40 {
+                assert!(meta.begin_export(1).unwrap());
+            } else if seed == 200 {
+                meta.export.end();
+            }
+            churn(&meta, seed, if seed % 40 == 8 { 2000 } else { 5 });
+            meta.verify_structure().unwrap();
+        }
+    }
+}
+
+/// The verification detects a flipped bit in the number, flags or bounds of two root pages, and in
+/// one record of the free list.
+#[test]
+#[cfg(target_pointer_width = "64")]
+fn corrupt_structure_is_found() {
+    let (dir, meta) = create("free-list", 16 * MIB);
+    (0..4).for_each(|seed| churn(&meta, seed, 20));
+    let path = dir.0.join("data.mdb");
+    let (bytes, size) = (
+        fs::read(&path).unwrap(),
+        meta.lmdb.env.unnamed_database_stat().page_size as usize,
+    );
+    let int = |at: usize| usize::from_ne_bytes(bytes[at..at + 8].try_into().unwrap());
+    let header = if int(144) < int(size + 144) { size } else { 0 };
+    let [free, names] = [80, 128].map(|root| size * int(header + root));
+    let slot = u16::from_ne_bytes([bytes[free + 16], bytes[free + 17]]);
+    let list = free + usize::from(slot) + 16;
+    // Skip the count's low byte, in either byte order: a lower count only leaks pages.
+    let (count, numbers) = (list + 1..list + 7, list + 8..list + 8 + 8 * int(list));
+    assert!(!numbers.is_empty());
+    let headers = [free, names].map(|page| (page..page + 8).chain(page + 10..page + 16));
+    let file = File::options().write(true).open(&path).unwrap();
+    for at in headers.into_iter().flatten().chain(count).chain(numbers) {
+        for bit in 0..8 {
+            file.write_all_at(&[bytes[at] ^ 1 << bit], at as u64)
+                .unwrap();
+            let error = meta.verify_structure().err();
+            assert!(error.is_some_and(|e| e.is_damage()), "byte {at}, bit {bit}");
+        }
+        file.write_all_at(&[bytes[at]], at as u64).unwrap();
+    }
+    meta.verify_structure().unwrap();
+}

@@ -158,6 +158,7 @@ impl Markers {
         }
         let meta = Meta::open(&self.dir.join("meta"), map_size)?;
         if self.database == DatabaseHealth::Suspect {
+            meta.verify_structure()?;
             meta.verify_records()?;
         }
         crash::end(&self.dir, self.database).map_err(at(&self.dir))?;

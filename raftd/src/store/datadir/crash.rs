@@ -15,9 +15,9 @@
 //! Marker files that detect a database which crashes raftd.
 //!
 //! LMDB trusts its file, so a corrupt page can make it access memory outside the map, and raftd
-//! dies by a signal.  The next run then reads the entire database before using it.  If that run
-//! dies too, the database is unusable.  If not, the cause was a bug in raftd, and the next signal
-//! is fatal.
+//! dies by a signal.  The next run then verifies the database, its free list included, before
+//! using it.  If verification fails or crashes, the database is unusable.  Otherwise the cause was
+//! a bug in raftd, and the next signal is fatal.
 //!
 //! ```text
 //! fault     empty; raftd died by a signal                    (common/src/sys/fault.rs)
