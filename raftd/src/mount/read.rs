@@ -30,8 +30,8 @@ use bytes::Bytes;
 use common::checksum::{encode, BAD, UNKNOWN};
 use common::ctl::Wait;
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
-use common::log_warn;
 use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
+use common::{log_debug, log_warn};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -220,9 +220,9 @@ impl Client {
         scope
     }
 
-    /// Repeats a read that failed its checksum.  It first reads with apply paused, since a write in
-    /// progress also causes a mismatch.  If the data are corrupt, it reports them and waits for
-    /// their repair, or fails with EIO at the deadline.
+    /// Repeats a read that failed its checksum or overlapped a write.  It first reads with
+    /// apply paused.  If the data are corrupt, it reports them and waits for their repair, or fails
+    /// with EIO at the deadline.
     fn read_after_repair(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let client = self.clone();
         run_or_spawn(async move {
@@ -272,7 +272,7 @@ impl Client {
         }
     }
 
-    /// Executes a request for file data, which go into `bulk`.  None on a checksum mismatch.
+    /// Executes a request for file data, which go into `bulk`.  None if the caller must retry.
     fn contents(&self, op: &FsOp, bulk: &mut Bytes) -> Option<FsResult> {
         match *op {
             FsOp::Read { ino, offset, size } => {
@@ -442,7 +442,8 @@ impl Client {
 
     /// Reads and verifies data from a backing file, never beyond the applied size: uncommitted
     /// writes may be stored there, in which case the file `is_marked`.  None if the caller must
-    /// retry: a checksum did not match, or such a file changed during the read.
+    /// retry: a checksum did not match, a marked file changed during the read, or the client is
+    /// dfsctl and apply is overwriting the file.
     fn read_backing(&self, ino: InodeNo, at: u64, len: usize) -> FsResult<Option<Bytes>> {
         let Some(file @ (size, _)) = self.applied_file(ino)? else {
             // The write that creates the backing file is not applied yet.
@@ -457,10 +458,18 @@ impl Client {
         let read = read.map_err(|_| FsError::Io)?;
         let is_unchanged = !self.mounts.store.log().indirect().is_marked(ino)
             || self.applied_file(ino)? == Some(file);
+        if self.mounts.store.is_overwriting(ino) {
+            // The version has not changed yet, so dfsctl could not detect a torn read and must
+            // retry.  Reads on a mount may be torn (dfs(7)), so they do not wait for apply.
+            match self.is_dfsctl() {
+                true => return Ok(None),
+                false => log_debug!("inode {ino}: read during an overwrite"),
+            }
+        }
         Ok(read.filter(|_| is_unchanged).map(Bytes::from))
     }
 
-    /// The size and the last byte of a file.  None on a checksum mismatch.
+    /// The size and the last byte of a file.  None if the caller must retry.
     fn last_byte(&self, ino: InodeNo) -> FsResult<Option<FsRep>> {
         // Prefer the applied size: the data of an uncommitted write is not in the file yet.
         let size = match self.applied_file(self.to_global_ino(ino)?)? {

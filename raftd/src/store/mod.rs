@@ -84,7 +84,7 @@ use crate::meta::{self, Meta, MetaError};
 use crate::util::Mutex;
 use checkpoint::Trigger;
 use common::conf::Conf;
-use common::fs::NodeId;
+use common::fs::{InodeNo, NodeId};
 use common::{fatal, log_warn, log_warnx};
 use damage::DamageMap;
 use data::Data;
@@ -243,6 +243,8 @@ pub struct Store {
     meta: Meta,
     /// Advanced before the changes of an entry become readable.
     visible_index: AtomicU64,
+    /// The inode whose data apply is overwriting, or 0.
+    overwriting: AtomicU64,
     /// Cached from the metadata, for callers that cannot wait for apply.
     compaction_index: AtomicU64,
     digests: DigestHistory,
@@ -302,6 +304,7 @@ impl Store {
             known_peers: found.known_peers,
             meta,
             visible_index: AtomicU64::new(0),
+            overwriting: AtomicU64::new(0),
             compaction_index: AtomicU64::new(cached.compaction_index),
             digests: DigestHistory::default(),
             data,
@@ -599,6 +602,11 @@ impl Store {
     /// The highest entry whose effects a completed read of the metadata may have seen.
     pub fn visible_index(&self) -> u64 {
         self.visible_index.load(Ordering::SeqCst)
+    }
+
+    /// Whether apply is changing existing bytes of the file, whose new version is not visible yet.
+    pub fn is_overwriting(&self, ino: InodeNo) -> bool {
+        self.overwriting.load(Ordering::SeqCst) == ino.0
     }
 
     /// The replicated compaction index: no live peer needs the log up to and including it.

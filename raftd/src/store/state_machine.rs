@@ -27,6 +27,8 @@
 //!    bitmaps, to find holes, where newer ones are harmless; checkpoints wait for the whole entry.
 //!    A shrinking truncation or a removal is visible first, since data beyond the size is not read.
 //!    So is a copy for a snapshot: a reader that finds no file for it repeats between two entries.
+//!    A read by dfsctl during an overwrite is also repeated between two entries, because dfsctl
+//!    detects torn reads by the version.
 //! 4. Notify the rest of raftd, then openraft.
 //!
 //! A batch or group (fs/batch.rs) takes steps 2 and 3 once for each of its operations.
@@ -369,9 +371,16 @@ impl Applier {
             DataOp::Truncate { size, .. } => *size > old_size,
             DataOp::Remove { .. } | DataOp::Reserve { .. } | DataOp::Copy { .. } => false,
         };
+        let overwrites = |op: &DataOp| match op {
+            DataOp::Write { offset, .. } | DataOp::Zero { offset, .. } => *offset < old_size,
+            _ => false,
+        };
         let deferred = match before {
             Some(before) if effects.data.iter().any(first) => {
                 let record = InodeRecord::get(&tx, before.ino)?;
+                if effects.data.iter().any(overwrites) {
+                    store.overwriting.store(before.ino.0, Ordering::SeqCst);
+                }
                 before.put(&mut tx)?;
                 Some(DeferredInode { record, old_size })
             }
@@ -518,6 +527,7 @@ impl InodeRecord {
         let ino = self.ino;
         let mut tx = store.meta.write();
         store.visible_index.store(index, Ordering::SeqCst);
+        store.overwriting.store(0, Ordering::SeqCst);
         if let Err(e) = self.put(&mut tx) {
             fatal!(e, "apply to inode {ino}");
         }
