@@ -205,6 +205,7 @@ impl Parent {
                 self.reload(conf);
                 (client, CtlResult::Ok)
             }
+            // The log level stays as it is, because coverage.rs needs raftd's debug lines.
             CtlRestart { client }
             | CtlRestartResult { client }
             | CtlStop { client }

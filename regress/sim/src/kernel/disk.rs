@@ -384,6 +384,12 @@ pub fn wait_for_sync(host: usize, limit: Duration) -> bool {
     sched::wait(&[Channel::Sync(host)], Timeout::After(limit))
 }
 
+/// Records that a scenario has corrupted the database: raftd may die by a signal, and its digests
+/// are not compared.
+pub fn note_corrupt_metadata(host: usize) {
+    with(|k| k.disks[host].has_corrupt_metadata = true);
+}
+
 pub fn has_corrupt_metadata(host: usize) -> bool {
     with(|k| k.disks[host].has_corrupt_metadata)
 }

@@ -16,28 +16,35 @@
 
 use super::test_file::{await_that, call, data_directory, TestFile, BYTE, OFFSET};
 use super::Scenario;
-use crate::kernel::disk::Area;
+use crate::coverage::has_rejoined_since;
+use crate::kernel::disk::{self, Area};
 use crate::scenario::cluster::Cluster;
+use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
-use common::fs::{KillPriv, BLOCK};
+use common::fs::{InodeNo, KillPriv, BLOCK};
 use common::msg::FsOp;
+use raftd::fs::inode::getattr;
+use raftd::store::salvage::offline::OfflineStore;
 use std::fs;
 use std::thread::sleep;
+use std::time::Duration;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     damaged_records,
     damaged_records_on_full_disk,
     damaged_log_on_full_disk,
     zero_page_size,
+    corrupt_free_list,
     stop_on_slow_disk,
     power_loss_after_checkpoint,
     power_loss_after_killed_write,
     stop_on_full_disk,
     late_report_of_full_disk,
+    export_with_uncommitted_atime,
 ];
 
 /// Damaged metadata records lead to a resync, whichever part of raftd reads them first.
@@ -109,6 +116,45 @@ fn zero_page_size() {
     fs::write(path, bytes).expect("database");
     node.edit().had_damage = true;
     cluster.heal(stop);
+    cluster.finish();
+}
+
+/// A node rejoins if LMDB's free list is corrupt.  Reads succeed, but checkpoints crash raftd.
+fn corrupt_free_list() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let host = cluster.leader() % 3 + 1;
+    // Each stop commits.  LMDB reuses pages only two commits later, so this fills the free list.
+    for _ in 0..3 {
+        cluster.heal(cluster.inject(Down(host, Stop)));
+        cluster.expect_liveness();
+    }
+    let stop = cluster.inject(Down(host, Stop));
+    let path = data_directory(host).join("meta/data.mdb");
+    let mut bytes = fs::read(&path).expect("database");
+    // The offsets are those of raftd/src/meta/pages.rs.
+    let int = |at: usize| u64::from_ne_bytes(bytes[at..at + 8].try_into().unwrap()) as usize;
+    let header = if int(144) < int(4096 + 144) { 4096 } else { 0 };
+    let root = 4096 * int(header + 80);
+    let slots = root + 16..root + int(root + 12) % 0x10000;
+    let nodes = slots.step_by(2).map(|slot| root + int(slot) % 0x10000);
+    for node in Vec::from_iter(nodes) {
+        // Adds 2^24 to the number of pages in the list.
+        bytes[node + 16 + 3] ^= 1;
+    }
+    fs::write(path, bytes).expect("database");
+    let node = cluster.node(host);
+    node.edit().had_damage = true;
+    node.edit().had_bit_flip = true;
+    disk::note_corrupt_metadata(host);
+    cluster.heal(stop);
+    let has_rejoined = (0..10).any(|_| {
+        cluster.work(secs(1));
+        cluster.heal(cluster.inject(Down(host, Stop)));
+        has_rejoined_since(host, Duration::ZERO)
+    });
+    if !has_rejoined {
+        fail!("damage: host {host}: no rejoin");
+    }
     cluster.finish();
 }
 
@@ -207,4 +253,32 @@ fn late_report_of_full_disk() {
     cluster.heal(full);
     sleep(secs(20));
     cluster.finish();
+}
+
+/// An offline export reports no loss for an uncommitted access time, which no archive contains.
+fn export_with_uncommitted_atime() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let ino = TestFile::create(&cluster, "file").ino;
+    let leader = cluster.node(cluster.leader());
+    let mount = cluster.workload.mount(&leader.host).expect("mount");
+    let (parent, name) = (InodeNo::ROOT, "file".into());
+    let lookup = mount.start(FsOp::Lookup { parent, name });
+    mount.wait(lookup).expect("lookup");
+    _ = mount.start(FsOp::Accessed { ino });
+    // raftd proposes the access time after three seconds.
+    sleep(ms(2980));
+    cluster.inject(Cut(around(leader.index())));
+    sleep(ms(100));
+    cluster.inject(Down(leader.index(), Stop));
+    let dir = disk::remount(leader.index());
+    let export = leader.host.spawn("export", move || {
+        let store = OfflineStore::open(&dir, false, false).expect("offline store");
+        let attr = getattr(&store.meta.read(), ino).expect("inode");
+        (attr, store.uncertain.contains(&ino))
+    });
+    match export.join().unwrap() {
+        (attr, _) if attr.atime <= attr.mtime => fail!("scenario: no access time in the log"),
+        (_, true) => fail!("export: inode {ino}: an access time counts as a change"),
+        _ => cluster.finish(),
+    }
 }

@@ -25,7 +25,7 @@ use crate::scenario::node::Node;
 use crate::scenario::{ms, secs};
 use crate::workload::{attr_of, create, mkdir, setattr, walk, WARM_UP};
 use common::ctl::CtlReq;
-use common::fs::{FsError, InodeNo};
+use common::fs::{FsError, InodeNo, KillPriv, BLOCK};
 use common::msg::FsOp;
 use std::sync::Arc;
 use std::thread::{scope, sleep};
@@ -40,6 +40,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     renames_after_linked_file_lost_with_raftd,
     stalled_delegation_holder,
     read_during_slow_apply,
+    read_before_new_version,
 ];
 
 fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
@@ -281,5 +282,48 @@ fn read_during_slow_apply() {
             }
         });
     }
+    cluster.finish();
+}
+
+/// dfsctl never reads the data of an overwrite before the file's version changes.  dfsctl get
+/// relies on this to detect a torn read.
+fn read_before_new_version() {
+    const WRITES: u8 = 200;
+    let cluster = Cluster::form(Layout::static_peers(2));
+    let file = TestFile::create(&cluster, "file");
+    // This block's checksum is in the metadata, the next one's in the checksum file.  Apply can be
+    // preempted between the two updates, when the new data already verify.
+    let (ino, offset, size) = (file.ino, OFFSET - BLOCK, BLOCK as u32);
+    file.fill_at(offset, 0);
+    let version = |reply: Reply| attr_of(reply.expect("getattr").0).data_version;
+    let first = version(call(&cluster, 1, walk(InodeNo::ROOT, "file"), Vec::new()));
+    // On the writer's node, a read would wait for the pending write.
+    let host = cluster.node(2).host.clone();
+    let reader = host.clone().spawn("reader", move || {
+        Client::with_dfsctl(&host, secs(30), |client| loop {
+            let (_, data) = client.wait(client.start(FsOp::Read { ino, offset, size }))?;
+            let now = version(client.wait(client.start(FsOp::Getattr { ino })));
+            match data[0] {
+                0 => {}
+                n if first + u64::from(n) > now => fail!("torn read: write {n} in version {now}"),
+                WRITES => return Ok(()),
+                _ => {}
+            }
+            sleep(ms(1) / 20);
+        })
+    });
+    for n in 1..=WRITES {
+        let len = 2 * size;
+        let write = FsOp::Write {
+            ino,
+            offset,
+            len,
+            append: false,
+            kill_priv: KillPriv::No,
+            sync: true,
+        };
+        call(&cluster, 1, write, vec![n; len as usize]).expect("write");
+    }
+    reader.join().unwrap().expect("read");
     cluster.finish();
 }
