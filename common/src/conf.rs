@@ -201,6 +201,8 @@ pub struct Mount {
     pub local_lock: bool,
     /// close(2) does not wait for pending writes.
     pub async_close: bool,
+    /// A write with O_APPEND returns before it is committed, like other writes.
+    pub async_append: bool,
     /// Mutations may be acknowledged before they are committed, under a write delegation.
     pub ahead: bool,
     /// Attached at startup, rather than only on request of mount_dfs(8).
@@ -235,6 +237,7 @@ impl Mount {
             maxage: None,
             local_lock: false,
             async_close: false,
+            async_append: false,
             ahead: false,
             auto: true,
             snapshots: None,

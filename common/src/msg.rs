@@ -14,7 +14,7 @@
 
 //! The messages between the processes.  Each direction of each channel has its own enum, so a
 //! process cannot express a request that it may not make.  "[fd]" marks a message that carries a
-//! descriptor.  Any change here needs a new IMSG_VERSION.
+//! descriptor.  A release that changes them needs a new IMSG_VERSION.
 //!
 //! ```text
 //!   dfsd --ParentToRaftd--> raftd     dfsd --ParentToFused--> fused
@@ -42,6 +42,7 @@ use crate::snapshot::{OpenSnapshot, OpenedSnapshot};
 use crate::transaction::{Abort, Transaction, TreePath};
 use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::time::Duration;
 
 /// One of the two channels between a fused and raftd.  Messages are ordered within a channel.
@@ -79,6 +80,8 @@ pub enum Claim {
     SnapshotSlot { slot: u16, id: u64 },
     /// fused has yet to answer this LockLost, so writes made under the lock may follow.
     LostLock { ino: InodeNo, owner: u64 },
+    /// The owner's Unlock was sent behind writes that are still unanswered, and need the lock.
+    Unlocking { ino: InodeNo, owner: u64 },
 }
 
 /// Largest frame between parent and children.
@@ -138,6 +141,13 @@ pub enum FusedToRaftd {
     Resume { seen: u64 },
     /// Answers Resumed, after a Retry for each held request in its order.
     Retried,
+    /// Reports what fused has done under a ReadLease, at most ten times a second.
+    LeaseUse {
+        /// The opens and lookups since the last report that have needed no request.
+        reads: u32,
+        /// Open handles minus pins.  Can be negative: cached opens share a pin that outlives them.
+        unpinned_opens: i64,
+    },
 }
 
 /// An unfinished read of a backing file by fused.
@@ -350,10 +360,13 @@ pub enum FsOp {
         kind: LockKind,
         wait: bool,
     },
+    /// Takes effect after the writes that precede it on its channel.
     Unlock {
         ino: InodeNo,
         owner: u64,
         range: LockRange,
+        /// A program waits for the result.  Otherwise the unlock may wait for a batch.
+        awaited: bool,
     },
     /// Finds a lock that would conflict with this one, as F_GETLK does.
     TestLock {
@@ -530,6 +543,13 @@ pub enum RaftdToFused {
     SnapshotSlot { slot: u16, id: u64 },
     /// The lease on this node's locks has been renewed, and ends at this time on the boot clock.
     Lease { until: Duration },
+    /// A read lease.  Until this time on the boot clock, and as long as raftd keeps the writing end
+    /// of the pipe open, no inode outside `except` has a change that earlier messages have not
+    /// reported.  [fd]
+    ReadLease {
+        until: Duration,
+        except: Vec<Range<u64>>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -591,6 +611,7 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Retry { .. } => "IMSG_FS_RETRY",
     FusedToRaftd::Resume { .. } => "IMSG_FS_RESUME",
     FusedToRaftd::Retried => "IMSG_FS_RETRIED",
+    FusedToRaftd::LeaseUse { .. } => "IMSG_FS_LEASE_USE",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::ReqByPath { op: FsOp::Setxattr { len, .. }, .. } => *len as usize);
@@ -617,5 +638,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Resumed { .. } => "IMSG_FS_RESUMED",
     RaftdToFused::SnapshotSlot { .. } => "IMSG_FS_SNAPSHOT_SLOT",
     RaftdToFused::Lease { .. } => "IMSG_FS_LEASE",
-}, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. },
+    RaftdToFused::ReadLease { .. } => "IMSG_FS_READ_LEASE",
+}, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
+   | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -36,6 +36,7 @@
 //! disk, and responds.  `ops::dispatch` receives the response, ends the pending write and resumes
 //! the reads, fsync(2) and close(2) that wait for it.  On other nodes raftd sends `InvalInode`,
 //! which passes through `ops::invalidate`, `state::invalidate` and `kernel::notify` to the kernel.
+//! With `async append`, a small append may first be held back and merged (`ops::append`).
 //!
 //! # Invariants
 //!
@@ -69,6 +70,7 @@
 //! | mutation      | an operation that changes the file system; *pending* until raftd responds   |
 //! | local, remote | a change made through this mount; through any other mount                   |
 //! | read barrier  | raftd waits until it has applied all committed entries (ReadIndex)          |
+//! | read lease    | the leader's promise to commit no change that this node's reads would miss  |
 //! | channel       | a socket to raftd: *bulk* for large writes, *control* for everything else   |
 //! | backing file  | raftd's file with the data of one inode; fused gets a read-only descriptor  |
 //! | known inode   | an inode whose FUSE lookup count is positive                                |

@@ -15,6 +15,7 @@
 //! The sockets to raftd.  Sending never blocks: what a socket does not accept is queued, and a
 //! writer thread sends it later.  ops/dispatch.rs reads the other direction.
 
+mod cork;
 mod ledger;
 mod payload;
 
@@ -23,6 +24,7 @@ use common::fatal;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::msg::{Claim, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
 use common::sys::poll::{self, PollFlags};
+use cork::Corked;
 use ledger::Ledger;
 use payload::Payload;
 pub use payload::SMALL_PAYLOAD_MAX;
@@ -42,6 +44,8 @@ pub type Reader = ImsgReader<RaftdToFused>;
 #[derive(Default)]
 pub struct RaftdChannel {
     writer: Mutex<Option<Writer>>,
+    /// Locked after `writer`, and never during a write to the socket.
+    corked: Mutex<Option<Corked>>,
     /// Wakes the writer thread when data is left in the queue.
     queued: Condvar,
     /// Signalled when the queue is below `QUEUED_MAX`.
@@ -65,11 +69,7 @@ fn compose(writer: &mut Writer, msg: &FusedToRaftd, payload: Payload) {
 fn split(socket: OwnedFd) -> (Reader, Writer) {
     let mut imsgbuf = Imsgbuf::new(socket, FUSED_FRAME_MAX);
     imsgbuf.allow_fdpass();
-    let (reader, writer) = imsgbuf.into_split();
-    if let Err(e) = reader.set_blocking() {
-        fatal!(e, "raftd: cannot set up the socket");
-    }
-    (reader, writer)
+    imsgbuf.into_split()
 }
 
 /// Gives the control and bulk channels new sockets, and returns their receiving halves.  The
@@ -133,15 +133,22 @@ impl RaftdChannel {
 
     /// Queues `msg` and `payload`, and sends them at once unless the writer thread is at work.
     pub fn send_with(&self, msg: &FusedToRaftd, payload: &[u8]) {
-        let payload = Payload::new(payload);
+        self.send_after_corked(Some((msg, Payload::new(payload))));
+    }
+
+    /// Sends the corked append, if there is one, and then `next`.
+    fn send_after_corked(&self, next: Option<(&FusedToRaftd, Payload)>) {
         let mut connected = lock(&self.writer);
-        let may_send = self.ledger().admit(msg, &payload);
-        let Some(writer) = connected.as_mut().filter(|_| may_send) else {
-            return;
-        };
-        let idle = writer.queued_bytes() == 0;
-        compose(writer, msg, payload);
-        if idle && !write(&mut connected) {
+        let corked = lock(&self.corked).take();
+        let corked = corked.as_ref().map(|c| (&c.request, Payload::new(&c.data)));
+        let idle = queued_bytes(&connected) == 0;
+        for (msg, payload) in corked.into_iter().chain(next) {
+            let may_send = self.ledger().admit(msg, &payload);
+            if let Some(writer) = connected.as_mut().filter(|_| may_send) {
+                compose(writer, msg, payload);
+            }
+        }
+        if idle && queued_bytes(&connected) > 0 && !write(&mut connected) {
             self.queued.notify_one();
         }
     }

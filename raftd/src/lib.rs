@@ -111,6 +111,7 @@
 //! | client | one fused process, which serves one mount; or a dfsctl that reads or changes files |
 //! | staged file | a file without a name, which a transaction is to put in place |
 //! | read barrier | a wait until all earlier commits are applied here (Raft's ReadIndex) |
+//! | read lease | replaces read barriers for a time; each fused gets a revocable *share* of it |
 //! | recovered | has passed its first read barrier since the start |
 //! | delegation | a node's exclusive right to change a set of inodes; *recalled* by others |
 //! | speculative | executed under a delegation, and not yet committed |

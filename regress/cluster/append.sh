@@ -14,7 +14,8 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # append.sh: eight processes on three nodes append to one file.  Each record is
-# there once, whole, and in the order in which its process wrote.
+# there once, whole, and in the order in which its process wrote.  Half of them use
+# mounts with "async append yes".
 #
 #	RECORDS=n	of each process; 10000 is thorough
 
@@ -22,6 +23,9 @@
 RECORDS=${RECORDS:-1000}
 export RECORDS
 cluster_up 3
+for n in $NODE_LIST; do
+	mount_more "$n" "$(mnt "$n").async" "async append yes"
+done
 
 python3 -B "$TOP/regress/cluster/nodes.py" $((120 + RECORDS / 10)) <<'EOF' || fail "see above"
 import random
@@ -40,13 +44,14 @@ def record(i, k, rng):
 def appender(i):
     rng = random.Random(i)
     flags = (os.O_WRONLY, os.O_RDWR)[i % 2] | os.O_APPEND
-    fd = os.open(f"{MOUNTS[i % 3]}/log", flags)
+    path = MOUNTS[i % 3] + (".async" if i >= PROCESSES // 2 else "") + "/log"
+    fd = os.open(path, flags)
     for k in range(RECORDS):
         data = record(i, k, rng)
         same(os.write(fd, data), len(data))
         if rng.random() < 0.01:
             os.close(fd)
-            fd = os.open(f"{MOUNTS[i % 3]}/log", flags)
+            fd = os.open(path, flags)
     os.close(fd)
     return True
 

@@ -18,6 +18,7 @@
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3
+mount_more 2 "$(mnt 2).second" "noatime yes"
 
 unasked() { counted "$1" unasked; }
 
@@ -90,6 +91,44 @@ for name in names:
 for n in $(others "$(leader)"); do
 	must_within "$LIMIT" fills_unasked "$n"
 done
+
+# Under a read lease, fused opens files and reports missing names by itself.  An overwrite and a
+# new name must still be seen at once, whether another node or another mount has made them.
+python3 -B "$TOP/regress/cluster/nodes.py" 100 <<'END' || fail "fused's read lease"
+import json, subprocess
+
+def is_leased(node, look):
+    """Whether the node's read lease spares a burst of reads their requests to the leader."""
+    def count():
+        dfsctl = [f"{os.environ['BIN']}/dfsctl", "-s", f"{CLUSTER}/n{node}/dfsd.sock"]
+        return json.loads(subprocess.check_output([*dfsctl, "-j", "show", "log"]))["unasked"]
+    before = count()
+    for _ in range(3000):
+        look()
+    return count() > before + 1000
+
+serial = 0
+for node, reader in enumerate(MOUNTS, 1):
+    for writer in (MOUNTS[node % 3], reader, f"{B}.second"):
+        serial += 1
+        here, there = f"{reader}/d{serial}", f"{writer}/d{serial}"
+        os.mkdir(there)
+        put(f"{there}/f", b"old")
+        # Each change comes directly after the reads that it outdates.
+        overwrites = serial % 2
+        look = lambda: get(f"{here}/f") if overwrites else os.path.exists(f"{here}/new")
+        eventually(lambda: is_leased(node, look), f"node {node} takes no lease")
+        for _ in range(50):
+            look()
+        if overwrites:
+            fd = os.open(f"{there}/f", os.O_WRONLY)
+            os.write(fd, b"newer")
+            os.close(fd)
+            same(look(), b"newer", here, there)
+        else:
+            os.mkdir(f"{there}/new")
+            check(look(), here, there)
+END
 
 # Leadership goes round.
 : >"$CLUSTER/goes_round"

@@ -28,7 +28,7 @@ export ROUNDS
 
 see() {
 	STRICT=$1 python3 -B "$TOP/regress/cluster/nodes.py" $((120 + 4 * ROUNDS)) <<'EOP' || fail "see above"
-import fcntl
+import fcntl, threading
 rounds = int(os.environ["ROUNDS"])
 can_share = os.environ["STRICT"] == "no" or not KERNEL or KERNEL >= (6, 6)
 if not can_share:
@@ -152,6 +152,41 @@ def count(mount):
     return work
 beside([count(mount) for mount in MOUNTS], [mode(path) for path in at("held", "bytes")])
 same(get(f"{A}/held/bytes"), b"%05d" % (rounds * len(MOUNTS)))
+
+# An unlock or a downgrade follows the large writes to another file, even those that
+# raftd has only queued.
+put(f"{A}/turn", b"")
+put(f"{A}/large", b"")
+everywhere("large")
+LARGE = 24 << 20
+def refill(mount):
+    def work():
+        lock, data = (os.open(f"{mount}/{name}", os.O_RDWR) for name in ("turn", "large"))
+        for _ in range(3):
+            whole(lock, True)
+            check(os.fstat(data).st_size in (0, LARGE), mount, os.fstat(data).st_size)
+            os.ftruncate(data, 0)
+            same(os.pwrite(data, bytes(LARGE), 0), LARGE)
+            whole(lock, False)
+        os.close(data)
+        return True
+    return work
+beside([refill(mount) for mount in MOUNTS], [])
+mine, theirs = (os.open(f"{mount}/turn", os.O_RDWR) for mount in (B, A))
+one_byte(mine, True)
+large = os.open(f"{B}/large", os.O_RDWR)
+def downgrade():
+    os.pwrite(large, bytes(LARGE), LARGE)
+    fcntl.lockf(mine, fcntl.LOCK_SH, 1, 1 << 40)
+data = os.open(f"{A}/large", os.O_RDONLY)
+writer = threading.Thread(target=downgrade)
+writer.start()
+fcntl.lockf(theirs, fcntl.LOCK_SH, 1, 1 << 40)
+same(os.fstat(data).st_size, 2 * LARGE)
+writer.join()
+for fd in (mine, theirs, large, data):
+    os.close(fd)
+os.unlink(f"{A}/large")
 
 # Under a lock of one byte, while others write and read what is before.
 head = 10_000

@@ -22,6 +22,7 @@
 #[macro_use]
 #[path = "../built.rs"]
 mod built;
+mod append;
 mod attr_readers;
 mod client;
 mod coherence;
@@ -32,6 +33,7 @@ mod malformed;
 mod openbsd;
 mod posix;
 mod raftd;
+mod read_lease;
 mod vnode;
 mod xattr;
 
@@ -105,6 +107,7 @@ pub struct Options {
     pub read_only: bool,
     pub noatime: bool,
     pub strict: bool,
+    pub async_append: bool,
 }
 
 impl Default for Options {
@@ -114,6 +117,7 @@ impl Default for Options {
             read_only: false,
             noatime: false,
             strict: false,
+            async_append: false,
         }
     }
 }
@@ -251,6 +255,7 @@ impl Fused {
             maxage: None,
             local_lock: false,
             async_close: false,
+            async_append: options.async_append,
             ahead: !options.strict,
             snapshots: None,
             auto: true,

@@ -396,6 +396,29 @@ fn a_lost_lock_fails_its_handle() {
     Flock::lock(beside, FlockArg::LockExclusiveNonblock).unwrap();
 }
 
+/// An unlock is sent directly behind its write, so that raftd can commit both in one log entry.
+#[cfg(target_os = "linux")]
+#[test]
+fn an_unlock_follows_its_write_without_waiting_for_it() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    m.raftd.create("f", b"old");
+    let f = File::options().write(true).open(m.path("f")).unwrap();
+    let lock = Flock::lock(f, FlockArg::LockExclusive).unwrap();
+    m.raftd.set_mode(crate::raftd::Mode::Mute);
+    lock.write_all_at(b"new", 0).unwrap();
+    thread::scope(|s| {
+        let unlocking = s.spawn(|| lock.unlock().map(drop).map_err(|(_, e)| e));
+        m.raftd.wait_asked("unlock", 1);
+        assert_eq!(m.raftd.asked("write"), 1);
+        assert!(!unlocking.is_finished());
+        m.raftd.respond_late();
+        unlocking.join().unwrap().unwrap();
+    });
+    assert_eq!(m.raftd.contents("f"), b"new");
+}
+
 /// A timed-out write must land before the unlock, or it could overwrite the next holder's data.
 #[cfg(target_os = "linux")]
 #[test]

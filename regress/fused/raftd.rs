@@ -235,7 +235,7 @@ impl MockRaftd {
                 // Lock requests never block in the mock.
                 FusedToRaftd::CancelLock { .. } => {}
                 FusedToRaftd::Latencies(_) => panic!("nobody asked for latencies"),
-                FusedToRaftd::DiskReads(_) => {}
+                FusedToRaftd::DiskReads(_) | FusedToRaftd::LeaseUse { .. } => {}
                 FusedToRaftd::Claims(_) => {}
                 FusedToRaftd::Resume { .. } => {
                     self.state().moved += 1;
@@ -460,6 +460,10 @@ impl MockRaftd {
         self.wait_state("releases", |s| s.releases >= n);
     }
 
+    pub fn releases(&self) -> u64 {
+        self.state().releases
+    }
+
     pub fn asked(&self, op: &'static str) -> u64 {
         self.state().asked.get(op).copied().unwrap_or(0)
     }
@@ -469,6 +473,18 @@ impl MockRaftd {
         let ino = self.attr(path).ino;
         self.send(&RaftdToFused::Lost { ino }, None, &[]);
         self.fence();
+    }
+
+    /// Sends a read lease for all but the `except` paths.  Dropping the result revokes it.
+    pub fn share_read_lease(&self, length: Duration, except: &[&str]) -> OwnedFd {
+        let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).unwrap();
+        let until = Duration::from(now) + length;
+        let except = except.iter().map(|path| self.attr(path).ino.0);
+        let except = except.map(|ino| ino..ino + 1).collect();
+        let (pipe, writer) = common::sys::socket::pipe().unwrap();
+        self.send(&RaftdToFused::ReadLease { until, except }, Some(pipe), &[]);
+        self.fence();
+        writer
     }
 
     /// Reports all locks as lost, as when the lease expires.

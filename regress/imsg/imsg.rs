@@ -654,7 +654,7 @@ fn large_socket_buffers() {
     };
     let before = fill(&a);
     let mut sink = vec![0; 1 << 20];
-    while socket::recv(b.as_fd(), &mut [IoSliceMut::new(&mut sink)], false, false).is_ok() {}
+    while socket::recv(b.as_fd(), &mut [IoSliceMut::new(&mut sink)], false).is_ok() {}
     socket::set_bufs(a.as_fd(), before * 8).unwrap();
     // Without privilege the system's maximum may be no more than the default.
     let after = fill(&a);

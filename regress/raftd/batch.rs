@@ -15,7 +15,9 @@
 //! Batches and groups: all nodes reach the same state however operations are joined and resent.
 
 use super::*;
+use common::lock::{LockKind, LockRange};
 use raftd::fs::batch;
+use raftd::fs::op::LockRequest;
 
 const HOLD: u64 = FIRST;
 
@@ -126,9 +128,9 @@ fn a_group_has_the_results_of_its_operations() {
         entry
     };
     let (mut seq, mut grouped) = (1, 0);
-    let joins = |a: &Command, b: &Command| batch::is_groupable(&a.op) && batch::is_groupable(&b.op);
+    let joins = |a: &Command, b: &Command| batch::may_follow(&a.op, &b.op);
     for run in ops.chunk_by(joins) {
-        let is_group = batch::is_groupable(&run[0].op);
+        let is_group = run.len() > 1;
         let (time, acked) = (run[0].time, seq - 1);
         let mut results = Vec::new();
         for (i, cmd) in (0..).zip(run) {
@@ -178,6 +180,35 @@ fn a_group_ends_before_an_operation_that_needs_its_own_entry() {
         }
     };
     assert_eq!(steps(vec![&write, &Op::AcquireGlobal, &write]), 1);
+    assert_eq!(steps(vec![&Op::AcquireGlobal, &write]), 0);
+    let (ino, mount, owner, range) = (InodeNo(2), 1, 1, LockRange::FLOCK);
+    let unlock = Op::Unlock {
+        ino,
+        mount,
+        owner,
+        range,
+    };
+    let lock = |range| {
+        let (pid, kind, wait) = (1, LockKind::Exclusive, true);
+        let request = LockRequest {
+            owner,
+            pid,
+            range,
+            kind,
+        };
+        Op::Lock {
+            ino,
+            mount,
+            request,
+            wait,
+        }
+    };
+    let (lock, exec) = (lock(range), lock(LockRange::EXEC));
+    assert_eq!(steps(vec![&write, &write, &unlock, &lock, &write]), 4);
+    assert_eq!(steps(vec![&unlock, &unlock]), 1);
+    assert_eq!(steps(vec![&lock, &lock]), 1);
+    assert_eq!(steps(vec![&lock, &unlock]), 1);
+    assert_eq!(steps(vec![&write, &exec]), 1);
     assert_eq!(steps(vec![&write; 1000]), batch::GROUP_MAX as usize);
     let long = batch::group([(&write, 0); 1000]).unwrap();
     assert_eq!(batch::ops(&long).len(), batch::GROUP_MAX as usize);

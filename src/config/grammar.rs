@@ -89,6 +89,7 @@ const PEER_OPTIONS: &[Rule<PeerOptions>] = &[
 
 const MOUNT_OPTIONS: &[Rule<Mount>] = &[
     one("ahead", |p, m, _| p.yesno(&mut m.ahead)),
+    one("async append", |p, m, _| p.yesno(&mut m.async_append)),
     one("async close", |p, m, _| p.yesno(&mut m.async_close)),
     one("auto", |p, m, _| p.yesno(&mut m.auto)),
     one("dirty", |p, m, _| p.yesno(&mut m.dirty)),

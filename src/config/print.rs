@@ -90,6 +90,7 @@ fn print_mount(mount: &Mount) -> String {
     }
     out += &format!("\tlocal lock {}\n", yesno(mount.local_lock));
     out += &format!("\tasync close {}\n", yesno(mount.async_close));
+    out += &format!("\tasync append {}\n", yesno(mount.async_append));
     out += &format!("\tahead {}\n", yesno(mount.ahead));
     out += &format!("\tauto {}\n", yesno(mount.auto));
     out += match mount.snapshots {

@@ -228,13 +228,10 @@ impl<Rx: Message> ImsgReader<Rx> {
     }
 
     /// Calls recvmsg(2) once.  Then call `get` until it returns None, or messages accumulate.
-    pub fn read(&mut self) -> io::Result<ReadStatus> {
-        self.read_some(false)
-    }
-
-    /// Receives once, first into the rest of an incomplete frame, which saves a copy, and then into
+    ///
+    /// It receives first into the rest of an incomplete frame, which saves a copy, and then into
     /// `buf`.  A broken stream reports `Data`, so that the caller gets the error from `get`.
-    fn read_some(&mut self, wait: bool) -> io::Result<ReadStatus> {
+    pub fn read(&mut self) -> io::Result<ReadStatus> {
         if self.decoder.broken.is_some() {
             return Ok(ReadStatus::Data);
         }
@@ -243,7 +240,7 @@ impl<Rx: Message> ImsgReader<Rx> {
         let capacity = missing.len();
         let mut iov = [IoSliceMut::new(missing), IoSliceMut::new(&mut self.buf)];
         let (n, fd) = loop {
-            match socket::recv(self.socket.as_fd(), &mut iov, fdpass, wait) {
+            match socket::recv(self.socket.as_fd(), &mut iov, fdpass) {
                 Ok(got) => break got,
                 Err(err) => match err.kind() {
                     io::ErrorKind::Interrupted => (),
@@ -298,20 +295,12 @@ impl<Rx: Message> ImsgReader<Rx> {
             if let Some(imsg) = self.get()? {
                 return Ok(Some(imsg));
             }
-            match self.read_some(true)? {
-                ReadStatus::Data => (),
-                ReadStatus::WouldBlock => {
-                    self.wait_readable(None)?;
-                }
-                ReadStatus::Closed => return self.get(),
+            // Linux would also wake a thread in recvmsg(2) whenever the other end reads a message.
+            self.wait_readable(None)?;
+            if self.read()? == ReadStatus::Closed {
+                return self.get();
             }
         }
-    }
-
-    /// Makes `recv_blocking` wait in recvmsg(2), which takes one system call for each message
-    /// instead of three.  For a thread that does nothing else.
-    pub fn set_blocking(&self) -> io::Result<()> {
-        socket::set_blocking(self.socket.as_fd())
     }
 
     /// Waits until the socket is readable.  Returns false on timeout.

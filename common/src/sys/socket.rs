@@ -13,10 +13,10 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Unix sockets between dfsd's processes: socket pairs, descriptor passing and peer credentials.
-//! Received descriptors are close-on-exec.
+//! Received descriptors are close-on-exec.  A pipe serves as a flag that one process can clear.
 
 use nix::errno::Errno;
-use nix::fcntl::{fcntl, FcntlArg, OFlag};
+use nix::fcntl::OFlag;
 use nix::sys::socket::{self, sockopt, AddressFamily, SockFlag, SockType};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -28,11 +28,14 @@ pub fn socketpair() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(pair?)
 }
 
-/// Lets `recv` block when asked to.  `send` never blocks.
-pub fn set_blocking(fd: BorrowedFd<'_>) -> io::Result<()> {
-    let flags = OFlag::from_bits_retain(fcntl(fd, FcntlArg::F_GETFL)?);
-    fcntl(fd, FcntlArg::F_SETFL(flags & !OFlag::O_NONBLOCK))?;
-    Ok(())
+/// Returns the reading and the writing end of a pipe, close-on-exec and nonblocking.
+pub fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
+    Ok(nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?)
+}
+
+/// Whether the writing end of an empty `pipe` is still open.
+pub fn has_writer(pipe: BorrowedFd<'_>) -> bool {
+    nix::unistd::read(pipe, &mut [0]) == Err(Errno::EAGAIN)
 }
 
 /// Sets both socket buffers to `bytes`, or as near as allowed.  Linux lets root exceed its maximum
@@ -124,13 +127,11 @@ pub fn send(
 }
 
 /// Calls recvmsg(2) once; 0 bytes means end of stream.  With `want_fd`, the first descriptor
-/// received is returned and any others are closed; without it, the kernel drops them.  `wait` has
-/// an effect only after `set_blocking`.
+/// received is returned and any others are closed; without it, the kernel drops them.  Never blocks.
 pub fn recv(
     socket: BorrowedFd<'_>,
     iov: &mut [IoSliceMut<'_>],
     want_fd: bool,
-    wait: bool,
 ) -> io::Result<(usize, Option<OwnedFd>)> {
     let mut control = Control { bytes: [0; 64] };
     // SAFETY: as in send().
@@ -141,7 +142,7 @@ pub fn recv(
         msg.msg_control = std::ptr::addr_of_mut!(control).cast();
         msg.msg_controllen = cmsg_space() as _;
     }
-    let flags = libc::MSG_CMSG_CLOEXEC | if wait { 0 } else { libc::MSG_DONTWAIT };
+    let flags = libc::MSG_CMSG_CLOEXEC | libc::MSG_DONTWAIT;
     // SAFETY: IoSliceMut has the layout of iovec; all buffers outlive the call.
     let n = Errno::result(unsafe { libc::recvmsg(socket.as_raw_fd(), &mut msg, flags) })?;
     let fd = if want_fd { take_fd(&msg) } else { None };

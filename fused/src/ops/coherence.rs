@@ -26,6 +26,9 @@
 //! | pages              | dropped if data changed | -                         | dropped first |
 //! | directory listings | invalidated first       | -                         | queues empty  |
 //!
+//! Under a read lease (read_lease.rs), a repeated read-only open or LOOKUP of a missing name needs
+//! no request, and so no barrier.
+//!
 //! stat(2), readdir(3) and reads on an older descriptor see a remote change shortly after this node
 //! applies it.  A `strict` mount caches nothing.
 //!
@@ -140,6 +143,7 @@ impl State {
     /// invalidation for that.  `attr` has the new attributes, if known.  Linux caches by itself.
     pub(super) fn local_inode_change(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
         self.dir_cache.forget(ino);
+        self.open_cache.invalidate(ino);
         if self.cache_mode == CacheMode::Kernel {
             return;
         }
@@ -159,6 +163,13 @@ impl State {
             for attr in &dirs {
                 self.attr_out(attr.clone(), index);
             }
+        }
+        // fused does not always know which file a name referred to.
+        if !matches!(
+            op,
+            FsOp::Create { .. } | FsOp::Mkdir { .. } | FsOp::Symlink { .. }
+        ) {
+            self.open_cache.invalidate_all(index);
         }
         self.dir_cache.update(op, dirs, index);
     }

@@ -72,6 +72,9 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::Resumed { index } => ops.on_resumed(index),
         RaftdToFused::SnapshotSlot { slot, id } => lock(&ops.state).set_snapshot_slot(slot, id),
         RaftdToFused::Lease { until } => lock(&ops.state).set_lease(until),
+        RaftdToFused::ReadLease { until, except } => {
+            lock(&ops.state).set_read_lease(until, except, fd);
+        }
         RaftdToFused::Fence { number } => ops.fence(number),
         RaftdToFused::Backing { ino } => {
             // The descriptor is missing if fused is at its limit.  Reads then go through raftd.
@@ -170,7 +173,10 @@ impl Ops {
     pub(super) fn complete(&self, then: Completion, response: Response<'_>) {
         match then {
             Completion::Callback(then) => then(self, response),
-            Completion::Write(write) => self.finish_write(*write, response),
+            Completion::Write(write) => {
+                self.finish_write(*write, response);
+                self.control.uncork();
+            }
             Completion::Setattr(setattr) => self.finish_setattr(*setattr, response),
             Completion::Deferred(then) => then(self, Err(Errno::EIO)),
         }

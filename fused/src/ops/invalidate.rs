@@ -38,6 +38,7 @@ impl Ops {
             inode.reset_atime();
         }
         state.dir_cache.forget(ino);
+        state.open_cache.invalidate(ino);
         if state.cache_mode == CacheMode::Fused {
             // fused's own cache may hold an inode that the kernel has forgotten.
             return state.inodes.clear_cache(ino, data.is_some());
@@ -72,6 +73,7 @@ impl Ops {
         state.dir_cache.forget(parent);
         if let Some(ino) = lost {
             state.dir_cache.forget(ino);
+            state.open_cache.invalidate(ino);
             state.lost_name_count += 1;
         }
         if state.cache_mode == CacheMode::Fused {
@@ -133,6 +135,7 @@ impl Ops {
         state.changes.record_all(index);
         state.inodes.invalidate_all_checksums();
         state.dir_cache.clear();
+        state.open_cache.invalidate_all(index);
         if state.cache_mode == CacheMode::Fused {
             state.name_cache.clear();
             state.inodes.clear_all_caches(true);
@@ -158,6 +161,7 @@ impl Ops {
     pub(super) fn invalidate_inode(&self, ino: InodeNo, data: Option<u64>) {
         let mut state = lock(&self.state);
         state.inodes.invalidate_checksums(ino, data);
+        state.open_cache.invalidate(ino);
         self.drop_cached_inode(&mut state, ino, data);
     }
 

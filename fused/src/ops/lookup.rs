@@ -16,7 +16,7 @@
 
 use super::errno::{errno, lookup_errno};
 use super::request::attr_of;
-use super::{Caller, Dentry, Ops, Reply};
+use super::{Caller, Dentry, Ops, Reply, Slot};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{check_name, Attr, FsError, InodeNo, S_IFDIR};
@@ -54,7 +54,8 @@ pub(super) struct Lookup {
 
 impl Ops {
     /// Handles LOOKUP.  On OpenBSD, fused itself answers from its name cache, and resolves the
-    /// inode numbers that dfsd's lookup process uses as names.  Everything else goes to raftd.
+    /// inode numbers that dfsd's lookup process uses as names.  A read lease may show that the
+    /// name is missing.  Everything else goes to raftd.
     pub fn lookup(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
         let Dentry { parent, name } = at;
         let mut state = lock(&self.state);
@@ -88,6 +89,7 @@ impl Ops {
         let alias = alias.filter(|(alias, _)| alias == name && caller.cred.uid == 0);
         let alias = alias.map(|(_, ino)| *ino);
         let pin = !is_dot(name) && state.note_retry_lookup(caller.pid, parent);
+        let is_missing = !pin && self.is_missing(&mut state, parent, name);
         drop(state);
         let lookup = Lookup {
             caller,
@@ -111,6 +113,9 @@ impl Ops {
                     },
                 )
             }
+            _ if is_missing => {
+                self.check_missing(lookup, FsError::NotFound, Slot::until(self.deadline()), 0);
+            }
             _ => self.request_lookup(lookup),
         }
     }
@@ -127,6 +132,13 @@ impl Ops {
             let attr = match response.result {
                 Ok(rep) => attr_of(rep),
                 Err(e @ (FsError::Stale | FsError::NotFound)) => {
+                    let mut state = lock(&ops.state);
+                    if let Some(lease) =
+                        state.read_lease.as_mut().filter(|_| e == FsError::NotFound)
+                    {
+                        lease.note_missing(slot.id, parent, &lookup.name);
+                    }
+                    drop(state);
                     return ops.check_missing(lookup, e, slot, index);
                 }
                 Err(e) => return ops.reply_unanswered(lookup, e),

@@ -21,6 +21,7 @@
 //! bookkeeping, never during a write to the kernel or to raftd.
 
 pub mod abandon;
+mod append;
 mod atime;
 mod attrs;
 mod coherence;
@@ -44,6 +45,7 @@ mod namespace;
 pub mod open;
 mod outage;
 mod read;
+mod read_lease;
 pub mod readdir;
 mod reconnect;
 mod request;
@@ -80,6 +82,8 @@ use crate::state::lock_owners::LockOwners;
 use crate::state::lookup_process::LookupProcess;
 use crate::state::mirror::Saved;
 use crate::state::name_cache::NameCache;
+use crate::state::open_cache::OpenCache;
+use crate::state::read_lease::ReadLease;
 use crate::state::read_queue::ReadQueue;
 use crate::state::readdir::DirStreams;
 use crate::state::stale_dentries::StaleDentries;
@@ -235,6 +239,11 @@ struct State {
     /// Inodes whose page invalidation is postponed (size.rs), and the replies that wait for it.
     stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
     name_cache: NameCache,
+    read_lease: Option<ReadLease>,
+    open_cache: OpenCache,
+    /// The reads for the next `LeaseUse`, and the `unpinned_opens` of the last on this connection.
+    leased_reads: u32,
+    reported_unpinned: Option<i64>,
     quorum: bool,
     /// The mount has had an earlier connection to raftd, and may have missed invalidations.
     has_reconnected: bool,
@@ -250,6 +259,8 @@ struct State {
     statfs: Option<Statfs>,
     /// The total `control_cost` of the pending writes on the control channel.
     control_bytes: u64,
+    /// The last append that was corked (append.rs).  It may have been sent since.
+    last_corked: Option<ReqId>,
     root_attr: Option<Attr>,
     lock_owners: LockOwners<Wake>,
     /// The blocking lock requests, by the kernel's request ID.
@@ -268,6 +279,8 @@ pub struct Ops {
     state: Mutex<State>,
     timer: Condvar,
     outage_changed: Condvar,
+    /// Signalled when `State::uses_read_lease` becomes true.
+    read_lease_used: Condvar,
     /// The kernel's requests that a signal can end.
     calls: Arc<Calls>,
     /// Access to /proc, where it exists.
@@ -296,19 +309,23 @@ impl Ops {
         parent_pins: ParentPins,
     ) -> Arc<Ops> {
         let [control, bulk] = RaftdChannel::pair();
+        // Each entry of the open cache may keep a backing file open.
+        let cached_max = backing_max / 4;
         Arc::new(Ops {
             control,
             bulk,
             state: Mutex::new(State {
                 strict: mount.strict,
                 shows_snapshots: mount.snapshots.is_some(),
-                inodes: Inodes::new(backing_max),
+                inodes: Inodes::new(backing_max - cached_max),
+                open_cache: OpenCache::new(cached_max),
                 quorum: true,
                 parent_pins,
                 ..State::default()
             }),
             timer: Condvar::new(),
             outage_changed: Condvar::new(),
+            read_lease_used: Condvar::new(),
             calls: Arc::default(),
             processes,
             recent_creds: Mutex::default(),
@@ -336,6 +353,7 @@ impl Ops {
 /// Starts the threads of this module, except those that `connect` starts.
 pub fn start(ops: &Arc<Ops>) {
     read::start(ops);
+    read_lease::start(ops);
     outage::start(ops);
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());

@@ -15,9 +15,10 @@
 //! OPEN and RELEASE.
 
 use super::request::attr_of;
-use super::{Caller, Ops, Reply, Response, Slot, State};
+use super::{Caller, Locked, Ops, Reply, Response, Slot, State};
 use crate::state::backing::Backing;
 use crate::state::handle::Handle;
+use crate::state::open_cache::OpenedFile;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Attr, Fh, FsError, InodeNo};
@@ -39,6 +40,15 @@ pub struct OpenOut {
     pub direct: bool,
     /// The kernel need not send FLUSH at close.
     pub no_flush: bool,
+}
+
+/// An OPEN request of thread `pid`.
+struct OpenCall {
+    pid: u32,
+    began: Instant,
+    ino: InodeNo,
+    flags: i32,
+    reply: Reply<OpenOut>,
 }
 
 impl State {
@@ -91,11 +101,32 @@ impl Ops {
         if let Some(opened) = self.take_preopened(pid, ino, flags) {
             return reply(Ok(opened));
         }
-        let held = lock(&self.state).estale.has_pinned(pid, ino);
-        let (op, began) = (FsOp::Open { ino, write, held }, Instant::now());
-        self.request(cred, op, move |ops, response| {
-            ops.finish_open((pid, began), ino, flags, response, reply);
-        });
+        let (mut state, began) = (lock(&self.state), Instant::now());
+        let held = state.estale.has_pinned(pid, ino);
+        let call = OpenCall {
+            pid,
+            began,
+            ino,
+            flags,
+            reply,
+        };
+        if let Some(file) = (!write)
+            .then(|| self.open_cached(&mut state, ino))
+            .flatten()
+        {
+            return self.finish_open(state, call, file, Slot::until(self.deadline()));
+        }
+        // raftd lets a pinned file be opened after its unlink.  The open cache's pin is not an open
+        // file, so fused must refuse that open itself.
+        let needs_name = !held && !state.may_be_open(ino);
+        drop(state);
+        self.request(
+            cred,
+            FsOp::Open { ino, write, held },
+            move |ops, response| {
+                ops.on_opened(call, needs_name, response);
+            },
+        );
     }
 
     /// Keeps `fh` for the OPEN that OpenBSD sends after MKNOD.  A timer closes it if none comes.
@@ -132,25 +163,46 @@ impl Ops {
         Some(opened)
     }
 
-    /// Handles raftd's response to OPEN.  Fails with ESTALE if the kernel may have followed a stale
-    /// dentry, for the request that `began` then.  Otherwise creates the handle, and
-    /// replies once the kernel's cached attributes, pages and size can be trusted.
-    fn finish_open(
-        &self,
-        (pid, began): (u32, Instant),
-        ino: InodeNo,
-        flags: i32,
-        response: Response<'_>,
-        reply: Reply<OpenOut>,
-    ) {
+    /// Handles raftd's response to OPEN.  With `needs_name`, an unlinked file gives ESTALE.
+    fn on_opened(&self, call: OpenCall, needs_name: bool, response: Response<'_>) {
+        let (pid, ino, index) = (call.pid, call.ino, response.index);
         let (attr, sums) = match response.result {
             Ok(FsRep::Opened { attr, sums }) => (attr, sums),
             Ok(rep) => (attr_of(rep), Vec::new()),
-            Err(FsError::Busy) => return reply(Err(Errno::ETXTBSY)),
-            Err(e) => return reply(Err(self.errno_noting_retry(pid, ino, e))),
+            Err(FsError::Busy) => return (call.reply)(Err(Errno::ETXTBSY)),
+            Err(e) => return (call.reply)(Err(self.errno_noting_retry(pid, ino, e))),
         };
-        let (slot, index) = (response.slot, response.index);
+        if needs_name && attr.nlink == 0 {
+            self.release_inode(ino);
+            return (call.reply)(Err(self.errno_noting_retry(pid, ino, FsError::Stale)));
+        }
         let mut state = lock(&self.state);
+        let is_stale = state.changes.inode_changed_since(ino, index) || index < state.resized_index;
+        let first = (!is_stale).then_some((attr.size, sums));
+        let backing = response.fd.map(|fd| Backing::new(fd, first));
+        let file = OpenedFile {
+            attr,
+            index,
+            backing,
+        };
+        if call.flags & libc::O_ACCMODE == libc::O_RDONLY && !is_stale {
+            self.cache_open(&mut state, &file);
+        }
+        self.finish_open(state, call, file, response.slot);
+    }
+
+    /// Completes the OPEN of a pinned file.  Fails with ESTALE if the kernel may have followed a
+    /// stale dentry.  Otherwise creates the handle, and replies once the kernel's cached
+    /// attributes, pages and size can be trusted.
+    fn finish_open(&self, mut state: Locked, call: OpenCall, file: OpenedFile, slot: Slot) {
+        let OpenCall {
+            pid,
+            began,
+            ino,
+            flags,
+            reply,
+        } = call;
+        let (attr, index) = (file.attr, file.index);
         // OpenBSD does not implement FIFOs and devices on FUSE.  It would send their reads and
         // writes here, and the data would be lost.
         if state.cache_mode == CacheMode::Fused && !attr.is_file() && !attr.is_dir() {
@@ -170,11 +222,8 @@ impl Ops {
         let mut opened = state.open_handle(ino, flags);
         // With cluster-wide locks, any close may have to unlock.
         opened.no_flush &= self.mount.local_lock;
-        if let Some(fd) = response.fd {
-            let is_stale =
-                state.changes.inode_changed_since(ino, index) || index < state.resized_index;
-            let first = (!is_stale).then_some((attr.size, sums));
-            state.inodes.set_backing(ino, Backing::new(fd, first));
+        if let Some(backing) = file.backing {
+            state.inodes.set_backing(ino, backing);
         }
         let suid_cleared = state.inodes.get_or_new(ino).record_unsent(&attr, index);
         opened.keep_cache = keep_cache && !state.must_see_reads(&self.mount, ino, flags);

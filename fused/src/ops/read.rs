@@ -129,6 +129,14 @@ impl Ops {
     fn read_now(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, offset, .. } = at;
         let mut state = lock(&self.state);
+        let data = state.open_cache.data(ino);
+        if let Some(data) = data.filter(|_| !state.inodes.has_pending(ino)) {
+            drop(state);
+            let rest = usize::try_from(offset)
+                .ok()
+                .and_then(|from| data.get(from..));
+            return reply(Ok(prefix(rest.unwrap_or(&[]), size)));
+        }
         // Only OpenBSD has readahead, and not on a `strict` mount.
         let plan = match state.cache_mode {
             CacheMode::Fused if !state.strict => state.inodes.plan_read(ino, offset, size),
@@ -176,6 +184,9 @@ impl Ops {
         let size = if fill.is_some() { READAHEAD_SIZE } else { want };
         let op = FsOp::Read { ino, offset, size };
         self.request(cred, op, move |ops, response| {
+            if offset == 0 && response.result.is_ok() {
+                ops.cache_small_file(ino, response.data, response.index);
+            }
             if let Some(fill_id) = fill {
                 let data = response.result.is_ok().then_some(response.data);
                 ops.finish_readahead(ino, fill_id, offset, data.map(|d| (d, response.index)));

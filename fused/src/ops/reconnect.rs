@@ -63,6 +63,8 @@ impl Ops {
         // fused's own caches may name inodes that the kernel has forgotten and that are not claimed.
         state.name_cache.clear();
         state.dir_cache.clear();
+        state.open_cache.invalidate_all(0);
+        state.read_lease = None;
         let (claims, seen) = (state.claims(), state.lost_name_count);
         drop(state);
         let readers = raftd::connect([&self.control, &self.bulk], sockets, claims, seen);
@@ -78,6 +80,7 @@ impl Ops {
             self.inval_all(index);
         }
         lock(&self.state).lost_name_count += 1;
+        lock(&self.state).reported_unpinned = None;
         self.cancel_timed_out(FsOp::is_held);
         self.end_outage();
     }

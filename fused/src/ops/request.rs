@@ -146,7 +146,9 @@ impl Ops {
 
     /// Drops one of this mount's references to `ino` in raftd, which sends no response.
     pub(super) fn release_inode(&self, ino: InodeNo) {
-        self.send_oneway(FsOp::Release { ino });
+        if !lock(&self.state).open_cache.unshare(ino) {
+            self.send_oneway(FsOp::Release { ino });
+        }
     }
 
     /// Stores `then` until `resume_reply` is called with the returned ID, or until the deadline of

@@ -22,7 +22,7 @@
 use super::errno::errno;
 use super::exec::EXEC_OWNER;
 use super::{Locked, OnResponse, Ops, Reply, Response, Slot, State, Wake};
-use crate::state::lock_owners::Serial;
+use crate::state::lock_owners::{Serial, UnlockStage};
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
 use common::lock::LockRange;
@@ -40,6 +40,8 @@ struct Unlock {
     owner: u64,
     range: LockRange,
     serial: Serial,
+    /// False at a RELEASE, for which no program waits.
+    awaited: bool,
 }
 
 impl Unlock {
@@ -50,6 +52,7 @@ impl Unlock {
             owner,
             range,
             serial: state.lock_owners.begin_unlock(ino, owner),
+            awaited: true,
         }
     }
 }
@@ -59,6 +62,14 @@ impl State {
     /// no FLUSH before it.
     fn expects_release(&self, ino: InodeNo) -> bool {
         self.lock_owners.is_closing(ino) || self.lock_owners.has(ino, EXEC_OWNER)
+    }
+
+    /// Whether `ino` has pending mutations, all of which are writes on the control channel.
+    fn has_only_control_writes(&mut self, ino: InodeNo) -> bool {
+        let active = self.inodes.if_active(ino);
+        let counts = active.map(|active| (active.control_writes as usize, active.pending.count()));
+        let are_all = counts.is_some_and(|(writes, all)| writes > 0 && writes == all);
+        are_all && self.outage.is_none() && !self.inflight.has_late(ino)
     }
 }
 
@@ -108,7 +119,8 @@ impl Ops {
             false => state.release_waiters.remove(&ino),
         };
         drop(state);
-        for unlock in unlocks {
+        for mut unlock in unlocks {
+            unlock.awaited = false;
             self.send_unlock(unlock, |_, _| ());
         }
         self.resume_replies(waiters.unwrap_or_default());
@@ -134,19 +146,42 @@ impl Ops {
         }
     }
 
-    /// Unlocks once the inode's pending writes are applied, so that the next holder sees them.
+    /// Unlocks after the inode's pending mutations, so that the next holder sees them.  If all are
+    /// writes on the control channel, the unlock is sent at once and raftd keeps the order.
     fn send_unlock(&self, unlock: Unlock, then: impl OnResponse) {
-        let (ino, owner, range) = (unlock.ino, unlock.owner, unlock.range);
-        let serial = unlock.serial;
+        let Unlock {
+            ino,
+            owner,
+            range,
+            serial,
+            awaited,
+        } = unlock;
         let then = move |ops: &Ops, response: Response<'_>| {
             let waiters = lock(&ops.state).lock_owners.end_unlock(ino, serial);
             then(ops, response);
             waiters.into_iter().for_each(|wake| wake(ops));
         };
-        self.after_writes(ino, move |ops| {
-            lock(&ops.state).lock_owners.note_unlock_sent(ino, serial);
-            ops.request(Cred::default(), FsOp::Unlock { ino, owner, range }, then);
-        });
+        let send = move |ops: &Ops, stage| {
+            lock(&ops.state)
+                .lock_owners
+                .set_unlock_stage(ino, serial, stage);
+            let op = FsOp::Unlock {
+                ino,
+                owner,
+                range,
+                awaited,
+            };
+            ops.request(Cred::default(), op, then);
+        };
+        let mut state = lock(&self.state);
+        // A `Claim::Unlocking` ends with the owner's first unlock, so there must be no other.
+        let may_follow =
+            state.has_only_control_writes(ino) && state.lock_owners.count_unlocks(ino, owner) == 1;
+        drop(state);
+        match may_follow {
+            true => send(self, UnlockStage::BehindWrites),
+            false => self.after_writes(ino, move |ops| send(ops, UnlockStage::Sent)),
+        }
     }
 
     /// Calls `then` once the unlocks of `ino` up to `last` are done: those of `owner`, or all.

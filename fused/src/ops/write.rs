@@ -56,7 +56,7 @@ pub struct WriteIn<'a> {
 /// A WRITE in flight.  `reply` is None once the kernel has been answered.
 pub struct PendingWrite {
     ino: InodeNo,
-    fh: Option<Fh>,
+    pub(super) fh: Option<Fh>,
     offset: u64,
     pub(super) len: u32,
     append: bool,
@@ -140,13 +140,17 @@ impl Ops {
         }
         let mut state = self.throttle_held(lock(&self.state));
         let append = write.flags & libc::O_APPEND != 0 && !write.mapped;
+        // Cached pages are dropped only when an append is applied, so one that has any must wait.
+        let cache = state.inodes.kernel_cache(ino);
+        let has_pages = cache.is_some_and(|cache| cache.has_pages(offset));
+        let outdates_pages = append && self.mount.async_append && has_pages;
         let op = FsOp::Write {
             ino,
             offset,
             len: write.data.len() as u32,
             append,
             kill_priv: write.kill_priv,
-            sync: state.is_sync(&write),
+            sync: state.is_sync(&write) || outdates_pages,
         };
         let (len, is_o_direct) = (write.data.len(), write.flags & O_DIRECT != 0);
         let failed = match write.mapped {
@@ -178,7 +182,8 @@ impl Ops {
     /// Sends a write to raftd, and records it as pending.  It uses the control channel if the inode
     /// has writes pending there, or if it is small and would not overtake a timed-out (`late`)
     /// write on the bulk channel.  On the control channel it is acknowledged at once, unless it is
-    /// synchronous, appends, may need a copy for a snapshot, or space is low or the backlog full.
+    /// synchronous, appends without `async append`, may need a copy for a snapshot, or space is low
+    /// or the backlog full.
     fn send_write(
         &self,
         mut state: Locked,
@@ -197,17 +202,25 @@ impl Ops {
         let direct = !write.mapped && state.handles.get(fh).is_some_and(|h| h.direct);
         let late = state.inflight.has_late(ino);
         let active = state.inodes.activate(ino);
-        let on_control =
-            active.control_writes > 0 || (write.data.len() <= SMALL_PAYLOAD_MAX && !late);
-        active.control_writes += u32::from(on_control);
+        let (follows, is_small) = (
+            active.control_writes > 0,
+            write.data.len() <= SMALL_PAYLOAD_MAX,
+        );
+        let on_control = follows || (is_small && !late);
         // An overwrite may need a copy for a snapshot, and so fail for lack of space.
-        let may_copy = state.has_snapshots && offset < state.kernel_size(ino);
+        let may_copy = state.has_snapshots && !append && offset < state.kernel_size(ino);
         let ack_early = on_control
             && !sync
-            && !append
+            && (!append || self.mount.async_append)
             && !state.low_space
             && !may_copy
             && state.control_bytes <= UNAPPLIED_MAX;
+        let may_cork = append && ack_early && follows && is_small && !late;
+        if may_cork && self.extend_corked(&mut state, fh, &op, write.data) {
+            drop(state);
+            return reply(Ok(len));
+        }
+        state.inodes.activate(ino).control_writes += u32::from(on_control);
         state.control_bytes += if on_control { control_cost(len) } else { 0 };
         let mut pending = PendingWrite {
             ino,
@@ -225,7 +238,12 @@ impl Ops {
         let (_, end) = pending.inode_and_end();
         let then = Completion::Write(Box::new(pending));
         let id = self.register(&mut state, deadline, &op, then);
-        let range = offset..if append { u64::MAX } else { end };
+        let range = match append {
+            // After a remote truncation, it lands below the offset that the kernel expects.
+            true if self.mount.async_append => 0..u64::MAX,
+            true => offset..u64::MAX,
+            false => offset..end,
+        };
         let inode = state.inodes.get_or_new(ino);
         inode.begin_mutation(id, range, true);
         if !direct {
@@ -234,12 +252,20 @@ impl Ops {
         if ack_early {
             inode.grow(end);
         }
+        let request = FusedToRaftd::Req { id, cred, op };
+        // Under the lock, so that the earlier write cannot complete first, and miss this one.
+        let is_corked = may_cork && self.control.cork(&request, write.data);
+        if is_corked {
+            state.last_corked = Some(id);
+        }
         drop(state);
         let channel = match on_control {
             true => &self.control,
             false => &self.bulk,
         };
-        channel.send_with(&FusedToRaftd::Req { id, cred, op }, write.data);
+        if !is_corked {
+            channel.send_with(&request, write.data);
+        }
         if let Some(reply) = now {
             reply(Ok(len));
         }

@@ -40,12 +40,22 @@ struct OwnerLocks {
     last_request: Serial,
 }
 
+/// How far an unlock has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum UnlockStage {
+    /// It waits for the writes that were made under the lock.
+    Waiting,
+    /// It was sent while those were pending.
+    BehindWrites,
+    /// It was sent after they had completed.
+    Sent,
+}
+
 /// An unlock that is not applied yet, and the callbacks that wait for it.
 struct Unlock<W> {
     serial: Serial,
     owner: u64,
-    /// False while it waits for the writes that were made under the lock.
-    is_sent: bool,
+    stage: UnlockStage,
     waiters: Vec<W>,
 }
 
@@ -122,10 +132,12 @@ impl<W> LockOwners<W> {
     /// The owners to claim on a new connection.  Pending writes need their lock until its unlock.
     pub fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
         let unlocking = self.unlocks.iter().flat_map(|(&ino, unlocks)| {
-            unlocks.iter().map(move |unlock| Claim::Lock {
-                ino,
-                owner: unlock.owner,
-                holds: !unlock.is_sent,
+            unlocks.iter().map(move |&Unlock { owner, stage, .. }| {
+                let holds = stage == UnlockStage::Waiting;
+                match stage {
+                    UnlockStage::BehindWrites => Claim::Unlocking { ino, owner },
+                    _ => Claim::Lock { ino, owner, holds },
+                }
             })
         });
         let holding = self.table.iter().map(|(&(ino, owner), owned)| {
@@ -275,17 +287,23 @@ impl<W> LockOwners<W> {
         self.unlocks.entry(ino).or_default().push(Unlock {
             serial,
             owner,
-            is_sent: false,
+            stage: UnlockStage::Waiting,
             waiters,
         });
         serial
     }
 
-    pub fn note_unlock_sent(&mut self, ino: InodeNo, serial: Serial) {
+    /// The number of the owner's unlocks of `ino` that are not applied yet.
+    pub fn count_unlocks(&self, ino: InodeNo, owner: u64) -> usize {
+        let unlocks = self.unlocks.get(&ino).into_iter().flatten();
+        unlocks.filter(|unlock| unlock.owner == owner).count()
+    }
+
+    pub fn set_unlock_stage(&mut self, ino: InodeNo, serial: Serial, stage: UnlockStage) {
         let unlocks = self.unlocks.get_mut(&ino).into_iter().flatten();
         unlocks
             .filter(|u| u.serial == serial)
-            .for_each(|u| u.is_sent = true);
+            .for_each(|u| u.stage = stage);
     }
 
     /// Ends an unlock, and returns its waiters.
@@ -382,7 +400,7 @@ mod tests {
         owners.take(INO, 7);
         let unlock = owners.begin_unlock(INO, 7);
         assert!(holds(&owners));
-        owners.note_unlock_sent(INO, unlock);
+        owners.set_unlock_stage(INO, unlock, UnlockStage::Sent);
         assert!(!holds(&owners));
     }
 

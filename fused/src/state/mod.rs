@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The bookkeeping of a mount.  Nothing here talks to the kernel or to raftd; the only I/O is on
-//! backing files and on the socket to the lookup process.
+//! backing files, the socket to the lookup process and the read lease's pipe.
 
 pub mod access;
 pub mod attr_readers;
@@ -32,7 +32,9 @@ pub mod lock_owners;
 pub mod lookup_process;
 pub mod mirror;
 pub mod name_cache;
+pub mod open_cache;
 pub mod pending;
+pub mod read_lease;
 pub mod read_queue;
 pub mod readahead;
 pub mod readdir;

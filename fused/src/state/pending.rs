@@ -90,6 +90,10 @@ impl<W> Pending<W> {
         Ok(())
     }
 
+    pub fn count(&self) -> usize {
+        self.mutations.len()
+    }
+
     pub fn has_any(&self) -> bool {
         !self.mutations.is_empty()
     }

@@ -33,6 +33,7 @@ use super::op::{Command, Op, WriteAt};
 use super::payload::Payload;
 use bytes::Bytes;
 use common::fs::{InodeNo, Time, FILE_MAX};
+use common::lock::LockRange;
 use std::io;
 
 /// The cluster version from which `Op::Group` is proposed.
@@ -50,14 +51,39 @@ pub fn item(cmd: &Command) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(&(cmd.time, cmd.payload.len, &cmd.op))
 }
 
-/// Whether `op` may be part of a group: its result must not depend on the log index, and it must
-/// be complete after one entry.
-pub fn is_groupable(op: &Op) -> bool {
+/// The parts of a group, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    /// Any number of changes that are complete after one entry, and do not use its log index.
+    Changes,
+    /// At most one unlock and one lock: the entry's index becomes a fencing number or a ticket.
+    Unlock,
+    Lock,
+}
+
+fn part(op: &Op) -> Option<Part> {
     match op {
-        Op::Write { .. } => true,
-        Op::Setattr { set, .. } => set.size.is_none(),
-        _ => false,
+        Op::Write { .. } => Some(Part::Changes),
+        Op::Setattr { set, .. } if set.size.is_none() => Some(Part::Changes),
+        Op::Unlock { .. } => Some(Part::Unlock),
+        // A group does not revoke its proposer's read lease, which this lock must do.
+        Op::Lock { request, .. } if request.range != LockRange::EXEC => Some(Part::Lock),
+        _ => None,
     }
+}
+
+/// Whether `next` may directly follow `op` in a group.
+pub fn may_follow(op: &Op, next: &Op) -> bool {
+    let parts = part(op).zip(part(next));
+    parts.is_some_and(|(part, next)| part == Part::Changes || part < next)
+}
+
+/// Cuts the items of a group off before the first that does not belong there.
+fn valid_prefix(mut commands: Vec<Command>) -> Vec<Command> {
+    let run = commands.chunk_by(|a, b| may_follow(&a.op, &b.op)).next();
+    let run = run.filter(|run| run.iter().all(|cmd| part(&cmd.op).is_some()));
+    commands.truncate(run.map_or(0, <[Command]>::len));
+    commands
 }
 
 /// Joins operations, each given with the length of its payload.
@@ -119,8 +145,7 @@ impl Command {
                 Ok(split(&self)?.into_iter().map(step).collect())
             }
             Op::Group { .. } => {
-                let commands = split(&self)?.into_iter();
-                let valid = commands.take_while(|cmd| is_groupable(&cmd.op));
+                let valid = valid_prefix(split(&self)?);
                 let step = |(i, cmd)| {
                     let time = nanos_after(self.time, i);
                     (Command { time, ..cmd }, None)

@@ -45,6 +45,10 @@ impl InodeSet {
         self.0.iter().cloned().flatten().map(InodeNo)
     }
 
+    pub fn into_ranges(self) -> Vec<Range<u64>> {
+        self.0
+    }
+
     pub fn contains(&self, ino: InodeNo) -> bool {
         self.0.iter().any(|range| range.contains(&ino.0))
     }

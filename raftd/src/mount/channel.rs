@@ -41,6 +41,8 @@ pub struct Channel {
     /// Wakes `drain`, because messages are queued.
     wake: Notify,
     soon: AtomicBool,
+    /// `queue` was called since the last `flush`.
+    has_queued: AtomicBool,
     /// Ends `drain`, which would otherwise keep the socket open.
     is_closed: AtomicBool,
 }
@@ -49,20 +51,20 @@ pub type Reader = ImsgReader<FusedToRaftd>;
 
 impl Channel {
     /// Wraps a socket to fused, and spawns the task that writes its queue.  Needs the runtime.
-    pub fn new(fd: OwnedFd) -> io::Result<(Arc<Channel>, Reader)> {
+    pub fn new(fd: OwnedFd) -> (Arc<Channel>, Reader) {
         let mut imsgbuf = Imsgbuf::new(fd, FUSED_FRAME_MAX);
         imsgbuf.allow_fdpass();
         let (reader, writer) = imsgbuf.into_split();
-        reader.set_blocking()?;
         let channel = Arc::new(Channel {
             socket: reader.socket(),
             writer: Mutex::new(writer),
             wake: Notify::new(),
             soon: AtomicBool::new(false),
+            has_queued: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
         });
         spawn(channel.clone().drain());
-        Ok((channel, reader))
+        (channel, reader)
     }
 
     /// Sends a message, with an optional descriptor and `bulk` data, without blocking.  A
@@ -77,6 +79,10 @@ impl Channel {
             log_warnx!("fused: {e}");
             return;
         }
+        self.write(&mut writer);
+    }
+
+    fn write(&self, writer: &mut ImsgWriter<RaftdToFused>) {
         let full = writer.queued_bytes() > QUEUE_MAX;
         match writer.write() {
             Ok(true) => {}
@@ -86,11 +92,28 @@ impl Channel {
         }
     }
 
-    /// Queues a message to go with the next one, or after `COALESCE_DELAY`.
-    pub fn send_soon(&self, msg: &RaftdToFused) {
+    fn compose(&self, msg: &RaftdToFused) {
         if let Err(e) = self.writer.lock().compose(msg, 0, None, &[]) {
             log_warnx!("fused: {e}");
         }
+    }
+
+    /// Queues a message to go with the next one, or with `flush`, which the caller must call.
+    pub fn queue(&self, msg: &RaftdToFused) {
+        self.compose(msg);
+        self.has_queued.store(true, Ordering::SeqCst);
+    }
+
+    /// Sends the messages from `queue` in one write, which wakes fused once.
+    pub fn flush(&self) {
+        if self.has_queued.swap(false, Ordering::SeqCst) {
+            self.write(&mut self.writer.lock());
+        }
+    }
+
+    /// Queues a message to go with the next one, or after `COALESCE_DELAY`.
+    pub fn send_soon(&self, msg: &RaftdToFused) {
+        self.compose(msg);
         if !self.soon.swap(true, Ordering::Relaxed) {
             self.wake.notify_one();
         }

@@ -119,6 +119,16 @@ impl Client {
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
             FusedToRaftd::Unlocked { number } => self.mounts.unlocked(number),
             FusedToRaftd::Latencies(latencies) => self.set_latencies(latencies),
+            FusedToRaftd::LeaseUse {
+                reads,
+                unpinned_opens,
+            } => {
+                self.mounts
+                    .read_barrier
+                    .held_lease()
+                    .count_shared_reads(reads);
+                self.unpinned_opens.store(unpinned_opens, Ordering::Relaxed);
+            }
             FusedToRaftd::DiskReads(reads) => self.set_disk_reads(reads),
         }
     }

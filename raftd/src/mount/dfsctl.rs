@@ -47,7 +47,7 @@ impl Mounts {
         socket: OwnedFd,
         slot: OwnedSemaphorePermit,
     ) -> io::Result<()> {
-        let (channel, reader) = Channel::new(socket)?;
+        let (channel, reader) = Channel::new(socket);
         let number = self.next_client_id.fetch_add(1, Ordering::Relaxed);
         let mut conf = Mount::new(MountId(FIRST_ID | number as u32), "dfsctl".into());
         conf.noatime = true;

@@ -36,7 +36,7 @@ const AGE_INTERVAL: Duration = Duration::from_millis(200);
 const FENCE_MAX: Duration = Duration::from_secs(5);
 
 impl Mounts {
-    /// Handles the changes of one applied entry: invalidates caches, updates locks and releases
+    /// Handles the changes of one applied entry: invalidates caches and releases
     /// orphans.  Called in log order, before the reply to `from`, the client that proposed it.
     pub fn changed(&self, applied: &Applied, from: Option<ClientId>) {
         if applied.changes.is_empty() {
@@ -44,7 +44,6 @@ impl Mounts {
         }
         let all = self.kernels();
         for change in &applied.changes {
-            self.locks.changed(change, applied.index);
             match change {
                 Change::SessionEvicted { session } if self.proposer.session() == Some(*session) => {
                     log_warnx!(
@@ -57,7 +56,7 @@ impl Mounts {
                 _ => {}
             }
             for client in &all {
-                client.push_change(change, applied.index, from == Some(client.id));
+                client.queue_change(change, applied.index, from == Some(client.id));
             }
             match change {
                 // The inode is not open here, so no close will release it.
@@ -71,6 +70,7 @@ impl Mounts {
                 _ => {}
             }
         }
+        all.iter().for_each(|client| client.control.flush());
     }
 
     /// Waits until every mount has processed the invalidations sent so far, by sending each a
@@ -149,10 +149,10 @@ impl Client {
         }
     }
 
-    /// Sends fused the cache invalidation for a change at log index `index`, if its kernel knows
+    /// Queues the cache invalidation for a change at log index `index`, if its kernel knows
     /// the inode.  With `own`, this mount made the change and learns of it from the reply.  A
     /// removed directory is held open until the kernel forgets it, as a process may still be in it.
-    pub(super) fn push_change(&self, change: &Change, index: u64, own: bool) {
+    pub(super) fn queue_change(&self, change: &Change, index: u64, own: bool) {
         if self.conf.snapshots.is_some() {
             return self.push_snapshot_change(change, index);
         }
@@ -162,12 +162,13 @@ impl Client {
             Change::Inode { ino, data } if !own => {
                 if let Some(ino) = known(*ino) {
                     let data = *data;
-                    self.push(&RaftdToFused::InvalInode { ino, data, index });
+                    self.control
+                        .queue(&RaftdToFused::InvalInode { ino, data, index });
                 }
             }
             Change::Owner { ino } if !own => {
                 if let Some(ino) = known(*ino) {
-                    self.push(&RaftdToFused::InvalOwner { ino });
+                    self.control.queue(&RaftdToFused::InvalOwner { ino });
                 }
             }
             Change::Entry { parent, name, lost } if !own => {
@@ -177,7 +178,7 @@ impl Client {
                         self.moved.fetch_add(1, Ordering::SeqCst);
                     }
                     let name = name.clone();
-                    self.push(&RaftdToFused::InvalEntry {
+                    self.control.queue(&RaftdToFused::InvalEntry {
                         parent,
                         name,
                         lost,

@@ -35,7 +35,7 @@ impl Mounts {
         let gone: Vec<_> = live.extract_if(|key, _| !keys.contains(key)).collect();
         for key in keys {
             live.entry(*key).or_insert_with(|| {
-                self.locks.register_as(key.0, Box::new(|_, _| false));
+                self.locks.register_as(key.0, None, Box::new(|_, _| false));
                 None
             });
         }
@@ -101,6 +101,8 @@ impl Client {
         }
         let predecessor = self.predecessor.lock().clone();
         wait_finished(predecessor).await;
+        // A lock request that has its turn is proposed before the successor claims its locks.
+        let _turn = self.lock_order.lock().await;
         self.mounts.locks.expect_no_ack(self.locker);
         self.finished.send_replace(true);
     }

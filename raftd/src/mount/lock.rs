@@ -27,6 +27,7 @@ use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::MutexGuard;
 
 /// The first cluster version in which flock(2) and fcntl(2) locks are independent.
 const FLOCK_SINCE: u16 = 16;
@@ -106,15 +107,27 @@ impl Client {
                     let done = Box::new(move |index, result: Result<u64, FsError>| {
                         client.reply(id, index, result.map(|_| FsRep::Done));
                     });
+                    let may_downgrade =
+                        kind == LockKind::Shared && locks.is_holder(self.locker, ino, owner);
+                    let _turn = self.take_turn(may_downgrade).await?;
                     let caller = (self.locker, id);
                     self.mounts.lock(caller, ino, request, wait, done).await;
                 }
-                FsOp::Unlock { ino, owner, range } => {
+                FsOp::Unlock {
+                    ino,
+                    owner,
+                    range,
+                    awaited,
+                } => {
+                    self.resumption.lost_unlocking.lock().remove(&(ino, owner));
                     let ino = self.to_global_ino(ino)?;
+                    let _turn = self.take_turn(true).await?;
                     let done = move |index, result: Result<(), FsError>| {
                         client.reply(id, index, result.map(|()| FsRep::Done));
                     };
-                    locks.unlock(self.locker, ino, owner, range, done).await;
+                    locks
+                        .unlock(self.locker, ino, owner, range, awaited, done)
+                        .await;
                 }
                 FsOp::TestLock {
                     ino,
@@ -137,6 +150,21 @@ impl Client {
         };
         if let Err(e) = served.await {
             self.reply(id, 0, Err(e));
+        }
+    }
+
+    /// Waits for the mount's earlier lock requests.  One that `releases` a lock also waits for the
+    /// backlog, because the next holder must see all acknowledged writes, to any file.
+    async fn take_turn(&self, releases: bool) -> FsResult<MutexGuard<'_, ()>> {
+        let proposed = releases.then(|| self.backlog_proposed());
+        let turn = self.lock_order.lock().await;
+        if let Some(proposed) = proposed {
+            proposed.await;
+        }
+        // The mount's next connection repeats the request, and may have locked again since.
+        match self.is_finished() {
+            true => Err(FsError::Io),
+            false => Ok(turn),
         }
     }
 

@@ -28,7 +28,7 @@
 //! | `session`, `live`, `resume` | what survives a restart of raftd or fused |
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `request` | routes each request, once this node may serve it |
-//! | `read` | read-only requests |
+//! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
 //! | `file_handle` | inodes that an NFS server names by number |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
@@ -62,6 +62,7 @@ mod orphan;
 mod pace;
 mod pending;
 mod read;
+mod read_lease;
 mod request;
 mod resume;
 mod session;
@@ -105,7 +106,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::{watch, Notify, OwnedSemaphorePermit};
 use waiting::Unanswered;
@@ -180,6 +181,8 @@ pub struct Client {
     predecessor: Mutex<Option<watch::Receiver<bool>>>,
     /// Its ID in `Locks`.
     locker: u64,
+    /// Keeps a lock request behind an unlock that waits for the backlog.
+    lock_order: tokio::sync::Mutex<()>,
     pub conf: Mount,
     /// For a dfsctl: counts it against their limit.
     slot: Option<OwnedSemaphorePermit>,
@@ -200,11 +203,16 @@ pub struct Client {
     snapshot_slots: Mutex<HashMap<u16, u64>>,
     /// When speculation last waited in vain for ordinary mutations to end.
     drain_failed_at: Mutex<Option<Instant>>,
+    /// The references that fused holds to open inodes.
     handles: AtomicU64,
+    /// What to add to `handles` for the number of open files, as of fused's last `LeaseUse`.
+    unpinned_opens: AtomicI64,
     /// Mutations that wait for a permit of the proposer's window, in order.
     backlog: Mutex<VecDeque<Mutation>>,
     backlogged: Notify,
     backlog_shrunk: Condvar,
+    /// The number of mutations that have left the backlog.
+    backlog_left: watch::Sender<u64>,
     unanswered: Unanswered,
     latency_queries: LatencyQueries,
 }
@@ -293,8 +301,8 @@ impl Mounts {
         if !self.is_live(key) {
             return Ok(());
         }
-        let (control, control_reader) = Channel::new(control)?;
-        let (bulk, bulk_reader) = Channel::new(bulk)?;
+        let (control, control_reader) = Channel::new(control);
+        let (bulk, bulk_reader) = Channel::new(bulk);
         let client = self.add_client(conf, [control, bulk], Peer::Fused(key));
         if client.conf.ahead {
             self.delegations.enable();
@@ -324,6 +332,7 @@ impl Mounts {
             None if conf.snapshots.is_some() => (InodeNo::ROOT.0, KnownInodes::default()),
             None => (0, KnownInodes::default()),
         };
+        let client_id = ClientId(self.next_client_id.fetch_add(1, Ordering::Relaxed));
         let client = Arc::new_cyclic(|client: &Weak<Client>| Client {
             mounts: self.clone(),
             key,
@@ -333,10 +342,14 @@ impl Mounts {
             finished: watch::Sender::new(false),
             predecessor: Mutex::default(),
             locker: match key {
-                Some(key) => self.locks.register_as(key.0, lock::lost(client.clone())),
+                Some(key) => {
+                    self.locks
+                        .register_as(key.0, Some(client_id), lock::lost(client.clone()))
+                }
                 None => self.locks.register(lock::lost(client.clone())),
             },
-            id: ClientId(self.next_client_id.fetch_add(1, Ordering::Relaxed)),
+            id: client_id,
+            lock_order: tokio::sync::Mutex::default(),
             conf,
             slot,
             control,
@@ -351,9 +364,11 @@ impl Mounts {
             snapshot_slots: Mutex::default(),
             drain_failed_at: Mutex::default(),
             handles: AtomicU64::new(0),
+            unpinned_opens: AtomicI64::new(0),
             backlog: Mutex::default(),
             backlogged: Notify::new(),
             backlog_shrunk: Condvar::new(),
+            backlog_left: watch::Sender::new(0),
             unanswered: Unanswered::default(),
             latency_queries: LatencyQueries::default(),
         });
@@ -379,6 +394,7 @@ impl Mounts {
         client.shutdown();
         self.table.write().retain(|_, c| !Arc::ptr_eq(c, client));
         client.backlogged.notify_one();
+        self.read_barrier.held_lease().revoke_share(client.id.0);
         let held: Vec<InodeNo> = client.open.lock().drain().map(|(ino, _)| ino).collect();
         held.into_iter().for_each(|ino| self.closed(ino));
         if client.has_pins.load(Ordering::Relaxed) {
@@ -423,7 +439,7 @@ impl Mounts {
                 point: conf.point.to_string_lossy().into_owned(),
                 subtree: conf.subtree.to_string_lossy().into_owned(),
                 read_only: conf.read_only,
-                open: client.map_or(0, |c| c.handles.load(Ordering::Relaxed)),
+                open: client.map_or(0, |client| client.open_files()),
                 state: match client {
                     None => MountState::Detached,
                     Some(_) if conf.snapshots.is_some() && !*self.quorum.borrow() => {

@@ -148,6 +148,9 @@ impl Client {
             Ok(ino) => ino,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
+        if !write {
+            self.share_read_lease();
+        }
         let _order = self.order_lock();
         // Count the handle before reading the inode, so that it cannot be released in between.
         let was_open = self.opened(ino);
@@ -191,6 +194,12 @@ impl Client {
             Ok(Contents::Backing { .. }) => self.mounts.store.data().open_read(attr.ino).ok(),
             _ => None,
         }
+    }
+
+    /// The number of open files, for dfsctl.
+    pub(super) fn open_files(&self) -> u64 {
+        let pins = self.handles.load(Ordering::Relaxed);
+        pins.saturating_add_signed(self.unpinned_opens.load(Ordering::Relaxed))
     }
 
     /// Counts a new handle.  True if an earlier open of the inode has succeeded and is not closed.

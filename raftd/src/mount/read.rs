@@ -334,6 +334,9 @@ impl Client {
                 (Ok(()), _) => Err(FsError::Unsupported),
                 (Err(e), _) => return client.reply(id, index, Err(e)),
             };
+            if matches!(found, Err(FsError::NotFound)) {
+                client.share_read_lease();
+            }
             let answer = client.delay_stale(found, deadline).await;
             client.reply(id, index, answer);
         });

@@ -72,6 +72,9 @@ pub(super) struct Resumption {
     owners: Mutex<HashMap<(InodeNo, u64), bool>>,
     /// Those whose locks have ended meanwhile, until fused acknowledges that.
     pub lost_locks: Mutex<HashSet<(InodeNo, u64)>>,
+    /// Owners claimed as `Unlocking`.  `check_locks` keeps those that no longer hold the lock.
+    /// Until their Unlock is repeated, unexecuted writes to that inode fail with EIO.
+    pub lost_unlocking: Mutex<HashSet<(InodeNo, u64)>>,
 }
 
 impl Default for Resumption {
@@ -82,6 +85,7 @@ impl Default for Resumption {
             index: OnceLock::new(),
             owners: Mutex::default(),
             lost_locks: Mutex::default(),
+            lost_unlocking: Mutex::default(),
         }
     }
 }
@@ -118,6 +122,11 @@ impl Client {
                 Claim::Lock { ino, owner, holds } => {
                     self.known.lock().add(ino);
                     *owners.entry((ino, owner)).or_default() |= holds;
+                }
+                Claim::Unlocking { ino, owner } => {
+                    self.known.lock().add(ino);
+                    owners.entry((ino, owner)).or_default();
+                    self.resumption.lost_unlocking.lock().insert((ino, owner));
                 }
                 Claim::LostLock { ino, owner } => self.lose_lock(ino, owner),
                 Claim::SnapshotSlot { slot, id } => {
@@ -224,6 +233,8 @@ impl Client {
         let claimed = std::mem::take(&mut *self.resumption.owners.lock());
         let is_claimed = |ino, owner| claimed.contains_key(&(ino, owner));
         let kept = self.mounts.locks.reclaim(self.locker, is_claimed).await;
+        let unlocking = &self.resumption.lost_unlocking;
+        unlocking.lock().retain(|owner| !kept.contains(owner));
         for ((ino, owner), holds) in claimed {
             if holds && !kept.contains(&(ino, owner)) {
                 self.lose_lock(ino, owner);
@@ -237,15 +248,15 @@ impl Client {
         self.push(&RaftdToFused::LockLost { ino, owner });
     }
 
-    /// Whether `op` changes the data of a file under a lock that fused still believes to hold.
+    /// Whether `op` changes the data of a file under a lock that is lost, unknown to fused.
     pub(super) fn is_under_lost_lock(&self, op: &Op) -> bool {
         let ino = match op {
             Op::Write { ino, .. } | Op::Fallocate { ino, .. } => ino,
             Op::Setattr { ino, set, .. } if set.size.is_some() => ino,
             _ => return false,
         };
-        let lost = self.resumption.lost_locks.lock();
-        lost.iter().any(|(locked, _)| locked == ino)
+        let has_ino = |lost: &Mutex<HashSet<_>>| lost.lock().iter().any(|(of, _)| of == ino);
+        has_ino(&self.resumption.lost_locks) || has_ino(&self.resumption.lost_unlocking)
     }
 
     /// The result of an executed request, with the present attributes.

@@ -139,9 +139,10 @@ impl Client {
         for other in others.filter(|other| !Arc::ptr_eq(other, self)) {
             for change in changes {
                 if let Change::Inode { .. } | Change::Owner { .. } | Change::Entry { .. } = change {
-                    other.push_change(change, index, false);
+                    other.queue_change(change, index, false);
                 }
             }
+            other.control.flush();
         }
     }
 

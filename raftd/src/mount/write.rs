@@ -34,6 +34,7 @@ use common::ctl::Wait;
 use common::fs::{Cred, FsError, InodeNo, NodeId};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
+use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +69,8 @@ impl Client {
         }
         let opens = matches!(op, FsOp::Create { .. });
         let sync = matches!(op, FsOp::Write { sync: true, .. });
-        let waits = sync || matches!(op, FsOp::Write { append: true, .. });
+        let appends = matches!(op, FsOp::Write { append: true, .. });
+        let waits = sync || (appends && !self.conf.async_append);
         let waits = waits || self.mounts.pace.is_full(bulk.len());
         let early = matches!(op, FsOp::Setattr { early: true, .. });
         let op = match self.to_log_op(request.cred, op) {
@@ -164,6 +166,7 @@ impl Client {
             None => {
                 self.set_step(mutation.request.id, Wait::Window);
                 self.mounts.delegations.enters_backlog();
+                self.mounts.read_barrier.held_lease().revoke_shares();
                 backlog.push_back(mutation);
                 self.backlogged.notify_one();
             }
@@ -226,13 +229,17 @@ impl Client {
                 continue;
             };
             self.backlog_shrunk.notify_one();
+            let count_left = || {
+                self.mounts.delegations.leaves_backlog();
+                self.backlog_left.send_modify(|count| *count += 1);
+            };
             match permit {
                 Ok(permit) => {
                     self.propose_mutation(mutation, permit);
-                    self.mounts.delegations.leaves_backlog();
+                    count_left();
                 }
                 Err(_) => {
-                    self.mounts.delegations.leaves_backlog();
+                    count_left();
                     drop(backlog);
                     if let Some(ino) = mutation.pending {
                         self.mounts.remove_pending(ino);
@@ -241,6 +248,16 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Completes when the mutations that are in the backlog now are proposed or have failed.
+    pub(super) fn backlog_proposed(&self) -> impl Future<Output = ()> {
+        let mut left = self.backlog_left.subscribe();
+        let last = {
+            let backlog = self.backlog.lock();
+            *left.borrow() + backlog.len() as u64
+        };
+        async move { drop(left.wait_for(|count| *count >= last).await) }
     }
 
     /// Registers a write, or an `early` setattr, as pending, so that reads of its inode wait for

@@ -69,6 +69,10 @@ pub(super) fn apply_callback(
             mounts.changed(&entry, from);
             hooks.applied(&entry.changes, from.is_some());
             mounts.proposer.applied(&entry);
+            // A grant must follow the replies to the previous holder's writes in the same entry.
+            for change in &entry.changes {
+                mounts.locks.changed(change, index);
+            }
             mounts.delegations.applied(&entry);
             mounts.check_loss(&entry);
         }

@@ -63,7 +63,9 @@ fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
         _ if store.rejoin_id().is_some() => true,
         PeerMsg::Verify(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
         // During a resync the node votes and takes heartbeats, but entries only if its source lags.
-        PeerMsg::Append(_) | PeerMsg::AppendOwn(..) => store.is_resyncing() && !store.source_lags(),
+        PeerMsg::Append(_) | PeerMsg::AppendOwn(..) | PeerMsg::Commit(_) => {
+            store.is_resyncing() && !store.source_lags()
+        }
         PeerMsg::TransferLeader { .. } | PeerMsg::SnapshotRequest { .. } => store.is_resyncing(),
         _ => false,
     }
@@ -81,7 +83,8 @@ async fn route(
     let (peers, peer) = (&node.consensus.peers, inbound.conn.peer);
     let may_renew = |peer| node.liveness.renew(peer);
     let reply = match msg {
-        PeerMsg::Append(rpc) => return inbound.append(id, rpc).await,
+        PeerMsg::Append(rpc) => return inbound.append(Some(id), rpc).await,
+        PeerMsg::Commit(rpc) => return inbound.append(None, rpc).await,
         PeerMsg::AppendOwn(rpc, own) => return inbound.append_own(id, rpc, &own).await,
         PeerMsg::Heartbeat(rpc) => return inbound.heartbeat(id, rpc).await,
         PeerMsg::Vote(rpc) => return inbound.vote(id, rpc, false).await,

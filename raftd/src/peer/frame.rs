@@ -68,7 +68,9 @@ impl PeerMsg {
     /// The message's payloads that follow the head, in their order in the frame.
     pub fn payloads(&mut self) -> Vec<&mut Payload> {
         match self {
-            PeerMsg::Append(rpc) => rpc.entries.iter_mut().filter_map(payload).collect(),
+            PeerMsg::Append(rpc) | PeerMsg::Commit(rpc) => {
+                rpc.entries.iter_mut().filter_map(payload).collect()
+            }
             PeerMsg::AppendOwn(rpc, own) => {
                 let entries = (0..).zip(&mut rpc.entries);
                 let others = entries.filter(|(i, _)| !own.contains(i));

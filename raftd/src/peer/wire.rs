@@ -30,7 +30,7 @@
 //!    16    keep-alives, overwrite limits, revoked delegations whose operations still
 //!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
 //!          tokens, transactions, AwaitUnlocks, groups of operations, certificates,
-//!          read leases that a follower's own operations do not revoke
+//!          read leases that a follower's own operations do not revoke, Commit
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -190,6 +190,8 @@ pub enum PeerMsg {
         addr: SocketAddr,
         chain: Vec<Certificate>,
     },
+    /// Since version 16: an Append without entries, which only raises the commit index.  No reply.
+    Commit(Append),
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

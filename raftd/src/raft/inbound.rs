@@ -202,14 +202,15 @@ impl Inbound {
             kept.map(|kept| cmd.payload = kept).is_some()
         });
         match is_complete {
-            true => self.append(id, rpc).await,
+            true => self.append(Some(id), rpc).await,
             false => self.conn.reply(id, PeerMsg::Refused).await,
         }
     }
 
     /// Validates an AppendEntries RPC and passes it to this connection's `AppendStream`, whose task
-    /// writes the reply.  Starts a new stream if a rejected append has ended the last one.
-    pub async fn append(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
+    /// writes the reply, unless `id` is None.  Starts a new stream if a rejected append has ended
+    /// the last one.
+    pub async fn append(&mut self, id: Option<RequestId>, rpc: Append) -> io::Result<()> {
         check_leader(self.conn.peer, &rpc.vote)?;
         check_entries(&rpc)?;
         let rpc = rpc.try_into()?;
@@ -246,13 +247,16 @@ impl Inbound {
                 let (Some(id), is_rejected) = (id, rep.is_err()) else {
                     break;
                 };
-                let written = writer.reply(id, PeerMsg::AppendRep(rep.into())).await;
+                let written = match id {
+                    Some(id) => writer.reply(id, PeerMsg::AppendRep(rep.into())).await,
+                    None => Ok(()),
+                };
                 if is_rejected || written.is_err() {
                     break;
                 }
             }
             let left = unanswered.lock().take();
-            for id in left.into_iter().flatten() {
+            for id in left.into_iter().flatten().flatten() {
                 if writer.reply(id, PeerMsg::Refused).await.is_err() {
                     return;
                 }
@@ -265,13 +269,14 @@ impl Inbound {
 /// The input side of a running `Raft::stream_append`.
 struct AppendStream {
     requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
-    /// The requests that await a reply, oldest first; None once the stream has ended.
-    unanswered: Arc<Mutex<Option<VecDeque<RequestId>>>>,
+    /// The unfinished requests, oldest first, with the ID of each that gets a reply; None once the
+    /// stream has ended.
+    unanswered: Arc<Mutex<Option<VecDeque<Option<RequestId>>>>>,
 }
 
 impl AppendStream {
     /// Queues `id` for a reply.  Returns false if the stream has ended.
-    fn register(&self, id: RequestId) -> bool {
+    fn register(&self, id: Option<RequestId>) -> bool {
         let mut unanswered = self.unanswered.lock();
         let ids = unanswered.as_mut();
         ids.map(|ids| ids.push_back(id)).is_some()

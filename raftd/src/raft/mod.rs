@@ -22,7 +22,7 @@
 //! proposer, submit    a write: queued here, sent to the leader, appended there
 //! read_index          a read: waits until the leader's read index is applied here
 //! leader_lease        lets the leader answer that without a round of heartbeats
-//! read_lease          lets a follower skip the request, except for the inodes in write_set
+//! read_lease          lets a node and its mounts skip that wait, except for inodes in write_set
 //! transfer            leadership transfer
 //! ```
 //!

@@ -20,7 +20,7 @@ use crate::env::clock::{sleep, sleep_until, timeout, Instant};
 use crate::peer::link::Link;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Activity;
-use crate::store::types::{Entry, EntryPayload, PeerNode, TypeConfig, Vote};
+use crate::store::types::{Entry, EntryPayload, LogId, PeerNode, TypeConfig, Vote};
 use crate::util::invalid;
 use common::fs::NodeId;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
@@ -55,6 +55,8 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_millis(20);
 const COMMIT_DELAY: Duration = Duration::from_millis(5);
 /// The cluster version from which AppendOwn is sent.
 const OWN_SINCE: u16 = 14;
+/// The cluster version from which Commit is sent.
+const COMMIT_SINCE: u16 = 16;
 /// A smaller payload is cheaper to send back to its proposer than to look up there.
 const OWN_MIN: u32 = 4096;
 /// For a peer that is connected but does not answer; the link itself notices when it is
@@ -210,6 +212,8 @@ struct Pipeline<'s, S> {
     input: Option<S>,
     /// An append without entries, and until when it is held back.  A later append supersedes it.
     held: Option<(Append, Instant)>,
+    /// The last entry that this pipeline has sent.
+    last_sent: Option<LogId>,
     activity: Arc<Activity>,
     inflight: VecDeque<InFlight>,
     bytes: usize,
@@ -275,6 +279,11 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         let (at, bytes) = (Instant::now(), payload_bytes(&req, &own));
         self.term = req.vote.leader_id.term;
         self.net.leases.raise_acked_index(commit_index(&req));
+        if self.needs_no_reply(&req) {
+            let commit = self.link.send(PeerMsg::Commit(req.into()));
+            return timeout(APPEND_TIMEOUT, commit).await?;
+        }
+        self.last_sent = req.entries.last().map(|entry| entry.log_id);
         let request = self.link.request(match own.is_empty() {
             true => PeerMsg::Append(req.into()),
             false => PeerMsg::AppendOwn(req.into(), own),
@@ -283,6 +292,14 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         self.bytes += bytes;
         self.inflight.push_back(InFlight { at, bytes, answer });
         Ok(())
+    }
+
+    /// Whether `req` only advances the commit index, so that its reply would add nothing.  If it
+    /// is lost, the next heartbeat carries that index.
+    fn needs_no_reply(&self, req: &Append) -> bool {
+        let follows_entries = self.last_sent.is_some() && req.prev_log_id == self.last_sent;
+        let store = &self.net.leases.peers.me.store;
+        req.entries.is_empty() && follows_entries && store.cluster_version() >= COMMIT_SINCE
     }
 
     /// The positions in `req` of the entries whose payloads the follower has proposed and still
@@ -425,6 +442,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 term: 0,
                 input: Some(input),
                 held: None,
+                last_sent: None,
                 inflight: VecDeque::new(),
                 bytes: 0,
             };

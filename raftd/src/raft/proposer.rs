@@ -281,6 +281,9 @@ impl Proposer {
     ) {
         let now = Instant::now();
         let mut window = self.window.lock();
+        if op.is_mutation() {
+            self.leases.held.revoke_shares();
+        }
         let seq = window.last() + 1;
         let slot = options.request.map(|key| self.journal.add(key, seq));
         if let Some((slot, early)) = slot.zip(speculative) {
@@ -430,6 +433,20 @@ impl Proposer {
         };
         // Until the session is open, proposals of the previous raftd may still be executed.
         window.session.is_none() || window.pending.iter().any(may_change)
+    }
+
+    /// The inodes that pending operations write to; None if they may change others too.
+    pub fn written_inodes(&self) -> Option<InodeSet> {
+        let window = self.window.lock();
+        let mut written = Vec::new();
+        for pending in &window.pending {
+            match &pending.op {
+                Op::Write { ino, .. } | Op::Setattr { ino, .. } => written.push(*ino),
+                op if pending.is_filler || *op == Op::Nop || op.is_mutation() => return None,
+                _ => {}
+            }
+        }
+        window.session.map(|_| InodeSet::of(written))
     }
 
     /// The local fused process that requested the applied entry, if it still awaits all results.

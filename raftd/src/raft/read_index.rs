@@ -27,8 +27,8 @@
 
 use super::config::{Raft, LEASE};
 use super::leader_lease::Leases;
-use super::proposer::Proposer;
-use super::read_lease::{self, LogProgress};
+use super::proposer::{ClientId, Proposer};
+use super::read_lease::{self, HeldLease, LogProgress, SharedLease};
 use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::inode_set::InodeSet;
@@ -114,6 +114,44 @@ impl ReadIndex {
         let passed = passed.await;
         BARRIER.record(began.elapsed());
         passed
+    }
+
+    /// Gives `client` a share of this node's read lease, if that is worthwhile.  The share excludes
+    /// what the pending operations of `proposer` may change.
+    pub fn share_lease(&self, client: ClientId, proposer: &Proposer) -> Option<SharedLease> {
+        let held = &self.leases.held;
+        if !held.is_worth_sharing() {
+            return None;
+        }
+        if !held.is_valid() && held.is_read_heavy() && self.raft.is_leader() {
+            self.grant_own_lease();
+        }
+        // In this order: an operation that is queued after the share is created revokes it.
+        let mut share = held.share(client.0, self.last_applied())?;
+        let Some(written) = proposer.written_inodes() else {
+            held.revoke_share(client.0);
+            return None;
+        };
+        share.except.add(&written);
+        Some(share)
+    }
+
+    /// The read lease that this node holds.
+    pub fn held_lease(&self) -> &HeldLease {
+        &self.leases.held
+    }
+
+    /// On the leader: takes a read lease as a follower would.
+    fn grant_own_lease(&self) -> Option<()> {
+        let (leases, asked) = (&self.leases, boottime().ok()?);
+        let me = &leases.peers.me;
+        if me.store.is_resyncing() || me.store.cluster_version() < read_lease::SINCE {
+            return None;
+        }
+        let (id, except) = grant_read_lease(&self.raft, leases, me.node)?;
+        leases.raise_acked_index(me.store.log().commit_index());
+        leases.held.accept(id, leases.acked_index(), except, asked);
+        Some(())
     }
 
     /// Read barrier: waits until this node has applied all that any node acknowledged before now.
@@ -234,7 +272,7 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
     }
 }
 
-/// On the leader: grants follower `node` a read lease, and returns its ID and the inodes that it
+/// On the leader: grants `node` a read lease, and returns its ID and the inodes that it
 /// excludes.  None if leadership is not certain for that long, or the follower is distant.
 fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
     // The read lease must end before the leader lease does.
@@ -251,6 +289,7 @@ fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(Lease
     let is_near = |rtt: Duration| rtt < read_lease::RTT_MAX;
     let view = leases.peers.view(node).filter(|view| view.up);
     let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
+    let is_near = is_near || node == leases.peers.me.node;
     let may_grant = is_safe && is_near && !leases.began_transfer(term);
     let meta = leases.peers.me.store.meta();
     may_grant.then(|| leases.granted.grant(meta, node, term, log))?

@@ -31,6 +31,10 @@
 //! A read lease counts from when the follower sent its request, and ends before the leader lease
 //! does, so no other leader can be elected during it.  A leader revokes all read leases before it
 //! transfers leadership.
+//!
+//! A node shares its lease with its mounts (mount/read_lease.rs), and for that purpose the leader
+//! also grants one to itself.  Each share has a pipe.  Closing that revokes the share at once, with
+//! no need to wait for fused.
 
 pub use super::write_set::{LogProgress, WriteSet};
 use crate::env::clock::{boottime, sleep_until, timeout_at, Instant};
@@ -42,9 +46,11 @@ use crate::peer::wire::{LeaseId, PeerMsg};
 use crate::peer::Peers;
 use crate::util::Mutex;
 use common::fs::NodeId;
+use common::sys::socket::pipe;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The length of a lease, from when the follower sent its request.
@@ -59,6 +65,8 @@ pub const RTT_MAX: Duration = Duration::from_millis(20);
 pub const SINCE: u16 = 14;
 /// The cluster version from which a follower's own operations need not revoke its lease.
 const OWN_SINCE: u16 = 16;
+/// A lease is shared only after this many reads without a change by this node, which revokes it.
+const QUIET_READS: u32 = 4;
 /// The write set of a follower is dropped this long after its last request for a lease.
 const WRITE_SET_KEPT: Duration = Duration::from_secs(60);
 
@@ -135,14 +143,15 @@ impl GrantedLeases {
     }
 
     /// Revokes all read leases, and waits.  `AcquireGlobal` only stands for a change to any inode.
-    pub async fn revoke_all(&self, peers: &Peers) {
-        self.revoke_for(peers, peers.me.node, &[&Op::AcquireGlobal])
+    pub async fn revoke_all(&self, peers: &Peers, held: &HeldLease) {
+        self.revoke_for(peers, held, peers.me.node, &[&Op::AcquireGlobal])
             .await;
     }
 
     /// Before the leader logs `ops` for node `from`: revokes the read leases on inodes that they may
-    /// change, and waits for confirmation or expiry.  Later leases exclude those inodes.
-    pub async fn revoke_for(&self, peers: &Peers, from: NodeId, ops: &[&Op]) {
+    /// change, and waits for confirmation or expiry.  Later leases exclude those inodes.  `held` is
+    /// the leader's own lease.
+    pub async fn revoke_for(&self, peers: &Peers, held: &HeldLease, from: NodeId, ops: &[&Op]) {
         let meta = peers.me.store.meta();
         let from = Some(from).filter(|_| peers.me.store.cluster_version() >= OWN_SINCE);
         if self.conflicting(meta, from, ops).is_empty() {
@@ -154,7 +163,7 @@ impl GrantedLeases {
             if leases.is_empty() {
                 return;
             }
-            join_all(leases.iter().map(|lease| lease.revoke(peers))).await;
+            join_all(leases.iter().map(|lease| lease.revoke(peers, held))).await;
             let has_ended = |id| leases.iter().any(|lease| lease.id == id);
             let mut table = self.table.lock();
             table.leases.retain(|lease| !has_ended(lease.id));
@@ -188,7 +197,10 @@ impl GrantedLeases {
 
 impl Grant {
     /// Asks the follower to give up this read lease, and returns when it can no longer be in use.
-    async fn revoke(&self, peers: &Peers) {
+    async fn revoke(&self, peers: &Peers, held: &HeldLease) {
+        if self.node == peers.me.node {
+            return held.revoke(self.id);
+        }
         let confirmed = async {
             let link = peers.control(self.node).ok()?;
             let msg = PeerMsg::RevokeReadLease(self.id);
@@ -201,7 +213,16 @@ impl Grant {
     }
 }
 
-/// The read lease that this node holds as a follower.
+/// A mount's share of the read lease.
+pub struct SharedLease {
+    /// Its end, on the boot clock.
+    pub until: Duration,
+    pub except: InodeSet,
+    /// The reading end of a pipe, whose writing end is closed to revoke the share.
+    pub pipe: OwnedFd,
+}
+
+/// The read lease that this node holds.
 #[derive(Default)]
 pub struct HeldLease {
     lease: Mutex<HeldState>,
@@ -222,6 +243,10 @@ struct HeldState {
     reads: u32,
     since: Duration,
     was_read_heavy: bool,
+    /// For each client with a share: the lease, and the writing end of its pipe.
+    shares: BTreeMap<u64, (LeaseId, OwnedFd)>,
+    /// The reads that a share would have spared, since this node last proposed a change.
+    quiet_reads: u32,
 }
 
 impl HeldLease {
@@ -260,9 +285,58 @@ impl HeldLease {
     pub fn revoke(&self, id: LeaseId) {
         let mut lease = self.lease.lock();
         lease.revoked = lease.revoked.max(id);
+        lease.shares.clear();
         if id >= lease.id {
             lease.until = Duration::ZERO;
         }
+    }
+
+    /// Counts a read that a share would spare, and returns whether it is time for one.
+    pub fn is_worth_sharing(&self) -> bool {
+        let mut lease = self.lease.lock();
+        lease.quiet_reads = lease.quiet_reads.saturating_add(1);
+        lease.quiet_reads >= QUIET_READS
+    }
+
+    pub fn is_valid(&self) -> bool {
+        boottime().is_ok_and(|now| now < self.lease.lock().until)
+    }
+
+    /// Creates a share for `client`, unless it has one of this lease, or the lease has ended or its
+    /// index is above `applied`.
+    pub fn share(&self, client: u64, applied: u64) -> Option<SharedLease> {
+        let (now, mut lease) = (boottime().ok()?, self.lease.lock());
+        let (id, index, until) = (lease.id, lease.index, lease.until);
+        let has_share = lease.shares.get(&client).is_some_and(|(of, _)| *of == id);
+        if has_share || until <= now || index > applied {
+            return None;
+        }
+        let (pipe, writer) = pipe().ok()?;
+        lease.shares.insert(client, (id, writer));
+        let except = lease.except.clone();
+        Some(SharedLease {
+            until,
+            except,
+            pipe,
+        })
+    }
+
+    /// Counts the reads that a mount has served under its share.
+    pub fn count_shared_reads(&self, reads: u32) {
+        self.local_reads.fetch_add(reads.into(), Ordering::Relaxed);
+        let mut lease = self.lease.lock();
+        lease.reads = lease.reads.saturating_add(reads);
+    }
+
+    pub fn revoke_share(&self, client: u64) {
+        self.lease.lock().shares.remove(&client);
+    }
+
+    /// Revokes all shares, before this node proposes a change that may leave the lease in force.
+    pub fn revoke_shares(&self) {
+        let mut lease = self.lease.lock();
+        lease.shares.clear();
+        lease.quiet_reads = 0;
     }
 }
 

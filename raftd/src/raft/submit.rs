@@ -51,7 +51,10 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
     }
     if batch.iter().any(|p| p.op.is_visible()) {
         let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
-        leases.granted.revoke_for(peers, from, &ops).await;
+        leases
+            .granted
+            .revoke_for(peers, &leases.held, from, &ops)
+            .await;
         // The leader lease may have expired during the revocation.
         if !may_write(raft) {
             return false;

@@ -68,7 +68,7 @@ pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
     };
     // The target will not wait for the leader lease or the read leases to end, so end them.
     leases.void_for_transfer(raft.metrics().borrow_watched().current_term);
-    leases.granted.revoke_all(peers).await;
+    leases.granted.revoke_all(peers, &leases.held).await;
     if raft.trigger().transfer_leader(target).await.is_err() {
         return false;
     }

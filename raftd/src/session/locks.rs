@@ -31,8 +31,8 @@ use crate::env::clock::tick;
 use crate::env::task::spawn;
 use crate::fs::lock::{self, Lock, LockOwner};
 use crate::fs::op::{LockRequest, Op};
-use crate::fs::{Change, Outcome, Reply};
-use crate::raft::proposer::{Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
+use crate::fs::{batch, Change, Outcome, Reply};
+use crate::raft::proposer::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
 use crate::store::read_error::fs_error;
 use crate::store::Store;
 use crate::util::Mutex;
@@ -60,6 +60,8 @@ pub type OnLoss = Box<dyn Fn(InodeNo, u64) -> bool + Send + Sync>;
 /// A client that can hold locks: a fused, or a connection to the control socket.
 struct Locker {
     on_loss: OnLoss,
+    /// The connection of a mount.  Its lock operations can share a log entry with its writes.
+    client: Option<ClientId>,
     /// The client has requested a lock, so it may have some to release.
     used: AtomicBool,
 }
@@ -112,15 +114,22 @@ impl Locks {
     /// Registers a user of file locks, such as dfsctl lock, and returns its ID.  `on_loss` is called
     /// for each of its locks that is lost with the lease.
     pub fn register(&self, on_loss: OnLoss) -> u64 {
-        self.register_as(self.mounts.fetch_add(1, Ordering::Relaxed), on_loss)
+        self.register_as(self.mounts.fetch_add(1, Ordering::Relaxed), None, on_loss)
     }
 
     /// Like `register`, for a mount, which keeps its ID and its locks when it connects again.
-    pub fn register_as(&self, mount: u64, on_loss: OnLoss) -> u64 {
+    pub fn register_as(&self, mount: u64, client: Option<ClientId>, on_loss: OnLoss) -> u64 {
         let mounts = &mut self.table.lock().mounts;
         let was_used = |old: &Arc<Locker>| old.used.load(Ordering::Relaxed);
         let used = AtomicBool::new(mounts.get(&mount).is_some_and(was_used));
-        mounts.insert(mount, Arc::new(Locker { on_loss, used }));
+        mounts.insert(
+            mount,
+            Arc::new(Locker {
+                on_loss,
+                client,
+                used,
+            }),
+        );
         mount
     }
 
@@ -177,7 +186,7 @@ impl Locks {
             }
         }
         for (ino, owner) in unclaimed {
-            self.unlock(mount, ino, owner, LockRange::ALL, |_, _| ())
+            self.unlock(mount, ino, owner, LockRange::ALL, true, |_, _| ())
                 .await;
         }
         kept
@@ -224,12 +233,20 @@ impl Locks {
 
     async fn propose(&self, op: Op, done: Done) {
         let permit = self.proposer.acquire(0).await;
-        self.queue(op, permit, done);
+        self.queue(op, (None, true), permit, done);
     }
 
-    fn queue(&self, op: Op, permit: Permit, done: Done) {
-        let (proposer, options) = (&self.proposer, ProposeOptions::awaited(NO_DEADLINE));
-        proposer.propose(op, Bytes::new(), options, permit, done);
+    fn queue(
+        &self,
+        op: Op,
+        (client, awaited): (Option<ClientId>, bool),
+        permit: Permit,
+        done: Done,
+    ) {
+        let mut options = ProposeOptions::awaited(NO_DEADLINE);
+        (options.client, options.awaited) = (client, awaited);
+        self.proposer
+            .propose(op, Bytes::new(), options, permit, done);
     }
 
     /// Proposes a file lock for request `req` of client `mount`; with `wait`, a conflict queues it.
@@ -274,16 +291,18 @@ impl Locks {
             wait,
         };
         // Propose under the table lock, so that a later reset or unregistration follows in the log.
-        self.queue(op, permit, Box::new(resolved));
+        self.queue(op, (entry.client, true), permit, Box::new(resolved));
     }
 
-    /// Proposes to unlock `range` for `owner`.  `done` gets the log index and the result.
+    /// Proposes to unlock `range` for `owner`.  `done` gets the log index and the result.  Unless
+    /// that is `awaited`, or a request is known to wait for the lock, it may wait for a batch.
     pub async fn unlock(
         &self,
         mount: u64,
         ino: InodeNo,
         owner: u64,
         range: LockRange,
+        awaited: bool,
         done: impl FnOnce(u64, Result<(), FsError>) + Send + 'static,
     ) {
         let op = Op::Unlock {
@@ -293,7 +312,24 @@ impl Locks {
             range,
         };
         let done = |index, outcome: Outcome| done(index, outcome.map(drop));
-        self.propose(op, Box::new(done)).await;
+        let permit = self.proposer.acquire(0).await;
+        let client = self.table.lock().mounts.get(&mount).and_then(|m| m.client);
+        // Older nodes report a conflict without asking for the unlocks in progress.
+        let may_wait = self.store.cluster_version() >= batch::GROUP_SINCE && !self.has_waiters(ino);
+        let awaited = awaited || !may_wait;
+        self.queue(op, (client, awaited), permit, Box::new(done));
+    }
+
+    /// Whether `owner` of client `mount` has a lock on `ino`.
+    pub fn is_holder(&self, mount: u64, ino: InodeNo, owner: u64) -> bool {
+        let is_own = |held: &lock::Lock| (held.owner.mount, held.owner.id) == (mount, owner);
+        let locks = lock::get(&self.store.meta().read(), ino);
+        locks.is_ok_and(|locks| locks.held.iter().any(is_own))
+    }
+
+    fn has_waiters(&self, ino: InodeNo) -> bool {
+        let locks = lock::get(&self.store.meta().read(), ino);
+        locks.is_ok_and(|locks| !locks.waiting.is_empty())
     }
 
     /// F_GETLK: returns a lock that conflicts with `lock_request`, as of this node's applied state.

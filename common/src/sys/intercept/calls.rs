@@ -144,6 +144,9 @@ wrappers! { real;
     wrap fn socketpair(family: c_int, kind: c_int, protocol: c_int, fds: *mut [c_int; 2]) -> c_int {
         net(SocketCall::Pair { is_nonblocking: is_nonblocking(kind), fds: &mut *fds })
     }
+    wrap fn pipe2(fds: *mut [c_int; 2], flags: c_int) -> c_int {
+        net(SocketCall::Pair { is_nonblocking: is_nonblocking(flags), fds: &mut *fds })
+    }
     wrap fn bind(fd: c_int, addr: *const u8, len: u32) -> c_int {
         net(SocketCall::Bind(fd, from_raw_parts(addr, len as usize)))
     }

@@ -146,7 +146,7 @@ impl Relay {
         sources.retain(|source| {
             for _ in 0..BATCH {
                 let iov = &mut [IoSliceMut::new(&mut buf)];
-                let len = match socket::recv(source.socket.as_fd(), iov, false, false) {
+                let len = match socket::recv(source.socket.as_fd(), iov, false) {
                     Ok((len, _)) => len,
                     Err(e) => return e.kind() == ErrorKind::WouldBlock,
                 };

@@ -62,22 +62,23 @@ impl Window {
     /// Records what has become of the proposal that `filler` stands for.  `outcome` is None if that
     /// was executed and its result is no longer stored.
     pub(super) fn record_filler(&mut self, filler: &Pending, outcome: Option<&Outcome>) {
-        let Some(slot) = filler.slot else {
+        let is_speculative = filler.slot.is_some_and(|slot| slot.is_speculative());
+        if matches!(outcome, Some(Err(e)) if is_speculative || *e == FsError::Invalid) {
+            if let Some(slot) = filler.slot {
+                self.skipped.extend((!is_speculative).then_some(slot));
+                slot.give_up(Receipt::NotExecuted);
+            }
             return;
-        };
-        if matches!(outcome, Some(Err(e)) if slot.is_speculative() || *e == FsError::Invalid) {
-            self.skipped
-                .extend((!slot.is_speculative()).then_some(slot));
-            return slot.give_up(Receipt::NotExecuted);
         }
         // A late proposal has come between two fillers.  To repeat the earlier requests now would
-        // change their order.
+        // change their order, or put a write after its unlock.
         for skipped in self.skipped.drain(..) {
             skipped.record(Receipt::Failed(FsError::Io));
         }
-        match outcome {
-            Some(outcome) => slot.record(outcome.into()),
-            None => slot.confirm(),
+        match (filler.slot, outcome) {
+            (Some(slot), Some(outcome)) => slot.record(outcome.into()),
+            (Some(slot), None) => slot.confirm(),
+            (None, _) => {}
         }
     }
 }

@@ -293,13 +293,13 @@ impl Pending {
         self.done.take()
     }
 
-    /// Whether both can share a log entry.  They must be for one client, and either speculative
-    /// under one delegation or groupable.
+    /// Whether this can follow `other` in one log entry.  They must be for one client, and either
+    /// speculative under one delegation or fit for a group.
     fn can_join(&self, other: &Pending, cluster_version: u16) -> bool {
         let fit = match (&self.op, &other.op) {
             (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => a == b,
             _ if cluster_version < batch::GROUP_SINCE => false,
-            (a, b) => batch::is_groupable(a) && batch::is_groupable(b),
+            (a, b) => batch::may_follow(b, a),
         };
         fit && self.client == other.client
     }

@@ -12,19 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Clients of raftd: a stand-in for fused without a kernel or caches, and dfsctl's file channel.
+//! Clients of raftd: a stand-in for fused without a kernel, and dfsctl's file channel.
 //!
 //! Any thread of the client's host may send requests; one thread receives.  File data is always
 //! read through raftd, never from a backing file's descriptor.
 
 pub mod control;
 mod protocol;
+mod read_lease;
 
 use crate::host::Host;
 use crate::kernel;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlRep, CtlReq};
-use common::fs::{FsError, InodeNo, ReqId};
+use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::{ImsgReader, Imsgbuf, ReadStatus};
 use common::msg::{
     ChannelKind, FsOp, FsRep, FusedToRaftd, MountKey, RaftdToFused, FUSED_FRAME_MAX,
@@ -162,7 +163,7 @@ impl Client {
                 let status = reader.read();
                 while let Ok(Some(imsg)) = reader.get() {
                     let data = imsg.bulk().to_vec();
-                    self.protocol().dispatch(imsg.msg, data);
+                    self.protocol().dispatch(imsg.msg, imsg.fd, data);
                 }
                 status.is_ok_and(|status| status != ReadStatus::Closed)
             });
@@ -216,7 +217,12 @@ impl Client {
         self.protocol().notify(FusedToRaftd::CancelLock { id, ino });
     }
 
-    /// Releases the owner's locks once the pending writes of the inode are answered.
+    /// The attributes for an open that needs no request, because of a read lease.
+    pub fn open_cached(&self, ino: InodeNo) -> Option<Attr> {
+        self.protocol().open_cached(ino)
+    }
+
+    /// Releases the owner's locks, after the pending writes of the inode.
     pub fn unlock(&self, ino: InodeNo, owner: u64) {
         self.protocol().unlock(ino, owner);
     }
@@ -226,13 +232,23 @@ impl Client {
         self.protocol().holds_lock(ino, owner)
     }
 
-    /// Writes through a descriptor with a lock, which fails once that is known to be lost.
-    pub fn write_locked(&self, ino: InodeNo, owner: u64, op: FsOp, data: Vec<u8>) -> Reply {
+    /// Writes through a descriptor with a lock, which fails once that is known to be lost.  If the
+    /// write `is_last`, the unlock follows without waiting for its reply.
+    pub fn write_locked(
+        &self,
+        (ino, owner): (InodeNo, u64),
+        op: FsOp,
+        data: Vec<u8>,
+        is_last: bool,
+    ) -> Reply {
         let mut protocol = self.protocol();
         if !protocol.holds_lock(ino, owner) {
             return Err(Error::NotExecuted);
         }
         let pending = protocol.request(op, data, ChannelKind::Control);
+        if is_last {
+            protocol.unlock(ino, owner);
+        }
         drop(protocol);
         self.wait(pending)
     }

@@ -15,15 +15,18 @@
 //! fused's side of the protocol: unanswered requests, pins and locks, and their resumption on a
 //! new connection.  It follows raftd/ledger.rs and ops/{reconnect,outage,unlock}.rs in fused.
 
+use super::read_lease::OpenCache;
 use super::{Error, Pending, Reply};
 use crate::kernel;
+use crate::random::chance;
 use crate::report::count;
-use common::fs::{Cred, FsError, InodeNo, ReqId};
+use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::imsg::ImsgWriter;
 use common::lock::LockRange;
 use common::msg::{ChannelKind, Claim, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::os::fd::OwnedFd;
 use std::sync::mpsc::{sync_channel, SyncSender};
 use std::time::Duration;
 
@@ -61,9 +64,12 @@ pub struct Protocol {
     /// The owners whose Unlock or LockLostAck waits for writes.
     unlocking: BTreeSet<Owner>,
     lost: BTreeSet<Owner>,
+    /// The unanswered Unlock requests that were sent behind writes.
+    behind_writes: BTreeMap<ReqId, Owner>,
     /// The end of the lease on the boot clock, and the true time of each renewal.
     lease: Duration,
     pub renewals: Vec<Duration>,
+    open_cache: OpenCache,
 }
 
 fn boottime() -> Duration {
@@ -91,6 +97,7 @@ impl Protocol {
 
     pub fn disconnect(&mut self) {
         (self.is_resumed, self.drops_replies) = (false, false);
+        self.open_cache = OpenCache::default();
         for writer in take(&mut self.writers) {
             let _ = writer.shutdown();
         }
@@ -112,6 +119,8 @@ impl Protocol {
         let lost = (self.lost.iter()).map(|&(ino, owner)| Claim::LostLock { ino, owner });
         let owners = (self.owners.iter()).chain(self.unlocking.iter().map(|owner| (owner, &true)));
         let locks = owners.map(|(&(ino, owner), &holds)| Claim::Lock { ino, owner, holds });
+        let behind = self.behind_writes.values();
+        let locks = locks.chain(behind.map(|&(ino, owner)| Claim::Unlocking { ino, owner }));
         known.chain(lost).chain(locks).chain(pins).collect()
     }
 
@@ -219,10 +228,42 @@ impl Protocol {
     }
 
     pub fn unlock(&mut self, ino: InodeNo, owner: u64) {
-        if self.owners.remove(&(ino, owner)).is_some() {
+        if self.owners.remove(&(ino, owner)).is_none() {
+            return;
+        }
+        // Writes under a lock use the control channel.
+        let is_write = |r: &&Request| matches!(r.op, FsOp::Write { ino: of, .. } if of == ino);
+        let writes = Vec::from_iter(self.requests.values().filter(is_write));
+        if self.is_resumed && !writes.is_empty() && writes.iter().all(|r| r.caller.is_some()) {
+            count("op: unlock behind a write");
+            let id = self.send_unlock(ino, owner);
+            self.behind_writes.insert(id, (ino, owner));
+        } else {
             self.unlocking.insert((ino, owner));
             self.send_deferred();
         }
+    }
+
+    fn send_unlock(&mut self, ino: InodeNo, owner: u64) -> ReqId {
+        let (range, awaited) = (LockRange::ALL, chance(0.5));
+        let op = FsOp::Unlock {
+            ino,
+            owner,
+            range,
+            awaited,
+        };
+        self.request(op, Vec::new(), ChannelKind::Control).id
+    }
+
+    pub fn open_cached(&self, ino: InodeNo) -> Option<Attr> {
+        let changes = |r: &Request| match r.op {
+            FsOp::Write { ino: of, .. } | FsOp::Setattr { ino: of, .. } => of == ino,
+            _ => false,
+        };
+        let is_pending = self.requests.values().any(changes);
+        self.open_cache
+            .open(ino, boottime())
+            .filter(|_| !is_pending && !self.drops_replies)
     }
 
     /// Sends each Unlock and LockLostAck whose inode has no unanswered write.
@@ -236,12 +277,7 @@ impl Protocol {
         (self.unlocking, unlocks) = take(&mut self.unlocking).into_iter().partition(must_wait);
         (self.lost, acks) = take(&mut self.lost).into_iter().partition(must_wait);
         for (ino, owner) in unlocks {
-            let range = LockRange::ALL;
-            self.request(
-                FsOp::Unlock { ino, owner, range },
-                Vec::new(),
-                ChannelKind::Control,
-            );
+            self.send_unlock(ino, owner);
         }
         for (ino, owner) in acks {
             self.notify(FusedToRaftd::LockLostAck { ino, owner });
@@ -266,8 +302,11 @@ impl Protocol {
         self.is_resumed && boottime() < self.lease
     }
 
-    pub fn dispatch(&mut self, msg: RaftdToFused, data: Vec<u8>) {
+    pub fn dispatch(&mut self, msg: RaftdToFused, fd: Option<OwnedFd>, data: Vec<u8>) {
         self.expire_locks();
+        let is_change = |id| self.requests.get(id).is_some_and(|r| r.op.is_mutation());
+        let is_own_change = matches!(&msg, RaftdToFused::Rep { id, .. } if is_change(id));
+        self.open_cache.note(&msg, fd, is_own_change);
         match msg {
             RaftdToFused::Rep { .. } if self.drops_replies => {}
             RaftdToFused::Rep { id, result, .. } => self.complete(id, result, data),
@@ -307,6 +346,7 @@ impl Protocol {
                 self.name
             );
         };
+        self.behind_writes.remove(&id);
         if let Ok(reply) = &result {
             self.note_success(&request, reply);
         }

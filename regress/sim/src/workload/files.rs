@@ -102,6 +102,10 @@ impl Caller<'_> {
 
     /// The attributes after a read barrier.  Unless the mount is `strict`, that takes an open.
     pub fn current_attr(&self, ino: InodeNo) -> Result<Attr> {
+        if let Some(attr) = self.client.open_cached(ino) {
+            count("op: open under a read lease");
+            return Ok(attr);
+        }
         let (write, held) = (false, false);
         let reply = match self.client.conf.strict {
             true => self.call(FsOp::Getattr { ino }),

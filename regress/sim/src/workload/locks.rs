@@ -146,18 +146,21 @@ impl Caller<'_> {
                 return Err(Error::NotExecuted);
             }
             if kind == LockKind::Exclusive && (!has_lease || chance(0.3)) {
-                size = size.and_then(|size| self.append_locked(ino, owner, size));
+                size = size.and_then(|size| self.append_locked(ino, owner, size, false));
             }
             Ok(has_lease)
         });
+        if let Some(size) = size.filter(|_| kind == LockKind::Exclusive && chance(0.5)) {
+            self.append_locked(ino, owner, size, true);
+        }
     }
 
     /// Appends a byte to the locked file, which must have `size`.  Returns the new size, if known.
-    fn append_locked(&self, ino: InodeNo, owner: u64, size: u64) -> Option<u64> {
+    fn append_locked(&self, ino: InodeNo, owner: u64, size: u64, is_last: bool) -> Option<u64> {
         let (op, data) = write(ino, Run { byte: 1, len: 1 }, size, true, true);
         let (name, reply) = (
             &self.client.name,
-            self.client.write_locked(ino, owner, op, data),
+            self.client.write_locked((ino, owner), op, data, is_last),
         );
         trace!(
             "{name}: owner {owner}: append at {size}: {:?}",
