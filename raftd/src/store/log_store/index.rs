@@ -279,6 +279,8 @@ impl LogIndex {
         while !self.recent.is_empty() && self.recent_first() < first {
             self.evict_first();
         }
+        // A burst of small entries leaves megabytes of empty slots.
+        self.recent.shrink_to(2 * self.recent.len());
         self.first = first;
         self.next = self.next.max(first);
         while self.leaders.get(1).is_some_and(|(next, _)| *next <= first) {
