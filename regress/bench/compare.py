@@ -29,6 +29,7 @@ import os
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
@@ -54,8 +55,6 @@ Row = tuple[str, float]
 UNTAR: Row = ("files unpacked by tar", 2.5)
 REMOVE: Row = ("files removed by rm -rf", 0.7)
 
-serials = itertools.count()
-
 
 def mounts_of(system: str, directory: Path) -> list[Path]:
     if system == "dfsd":
@@ -76,25 +75,36 @@ def run_worker(worker: Worker, top: Path, number: int, start: Barrier) -> tuple[
     return count, time.monotonic() - began
 
 
-def measure(workload: Workload, mounts: list[Path]) -> float:
-    """Returns the operations per second of all workers."""
-    serial = next(serials)
-    tops = [mount / f"run{serial}" for mount in mounts]
-    for name in ("tmp", "new"):
-        (tops[0] / name).mkdir(parents=True)
+def prepare(workload: Workload, mounts: list[Path]) -> list[Path]:
+    """Creates the workload's files in a new directory, and returns that on each mount."""
+    name = Path(tempfile.mkdtemp(dir=mounts[0])).name
+    tops = [mount / name for mount in mounts]
+    for below in ("tmp", "new"):
+        (tops[0] / below).mkdir()
     for number in range(workload.files):
         store(tops[0] / "new" / str(number), workload.size, sync=True)
     # Warm the caches, or the first reads would weigh more on a slower system.
     for top, number in itertools.product(tops, range(workload.files)):
         (top / "new" / str(number)).read_bytes()
     time.sleep(PAUSE)
+    return tops
+
+
+def run_workers(workload: Workload, tops: list[Path]) -> list[tuple[int, float]]:
+    """Returns the operations and the seconds of each worker that counts."""
     jobs = [(workload.worker, tops[mount]) for mount in workload.mounts]
     if workload.background:
         jobs.append((workload.background, tops[0]))
     with multiprocessing.Manager() as manager, ProcessPoolExecutor(len(jobs)) as pool:
         start = manager.Barrier(len(jobs))
         running = [pool.submit(run_worker, *job, n, start) for n, job in enumerate(jobs)]
-        results = [job.result() for job in running][: len(workload.mounts)]
+        return [job.result() for job in running][: len(workload.mounts)]
+
+
+def measure(workload: Workload, mounts: list[Path]) -> float:
+    """Returns the operations per second of all workers."""
+    tops = prepare(workload, mounts)
+    results = run_workers(workload, tops)
     if workload.count:
         time.sleep(PAUSE)
         done = sum(count for count, _ in results)
@@ -104,8 +114,7 @@ def measure(workload: Workload, mounts: list[Path]) -> float:
 
 
 def measure_tree(archive: Path, mount: Path) -> Iterator[tuple[Row, float]]:
-    top = mount / f"run{next(serials)}"
-    top.mkdir()
+    top = Path(tempfile.mkdtemp(dir=mount))
     for row, command in (UNTAR, ["tar", "-xf", archive, "-C", top]), (REMOVE, ["rm", "-rf", top]):
         time.sleep(PAUSE)
         began = time.monotonic()
