@@ -21,7 +21,7 @@
 
 . "$(dirname "$0")/../lib.sh"
 RECORDS=${RECORDS:-1000}
-export RECORDS
+export RECORDS TOP
 cluster_up 3
 for n in $NODE_LIST; do
 	mount_more "$n" "$(mnt "$n").async" "async append yes"
@@ -78,5 +78,32 @@ for path in at("log"):
         nexts[i] += 1
     same(nexts, [RECORDS] * PROCESSES)
 same({os.stat(path).st_size for path in at("log")}, {len(total)})
+
+# Appends that have returned early outlive their node's raftd, as a follower and as the leader.
+import restarts
+
+def kill():
+    try:
+        for leader in 1, 2:
+            restarts.make_leader(leader)
+            size = os.stat(f"{A}/lines").st_size
+            eventually(lambda: os.stat(f"{A}/lines").st_size > size, "no appends")
+            restarts.kill_raftd(2)
+    finally:
+        put(f"{CLUSTER}/killed", b"")
+    return True
+
+def append_lines():
+    fd, count = os.open(f"{B}.async/lines", os.O_WRONLY | os.O_APPEND), 0
+    while not there(f"{CLUSTER}/killed"):
+        same(os.write(fd, b"%08d\n" % count), 9)
+        count += 1
+    os.close(fd)
+    check(get(f"{A}/lines") == b"".join(b"%08d\n" % k for k in range(count)), "lines differ")
+    return True
+
+put(f"{B}.async/lines", b"")
+everywhere("lines")
+processes(2, lambda i: (append_lines, kill)[i]())
 EOF
 must_trees_equal .
