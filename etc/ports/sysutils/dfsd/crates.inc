@@ -3,7 +3,6 @@ MODCARGO_CRATES +=	android_system_properties	0.1.6	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	anyerror	0.1.13	# Apache-2.0
 MODCARGO_CRATES +=	autocfg	1.5.1	# Apache-2.0 OR MIT
 MODCARGO_CRATES +=	backoff-series	0.1.1	# Apache-2.0
-MODCARGO_CRATES +=	base2histogram	0.2.3	# Apache-2.0
 MODCARGO_CRATES +=	bitflags	2.13.2	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	block-buffer	0.10.4	# MIT OR Apache-2.0
 MODCARGO_CRATES +=	bumpalo	3.20.4	# MIT OR Apache-2.0
