@@ -27,7 +27,7 @@ use common::sys::poll::{self, PollFlags};
 use cork::Corked;
 use ledger::Ledger;
 use payload::Payload;
-pub use payload::SMALL_PAYLOAD_MAX;
+pub use payload::{free_spare_buffers, SMALL_PAYLOAD_MAX};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Instant;

@@ -68,7 +68,7 @@ use self::locks::LockWaiter;
 use self::outage::Outage;
 use self::read::BackingRead;
 use self::write::PendingWrite;
-use crate::raftd::RaftdChannel;
+use crate::raftd::{free_spare_buffers, RaftdChannel};
 use crate::state::changes::RecentChanges;
 use crate::state::dentries::Dentries;
 use crate::state::dir_cache::DirCache;
@@ -350,6 +350,9 @@ impl Ops {
     }
 }
 
+/// How often fused returns unused buffers and free heap memory to the system.
+const TRIM_INTERVAL: Duration = Duration::from_secs(20);
+
 /// Starts the threads of this module, except those that `connect` starts.
 pub fn start(ops: &Arc<Ops>) {
     read::start(ops);
@@ -358,4 +361,9 @@ pub fn start(ops: &Arc<Ops>) {
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
     interrupt::start(ops);
+    spawn("trim", || loop {
+        std::thread::sleep(TRIM_INTERVAL);
+        free_spare_buffers();
+        common::sys::memory::trim_heap();
+    });
 }

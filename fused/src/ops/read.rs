@@ -17,7 +17,7 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::{DataReply, FilePos, Ops, Wake};
+use super::{DataReply, FilePos, Ops, Wake, TRIM_INTERVAL};
 use crate::state::backing::{Backing, Checksums, Verdict};
 use crate::state::read_queue::THREADS;
 use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
@@ -49,7 +49,7 @@ pub struct BackingRead {
     pub reply: DataReply,
 }
 
-/// Starts the threads that read backing files.  Each reuses one buffer.
+/// Starts the threads that read backing files.  Each reuses one buffer, and frees it when idle.
 pub fn start(ops: &Arc<Ops>) {
     let watcher = ops.clone();
     spawn("slow reads", move || watcher.report_slow_reads());
@@ -58,7 +58,10 @@ pub fn start(ops: &Arc<Ops>) {
         spawn("reader", move || {
             let mut buf = Vec::new();
             loop {
-                let read = ops.reads.next(thread);
+                let Some(read) = ops.reads.next(thread, TRIM_INTERVAL) else {
+                    buf = Vec::new();
+                    continue;
+                };
                 let size = match read.fill {
                     Some(_) => READAHEAD_SIZE as usize,
                     None => (read.size as usize).min(IO_MAX),

@@ -33,6 +33,10 @@ static POOL: Mutex<Pool> = Mutex::new(Pool {
     used: 0,
 });
 
+pub fn free_spare_buffers() {
+    let _spare = std::mem::take(&mut lock(&POOL).spare);
+}
+
 struct Buffer(Vec<u8>);
 
 #[derive(Clone)]

@@ -14,10 +14,11 @@
 
 //! The queue of the threads that read backing files.  It also finds the reads that take long.
 
-use crate::util::{lock, wait};
+use crate::util::{lock, wait, wait_timeout};
 use common::msg::{DiskRead, DISK_READS_MAX};
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex};
+use std::time::{Duration, Instant};
 
 /// The number of threads that take reads from the queue.
 pub const THREADS: usize = 4;
@@ -71,16 +72,17 @@ impl<R> ReadQueue<R> {
         }
     }
 
-    /// Ends the previous read of thread number `thread`, and waits for its next one.
-    pub fn next(&self, thread: usize) -> R {
+    /// Ends the previous read of thread number `thread`, and waits up to `limit` for its next one.
+    pub fn next(&self, thread: usize, limit: Duration) -> Option<R> {
+        let began = Instant::now();
         let mut reads = lock(&self.reads);
         loop {
             let (description, read) = reads.queued.pop_front().unzip();
             reads.running[thread] = description;
-            match read {
-                Some(read) => return read,
-                None => reads = wait(&self.ready, reads),
+            if read.is_some() {
+                return read;
             }
+            reads = wait_timeout(&self.ready, reads, limit.checked_sub(began.elapsed())?);
         }
     }
 
@@ -119,10 +121,10 @@ mod tests {
         push();
         assert_eq!(sample(), [0; 0]);
         push();
-        queue.next(0);
+        queue.next(0, Duration::ZERO).unwrap();
         assert_eq!(sample(), [1]);
         assert_eq!(sample(), [1, 2]);
-        queue.next(0);
+        queue.next(0, Duration::ZERO).unwrap();
         assert_eq!(sample(), [2]);
         assert!(!lock(&queue.reads).is_idle);
         lock(&queue.reads).running[0] = None;
