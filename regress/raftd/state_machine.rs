@@ -751,6 +751,28 @@ fn removed_files_are_unlinked_after_the_checkpoint() {
 }
 
 #[test]
+fn a_failed_unlink_is_retried_without_a_new_entry() {
+    let dir = Dir::new("sm");
+    let mut node = Node::open(&dir.0);
+    node.run(head());
+    let ino = node.create("f");
+    node.op(write(ino, WriteAt::End), &[1; 5000]).unwrap();
+    node.checkpoint();
+    node.op(unlink("f"), b"").unwrap();
+    let release = Op::ReleaseOrphans { inodes: vec![ino] };
+    node.op(release, b"").unwrap();
+    // unlink(2) refuses a directory.
+    let path = dir.0.join(format!("data/{:02x}/{:x}", ino.0 & 0xff, ino.0));
+    fs::remove_file(&path).unwrap();
+    fs::create_dir(&path).unwrap();
+    node.checkpoint();
+    fs::remove_dir(&path).unwrap();
+    fs::write(&path, b"left").unwrap();
+    node.checkpoint();
+    assert!(!path.exists());
+}
+
+#[test]
 fn size_is_never_visible_before_the_data() {
     let dir = Dir::new("sm");
     let mut node = Node::open(&dir.0);

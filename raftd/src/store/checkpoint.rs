@@ -214,14 +214,14 @@ impl Trigger {
     }
 
     /// Sleeps until a checkpoint is due or requested, or INTERVAL ends with entries applied or
-    /// the `last` one in the background.  Returns the requesters to notify, and the kind.
-    fn wait(&self, last: Kind) -> (Vec<oneshot::Sender<bool>>, Kind) {
+    /// with `is_pending` set.  Returns the requesters to notify, and the kind.
+    fn wait(&self, is_pending: bool) -> (Vec<oneshot::Sender<bool>>, Kind) {
         let mut end = Instant::now() + INTERVAL;
         let mut state = self.state.lock();
         while !state.is_urgent() && !state.is_purge_due {
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                if state.entries > 0 || last == Kind::Background {
+                if state.entries > 0 || is_pending {
                     break;
                 }
                 end += INTERVAL;
@@ -270,7 +270,9 @@ impl Checkpoint {
 fn run(store: &Store) {
     let (mut last, mut released) = (Kind::Regular, Instant::now());
     loop {
-        let (waiting, kind) = store.trigger.wait(last);
+        // The last checkpoint may have put off the release of memory, or failed to unlink files.
+        let is_pending = last == Kind::Background || !store.data.is_reclaimed();
+        let (waiting, kind) = store.trigger.wait(is_pending);
         let result = checkpoint(store, kind);
         last = kind;
         if result && (kind != Kind::Background || released.elapsed() >= INTERVAL) {
@@ -304,7 +306,7 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     let position = at.position.clone();
     // The overlay can change without an entry: repair and scrub store checksums in it.
     let is_same = position.last_applied == store.checkpointed().last_applied;
-    if is_same && store.meta.overlay_bytes() == 0 {
+    if is_same && store.meta.overlay_bytes() == 0 && store.data.is_reclaimed() {
         store.finish_resync_at(&position);
         store.trigger.reset();
         return true;
