@@ -129,7 +129,7 @@ overwrite() {
 	dd if=/dev/urandom of="$(mnt 1)/$1" bs=4k seek=$(($2 * 256)) count=1 \
 	    conv=notrunc,fsync status=none
 }
-for name in cut unlinked; do
+for name in cut cut.1 cut.2 cut.3 unlinked; do
 	put "$CLUSTER/data" "$(mnt 1)/$name" || fail "write"
 done
 dfsctl 1 snapshot take s || fail "take"
@@ -144,15 +144,19 @@ is_refused() {
 # Space that is freed in the background can let an attempt succeed, so each takes another extent.
 overwrite_next() { overwrite cut "$TRY"; }
 thrice is_refused overwrite_next 2>/dev/null
-is_refused truncate -s 0 "$(mnt 1)/cut" 2>/dev/null || fail "truncate: $(cat "$CLUSTER/said")"
-[ "$(stat -c %s "$(mnt 1)/cut")" -eq 4194304 ] || fail "a refused truncation has cut the file"
+# For the same reason, each truncation takes another file.
+truncate_next() { refused=cut.$TRY && truncate -s 0 "$(mnt 1)/$refused"; }
+thrice is_refused truncate_next 2>/dev/null
+[ "$(stat -c %s "$(mnt 1)/$refused")" -eq 4194304 ] || fail "a refused truncation has cut the file"
 rm "$(mnt 1)/unlinked" || fail "rm on a full disk"
 for n in $NODE_LIST; do
-	if ! is_kept "$n" cut || ! is_kept "$n" unlinked; then fail "full disk: node $n"; fi
+	for name in cut "$refused" unlinked; do
+		is_kept "$n" "$name" || fail "full disk: node $n: $name"
+	done
 done
 dfsctl 1 snapshot drop s || fail "drop on a full disk"
-must_within "$LIMIT" truncate -s 0 "$(mnt 1)/cut"
-rm "$(mnt 1)"/filler.* "$(mnt 1)/cut" || fail "rm"
+must_within "$LIMIT" truncate -s 0 "$(mnt 1)/$refused"
+rm "$(mnt 1)"/filler.* "$(mnt 1)"/cut* || fail "rm"
 # The space returns in the background, once each node has unlinked its backing files.
 for n in $NODE_LIST; do
 	must_within "$LIMIT" has_files "$n" 1

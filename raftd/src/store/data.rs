@@ -110,7 +110,7 @@ pub struct Data {
     /// The data/ directory, kept open so that syncfs(2) reports all write errors since the start.
     root: File,
     kind: FsKind,
-    /// Bytes written since the start.
+    /// Bytes written since the start.  With copy-on-write, preallocated bytes count too.
     written: AtomicU64,
     /// The part of `written` that a copy-on-write file system is known to count as used.
     counted: AtomicU64,
@@ -274,11 +274,20 @@ impl Data {
         // In a replay the blocks may be allocated already, and must not be counted twice.
         let has = file.metadata()?.blocks().saturating_mul(512);
         let missing = blocks.saturating_mul(BLOCK).saturating_sub(has);
-        if missing > 0 && self.free_space()?.bytes < missing {
+        if missing > 0
+            && self.free_space()?.bytes < missing
+            && self.exact_free_space_for(missing)?.bytes < missing
+        {
             log_warnx!("inode {ino}: disk full: {missing} bytes not preallocated");
             return Ok(());
         }
-        match preallocate(&*file, offset, len) {
+        let result = preallocate(&*file, offset, len);
+        // btrfs reports this space as free until its next commit, as it does for writes.  Count it
+        // after the call, so that a concurrent commit cannot mark it as counted too early.
+        if self.is_cow() && result.is_some() {
+            self.written.fetch_add(missing.min(len), Ordering::Relaxed);
+        }
+        match result {
             Some(Err(e)) if e.kind() == io::ErrorKind::StorageFull => {
                 log_warn!(e, "inode {ino}: cannot preallocate");
                 Ok(())
@@ -486,8 +495,14 @@ impl Data {
 
     /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block.
     pub fn exact_free_space(&self) -> io::Result<FreeSpace> {
+        self.exact_free_space_for(0)
+    }
+
+    /// The same, where the disk counts as nearly full if `wanted` more bytes would make it so.
+    fn exact_free_space_for(&self, wanted: u64) -> io::Result<FreeSpace> {
         let written = self.written();
-        if self.is_cow() && cow::commit_if_low(&self.dir) {
+        let uncounted = written.saturating_sub(self.counted.load(Ordering::Relaxed));
+        if self.is_cow() && cow::commit_if_low(&self.dir, uncounted.saturating_add(wanted)) {
             self.counted.fetch_max(written, Ordering::Relaxed);
         }
         self.free_space()
