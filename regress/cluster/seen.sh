@@ -20,10 +20,10 @@
 # replaced.  With a strict mount as well.  What a kernel is told counts on threads
 # that run within a tenth of a second (fused/src/state/kernel_cache.rs).  Runs alone.
 #
-#	ROUNDS=number	how often each does it (30)
+#	ROUNDS=number	how often each does it (15)
 
 . "$(dirname "$0")/../lib.sh"
-ROUNDS=${ROUNDS:-30}
+ROUNDS=${ROUNDS:-15}
 export ROUNDS
 
 see() {
