@@ -18,8 +18,8 @@
 //! The first one makes base2histogram fill 24 MiB of tables, more than all else in an idle node.
 //! This crate has only the items that openraft names, and records nothing.
 //!
-//! openraft 0.10.2 creates no such histograms, so an upgrade makes this crate unnecessary.  But that
-//! version loads all committed entries before it applies them, whatever their size, and it changes
+//! openraft 0.10.2 creates no such histograms, so an upgrade makes this crate unnecessary.  But
+//! it loads all committed entries before it applies them, whatever their size, and it changes
 //! the timing of heartbeats and elections on which raftd/src/raft and cluster/health.rs rely.
 
 #![forbid(unsafe_code)]
