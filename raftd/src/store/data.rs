@@ -498,7 +498,7 @@ impl Data {
         self.exact_free_space_for(0)
     }
 
-    /// The same, where the disk counts as nearly full if `wanted` more bytes would make it so.
+    /// Like `exact_free_space`, but also commits if `wanted` more bytes would nearly fill the disk.
     fn exact_free_space_for(&self, wanted: u64) -> io::Result<FreeSpace> {
         let written = self.written();
         let uncounted = written.saturating_sub(self.counted.load(Ordering::Relaxed));
