@@ -117,7 +117,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     }
 }
 
-/// Bytes written to the log and to backing files since the start.
+/// Bytes written to the log and to backing files since the start; see `Data::written`.
 fn traffic(consensus: &Consensus) -> u64 {
     consensus.store.log().stats().written + consensus.store.data().written()
 }
@@ -146,7 +146,7 @@ struct Measurement {
     /// Bytes not used by other programs: file data, log, metadata and free space.  None while
     /// backing files or log segments are being removed.
     ours: Option<u64>,
-    /// Bytes written to backing files since the start.
+    /// Bytes written to backing files since the start; see `Data::written`.
     written: u64,
     /// Bytes that may be overwritten; None if that takes no space.
     budget: Option<u64>,

@@ -70,14 +70,15 @@ pub(super) fn lacks_nocow(file: &File, dir: &Path) -> bool {
 }
 
 /// btrfs counts space as used or free only when a transaction commits, by default every
-/// 30 seconds.  Forces a commit if space is low without the `pending` bytes, which btrfs may not
-/// count as used yet.  Returns whether it did.
-pub(super) fn commit_if_low(dir: &Path, pending: u64) -> bool {
+/// 30 seconds.  Forces a commit, and returns whether it succeeded.
+pub(super) fn commit(dir: &Path) -> bool {
     // Use a separate descriptor, so that the checkpoint's still reports a failed write.
-    let commit = |file: File| matches!(syncfs(&file), Some(Ok(())));
-    is_cow(dir)
-        && Disk::of(dir).is_ok_and(|disk| disk.free.saturating_sub(pending) < LOW)
-        && File::open(dir).is_ok_and(commit)
+    File::open(dir).is_ok_and(|file| matches!(syncfs(&file), Some(Ok(()))))
+}
+
+/// Forces a commit if space is low, and returns whether it did.
+pub(super) fn commit_if_low(dir: &Path) -> bool {
+    is_cow(dir) && Disk::of(dir).is_ok_and(|disk| disk.free < LOW) && commit(dir)
 }
 
 /// Whether an overwrite in that directory may need free space.
@@ -87,6 +88,6 @@ pub(super) fn is_cow(dir: &Path) -> bool {
 
 /// Like `Disk::of`, but up to date on a nearly full btrfs too.  May block on the disk.
 pub(super) fn exact_space(dir: &Path) -> io::Result<Disk> {
-    commit_if_low(dir, 0);
+    commit_if_low(dir);
     Disk::of(dir)
 }

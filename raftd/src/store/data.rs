@@ -57,6 +57,8 @@ const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than this
 /// that is prevented, because the cluster counts on the space.
 const XFS_LOW: u64 = 1 << 30;
+/// A copy-on-write file system is made to commit after this many preallocated bytes.
+const PREALLOCATED_MAX: u64 = 64 << 20;
 /// From this many dirty files on, one syncfs(2) is cheaper than a sync of each file.
 const SYNC_ALL: usize = 16;
 
@@ -110,10 +112,11 @@ pub struct Data {
     /// The data/ directory, kept open so that syncfs(2) reports all write errors since the start.
     root: File,
     kind: FsKind,
-    /// Bytes written since the start.  With copy-on-write, preallocated bytes count too.
     written: AtomicU64,
     /// The part of `written` that a copy-on-write file system is known to count as used.
     counted: AtomicU64,
+    /// Bytes towards `PREALLOCATED_MAX`.
+    preallocated: AtomicU64,
     /// Appends allocate exactly their own range first; see XFS_LOW.
     allocates: AtomicBool,
     /// The most backing files that are kept open.
@@ -140,6 +143,7 @@ impl Data {
             root,
             written: AtomicU64::new(0),
             counted: AtomicU64::new(0),
+            preallocated: AtomicU64::new(0),
             allocates: AtomicBool::new(false),
             open_max,
             is_replaying: AtomicBool::new(false),
@@ -267,25 +271,20 @@ impl Data {
     }
 
     /// Preallocates a range, after which the file should have `blocks` blocks.  Does nothing if the
-    /// disk does not support that, or lacks the space.  Apply must not stall here: a replay may
-    /// reserve space that the file has since released to other files.
+    /// disk does not support that, or lacks the space.  Apply must not wait for space here: a
+    /// replay may reserve space that the file has since released to other files.
     pub fn reserve(&self, ino: InodeNo, offset: u64, len: u64, blocks: u64) -> io::Result<()> {
         let file = self.writable(ino)?;
         // In a replay the blocks may be allocated already, and must not be counted twice.
         let has = file.metadata()?.blocks().saturating_mul(512);
         let missing = blocks.saturating_mul(BLOCK).saturating_sub(has);
-        if missing > 0
-            && self.free_space()?.bytes < missing
-            && self.exact_free_space_for(missing)?.bytes < missing
-        {
+        if !self.has_space(missing)? {
             log_warnx!("inode {ino}: disk full: {missing} bytes not preallocated");
             return Ok(());
         }
         let result = preallocate(&*file, offset, len);
-        // btrfs reports this space as free until its next commit, as it does for writes.  Count it
-        // after the call, so that a concurrent commit cannot mark it as counted too early.
         if self.is_cow() && result.is_some() {
-            self.written.fetch_add(missing.min(len), Ordering::Relaxed);
+            self.count_preallocated(missing.min(len));
         }
         match result {
             Some(Err(e)) if e.kind() == io::ErrorKind::StorageFull => {
@@ -293,6 +292,25 @@ impl Data {
                 Ok(())
             }
             done => done.unwrap_or(Ok(())),
+        }
+    }
+
+    fn has_space(&self, bytes: u64) -> io::Result<bool> {
+        if self.is_cow() && self.free_space()?.bytes < bytes {
+            self.update_count(cow::commit);
+        }
+        Ok(bytes == 0 || self.free_space()?.bytes >= bytes)
+    }
+
+    /// btrfs may report preallocated space as free until its next commit, so `free_space` subtracts
+    /// it.  If btrfs has already done so, the result is too low; regular commits limit that error.
+    /// To be called after the preallocation, or a concurrent commit could mark it as counted.
+    fn count_preallocated(&self, bytes: u64) {
+        self.written.fetch_add(bytes, Ordering::Relaxed);
+        let before = self.preallocated.fetch_add(bytes, Ordering::Relaxed);
+        if before.saturating_add(bytes) > PREALLOCATED_MAX {
+            self.preallocated.store(0, Ordering::Relaxed);
+            self.update_count(cow::commit);
         }
     }
 
@@ -489,23 +507,25 @@ impl Data {
         self.kind.is_cow()
     }
 
+    /// Bytes written since the start.  With copy-on-write, preallocated bytes count too.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
 
     /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block.
     pub fn exact_free_space(&self) -> io::Result<FreeSpace> {
-        self.exact_free_space_for(0)
-    }
-
-    /// Like `exact_free_space`, but also commits if `wanted` more bytes would nearly fill the disk.
-    fn exact_free_space_for(&self, wanted: u64) -> io::Result<FreeSpace> {
-        let written = self.written();
-        let uncounted = written.saturating_sub(self.counted.load(Ordering::Relaxed));
-        if self.is_cow() && cow::commit_if_low(&self.dir, uncounted.saturating_add(wanted)) {
-            self.counted.fetch_max(written, Ordering::Relaxed);
+        if self.is_cow() {
+            self.update_count(cow::commit_if_low);
         }
         self.free_space()
+    }
+
+    /// Marks the bytes written so far as counted, if `commit` commits the file system.
+    fn update_count(&self, commit: fn(&Path) -> bool) {
+        let written = self.written();
+        if commit(&self.dir) {
+            self.counted.fetch_max(written, Ordering::Relaxed);
+        }
     }
 
     /// The current free space.  With copy-on-write, assumes that unsynced writes take new space.
