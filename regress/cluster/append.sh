@@ -15,7 +15,7 @@
 
 # append.sh: eight processes on three nodes append to one file.  Each record is
 # there once, whole, and in the order in which its process wrote.  Half of them use
-# mounts with "async append yes".
+# mounts with "async append yes".  Then raftd and fused are killed under such appends.
 #
 #	RECORDS=n	of each process; 10000 is thorough
 
@@ -105,5 +105,45 @@ def append_lines():
 put(f"{B}.async/lines", b"")
 everywhere("lines")
 processes(2, lambda i: (append_lines, kill)[i]())
+
+# A killed fused may lose appends, but not silently.  Those that are stored are whole and in order.
+def kill_fused():
+    try:
+        eventually(lambda: os.stat(f"{A}/lossy").st_size > 0, "no appends")
+        restarts.kill_fused(2)
+    finally:
+        put(f"{CLUSTER}/killed.fused", b"")
+    return True
+
+def append_with_losses():
+    fd, count, errors = os.open(f"{B}.async/lossy", os.O_WRONLY | os.O_APPEND), 0, []
+    def attempt(call, *args):
+        try:
+            call(fd, *args)
+        except OSError as error:
+            errors.append(error.errno)
+            return False
+        return True
+    while not there(f"{CLUSTER}/killed.fused"):
+        attempt(os.write, b"%08d\n" % count)
+        count += 1
+    # The descriptor works again once its error has been reported.
+    eventually(lambda: attempt(os.fsync), "fsync keeps failing")
+    last = range(count, count + 100)
+    for k in last:
+        same(os.write(fd, b"%08d\n" % k), 9)
+    os.close(fd)
+    check(set(errors) <= {errno.EIO}, errors)
+    data = get(f"{A}/lossy")
+    stored = sorted(set(map(int, data.split())))
+    check(data == b"".join(b"%08d\n" % k for k in stored), "broken, twice or out of order")
+    same(stored[-len(last):], list(last))
+    check(errors or stored == list(range(last.stop)), "appends were lost without an error")
+    return True
+
+if KERNEL >= (6, 9):
+    put(f"{B}.async/lossy", b"")
+    everywhere("lossy")
+    processes(2, lambda i: (append_with_losses, kill_fused)[i]())
 EOF
 must_trees_equal .
