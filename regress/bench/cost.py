@@ -54,13 +54,21 @@ def show_log(node: Path) -> dict[str, int]:
     return json.loads(subprocess.check_output(command))
 
 
+def cpu_seconds(nodes: list[Path]) -> float:
+    """The processor time of raftd and fused on these nodes."""
+    ticks = 0
+    for node in nodes:
+        for pid in pids(node, "raftd", "fused"):
+            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+            ticks += sum(map(int, fields[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
 def read_counters() -> Counter[str]:
     """A thread that ends takes its wakeups with it, but raftd's and fused's rarely do."""
-    counts: Counter[str] = Counter()
+    counts = Counter(cpu=round(1_000_000 * cpu_seconds(NODES)))
     for node in NODES:
         for pid in pids(node, "raftd", "fused"):
-            ticks = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-            counts["cpu"] += sum(map(int, ticks)) * 1_000_000 // os.sysconf("SC_CLK_TCK")
             for status in Path(f"/proc/{pid}/task").glob("*/status"):
                 words = status.read_text().split()
                 counts["wakeups"] += int(words[words.index("voluntary_ctxt_switches:") + 1])

@@ -19,7 +19,8 @@ more when the cluster has become idle.
     SOAK   the seconds of work (7200)
 
 Each line has the largest values of its period and of all nodes, in MiB.  "heap" is anonymous
-memory, and "node" is the proportional set size of all processes of a node.
+memory, and "node" is the proportional set size of all processes of a node.  "entries" is the
+length of the log so far.
 """
 
 import itertools
@@ -29,7 +30,7 @@ import time
 from pathlib import Path
 
 from compare import prepare, run_workers
-from cost import NODES, pids
+from cost import NODES, pids, show_log
 from workloads import WORKLOADS
 
 SOAK = float(os.environ.get("SOAK", "7200"))
@@ -53,11 +54,11 @@ def sample() -> list[float]:
 
 def report(title: str, samples: list[list[float]]) -> None:
     cells = "".join(f"{max(column):12.1f}" for column in zip(*samples, strict=True))
-    print(f"{title:>10}{cells}", flush=True)
+    print(f"{title:>10}{show_log(NODES[0])['last']:12}{cells}", flush=True)
 
 
 def main() -> None:
-    print(f"{'seconds':>10}{'raftd heap':>12}{'fused heap':>12}{'node':>12}")
+    print(f"{'seconds':>10}{'entries':>12}{'raftd heap':>12}{'fused heap':>12}{'node':>12}")
     began, workloads = time.monotonic(), itertools.cycle(WORKLOADS.values())
     for period in range(1, PERIODS + 1):
         samples: list[list[float]] = []
