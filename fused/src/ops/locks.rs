@@ -16,6 +16,9 @@
 //!
 //! A flock(2) lock is a lock on `LockRange::FLOCK`, which no fcntl(2) lock can overlap.  Its owner
 //! is the handle, since the kernel gives open file description locks the same owner ID.
+//!
+//! A mount does not keep a released lock for reuse.  If its node then failed, the leader could not
+//! know that the lock was free, and would have to refuse it until the lock lease had expired.
 
 use super::errno::errno;
 use super::exec::EXEC_OWNER;
