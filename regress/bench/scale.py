@@ -18,14 +18,19 @@
         imports TREES trees, each of DIRECTORIES directories with NAMES empty files, into $CLUSTER
     scale.py row TITLE
         prints the cost of each operation in $CLUSTER, divided by that in $REFERENCE
+    scale.py cold TITLE
+        the same, with the metadata of $CLUSTER dropped from the page cache
     scale.py heading
         prints the names of the columns, and the costs in $CLUSTER in milliseconds
 
 The speed of the machine drifts, so the clusters take turns.  One client on node 2 uses random
 files in random directories.  A cost is the median time of an operation, except for "cpu": the
 processor time of all daemons for one round of all operations, which includes their checkpoints.
+Unless a row is cold, the metadata of all nodes is locked into memory: 270 bytes a file and node.
 """
 
+import ctypes
+import mmap
 import os
 import random
 import statistics
@@ -42,7 +47,9 @@ from cost import CLUSTER, cpu_seconds, show_log
 
 ROUNDS = 500
 CHECKPOINT_LIMIT = 300
+MCL_CURRENT = 1
 DATA = b"d" * 1024
+DATABASE = "db/meta/data.mdb"
 
 
 def fill(trees: int, directories: int, names: int) -> None:
@@ -67,6 +74,24 @@ def await_checkpoints(nodes: list[Path]) -> None:
             if time.monotonic() > deadline:
                 sys.exit(f"scale: {node}: no checkpoint within {CHECKPOINT_LIMIT} seconds")
             time.sleep(1)
+
+
+def lock_metadata(nodes: list[Path]) -> list[mmap.mmap]:
+    """Keeps the nodes' databases in the page cache while the returned maps exist."""
+    maps = []
+    for node in nodes:
+        with (node / DATABASE).open("rb") as file:
+            maps.append(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ))
+    if ctypes.CDLL(None, use_errno=True).mlockall(MCL_CURRENT):
+        sys.exit(f"scale: mlockall: {os.strerror(ctypes.get_errno())}")
+    return maps
+
+
+def drop_metadata(nodes: list[Path]) -> None:
+    """The pages that raftd has mapped stay in the cache."""
+    for node in nodes:
+        with (node / DATABASE).open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def write(directory: int, name: str, flags: int) -> None:
@@ -117,10 +142,13 @@ class Client:
         return medians | {"cpu": (cpu_seconds(self.nodes) - cpu_before) / ROUNDS}
 
 
-def measure(*clusters: Path) -> list[dict[str, float]]:
+def measure(*clusters: Path, is_first_cold: bool = False) -> list[dict[str, float]]:
     clients = [Client(cluster) for cluster in clusters]
     nodes = [node for client in clients for node in client.nodes]
     await_checkpoints(nodes)
+    cold = clients[0].nodes if is_first_cold else []
+    _maps = lock_metadata([node for node in nodes if node not in cold])
+    drop_metadata(cold)
     cpu_before = {client: cpu_seconds(client.nodes) for client in clients}
     for client in ROUNDS * clients:
         client.run_round()
@@ -129,22 +157,23 @@ def measure(*clusters: Path) -> list[dict[str, float]]:
 
 
 def report(title: str, values: list[float]) -> None:
-    print(f"{title:<22}{''.join(f'{value:7.2f}' for value in values)}", flush=True)
+    print(f"{title:<24}{''.join(f'{value:7.2f}' for value in values)}", flush=True)
 
 
 def main() -> None:
     match sys.argv[1:]:
         case ["fill", trees, directories, names]:
             fill(int(trees), int(directories), int(names))
-        case ["row", title]:
-            costs, reference = measure(CLUSTER, Path(os.environ["REFERENCE"]))
+        case ["row" | "cold" as kind, title]:
+            clusters = CLUSTER, Path(os.environ["REFERENCE"])
+            costs, reference = measure(*clusters, is_first_cold=kind == "cold")
             report(title, [costs[name] / reference[name] for name in costs])
         case ["heading"]:
             (costs,) = measure(CLUSTER)
-            print(f"{'':<22}{''.join(f'{name:>7}' for name in costs)}")
+            print(f"{'':<24}{''.join(f'{name:>7}' for name in costs)}")
             report("reference, in ms", [1000 * seconds for seconds in costs.values()])
         case _:
-            sys.exit("usage: scale.py fill trees directories names | row title | heading")
+            sys.exit("usage: scale.py fill trees directories names | row|cold title | heading")
 
 
 if __name__ == "__main__":
