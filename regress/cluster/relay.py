@@ -85,6 +85,7 @@ async def accepted(reader, writer):
     out = socket.socket()
     out.setblocking(False)
     out.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
+    out.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     loop = asyncio.get_running_loop()
     begins = loop.time() + ROUND_TRIP
     try:
