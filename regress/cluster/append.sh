@@ -136,7 +136,7 @@ def append_with_losses():
     check(set(errors) <= {errno.EIO}, errors)
     data = get(f"{A}/lossy")
     stored = sorted(set(map(int, data.split())))
-    check(data == b"".join(b"%08d\n" % k for k in stored), "broken, twice or out of order")
+    check(data == b"".join(b"%08d\n" % k for k in stored), "torn, duplicated or reordered")
     same(stored[-len(last):], list(last))
     check(errors or stored == list(range(last.stop)), "appends were lost without an error")
     return True

@@ -13,7 +13,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# preallocate.sh: fallocate(2) does not change the size of the file system.  btrfs reports
+# preallocate.sh: fallocate(2) hardly changes the size of the file system.  btrfs reports
 # preallocated space as used only after a delay, for which raftd must allow.
 #
 #	DISKFS=name	file system of the data directory (btrfs)

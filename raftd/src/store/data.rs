@@ -115,7 +115,7 @@ pub struct Data {
     written: AtomicU64,
     /// The part of `written` that a copy-on-write file system is known to count as used.
     counted: AtomicU64,
-    /// Bytes towards `PREALLOCATED_MAX`.
+    /// Bytes preallocated since `count_preallocated` last forced a commit.
     preallocated: AtomicU64,
     /// Appends allocate exactly their own range first; see XFS_LOW.
     allocates: AtomicBool,
@@ -295,6 +295,7 @@ impl Data {
         }
     }
 
+    /// Whether `bytes` are free.  With copy-on-write, waits for a commit before it says no.
     fn has_space(&self, bytes: u64) -> io::Result<bool> {
         if self.is_cow() && self.free_space()?.bytes < bytes {
             self.update_count(cow::commit);
@@ -303,7 +304,8 @@ impl Data {
     }
 
     /// btrfs may report preallocated space as free until its next commit, so `free_space` subtracts
-    /// it.  If btrfs has already done so, the result is too low; regular commits limit that error.
+    /// it.  If btrfs already counts it as used, it is subtracted twice.  Regular commits limit that
+    /// error, but each blocks apply for a syncfs(2).
     /// To be called after the preallocation, or a concurrent commit could mark it as counted.
     fn count_preallocated(&self, bytes: u64) {
         self.written.fetch_add(bytes, Ordering::Relaxed);
