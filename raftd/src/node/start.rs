@@ -60,6 +60,9 @@ use tokio::sync::watch;
 
 /// How long a shutdown waits for openraft to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stop waits for the log's last durability marker, and how often it checks.
+const MARK_TIMEOUT: Duration = Duration::from_secs(1);
+const MARK_POLL: Duration = Duration::from_millis(5);
 
 impl Node {
     /// Starts openraft, the replay of the log since the last checkpoint, and all services and tasks
@@ -280,7 +283,8 @@ impl Node {
     }
 
     /// Stops cleanly: commits what was acknowledged early under a write delegation and reports what
-    /// could not be, transfers leadership, stops openraft and takes a final checkpoint.
+    /// could not be, transfers leadership, stops openraft, takes a final checkpoint, and waits for
+    /// the log's last durability marker.
     pub async fn shutdown(&self, checkpoint: Checkpoint) {
         self.delegations().stop().await;
         self.mounts.abandon();
@@ -292,6 +296,12 @@ impl Node {
         let stopped = spawn(async move { raft.shutdown().await });
         let _ = timeout(SHUTDOWN_TIMEOUT, stopped).await;
         block_in_place(|| checkpoint.shutdown());
+        // Otherwise the next start would take corruption of the last records for a torn write.  It
+        // would also copy them to a new segment, which a small disk then lacks for files.
+        let end = Instant::now() + MARK_TIMEOUT;
+        while !self.consensus.store.log().is_marked() && Instant::now() < end {
+            sleep(MARK_POLL).await;
+        }
     }
 }
 

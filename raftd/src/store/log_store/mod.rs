@@ -170,6 +170,11 @@ impl LogStore {
         self.wal.bytes()
     }
 
+    /// See `Wal::is_marked`.
+    pub fn is_marked(&self) -> bool {
+        self.wal.is_marked()
+    }
+
     /// Disk space that the log is about to take for its minimum of spare segments.
     pub fn unallocated(&self) -> u64 {
         self.wal.unallocated()

@@ -424,6 +424,12 @@ impl Wal {
         }
     }
 
+    /// Whether all queued records are durable, and a mark covers them.
+    pub fn is_marked(&self) -> bool {
+        let queue = self.shared.queue.lock();
+        queue.idle && queue.records.is_empty()
+    }
+
     pub fn is_damaged(&self) -> bool {
         self.pool.is_damaged()
     }

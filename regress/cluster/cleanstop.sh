@@ -1,0 +1,42 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# cleanstop.sh: after a clean stop that directly follows a commit, the log continues in its segment.
+# A further segment would reduce the capacity of a small disk.
+
+# shellcheck source=regress/lib.sh
+. "$(dirname "$0")/../lib.sh"
+cluster_up 1 -o "ahead no"
+
+lockers $((4 * LIMIT)) <<'END' || fail "see above"
+import restarts
+
+def is_used(segment):
+    """Whether the segment exists, and has a record after its header."""
+    try:
+        with open(f"{CLUSTER}/n1/db/wal/{segment:06}", "rb") as file:
+            return any(file.read(8192)[4096:])
+    except FileNotFoundError:
+        return False
+
+for n in range(3):
+    (parent,) = restarts.pids(1, "parent")
+    os.mkdir(f"{A}/{n}")
+    os.kill(parent, signal.SIGTERM)
+    for command in "stop", "start", "wait":
+        ctl(command, 1)
+    check(there(f"{A}/{n}"))
+    same((is_used(1), is_used(2)), (True, False), "the log has left its segment")
+END
