@@ -390,7 +390,9 @@ class Round:
         role = says.split(", ")[1].split()[0]
         if role == "leader":
             applied = int(re.search(r"applied (\d+)", says)[1])
-            check(match > applied, "nothing was proposed", says, match)
+            # A leader proposes nothing if its lease has expired before the calls begin.
+            if match <= applied:
+                return "late"
         return role
 
     def resume(self):
@@ -429,9 +431,10 @@ for n in range(1, 9):
     lead = leader()
     node = lead if "leader" in wanted else lead % 3 + 1
     role = Round(f"r{n}", node).run()
-    wanted.discard("leader" if role == "leader" else "other")
+    if role != "late":
+        wanted.discard("leader" if role == "leader" else "other")
     if not wanted:
         break
-check(not wanted, "leadership moved every time", wanted)
+check(not wanted, "leadership moved, or its lease expired, every time", wanted)
 EOF
 must_trees_equal .
