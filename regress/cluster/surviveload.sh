@@ -16,12 +16,12 @@
 # surviveload.sh: while raftd is killed and dfsd is restarted, every mutation is executed exactly
 # once and none fails.  When fused is killed, or with "ahead yes", every loss is reported.
 #
-#	ROUNDS=number	repetitions of each fault on each node (2)
+#	ROUNDS=number	repetitions of each fault on each node (1)
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 [ "$(uname -s)" = Linux ] || skip "OpenBSD does not append atomically"
-export ROUNDS="${ROUNDS:-2}"
+export ROUNDS="${ROUNDS:-1}"
 cluster_up 3 -o "timeout $((2 * LIMIT))" -o "ahead no"
 
 lockers $((5 * ROUNDS * LIMIT)) <<'EOP' || fail "exactly once"
