@@ -34,7 +34,7 @@ RUST =	. ./lib.sh && find_cargo && cd ..
 
 .PHONY: all setup setup-test build demo test regress full thorough ahead kernels bench compare
 .PHONY: fmt lint man semantics walls openbsd install packages clippy unit sim fuzz before
-.PHONY: packages-source packages-install cluster cluster-quick cluster-rest openbsd-kit clean
+.PHONY: packages-build packages-install cluster cluster-quick cluster-rest openbsd-kit clean
 .NOTPARALLEL:
 
 all: test
@@ -58,13 +58,15 @@ test: setup-test $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
 # Everything that "make test" leaves out.  The checks that only compile, in directories
 # of their own, run beside the cluster scripts, which mostly wait.  The scripts use
 # tmpfs here, because many nodes on one disk spend much of their time in flushes.
-full: setup packages-install
-	@TMPFS=$${TMPFS:-yes} BESIDE="$(MAKE) openbsd packages-source" $(MAKE) cluster-rest
+full: setup
+	@TMPFS=$${TMPFS:-yes} BESIDE="$(MAKE) openbsd packages-build" $(MAKE) cluster-rest
+	@$(MAKE) packages-install
+	@cat ../target/regress.out
 
 # What the scripts do at length; some hours with two processors.  For the other
 # mode: OPTIONS="ahead yes" make thorough.
 thorough: setup
-	SEEDS=2000 $(MAKE) sim
+	PROFILE=sim SEEDS=2000 $(MAKE) sim
 	OPS=100000 sh cluster/fsx.sh
 	RECORDS=10000 sh cluster/append.sh
 	ENTRIES=1000000 sh cluster/listing.sh
@@ -79,13 +81,14 @@ thorough: setup
 	ROUNDS=300 sh cluster/rot.sh
 	ROUNDS=100 SEED=$$(date +%s) sh cluster/rotany.sh
 	ROUNDS=20 sh cluster/turnkills.sh
+	ROUNDS=5 sh cluster/surviveload.sh
 	for fs in ext4 xfs btrfs; do \
 	    DISKFS=$$fs ROUNDS=30 sh cluster/powercut.sh && \
 	    DISKFS=$$fs sh cluster/diskfull.sh && \
 	    DISKFS=$$fs COUNT=3 sh cluster/overwrite.sh || exit; \
 	done
-	$(RUST) && SEEDS=100 $$CARGO test --locked --test state_machine \
-	    random_operations_match_the_reference_node
+	$(RUST) && SEEDS=100 $$CARGO test --locked --profile regress \
+	    --test state_machine random_operations_match_the_reference_node
 
 # The cluster scripts once more, with early acknowledgement; half an hour.
 ahead: setup before
@@ -110,7 +113,7 @@ lint:
 
 clippy:
 	@$(RUST) && if $$CARGO clippy --version >/dev/null 2>&1; then \
-		echo "==> clippy" && $$CARGO clippy --locked \
+		echo "==> clippy" && $$CARGO clippy --locked --profile regress \
 		    $(WORKSPACE) --all-targets -- -D warnings; \
 	else \
 		echo "SKIPPED: clippy: no clippy"; \
@@ -136,9 +139,8 @@ openbsd:
 install:
 	@echo "==> install" && sh ./install
 
-# Quickly compiled, and with the checks for overflow.
 unit:
-	@$(RUST) && echo "==> unit" && $$CARGO test --locked $(WORKSPACE)
+	@$(RUST) && echo "==> unit" && $$CARGO test --locked --profile regress $(WORKSPACE)
 
 sim:
 	@echo "==> sim" && { sh sim/run || [ $$? -eq 77 ]; }
@@ -146,10 +148,10 @@ sim:
 fuzz:
 	@echo "==> fuzz" && { sh fuzz/run || [ $$? -eq 77 ]; }
 
-packages: packages-source packages-install
+packages: packages-build packages-install
 
-packages-source:
-	@echo "==> packages-source" && { sh ./packages source || [ $$? -eq 77 ]; }
+packages-build:
+	@echo "==> packages-build" && { sh ./packages build || [ $$? -eq 77 ]; }
 
 packages-install:
 	@echo "==> packages-install" && { sh ./packages install || [ $$? -eq 77 ]; }

@@ -129,8 +129,9 @@ fn fuzz(target: &Target) {
     );
 }
 
-/// Runs `work` in a thread, and exits if it panics or hangs.
+/// Runs `work` in a thread, and exits if it hangs or if any thread panics.
 fn supervise(work: impl FnOnce() + Send + 'static) {
+    std::panic::set_hook(Box::new(|panic| fail(&panic.to_string())));
     let (sender, done) = channel();
     thread::spawn(move || {
         work();
