@@ -34,7 +34,7 @@ RUST =	. ./lib.sh && find_cargo && cd ..
 
 .PHONY: all setup setup-test build demo test regress full thorough ahead kernels bench compare
 .PHONY: fmt lint man semantics walls openbsd install packages clippy unit sim fuzz before
-.PHONY: packages-build packages-install cluster cluster-quick cluster-rest openbsd-kit clean
+.PHONY: packages-cargo packages-deb cluster cluster-quick cluster-rest openbsd-kit clean
 .NOTPARALLEL:
 
 all: test
@@ -55,17 +55,15 @@ setup-test:
 
 test: setup-test $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
 
-# Everything that "make test" leaves out.  The checks that only compile, in directories
-# of their own, run beside the cluster scripts, which mostly wait.  The scripts use
-# tmpfs here, because many nodes on one disk spend much of their time in flushes.
-full: setup
-	@TMPFS=$${TMPFS:-yes} BESIDE="$(MAKE) openbsd packages-build" $(MAKE) cluster-rest
-	@$(MAKE) packages-install
-	@cat ../target/regress.out
+# The remaining checks of CI.  The one for OpenBSD only compiles, in a directory of its
+# own, and runs beside the cluster scripts.  The scripts use tmpfs here, because many
+# nodes on one disk spend much of their time in flushes.
+full: setup packages-deb
+	@TMPFS=$${TMPFS:-yes} BESIDE="$(MAKE) openbsd" $(MAKE) cluster-rest
 
 # What the scripts do at length; some hours with two processors.  For the other
 # mode: OPTIONS="ahead yes" make thorough.
-thorough: setup
+thorough: setup packages-cargo
 	PROFILE=sim SEEDS=2000 $(MAKE) sim
 	OPS=100000 sh cluster/fsx.sh
 	RECORDS=10000 sh cluster/append.sh
@@ -148,13 +146,13 @@ sim:
 fuzz:
 	@echo "==> fuzz" && { sh fuzz/run || [ $$? -eq 77 ]; }
 
-packages: packages-build packages-install
+packages: packages-cargo packages-deb
 
-packages-build:
-	@echo "==> packages-build" && { sh ./packages build || [ $$? -eq 77 ]; }
+packages-cargo:
+	@echo "==> packages-cargo" && { sh ./packages cargo || [ $$? -eq 77 ]; }
 
-packages-install:
-	@echo "==> packages-install" && { sh ./packages install || [ $$? -eq 77 ]; }
+packages-deb:
+	@echo "==> packages-deb" && { sh ./packages deb || [ $$? -eq 77 ]; }
 
 # The programs of the last release, for cluster/upgrade.sh.
 before:
