@@ -61,9 +61,9 @@ test: setup-test $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
 full: setup packages-deb
 	@TMPFS=$${TMPFS:-yes} BESIDE="$(MAKE) openbsd" $(MAKE) cluster-rest
 
-# What the scripts do at length; some hours with two processors.  For the other
-# mode: OPTIONS="ahead yes" make thorough.
-thorough: setup packages-cargo
+# Runs selected scripts at length, and tests cargo package and cargo install; some hours
+# with two processors.  For the other mode: OPTIONS="ahead yes" make thorough.
+thorough: setup
 	PROFILE=sim SEEDS=2000 $(MAKE) sim
 	OPS=100000 sh cluster/fsx.sh
 	RECORDS=10000 sh cluster/append.sh
@@ -85,8 +85,9 @@ thorough: setup packages-cargo
 	    DISKFS=$$fs sh cluster/diskfull.sh && \
 	    DISKFS=$$fs COUNT=3 sh cluster/overwrite.sh || exit; \
 	done
-	$(RUST) && SEEDS=100 $$CARGO test --locked --profile regress \
+	$(RUST) && SEEDS=100 $$CARGO test --locked --profile regress $(WORKSPACE) \
 	    --test state_machine random_operations_match_the_reference_node
+	$(MAKE) packages-cargo
 
 # The cluster scripts once more, with early acknowledgement; half an hour.
 ahead: setup before

@@ -13,8 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# cleanstop.sh: after a clean stop that directly follows a commit, the log continues in its segment.
-# A further segment would reduce the capacity of a small disk.
+# cleanstop.sh: after a clean stop that directly follows a commit, the log continues in the same
+# segment.  An additional one would reduce the capacity of a small disk.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

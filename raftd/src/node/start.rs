@@ -296,8 +296,8 @@ impl Node {
         let stopped = spawn(async move { raft.shutdown().await });
         let _ = timeout(SHUTDOWN_TIMEOUT, stopped).await;
         block_in_place(|| checkpoint.shutdown());
-        // Otherwise the next start would take corruption of the last records for a torn write.  It
-        // would also copy them to a new segment, which a small disk then lacks for files.
+        // Without the marker, recovery would mistake corruption of the last records for a torn
+        // write.  It would also copy them to a new segment, which reduces the space for files.
         let end = Instant::now() + MARK_TIMEOUT;
         while !self.consensus.store.log().is_marked() && Instant::now() < end {
             sleep(MARK_POLL).await;

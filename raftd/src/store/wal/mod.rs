@@ -424,7 +424,7 @@ impl Wal {
         }
     }
 
-    /// Whether all queued records are durable, and a mark covers them.
+    /// Whether all queued records are durable, and a durability marker covers them.
     pub fn is_marked(&self) -> bool {
         let queue = self.shared.queue.lock();
         queue.idle && queue.records.is_empty()
