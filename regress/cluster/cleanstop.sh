@@ -14,13 +14,15 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # cleanstop.sh: after a clean stop that directly follows a commit, the log continues in the same
-# segment.  An additional one would reduce the capacity of a small disk.
+# segment.  An additional one would reduce the capacity of a small disk.  A kill during the
+# stop loses nothing.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 cluster_up 1 -o "ahead no"
 
 lockers $((4 * LIMIT)) <<'END' || fail "see above"
+import contextlib
 import restarts
 
 def is_used(segment):
@@ -39,4 +41,18 @@ for n in range(3):
         ctl(command, 1)
     check(there(f"{A}/{n}"))
     same((is_used(1), is_used(2)), (True, False), "the log has left its segment")
+
+# After its final checkpoint, raftd waits up to 100 ms for the log's last durability marker.
+for n in range(3):
+    (parent,), (raftd,) = restarts.pids(1, "parent"), restarts.pids(1, "raftd")
+    checkpoints = restarts.logged(1, "checkpoint Some")
+    os.mkdir(f"{A}/killed{n}")
+    os.kill(parent, signal.SIGTERM)
+    eventually(lambda: restarts.logged(1, "checkpoint Some") > checkpoints)
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(raftd, signal.SIGKILL)
+    for command in "stop", "start", "wait":
+        ctl(command, 1)
+    check(there(f"{A}/killed{n}"))
+print(restarts.logged(1, "signal 9"), "of 3 kills came before raftd had exited")
 END
