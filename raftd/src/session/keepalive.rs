@@ -31,11 +31,19 @@ use tokio::sync::watch;
 /// Time limit for one probe.  The pause between two is a quarter of this.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between probes until this node has recovered, because its mounts wait for that.
+/// The pause between probes while the mounts wait for recovery, or refuse changes.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The quorum counts as lost after this long: an election is much shorter, and must cause no error.
 const LOST_AFTER: Duration = Duration::from_secs(10);
+
+/// Replaces LOST_AFTER while a majority is reachable and apply is slow, here or on the leader.  One
+/// entry can take long: a local file system may need many seconds to truncate a large file.
+const SLOW_APPLY_MAX: Duration = Duration::from_secs(60);
+
+/// SLOW_APPLY_MAX still applies for this long after `is_only_slow` was last true, so that an
+/// election does not end it.
+const ELECTION_GRACE: Duration = Duration::from_secs(8);
 
 /// Whether this node's disk capacity is in the replicated state.  A witness needs none.
 fn has_reported_capacity(me: &LocalNode) -> bool {
@@ -46,6 +54,15 @@ fn has_reported_capacity(me: &LocalNode) -> bool {
         Ok(reported) => reported.is_some(),
         Err(e) => me.store.exit_on_error(e, "store"),
     }
+}
+
+/// Whether a failed probe is probably due to a slow apply: a majority is reachable, and this
+/// node has no known fault.  Its log must be durable up to `committed`, an earlier commit index.
+fn is_only_slow(read_barrier: &ReadIndex, committed: u64) -> bool {
+    let store = &read_barrier.peers().me.store;
+    let is_flushed = *store.log().flushed().borrow() >= committed;
+    let is_stopped = store.alarm().is_some() || store.log().stats().stalled || store.is_resyncing();
+    is_flushed && !is_stopped && read_barrier.reaches_majority()
 }
 
 /// The task that runs a read barrier (Raft's ReadIndex) several times a second.  Each success
@@ -65,12 +82,14 @@ pub async fn probe(
     (settled, recovered): (watch::Receiver<bool>, watch::Sender<bool>),
 ) {
     let mut last = Instant::now();
+    let mut only_slow_at = last;
     let mut applied = read_barrier.last_applied();
     // The oldest read index that is not applied yet, and when it was asked for.
     let mut awaited = None;
     loop {
         let (sent, asked) = (SentAt::now(), boottime());
         let deadline = Instant::now() + PROBE_TIMEOUT;
+        let committed = read_barrier.committed();
         let answer = read_barrier.index(deadline).await;
         awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));
         let is_applied = match &awaited {
@@ -93,9 +112,14 @@ pub async fn probe(
                 log_info!("recovered");
             }
         }
-        let lost = last.elapsed() > LOST_AFTER;
+        if !is_applied && *recovered.borrow() && is_only_slow(&read_barrier, committed) {
+            only_slow_at = Instant::now();
+        }
+        // Only a successful probe ends a loss, or calls would alternate between EROFS and timeouts.
+        let is_slow = *quorum.borrow() && only_slow_at.elapsed() < ELECTION_GRACE;
+        let lost = last.elapsed() > if is_slow { SLOW_APPLY_MAX } else { LOST_AFTER };
         quorum.send_if_modified(|q| std::mem::replace(q, !lost) == lost);
-        let interval = match answer.is_ok() && !*recovered.borrow() {
+        let interval = match lost || answer.is_ok() && !*recovered.borrow() {
             true => RECOVERY_INTERVAL,
             false => PROBE_TIMEOUT / 4,
         };
