@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! A follower's recent proposals and reads, as the leader sees them.  Replication (raft/network.rs)
-//! uses them to decide how soon to send a new commit index, and which payloads it can omit.
+//! uses them to decide how soon to send entries and commit indexes, and which payloads to omit.
 
 use crate::env::clock::Instant;
 use crate::util::Mutex;
@@ -24,10 +24,14 @@ use tokio::sync::Notify;
 
 /// A follower that has proposed within this time is expected to propose more.
 const PROPOSES_FOR: Duration = Duration::from_millis(200);
+/// A follower that has sent a ReadIndex request within this time may be waiting for entries.  It is
+/// short, because an idle follower also sends them, to renew its leases.
+const READS_FOR: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
 pub struct Activity {
     proposed_at: Mutex<Option<Instant>>,
+    read_at: Mutex<Option<Instant>>,
     wake: Notify,
     /// The session of the follower's last proposal; 0 if unknown.
     session: AtomicU64,
@@ -38,6 +42,7 @@ pub struct Activity {
 impl Activity {
     /// Records a ReadIndex request, and wakes replication: the follower waits for the commit index.
     pub fn note_read(&self) {
+        *self.read_at.lock() = Some(Instant::now());
         self.wake.notify_one();
     }
 
@@ -49,10 +54,11 @@ impl Activity {
         self.wake.notify_one();
     }
 
-    /// Whether the follower has proposed within the last PROPOSES_FOR.
-    pub fn has_proposed(&self) -> bool {
-        let since = *self.proposed_at.lock();
-        since.is_some_and(|at| at.elapsed() < PROPOSES_FOR)
+    /// Whether the follower has proposed or read so recently that its callers may wait for entries.
+    pub fn may_be_waiting(&self) -> bool {
+        let (proposed_at, read_at) = (*self.proposed_at.lock(), *self.read_at.lock());
+        proposed_at.is_some_and(|at| at.elapsed() < PROPOSES_FOR)
+            || read_at.is_some_and(|at| at.elapsed() < READS_FOR)
     }
 
     /// Whether the leader can omit the payload of entry `index`, because this follower has proposed

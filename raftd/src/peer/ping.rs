@@ -193,6 +193,13 @@ impl Peers {
         self.table.lock().values().any(Peer::is_fit_to_lead)
     }
 
+    /// Whether a voter other than `id` and this node is up, but unfit to lead.
+    pub fn has_unfit_voter_besides(&self, id: NodeId) -> bool {
+        let is_unfit = |p: &Peer| p.is_voter && p.up && !p.is_fit_to_lead();
+        let table = self.table.lock();
+        table.iter().any(|(other, p)| *other != id && is_unfit(p))
+    }
+
     /// The round-trip time within which a majority of the voters, counting this node, answers.
     /// None if too few of them are up.
     pub fn quorum_rtt(&self) -> Option<Duration> {

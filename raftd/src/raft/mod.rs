@@ -17,6 +17,7 @@
 //! ```text
 //! config, convert     openraft's settings; its types to and from those on the wire
 //! network             outgoing Raft RPCs
+//! batching            fewer appends to a follower that the quorum does not need
 //! inbound, heartbeat  incoming Raft RPCs and their validation
 //! vote_guard          no vote from a new or rolled-back data directory
 //! proposer, submit    a write: queued here, sent to the leader, appended there
@@ -28,6 +29,7 @@
 //!
 //! Higher layers reach all of it through `Consensus`.
 
+mod batching;
 pub mod config;
 mod convert;
 mod heartbeat;

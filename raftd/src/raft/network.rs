@@ -14,6 +14,7 @@
 
 //! Outgoing Raft RPCs: openraft's network traits, implemented over the links of peer/link.rs.
 
+use super::batching::Batching;
 use super::config::SnapshotData;
 use super::leader_lease::Leases;
 use crate::env::clock::{sleep, sleep_until, timeout, Instant};
@@ -130,6 +131,7 @@ impl Network {
         in_flight.push(InFlight {
             at,
             bytes: 0,
+            last: None,
             answer,
         });
         // If several replies have arrived, use the last.
@@ -189,6 +191,8 @@ struct InFlight {
     at: Instant,
     /// The payload bytes that it carries.
     bytes: usize,
+    /// The index of the last entry that it carries.
+    last: Option<u64>,
     answer: oneshot::Receiver<PeerMsg>,
 }
 
@@ -215,6 +219,7 @@ struct Pipeline<'s, S> {
     /// The last entry that this pipeline has sent.
     last_sent: Option<LogId>,
     activity: Arc<Activity>,
+    batching: Batching,
     inflight: VecDeque<InFlight>,
     bytes: usize,
 }
@@ -226,6 +231,9 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         loop {
             let has_capacity = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
             let waiting = !self.inflight.is_empty();
+            let pause = self.batching.paused_until();
+            let held = self.held.as_ref().map(|(_, until)| *until);
+            let takes_input = self.input.is_some() && has_capacity && pause.is_none();
             if self.input.is_none() && !waiting && self.held.is_none() {
                 return None;
             }
@@ -234,10 +242,12 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
                 rep = oldest_reply(&mut self.inflight), if waiting => {
                     return Some(self.handle_reply(rep).await);
                 }
-                req = next_of(&mut self.input), if self.input.is_some() && has_capacity => {
-                    self.delay_commit_only(req)
+                req = next_of(&mut self.input), if takes_input => self.delay_commit_only(req),
+                () = wait_due(pause, &self.activity), if pause.is_some() => {
+                    self.batching.resume();
+                    None
                 }
-                () = held_is_due(&self.held, &self.activity), if self.held.is_some() => {
+                () = wait_due(held, &self.activity), if held.is_some() => {
                     self.held.take().map(|(req, _)| req)
                 }
             };
@@ -249,12 +259,14 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     }
 
     /// Takes openraft's next append (None at the end) and returns the one to send now.  One that
-    /// only carries a commit index is held to save a message, unless the follower has just proposed
-    /// and so waits for it.  A later append replaces the held one, and its reply serves for both.
+    /// only carries a commit index is held to save a message, unless the follower may be waiting
+    /// for it, or a pause has delayed it already.  A later append replaces the held one, and its
+    /// reply serves for both.
     fn delay_commit_only(&mut self, req: Option<Append>) -> Option<Append> {
         let held = self.held.take();
+        let may_hold = || !self.activity.may_be_waiting() && !self.batching.has_paused();
         match req {
-            Some(req) if req.entries.is_empty() && !self.activity.has_proposed() => {
+            Some(req) if req.entries.is_empty() && may_hold() => {
                 let until = held.map_or_else(|| Instant::now() + COMMIT_DELAY, |(_, until)| until);
                 self.held = Some((req, until));
                 None
@@ -284,14 +296,33 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
             return timeout(APPEND_TIMEOUT, commit).await?;
         }
         self.last_sent = req.entries.last().map(|entry| entry.log_id);
+        let last = self.last_sent.map(|id| id.index);
+        if let Some(last) = last {
+            self.batching.note_append(at, bytes, self.is_urgent(last));
+        }
         let request = self.link.request(match own.is_empty() {
             true => PeerMsg::Append(req.into()),
             false => PeerMsg::AppendOwn(req.into(), own),
         });
         let answer = timeout(APPEND_TIMEOUT, request).await??;
         self.bytes += bytes;
-        self.inflight.push_back(InFlight { at, bytes, answer });
+        self.inflight.push_back(InFlight {
+            at,
+            bytes,
+            last,
+            answer,
+        });
         Ok(())
+    }
+
+    /// Whether the follower needs the entries after `last` without a pause: it is catching up, or
+    /// has callers that wait.  Also true if another voter is unfit to lead, such as a witness: if
+    /// only that voter had all committed entries, a failover would take seconds.
+    fn is_urgent(&self, last: u64) -> bool {
+        let peers = &self.net.leases.peers;
+        last < peers.own_last_index()
+            || self.activity.may_be_waiting()
+            || peers.has_unfit_voter_besides(self.net.target)
     }
 
     /// Whether `req` only advances the commit index, so that its reply would add nothing.  If it
@@ -334,7 +365,12 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
             Ok(_) => return Err(unexpected()),
             Err(e) => return Err(lost(e)),
         };
-        self.bytes -= self.inflight.pop_front().map_or(0, |sent| sent.bytes);
+        let answered = self.inflight.pop_front();
+        self.bytes -= answered.as_ref().map_or(0, |append| append.bytes);
+        if let Some(last) = answered.and_then(|append| append.last) {
+            let log = self.net.leases.peers.me.store.log();
+            self.batching.note_ack(last, log.commit_index());
+        }
         self.net.note_ack(self.term, sent, &rep);
         if rep.is_err() {
             self.drain().await;
@@ -363,11 +399,10 @@ async fn oldest_reply(inflight: &mut VecDeque<InFlight>) -> (Instant, io::Result
     reply.unwrap_or_else(|_| (at, Err(io::ErrorKind::TimedOut.into())))
 }
 
-/// Waits until the `held` commit index is due, or a read or proposal of the follower needs it.
-async fn held_is_due(held: &Option<(Append, Instant)>, activity: &Activity) {
-    let until = held.as_ref().map_or_else(Instant::now, |(_, until)| *until);
+/// Waits until a delayed append is due at `until`, or a read or proposal of the follower needs it.
+async fn wait_due(until: Option<Instant>, activity: &Activity) {
     tokio::select! {
-        () = sleep_until(until) => {}
+        () = sleep_until(until.unwrap_or_else(Instant::now)) => {}
         () = activity.notified() => {}
     }
 }
@@ -437,6 +472,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             link.check().map_err(unreachable)?;
             let appends = Pipeline {
                 activity: peers.activity(self.target),
+                batching: Batching::default(),
                 net: self,
                 link,
                 term: 0,

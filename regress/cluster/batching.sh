@@ -1,0 +1,61 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# batching.sh: a follower whose acknowledgements come too late for the commits gets its entries in
+# batches.  It still reads current data, and completes the quorum when the other follower dies.
+#
+# Runs alone.
+
+# shellcheck source=regress/lib.sh
+. "$(dirname "$0")/../lib.sh"
+cluster_up 3
+grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
+must_within "$LIMIT" dfsctl 1 transfer 1
+ctl far 30 3 || fail "far"
+ctl wait 1 2 3 || fail "not current"
+
+lockers $((3 * LIMIT)) <<'EOF' || fail "see above"
+def flushes(node):
+    return json.loads(subprocess.check_output(dfsctl(node, "-j", "show", "log")))["flushes"]
+
+
+def overwrite(count):
+    for n in range(count):
+        os.pwrite(fd, b"%8d" % n, 0)
+        os.fsync(fd)
+
+
+def is_batched():
+    """One flush in 10 ms, and a few more after each of the follower's lease renewals."""
+    began, before = time.monotonic(), flushes(3)
+    overwrite(1000)
+    same(get(f"{C}/file"), b"%8d" % 999)
+    count, allowed = flushes(3) - before, 20 + 140 * (time.monotonic() - began)
+    print(f"{count} flushes for 1000 entries, {allowed:.0f} allowed")
+    return count <= allowed
+
+
+fd = os.open(f"{A}/file", os.O_RDWR | os.O_CREAT)
+# There is no batching while node 2 declines leadership, as it does after a slow flush.
+eventually(is_batched)
+
+ctl("kill", 2)
+overwrite(20)
+same(get(f"{C}/file"), b"%8d" % 19)
+ctl("heal")
+ctl("start", 2)
+ctl("wait", 1, 2, 3)
+EOF
+must_trees_equal .
