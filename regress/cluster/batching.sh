@@ -15,6 +15,7 @@
 
 # batching.sh: a follower whose acknowledgements come too late for the commits gets its entries in
 # batches.  It still reads current data, and completes the quorum when the other follower dies.
+# Nothing is lost if the leader dies while it holds back a batch.
 #
 # Runs alone.
 
@@ -54,8 +55,21 @@ eventually(is_batched)
 ctl("kill", 2)
 overwrite(20)
 same(get(f"{C}/file"), b"%8d" % 19)
-ctl("heal")
 ctl("start", 2)
+ctl("wait", 1, 2, 3)
+
+eventually(is_batched)
+lead = leader()
+raftd = int(re.search(rb"raftd (\d+)", pids_of(lead))[1])
+overwrite(50)
+os.close(fd)
+# At once: node 3 would get the last entries within 10 ms.
+os.kill(raftd, signal.SIGSTOP)
+die(lead)
+for node in {1, 2, 3} - {lead}:
+    same(get(f"{MOUNTS[node - 1]}/file"), b"%8d" % 49, node)
+ctl("heal")
+ctl("start", lead)
 ctl("wait", 1, 2, 3)
 EOF
 must_trees_equal .
