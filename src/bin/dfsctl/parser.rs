@@ -121,7 +121,6 @@ const MAIN: Table = &[
             Parse(|w| optional_node(w).map(CtlReq::Transfer))),
         keyword("verify", "compare the data of all nodes", Send(CtlReq::Verify)),
     ],
-    // Not released yet: new commands go here.
     &[
         keyword(backup::EXPORT, "write a pax archive to stdout", Backup(backup::Command::Export)),
         keyword(files::GET, "copy a file to stdout", Files(files::Command::Get)),
@@ -138,6 +137,8 @@ const MAIN: Table = &[
         keyword("snapshot", "", Next(SNAPSHOT)),
         keyword(files::TXN, "change many paths atomically", Files(files::Command::Txn)),
     ],
+    // Not released yet: new commands go here.
+    &[],
 ];
 
 const JOIN: &str = "join [-f] [-l | -w] token";
@@ -164,7 +165,6 @@ const SHOW: Table = &[
         keyword("recoveries", "list past uses of recover", Send(CtlReq::ShowRecoveries)),
         keyword("sync", "show the progress of resyncs", Send(CtlReq::ShowSync)),
     ],
-    // Not released yet: new words go here.
     &[
         keyword("hooks", "list the hooks of this node", Send(CtlReq::ShowHooks)),
         keyword("metrics", "print metrics for Prometheus", Send(CtlReq::ShowMetrics)),
@@ -172,6 +172,8 @@ const SHOW: Table = &[
         keyword("snapshots", "list the snapshots and schedules", Send(CtlReq::ShowSnapshots)),
         keyword("tokens", "list the valid join tokens", Send(CtlReq::ShowTokens)),
     ],
+    // Not released yet: new words go here.
+    &[],
 ];
 
 /// The part of a synopsis after the word "snapshot".
@@ -179,17 +181,20 @@ const fn subcommand(synopsis: &'static str) -> &'static str {
     synopsis.split_at("snapshot ".len()).1
 }
 
-// Not released yet.
 #[rustfmt::skip]
-const SNAPSHOT: Table = &[&[
-    keyword(subcommand(backup::DIFF), "list what has changed", Backup(backup::Command::Diff)),
-    keyword("drop name", "remove a snapshot", Parse(|w| name(w).map(CtlReq::DropSnapshot))),
-    keyword(EVERY, "set a schedule (keep 0: end it)", Parse(schedule)),
-    keyword(subcommand(backup::RESTORE), "restore a file or directory",
-        Backup(backup::Command::Restore)),
-    keyword("take name", "take a snapshot of all files",
-        Parse(|w| name(w).map(CtlReq::TakeSnapshot))),
-]];
+const SNAPSHOT: Table = &[
+    &[
+        keyword(subcommand(backup::DIFF), "list what has changed", Backup(backup::Command::Diff)),
+        keyword("drop name", "remove a snapshot", Parse(|w| name(w).map(CtlReq::DropSnapshot))),
+        keyword(EVERY, "set a schedule (keep 0: end it)", Parse(schedule)),
+        keyword(subcommand(backup::RESTORE), "restore a file or directory",
+            Backup(backup::Command::Restore)),
+        keyword("take name", "take a snapshot of all files",
+            Parse(|w| name(w).map(CtlReq::TakeSnapshot))),
+    ],
+    // Not released yet: new words go here.
+    &[],
+];
 
 fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
     table.iter().copied().flatten()
@@ -470,6 +475,20 @@ mod tests {
             SHOW,
             "discovery locks log mounts peers recoveries summary sync",
         ),
+        // 08799d31
+        (
+            MAIN,
+            "address cancel demote export get health help import init join leave lock log ls \
+             mirror promote put quota recover reload remove replace restart revoke rm show \
+             snapshot status stop token transfer txn verify",
+        ),
+        (LOG, "brief verbose"),
+        (
+            SHOW,
+            "discovery hooks locks log metrics mounts peers recoveries requests snapshots \
+             summary sync tokens",
+        ),
+        (SNAPSHOT, "diff drop every restore take"),
     ];
 
     fn meaning(word: &str, table: Table) -> Option<&'static str> {
