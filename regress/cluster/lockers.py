@@ -14,15 +14,24 @@
 
 
 """lockers.py: processes that lock files, for programs that nodes.py runs.
-Read with exec: it needs all that nodes.py has."""
+Imported, or read with exec by the function lockers of lib.sh."""
 
+import ctypes
+import errno
 import fcntl
 import json
+import mmap
+import os
+import re
 import select
+import signal
 import struct
 import subprocess
 
-TOP, BIN = os.environ["TOP"], os.environ["BIN"]
+from nodes import CLUSTER, KERNEL, LIMIT, MOUNTS, check, eventually, libc, same
+
+TOP = os.environ.get("TOP") or os.path.abspath(f"{__file__}/../../..")
+BIN = os.environ["BIN"]
 # Whether a new fused can take over the mount of a killed one.
 TAKES_OVER = KERNEL >= (6, 9)
 

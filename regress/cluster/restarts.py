@@ -24,6 +24,7 @@ import subprocess
 import time
 
 from files import attempt, does
+from lockers import TOP
 from nodes import CLUSTER, check, eventually, get, libc, report, same
 
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
@@ -31,7 +32,7 @@ PROGRAMS = {"parent": "dfsd", "raftd": "raftd", "fused": "fused"}
 
 
 def ctl(*words):
-    script = f"{os.environ['TOP']}/regress/cluster/ctl"
+    script = f"{TOP}/regress/cluster/ctl"
     return subprocess.check_output(["sh", script, "-d", CLUSTER, *map(str, words)], text=True)
 
 
