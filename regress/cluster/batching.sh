@@ -27,49 +27,6 @@ must_within "$LIMIT" dfsctl 1 transfer 1
 ctl far 30 3 || fail "far"
 ctl wait 1 2 3 || fail "not current"
 
-lockers $((3 * LIMIT)) <<'EOF' || fail "see above"
-def flushes(node):
-    return json.loads(subprocess.check_output(dfsctl(node, "-j", "show", "log")))["flushes"]
-
-
-def overwrite(count):
-    for n in range(count):
-        os.pwrite(fd, b"%8d" % n, 0)
-        os.fsync(fd)
-
-
-def is_batched():
-    """One flush in 10 ms, and a few more after each of the follower's lease renewals."""
-    began, before = time.monotonic(), flushes(3)
-    overwrite(1000)
-    same(get(f"{C}/file"), b"%8d" % 999)
-    count, allowed = flushes(3) - before, 20 + 140 * (time.monotonic() - began)
-    print(f"{count} flushes for 1000 entries, {allowed:.0f} allowed")
-    return count <= allowed
-
-
-fd = os.open(f"{A}/file", os.O_RDWR | os.O_CREAT)
-# There is no batching while node 2 declines leadership, as it does after a slow flush.
-eventually(is_batched)
-
-ctl("kill", 2)
-overwrite(20)
-same(get(f"{C}/file"), b"%8d" % 19)
-ctl("start", 2)
-ctl("wait", 1, 2, 3)
-
-eventually(is_batched)
-lead = leader()
-raftd = int(re.search(rb"raftd (\d+)", pids_of(lead))[1])
-overwrite(50)
-os.close(fd)
-# At once: node 3 would get the last entries within 10 ms.
-os.kill(raftd, signal.SIGSTOP)
-die(lead)
-for node in {1, 2, 3} - {lead}:
-    same(get(f"{MOUNTS[node - 1]}/file"), b"%8d" % 49, node)
-ctl("heal")
-ctl("start", lead)
-ctl("wait", 1, 2, 3)
-EOF
+python3 -B "$TOP/regress/cluster/nodes.py" $((3 * LIMIT)) \
+    <"$TOP/regress/cluster/programs/batching.py" || fail "see above"
 must_trees_equal .

@@ -21,38 +21,5 @@
 . "$(dirname "$0")/../lib.sh"
 cluster_up 1 -o "ahead no"
 
-lockers $((4 * LIMIT)) <<'END' || fail "see above"
-import contextlib
-import restarts
-
-def is_used(segment):
-    """Whether the segment exists, and has a record after its header."""
-    try:
-        with open(f"{CLUSTER}/n1/db/wal/{segment:06}", "rb") as file:
-            return any(file.read(8192)[4096:])
-    except FileNotFoundError:
-        return False
-
-for n in range(3):
-    (parent,) = restarts.pids(1, "parent")
-    os.mkdir(f"{A}/{n}")
-    os.kill(parent, signal.SIGTERM)
-    for command in "stop", "start", "wait":
-        ctl(command, 1)
-    check(there(f"{A}/{n}"))
-    same((is_used(1), is_used(2)), (True, False), "the log has left its segment")
-
-# After its final checkpoint, raftd waits up to 100 ms for the log's last durability marker.
-for n in range(3):
-    (parent,), (raftd,) = restarts.pids(1, "parent"), restarts.pids(1, "raftd")
-    checkpoints = restarts.logged(1, "checkpoint Some")
-    os.mkdir(f"{A}/killed{n}")
-    os.kill(parent, signal.SIGTERM)
-    eventually(lambda: restarts.logged(1, "checkpoint Some") > checkpoints)
-    with contextlib.suppress(ProcessLookupError):
-        os.kill(raftd, signal.SIGKILL)
-    for command in "stop", "start", "wait":
-        ctl(command, 1)
-    check(there(f"{A}/killed{n}"))
-print(restarts.logged(1, "signal 9"), "of 3 kills came before raftd had exited")
-END
+python3 -B "$TOP/regress/cluster/nodes.py" $((4 * LIMIT)) \
+    <"$TOP/regress/cluster/programs/cleanstop.py" || fail "see above"

@@ -22,22 +22,5 @@
 cluster_up 3 -o "ahead yes"
 loops_up || skip "no loop devices"
 
-lockers $((3 * LIMIT)) <<'END' || fail "see above"
-db = f"{CLUSTER}/n1/db"
-pids = pids_of(1)
-for n in range(3):
-    subprocess.check_output([os.environ["BIN"] + "/dfsctl", "-s", f"{CLUSTER}/n2/dfsd.sock", "transfer", "2"])
-    filler = Filler(f"{A}/{n}")
-    subprocess.check_call(["fsfreeze", "-f", db])
-    try:
-        same(filler.missing(f"{B}/{n}"), [])
-        put(f"{B}/{n}/other", b"")
-    finally:
-        subprocess.check_call(["fsfreeze", "-u", db])
-    filler.goes_on()
-    filler.stop()
-    put(f"{A}/{n}/synced", b"")
-    same((filler.error, filler.missing(f"{C}/{n}")), (None, []))
-same(pids_of(1), pids)
-check(not any(b"revoking its delegation" in get(f"{CLUSTER}/n{n}/log") for n in (1, 2, 3)))
-END
+python3 -B "$TOP/regress/cluster/nodes.py" $((3 * LIMIT)) \
+    <"$TOP/regress/cluster/programs/frozen.py" || fail "see above"

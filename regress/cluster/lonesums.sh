@@ -25,32 +25,7 @@ restart() { if ! ctl start 1 || ! ctl wait 1; then fail "not current"; fi; }
 logged() { grep -c "$1" "$(ctl log 1)"; }
 # files DIRECTORY make|change
 files() {
-	python3 -B - "$@" <<'END' || fail "$2 in $1"
-import os
-import random
-import sys
-
-top, what = sys.argv[1:]
-random.seed(what)
-for n, size in enumerate([1537, 4096, 5000, 65536, 70001, 1048577] * 5):
-    fd = os.open(f"{top}/{n}", os.O_RDWR | os.O_CREAT)
-    if what == "make":
-        os.write(fd, random.randbytes(size))
-    elif n // 6 == 0:
-        os.pwrite(fd, b"overwritten", 100)
-    elif n // 6 == 1:
-        os.pwrite(fd, b"appended", size)
-    elif n // 6 == 2:
-        os.ftruncate(fd, size - 1000)
-    elif n // 6 == 3:
-        os.pwrite(fd, b"behind a hole", size + 9000)
-    else:
-        os.pwrite(fd, b"cut off", size - 10)
-        os.ftruncate(fd, 10)
-        os.ftruncate(fd, size + 1)
-    os.fsync(fd)
-    os.close(fd)
-END
+	python3 -B "$TOP/regress/cluster/programs/lonesums_files.py" "$@" || fail "$2 in $1"
 }
 
 mkdir "$CLUSTER/want" || exit 1

@@ -23,26 +23,5 @@
 cluster_up 2
 mount_more 1 "$CLUSTER/n1/strict" "strict yes"
 
-lockers $((5 * LIMIT)) <<'EOF' || fail "see above"
-STRICT = f"{CLUSTER}/n1/strict"
-CACHED = [(A, flags) for flags in
-          (os.O_RDONLY, os.O_RDWR, os.O_RDWR | os.O_DIRECT, os.O_RDONLY | os.O_APPEND)]
-DIRECT = [(A, os.O_RDWR | os.O_APPEND), (STRICT, os.O_RDONLY), (STRICT, os.O_RDWR)]
-
-for mount, flags in CACHED + DIRECT:
-    can_share = KERNEL >= (6, 6) or (mount, flags) in CACHED
-    kind = mmap.MAP_SHARED if can_share else mmap.MAP_PRIVATE
-    for turn in range(20):
-        data = os.urandom((turn * 7919) % 30000 + 2)
-        put(f"{B}/file", data, os.O_TRUNC)
-        fd = os.open(f"{mount}/file", flags)
-        writes = can_share and flags & os.O_RDWR
-        with mmap.mmap(fd, len(data), kind, mmap.PROT_READ | (writes and mmap.PROT_WRITE)) as mapped:
-            check(mapped[:] == data, mount, flags, turn)
-            if writes:
-                mapped[:2] = b"ok"
-                mapped.flush()
-                data = b"ok" + data[2:]
-        os.close(fd)
-        check(get(f"{B}/file") == data, mount, flags, turn)
-EOF
+python3 -B "$TOP/regress/cluster/nodes.py" $((5 * LIMIT)) \
+    <"$TOP/regress/cluster/programs/mappings.py" || fail "see above"

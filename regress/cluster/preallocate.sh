@@ -24,40 +24,6 @@ DISKFS=${DISKFS:-btrfs}
 cluster_up 1
 loops_up || skip "no loop device with $DISKFS"
 
-python3 -B "$TOP/regress/cluster/nodes.py" "$LIMIT" <<'END' || fail "see above"
-MIB = 1 << 20
-# btrfs takes space for its own metadata in chunks.
-TOLERANCE = 300 * MIB
-
-
-def size():
-    stat = os.statvfs(A)
-    return stat.f_blocks * stat.f_frsize
-
-
-def stays_level(what):
-    """Watches for longer than the interval of the node's measurements."""
-    end = time.monotonic() + 1.5
-    while time.monotonic() < end:
-        now = size()
-        check(abs(now - first) < TOLERANCE, f"{what}: {first // MIB} MiB, then {now // MIB}")
-
-
-def preallocate(name, mib):
-    with open(f"{A}/{name}", "wb") as file:
-        os.posix_fallocate(file.fileno(), 0, mib * MIB)
-
-
-first = size()
-preallocate("large", 512)
-stays_level("a large file")
-for number in range(32):
-    preallocate(number, 16)
-stays_level("small files")
-# btrfs commits on behalf of another program, without raftd's knowledge.
-subprocess.run(["sync", "-f", f"{CLUSTER}/n1/db"], check=True)
-stays_level("after a commit")
-preallocate("last", 1024)
-stays_level("half of the remaining space")
-END
+python3 -B "$TOP/regress/cluster/nodes.py" "$LIMIT" \
+    <"$TOP/regress/cluster/programs/preallocate.py" || fail "see above"
 ! grep "not preallocated\|cannot preallocate" "$(ctl log 1)" || fail "the disk lacked the space"

@@ -35,21 +35,5 @@ wait "$restart" || fail "restart"
 ! grep 'did not hand over' "$log" || fail "fused was killed"
 
 ctl wait 1 2 3 || fail "wait"
-lockers $((3 * LIMIT)) <<'EOP' || fail "see above"
-import restarts
-
-writer = Locker(f"{A}/file", os.O_WRONLY | os.O_CREAT)
-writer.must("write", "first")
-writer.must("fsync")
-ctl("kill", 2, 3)
-writer.must("write", "waits")
-writer.ask("fsync")
-before = restarts.logged(1, ": taken over")
-words = [f"{os.environ['BIN']}/dfsctl", "-s", f"{CLUSTER}/n1/dfsd.sock", "restart"]
-with subprocess.Popen(words) as restart:
-    eventually(lambda: restarts.logged(1, ": taken over") > before)
-    ctl("start", 2, 3)
-same((restart.returncode, restarts.logged(1, "did not hand over")), (0, 0))
-same(writer.answer(), "EIO")
-writer.end()
-EOP
+python3 -B "$TOP/regress/cluster/nodes.py" $((3 * LIMIT)) \
+    <"$TOP/regress/cluster/programs/restartalone.py" || fail "see above"

@@ -20,34 +20,5 @@
 [ "$(uname -s)" = Linux ] || skip "the kernel does not tell of execve(2)"
 cluster_up 3 -o "ahead no"
 
-lockers 200 <<'EOP' || fail "programs"
-for n in 1, 2, 3:
-    eventually(lambda: b'"version":16' in subprocess.run(dfsctl(n, "-j", "status"),
-                                                         capture_output=True).stdout)
-put(f"{A}/cat", get("/bin/cat"), mode=0o755)
-everywhere("cat")
-
-def run(mount):
-    return subprocess.Popen([f"{mount}/cat"], stdin=subprocess.PIPE)
-
-for here, other in (A, B), (B, C), (C, A):
-    # Reads earn the other node a read lease.
-    for _ in range(100):
-        os.close(os.open(f"{other}/cat", os.O_RDONLY))
-    first, second = run(here), run(here)
-    for program in first, second:
-        fails(errno.ETXTBSY, os.open, f"{other}/cat", os.O_WRONLY | os.O_TRUNC)
-        locker = Locker(f"{other}/cat", os.O_RDONLY)
-        locker.must("flock", "ex", True)
-        locker.must("flock", "un")
-        locker.leave()
-        eventually(lambda: not shown(1))
-        program.communicate()
-        same(program.returncode, 0)
-    os.close(os.open(f"{other}/cat", os.O_WRONLY))
-
-# A script is not protected, since its interpreter only reads it.
-for i in range(10):
-    put(f"{B}/script", f"#!/bin/sh\nexit {i}\n".encode(), os.O_TRUNC, 0o755)
-    same(subprocess.run([f"{A}/script"]).returncode, i)
-EOP
+python3 -B "$TOP/regress/cluster/nodes.py" 200 \
+    <"$TOP/regress/cluster/programs/running.py" || fail "programs"

@@ -33,20 +33,8 @@ entry() { sed -n 's/^state: term [0-9]*, entry \([0-9]*\),.*/\1/p' "$CLUSTER/rep
 restart() { if ! ctl start "$1" || ! ctl wait "$1"; then fail "node $1: not current"; fi; }
 # flip N TEXT: one bit where the log has that text first.
 flip() {
-	python3 -B - "$(db "$1")/wal" "$2" <<'END' || fail "$2: not in the log of node $1"
-import glob
-import sys
-
-for path in sorted(glob.glob(sys.argv[1] + "/[0-9]*")):
-    with open(path, "r+b") as f:
-        data = f.read()
-        at = data.find(sys.argv[2].encode())
-        if at >= 0:
-            f.seek(at)
-            f.write(bytes([data[at] ^ 1]))
-            sys.exit(0)
-sys.exit(1)
-END
+	python3 -B "$TOP/regress/cluster/programs/salvage_flip.py" "$(db "$1")/wal" "$2" ||
+	    fail "$2: not in the log of node $1"
 }
 make_file() { put "$CLUSTER/$1" "$(mnt 2)/$2" || fail "write $2"; }
 

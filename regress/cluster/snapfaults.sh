@@ -34,70 +34,10 @@ for n in $NODE_LIST; do
 	mount_more "$n" "$(snap "$n")" "snapshots yes"
 done
 
-# Step N takes snapshot N, changes the files, and drops an old snapshot.  It can be repeated.
-cat >"$CLUSTER/steps.py" <<'END'
-import os, random, subprocess, sys
-
-what, live, snap, keep, *dfsctl = sys.argv[1:]
-MIB = 1 << 20
-pool = random.Random(0).randbytes(3 * MIB)
-taken = sorted(int(name) for name in os.listdir(snap))
-
-
-def changes(n):
-    """Offset and bytes, or the new size and None."""
-    draw = random.Random(n)
-    if n == 0:
-        yield 0, pool
-    if n % 3 == 2:
-        yield draw.randrange(2 * MIB, 3 * MIB), None
-    for _ in range(2):
-        yield draw.randrange(3 * MIB), draw.randbytes(draw.choice((10, 9000)))
-
-
-def read(path):
-    with open(path, "rb") as file:
-        return file.read()
-
-
-def snapshot(*words):
-    subprocess.run([*dfsctl, "snapshot", *map(str, words)], check=True, stdout=subprocess.DEVNULL)
-
-
-if what == "write":
-    fd = os.open(f"{live}/changed", os.O_WRONLY | os.O_CREAT)
-    n = max(taken, default=0)
-    while True:
-        for at, data in changes(n):
-            os.ftruncate(fd, at) if data is None else os.pwrite(fd, data, at)
-        os.fsync(fd)
-        with open(f"{live}/new", "wb", buffering=0) as new:
-            new.write(pool[n:n + 5000])
-            os.fsync(new.fileno())
-        os.rename(f"{live}/new", f"{live}/replaced")
-        n += 1
-        snapshot("take", n)
-        print(n, flush=True)
-        taken.append(n)
-        while len(taken) > int(keep):
-            snapshot("drop", taken.pop(0))
-        if len(taken) == 200 or os.path.exists(os.environ["CLUSTER"] + "/w.stop"):
-            sys.exit(0)
-noted = int(read(os.environ["CLUSTER"] + "/taken").split()[-1])
-assert noted in taken, f"snapshot {noted} is lost"
-model = bytearray()
-for n in range(taken[-1]):
-    for at, data in changes(n):
-        model += bytes(max(0, at - len(model)))
-        model[at:None if data is None else at + len(data)] = data or b""
-    if n + 1 in taken:
-        assert read(f"{snap}/{n + 1}/changed") == model, f"{n + 1}/changed"
-        assert read(f"{snap}/{n + 1}/replaced") == pool[n:n + 5000], f"{n + 1}/replaced"
-END
 # steps write|check NODE [SNAPSHOTS_TO_KEEP]
 steps() {
-	python3 -B "$CLUSTER/steps.py" "$1" "$(mnt "$2")" "$(snap "$2")" "${3:-0}" \
-	    "$BIN/dfsctl" -s "$CLUSTER/n$2/dfsd.sock"
+	python3 -B "$TOP/regress/cluster/programs/snapfaults_steps.py" "$1" "$(mnt "$2")" \
+	    "$(snap "$2")" "${3:-0}" "$BIN/dfsctl" -s "$CLUSTER/n$2/dfsd.sock"
 }
 has_taken() { [ "$(wc -l <"$CLUSTER/taken")" -ge "$1" ]; }
 # begin_steps KEEP STEPS: starts the writer on node 1, and waits for that many steps.

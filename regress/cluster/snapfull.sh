@@ -18,43 +18,10 @@
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-export FILES="${1:-16000}" PYTHONPATH="$TOP/regress/cluster"
+export FILES="${1:-16000}"
 cluster_up 1 -g 'reserve 64M' -o "ahead yes"
 disks_up 512
 mount_more 1 "$CLUSTER/snap" "snapshots yes"
 
-lockers $((10 * LIMIT)) <<'EOF' || fail "see above"
-from files import does
-MIB = 1 << 20
-names = [f"{n:0255}" for n in range(int(os.environ["FILES"]))]
-
-def free(path):
-    st = os.statvfs(path)
-    return st.f_bavail * st.f_frsize // MIB
-
-def is_full():
-    """Fills the file system.  Each report of the disk corrects its capacity, so it takes turns."""
-    st = os.fstat(fd)
-    fails(errno.ENOSPC, lambda: [os.posix_fallocate(fd, st.st_size + n * MIB, MIB) for n in range(512)])
-    turns.append(os.fstat(fd).st_size)
-    time.sleep(0.5)
-    return turns[-4:] == [st.st_size] * 4
-
-os.mkdir(f"{A}/dir")
-for name in names:
-    mkfile(f"{A}/dir/{name}")
-does(1, "snapshot", "take", "old")
-fd, turns = os.open(f"{A}/filler", os.O_WRONLY | os.O_CREAT), []
-eventually(is_full)
-os.close(fd)
-subprocess.run(["rm", "-r", f"{A}/dir"], check=True)
-check(sorted(os.listdir(f"{CLUSTER}/snap/old/dir")) == names)
-
-# The restart makes a checkpoint.  The reserve must still be free after it.
-for command in "stop", "start", "wait":
-    ctl(command, 1)
-left = free(f"{CLUSTER}/n1/db")
-check(left >= 64, left)
-does(1, "snapshot", "drop", "old")
-eventually(lambda: time.sleep(0.1) or not json.loads(does(1, "-j", "show", "snapshots"))["snapshots"])
-EOF
+python3 -B "$TOP/regress/cluster/nodes.py" $((10 * LIMIT)) \
+    <"$TOP/regress/cluster/programs/snapfull.py" || fail "see above"

@@ -19,29 +19,9 @@
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 command -v strace >/dev/null || skip "no strace"
-export PYTHONPATH="$TOP/regress/cluster"
 cluster_up 1
 mount_more 1 "$CLUSTER/n1/snap" "snapshots yes"
 mount_more 1 "$CLUSTER/n1/hasty" "timeout 3"
 
-lockers $((2 * LIMIT)) <<'EOF' || fail "see above"
-from files import does
-old = os.urandom(9 << 20)
-put(f"{A}/file", old)
-does(1, "snapshot", "take", "old")
-
-# A copy takes three flushes, so eight copies in one entry would take 3.6 seconds.
-raftd = re.search(rb"raftd (\d+)", pids_of(1))[1]
-tracer = subprocess.Popen(["strace", "-f", "-o", "/dev/null", "-p", raftd,
-                           "-e", "trace=fdatasync,fsync",
-                           "-e", "inject=fdatasync,fsync:delay_enter=150ms"],
-                          stderr=subprocess.PIPE)
-try:
-    check(b"attached" in tracer.stderr.readline())
-    put(f"{CLUSTER}/n1/hasty/file", b"short", os.O_TRUNC)
-finally:
-    tracer.terminate()
-    tracer.wait()
-same(get(f"{A}/file"), b"short")
-check(get(f"{CLUSTER}/n1/snap/old/file") == old)
-EOF
+python3 -B "$TOP/regress/cluster/nodes.py" $((2 * LIMIT)) \
+    <"$TOP/regress/cluster/programs/snapslow.py" || fail "see above"

@@ -42,25 +42,6 @@ socket "$T/sock"
 discover command "sleep 60"
 mount "$T/mnt"
 EOC
-# Appends each record to a file, after the pid in the credentials of its sender.
-cat >"$T/syslogd.py" <<'EOP'
-import socket, struct, sys
-s = socket.socket(socket.AF_UNIX, getattr(socket, sys.argv[1]))
-s.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-s.bind("/dev/log")
-is_stream = s.type == socket.SOCK_STREAM
-if is_stream:
-    s.listen()
-    s = s.accept()[0]
-while True:
-    text, control, _, _ = s.recvmsg(1 << 20, 64)
-    if not text:
-        break
-    pid = b"" if is_stream else b"%d " % struct.unpack("3i", control[0][2])[0]
-    text = text.replace(b"\0", b"\n") if is_stream else text + b"\n"
-    sys.stdout.buffer.write(pid + text)
-    sys.stdout.flush()
-EOP
 
 parent='' syslogd=''
 end() {
@@ -84,7 +65,7 @@ start() {
 new_syslogd() {
 	[ -z "$syslogd" ] || { kill "$syslogd" && wait "$syslogd"; } 2>/dev/null
 	rm -f /dev/log
-	python3 "$T/syslogd.py" "$1" >"$T/log" &
+	python3 "$TOP/regress/cluster/programs/syslog_daemon.py" "$1" >"$T/log" &
 	syslogd=$!
 	must_within "$LIMIT" test -S /dev/log
 }

@@ -1,0 +1,39 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+"""frozen.py: the checks of frozen.sh, run by nodes.py."""
+
+import os
+import subprocess
+
+from lockers import pids_of
+from nodes import CLUSTER, A, B, C, Filler, check, get, put, same
+
+db = f"{CLUSTER}/n1/db"
+pids = pids_of(1)
+for n in range(3):
+    subprocess.check_output([os.environ["BIN"] + "/dfsctl", "-s", f"{CLUSTER}/n2/dfsd.sock", "transfer", "2"])
+    filler = Filler(f"{A}/{n}")
+    subprocess.check_call(["fsfreeze", "-f", db])
+    try:
+        same(filler.missing(f"{B}/{n}"), [])
+        put(f"{B}/{n}/other", b"")
+    finally:
+        subprocess.check_call(["fsfreeze", "-u", db])
+    filler.goes_on()
+    filler.stop()
+    put(f"{A}/{n}/synced", b"")
+    same((filler.error, filler.missing(f"{C}/{n}")), (None, []))
+same(pids_of(1), pids)
+check(not any(b"revoking its delegation" in get(f"{CLUSTER}/n{n}/log") for n in (1, 2, 3)))

@@ -1,0 +1,109 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+"""undisturbed.py: the checks of undisturbed.sh, run by nodes.py."""
+
+import fcntl
+import os
+import subprocess
+
+from nodes import (
+    RENAME_EXCHANGE,
+    A,
+    B,
+    check,
+    libc,
+    mkfile,
+    nobody,
+    put,
+    renameat2,
+    same,
+    there,
+)
+
+CLONE_NEWNS = 0x20000
+same(libc.unshare(CLONE_NEWNS), 0)
+subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+A = os.path.realpath(A)
+os.chmod(A, 0o755)
+put(f"{A}/lock", b"")
+LOCK = os.open(f"{A}/lock", os.O_RDWR)
+
+
+def arrive():
+    """Taking a lock waits until the kernel has processed all earlier changes."""
+    with open(f"{B}/lock", "r+b", buffering=0) as other:
+        fcntl.lockf(other, fcntl.LOCK_EX)
+        other.write(b"x")
+    fcntl.lockf(LOCK, fcntl.LOCK_EX)
+    fcntl.lockf(LOCK, fcntl.LOCK_UN)
+
+
+def undisturbed(site, what):
+    arrive()
+    same(os.getcwd(), f"{A}/{site}/cwd", what)
+    check(there(f"{A}/{site}/cache/mark"), "unmounted", what)
+    same(os.getcwd(), f"{A}/{site}/cwd", what)
+
+
+for name in ("top/site/cache", "top/site/cwd", "top/other", "top/empty"):
+    os.makedirs(f"{A}/{name}")
+put(f"{A}/top/file", b"x")
+os.symlink("file", f"{A}/top/link")
+same(libc.mount(b"none", f"{A}/top/site/cache".encode(), b"tmpfs", 0, None), 0)
+put(f"{A}/top/site/cache/mark", b"")
+os.chdir(f"{A}/top/site/cwd")
+
+for name in ("", "top", "top/file", "top/site", "top/site/cwd", "top/site/cache"):
+    for call, *args in ((os.chown, 33, 33), (os.chmod, 0o775), (os.utime,),
+                        (os.setxattr, "user.x", b"y")):
+        call(f"{B}/{name}", *args)
+        undisturbed("top/site", (call.__name__, name))
+for name in ("top/link", "top/file"):
+    os.unlink(f"{B}/{name}")
+    undisturbed("top/site", name)
+
+# This node's kernel has never seen these directories.
+os.makedirs(f"{B}/unseen/below")
+for old, new, flags, site in (
+        ("top/site", "top/renamed", 0, "top/renamed"),
+        ("top/renamed", "top/empty", 0, "top/empty"),
+        ("top/empty", "top/other", RENAME_EXCHANGE, "top/other"),
+        ("top/empty", "top/other", RENAME_EXCHANGE, "top/empty"),
+        ("top", "unseen/below/top", 0, "unseen/below/top/empty"),
+        ("unseen/below/top/empty", "site", 0, "site")):
+    renameat2(f"{B}/{old}", f"{B}/{new}", flags)
+    undisturbed(site, (old, new))
+os.rename(f"{B}/site/cwd", f"{B}/cwd")
+arrive()
+same(os.getcwd(), f"{A}/cwd")
+
+# The invalidation of a new name must not drop the dentry that a lookup has just made.
+for n in range(30):
+    os.mkdir(f"{B}/new{n}")
+    os.chdir(f"{A}/new{n}")
+    arrive()
+    same(os.getcwd(), f"{A}/new{n}")
+
+NOBODY = 65534
+for kind, make in (("file", mkfile), ("dir", os.mkdir), ("fifo", os.mkfifo)):
+    for by_path in (True, False):
+        name = f"{kind}.{by_path}"
+        make(f"{A}/{name}")
+        fd = os.open(f"{A}/{name}", os.O_RDONLY | os.O_NONBLOCK)
+        if by_path:
+            os.close(fd)
+        os.chown(f"{B}/{name}", NOBODY, NOBODY)
+        arrive()
+        nobody(lambda name=name, by_path=by_path, fd=fd: os.chmod(f"{A}/{name}" if by_path else fd, 0o700))
