@@ -14,14 +14,14 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # deadlink.sh: a node closes dead connections, and writes again after a cut, after its address
-# has changed, and after its connections have failed in one direction only.  With PEERS=old
-# its peers run the programs in OLD.  CUT is the least length of a cut in seconds.
+# has changed, and after its connections have failed in one direction only.  CUT is the least
+# length of a cut in seconds.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3 -f 0
 grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
-{ with "${PEERS:-new}" ctl start 1 2 && ctl start 3 && ctl stop 3; } || fail "start"
+{ ctl start 1 2 && ctl start 3 && ctl stop 3; } || fail "start"
 sed -i '/^listen/d' "$(ctl conf 3)"
 # No pause: init and start return with the peer port open.
 { ctl start 3 && dfsctl 1 init test; } || fail "init"
@@ -41,17 +41,14 @@ all_write() {
 has_hung_up() { [ -z "$(ctl exec 3 ss -Htn state established dport = :7400)" ]; }
 is_after() { [ "$(now_ms)" -ge "$1" ]; }
 
-# The last release does not detect this fault.
-if [ "${PEERS:-new}" = new ]; then
-	ctl far 1 1 2 3 || fail "far"
-	all_write "relayed"
-	ctl mute || fail "mute"
-	# No retry: the connections must be replaced before a write times out.
-	for n in 3 1 2; do
-		put "$CLUSTER/data" "$(mnt "$n")/muted.$n" || fail "node $n: requests stay lost"
-	done
-	ctl heal || fail "heal"
-fi
+ctl far 1 1 2 3 || fail "far"
+all_write "relayed"
+ctl mute || fail "mute"
+# No retry: the connections must be replaced before a write times out.
+for n in 3 1 2; do
+	put "$CLUSTER/data" "$(mnt "$n")/muted.$n" || fail "node $n: requests stay lost"
+done
+ctl heal || fail "heal"
 
 addr=$(ctl addr 3)
 for lead in 1 3; do
