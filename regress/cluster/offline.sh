@@ -249,11 +249,12 @@ fi
 
 # LMDB's files depend on the machine.
 [ "$(uname -m)" = x86_64 ] || [ "$(uname -m)" = amd64 ] || exit 0
-db=$CLUSTER/fixture/n1/db
-for fixture in 5-1 12-1; do
+for fixture in 5-1 12-1 13-1 13-3; do
 	rm -rf "$CLUSTER/fixture"
 	python3 -m tarfile -e "$TOP/regress/formats/$fixture.tar.xz" "$CLUSTER/fixture" ||
 	    fail "$fixture: unpack"
+	# The last node has the longest log.
+	db=$CLUSTER/fixture/n$(awk '{ print $NF }' "$CLUSTER/fixture/order")/db
 	chown -R 12345:12345 "$db" || fail "chown"
 	offline "[02]" -S
 	py has_listing "$out" "$TOP/regress/formats/$fixture.ok" || fail "$fixture: differs"
