@@ -152,6 +152,7 @@ fn inherit(options: &mut Options) -> Option<Inherited> {
 }
 
 fn main() {
+    common::proc::abort_on_panic();
     if std::env::args_os().nth(1).is_some_and(|a| a == hook::FLAG) {
         hook::main();
     }

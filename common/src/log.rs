@@ -220,6 +220,17 @@ pub fn limited(priority: Priority, args: fmt::Arguments<'_>) {
     log_line(Some(Location::caller()), priority, args);
 }
 
+/// Logs the cause of a panic.  Bypasses the rate limit, whose lock the failed thread may hold.
+pub(crate) fn log_panic(cause: &str) {
+    let mut line = escape(cause);
+    syslog::write_stderr(&line);
+    if !DEBUG.load(Ordering::Relaxed) {
+        syslog::truncate(&mut line);
+        syslog::write(Priority::Crit, &line);
+        syslog::flush();
+    }
+}
+
 /// Logs the message under the name of the process, and exits with status 1.
 pub fn fatalx(args: fmt::Arguments<'_>) -> ! {
     fatal_with_status(1, args)

@@ -95,6 +95,15 @@ pub fn version_line(program: &str) -> String {
     format!("{program} {release} protocol {protocol}")
 }
 
+/// Makes a panic in any thread end the process, also in the build for tests, which would unwind.
+/// The cause goes to the log, because a daemon has no stderr.
+pub fn abort_on_panic() {
+    std::panic::set_hook(Box::new(|panic| {
+        crate::log::log_panic(&panic.to_string().replace('\n', " "));
+        std::process::abort()
+    }));
+}
+
 /// Sets up a new child and returns its channel to the parent, or exits if there is none.  The child
 /// ignores SIGHUP, SIGINT and SIGTERM, which a terminal or a shutdown sends to all processes at
 /// once; it exits when the channel closes.

@@ -22,7 +22,7 @@
 
 use common::msg::PARENT_FRAME_MAX;
 use common::sys::privilege;
-use common::{fatal, fatalx, log_info, proc, sys};
+use common::{fatal, fatalx, log_debug, log_info, proc, sys};
 use raftd::env::file::{inodes, MetadataExt};
 use raftd::node::daemon;
 use raftd::node::parent::{self, ParentChannel};
@@ -54,6 +54,7 @@ const SALVAGE_FILES: usize = 16;
 /// daemon: receives its configuration and sockets from the parent, drops privileges, opens the data
 /// directory and serves until told to stop.
 fn main() {
+    proc::abort_on_panic();
     sys::memory::limit_arenas();
     let args: Vec<_> = std::env::args_os().skip(1).collect();
     match args.as_slice() {
@@ -90,13 +91,24 @@ fn main() {
     crash::watch(Path::new("/")).unwrap_or_else(|e| fatal!(e, "signal"));
     let store = daemon::open_store(Path::new("/"), &startup.conf, 2 * part);
 
-    let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
     let opts = daemon::Options {
-        workers: (cpus / CPUS_PER_WORKER).clamp(1, WORKERS_MAX),
+        workers: workers(debug),
         connections: part,
         debug,
     };
     daemon::run(channel, startup, store, &opts)
+}
+
+/// The number of runtime threads.  With -d, tests on a small machine can set it in DFSD_WORKERS.
+fn workers(debug: bool) -> usize {
+    let given = std::env::var("DFSD_WORKERS").ok().filter(|_| debug);
+    let given = given.and_then(|count| count.parse().ok());
+    let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
+    let workers = given
+        .unwrap_or(cpus / CPUS_PER_WORKER)
+        .clamp(1, WORKERS_MAX);
+    log_debug!("runtime threads: {workers}");
+    workers
 }
 
 /// Salvages a damaged data directory offline, in the same chroot and sandbox as the daemon, and

@@ -71,6 +71,7 @@ a one-node cluster and continues from the last log entry that it has:
 Type the name of the cluster to go on: ";
 
 fn main() -> ExitCode {
+    common::proc::abort_on_panic();
     log::log_init("dfsctl", true, false);
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     let (mut socket, mut directory, mut as_json) = (None, None, false);
