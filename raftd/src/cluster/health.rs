@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Decides whether this node may lead, and drives the leader's heartbeats.
+//! Decides whether this node may lead, and when it may stand for election.
 //!
 //! A majority can commit without the leader's disk.  A leader whose disk is full, stalled or much
 //! slower than its peers would therefore stay leader, and its unflushed entries would fill its
@@ -28,7 +28,7 @@ use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::capacity;
 use crate::peer::frame;
-use crate::raft::config::HEARTBEAT;
+use crate::raft::config::{Raft, HEARTBEAT, LEADER_HEARD, LEASE};
 use crate::raft::transfer::{transfer_leadership, Target};
 use crate::raft::{vote_guard, Consensus};
 use crate::util::Mutex;
@@ -59,6 +59,9 @@ const RECOMPUTE_AFTER: Duration = Duration::from_secs(3);
 const CONTACT_POLL: Duration = Duration::from_millis(50);
 const CONTACT_WARNING: Duration = Duration::from_secs(3);
 
+// Healthy nodes stand for election first: after the lease and a timeout that is at most as long.
+const _: () = assert!(2 * LEASE.as_millis() < LEADERLESS_AFTER.as_millis());
+
 pub const NO_SPACE: &str = common::ctl::member::LOG_DISK_FULL;
 pub const DISK_PRESSURE: &str =
     "disk: filled by other programs: free space, or this node falls behind";
@@ -68,13 +71,36 @@ pub const SLOW_DISK: &str = "log: disk is much slower than those of the peers";
 const UNREACHABLE: &str = "network: a member cannot connect to this node";
 const WITNESS: &str = "witness: stores no file data";
 
-/// The fault, if any, that keeps this node from leading.
 #[derive(Default)]
-pub struct Health(Mutex<Option<&'static str>>);
+pub struct Health {
+    alarm: Mutex<Option<&'static str>>,
+    candidacy: Mutex<Candidacy>,
+}
+
+/// The two conditions behind openraft's one switch for elections.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Candidacy {
+    /// This node has a complete log, and does not decline leadership.
+    is_eligible: bool,
+    /// This node follows a leader that has just shown a sign of life.
+    hears_leader: bool,
+}
 
 impl Health {
+    /// The fault, if any, that keeps this node from leading.
     pub fn alarm(&self) -> Option<&'static str> {
-        *self.0.lock()
+        *self.alarm.lock()
+    }
+
+    fn update_candidacy(&self, raft: &Raft, change: impl FnOnce(&mut Candidacy)) {
+        let mut candidacy = self.candidacy.lock();
+        let before = *candidacy;
+        change(&mut candidacy);
+        // Each call wakes openraft.
+        if *candidacy != before {
+            let may_stand = candidacy.is_eligible && !candidacy.hears_leader;
+            raft.runtime_config().elect(may_stand);
+        }
     }
 }
 
@@ -153,7 +179,6 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     while vote_guard::awaits_rollback_check(&consensus.raft, &consensus.peers) {
         sleep(CONTACT_POLL).await;
     }
-    consensus.raft.runtime_config().elect(true);
     watch(&consensus, &health).await;
 }
 
@@ -185,7 +210,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
             false if store.is_witness() => Some(WITNESS),
             false => has_disk_pressure(consensus).then_some(DISK_PRESSURE),
         };
-        *health.0.lock() = cause.filter(|cause| *cause != WITNESS);
+        *health.alarm.lock() = cause.filter(|cause| *cause != WITNESS);
         let is_distant = latency.is_high_latency(peers.has_high_latency(), frame::traffic(), now);
         let cause = cause.or(is_distant.then_some("network: high latency to the other voters"));
         // Without a healthy voter this node must stay eligible: the leader may have a worse fault.
@@ -208,15 +233,13 @@ async fn watch(consensus: &Consensus, health: &Health) {
         // A rolled-back node always declines.  A node that has the missing entries must lead, even
         // if the election takes longer.
         let declines = is_rolled_back || is_unhealthy && has_leader && peers.has_healthy_voter();
-        if declines == logged.is_empty() {
-            raft.runtime_config().elect(!declines);
-        }
+        health.update_candidacy(raft, |candidacy| candidacy.is_eligible = !declines);
         log_reason(&mut logged, declines, cause);
         let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let term = consensus.metrics().current_term;
         let is_stalled = is_log_full || lag >= STALLED_AFTER || store.alarm().is_some();
         let is_transferring = consensus.leases.began_transfer(term);
-        if (declines || is_transferring) && again && raft.is_leader() {
+        if declines && again && raft.is_leader() {
             transferred_at = Some(now);
             // An unhealthy data node would only transfer leadership back to the witness.
             let to = match cause == Some(WITNESS) && !is_transferring {
@@ -302,10 +325,9 @@ fn log_reason(logged: &mut Vec<&'static str>, declines: bool, cause: Option<&'st
     }
 }
 
-/// Task: triggers the leader's heartbeats, and tracks whether a quorum is in reach.  Also stops
-/// openraft's timer while there is a leader, because it wakes an idle node 50 times a second.  When
-/// heartbeats cease, the timer resumes before the shortest election timeout has passed.
-pub async fn send_heartbeats(consensus: Consensus) {
+/// Task: tracks whether a quorum is in reach, and whether a follower hears its leader.  openraft
+/// knows only of complete messages, and would start elections while a slow link delivers a batch.
+pub async fn watch_contact(consensus: Consensus, health: Arc<Health>) {
     let raft = &consensus.raft;
     loop {
         tick(HEARTBEAT).await;
@@ -315,11 +337,8 @@ pub async fn send_heartbeats(consensus: Consensus) {
         consensus
             .leases
             .check_quorum(term, members.get_joint_config());
-        let hears_leader = leads || consensus.leases.since_leader_contact() < 2 * HEARTBEAT;
-        raft.runtime_config().tick(!hears_leader);
-        if leads && raft.trigger().heartbeat().await.is_err() {
-            return;
-        }
+        let hears_leader = !leads && consensus.leases.since_leader_contact() < LEADER_HEARD;
+        health.update_candidacy(raft, |candidacy| candidacy.hears_leader = hears_leader);
     }
 }
 

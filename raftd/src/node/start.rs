@@ -213,7 +213,7 @@ impl Node {
         spawn(reconcile::run(consensus(), conf()));
         spawn(introduce::run(consensus()));
         spawn(divergence::watch_peers(consensus()));
-        spawn(health::send_heartbeats(consensus()));
+        spawn(health::watch_contact(consensus(), self.health.clone()));
         if !is_resyncing {
             spawn(blocks::run(consensus()));
             spawn(scrub::scrub(consensus().store, conf()));
@@ -291,10 +291,7 @@ impl Node {
         self.mounts.disconnect();
         self.consensus.transfer_leadership().await;
         self.stopping.store(true, Ordering::Relaxed);
-        // In a task, because later calls to openraft panic if its shutdown is cancelled.
-        let raft = self.consensus.raft.clone();
-        let stopped = spawn(async move { raft.shutdown().await });
-        let _ = timeout(SHUTDOWN_TIMEOUT, stopped).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.consensus.raft.shutdown()).await;
         block_in_place(|| checkpoint.shutdown());
         // Without the marker, recovery would mistake corruption of the last records for a torn
         // write.  It would also copy them to a new segment, which reduces the space for files.
@@ -317,7 +314,6 @@ async fn start_raft(
     let (network, log) = (NetworkFactory { leases }, store.log().clone());
     let raft = Raft::new(conf.node, config, network, log, state_machine).await;
     let raft = raft.unwrap_or_else(|e| fatal!(e, "raft"));
-    raft.runtime_config().elect(false);
     // All nodes listed in dfsd.conf write the same first entry, so they can start in any order.  A
     // node that joined with a token gets its state and the log from its peers instead.
     match raft.is_initialized().await {

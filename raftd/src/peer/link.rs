@@ -14,7 +14,7 @@
 
 //! An outgoing connection to a peer, which reconnects by itself.
 //!
-//! A link stays connected even when it is idle, because openraft abandons a heartbeat after 100 ms,
+//! A link stays connected even when it is idle, because a heartbeat is abandoned after 100 ms,
 //! which may be less than a handshake takes.  A late reply to an abandoned request is dropped, and
 //! the connection is kept.
 //!

@@ -30,6 +30,22 @@ const ELECTION_MAX: Duration = Duration::from_millis(500);
 /// A voter that has acknowledged a leader votes for no other candidate for this long.  A restart
 /// erases that promise, so raftd serves no peer during its first LEASE.
 pub const LEASE: Duration = ELECTION_MAX;
+/// A follower does not stand for election for this long after any sign of the leader.
+pub const LEADER_HEARD: Duration = Duration::from_millis(200);
+
+const _: () = {
+    let (heartbeat, heard) = (HEARTBEAT.as_millis(), LEADER_HEARD.as_millis());
+    // openraft's voters keep their promise for the longest election timeout.  With a longer lease,
+    // a deposed leader would serve stale reads.
+    assert!(LEASE.as_millis() == ELECTION_MAX.as_millis());
+    // Two lost heartbeats must not end the lease.
+    assert!(3 * heartbeat < LEASE.as_millis());
+    // The random part of the timeout must separate two candidates.
+    assert!(ELECTION_MIN.as_millis() + heartbeat < ELECTION_MAX.as_millis());
+    // Elections stay off between two heartbeats.  They are checked once in each interval, and must
+    // be on again before the shortest timeout has passed.
+    assert!(heartbeat < heard && heard + heartbeat <= ELECTION_MIN.as_millis());
+};
 
 /// openraft's configuration; only settings that differ from its defaults are listed.
 pub fn config(cluster: &str) -> Config {
@@ -39,8 +55,9 @@ pub fn config(cluster: &str) -> Config {
         election_timeout_min: ELECTION_MIN.as_millis() as u64,
         election_timeout_max: ELECTION_MAX.as_millis() as u64,
         enable_pre_vote: Some(true),
-        // A restarted leader must not resume its term: followers may have entries of that term
-        // which never reached its own disk, and new entries would reuse their IDs.
+        // cluster/health.rs enables elections once it knows that the log was not rolled back.  A
+        // restarted leader must wait for that too.
+        enable_elect: false,
         enable_leader_restore: Some(false),
         // Followers write an entry in parallel with the leader.
         broadcast_submitted_on_append: Some(true),
@@ -50,8 +67,6 @@ pub fn config(cluster: &str) -> Config {
         allow_log_reversion: Some(true),
         // store/log_store/reader.rs also limits a batch by its size in bytes.
         max_payload_entries: 1024,
-        // A follower catches up from the log, however far behind it is.
-        replication_lag_threshold: u64::MAX,
         // raftd decides on checkpoints and purges itself (space/compaction.rs).
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

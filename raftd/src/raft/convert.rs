@@ -18,8 +18,8 @@ use crate::peer::wire::{Append, Appended, Body, Candidate, Entry, LogId, PeerMsg
 use crate::store::types::{self, TypeConfig};
 use crate::util::invalid;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft::{EntryPayload, Membership};
 use std::io;
@@ -66,19 +66,12 @@ impl From<LogId> for types::LogId {
     }
 }
 
-/// Drops a commit index from a later term than that of the leader's `vote`.  An openraft
-/// replication stream that outlives its term can pick one up, and the follower would then apply
-/// entries that were replaced.
-fn commit_in_term(commit: Option<LogId>, vote: Vote) -> Option<LogId> {
-    commit.filter(|id| (id.term, id.node) <= (vote.term, vote.node))
-}
-
 impl From<AppendEntriesRequest<TypeConfig>> for Append {
     fn from(rpc: AppendEntriesRequest<TypeConfig>) -> Append {
         Append {
             vote: rpc.vote.into(),
             prev: rpc.prev_log_id.map(LogId::from),
-            commit: commit_in_term(rpc.leader_commit.map(LogId::from), rpc.vote.into()),
+            commit: rpc.leader_commit.map(LogId::from),
             entries: rpc.entries.into_iter().map(Entry::from).collect(),
         }
     }
@@ -92,7 +85,7 @@ impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
         Ok(AppendEntriesRequest {
             vote: rpc.vote.into(),
             prev_log_id: rpc.prev.map(types::LogId::from),
-            leader_commit: commit_in_term(rpc.commit, rpc.vote).map(types::LogId::from),
+            leader_commit: rpc.commit.map(types::LogId::from),
             entries: entries.collect::<io::Result<_>>()?,
         })
     }
@@ -130,22 +123,25 @@ impl Entry {
     }
 }
 
-impl From<StreamAppendResult<TypeConfig>> for Appended {
-    fn from(result: StreamAppendResult<TypeConfig>) -> Appended {
+impl From<AppendResult<TypeConfig>> for Appended {
+    fn from(result: AppendResult<TypeConfig>) -> Appended {
         match result {
             Ok(id) => Appended::UpTo(id.map(LogId::from)),
-            Err(StreamAppendError::Conflict(id)) => Appended::Conflict(id.into()),
-            Err(StreamAppendError::HigherVote(vote)) => Appended::HigherVote(vote.into()),
+            Err(AppendError::Conflict { log_id, hint: _ }) => Appended::Conflict(log_id.into()),
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<Appended> for StreamAppendResult<TypeConfig> {
-    fn from(appended: Appended) -> StreamAppendResult<TypeConfig> {
+impl From<Appended> for AppendResult<TypeConfig> {
+    fn from(appended: Appended) -> AppendResult<TypeConfig> {
         match appended {
             Appended::UpTo(id) => Ok(id.map(types::LogId::from)),
-            Appended::Conflict(id) => Err(StreamAppendError::Conflict(id.into())),
-            Appended::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+            Appended::Conflict(id) => Err(AppendError::Conflict {
+                log_id: id.into(),
+                hint: None,
+            }),
+            Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         }
     }
 }
@@ -155,17 +151,21 @@ impl From<VoteRequest<TypeConfig>> for Candidate {
         Candidate {
             vote: rpc.vote.into(),
             last: rpc.last_log_id.map(LogId::from),
-            transfer: rpc.leadership_transfer,
+            transfer: rpc.leadership_transfer_from.is_some(),
         }
     }
 }
 
 impl From<Candidate> for VoteRequest<TypeConfig> {
     fn from(candidate: Candidate) -> VoteRequest<TypeConfig> {
+        // The message does not name the leader that began a transfer.  But each leader appends an
+        // entry of its own, and the target waits for all entries, so its last one names that leader.
+        let last = candidate.last.filter(|_| candidate.transfer);
+        let from = last.map(|last| types::Vote::new_committed(last.term, last.node));
         VoteRequest {
             vote: candidate.vote.into(),
             last_log_id: candidate.last.map(types::LogId::from),
-            leadership_transfer: candidate.transfer,
+            leadership_transfer_from: from,
         }
     }
 }
@@ -206,21 +206,15 @@ mod tests {
     use common::fs::NodeId;
 
     #[test]
-    fn the_commit_index_of_a_later_term_is_dropped() {
-        let (node, index) = (NodeId(1), 9);
-        let vote = Vote::from(types::Vote::new_committed(5, node));
-        for (term, is_kept) in [(4, true), (5, true), (6, false)] {
-            let commit = Some(LogId { term, node, index });
-            let append = Append {
-                vote,
-                prev: None,
-                commit,
-                entries: Vec::new(),
+    fn a_vote_request_keeps_the_leader_that_began_the_transfer() {
+        let leader = types::Vote::new_committed(5, NodeId(1));
+        for leadership_transfer_from in [None, Some(leader)] {
+            let sent = VoteRequest::<TypeConfig> {
+                vote: types::Vote::new(6, NodeId(2)),
+                last_log_id: Some(types::LogId::new(leader.leader_id, 9)),
+                leadership_transfer_from,
             };
-            let mut rpc = AppendEntriesRequest::try_from(append).unwrap();
-            assert_eq!(rpc.leader_commit.is_some(), is_kept, "received");
-            rpc.leader_commit = commit.map(types::LogId::from);
-            assert_eq!(Append::from(rpc).commit.is_some(), is_kept, "sent");
+            assert_eq!(VoteRequest::from(Candidate::from(sent.clone())), sent);
         }
     }
 }

@@ -18,7 +18,7 @@
 //! disks would cost the leader its lease.  But the lease needs no entry to be durable.  It needs
 //! only that the follower's vote is, and that the follower has restarted its election timer.
 
-use super::config::Raft;
+use super::config::{Raft, HEARTBEAT};
 use super::leader_lease::Leases;
 use crate::env::clock::sleep;
 use crate::peer::wire::Appended;
@@ -32,6 +32,9 @@ use std::time::Duration;
 const FLUSH_WAIT: Duration = Duration::from_millis(20);
 /// How often a heartbeat is checked again while the log is stalled for lack of space.
 const STALLED_WAIT: Duration = Duration::from_secs(1);
+
+// The early acknowledgement must leave before the next heartbeat is due.
+const _: () = assert!(FLUSH_WAIT.as_millis() < HEARTBEAT.as_millis());
 
 /// Passes a heartbeat to openraft and returns its answer; None if openraft has stopped.  If that
 /// takes long, acknowledges early with `UpTo(None)`, which claims no entry.

@@ -78,6 +78,7 @@ impl Inbound {
     pub async fn heartbeat(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
         check_leader(self.conn.peer, &rpc.vote)?;
         require(rpc.entries.is_empty(), "heartbeat with entries")?;
+        check_commit(&rpc)?;
         let rpc = rpc.try_into()?;
         let (raft, leases) = (self.raft.clone(), self.leases.clone());
         let answer = async move {
@@ -213,6 +214,7 @@ impl Inbound {
     pub async fn append(&mut self, id: Option<RequestId>, rpc: Append) -> io::Result<()> {
         check_leader(self.conn.peer, &rpc.vote)?;
         check_entries(&rpc)?;
+        check_commit(&rpc)?;
         let rpc = rpc.try_into()?;
         let running = self.appends.as_ref().filter(|appends| appends.register(id));
         let requests = match running {
@@ -308,6 +310,14 @@ fn check_proposals(batch: &[Proposal]) -> io::Result<()> {
     require(batch.iter().all(fits), "proposal too large")
 }
 
+/// Checks that the commit index is not that of a later leader, which may have replaced the entries
+/// that this node would then apply.
+fn check_commit(rpc: &Append) -> io::Result<()> {
+    let sender = (rpc.vote.term, rpc.vote.node);
+    let is_valid = rpc.commit.is_none_or(|id| (id.term, id.node) <= sender);
+    require(is_valid, "commit index of a later term")
+}
+
 /// Checks that indexes are consecutive, and that terms neither decrease nor exceed the sender's.
 fn check_entries(rpc: &Append) -> io::Result<()> {
     let mut prev = rpc.prev;
@@ -321,4 +331,25 @@ fn check_entries(rpc: &Append) -> io::Result<()> {
         prev = Some(id);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::wire;
+    use crate::store::types;
+
+    #[test]
+    fn the_commit_index_of_a_later_term_is_refused() {
+        let (node, index) = (NodeId(1), 9);
+        for (term, is_valid) in [(4, true), (5, true), (6, false)] {
+            let append = Append {
+                vote: types::Vote::new_committed(5, node).into(),
+                prev: None,
+                commit: Some(wire::LogId { term, node, index }),
+                entries: Vec::new(),
+            };
+            assert_eq!(check_commit(&append).is_ok(), is_valid);
+        }
+    }
 }

@@ -35,6 +35,9 @@ const SUSPEND_MIN: Duration = Duration::from_millis(50);
 /// A leader stops its heartbeats when their answers have been too late for a lease for this long.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
+// A reply is late if its age is between the two.
+const _: () = assert!(LEASE.as_millis() < LATE_MAX.as_millis());
+
 /// The state of the leader lease and of the read leases, in both roles.  It is created before
 /// openraft starts, because the network and the apply callback write to it.
 pub struct Leases {

@@ -15,7 +15,7 @@
 //! Outgoing Raft RPCs: openraft's network traits, implemented over the links of peer/link.rs.
 
 use super::batching::Batching;
-use super::config::SnapshotData;
+use super::config::{SnapshotData, HEARTBEAT, LEASE};
 use super::leader_lease::Leases;
 use crate::env::clock::{sleep, sleep_until, timeout, Instant};
 use crate::peer::link::Link;
@@ -29,8 +29,8 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
@@ -54,15 +54,14 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_millis(20);
 /// An append that only carries a new commit index waits this long for entries to travel with.  With
 /// a single writer, most messages would otherwise be of that kind.
 const COMMIT_DELAY: Duration = Duration::from_millis(5);
-/// The cluster version from which AppendOwn is sent.
-const OWN_SINCE: u16 = 14;
-/// The cluster version from which Commit is sent.
-const COMMIT_SINCE: u16 = 16;
 /// A smaller payload is cheaper to send back to its proposer than to look up there.
 const OWN_MIN: u32 = 4096;
 /// For a peer that is connected but does not answer; the link itself notices when it is
 /// dead.  A batch that is merely slow must not be sent again behind itself.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
+
+// A reply that could still renew the leader lease must not be discarded.
+const _: () = assert!(HEARTBEATS_MAX as u128 * HEARTBEAT.as_millis() > LEASE.as_millis());
 
 pub struct NetworkFactory {
     pub leases: Arc<Leases>,
@@ -102,20 +101,20 @@ pub struct Network {
 
 type Append = AppendEntriesRequest<TypeConfig>;
 type RpcError = RPCError<TypeConfig>;
-type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type Reply = Result<AppendResult<TypeConfig>, RpcError>;
 type VoteResult = Result<VoteResponse<TypeConfig>, RpcError>;
-type AppendResults<'s> = BoxStream<'s, AppendResult>;
+type Replies<'s> = BoxStream<'s, Reply>;
 
 fn unexpected() -> RpcError {
     lost(invalid("unexpected reply"))
 }
 
 impl Network {
-    /// Sends a heartbeat, and returns the newest reply to it or to an earlier one: openraft cancels
+    /// Sends a heartbeat, and returns the newest reply to it or to an earlier one: the caller cancels
     /// this call when the next heartbeat is due, which may be sooner than a round trip.  An earlier
     /// reply is safe to pass on, because the leader lease counts from each heartbeat's true send
     /// time.  A leader without a quorum sends none to live followers, which frees their votes.
-    async fn heartbeat(&mut self, rpc: Append) -> AppendResult {
+    async fn heartbeat(&mut self, rpc: Append) -> Reply {
         if self.leases.withholds_heartbeat(self.target) {
             return Err(unreachable(io::Error::other("no quorum")));
         }
@@ -141,11 +140,13 @@ impl Network {
         }
         match last {
             Some((sent, Ok(PeerMsg::AppendRep(rep)))) => {
-                let rep = StreamAppendResult::from(rep);
+                let rep = AppendResult::from(rep);
                 self.note_ack(term, sent, &rep);
                 // openraft would misread an earlier heartbeat's conflict as the reply to this one.
                 match rep {
-                    Err(StreamAppendError::Conflict(id)) if Some(id) != prev => Ok(Ok(None)),
+                    Err(AppendError::Conflict { log_id, .. }) if Some(log_id) != prev => {
+                        Ok(Ok(None))
+                    }
                     rep => Ok(rep),
                 }
             }
@@ -155,8 +156,8 @@ impl Network {
     }
 
     /// Counts a reply toward the leader lease, unless the follower has a higher vote.
-    fn note_ack(&self, term: u64, sent: Instant, rep: &StreamAppendResult<TypeConfig>) {
-        if !matches!(rep, Err(StreamAppendError::HigherVote(_))) {
+    fn note_ack(&self, term: u64, sent: Instant, rep: &AppendResult<TypeConfig>) {
+        if !matches!(rep, Err(AppendError::HigherVote(_))) {
             self.leases.note_ack(self.target, term, sent);
         }
     }
@@ -227,7 +228,7 @@ struct Pipeline<'s, S> {
 impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     /// Returns the follower's next reply.  Meanwhile sends the appends from openraft's `input`,
     /// within the limits on unanswered ones.  None when the input has ended and all is answered.
-    async fn next(&mut self) -> Option<AppendResult> {
+    async fn next(&mut self) -> Option<Reply> {
         loop {
             let has_capacity = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
             let waiting = !self.inflight.is_empty();
@@ -329,16 +330,12 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     /// is lost, the next heartbeat carries that index.
     fn needs_no_reply(&self, req: &Append) -> bool {
         let follows_entries = self.last_sent.is_some() && req.prev_log_id == self.last_sent;
-        let store = &self.net.leases.peers.me.store;
-        req.entries.is_empty() && follows_entries && store.cluster_version() >= COMMIT_SINCE
+        req.entries.is_empty() && follows_entries
     }
 
     /// The positions in `req` of the entries whose payloads the follower has proposed and still
-    /// has.  Small payloads are always sent, and so are all until every member supports AppendOwn.
+    /// has.  Small payloads are always sent.
     fn own_entries(&self, req: &Append) -> BTreeSet<u32> {
-        if self.net.leases.peers.me.store.cluster_version() < OWN_SINCE {
-            return BTreeSet::new();
-        }
         let is_own = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(cmd) if cmd.payload.len >= OWN_MIN => {
                 let (origin, index) = (cmd.origin, entry.log_id.index);
@@ -351,9 +348,9 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     }
 
     /// Handles the reply to the oldest append in flight.  Anything but success ends the pipeline.
-    async fn handle_reply(&mut self, (sent, rep): (Instant, io::Result<PeerMsg>)) -> AppendResult {
+    async fn handle_reply(&mut self, (sent, rep): (Instant, io::Result<PeerMsg>)) -> Reply {
         let rep = match rep {
-            Ok(PeerMsg::AppendRep(rep)) => StreamAppendResult::from(rep),
+            Ok(PeerMsg::AppendRep(rep)) => AppendResult::from(rep),
             Ok(PeerMsg::Refused) => {
                 // It may lack an omitted payload, so send all present entries whole from now on.
                 let last = self.net.leases.peers.own_last_index();
@@ -428,15 +425,11 @@ fn payload_bytes(req: &Append, own: &BTreeSet<u32>) -> usize {
 impl RaftNetworkV2<TypeConfig> for Network {
     type SnapshotData = SnapshotData;
 
-    async fn append_entries(
-        &mut self,
-        rpc: Append,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    async fn append_entries(&mut self, rpc: Append, _option: RPCOption) -> Reply {
         self.leases.raise_acked_index(commit_index(&rpc));
         let msg = PeerMsg::Append(rpc.into());
         match self.call(msg, APPEND_TIMEOUT).await? {
-            PeerMsg::AppendRep(rep) => Ok(StreamAppendResult::from(rep).into()),
+            PeerMsg::AppendRep(rep) => Ok(rep.into()),
             _ => Err(unexpected()),
         }
     }
@@ -445,24 +438,20 @@ impl RaftNetworkV2<TypeConfig> for Network {
     /// failure or rejection.  On openraft's heartbeat client, sends a single heartbeat instead.
     fn stream_append<'s, S>(
         &'s mut self,
-        input: S,
+        mut input: S,
         _option: RPCOption,
-    ) -> Pin<Box<dyn Future<Output = Result<AppendResults<'s>, RpcError>> + Send + 's>>
+    ) -> Pin<Box<dyn Future<Output = Result<Replies<'s>, RpcError>> + Send + 's>>
     where
         S: Stream<Item = Append> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft's backoff after an error delays the first request.  Checking the link before
-            // that request has come would retry without a pause.
-            let mut input = input.peekable();
-            if Pin::new(&mut input).peek().await.is_none() {
-                return Ok(stream::empty().boxed());
-            }
             if self.heartbeats.is_some() {
                 let Some(rpc) = input.next().await else {
                     return Ok(stream::empty().boxed());
                 };
-                let answer = self.heartbeat(rpc).await?;
+                // openraft sends no further heartbeat to this peer until this call returns.
+                let answer = timeout(HEARTBEAT, self.heartbeat(rpc)).await;
+                let answer = answer.map_err(|elapsed| lost(elapsed.into()))??;
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
             let peers = &self.leases.peers;

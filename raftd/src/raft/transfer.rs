@@ -16,8 +16,8 @@
 //! when the leader is unhealthy (cluster/health.rs), and by `dfsctl transfer`.
 //!
 //! Once a transfer has begun, the leader appends no entries and sends no heartbeats, even if the
-//! transfer fails.  In that case an election follows about a second later, and cluster/health.rs
-//! retries the transfer if this node is still the leader.
+//! transfer fails.  In that case an election follows within about a second.  If this node declines
+//! leadership and is still the leader, cluster/health.rs retries the transfer.
 
 use super::config::Raft;
 use super::Consensus;
