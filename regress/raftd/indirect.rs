@@ -23,9 +23,7 @@ const MIB: u64 = 1 << 20;
 /// A node with indirect writes enabled that has applied nothing since its checkpoint.
 fn placing(dir: &Path) -> Node {
     let node = Node::unapplied(dir);
-    node.store
-        .set_cluster_version(raftd::store::indirect::SINCE)
-        .unwrap();
+    node.store.set_cluster_version(15).unwrap();
     node
 }
 
@@ -122,10 +120,9 @@ fn large_appends_bypass_the_log_without_a_copy() {
 }
 
 #[test]
-fn disabled_at_an_older_cluster_version() {
+fn disabled_until_allowed() {
     let dir = Dir::new("placed");
     let mut node = Node::open(&dir.0);
-    node.store.set_cluster_version(14).unwrap();
     node.run(head());
     let ino = node.create("f");
     node.op(write(ino, WriteAt::Offset(0)), &bytes(1, MIB))

@@ -573,7 +573,7 @@ impl Filesystem for Device {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        // The lock may cover more than its own byte, in a cluster with older nodes.
+        // A lock that the previous release took below cluster version 16 covers the whole file too.
         let range = match typ {
             F_UNLCK => LockRange::WHOLE_AND_FLOCK,
             _ => LockRange::FLOCK,

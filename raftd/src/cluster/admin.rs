@@ -19,8 +19,9 @@
 use super::address;
 use super::membership::{
     can_spare, commit, find_member, has_left, has_voter_slot, is_member, is_reachable_from,
-    is_voter, member_table, next_cluster_version, rejoins_as, wait_until, TIMEOUT,
+    is_voter, member_table, rejoins_as, wait_until, TIMEOUT,
 };
+use super::version::next_cluster_version;
 use crate::fs::op::Op;
 use crate::raft::Consensus;
 use crate::session::delegation::Delegations;

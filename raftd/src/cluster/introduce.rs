@@ -46,8 +46,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The protocol version that has certificates.
-const SINCE: u16 = 16;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(1);
 /// A node that has heard from a leader within this time learns of new members from the log.
@@ -99,13 +97,9 @@ fn stored_chain(consensus: &Consensus) -> Option<Vec<Certificate>> {
 fn is_oldest(consensus: &Consensus) -> bool {
     let age = |node| (consensus.store.known_peers().is_replaced(node), node);
     let mut running = consensus.peers.members();
-    running.retain(|node| can_sign(consensus, *node));
+    running.retain(|node| consensus.is_up(*node));
     running.retain(|node| age(*node) < age(consensus.id()));
     running.is_empty() && has_leader(consensus)
-}
-
-fn can_sign(consensus: &Consensus, node: NodeId) -> bool {
-    consensus.is_up(node) && consensus.peers.version(node) >= Some(SINCE)
 }
 
 fn has_leader(consensus: &Consensus) -> bool {
@@ -125,7 +119,7 @@ async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
             continue;
         }
         let mut signers = peers.members();
-        signers.retain(|signer| can_sign(consensus, *signer));
+        signers.retain(|signer| consensus.is_up(*signer));
         for link in signers.into_iter().filter_map(|id| peers.control(id).ok()) {
             let chain = match link.call(PeerMsg::Certify, REQUEST_TIMEOUT).await {
                 Ok(PeerMsg::CertifyRep(chain)) if is_own(consensus, &chain) => chain,

@@ -23,9 +23,8 @@
 //!    <----------------  JoinRep         the new node ID, and all members
 //! ```
 //!
-//! JoinOffer and JoinAccept are left out if either node has version 15.  The new node then restarts
-//! and copies the file system (repair/resync.rs).  If the reply is lost it may ask again: its key
-//! identifies it.
+//! The new node then restarts and copies the file system (repair/resync.rs).  If the reply is lost
+//! it may ask again: its key identifies it.
 
 use super::membership::{has_voter_slot, member_table, TIMEOUT};
 use super::token::{fingerprint, is_revoked, sha256, Token};
@@ -53,8 +52,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The protocol version that has JoinOffer, JoinAccept and JoinRefused.
-const OFFER_SINCE: u16 = 16;
 
 /// Fails if the data directory already belongs to a cluster.
 fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
@@ -129,15 +126,10 @@ impl Refusal {
         }
     }
 
-    /// The reply to a node with this protocol `version` that asked to join at `addr`.
-    fn reply(self, version: u16, addr: SocketAddr) -> PeerMsg {
+    fn reply(self) -> PeerMsg {
         let text = match self {
             Refusal::Denied(denied) => return PeerMsg::JoinRep(Err(denied)),
-            Refusal::Address(_) if version < OFFER_SINCE => {
-                return PeerMsg::JoinRep(Err(Denied::Unreachable(addr)))
-            }
             Refusal::Address(text) => text,
-            // Only a cluster that refuses version 15 in the handshake can revoke tokens.
             Refusal::Revoked => "token: revoked: make a new one with dfsctl token".into(),
         };
         PeerMsg::JoinRefused(text)
@@ -155,7 +147,7 @@ pub async fn admit(
     proof: [u8; 32],
     key: PublicKey,
 ) -> io::Result<()> {
-    let (mut reader, mut writer, version) = (conn.reader, conn.writer, conn.version);
+    let (mut reader, mut writer) = (conn.reader, conn.writer);
     reader.restrict();
     let frame = timeout(TIMEOUT, reader.read()).await?;
     let (id, request) = match frame? {
@@ -174,16 +166,14 @@ pub async fn admit(
     };
     let warnings = match check_request(consensus, &token, &identity, request.role, from).await {
         Ok(warnings) => warnings,
-        Err(refusal) => return writer.write(id, refusal.reply(version, addr)).await,
+        Err(refusal) => return writer.write(id, refusal.reply()).await,
     };
-    if version >= OFFER_SINCE {
-        let space = fit::space_needed(&consensus.store).map_err(io::Error::other)?;
-        let offer = PeerMsg::JoinOffer { space, warnings };
-        writer.write(id, offer).await?;
-        let Some((_, PeerMsg::JoinAccept)) = timeout(TIMEOUT, reader.read()).await?? else {
-            return Err(invalid("the node has withdrawn its join request"));
-        };
-    }
+    let space = fit::space_needed(&consensus.store).map_err(io::Error::other)?;
+    let offer = PeerMsg::JoinOffer { space, warnings };
+    writer.write(id, offer).await?;
+    let Some((_, PeerMsg::JoinAccept)) = timeout(TIMEOUT, reader.read()).await?? else {
+        return Err(invalid("the node has withdrawn its join request"));
+    };
     let op = Op::Join {
         token,
         identity,
@@ -196,7 +186,7 @@ pub async fn admit(
             log_info!("node {}: joining from {addr}", joined.node);
             PeerMsg::JoinRep(Ok(joined))
         }
-        Err(e) => Refusal::of_token(consensus, &token, e).reply(version, addr),
+        Err(e) => Refusal::of_token(consensus, &token, e).reply(),
     };
     writer.write(id, reply).await
 }

@@ -17,7 +17,6 @@
 use crate::env::clock::{sleep, Instant};
 use crate::fs::op::{Identity, Op};
 use crate::fs::{member, Member};
-use crate::peer::handshake::VERSIONS;
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::session::expiry;
@@ -143,22 +142,6 @@ pub async fn change_membership(
 pub(super) async fn commit(consensus: &Consensus, op: Op) -> Result<(), String> {
     let done = consensus.commit(op, TIMEOUT).await;
     done.map_err(|e| e.to_string())
-}
-
-/// The highest protocol version that all members except `without` support.  None unless that is
-/// above the current cluster version and all of them are connected.
-pub(super) fn next_cluster_version(consensus: &Consensus, without: Option<NodeId>) -> Option<u16> {
-    let (peers, members) = (&consensus.peers, consensus.metrics().membership_config);
-    // A node that has just stopped may come back with a different version.
-    let is_connected = |node| peers.control(node).is_ok_and(|link| link.check().is_ok());
-    let version_of = |node: NodeId| match peers.view(node) {
-        _ if node == peers.me.node || Some(node) == without => Some(*VERSIONS.end()),
-        Some(view) if view.up && is_connected(node) => peers.version(node),
-        _ => None,
-    };
-    let all: Option<Vec<u16>> = members.nodes().map(|(id, _)| version_of(*id)).collect();
-    let lowest = all?.into_iter().min()?.min(*VERSIONS.end());
-    (lowest > consensus.store.cluster_version()).then_some(lowest)
 }
 
 /// The table entry of `node`; an error if there is none or it was removed.

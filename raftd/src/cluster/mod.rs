@@ -22,6 +22,7 @@
 //! | --- | --- |
 //! | `membership` | queries and single changes, shared by the other modules |
 //! | `reconcile` | makes the Raft membership follow the member table |
+//! | `version` | raises the cluster version |
 //! | `admin` | dfsctl leave, remove, promote, demote and address |
 //! | `join`, `rejoin` | dfsctl init and join; readmission after the loss of Raft state |
 //! | `introduce` | proves this node's membership to a member that has missed its join |
@@ -47,3 +48,4 @@ pub mod recover;
 pub mod rejoin;
 pub mod replace;
 pub mod token;
+pub mod version;

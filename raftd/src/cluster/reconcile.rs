@@ -20,8 +20,9 @@
 
 use super::membership::{
     can_spare, change_membership, commit, has_locks, is_caught_up, is_departing, is_member,
-    is_voter, member_table, next_cluster_version, own_addr, rejoins_as, POLL_INTERVAL, TIMEOUT,
+    is_voter, member_table, own_addr, rejoins_as, POLL_INTERVAL, TIMEOUT,
 };
+use super::version::next_cluster_version;
 use super::{pins, replace};
 use crate::env::clock::{tick, timeout, Instant};
 use crate::env::task::block_in_place;

@@ -22,7 +22,7 @@ use super::membership::{commit, own_addr, TIMEOUT};
 use crate::env::clock::now;
 use crate::env::random::random_u64;
 use crate::fs::op::{Op, TokenHash};
-use crate::fs::token::{self as records, NOTES_SINCE};
+use crate::fs::token as records;
 use crate::raft::Consensus;
 use crate::store::datadir::key::PublicKey;
 use crate::store::read_error::fs_error;
@@ -118,7 +118,7 @@ pub async fn create(
     let secret = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
     let (token, mut until) = (sha256(&secret), now());
     until.sec = until.sec.saturating_add(LIFETIME);
-    let op = match lost.filter(|_| consensus.store.cluster_version() >= NOTES_SINCE) {
+    let op = match lost {
         Some(replaces) => Op::AddSuccessorToken {
             token,
             until,
@@ -166,11 +166,6 @@ pub async fn revoke(consensus: &Consensus, text: &str) -> Result<(), String> {
     let all = all.map_err(|e| fs_error(e).to_string())?;
     let found = all.iter().find(|(token, _)| token.starts_with(&prefix));
     let token = found.ok_or(UNKNOWN)?.0;
-    if consensus.store.cluster_version() < NOTES_SINCE {
-        let cause = "a member is down or has an older version: upgrade all members, \
-                     or let the token expire";
-        return Err(cause.into());
-    }
     let revoked = consensus.commit(Op::RevokeToken { token }, TIMEOUT).await;
     revoked.map_err(|e| match e {
         FsError::NotFound => UNKNOWN.into(),

@@ -36,8 +36,6 @@ use common::fs::{InodeNo, Time, FILE_MAX};
 use common::lock::LockRange;
 use std::io;
 
-/// The cluster version from which `Op::Group` is proposed.
-pub const GROUP_SINCE: u16 = 16;
 /// Maximum number of operations in a group; apply ignores the rest.
 pub const GROUP_MAX: u32 = 256;
 

@@ -22,7 +22,7 @@
 //! Voter, Witness, Learner --> Leaving --> Removed: its data directory is refused forever
 //! ```
 //!
-//! The cluster version is the protocol version that all members support.  No entry uses a feature
+//! The cluster version is the protocol version that members must support.  No entry uses a feature
 //! before the cluster version has reached the version that introduced it.
 
 use super::effects::{Change, Member};

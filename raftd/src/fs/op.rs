@@ -234,7 +234,7 @@ pub enum Op {
         store: u64,
         step: ReplaceStep,
     },
-    /// Raises the cluster version, once all members support it.
+    /// Raises the cluster version; see cluster/version.rs.
     SetClusterVersion(u16),
     // The variants from here on need cluster version 12.
     /// Stores a join token that is valid until this time, by the issuing node's clock.
@@ -543,15 +543,13 @@ pub enum RenameHow {
     Replace,
     NoReplace,
     Exchange,
-    /// Since cluster version `WHITEOUT_SINCE`: leaves a whiteout, the character device 0:0, under
+    /// Since cluster version 16: leaves a whiteout, the character device 0:0, under
     /// the old name.  It belongs to `cred`.
     Whiteout {
         no_replace: bool,
         cred: Cred,
     },
 }
-
-pub const WHITEOUT_SINCE: u16 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteAt {

@@ -28,9 +28,6 @@ use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The cluster version that has `Op::OverwriteLimit`.
-pub const SINCE: u16 = 16;
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct OverwriteLimits {
     /// Blocks written while any node had a limit.

@@ -23,9 +23,6 @@ use crate::meta::{decode, MetaError, MetaResult, View};
 use common::fs::{FsError, NodeId, Time};
 use serde::{Deserialize, Serialize};
 
-/// The cluster version that has `TokenNote` and the operations that write it.
-pub const NOTES_SINCE: u16 = 16;
-
 /// Seconds that an expired token is kept, to allow for clock differences between nodes.
 const CLOCK_SKEW_MAX: i64 = 86400;
 

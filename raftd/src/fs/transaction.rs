@@ -32,9 +32,6 @@ use common::fs::{
 };
 use common::transaction::{Abort, Access, Condition, Expect, Step, Transaction, TreePath, Version};
 
-/// The cluster version from which transactions are used.
-pub const SINCE: u16 = 16;
-
 /// Where the resolution of a path has ended.
 pub struct Place<'p> {
     /// The deepest directory above the path that exists.

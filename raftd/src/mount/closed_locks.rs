@@ -34,8 +34,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, Semaphore};
 
-/// The first cluster version that has `PeerMsg::AwaitUnlocks`.
-const SINCE: u16 = 16;
 /// How long to wait for a holder, which may have failed.  After that its locks count as held.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -106,7 +104,7 @@ impl Mounts {
         if node == peers.me.node {
             return Some(self.await_unlocks(ino).await);
         }
-        if self.store.cluster_version() < SINCE || !peers.view(node)?.up {
+        if !peers.view(node)?.up {
             return None;
         }
         let slot = self.unlock_queries.peer_slots.acquire();

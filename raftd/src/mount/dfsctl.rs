@@ -25,7 +25,6 @@ use super::channel::Channel;
 use super::{Client, FsResult, Mounts, Peer};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
-use crate::fs::transaction;
 use crate::raft::proposer::ClientId;
 use common::conf::{Mount, MountId};
 use common::fs::{FsError, InodeNo, ReqId};
@@ -78,13 +77,10 @@ impl Client {
     }
 
     /// Converts Stage or Transaction to a log operation.  Their paths would let a fused leave its
-    /// subtree, and a node of an older release could not apply them.
+    /// subtree.
     pub(super) fn to_transaction_op(&self, op: FsOp) -> FsResult<Op> {
         if !self.is_dfsctl() {
             return Err(FsError::NoPermission);
-        }
-        if self.mounts.store.cluster_version() < transaction::SINCE {
-            return Err(FsError::Unsupported);
         }
         match op {
             FsOp::Stage { path } if path.0.len() <= PATH_BYTES_MAX => Ok(Op::Stage { path }),

@@ -29,9 +29,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-/// The first cluster version in which flock(2) and fcntl(2) locks are independent.
-const FLOCK_SINCE: u16 = 16;
-
 /// The callback that tells a client that a lock owner has lost its locks on an inode.  It returns
 /// whether the message was sent, so that an acknowledgement will follow.
 pub(super) fn lost(client: Weak<Client>) -> OnLoss {
@@ -168,18 +165,11 @@ impl Client {
         }
     }
 
-    /// Nodes of cluster version 15 lock the whole file for flock(2).  While there may be any, a
-    /// flock(2) lock covers both ranges, so that it excludes theirs and all later ones.
-    ///
     /// A node with `ahead yes` does not protect its programs, because the expiry of any lock loses
     /// the operations that it has acknowledged early.
     fn range_to_lock(&self, range: LockRange) -> FsResult<LockRange> {
-        let is_mixed = self.mounts.store.cluster_version() < FLOCK_SINCE;
         match range {
-            LockRange::FLOCK if is_mixed => Ok(LockRange::WHOLE_AND_FLOCK),
-            LockRange::EXEC if is_mixed || self.mounts.delegations.is_enabled() => {
-                Err(FsError::Unsupported)
-            }
+            LockRange::EXEC if self.mounts.delegations.is_enabled() => Err(FsError::Unsupported),
             _ => Ok(range),
         }
     }

@@ -22,12 +22,11 @@ use super::speculate::MutationRequest;
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
-use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt, WHITEOUT_SINCE};
-use crate::fs::{dirent, inode, Delegation, Outcome, Reply};
+use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
+use crate::fs::{dirent, Delegation, Outcome, Reply};
 use crate::raft::proposer::journal::RequestKey;
 use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::session::delegation::RecallKind;
-use crate::store::indirect;
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::ctl::Wait;
@@ -478,7 +477,7 @@ impl Client {
                 new_name,
                 how: match (no_replace, exchange) {
                     _ if whiteout => {
-                        if exchange || self.mounts.store.cluster_version() < WHITEOUT_SINCE {
+                        if exchange {
                             return Err(FsError::Invalid);
                         }
                         RenameHow::Whiteout { no_replace, cred }
@@ -506,10 +505,7 @@ impl Client {
             } => Op::Write {
                 ino: self.to_global_ino(ino)?,
                 at: match append {
-                    true if self.mounts.store.cluster_version() >= indirect::SINCE => {
-                        WriteAt::EndAt(offset)
-                    }
-                    true => WriteAt::End,
+                    true => WriteAt::EndAt(offset),
                     false => WriteAt::Offset(offset),
                 },
                 kill_priv,
@@ -540,7 +536,7 @@ impl Client {
                 parent,
                 mode,
                 umask,
-            } if self.mounts.store.cluster_version() >= inode::BIRTH_SINCE => Op::Tmpfile {
+            } => Op::Tmpfile {
                 parent: self.to_global_ino(parent)?,
                 mode,
                 umask,

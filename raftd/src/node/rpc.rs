@@ -131,11 +131,11 @@ async fn route(
         | PeerMsg::Rejoin(_)
         | PeerMsg::Report { .. }
         | PeerMsg::Verify(_)
-        | PeerMsg::AwaitUnlocks(_)
-        | PeerMsg::RecallToAcquire(_) => {
+        | PeerMsg::AwaitUnlocks(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
         }
+        PeerMsg::RecallToAcquire(_) => return Err(invalid("obsolete request")),
         PeerMsg::AppendRep(_)
         | PeerMsg::SnapshotRep(_)
         | PeerMsg::FetchRep(_)
@@ -183,7 +183,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             let flushed = delegations.serve_recall(holder, RecallKind::Flush).await;
             flushed.map(PeerMsg::RecallRep)
         }
-        PeerMsg::Recall { holder, .. } | PeerMsg::RecallToAcquire(holder) => {
+        PeerMsg::Recall { holder, .. } => {
             let flushed = delegations.serve_recall(holder, RecallKind::Return).await;
             flushed.map(PeerMsg::RecallRep)
         }
@@ -347,6 +347,7 @@ mod tests {
             PeerMsg::Vote(candidate(vote(3, false))),
             PeerMsg::PreVote(candidate(vote(2, true))),
             PeerMsg::NotLeader,
+            PeerMsg::RecallToAcquire(NodeId(1)),
             PeerMsg::TransferLeaderRep(true),
             PeerMsg::Join(JoinReq {
                 addr: None,

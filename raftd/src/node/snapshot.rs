@@ -31,7 +31,6 @@ use common::snapshot::{Schedule, SnapshotKind, SCHEDULES_MAX, SNAPSHOTS_MAX};
 /// The kind of all problems with snapshots.
 pub const SNAPSHOT: &str = "snapshot";
 
-const NOT_UPGRADED: &str = "a member is down or has an older version: upgrade all members";
 const NOT_CURRENT: &str = "this node is not current: the list may be outdated";
 
 impl Node {
@@ -86,15 +85,11 @@ impl Node {
         })
     }
 
-    /// Makes the local state current, and checks that all members can apply snapshot operations.
+    /// Makes the local state current.
     async fn prepare_snapshot_command(&self) -> Result<(), String> {
         let synced = self.consensus.sync(QUOTA_TIMEOUT).await;
         // Nothing is proposed yet, so the outcome is certain.
-        synced.map_err(|_| "no quorum, or this node is not current: see dfsctl status")?;
-        match self.consensus.store.cluster_version() {
-            snapshot::SINCE.. => Ok(()),
-            _ => Err(NOT_UPGRADED.into()),
-        }
+        synced.map_err(|_| "no quorum, or this node is not current: see dfsctl status".into())
     }
 
     /// The records of dfsctl show snapshots.  They come from one state, so the sizes add up.

@@ -18,7 +18,7 @@ use super::applied::{apply_callback, restore_members};
 use super::hooks::Hooks;
 use super::parent::Parent;
 use super::Node;
-use crate::cluster::{health, introduce, reconcile, recover};
+use crate::cluster::{health, introduce, reconcile, recover, version};
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
@@ -215,6 +215,7 @@ impl Node {
         spawn(divergence::watch_peers(consensus()));
         spawn(health::watch_contact(consensus(), self.health.clone()));
         if !is_resyncing {
+            spawn(version::raise_to_lowest(consensus()));
             spawn(blocks::run(consensus()));
             spawn(scrub::scrub(consensus().store, conf()));
             spawn(verify::recheck(consensus(), self.differences.clone()));

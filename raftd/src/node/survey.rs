@@ -28,38 +28,28 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The first protocol version that has `PeerMsg::Report`.
-const SINCE: u16 = 16;
 /// The time that a peer gets to answer, beyond that for a write probe.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Member {
     id: NodeId,
     is_witness: bool,
-    answer: Answer,
+    has_reported: bool,
     /// For a member without a report: what this node knows of it.
     report: NodeReport,
-}
-
-#[derive(PartialEq)]
-enum Answer {
-    Report,
-    /// It is up, but its release cannot report.
-    Pong,
-    None,
 }
 
 impl Member {
     /// Whether it stores new log entries, as far as is known.
     fn is_working(&self) -> bool {
         let faults = [NOT_MEMBER, RESYNC, STALLED];
-        self.answer != Answer::None && !faults.iter().any(|kind| self.report.has(kind))
+        self.has_reported && !faults.iter().any(|kind| self.report.has(kind))
     }
 
     fn record(&self) -> CtlRep {
         CtlRep::Node(CtlNode {
             id: self.id,
-            has_reported: self.answer == Answer::Report,
+            has_reported: self.has_reported,
             disk: self.report.disk,
         })
     }
@@ -106,7 +96,7 @@ impl Node {
         members.push(Member {
             id: self.consensus.id(),
             is_witness: self.consensus.store.is_witness(),
-            answer: Answer::Report,
+            has_reported: true,
             report: own.report.clone(),
         });
         members.sort_by_key(|member| member.id);
@@ -115,50 +105,31 @@ impl Node {
 
     async fn ask(&self, id: NodeId, probe: bool) -> Member {
         let peers = &self.consensus.peers;
-        let request = match peers.version(id) {
-            Some(SINCE..) => PeerMsg::Report { probe },
-            _ => PeerMsg::Ping,
-        };
+        let request = PeerMsg::Report { probe };
         let limit = match probe {
             true => ANSWER_TIMEOUT + REPORT_TIMEOUT,
             false => ANSWER_TIMEOUT,
         };
         let reply = async { peers.control(id)?.call(request, limit).await }.await;
         let is_witness = peers.view(id).is_some_and(|view| view.is_witness);
-        let only = |problem| NodeReport {
-            problems: vec![problem],
-            ..NodeReport::default()
-        };
-        let (answer, mut report) = match reply {
-            Ok(PeerMsg::ReportRep(report)) => (Answer::Report, report),
-            Ok(PeerMsg::Pong(pong)) => {
-                // A witness always declines leadership.
-                let problem = old_release(pong.resync.is_some(), pong.unhealthy && !is_witness);
-                (Answer::Pong, only(problem))
+        let (has_reported, mut report) = match reply {
+            Ok(PeerMsg::ReportRep(report)) => (true, report),
+            _ => {
+                let report = NodeReport {
+                    problems: vec![peers.diagnose(id)],
+                    ..NodeReport::default()
+                };
+                (false, report)
             }
-            _ => (Answer::None, only(peers.diagnose(id))),
         };
         report::limit(&mut report, id);
         Member {
             id,
             is_witness,
-            answer,
+            has_reported,
             report,
         }
     }
-}
-
-/// What can be said of a peer that is too old to report.
-fn old_release(is_resyncing: bool, is_unhealthy: bool) -> CtlProblem {
-    let (severity, kind, state) = match (is_resyncing, is_unhealthy) {
-        (true, _) => (Warning, RESYNC, "resyncing; "),
-        // That is no fault if the cause is only its distance from the other nodes.
-        (false, true) => (Notice, "release", "declines leadership; "),
-        (false, false) => (Notice, "release", ""),
-    };
-    let text = format!("{state}older release: its alarms, mounts and disk are unknown");
-    let remedy = "run dfsctl status on it, and upgrade it";
-    CtlProblem::new(severity, kind, text, remedy)
 }
 
 /// The problems of the members and of their cluster, as node `me` sees them.  `voters` has two sets
@@ -185,7 +156,7 @@ fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<Ctl
 
 /// The members that answer this node, but not another one.
 fn broken_links(members: &[Member]) -> Vec<CtlProblem> {
-    let answering = ids(members, |m| m.answer != Answer::None);
+    let answering = ids(members, |m| m.has_reported);
     let mut problems = Vec::new();
     for member in members {
         for lost in &member.report.unreachable {
@@ -207,7 +178,7 @@ fn majority(voters: &BTreeSet<NodeId>) -> usize {
 }
 
 fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
-    let up = &ids(members, |m| m.answer != Answer::None) & voters;
+    let up = &ids(members, |m| m.has_reported) & voters;
     (up.len() < majority(voters)).then(|| {
         let text = format!("no quorum: reaches {} of {} voters", up.len(), voters.len());
         let (down, recover) = (list(&(voters - &up)), see("Loss of quorum"));
@@ -295,10 +266,7 @@ mod tests {
             members.push(Member {
                 id,
                 is_witness: word.starts_with('w'),
-                answer: match word.ends_with('-') {
-                    true => Answer::None,
-                    false => Answer::Report,
-                },
+                has_reported: !word.ends_with('-'),
                 report: NodeReport {
                     problems: problems.collect(),
                     ..NodeReport::default()

@@ -20,12 +20,14 @@ use crate::env::clock::Instant;
 use common::ctl::health::{CtlProblem, Severity};
 use common::fs::NodeId;
 use common::log::reason;
+use common::log_warnx;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
 /// A refused caller counts for this long.  A live peer calls again sooner (link.rs).
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
+const UPGRADE: &str = "upgrade the node with the older release";
 
 impl Peers {
     /// Records why a caller was refused, if it has a peer's address.  Of two nodes with different
@@ -36,9 +38,15 @@ impl Peers {
         else {
             return;
         };
+        let mut is_new = false;
         let mut table = self.table.lock();
         for peer in table.values_mut().filter(|peer| peer.addr.ip() == from) {
-            peer.refused_call = Some((refusal.clone(), Instant::now()));
+            let last = peer.refused_call.replace((refusal.clone(), Instant::now()));
+            is_new |= last.is_none_or(|(_, at)| at.elapsed() >= REFUSAL_LIFETIME);
+        }
+        drop(table);
+        if is_new && matches!(refusal, Refusal::Versions { .. }) {
+            log_warnx!("{from}: refused: {refusal}: {UPGRADE}");
         }
     }
 
@@ -105,7 +113,7 @@ impl Peers {
             false => format!("stop node {node}, then dfsctl token {node} on another node"),
         };
         match refusal {
-            Refusal::Versions { .. } => "upgrade the node with the older release".into(),
+            Refusal::Versions { .. } => UPGRADE.into(),
             Refusal::ClusterName => "correct the cluster name in its dfsd.conf".into(),
             Refusal::OtherNode { .. } => format!("correct the address: dfsctl address {id} ..."),
             Refusal::Secret => "copy dfsd.key from a working node, and restart dfsd".into(),

@@ -123,10 +123,7 @@ impl Conn {
                 buf: BytesMut::with_capacity(16 << 10),
                 is_member: true,
             },
-            writer: FrameWriter {
-                half: writer,
-                written: 0,
-            },
+            writer: FrameWriter { half: writer },
             peer,
             store,
             key: session.key,
@@ -260,8 +257,6 @@ fn attach_payloads(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
 
 pub struct FrameWriter {
     pub(crate) half: WriteHalf<TlsStream>,
-    /// The number of bytes written so far.
-    pub(super) written: u64,
 }
 
 impl FrameWriter {
@@ -292,7 +287,6 @@ impl FrameWriter {
 
     async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.half.write_all(bytes).await?;
-        self.written += bytes.len() as u64;
         TRAFFIC.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         Ok(())
     }

@@ -23,7 +23,7 @@
 //!       8    2  the sender's lowest protocol version; all integers are little-endian
 //!      10    2  its highest version; the nodes use the highest that both support
 //!      12    1  length of the cluster name
-//!      13    3  the sender's incarnation, random; 0 from a release that has none
+//!      13    3  the sender's incarnation, random
 //!      16    8  the sender's node ID
 //!      24    8  the node ID that it expects of the receiver
 //!      32   64  cluster name, zero-padded
@@ -73,7 +73,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The protocol versions of this release, which wire.rs lists.  The lowest is that of the previous
 /// release; it is refused once the cluster version has been raised above it.
-pub const VERSIONS: RangeInclusive<u16> = 15..=16;
+pub const VERSIONS: RangeInclusive<u16> = 16..=16;
 /// The ID of a node that is not in a cluster yet.
 pub const NO_NODE_ID: NodeId = NodeId(0);
 const MAGIC: &[u8; 8] = b"dfsdpeer";
@@ -182,7 +182,7 @@ impl LocalNode {
     }
 
     /// The oldest protocol version of this release, or the cluster version if that is higher.
-    fn lowest_version(&self) -> u16 {
+    pub fn lowest_version(&self) -> u16 {
         self.store.cluster_version().max(*VERSIONS.start())
     }
 

@@ -20,8 +20,7 @@
 //!
 //! A connection on which no byte arrives for SILENCE is dead, and is replaced at once: TCP would
 //! take minutes to notice, and backs off as long as an outage has lasted.  The peer sends
-//! keep-alives however busy it is (server.rs), so a slow link is not mistaken for a dead one.  A
-//! peer of version 15 sends none, and is pinged instead.
+//! keep-alives however busy it is (server.rs), so a slow link is not mistaken for a dead one.
 //!
 //! There are two links to each member:
 //!
@@ -44,7 +43,6 @@ use common::log_debug;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -55,11 +53,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(2);
-/// SILENCE for a peer without keep-alives, whose pong can wait behind an entire batch.
-const SILENCE_PINGED: Duration = Duration::from_secs(4);
-const PING_EVERY: Duration = Duration::from_millis(500);
-/// Without keep-alives a ping also follows this many bytes: the socket can buffer many seconds.
-const PING_BYTES: u64 = 256 << 10;
 /// An idle link pings this often, or the peer would close the connection (server.rs).
 const IDLE_PING: Duration = Duration::from_secs(2);
 /// At this many unanswered requests, those that their callers have abandoned are dropped.
@@ -210,8 +203,8 @@ async fn maintain(
 type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
 
 /// Writes requests and delivers replies until the connection fails or falls silent, or the peer is
-/// no longer trusted.  A peer that sends keep-alives is pinged only when the link is idle,
-/// an older one often.  NotLeader refuses a one-way message, and counts as a loss.
+/// no longer trusted.  Pings the peer when the link is idle.  NotLeader refuses a one-way
+/// message, and counts as a loss.
 async fn exchange(
     conn: &mut Conn,
     requests: &mut mpsc::Receiver<Request>,
@@ -221,34 +214,18 @@ async fn exchange(
     let (peer, store, key) = (conn.peer, conn.store, conn.key);
     let (reader, writer) = (&mut conn.reader, &mut conn.writer);
     let waiting = Mutex::<Waiting>::default();
-    let sends_keep_alives = AtomicBool::new(false);
     let write = async {
         let mut id = RequestId::KEEP_ALIVE;
-        let (mut pinged_at, mut pinged_after) = (Instant::now(), 0);
         loop {
-            let next_ping = match sends_keep_alives.load(Ordering::Relaxed) {
-                true => IDLE_PING,
-                false if writer.written - pinged_after >= PING_BYTES => Duration::ZERO,
-                false => PING_EVERY,
-            };
-            let left = next_ping.checked_sub(pinged_at.elapsed());
-            let request = match left {
-                Some(left) => match timeout(left, requests.recv()).await {
-                    Ok(request) => request.ok_or_else(lost)?,
-                    Err(_) => continue,
+            let request = match timeout(IDLE_PING, requests.recv()).await {
+                Ok(request) => request.ok_or_else(lost)?,
+                Err(_) => Request {
+                    msg: PeerMsg::Ping,
+                    answer: None,
                 },
-                None => {
-                    (pinged_at, pinged_after) = (Instant::now(), writer.written);
-                    let (msg, answer) = (PeerMsg::Ping, None);
-                    Request { msg, answer }
-                }
             };
             if known_peers.is_revoked(peer, store, key) {
                 return Err(lost());
-            }
-            if sends_keep_alives.load(Ordering::Relaxed) {
-                // Any request keeps the connection open.
-                pinged_at = Instant::now();
             }
             id = id.next();
             if let Some(answer) = request.answer {
@@ -263,12 +240,9 @@ async fn exchange(
         }
     };
     let read = async {
-        let mut silence = SILENCE_PINGED;
         loop {
-            let (id, msg) = reader.read_within(silence, || {}).await?.ok_or_else(lost)?;
+            let (id, msg) = reader.read_within(SILENCE, || {}).await?.ok_or_else(lost)?;
             if id == RequestId::KEEP_ALIVE {
-                sends_keep_alives.store(true, Ordering::Relaxed);
-                silence = SILENCE;
                 continue;
             }
             let answer = waiting.lock().remove(&id);

@@ -15,7 +15,6 @@
 //! The failure detector: pings every member, and records the status in its reply.
 
 use super::link::Link;
-use super::server::PINGS_SINCE;
 use super::wire::{PeerMsg, Pong};
 use super::{Peer, Peers, PING_INTERVAL};
 use crate::env::clock::{tick, timeout, Instant};
@@ -230,8 +229,7 @@ impl Peers {
     /// are up: one connection can outlast the fault that keeps the other from being replaced.
     pub fn note_pinged(&self, id: NodeId) {
         let connections = self.callers.lock().iter().filter(|of| **of == id).count();
-        // Before PINGS_SINCE, dead connections stay open for minutes, so the count is unreliable.
-        if connections >= LINKS || self.me.store.cluster_version() < PINGS_SINCE {
+        if connections >= LINKS {
             self.update(id, |peer| peer.pongs_since_pinged = 0);
         }
     }

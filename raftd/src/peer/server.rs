@@ -38,9 +38,6 @@ use tokio::task::{AbortHandle, JoinSet};
 /// A connection on which nothing arrives for this long is closed; a live peer pings more often
 /// (link.rs).  Otherwise the keep-alives would hide from the peer that its requests are lost.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// The limit for a peer older than PINGS_SINCE, which can leave a connection idle.
-const IDLE_MAX_UNPINGED: Duration = Duration::from_secs(120);
-pub(super) const PINGS_SINCE: u16 = 16;
 /// Time limit for writing a reply.  Several large replies can be queued for a slow link.
 pub const REPLY_MAX: Duration = Duration::from_secs(60);
 /// Interval of the keep-alives from which the peer learns that the connection works (link.rs).
@@ -139,10 +136,6 @@ async fn serve_peer(conn: Conn, peers: Arc<Peers>, handler: impl Handler) -> io:
         store: conn.store,
         key: conn.key,
         reader: conn.reader,
-        idle_max: match conn.version >= PINGS_SINCE {
-            true => IDLE_MAX,
-            false => IDLE_MAX_UNPINGED,
-        },
         writer: writer.clone(),
         deferred: JoinSet::new(),
     };
@@ -153,7 +146,7 @@ async fn serve_peer(conn: Conn, peers: Arc<Peers>, handler: impl Handler) -> io:
 }
 
 /// Writes a frame at regular intervals, so that the peer can tell a busy connection from a dead
-/// one.  Only the request ID matters; `Refused` is filler that older peers ignore.
+/// one.  Only the request ID matters; `Refused` is filler.
 async fn keep_alive(writer: ReplyWriter) -> io::Result<()> {
     loop {
         let filler = PeerMsg::Refused;
@@ -181,7 +174,6 @@ pub struct Accepted {
     store: StoreId,
     key: PublicKey,
     reader: FrameReader,
-    idle_max: Duration,
     pub writer: ReplyWriter,
     /// The tasks of `reply_later`, which end with the connection.
     deferred: JoinSet<()>,
@@ -203,7 +195,7 @@ impl Accepted {
         &mut self,
         on_partial: impl Fn(),
     ) -> io::Result<Option<(RequestId, PeerMsg)>> {
-        let frame = self.reader.read_within(self.idle_max, on_partial).await?;
+        let frame = self.reader.read_within(IDLE_MAX, on_partial).await?;
         let known_peers = self.peers.me.store.known_peers();
         if frame.is_some() && known_peers.is_revoked(self.peer, self.store, self.key) {
             return Err(invalid(

@@ -54,7 +54,7 @@ use std::time::Duration;
 pub struct RequestId(pub u32);
 
 impl RequestId {
-    /// Marks a keep-alive: a `Refused` that answers no request.  Version 15 ignores it.
+    /// Marks a keep-alive: a `Refused` that answers no request.
     pub const KEEP_ALIVE: RequestId = RequestId(0);
 
     /// The next request ID.  Skips 0, which marks a keep-alive.
@@ -160,7 +160,7 @@ pub enum PeerMsg {
     /// An Append without the payloads of the entries at these positions, which the receiver has
     /// proposed itself.  It replies Refused if it no longer has them.
     AppendOwn(Append, BTreeSet<u32>),
-    /// A Recall with `release`.  Only the previous release sends it.
+    /// Unused since version 16.  It keeps the positions of the later variants.
     RecallToAcquire(NodeId),
     /// Since version 16: the reply to a valid Join.  The node sends JoinAccept, or hangs up.
     JoinOffer {
@@ -221,7 +221,7 @@ pub enum Denied {
     Expired,
     /// A present or former member has this data directory.
     HasLeft,
-    /// Not all members are known to support joining.
+    /// Unused since version 16.  It keeps the positions of the later variants.
     OldVersion,
     /// The cluster has the maximum number of voters.
     Full,

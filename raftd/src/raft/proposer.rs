@@ -50,7 +50,7 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
-use crate::fs::Outcome;
+use crate::fs::{Change, Outcome};
 use crate::metrics::COMMIT;
 use crate::peer::wire::Proposal;
 use crate::store::state_machine::Applied;
@@ -190,10 +190,6 @@ impl Proposer {
     /// This node's session; None until the log has opened it.
     pub fn session(&self) -> Option<SessionId> {
         self.window.lock().session
-    }
-
-    fn cluster_version(&self) -> u16 {
-        self.leases.peers.me.store.cluster_version()
     }
 
     /// The limit on pending bytes for a payload of this size; small ones do not wait for bulk data.
@@ -401,7 +397,7 @@ impl Proposer {
     fn send_now(&self, window: &mut Window) {
         window.delay_until = None;
         let (batch, last) = match window.local && !window.sending {
-            true => window.batch(self.cluster_version()),
+            true => window.batch(),
             false => (Vec::new(), None),
         };
         // If tokio's task budget interrupted this, the sending task would submit the batch again.
@@ -478,6 +474,14 @@ impl Proposer {
             self.opened(SessionId(applied.index));
         }
         let Some(origin) = applied.origin else {
+            // The sending task may be waiting for this version.
+            if applied
+                .changes
+                .iter()
+                .any(|c| matches!(c, Change::ClusterVersion(_)))
+            {
+                self.wake.notify_one();
+            }
             return;
         };
         let (resolved, last, now) = {

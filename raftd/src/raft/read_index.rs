@@ -161,7 +161,7 @@ impl ReadIndex {
     fn grant_own_lease(&self) -> Option<()> {
         let (leases, asked) = (&self.leases, boottime().ok()?);
         let me = &leases.peers.me;
-        if me.store.is_resyncing() || me.store.cluster_version() < read_lease::SINCE {
+        if me.store.is_resyncing() {
             return None;
         }
         let (id, except) = grant_read_lease(&self.raft, leases, me.node)?;
@@ -245,7 +245,7 @@ async fn request_loop(
 }
 
 /// Asks the leader, which may be this node, for a read index; None if no leader can answer now.  A
-/// read-heavy follower also asks for a read lease, if the cluster version allows that.
+/// read-heavy follower also asks for a read lease.
 async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let Some(leader) = leader else {
@@ -255,9 +255,7 @@ async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
         return Ok(read_index(raft, leases).await);
     }
     let leader = leases.peers.control(leader)?;
-    let wants_lease =
-        leases.held.is_read_heavy() && leases.peers.me.store.cluster_version() >= read_lease::SINCE;
-    let request = match wants_lease {
+    let request = match leases.held.is_read_heavy() {
         true => PeerMsg::ReadIndexWithLease,
         false => PeerMsg::ReadIndex,
     };

@@ -61,10 +61,6 @@ const SLACK: Duration = Duration::from_millis(50);
 const READ_HEAVY: u32 = 16;
 /// Only a follower with a shorter round-trip time gets a lease.
 pub const RTT_MAX: Duration = Duration::from_millis(20);
-/// The cluster version from which read leases are used.
-pub const SINCE: u16 = 14;
-/// The cluster version from which a follower's own operations need not revoke its lease.
-const OWN_SINCE: u16 = 16;
 /// A lease is shared only after this many reads without a change by this node, which revokes it.
 const QUIET_READS: u32 = 4;
 /// The write set of a follower is dropped this long after its last request for a lease.
@@ -153,7 +149,6 @@ impl GrantedLeases {
     /// the leader's own lease.
     pub async fn revoke_for(&self, peers: &Peers, held: &HeldLease, from: NodeId, ops: &[&Op]) {
         let meta = peers.me.store.meta();
-        let from = Some(from).filter(|_| peers.me.store.cluster_version() >= OWN_SINCE);
         if self.conflicting(meta, from, ops).is_empty() {
             return;
         }
@@ -173,7 +168,7 @@ impl GrantedLeases {
     /// Excludes the inodes that `ops` may change from future read leases, and returns the current
     /// leases that include any of them.  `revoked_at` then pauses new grants for a moment.
     /// Self-contained operations do not affect the leases of `from`.
-    fn conflicting(&self, meta: &Meta, from: Option<NodeId>, ops: &[&Op]) -> Vec<Grant> {
+    fn conflicting(&self, meta: &Meta, from: NodeId, ops: &[&Op]) -> Vec<Grant> {
         let now = Instant::now();
         let table = &mut *self.table.lock();
         table.proposed_at = Some(now);
@@ -183,7 +178,7 @@ impl GrantedLeases {
         let mut leases = Vec::new();
         for (node, (write_set, _)) in write_sets {
             let mut ops = ops.to_vec();
-            ops.retain(|op| from != Some(*node) || !op.is_self_contained());
+            ops.retain(|op| from != *node || !op.is_self_contained());
             let changed = write_set.note_proposed(meta, &ops, now);
             let conflicts = |lease: &&Grant| lease.node == *node && !lease.except.covers(&changed);
             leases.extend(table.leases.iter().filter(conflicts).cloned());

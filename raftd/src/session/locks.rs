@@ -31,7 +31,7 @@ use crate::env::clock::tick;
 use crate::env::task::spawn;
 use crate::fs::lock::{self, Lock, LockOwner};
 use crate::fs::op::{LockRequest, Op};
-use crate::fs::{batch, Change, Outcome, Reply};
+use crate::fs::{Change, Outcome, Reply};
 use crate::raft::proposer::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
 use crate::store::read_error::fs_error;
 use crate::store::Store;
@@ -314,9 +314,7 @@ impl Locks {
         let done = |index, outcome: Outcome| done(index, outcome.map(drop));
         let permit = self.proposer.acquire(0).await;
         let client = self.table.lock().mounts.get(&mount).and_then(|m| m.client);
-        // Older nodes report a conflict without asking for the unlocks in progress.
-        let may_wait = self.store.cluster_version() >= batch::GROUP_SINCE && !self.has_waiters(ino);
-        let awaited = awaited || !may_wait;
+        let awaited = awaited || self.has_waiters(ino);
         self.queue(op, (client, awaited), permit, Box::new(done));
     }
 

@@ -320,9 +320,6 @@ impl LimitReporter {
         limits: &OverwriteLimits,
         budget: Option<u64>,
     ) -> Vec<Op> {
-        if consensus.store.cluster_version() < overwrite::SINCE {
-            return Vec::new();
-        }
         let peers = &consensus.peers;
         let own = self.own(peers.me.node, limits, budget, Instant::now());
         // A node that is down cannot raise its limit, and must not block the live nodes.

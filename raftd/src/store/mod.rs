@@ -425,7 +425,7 @@ impl Store {
         if cluster_version >= identity::FORMAT_SINCE && identity.format != format {
             StoreIdentity { format, ..identity }.save(&self.dir)?;
         }
-        if cluster_version >= indirect::SINCE && !self.is_witness() && !self.is_resyncing() {
+        if !self.is_witness() && !self.is_resyncing() {
             self.log.indirect().allow();
         }
         Ok(())

@@ -70,9 +70,6 @@ use common::fs::{InodeNo, SessionId, Time};
 use common::snapshot::{Schedule, SnapshotKind, TreeQuota};
 use serde::{Deserialize, Serialize};
 
-/// The cluster version that has snapshots.
-pub const SINCE: u16 = 16;
-
 /// On a full disk, the most bytes of versions that a temporary snapshot may keep without a
 /// `removal_reserve`.  They come out of the reserve of each node.
 const UNRESERVED_MAX: u64 = 8 << 20;

@@ -84,9 +84,6 @@ impl Client {
         if !*self.mounts.quorum.borrow() {
             return Err(FsError::NoQuorum);
         }
-        if self.mounts.store.cluster_version() < snapshot::SINCE {
-            return Err(FsError::Unsupported);
-        }
         let op = Op::TakeSnapshot {
             name: name.clone(),
             kind,

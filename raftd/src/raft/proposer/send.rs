@@ -19,6 +19,7 @@ use super::Proposer;
 use crate::env::clock::{sleep, sleep_until, tick, timeout, Instant};
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
+use crate::peer::handshake::VERSIONS;
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Proposal};
 use crate::raft::submit::may_write;
@@ -71,6 +72,10 @@ impl Proposer {
                 let m = metrics.borrow_watched();
                 (m.current_leader, m.vote.leader_id.term)
             };
+            // Any operation may need this version, so none gets a route before it is applied
+            // (cluster/version.rs).  Without a route, `send_now` submits nothing either.
+            let version = self.leases.peers.me.store.cluster_version();
+            let leader = leader.filter(|_| version >= *VERSIONS.start());
             stall.probe_if_due(&mut self.window.lock(), Instant::now());
             route = self.update_route(route, leader, term);
             match self.send(&mut route, &mut session_asked).await {
@@ -183,7 +188,7 @@ impl Proposer {
                 return Ok(false);
             }
             window.delay_until = None;
-            let (batch, last) = window.batch(self.cluster_version());
+            let (batch, last) = window.batch();
             window.sending = !batch.is_empty();
             (batch, last, window.rewinds)
         };

@@ -217,9 +217,9 @@ impl Window {
     }
 
     /// The next proposals for the leader, and the last sequence number in them.  Consecutive
-    /// operations are joined into one log entry where `cluster_version` allows that.  While another
-    /// node's write delegation blocks this node, the batch ends before the first mutation.
-    pub fn batch(&self, cluster_version: u16) -> (Vec<Proposal>, Option<u64>) {
+    /// operations are joined into one log entry where possible.  While another node's write
+    /// delegation blocks this node, the batch ends before the first mutation.
+    pub fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
         debug_assert!(self.sent <= self.last(), "an issued seq is never dropped");
         let Some(session) = self.session else {
             return (Vec::new(), None);
@@ -235,7 +235,7 @@ impl Window {
                 break;
             }
             last = Some(self.first + i as u64);
-            let can_join = |q: &&Pending| p.can_join(q, cluster_version);
+            let can_join = |q: &&Pending| p.can_join(q);
             let is_joinable = |group: &&mut Vec<&Pending>| group.last().is_some_and(can_join);
             match groups.last_mut().filter(is_joinable) {
                 Some(group) if group_bytes <= Tunable::BatchEntryBytes.or(ENTRY_BYTES) => {
@@ -295,10 +295,9 @@ impl Pending {
 
     /// Whether this can follow `other` in one log entry.  They must be for one client, and either
     /// speculative under one delegation or fit for a group.
-    fn can_join(&self, other: &Pending, cluster_version: u16) -> bool {
+    fn can_join(&self, other: &Pending) -> bool {
         let fit = match (&self.op, &other.op) {
             (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => a == b,
-            _ if cluster_version < batch::GROUP_SINCE => false,
             (a, b) => batch::may_follow(b, a),
         };
         fit && self.client == other.client

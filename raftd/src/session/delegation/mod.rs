@@ -278,8 +278,7 @@ impl Delegations {
         let is_fenced = !matches!(record, Some(Ok(Some(record))) if !record.fenced);
         let mut refused = self.refused.lock();
         refused.retain(|_, at| at.elapsed() < REFUSED_MAX);
-        self.store.cluster_version() >= delegation::SINCE
-            && self.lease.is_valid()
+        self.lease.is_valid()
             && !is_fenced
             && refused.is_empty()
             && !self.stopping.load(Ordering::SeqCst)

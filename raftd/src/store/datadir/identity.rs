@@ -28,8 +28,7 @@
 //! can be opened (identity/migrate.rs).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
 //! indirect writes, and 13 has a log that replays by the delegation rules of cluster version 16.
 //!
-//! A directory is raised to FORMAT only when the cluster version shows that all members support it.
-//! Until then the previous release can still open it.
+//! A directory is raised to FORMAT when its node applies cluster version FORMAT_SINCE.
 //!
 //! While the directory is being created, the file is named `identity.new`.  A directory without
 //! `identity` has therefore never been used, and the next start initializes it again.
@@ -59,7 +58,7 @@ use std::time::Duration;
 pub const FORMAT: u32 = 13;
 /// The cluster version (peer/handshake.rs) from which a directory has FORMAT.
 pub const FORMAT_SINCE: u16 = 16;
-/// The format below that version: that of the previous release.
+/// The format below that version.
 const LAST_FORMAT: u32 = 12;
 const TITLE: &str = "dfsd data directory";
 pub(crate) const IDENTITY: &str = "identity";
@@ -177,7 +176,7 @@ pub(crate) fn lock_with(dir: &Path, mut file: File) -> Result<Flock<File>, Store
 /// Initializes the data directory, removing whatever an interrupted attempt has left.
 fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     let identity = StoreIdentity {
-        // Peers may still run the previous release.
+        // A new log starts below FORMAT_SINCE.
         format: LAST_FORMAT,
         node,
         store: StoreId(random_u64().map_err(at(dir))?.max(1)),

@@ -60,8 +60,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The cluster version from which all members can read a log with indirect records.
-pub const SINCE: u16 = 15;
 /// The smallest write that may be indirect, in bytes.
 pub const WRITE_MIN: usize = 60 << 10;
 /// The least bytes for one file in one group that justify an extra sync: a megabyte, less the ends
