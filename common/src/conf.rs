@@ -62,6 +62,7 @@ pub const TIMEOUT_RANGE: RangeInclusive<u64> = 1..=3600;
 pub const MAXAGE_RANGE: RangeInclusive<u64> = 1..=31536000;
 /// Seconds.  The minimum outlasts a leader election.
 pub const LOCK_LEASE_RANGE: RangeInclusive<u64> = 5..=3600;
+pub const LOCK_LEASE_MIN: Duration = Duration::from_secs(*LOCK_LEASE_RANGE.start());
 /// Bytes.  The minimum leaves room for a few log segments.
 pub const LOG_LIMIT_RANGE: RangeInclusive<u64> = 256 << 20..=16 << 40;
 /// Milliseconds.

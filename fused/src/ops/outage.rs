@@ -19,6 +19,7 @@
 use super::{Locked, Ops, State};
 use crate::state::mirror::Fact;
 use crate::util::{boottime, lock, spawn, wait, wait_timeout};
+use common::conf::LOCK_LEASE_MIN;
 use common::fs::FsError;
 use common::msg::FsOp;
 use std::sync::Arc;
@@ -32,6 +33,9 @@ const THROTTLE_COST: u64 = 64 << 20;
 const COST_MAX: u64 = 128 << 20;
 /// How long a successor that finds an expired lease waits for news of its renewal.
 const RENEWAL_WAIT: Duration = Duration::from_secs(1);
+
+// An expired lease is noticed within the leader's margin, which is at least a tenth of the lease.
+const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
 
 pub struct Outage {
     began: Instant,

@@ -23,7 +23,7 @@ use crate::state::read_lease::ReadLease;
 use crate::state::CacheMode;
 use crate::util::{lock, spawn, wait};
 use common::fs::InodeNo;
-use common::msg::{FsOp, FusedToRaftd};
+use common::msg::{FsOp, FusedToRaftd, READ_LEASE};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -33,6 +33,11 @@ use std::time::{Duration, Instant};
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// Opens are still cached this long after a lease has expired, since another is likely to follow.
 const RENEWAL_WAIT: Duration = Duration::from_secs(1);
+
+// raftd learns of the reads under a share before it ends, and so asks for another lease.
+const _: () = assert!(SWEEP_INTERVAL.as_millis() < READ_LEASE.as_millis());
+// Caching continues while the leader pauses its grants for one lease after a revocation.
+const _: () = assert!(READ_LEASE.as_millis() < RENEWAL_WAIT.as_millis());
 
 impl State {
     pub(super) fn set_read_lease(

@@ -14,6 +14,7 @@
 
 //! Explains to the administrator why a member is out of reach, and what to do about it.
 
+use super::link::{CONNECT_TIMEOUT, RETRY_MAX};
 use super::refusal::Refusal;
 use super::Peers;
 use crate::env::clock::Instant;
@@ -28,6 +29,10 @@ use std::time::Duration;
 /// A refused caller counts for this long.  A live peer calls again sooner (link.rs).
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
 const UPGRADE: &str = "upgrade the node with the older release";
+
+// A refused peer calls again before its refusal is forgotten, so that is logged only once.
+const _: () =
+    assert!(CONNECT_TIMEOUT.as_millis() + RETRY_MAX.as_millis() < REFUSAL_LIFETIME.as_millis());
 
 impl Peers {
     /// Records why a caller was refused, if it has a peer's address.  Of two nodes with different

@@ -31,6 +31,7 @@
 
 use super::frame::Conn;
 use super::refusal::Refusal;
+use super::server::{IDLE_MAX, KEEP_ALIVE};
 use super::wire::{PeerMsg, RequestId};
 use super::Peers;
 use crate::env::clock::{sleep, timeout, Instant};
@@ -48,10 +49,10 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Time limit for the TCP, TLS and hello exchanges together.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between connection attempts doubles from RETRY_MIN to RETRY_MAX.
 const RETRY_MIN: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(2);
 /// An idle link pings this often, or the peer would close the connection (server.rs).
 const IDLE_PING: Duration = Duration::from_secs(2);
@@ -59,6 +60,11 @@ const IDLE_PING: Duration = Duration::from_secs(2);
 const WAITING_MAX: usize = 1024;
 /// The most requests that can be queued for the connection.
 const QUEUE: usize = 4;
+
+// A late keep-alive does not end a working connection.
+const _: () = assert!(2 * KEEP_ALIVE.as_millis() < SILENCE.as_millis());
+// A late ping does not make the peer close an idle connection.
+const _: () = assert!(2 * IDLE_PING.as_millis() < IDLE_MAX.as_millis());
 
 /// Sends requests to one peer over one connection, in order, and matches the replies to them.
 pub struct Link {

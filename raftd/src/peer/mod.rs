@@ -155,7 +155,7 @@ pub struct PeerView {
     pub is_witness: bool,
 }
 
-const PING_INTERVAL: Duration = Duration::from_secs(1);
+pub const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peers {
     pub fn new(me: LocalNode, nodes: &[common::conf::Peer]) -> Arc<Peers> {

@@ -14,7 +14,7 @@
 
 //! The failure detector: pings every member, and records the status in its reply.
 
-use super::link::Link;
+use super::link::{Link, CONNECT_TIMEOUT, RETRY_MAX};
 use super::wire::{PeerMsg, Pong};
 use super::{Peer, Peers, PING_INTERVAL};
 use crate::env::clock::{tick, timeout, Instant};
@@ -43,6 +43,12 @@ const UNCONNECTED_PONGS: u32 = 3;
 const LINKS: usize = 2;
 /// A smaller advantage in round-trip time is not worth an election.
 const RTT_MARGIN: Duration = Duration::from_millis(20);
+
+// A peer that only has to reconnect does not count as unable to connect.
+const _: () = assert!(
+    CONNECT_TIMEOUT.as_millis() + RETRY_MAX.as_millis()
+        < ONE_WAY_PONGS as u128 * PING_INTERVAL.as_millis()
+);
 
 impl Peers {
     /// The task that pings a member until its links are closed (heartbeats inform only the leader).

@@ -37,11 +37,11 @@ use tokio::task::{AbortHandle, JoinSet};
 
 /// A connection on which nothing arrives for this long is closed; a live peer pings more often
 /// (link.rs).  Otherwise the keep-alives would hide from the peer that its requests are lost.
-const IDLE_MAX: Duration = Duration::from_secs(5);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
 /// Time limit for writing a reply.  Several large replies can be queued for a slow link.
 pub const REPLY_MAX: Duration = Duration::from_secs(60);
 /// Interval of the keep-alives from which the peer learns that the connection works (link.rs).
-const KEEP_ALIVE: Duration = Duration::from_millis(500);
+pub(super) const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// The most requests of one connection that can wait for a deferred reply.
 const DEFERRED_MAX: usize = 64;
 

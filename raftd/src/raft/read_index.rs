@@ -25,7 +25,7 @@
 //! A follower has one request in flight, which serves all callers that arrived before it was sent.
 //! A read lease (read_lease.rs) avoids most requests.
 
-use super::config::{Raft, LEASE};
+use super::config::{Raft, HEARTBEAT, LEASE};
 use super::leader_lease::Leases;
 use super::proposer::{ClientId, Proposer};
 use super::read_lease::{self, HeldLease, LogProgress, SharedLease};
@@ -52,6 +52,19 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_millis(50);
 /// The leader stops trusting its lease this long before its end, to allow for clock drift.
 const LEASE_SLACK: Duration = Duration::from_millis(100);
+
+// The leader's lease ends in time even if its clock is a tenth slower than a voter's.
+const _: () = assert!(LEASE.as_millis() < 10 * LEASE_SLACK.as_millis());
+// A read lease ends before the leader lease, even if it is granted just before the next heartbeat
+// is acknowledged.  Otherwise `grant_read_lease` would refuse on a healthy leader.
+const _: () = assert!(
+    HEARTBEAT.as_millis() + read_lease::RTT_MAX.as_millis() + read_lease::LENGTH.as_millis()
+        < LEASE.as_millis() - LEASE_SLACK.as_millis()
+);
+// A confirmation survives a lost heartbeat.
+const _: () = assert!(2 * HEARTBEAT.as_millis() < CONFIRM_TIMEOUT.as_millis());
+// A follower waits for as long as the leader may take to confirm.
+const _: () = assert!(CONFIRM_TIMEOUT.as_millis() < REQUEST_TIMEOUT.as_millis());
 
 type Waiter = oneshot::Sender<u64>;
 

@@ -54,7 +54,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The length of a lease, from when the follower sent its request.
-pub const LENGTH: Duration = Duration::from_millis(200);
+pub const LENGTH: Duration = common::msg::READ_LEASE;
 /// The leader assumes that a lease lasts this much longer, to allow for clock drift.
 const SLACK: Duration = Duration::from_millis(50);
 /// A node with this many reads in a second is read-heavy.
@@ -65,6 +65,13 @@ pub const RTT_MAX: Duration = Duration::from_millis(20);
 const QUIET_READS: u32 = 4;
 /// The write set of a follower is dropped this long after its last request for a lease.
 const WRITE_SET_KEPT: Duration = Duration::from_secs(60);
+
+// The leader outwaits a follower whose clock is a tenth slower.
+const _: () = assert!(LENGTH.as_millis() < 10 * SLACK.as_millis());
+// Most of a lease is left when it arrives.
+const _: () = assert!(2 * RTT_MAX.as_millis() < LENGTH.as_millis());
+// Conflicts are found through a follower's write set, which must outlast its leases.
+const _: () = assert!(LENGTH.as_millis() + SLACK.as_millis() < WRITE_SET_KEPT.as_millis());
 
 /// The read leases that this node has granted as the leader.
 #[derive(Default)]

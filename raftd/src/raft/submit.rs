@@ -14,7 +14,7 @@
 
 //! The leader's side of a proposal: stamps it with the leader's clock and appends it to the log.
 
-use super::config::{Raft, LEASE};
+use super::config::{Raft, HEARTBEAT, LEASE};
 use super::leader_lease::Leases;
 use crate::env::clock::{now, sleep, timeout};
 use crate::fs::op::{Command, Op};
@@ -30,6 +30,9 @@ const QUEUE_BYTES: usize = 64 << 20;
 const LEASE_GRACE: Duration = Duration::from_secs(2);
 /// Interval at which a waiting batch checks the lease and the log's queue again.
 const RETRY: Duration = Duration::from_millis(20);
+
+// A waiting proposal sees the renewal by a later heartbeat.
+const _: () = assert!(HEARTBEAT.as_millis() + RETRY.as_millis() < LEASE_GRACE.as_millis());
 
 /// On the leader, stamps the proposals of node `from` with the time and logs them in order, after
 /// waiting for the log to drain and revoking conflicting read leases.  False if this node is not

@@ -30,7 +30,7 @@
 //! lease.  Until a decision in this table is applied, the leader answers no ReadIndex request of
 //! that node: the answer would renew a lease without showing the node what it has lost.
 
-use super::lease::{now, DELEGATION_LEASE};
+use super::lease::{now, DELEGATION_LEASE, PROBE_GAP};
 use crate::env::clock::tick;
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
@@ -38,12 +38,13 @@ use crate::fs::session::{self, SessionRecord};
 use crate::fs::{delegation, lock, Delegation};
 use crate::meta::{Meta, MetaResult};
 use crate::peer::wire::Proposal;
-use crate::peer::{PeerView, Peers};
+use crate::peer::{PeerView, Peers, PING_INTERVAL};
 use crate::raft::config::Raft;
 use crate::raft::leader_lease::Leases;
 use crate::raft::submit::submit;
 use crate::store::Store;
 use crate::util::Mutex;
+use common::conf::LOCK_LEASE_MIN;
 use common::fs::{NodeId, SessionId};
 use common::log_warnx;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -53,12 +54,10 @@ use std::time::Duration;
 
 /// A delegation that another node waits for is revoked after this long without a renewal.
 const WANTED_MAX: Duration = Duration::from_secs(2);
-// The holder stops acknowledging before the leader revokes.
-const _: () = assert!(DELEGATION_LEASE.as_millis() < WANTED_MAX.as_millis());
 /// How long an awaited holder may be behind the leader without applying any entry.
 const STALLED_HOLDER_MAX: Duration = Duration::from_secs(10);
 /// A node that waits for a delegation repeats its recall within this time.
-const RECALL_GAP: Duration = Duration::from_secs(3);
+pub(super) const RECALL_GAP: Duration = Duration::from_secs(3);
 /// A partial delegation is revoked by then even if no node waits: it has a share of every quota.
 const UNWANTED_MAX: Duration = Duration::from_secs(30);
 /// To allow for clock drift, the leader waits a tenth longer than the lease, but at least this.
@@ -75,6 +74,25 @@ const DEAD_AFTER: Duration = Duration::from_secs(9 * 60);
 const DEAD_AFTER_ENV: &str = "DFSD_DEAD_AFTER";
 /// By this time after an election or a stall, every live node has contacted the leader.
 const CONTACT_GRACE: Duration = Duration::from_secs(10);
+
+// The holder stops acknowledging before the leader revokes, even with clock drift.
+const _: () = assert!(DELEGATION_LEASE.as_millis() + SLACK.as_millis() <= WANTED_MAX.as_millis());
+// That also holds for a delegation that no node waits for.
+const _: () = assert!(WANTED_MAX.as_millis() <= UNWANTED_MAX.as_millis());
+// It also holds for the revocation that precedes the expiry of locks.
+const _: () = assert!(DELEGATION_LEASE.as_millis() <= LOCK_LEASE_MIN.as_millis());
+// One failed probe does not cost a holder its delegation.
+const _: () = assert!(PROBE_GAP.as_millis() < WANTED_MAX.as_millis());
+// A live node probes a new leader before it can be evicted.
+const _: () = assert!(2 * PROBE_GAP.as_millis() < CONTACT_GRACE.as_millis());
+// A late check does not count as a stall, which would restart all leases.
+const _: () = assert!(2 * TICK.as_millis() < STALLED.as_millis());
+// A stall that is too short to be noticed does not expire the locks of a live node.
+const _: () = assert!(
+    STALLED.as_millis() + PROBE_GAP.as_millis() < LOCK_LEASE_MIN.as_millis() + SLACK.as_millis()
+);
+// Pings report a holder's progress, so it gets several before it counts as stalled.
+const _: () = assert!(4 * PING_INTERVAL.as_millis() < STALLED_HOLDER_MAX.as_millis());
 
 /// The leader's record of each node's last renewal, and of the expiries in progress.
 #[derive(Default)]

@@ -15,21 +15,20 @@
 //! Renews this node's leases, and tracks quorum and recovery.
 
 use super::delegation::Delegations;
-use super::lease::{Lease, SentAt};
+use super::lease::{Lease, SentAt, DELEGATION_LEASE, PROBE_GAP, PROBE_INTERVAL, PROBE_TIMEOUT};
 use super::staleness::Staleness;
 use crate::env::clock::{boottime, tick, Instant};
 use crate::fs::capacity;
 use crate::peer::handshake::LocalNode;
 use crate::peer::Peers;
+use crate::raft::config::LEASE;
 use crate::raft::proposer::Proposer;
 use crate::raft::read_index::ReadIndex;
+use common::conf::LOCK_LEASE_MIN;
 use common::log_info;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// Time limit for one probe.  The pause between two is a quarter of this.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause between probes while the mounts wait for recovery, or refuse changes.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,6 +43,18 @@ const SLOW_APPLY_MAX: Duration = Duration::from_secs(60);
 /// SLOW_APPLY_MAX still applies for this long after `is_only_slow` was last true, so that an
 /// election does not end it.
 const ELECTION_GRACE: Duration = Duration::from_secs(8);
+
+// A delegation is renewed before half of its lease has passed.
+const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < DELEGATION_LEASE.as_millis());
+// Locks survive a change of leader: the old leader's lease, an election timeout of at most the same
+// length, a failed probe and a successful one.
+const _: () = assert!(2 * (LEASE.as_millis() + PROBE_GAP.as_millis()) < LOCK_LEASE_MIN.as_millis());
+// A change of leader does not end the allowance for a slow apply.
+const _: () = assert!(2 * (LEASE.as_millis() + PROBE_GAP.as_millis()) < ELECTION_GRACE.as_millis());
+// That allowance does not delay the detection of a real loss of the quorum.
+const _: () = assert!(ELECTION_GRACE.as_millis() < LOST_AFTER.as_millis());
+// A slow apply gets more time than an unreachable majority.
+const _: () = assert!(LOST_AFTER.as_millis() < SLOW_APPLY_MAX.as_millis());
 
 /// Whether this node's disk capacity is in the replicated state.  A witness needs none.
 fn has_reported_capacity(me: &LocalNode) -> bool {
@@ -121,7 +132,7 @@ pub async fn probe(
         quorum.send_if_modified(|q| std::mem::replace(q, !lost) == lost);
         let interval = match lost || answer.is_ok() && !*recovered.borrow() {
             true => RECOVERY_INTERVAL,
-            false => PROBE_TIMEOUT / 4,
+            false => PROBE_INTERVAL,
         };
         tick(interval).await;
     }

@@ -37,6 +37,7 @@ use crate::store::read_error::fs_error;
 use crate::store::Store;
 use crate::util::Mutex;
 use bytes::Bytes;
+use common::conf::LOCK_LEASE_MIN;
 use common::fs::{FsError, InodeNo, NodeId, ReqId, SessionId};
 use common::lock::{LockInfo, LockRange};
 use common::log_warnx;
@@ -47,6 +48,9 @@ use std::time::Duration;
 
 /// How often the lease is checked.
 const TICK: Duration = Duration::from_millis(100);
+
+// An expired lease is noticed within the leader's margin, which is at least a tenth of the lease.
+const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
 
 /// Set in the ID of each client that ends with this process.  Other IDs are keys of mounts.
 const LOCAL_IDS: u64 = 1 << 63;

@@ -25,6 +25,7 @@ use crate::fs::op::Op;
 use crate::fs::Delegation;
 use crate::metrics::RECALL;
 use crate::peer::wire::PeerMsg;
+use crate::session::expiry::RECALL_GAP;
 use crate::store::read_error::fs_error;
 use crate::util::Mutex;
 use common::fs::{FsError, NodeId, SessionId};
@@ -37,6 +38,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const RETRY: Duration = Duration::from_millis(20);
+
+// A delegation stays wanted while a recall times out at the holder and then at the leader.
+const _: () = assert!(2 * RECALL_TIMEOUT.as_millis() + RETRY.as_millis() < RECALL_GAP.as_millis());
 
 /// What a recall asks of the holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
