@@ -76,7 +76,9 @@
 //! 1. A mutation is complete when a majority has flushed it and the proposing node has applied
 //!    it.  fsync(2) returns no earlier.
 //! 2. purged <= checkpointed <= applied <= flushed, for the indexes of a node's own log.  A
-//!    checkpoint syncs the backing files before it commits the metadata.
+//!    checkpoint syncs the backing files before it commits the metadata.  Entries are appended and
+//!    applied consecutively, an applied one is never truncated, and a checkpoint never goes back.
+//!    A step out of order ends raftd before it writes anything (`store::log_store::order`).
 //! 3. Apply is deterministic: no clock, randomness, hash order or local state.  Timestamps come
 //!    from the leader, and ENOSPC from capacities in the log.  If a node's disk refuses a committed
 //!    entry, that node stalls; the result does not change.

@@ -60,6 +60,7 @@ mod copy;
 mod dir;
 mod indirect;
 mod meta_damage;
+mod order;
 mod quarantine;
 mod salvage;
 

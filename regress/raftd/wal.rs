@@ -239,6 +239,28 @@ fn waiting_appends_share_one_flush() {
 }
 
 #[test]
+fn an_entry_out_of_order_stops_the_log() {
+    let dir = Dir::new("order");
+    let reopen = || Wal::open(&dir.0, &small().wal, Arc::new(Nobody)).unwrap();
+    let push = |wal: &Wal, index: u64| -> io::Result<()> {
+        let (done, wait) = mpsc::channel();
+        let mut record = Record::new(Kind::Entry, index, vec![7; 16]);
+        record.done = Some(Box::new(move |result| done.send(result).unwrap()));
+        wal.push(vec![record])?;
+        wait.recv().unwrap()
+    };
+    let wal = reopen();
+    push(&wal, 0).unwrap();
+    let written = wal.stats().written;
+    let error = push(&wal, 2).unwrap_err().to_string();
+    assert!(error.contains("out of order"), "{error}");
+    assert!(push(&wal, 1).is_err());
+    assert_eq!(wal.stats().written, written);
+    drop(wal);
+    push(&reopen(), 1).unwrap();
+}
+
+#[test]
 fn a_lone_append_costs_one_flush() {
     let dir = Dir::new("lone");
     let mut log = open(&dir);

@@ -21,7 +21,7 @@ use super::execution::Execution;
 use super::inode::{self, Birth, Contents, Inode, BIRTH_SINCE, PERM, SYMLINK_MODE};
 use super::member::cluster_version;
 use super::op::PermCheck;
-use crate::meta::MetaResult;
+use crate::meta::{MetaError, MetaResult};
 use common::fs::{
     check_name, Attr, Cred, FsError, InodeNo, SessionId, LINK_MAX, SYMLINK_MAX, S_IFDIR, S_IFMT,
     S_IFREG, S_ISGID, S_ISVTX,
@@ -203,10 +203,10 @@ impl Execution<'_, '_> {
         self.check_quota(inode.tree, blocks, 1)?;
         self.sup.check_records(1 + inode.extra_records())?;
         let ino = self.allocate_ino()?;
-        debug_assert!(
-            !matches!(inode::get(self.tx, ino), Ok(Some(_))),
-            "inode number reused"
-        );
+        // A counter from a stale database page would make the new inode replace a file.
+        if !self.options.is_speculative && matches!(inode::get(self.tx, ino), Ok(Some(_))) {
+            return Err(MetaError::Corrupt("inode counter").into());
+        }
         self.sup.used_inodes += 1;
         self.sup.extra_records += inode.extra_records();
         self.sup.inline_blocks += blocks;

@@ -451,7 +451,7 @@ impl Proposer {
         let origin = applied.origin?;
         let window = self.window.lock();
         // The first operations of a batch may have been resolved by an earlier entry.
-        let seqs = origin.seq..origin.seq + applied.verdicts.len() as u64;
+        let seqs = origin.seq..origin.seq.saturating_add(applied.verdicts.len() as u64);
         if window.session != Some(origin.session) || !seqs.contains(&window.first) {
             return None;
         }
@@ -491,7 +491,7 @@ impl Proposer {
             }
             let now = Instant::now();
             window.clock = (applied.time, now);
-            let verdicts = (origin.seq..).zip(&applied.verdicts);
+            let verdicts = (origin.seq..=u64::MAX).zip(&applied.verdicts);
             let resolved = verdicts.filter_map(|(seq, verdict)| window.resolve(seq, verdict));
             (resolved.collect::<Vec<_>>(), window.first - 1, now)
         };

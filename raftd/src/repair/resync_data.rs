@@ -200,7 +200,10 @@ impl<'a> DataTransfer<'a> {
     /// busy.  The peers send current data, so this returns the last log entry whose writes they may
     /// include; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
-        debug_assert!(self.store.is_resyncing(), "files change outside the log");
+        if !self.store.is_resyncing() {
+            // Apply would be changing the same files.
+            return Err(io::Error::other("no resync is in progress"));
+        }
         if self.store.is_witness() {
             return Ok(self.upto);
         }

@@ -241,7 +241,6 @@ pub async fn purge(consensus: Consensus) {
         if log.stats().stalled {
             // Bypass openraft: it waits for apply, which waits for space in the log.
             consensus.store.trigger_checkpoint();
-            debug_assert!(upto <= checkpoint, "freeing log that no checkpoint covers");
             if let Err(e) = log.release(upto) {
                 log_warn!(e, "log");
             }

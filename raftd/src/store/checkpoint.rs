@@ -311,10 +311,9 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
         store.trigger.reset();
         return true;
     }
-    debug_assert!(
-        is_same || position.index() <= Some(*store.log.flushed().borrow()),
-        "a checkpoint covers only entries that are durable in the local log"
-    );
+    if let Err(e) = store.log.check_checkpoint(position.index()) {
+        fatal!(e, "checkpoint");
+    }
     let dirty = store.data.take_dirty();
     put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| store.exit_on_error(e, "checkpoint"));
     if !store.meta.freeze() {

@@ -285,6 +285,7 @@ impl Store {
         let mut found = Markers::of(dir, identity)?;
         let (log, meta, cached) = found.open(opts)?;
         let position = cached.position;
+        log.enforce_order(position.index());
         found.finish(!cluster.is_empty())?;
         let data = dir.join("data");
         let data = Data::open(&data, opts.open_files, log.indirect().clone()).map_err(at(&data))?;
@@ -590,10 +591,7 @@ impl Store {
 
     /// Announces a committed checkpoint, up to which the log may be purged.
     fn publish(&self, position: Position) {
-        debug_assert!(
-            position.index() >= self.checkpointed().index(),
-            "checkpoints never go back"
-        );
+        self.log.set_checkpointed(position.index());
         self.finish_resync_at(&position);
         self.checkpoints.fetch_add(1, Ordering::Relaxed);
         self.published.send_replace(position);

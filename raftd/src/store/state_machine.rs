@@ -215,8 +215,12 @@ impl Applier {
             let text = format!("apply: entry {index} after {:?}", cursor.position.index());
             return Err(invalid(text));
         }
+        if cursor.unfinished {
+            let text = format!("out of order: apply of entry {index}: already partly applied");
+            return Err(io::Error::other(text));
+        }
+        store.log.begin_apply(entry.log_id)?;
         store.data.set_replaying(Some(index) <= self.tail);
-        debug_assert!(!cursor.unfinished, "the previous entry is fully applied");
         let mut applied = Applied {
             index,
             ..Applied::default()

@@ -163,8 +163,9 @@ impl Window {
             Verdict::SessionEnded => fatalx!("session retired: another raftd runs as this node"),
         };
         // The previous raftd's entries may have been applied before this one resumed the session.
+        // A number that was never issued comes from a faulty peer.
         debug_assert!(
-            seq <= self.first || self.awaits_filler(),
+            seq <= self.first || seq > self.last() || self.awaits_filler(),
             "results out of order"
         );
         if seq != self.first {

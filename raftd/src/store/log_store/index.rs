@@ -14,6 +14,7 @@
 
 //! The in-memory index of the log: where entries are on disk, and a cache of the newest.
 
+use super::order::Progress;
 use super::{decode, payload};
 use crate::store::indirect::{IndirectRange, IndirectRanges};
 use crate::store::types::{Entry, LeaderId, LogId, Vote};
@@ -126,6 +127,8 @@ pub(super) struct LogIndex {
     pub committed: Option<LogId>,
     /// The highest durable index.
     pub flushed: Option<u64>,
+    /// Limits truncations and purges.  None while the log has no state machine.
+    pub progress: Option<Progress>,
     pub tag: u64,
 }
 

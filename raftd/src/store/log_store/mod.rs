@@ -16,7 +16,8 @@
 //!
 //! `index` locates entries on disk and caches the newest ones, and `reader` serves them.  An entry
 //! is never evicted before it is durable, and its payload is never held twice.  Of openraft's
-//! calls, only `save_vote` and reads of uncached entries wait for the disk.
+//! calls, only `save_vote` and reads of uncached entries wait for the disk.  `order` refuses a
+//! truncation or purge of entries that the state machine depends on.
 //!
 //! ```text
 //!  purged | first ................................ flushed ..... next
@@ -25,6 +26,7 @@
 //! ```
 
 mod index;
+mod order;
 mod reader;
 pub(super) mod remains;
 
@@ -256,13 +258,17 @@ impl LogShared {
         };
         last.done = Some(done);
         let mut log_index = self.lock();
+        // Check all entries first, so that the index never has one that the WAL lacks.
+        let mut next = None;
+        for index in records.iter().map(|record| record.index) {
+            if !next.map_or(log_index.continues(index), |next: u64| next == index) {
+                return Err(invalid(format!("append: hole before entry {index}")));
+            }
+            next = Some(index.saturating_add(1));
+        }
         log_index.tag += 1;
         let tag = log_index.tag;
         for (entry, record) in entries.into_iter().zip(&mut records) {
-            if !log_index.continues(record.index) {
-                let text = format!("append: hole before entry {}", record.index);
-                return Err(invalid(text));
-            }
             record.tag = tag;
             let cost = cost(record.body.len(), record.payload.len());
             log_index.push(entry.log_id);
@@ -278,6 +284,9 @@ impl LogShared {
         if from >= log_index.next {
             return Ok(());
         }
+        if let Some(progress) = log_index.progress {
+            progress.check_truncate(from)?;
+        }
         log_index.truncate(from);
         self.publish(&log_index);
         wal.push(vec![Record::new(Kind::Truncate, from, Vec::new())])
@@ -287,6 +296,9 @@ impl LogShared {
         let mut log_index = self.lock();
         if log_index.purged >= Some(id) {
             return Ok(());
+        }
+        if let Some(progress) = log_index.progress {
+            progress.check_purge(id.index)?;
         }
         log_index.purge(id);
         self.publish(&log_index);

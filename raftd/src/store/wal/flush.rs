@@ -214,6 +214,11 @@ impl Flusher {
                 self.pending.push_front(record);
                 break;
             }
+            if let Err(err) = self.check_consecutive(&record) {
+                // `fail` runs its callback.
+                self.pending.push_front(record);
+                return Err(err);
+            }
             self.taken += size;
             self.append(record);
         }
@@ -263,8 +268,7 @@ impl Flusher {
         add(&self.shared.counters.groups, 1);
         self.unmarked = Some(Instant::now());
         self.mark_tail()?;
-        self.acknowledge();
-        Ok(())
+        self.acknowledge()
     }
 
     /// Writes an owed durability marker at once if no spare segment is ready: after a crash,
@@ -397,8 +401,9 @@ impl Flusher {
             Some(spare) => spare,
             None => self.wait_for_segment()?,
         };
-        let prev = WalPos::new(self.segment.id(), self.offset);
-        debug_assert_eq!(prev, self.durable, "a base refers only to durable records");
+        // Recovery takes everything before a base for durable.
+        self.check_synced("new segment")?;
+        let prev = self.durable;
         self.segment = next.segment;
         self.file = next.file;
         self.ring.push_back(LiveSegment::new(&self.segment));
@@ -445,8 +450,6 @@ impl Flusher {
             self.append_payload(kind, record.index, payload, record.payload_crc);
         }
         if record.kind == Kind::Entry {
-            let next = self.state.live.map_or(record.index, |(_, last)| last + 1);
-            debug_assert_eq!(record.index, next, "the log has no holes");
             self.indirect_ranges.push(record.indirect_range.as_ref());
             self.written.push(WrittenEntry {
                 index: record.index,
@@ -573,9 +576,8 @@ impl Flusher {
     }
 
     /// Reports the durable group to the index, then runs its callbacks.
-    fn acknowledge(&mut self) {
-        let durable = self.durable.offset;
-        debug_assert_eq!(durable, self.offset, "acknowledged before the sync");
+    fn acknowledge(&mut self) -> io::Result<()> {
+        self.check_synced("acknowledgement")?;
         self.index.flushed(&self.written);
         self.written.clear();
         for done in self.callbacks.drain(..) {
@@ -584,9 +586,30 @@ impl Flusher {
         let taken = std::mem::take(&mut self.taken);
         let queued = &self.shared.counters.queued;
         queued.fetch_sub(taken, Ordering::Relaxed);
+        Ok(())
     }
 
-    /// After an I/O error, fails all queued and future records: the disk's contents are unknown.
+    /// Fails unless all records so far are durable, as `step` requires.
+    fn check_synced(&self, step: &str) -> io::Result<()> {
+        if self.durable != WalPos::new(self.segment.id(), self.offset) {
+            let text = format!("out of order: {step} before the sync");
+            return Err(io::Error::other(text));
+        }
+        Ok(())
+    }
+
+    /// Fails if `record` is an entry other than the next.  Recovery would reject the entire log.
+    fn check_consecutive(&self, record: &Record) -> io::Result<()> {
+        match (record.kind, self.state.live) {
+            (Kind::Entry, Some((_, last))) if last.checked_add(1) != Some(record.index) => {
+                let text = format!("out of order: entry {} after entry {last}", record.index);
+                Err(io::Error::other(text))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// After an error, fails all queued and future records: the disk's contents may be unknown.
     fn fail(mut self, err: io::Error) {
         log_warn!(err, "wal");
         // Leak these, so that payloads stored in backing files are not overwritten: the next start
