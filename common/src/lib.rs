@@ -25,6 +25,7 @@
 //! | `hook`                | the configuration of hooks; messages of the hook processes  |
 //! | `lookup`              | messages between fused and the lookup process on Linux      |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
+//! | `acl`                 | the encoding of POSIX ACLs                                  |
 //! | `transaction`         | conditions and changes that are committed together          |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
 //! | `checksum`            | checksums of file data blocks                               |
@@ -53,6 +54,7 @@
 
 #![deny(unsafe_code)]
 
+pub mod acl;
 pub mod checksum;
 pub mod conf;
 pub mod ctl;

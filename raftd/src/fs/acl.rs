@@ -14,35 +14,11 @@
 
 //! POSIX ACLs in the extended attribute format of Linux, and how chmod(2) and file creation change
 //! them.  The kernel, not this module, checks access against an ACL.
-//!
-//! Integers are little-endian:
-//!
-//! | offset | size | field                                          |
-//! | ------ | ---- | ---------------------------------------------- |
-//! |      0 |    4 | version, 2                                     |
-//! |      4 |    8 | each entry: tag 2, permissions 2, uid or gid 4 |
 
+use common::acl::{self, AclEntry, GROUP, GROUP_OBJ, MASK, OTHER, UNDEFINED_ID, USER, USER_OBJ};
 use common::fs::FsError;
 
-const VERSION: [u8; 4] = 2u32.to_le_bytes();
-
-/// Tags, in the order that entries must have.
-const USER_OBJ: u16 = 0x01;
-const USER: u16 = 0x02;
-const GROUP_OBJ: u16 = 0x04;
-const GROUP: u16 = 0x08;
-const MASK: u16 = 0x10;
-const OTHER: u16 = 0x20;
-
 const RWX: u16 = 0o7;
-const UNDEFINED_ID: u32 = u32::MAX;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct AclEntry {
-    tag: u16,
-    perm: u16,
-    id: u32,
-}
 
 /// A valid ACL: one entry each for owner, group and other, and a mask if it names users or groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,18 +26,12 @@ pub(super) struct Acl(Vec<AclEntry>);
 
 impl Acl {
     pub fn decode(bytes: &[u8]) -> Result<Acl, FsError> {
-        let entries = bytes.strip_prefix(&VERSION).ok_or(FsError::Invalid)?;
-        let (entries, rest) = entries.as_chunks::<8>();
-        let acl = Acl(entries.iter().map(AclEntry::decode).collect());
-        match rest.is_empty() && acl.is_valid() {
-            true => Ok(acl),
-            false => Err(FsError::Invalid),
-        }
+        let decoded = acl::decode(bytes).map(Acl);
+        decoded.filter(Acl::is_valid).ok_or(FsError::Invalid)
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let entries = self.0.iter().flat_map(|e| e.encode());
-        VERSION.into_iter().chain(entries).collect()
+        acl::encode(&self.0)
     }
 
     /// Whether the tags are in order and each required entry occurs exactly once.
@@ -130,27 +100,6 @@ impl Acl {
     pub fn create(&mut self, mode: u32) -> u32 {
         self.apply_mode(mode, |perm, bits| perm & bits);
         self.mode().0
-    }
-}
-
-impl AclEntry {
-    fn decode(bytes: &[u8; 8]) -> AclEntry {
-        let [a, b, c, d, id @ ..] = *bytes;
-        let tag = u16::from_le_bytes([a, b]);
-        AclEntry {
-            tag,
-            perm: u16::from_le_bytes([c, d]),
-            id: match tag {
-                USER | GROUP => u32::from_le_bytes(id),
-                _ => UNDEFINED_ID,
-            },
-        }
-    }
-
-    fn encode(&self) -> [u8; 8] {
-        let ([a, b], [c, d]) = (self.tag.to_le_bytes(), self.perm.to_le_bytes());
-        let [e, f, g, h] = self.id.to_le_bytes();
-        [a, b, c, d, e, f, g, h]
     }
 }
 

@@ -15,6 +15,7 @@
 //! The entry points of the state machine, and the checks that decide whether an entry is executed
 //! at all: its session, its sequence number, delegations and lock fencing.
 
+use super::batch::Step;
 use super::effects::{Change, Delegation, Effects, Outcome, Reply, Verdict};
 use super::error::OpError;
 use super::execution::{ExecOptions, Execution};
@@ -58,6 +59,24 @@ pub fn apply_acknowledged(
     delegation: u64,
 ) -> MetaResult<(Verdict, Effects)> {
     admit_and_execute(tx, index, cmd, Some(delegation))
+}
+
+/// Applies one operation of the log entry at `index`.  Also returns the previous size of its
+/// `Op::written_file`, or u64::MAX if it has none and so makes no file grow.
+pub fn apply_step(
+    tx: &mut WriteView<'_>,
+    index: u64,
+    (cmd, delegation): &Step,
+) -> MetaResult<(Verdict, Effects, u64)> {
+    let old_size = match cmd.op.written_file() {
+        Some(ino) => inode::get(tx, ino)?.map_or(0, |inode| inode.size()),
+        None => u64::MAX,
+    };
+    let (verdict, effects) = match delegation {
+        Some(delegation) => apply_acknowledged(tx, index, cmd, *delegation)?,
+        None => apply(tx, index, cmd)?,
+    };
+    Ok((verdict, effects, old_size))
 }
 
 /// Predicts the result of an uncommitted operation whose inodes are all delegated to `session`, in

@@ -20,6 +20,7 @@ use common::ctl::MemberRole;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId};
 use common::transaction::Abort;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +114,18 @@ impl DataOp {
             | DataOp::Zero { ino, .. }
             | DataOp::Copy { ino, .. }
             | DataOp::Reserve { ino, .. } => *ino,
+        }
+    }
+
+    /// The bytes whose checksums the operation outdates, given the length of the command's payload.
+    /// The end is u64::MAX if the rest of the file is dropped.  A copy brings its own checksums.
+    pub fn changed_range(&self, payload_len: u64) -> Option<Range<u64>> {
+        match *self {
+            DataOp::Write { offset, .. } => Some(offset..offset.saturating_add(payload_len)),
+            DataOp::Zero { offset, len, .. } => Some(offset..offset.saturating_add(len)),
+            DataOp::Truncate { size, .. } => Some(size..u64::MAX),
+            DataOp::Spill { .. } | DataOp::Remove { .. } => Some(0..u64::MAX),
+            DataOp::Reserve { .. } | DataOp::Copy { .. } => None,
         }
     }
 }

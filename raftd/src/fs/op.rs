@@ -356,6 +356,16 @@ pub enum Op {
 }
 
 impl Op {
+    /// The existing file whose data or size the operation may change.
+    pub fn written_file(&self) -> Option<InodeNo> {
+        match self {
+            Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
+                Some(*ino)
+            }
+            _ => None,
+        }
+    }
+
     /// Whether the operation changes files or quotas, and so is subject to delegations.
     pub fn is_mutation(&self) -> bool {
         matches!(

@@ -222,13 +222,8 @@ impl Store {
                 log_warn!(e, "inode {}: cannot recreate the backing file", op.ino());
             }
         }
-        let (ino, from, to) = match op {
-            DataOp::Write { ino, offset } => (*ino, *offset, offset.saturating_add(len)),
-            DataOp::Zero { ino, offset, len } => (*ino, *offset, offset.saturating_add(*len)),
-            DataOp::Truncate { ino, size } => (*ino, *size, u64::MAX),
-            DataOp::Spill { ino, .. } | DataOp::Remove { ino } => (*ino, 0, u64::MAX),
-            DataOp::Reserve { .. } | DataOp::Copy { .. } => return None,
-        };
+        let changed = op.changed_range(len)?;
+        let (ino, from, to) = (op.ino(), changed.start, changed.end);
         if from == to {
             return None;
         }

@@ -339,30 +339,19 @@ impl Applier {
 
     /// Applies one operation to the metadata; `ends` is the entry's log ID if this is its last one.
     /// If file data must be written first, restores the old inode record and returns the new one
-    /// for later.  `delegation` is set if the operation was acknowledged before its commit.
+    /// for later.
     fn try_apply_metadata(
         &self,
         index: u64,
-        (cmd, delegation): &Step,
+        step: &Step,
         ends: Option<LogId>,
     ) -> Result<(Verdict, Effects, Option<DeferredInode>), MetaError> {
         let store = &self.store;
         let mut tx = store.meta.write();
-        let ino = match &cmd.op {
-            Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
-                Some(*ino)
-            }
-            _ => None,
-        };
+        let (cmd, _) = step;
+        let ino = cmd.op.written_file();
         let before = ino.map(|ino| InodeRecord::get(&tx, ino)).transpose()?;
-        let old_size = match ino {
-            Some(ino) => fs::inode::get(&tx, ino)?.map_or(0, |i| i.size()),
-            None => 0,
-        };
-        let (verdict, effects) = match delegation {
-            Some(id) => fs::apply::apply_acknowledged(&mut tx, index, cmd, *id)?,
-            None => fs::apply::apply(&mut tx, index, cmd)?,
-        };
+        let (verdict, effects, old_size) = fs::apply::apply_step(&mut tx, index, step)?;
         if let Some(log_id) = ends {
             tx.save(meta::LAST_APPLIED, &log_id, "last applied")?;
         }

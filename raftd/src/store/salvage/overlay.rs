@@ -135,10 +135,9 @@ impl DataOverlay {
         is_ahead: bool,
     ) -> MetaResult<()> {
         let ino = op.ino();
-        let (at, source) = match *op {
-            DataOp::Write { offset, .. } => (offset..offset + len, Some(Source::Payload(payload))),
-            DataOp::Zero { offset, len, .. } => (offset..offset.saturating_add(len), None),
-            DataOp::Truncate { size, .. } => (size..u64::MAX, None),
+        let source = match *op {
+            DataOp::Write { .. } => Some(Source::Payload(payload)),
+            DataOp::Zero { .. } | DataOp::Truncate { .. } => None,
             DataOp::Spill { ref contents, .. } => {
                 let source = Source::Memory(contents.clone().into());
                 let pieces = Pieces::of(source, contents.len() as u64);
@@ -158,6 +157,9 @@ impl DataOverlay {
                 return Ok(());
             }
             DataOp::Remove { .. } | DataOp::Reserve { .. } => return Ok(()),
+        };
+        let Some(at) = op.changed_range(len) else {
+            return Ok(());
         };
         let ends = [at.start, at.end].into_iter();
         let ends = ends.filter(|end| !end.is_multiple_of(BLOCK));

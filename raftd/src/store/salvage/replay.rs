@@ -51,19 +51,9 @@ fn apply(
     let EntryPayload::Normal(cmd) = entry.payload else {
         return Ok(entry.log_id);
     };
-    for (number, (cmd, delegation)) in cmd.steps()?.into_iter().enumerate() {
-        let mut tx = meta.write();
-        let old_size = match cmd.op {
-            Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
-                inode::get(&tx, ino)?.map_or(0, |inode| inode.size())
-            }
-            _ => u64::MAX,
-        };
-        let (_, effects) = match delegation {
-            Some(delegation) => apply::apply_acknowledged(&mut tx, index, &cmd, delegation)?,
-            None => apply::apply(&mut tx, index, &cmd)?,
-        };
-        drop(tx);
+    for (number, step) in cmd.steps()?.into_iter().enumerate() {
+        let (_, effects, old_size) = apply::apply_step(&mut meta.write(), index, &step)?;
+        let (cmd, _) = step;
         each(&Step {
             index,
             number,
@@ -111,7 +101,7 @@ impl Salvage<'_> {
     /// blocks, which are recomputed later.  A dry run only notes created and removed files.
     fn change(&mut self, op: &DataOp, step: &Step<'_>) -> io::Result<()> {
         let (ino, size, bytes) = (op.ino(), step.old_size, &step.payload.bytes()?);
-        let (offset, len) = match op {
+        match op {
             DataOp::Remove { .. } => {
                 self.dead.insert(ino);
                 return Ok(());
@@ -128,13 +118,9 @@ impl Salvage<'_> {
             }
             DataOp::Spill { .. } => {
                 self.spilled.insert(ino);
-                (0, None)
             }
-            DataOp::Write { offset, .. } => (*offset, Some(bytes.len() as u64)),
-            DataOp::Zero { offset, len, .. } => (*offset, Some(*len)),
-            DataOp::Truncate { size: new, .. } => (size.min(*new), None),
-            DataOp::Reserve { .. } => (0, Some(0)),
-        };
+            _ => {}
+        }
         // A file that was lost must not come back with holes in place of its data.
         if !self.may_write || !self.spilled.contains(&ino) && !self.data.exists(ino) {
             return Ok(());
@@ -146,14 +132,16 @@ impl Salvage<'_> {
             }
             _ => drop(self.data.apply(op, size, bytes)?),
         }
-        let first = offset / BLOCK;
-        match len {
-            Some(len) => {
-                let end = offset.saturating_add(len).div_ceil(BLOCK);
-                self.checksums.clear_checksums(ino, first, end)
-            }
-            None => self.checksums.truncate_checksums(ino, first * BLOCK),
+        let Some(changed) = op.changed_range(bytes.len() as u64) else {
+            return Ok(());
+        };
+        if changed.end == u64::MAX {
+            // An extension also changes the block at the old end of the file.
+            let first = changed.start.min(size) / BLOCK;
+            return self.checksums.truncate_checksums(ino, first * BLOCK);
         }
+        let (first, end) = (changed.start / BLOCK, changed.end.div_ceil(BLOCK));
+        self.checksums.clear_checksums(ino, first, end)
     }
 
     /// Adds to the report what the readable entries from index `from` on would have changed.

@@ -12,41 +12,34 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! POSIX ACLs as text, and as the extended attribute of Linux that raftd/src/fs/acl.rs describes.
+//! POSIX ACLs as text, and as the extended attribute of Linux that common/src/acl.rs describes.
 
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
+use common::acl::{self, AclEntry, GROUP, GROUP_OBJ, MASK, OTHER, UNDEFINED_ID, USER, USER_OBJ};
 use common::sys::privilege;
 
-const VERSION: [u8; 4] = 2u32.to_le_bytes();
-const UNDEFINED_ID: u32 = u32::MAX;
-const USER: u16 = 0x02;
-const GROUP: u16 = 0x08;
 /// The word of each tag, and whether its entries name a user or group.
 const TAGS: [(u16, &str, bool); 6] = [
-    (0x01, "user", false),
+    (USER_OBJ, "user", false),
     (USER, "user", true),
-    (0x04, "group", false),
+    (GROUP_OBJ, "group", false),
     (GROUP, "group", true),
-    (0x10, "mask", false),
-    (0x20, "other", false),
+    (MASK, "mask", false),
+    (OTHER, "other", false),
 ];
 const PERMISSIONS: [(char, u16); 3] = [('r', 4), ('w', 2), ('x', 1)];
 
-/// Such as `user::rw-,user:1000:r--,group::r--,mask::r--,other::---`.  None if `acl` is malformed.
-pub fn to_text(acl: &[u8]) -> Option<String> {
-    let (entries, []) = acl.strip_prefix(&VERSION)?.as_chunks::<8>() else {
-        return None;
-    };
-    let text = |&[a, b, c, d, id @ ..]: &[u8; 8]| {
-        let (tag, bits) = (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
+/// Such as `user::rw-,user:1000:r--,group::r--,mask::r--,other::---`.  None if malformed.
+pub fn to_text(bytes: &[u8]) -> Option<String> {
+    let text = |AclEntry { tag, perm, id }: AclEntry| {
         let (_, word, is_named) = TAGS.iter().find(|known| known.0 == tag)?;
-        let id = is_named.then(|| u32::from_le_bytes(id).to_string());
-        let letters = PERMISSIONS.map(|(letter, bit)| if bits & bit == 0 { '-' } else { letter });
+        let id = is_named.then(|| id.to_string());
+        let letters = PERMISSIONS.map(|(letter, bit)| if perm & bit == 0 { '-' } else { letter });
         let (id, letters) = (id.unwrap_or_default(), String::from_iter(letters));
         Some(format!("{word}:{id}:{letters}"))
     };
-    let entries: Option<Vec<String>> = entries.iter().map(text).collect();
+    let entries: Option<Vec<String>> = acl::decode(bytes)?.into_iter().map(text).collect();
     Some(entries?.join(","))
 }
 
@@ -62,18 +55,12 @@ pub fn from_text(text: &[u8]) -> Outcome<Vec<u8>> {
             entries.push(parse_entry(entry).map_err(|why| Failure::error(why).at(object()))?);
         }
     }
-    entries.sort_by_key(|(tag, ..)| *tag);
-    let mut acl = VERSION.to_vec();
-    for (tag, bits, id) in entries {
-        acl.extend(tag.to_le_bytes());
-        acl.extend(bits.to_le_bytes());
-        acl.extend(id.to_le_bytes());
-    }
-    Ok(acl)
+    entries.sort_by_key(|entry| entry.tag);
+    Ok(acl::encode(&entries))
 }
 
-/// The tag, the permissions and the ID of `word:name:permissions`, which `:id` may follow.
-fn parse_entry(entry: &str) -> Result<(u16, u16, u32), &'static str> {
+/// Parses `word:name:permissions`, which `:id` may follow.
+fn parse_entry(entry: &str) -> Result<AclEntry, &'static str> {
     const INVALID: &str = "invalid";
     let (word, name, letters, number) = match entry.splitn(5, ':').collect::<Vec<_>>()[..] {
         [word, letters] => (word, "", letters, ""),
@@ -85,10 +72,10 @@ fn parse_entry(entry: &str) -> Result<(u16, u16, u32), &'static str> {
     let mut tags = TAGS.iter();
     let tag = tags.find(|(_, known, is_named)| is_word(known) && *is_named != name.is_empty());
     let (tag, ..) = *tag.ok_or(INVALID)?;
-    let mut bits = 0;
+    let mut perm = 0;
     for letter in letters.chars().filter(|letter| *letter != '-') {
         let permission = PERMISSIONS.iter().find(|known| known.0 == letter);
-        bits |= permission.ok_or(INVALID)?.1;
+        perm |= permission.ok_or(INVALID)?.1;
     }
     let id = match (tag, number.parse()) {
         (USER | GROUP, Ok(id)) => id,
@@ -105,7 +92,7 @@ fn parse_entry(entry: &str) -> Result<(u16, u16, u32), &'static str> {
             .ok_or("no such group")?,
         _ => UNDEFINED_ID,
     };
-    Ok((tag, bits, id))
+    Ok(AclEntry { tag, perm, id })
 }
 
 #[cfg(test)]

@@ -17,12 +17,12 @@
 use super::archive::{Archive, Body};
 use super::diff::{self, Change, Pair, Step, Walk};
 use super::format::{self, Base, Begin, Fingerprint, BEGIN, BEGIN_MAX, LOST, REMOVED, S_IFSOCK};
-use super::reader::Reader;
 use super::tree::{self, Node, Tree};
 use super::{offline, Target, EXPORT};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
+use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::Session;
 use crate::output::show_progress;
@@ -415,7 +415,7 @@ impl Export<'_> {
         let xattrs = node.xattrs.iter().map(|x| x.0.len() + x.1.len());
         let mut weight = name.len() + xattrs.sum::<usize>();
         if node.attr.is_file() && first.is_none() {
-            let opened = Reader::with_data(self.session, &node.attr, data);
+            let opened = Reader::new(self.session, &node.attr, data);
             let reader = reader.insert(opened.map_err(|f| f.at(escape(&name)))?);
             reader.prefetch(self.session)?;
             weight += reader.weight();

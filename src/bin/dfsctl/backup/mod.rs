@@ -21,7 +21,7 @@
 //! | `restore`, `mirror` | copying a snapshot to the live tree; to a local one      |
 //! | `format`, `acl`     | the archive format; ACLs as text                         |
 //! | `diff`              | walking one tree or two; snapshot diff                   |
-//! | `tree`, `reader`    | reading names and attributes; reading file data          |
+//! | `tree`              | reading names and attributes                             |
 //! | `writer`            | changing the live tree                                   |
 //! | `offline`           | starting a raftd on the data directory of a stopped node |
 
@@ -34,7 +34,6 @@ mod format;
 mod import;
 mod mirror;
 mod offline;
-mod reader;
 mod restore;
 mod tree;
 mod writer;

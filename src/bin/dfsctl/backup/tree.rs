@@ -16,6 +16,7 @@
 
 use super::format::Xattr;
 use crate::files::escape;
+use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::{unexpected_reply, Session};
 use common::fs::{Attr, FsError, InodeNo, ReqId, Time, NAME_MAX, S_IFMT};
@@ -75,6 +76,10 @@ pub struct Damage {
 }
 
 impl Node {
+    pub fn reader(&self, session: &mut Session) -> Outcome<Reader> {
+        Reader::new(session, &self.attr, self.data.clone())
+    }
+
     /// The S_IFMT bits.
     pub fn kind(&self) -> u32 {
         self.attr.mode & S_IFMT

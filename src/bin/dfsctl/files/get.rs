@@ -15,18 +15,15 @@
 //! dfsctl get: copies one version of a file to stdout.
 
 use super::plan::UserPath;
+use super::reader::{Reader, SHORT};
 use super::report::{Failure, Outcome, Progress};
-use super::session::{unexpected_reply, Answer, Session};
-use common::fs::{Attr, FsError, ReqId, IO_MAX};
+use super::session::{unexpected_reply, Session};
+use common::fs::{Attr, FsError};
 use common::msg::{FsOp, FsRep};
 use common::transaction::Version;
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-
-/// Reads that are requested at a time.  A stalled reader makes raftd keep no more than these.
-const READS_MAX: usize = 3;
 
 const CHANGED: &str = "written to through a mount during the read: try again";
 
@@ -35,10 +32,14 @@ pub fn get(session: &mut Session, path: &UserPath) -> Outcome<Version> {
     let stdout = io::stdout().as_fd().try_clone_to_owned();
     let mut out = File::from(stdout.map_err(|e| Failure::error(e).at("stdout"))?);
     let mut progress = (!out.is_terminal()).then(|| Progress::new(path, Some(attr.size)));
-    let (mut reads, mut written) = (Reads::default(), 0);
-    while let Some(answer) = reads.next(session, &attr).map_err(|f| f.at(path))? {
-        match out.write_all(answer.data()) {
-            Ok(()) => written += answer.data().len() as u64,
+    let failed = |failure: Failure| match failure == Failure::error(SHORT) {
+        true => Failure::error(CHANGED).at(path),
+        false => failure.at(path),
+    };
+    let (mut reader, mut written) = (Reader::dense(&attr), 0);
+    while let Some((_, data)) = reader.next(session).map_err(failed)? {
+        match out.write_all(data) {
+            Ok(()) => written += data.len() as u64,
             // As with the other commands, a reader such as head(1) may stop early.
             Err(e) if e.kind() == io::ErrorKind::BrokenPipe => return Ok(Version::of(&attr)),
             Err(e) => return Err(Failure::error(e).at("stdout")),
@@ -46,9 +47,7 @@ pub fn get(session: &mut Session, path: &UserPath) -> Outcome<Version> {
         progress.iter_mut().for_each(|line| line.update(written));
     }
     match session.call(FsOp::Getattr { ino: attr.ino })? {
-        Ok(FsRep::Attr(now)) if now.data_version == attr.data_version && written == attr.size => {
-            Ok(Version::of(&attr))
-        }
+        Ok(FsRep::Attr(now)) if now.data_version == attr.data_version => Ok(Version::of(&attr)),
         Ok(_) => Err(Failure::error(CHANGED).at(path)),
         Err(e) => Err(Failure::error(e).at(path)),
     }
@@ -73,35 +72,6 @@ fn open(session: &mut Session, path: &UserPath) -> Outcome<Attr> {
             // The file was deleted meanwhile, and the path may name another one.
             Err(FsError::Stale) => {}
             Err(e) => return Err(Failure::error(e)),
-        }
-    }
-}
-
-/// The outstanding reads of a file.
-#[derive(Default)]
-struct Reads {
-    offset: u64,
-    /// In file order.
-    requested: VecDeque<ReqId>,
-}
-
-impl Reads {
-    /// The next part of the file; None at its end.
-    fn next(&mut self, session: &mut Session, attr: &Attr) -> Outcome<Option<Answer>> {
-        while self.offset < attr.size && self.requested.len() < READS_MAX {
-            let (ino, offset) = (attr.ino, self.offset);
-            let size = (attr.size - offset).min(IO_MAX as u64) as u32;
-            let id = session.send(FsOp::Read { ino, offset, size }, Vec::new())?;
-            self.requested.push_back(id);
-            self.offset += u64::from(size);
-        }
-        let Some(id) = self.requested.pop_front() else {
-            return Ok(None);
-        };
-        let answer = session.wait(id)?;
-        match answer.reply()? {
-            FsRep::Data { .. } => Ok(Some(answer)),
-            _ => Err(unexpected_reply()),
         }
     }
 }

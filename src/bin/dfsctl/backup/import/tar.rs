@@ -16,8 +16,8 @@
 
 use super::input::{refused, Input};
 use super::member::{Defaults, Member};
-use crate::backup::reader::RANGES_MAX;
 use crate::backup::writer::is_zero;
+use crate::files::reader::RANGES_MAX;
 use crate::files::report::Outcome;
 use common::fs::IO_MAX;
 use std::collections::VecDeque;

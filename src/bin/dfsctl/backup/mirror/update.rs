@@ -20,7 +20,6 @@ use super::state::{History, State};
 use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::format::S_IFSOCK;
-use crate::backup::reader::Reader;
 use crate::backup::tree::Node;
 use crate::backup::writer::{data_runs, is_zero};
 use crate::files::escape;
@@ -225,7 +224,7 @@ impl Update<'_> {
     }
 
     fn has_data(&mut self, file: &File, node: &Node) -> Result<bool, Error> {
-        let (mut reader, mut end) = (Reader::new(self.session, node)?, 0);
+        let (mut reader, mut end) = (node.reader(self.session)?, 0);
         while let Some((offset, data)) = reader.next(self.session)? {
             if !has_only_zeros(file, end, offset)? || read(file, offset, data.len())? != data {
                 reader.cancel(self.session);
@@ -248,7 +247,7 @@ impl Update<'_> {
             let file = File::create_new(new_path())?;
             // A file that is too large fails here, before any of it is requested.
             file.set_len(node.attr.size)?;
-            let mut reader = Reader::new(self.session, node)?;
+            let mut reader = node.reader(self.session)?;
             while let Some((offset, data)) = reader.next(self.session)? {
                 data_runs(offset, data).try_for_each(|(at, run)| file.write_all_at(run, at))?;
                 self.count(data.len());

@@ -17,9 +17,9 @@
 //! A restored file is a new inode, so inode numbers and data versions prove equality only until
 //! the first restore.  After it, files of the same size and time are compared.
 
-use crate::backup::reader::Reader;
 use crate::backup::tree::Node;
 use crate::backup::writer::is_zero;
+use crate::files::reader::Reader;
 use crate::files::report::Outcome;
 use crate::files::session::Session;
 use common::fs::BLOCK;
@@ -128,7 +128,7 @@ struct Blocks {
 
 impl Blocks {
     fn new(session: &mut Session, node: &Node) -> Outcome<Blocks> {
-        let (reader, ready) = (Reader::new(session, node)?, VecDeque::new());
+        let (reader, ready) = (node.reader(session)?, VecDeque::new());
         Ok(Blocks { reader, ready })
     }
 

@@ -18,7 +18,6 @@
 use super::decide::{Decider, Verdict};
 use super::{join, prefix, Job, Place};
 use crate::backup::diff::{quotas, Pair, Step, Walk};
-use crate::backup::reader::Reader;
 use crate::backup::tree::{Node, Tree};
 use crate::backup::writer::{Handle, Kind, Metadata, Writer};
 use crate::files::escape;
@@ -339,7 +338,7 @@ impl Restore<'_> {
         let size = node.attr.is_file().then_some(node.attr.size);
         if size.is_some() {
             let at_source = |f: Failure| f.at(escape(&join(&self.job.from, walk.path())));
-            let mut reader = Reader::new(self.session, node).map_err(at_source)?;
+            let mut reader = node.reader(self.session).map_err(at_source)?;
             while let Some((offset, data)) = reader.next(self.session).map_err(at_source)? {
                 self.writer.write(&file, offset, data)?;
                 self.bytes += data.len() as u64;

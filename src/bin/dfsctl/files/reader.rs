@@ -12,11 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads the data of one file with several requests at a time, and skips its holes.
+//! Reads the data of one file with several requests at a time, and can skip its holes.
 
-use super::tree::Node;
-use crate::files::report::{Failure, Outcome};
-use crate::files::session::{unexpected_reply, Answer, Session};
+use super::report::{Failure, Outcome};
+use super::session::{unexpected_reply, Answer, Session};
 use common::fs::{Attr, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
 use common::msg::{FsOp, FsRep};
 use std::collections::VecDeque;
@@ -27,6 +26,9 @@ pub const RANGES_MAX: usize = 100_000;
 /// The bytes and the reads that are requested at a time.  A stalled dfsctl makes raftd keep no more.
 const WINDOW_BYTES: u64 = 3 * IO_MAX as u64;
 const WINDOW_READS: usize = 64;
+
+/// The failure of `next` if the file ends early.
+pub const SHORT: &str = "file is shorter than its size";
 
 pub struct Reader {
     ino: InodeNo,
@@ -45,37 +47,37 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn new(session: &mut Session, node: &Node) -> Outcome<Reader> {
-        Reader::with_data(session, &node.attr, node.data.clone())
-    }
-
     /// `whole` is the data of the file, if the caller has it.
-    pub fn with_data(
-        session: &mut Session,
-        attr: &Attr,
-        whole: Option<Vec<u8>>,
-    ) -> Outcome<Reader> {
+    pub fn new(session: &mut Session, attr: &Attr, whole: Option<Vec<u8>>) -> Outcome<Reader> {
         if whole.as_ref().is_some_and(|d| d.len() as u64 != attr.size) {
             return Err(unexpected_reply());
         }
         let has_holes = attr.size > BLOCK && attr.blocks.saturating_mul(512) < attr.size;
         // A file with holes is read range by range, so that it stays sparse.
         let whole = whole.filter(|data| !has_holes && !data.is_empty());
-        let ranges = match has_holes {
-            true => data_ranges(session, attr)?,
-            false => Vec::from_iter(Some(0..attr.size).filter(|all| !all.is_empty())),
-        };
-        Ok(Reader {
+        let mut reader = Reader::dense(attr);
+        if has_holes {
+            reader.ranges = data_ranges(session, attr)?;
+        }
+        if whole.is_some() {
+            reader.position = (reader.ranges.len(), 0);
+        }
+        Ok(Reader { whole, ..reader })
+    }
+
+    /// A reader that returns holes as zeros.
+    pub fn dense(attr: &Attr) -> Reader {
+        Reader {
             ino: attr.ino,
-            position: (if whole.is_some() { ranges.len() } else { 0 }, 0),
-            ranges,
+            ranges: Vec::from_iter(Some(0..attr.size).filter(|all| !all.is_empty())),
+            position: (0, 0),
             requested: VecDeque::new(),
-            whole,
+            whole: None,
             answer: None,
             bytes: Vec::new(),
             keeps_going: false,
             lost: Vec::new(),
-        })
+        }
     }
 
     /// The parts of the file that `next` returns.  The rest are holes.
@@ -145,7 +147,7 @@ impl Reader {
             if !self.keeps_going || answer.result != Some(Err(FsError::Io)) {
                 answer.reply()?;
                 if answer.data().len() != len {
-                    return Err(Failure::error("file is shorter than its size"));
+                    return Err(Failure::error(SHORT));
                 }
                 return Ok(Some((part.start, self.answer.insert(answer).data())));
             }

@@ -1,0 +1,76 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The encoding of a POSIX ACL as the value of an extended attribute, as on Linux.
+//!
+//! Integers are little-endian:
+//!
+//! | offset | size | field                                          |
+//! | ------ | ---- | ---------------------------------------------- |
+//! |      0 |    4 | version, 2                                     |
+//! |      4 |    8 | each entry: tag 2, permissions 2, uid or gid 4 |
+
+const VERSION: [u8; 4] = 2u32.to_le_bytes();
+
+/// Tags, in the order that entries must have.
+pub const USER_OBJ: u16 = 0x01;
+pub const USER: u16 = 0x02;
+pub const GROUP_OBJ: u16 = 0x04;
+pub const GROUP: u16 = 0x08;
+pub const MASK: u16 = 0x10;
+pub const OTHER: u16 = 0x20;
+
+/// The ID in an entry that names no user or group.
+pub const UNDEFINED_ID: u32 = u32::MAX;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AclEntry {
+    pub tag: u16,
+    pub perm: u16,
+    pub id: u32,
+}
+
+/// None if the version or the length is wrong.  The entries need not form a valid ACL.
+pub fn decode(bytes: &[u8]) -> Option<Vec<AclEntry>> {
+    let (entries, []) = bytes.strip_prefix(&VERSION)?.as_chunks::<8>() else {
+        return None;
+    };
+    Some(entries.iter().map(AclEntry::decode).collect())
+}
+
+pub fn encode(entries: &[AclEntry]) -> Vec<u8> {
+    let entries = entries.iter().flat_map(AclEntry::encode);
+    VERSION.into_iter().chain(entries).collect()
+}
+
+impl AclEntry {
+    fn decode(bytes: &[u8; 8]) -> AclEntry {
+        let [a, b, c, d, id @ ..] = *bytes;
+        let tag = u16::from_le_bytes([a, b]);
+        AclEntry {
+            tag,
+            perm: u16::from_le_bytes([c, d]),
+            id: match tag {
+                USER | GROUP => u32::from_le_bytes(id),
+                _ => UNDEFINED_ID,
+            },
+        }
+    }
+
+    fn encode(&self) -> [u8; 8] {
+        let ([a, b], [c, d]) = (self.tag.to_le_bytes(), self.perm.to_le_bytes());
+        let [e, f, g, h] = self.id.to_le_bytes();
+        [a, b, c, d, e, f, g, h]
+    }
+}
