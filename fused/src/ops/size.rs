@@ -157,8 +157,23 @@ impl Ops {
 
     /// Calls `then` once the kernel's size of `ino`, which thread `pid` has opened or locked, is at
     /// least the real size, because buffered reads stop there.  The kernel refreshes the size
-    /// itself, but discards the reply if another program writes meanwhile.  So if a remote change
-    /// (`uncacheable`) has grown the file, the new size is pushed to the kernel.
+    /// itself, but discards the reply if another program writes meanwhile.
+    ///
+    /// Only a remote change can leave the kernel's size too small, and the inode is `uncacheable`
+    /// from then until the kernel has accepted newer attributes.  The size may be too small already
+    /// (`grown`: the real one exceeds `min_size`, a lower bound on the kernel's), or become so when
+    /// the kernel applies the outdated reply to a recent local mutation (not `settled`).
+    ///
+    /// | `uncacheable` | `grown` | `settled` | Action |
+    /// | --- | --- | --- | --- |
+    /// | no | any | any | none: the kernel knows of every change |
+    /// | yes | no | yes | none: its size is large enough, and stays so |
+    /// | yes | no | no | wait until it has applied the replies |
+    /// | yes | yes | any | wait likewise, so that no reply undoes the push; push the size |
+    ///
+    /// Replies that are sent later have the new size (`record_eof`).  An inode that is forgotten
+    /// meanwhile has no cached size, and takes the second row.  Unless it fails, every case ends in
+    /// `begin_size_check`, which deals with a size that is too large.
     pub(super) fn sync_size(&self, pid: u32, ino: InodeNo, slot: Slot, then: impl OnResume) {
         let mut state = lock(&self.state);
         let inode = state.inodes.get(ino);
@@ -181,13 +196,16 @@ impl Ops {
                 (inode.kernel_cache.min_size, settled)
             });
             let grown = size > min_size;
-            if !grown && settled {
-                drop(state);
-                return ops.begin_size_check(pid, ino, slot, then);
-            }
-            if grown {
+            match (grown, settled) {
+                (false, true) => {
+                    drop(state);
+                    return ops.begin_size_check(pid, ino, slot, then);
+                }
+                (false, false) => {}
                 // Write back a dirty mapping of the last page before the end of the file moves.
-                ops.drop_cached_inode(&mut state, ino, Some(min_size.saturating_sub(1)));
+                (true, _) => {
+                    ops.drop_cached_inode(&mut state, ino, Some(min_size.saturating_sub(1)));
+                }
             }
             drop(state);
             // A running SETATTR holds the inode lock until the kernel has applied its reply, which

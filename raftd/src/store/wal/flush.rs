@@ -133,7 +133,7 @@ impl Flusher {
             state: opened.state,
             oldest: oldest.unwrap_or_default(),
             nonce: random_u64()?,
-            unmarked: opened.unmarked.then(Instant::now),
+            unmarked: opened.owes_mark.then(Instant::now),
             pending: VecDeque::new(),
             committed: opened.committed,
             start: opened.offset,

@@ -74,7 +74,7 @@ pub(super) struct RecoveredWal {
     /// A commit index that was found after the highest mark, and must be written again.
     pub committed: Option<Vec<u8>>,
     /// A tail was rewritten, and no mark covers it yet.
-    pub unmarked: bool,
+    pub owes_mark: bool,
 }
 
 /// A segment that has a base record, so it is or was part of the log.
@@ -105,8 +105,8 @@ struct WalTail {
     has_mark: bool,
     /// The offset of p, the first invalid record.
     end: u64,
-    /// The tail has records that must be kept.
-    content: bool,
+    /// The tail has an entry, vote, truncation or purge, which may have been acknowledged.
+    needs_rewrite: bool,
     committed: Option<Vec<u8>>,
 }
 
@@ -118,13 +118,13 @@ struct Recovery<'a> {
     /// Files beyond the newest segment: spares.
     free: Vec<SegmentId>,
     /// Older files that are not part of the log.  They are released only after recovery succeeds.
-    old: Vec<SegmentId>,
+    obsolete: Vec<SegmentId>,
     ring: VecDeque<LiveSegment>,
     indirect_ranges: IndirectRanges,
     state: WalState,
     /// The entries that were live before the oldest remaining segment.  The replayed records must
     /// purge or truncate them all.
-    prior: Option<(u64, u64)>,
+    missing_entries: Option<(u64, u64)>,
 }
 
 /// Replays the existing log into `index`, or creates an empty log.
@@ -139,11 +139,11 @@ pub(super) fn recover(
         index,
         active: BTreeMap::new(),
         free: Vec::new(),
-        old: Vec::new(),
+        obsolete: Vec::new(),
         ring: VecDeque::new(),
         indirect_ranges: IndirectRanges::default(),
         state: WalState::default(),
-        prior: None,
+        missing_entries: None,
     };
     recovery.classify()?;
     match recovery.active.keys().next_back().copied() {
@@ -174,15 +174,15 @@ pub fn remove_spares(dir: &Path) -> io::Result<()> {
 }
 
 impl Recovery<'_> {
-    /// Sorts the files into `active`, and unused ones before (`old`) and after (`free`) the newest
-    /// active one.  Fails if a damaged segment might be the newest part of the log, not a spare.
+    /// Sorts the files into `active`, and unused ones before (`obsolete`) and after (`free`) the
+    /// newest active one.  Fails if a damaged segment might be the newest part of the log.
     fn classify(&mut self) -> Result<(), WalError> {
         let mut blank = Vec::new();
         let mut bad = Vec::new();
         for (id, found) in self.pool.list()? {
             match found {
                 SegmentFile::Bad => bad.push(id),
-                SegmentFile::Free => self.old.push(id),
+                SegmentFile::Free => self.obsolete.push(id),
                 SegmentFile::Segment(segment) => match SegmentCursor::new(&segment).base()? {
                     Some((head, base)) => {
                         let active = ActiveSegment {
@@ -200,15 +200,16 @@ impl Recovery<'_> {
         if let Some(id) = bad.iter().find(|id| **id > newest) {
             return Err(bit_rot(*id, 0));
         }
-        let (old, free): (Vec<_>, Vec<_>) = blank.iter().partition(|s| s.id() <= newest);
+        let (obsolete, free): (Vec<_>, Vec<_>) = blank.iter().partition(|s| s.id() <= newest);
         if let Some(next) = free.first() {
             if marked_beyond(next, SEGMENT_HEADER)? {
                 return Err(bit_rot(next.id(), SEGMENT_HEADER));
             }
         }
         self.free.extend(free.iter().map(|segment| segment.id()));
-        self.old.extend(old.iter().map(|segment| segment.id()));
-        self.old.extend(bad);
+        self.obsolete
+            .extend(obsolete.iter().map(|segment| segment.id()));
+        self.obsolete.extend(bad);
         Ok(())
     }
 
@@ -240,7 +241,7 @@ impl Recovery<'_> {
 
     /// Recycles the unused files and prepares a spare.  The log ends at `offset`, with `chain`.
     fn finish(self, offset: u64, chain: u32) -> Result<RecoveredWal, WalError> {
-        for id in self.old {
+        for id in self.obsolete {
             self.pool.release(id);
         }
         match self.pool.ensure() {
@@ -255,12 +256,28 @@ impl Recovery<'_> {
             chain,
             state: self.state,
             committed: None,
-            unmarked: false,
+            owes_mark: false,
         })
     }
 
     /// Replays an existing log up to its last durability marker, then rewrites and replays the
     /// tail.  An invalid record ends the log, unless a later marker proves that it was durable.
+    ///
+    /// The tail may have been synced and acknowledged, so it must be kept.  It may also be only in
+    /// the page cache, where a failed sync leaves it clean, so it must be written again.
+    ///
+    /// | The last run ended | `needs_rewrite` | `discards_newest` | The log continues |
+    /// | --- | --- | --- | --- |
+    /// | after a mark, with no whole record to keep | no | no | at M in the newest segment |
+    /// | in or after a group, before the next mark | yes | no | in a copy of the tail |
+    /// | after a new base, with no whole record to keep | no | yes | in the previous segment |
+    /// | in or after a new segment's first group | yes | yes | in a copy of the tail |
+    ///
+    /// A clean stop is the first case.  In the last two, no mark covers the newest segment's base,
+    /// so M is the end of the previous segment.  The log's first base is synced by `create`.
+    ///
+    /// A crash in `rewrite` leaves the same case if the copy has no base yet, and the last case
+    /// otherwise.  So a segment with a tail to keep is released only once the copy is durable.
     fn reopen(mut self, newest_id: SegmentId) -> Result<RecoveredWal, WalError> {
         let newest = self.active.get(&newest_id);
         let newest = newest.ok_or(bit_rot(newest_id, SEGMENT_HEADER))?;
@@ -275,15 +292,16 @@ impl Recovery<'_> {
         let segment = newest.segment.clone();
 
         let chain = self.replay_to(durable)?;
-        let dropped = durable.segment != newest_id;
-        self.old
+        let discards_newest = durable.segment != newest_id;
+        // `replay_to` has taken the segments of the log out of `active`.
+        self.obsolete
             .extend(self.active.keys().filter(|id| **id != newest_id));
-        if !tail.content {
+        if !tail.needs_rewrite {
             // The next record goes to `durable`.  A newest segment that begins after that would
             // hide the record, so it is recycled first, which invalidates its base.
-            self.check_prior()?;
-            let next = newest_id.0 + u64::from(!dropped);
-            let newest = dropped.then_some(newest_id).into_iter();
+            self.check_none_missing()?;
+            let next = newest_id.0 + u64::from(!discards_newest);
+            let newest = discards_newest.then_some(newest_id).into_iter();
             self.pool
                 .start(SegmentId(next), newest.chain(self.free.drain(..)));
             if let Some(body) = &tail.committed {
@@ -297,12 +315,13 @@ impl Recovery<'_> {
         self.pool
             .start(SegmentId(newest_id.0 + 1), self.free.drain(..));
         let (offset, chain) = self.rewrite(&segment, &tail, durable, chain)?;
-        self.check_prior()?;
-        if dropped {
-            self.old.push(newest_id);
+        // The purge of the missing entries may be in the tail.
+        self.check_none_missing()?;
+        if discards_newest {
+            self.obsolete.push(newest_id);
         }
         let mut opened = self.finish(offset, chain)?;
-        opened.unmarked = true;
+        opened.owes_mark = true;
         Ok(opened)
     }
 
@@ -364,8 +383,8 @@ impl Recovery<'_> {
     /// Initializes the state from the oldest segment's base, which summarizes all earlier ones.
     fn begin(&mut self, oldest: &ActiveSegment) -> Result<(), WalError> {
         self.state = oldest.base.state.clone();
-        // `live` tracks the replayed entries, and `prior` the earlier ones.
-        self.prior = self.state.live.take();
+        // `live` tracks the replayed entries, and `missing_entries` the earlier ones.
+        self.missing_entries = self.state.live.take();
         for record @ (_, _, body) in self.state.records() {
             if !body.is_empty() {
                 self.report_state(&oldest.segment, SEGMENT_HEADER, record)?;
@@ -441,12 +460,12 @@ impl Recovery<'_> {
                 }
             }
             Kind::Truncate => {
-                cut(&mut self.prior, kind, index);
+                cut(&mut self.missing_entries, kind, index);
                 self.ring.iter_mut().for_each(|live| live.truncate(index));
                 self.indirect_ranges.truncate(index);
             }
             Kind::Purge => {
-                cut(&mut self.prior, kind, index);
+                cut(&mut self.missing_entries, kind, index);
                 self.indirect_ranges.purge(index);
             }
             Kind::Vote | Kind::Committed => {}
@@ -486,9 +505,9 @@ impl Recovery<'_> {
     }
 
     /// Fails if a missing segment had entries that are still live.
-    fn check_prior(&self) -> Result<(), WalError> {
+    fn check_none_missing(&self) -> Result<(), WalError> {
         let oldest = self.ring.front().map(|live| live.segment.id());
-        match (self.prior, oldest) {
+        match (self.missing_entries, oldest) {
             (Some(_), Some(id)) => Err(bit_rot(SegmentId(id.0.saturating_sub(1)), 0)),
             _ => Ok(()),
         }
@@ -530,7 +549,7 @@ fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
         chain: newest.head.chain,
         has_mark: false,
         end: newest.first(),
-        content: false,
+        needs_rewrite: false,
         committed: None,
     };
     let mut chain = newest.head.chain;
@@ -542,14 +561,14 @@ fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
                 let here = WalPos::new(newest.segment.id(), at);
                 if Mark::decode(body).is_some_and(|mark| mark.durable == here) {
                     (found.from, found.chain, found.has_mark) = (at, chain, true);
-                    found.content = false;
+                    found.needs_rewrite = false;
                     found.committed = None;
                 }
             }
             Kind::Committed => found.committed = Some(body.to_vec()),
             // A payload matters only together with its entry.
             Kind::Payload | Kind::Indirect => {}
-            _ => found.content = true,
+            _ => found.needs_rewrite = true,
         }
         (found.end, chain) = (head.next(at), head.chain);
     }

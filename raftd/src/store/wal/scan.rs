@@ -176,55 +176,81 @@ fn durable(id: SegmentId, at: usize, kind: Kind, body: &[u8]) -> Option<usize> {
     (kind == Kind::Mark && mark.durable.segment == id).then_some(mark.durable.offset as usize)
 }
 
-/// The records and damaged parts of one segment, by offset; `end` is its end, if known.  Corrects
-/// one flipped bit in a header while the previous header's checksum (`chain`) is known, and
-/// otherwise searches for the next intact record.  A torn write ends the list.
+/// The records and damaged parts of one segment, by offset; `end` is its end, if known.
 fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usize, ScanItem<'_>)> {
-    let (mut items, mut durable_to) = (Vec::new(), end.unwrap_or(0));
-    let (mut at, mut chain) = (START, None);
-    while at < end.unwrap_or(usize::MAX) {
-        let raw = bytes.get(at..at + HEADER_LEN);
-        let head = raw.and_then(|raw| match chain {
-            Some(chain) => decode_correcting(raw, |raw| {
-                RecordHeader::decode(raw, salt).filter(|head| head.follows(chain))
-            }),
-            None => RecordHeader::decode(raw, salt).filter(|head| {
-                let is_base = head.kind == Kind::Base;
-                // A header whose end is zeroed has the length and checksum of an empty body.
-                let is_zeroed = head.len == 0 && head.kind != Kind::Truncate;
-                is_base == (at == START) && !is_zeroed && body(bytes, at, head).is_some()
-            }),
-        });
-        let Some(head) = head else {
+    let mut items = walk(bytes, salt, end.unwrap_or(usize::MAX));
+    identify_base(&mut items);
+    cut_torn_tail(&mut items, id, end.unwrap_or(0));
+    items
+}
+
+/// Follows the chain of records up to `end`.  Where it breaks, adds one gap and searches for the
+/// next intact record.
+fn walk(bytes: &[u8], salt: u64, end: usize) -> Vec<(usize, ScanItem<'_>)> {
+    let (mut items, mut at, mut chain) = (Vec::new(), START, None);
+    while at < end {
+        let Some(head) = record_header(bytes, at, salt, chain) else {
             if chain.take().is_some() || at == START {
                 items.push((at, ScanItem::Gap));
             }
-            match raw {
-                Some(_) if at % PAGE == 0 && bytes.get(at..at + PAGE) == Some(&ZEROS) => at += PAGE,
-                Some(_) => at += 8,
-                None => break,
+            if at + HEADER_LEN > bytes.len() {
+                break;
             }
+            let is_blank = at % PAGE == 0 && bytes.get(at..at + PAGE) == Some(&ZEROS);
+            at += if is_blank { PAGE } else { 8 };
             continue;
         };
-        if let ([(START, first @ ScanItem::Gap)], true) =
-            (&mut items[..], at < START + BASE_AND_ENTRY)
-        {
+        let RecordHeader { kind, index, .. } = head;
+        let item = match body(bytes, at, &head) {
+            Some(body) => ScanItem::Record { kind, index, body },
+            None => ScanItem::Damaged { kind, index },
+        };
+        items.push((at, item));
+        (at, chain) = (head.next(at as u64) as usize, Some(head.chain));
+    }
+    items
+}
+
+/// The header at offset `at`.  The previous header's checksum, `chain`, verifies it, so that one
+/// flipped bit can be corrected.  Without that, only an intact body shows that it is a header.
+fn record_header(bytes: &[u8], at: usize, salt: u64, chain: Option<u32>) -> Option<RecordHeader> {
+    let raw = bytes.get(at..at + HEADER_LEN)?;
+    match chain {
+        Some(chain) => decode_correcting(raw, |raw| {
+            RecordHeader::decode(raw, salt).filter(|head| head.follows(chain))
+        }),
+        None => RecordHeader::decode(raw, salt).filter(|head| {
+            let is_base = head.kind == Kind::Base;
+            // A header whose end is zeroed has the length and checksum of an empty body.
+            let is_zeroed = head.len == 0 && head.kind != Kind::Truncate;
+            is_base == (at == START) && !is_zeroed && body(bytes, at, head).is_some()
+        }),
+    }
+}
+
+/// Turns a short leading gap into a damaged base.  Salvage must assume that a gap held entries, but
+/// every segment begins with a base, and this gap has no space for an entry besides.
+fn identify_base(items: &mut [(usize, ScanItem<'_>)]) {
+    if let [(START, first @ ScanItem::Gap), (next, _), ..] = items {
+        if *next < START + BASE_AND_ENTRY {
             let (kind, index) = (Kind::Base, 0);
             *first = ScanItem::Damaged { kind, index };
         }
-        let RecordHeader { kind, index, .. } = head;
-        match body(bytes, at, &head) {
-            Some(body) => {
-                durable_to = durable_to.max(durable(id, at, kind, body).unwrap_or(0));
-                items.push((at, ScanItem::Record { kind, index, body }));
-            }
-            None => items.push((at, ScanItem::Damaged { kind, index })),
-        }
-        (at, chain) = (head.next(at as u64) as usize, Some(head.chain));
     }
+}
+
+/// Ends the list at the first invalid part that was not durable according to any mark, or to the
+/// next segment's base (`known_end`).  That part is a torn write, or the unused rest of the file.
+fn cut_torn_tail(items: &mut Vec<(usize, ScanItem<'_>)>, id: SegmentId, known_end: usize) {
+    let marked = items.iter().filter_map(|(at, item)| match item {
+        ScanItem::Record { kind, body, .. } => durable(id, *at, *kind, body),
+        _ => None,
+    });
+    let durable_to = marked.fold(known_end, usize::max);
     let is_torn = |(at, item): &(usize, ScanItem<'_>)| {
         *at >= durable_to && !matches!(item, ScanItem::Record { .. })
     };
-    items.truncate(items.iter().position(is_torn).unwrap_or(usize::MAX));
-    items
+    if let Some(torn) = items.iter().position(is_torn) {
+        items.truncate(torn);
+    }
 }
