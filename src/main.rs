@@ -71,9 +71,10 @@ mod srv;
 use common::conf::{Conf, CONF_FILE};
 use common::getopt::getopt;
 use common::proc::{self, Exit};
+use common::sys::daemon;
+use common::sys::mount::check_release;
 use common::sys::signal::Signals;
 use common::sys::socket::socketpair;
-use common::sys::{daemon, release};
 use common::{fatal, fatalx, log, log_info};
 use parent::{Inherited, Options, Parent};
 
@@ -174,7 +175,7 @@ fn main() {
         return;
     }
     let user = proc::check_privileges().unwrap_or_else(|e| fatalx!("{e}"));
-    release::check().unwrap_or_else(|e| fatalx!("{e}"));
+    check_release().unwrap_or_else(|e| fatalx!("{e}"));
     if let Mode::Salvage(cluster) = mode {
         salvage(&conf, cluster.as_deref(), options.debug);
     }

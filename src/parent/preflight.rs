@@ -26,8 +26,9 @@ use common::imsg::Imsgbuf;
 use common::log::reason;
 use common::msg::{ParentToRaftd, RaftdToParent, PARENT_FRAME_MAX};
 use common::proc;
+use common::sys::bind;
+use common::sys::mount::check_release;
 use common::sys::socket::socketpair;
-use common::sys::{bind, release};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -50,7 +51,7 @@ fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
         return Err("socket cannot change: stop dfsd and start it".into());
     }
     let user = proc::check_privileges()?;
-    release::check()?;
+    check_release()?;
     setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
     check_listen(conf.listen, in_use.listen)?;
     read_secret(options, conf)?;

@@ -47,7 +47,6 @@ pub mod poll;
 pub mod privilege;
 pub mod process;
 pub mod random;
-pub mod release;
 pub mod resolver;
 pub mod rlimit;
 #[cfg(all(

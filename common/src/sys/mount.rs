@@ -346,6 +346,36 @@ fn entry(fs: &libc::statfs) -> MountEntry {
     }
 }
 
+/// The first OpenBSD release with the FUSE protocol of Linux.  On older ones the mount would hang.
+const OPENBSD_MIN: (u32, u32) = (8, 0);
+
+/// Fails with a message if the kernel is too old for dfsd's mounts.
+pub fn check_release() -> Result<(), String> {
+    if !cfg!(target_os = "openbsd") {
+        return Ok(());
+    }
+    let name = nix::sys::utsname::uname().map_err(|e| format!("uname: {}", e.desc()))?;
+    check_openbsd(&name.release().to_string_lossy())
+}
+
+fn check_openbsd(release: &str) -> Result<(), String> {
+    let (major, minor) = OPENBSD_MIN;
+    match parse_release(release) {
+        Some(found) if found >= OPENBSD_MIN => Ok(()),
+        _ => Err(format!(
+            "OpenBSD {release}: need {major}.{minor} or newer, for its FUSE protocol"
+        )),
+    }
+}
+
+/// Parses `major.minor`.
+fn parse_release(release: &str) -> Option<(u32, u32)> {
+    let (major, minor) = release.split_once('.')?;
+    // parse() alone would accept a sign.
+    let number = |s: &str| s.parse().ok().filter(|_| !s.starts_with('+'));
+    Some((number(major)?, number(minor)?))
+}
+
 #[cfg(all(test, not(target_os = "openbsd")))]
 mod tests {
     use super::*;
@@ -367,5 +397,39 @@ mod tests {
     #[test]
     fn mount_table_contains_root() {
         assert!(mounts().unwrap().iter().any(|m| m.point == Path::new("/")));
+    }
+}
+
+#[cfg(test)]
+mod release_tests {
+    use super::*;
+
+    #[test]
+    fn releases() {
+        assert_eq!(parse_release("8.0"), Some((8, 0)));
+        assert_eq!(parse_release("7.9"), Some((7, 9)));
+        assert_eq!(parse_release("10.12"), Some((10, 12)));
+        for bad in [
+            "", "8", "8.", ".0", "8.0.1", "8.0-beta", " 8.0", "+8.0", "-8.0", "x.y",
+        ] {
+            assert_eq!(parse_release(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn old_openbsd_releases_are_refused() {
+        for new in ["8.0", "8.1", "9.0", "10.0"] {
+            assert_eq!(check_openbsd(new), Ok(()));
+        }
+        for old in ["7.8", "7.9", "6.10", "", "eight"] {
+            let message = check_openbsd(old).unwrap_err();
+            assert!(message.contains("need 8.0 or newer"));
+        }
+    }
+
+    #[cfg(not(target_os = "openbsd"))]
+    #[test]
+    fn other_systems_skip_the_release_check() {
+        assert_eq!(check_release(), Ok(()));
     }
 }

@@ -21,7 +21,7 @@ use super::open::OpenOut;
 use super::readdir::ReaddirOut;
 use super::{AttrOut, Dentry, Ops, Reply};
 use crate::util::lock;
-use common::fs::{Fh, FsError, InodeNo, Statfs};
+use common::fs::{Fh, FsError, InodeNo, Statfs, Time};
 use common::lock::LockInfo;
 use std::sync::Arc;
 
@@ -41,6 +41,12 @@ impl Outcome for AttrOut {
     /// The attributes are on record as known to the kernel.
     fn discard(self, ops: &Ops) {
         ops.invalidate_inode(self.attr.ino, None);
+    }
+}
+
+impl Outcome for (AttrOut, Option<Time>) {
+    fn discard(self, ops: &Ops) {
+        self.0.discard(ops);
     }
 }
 

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! GETATTR, SETATTR, READLINK and STATFS.
+//! GETATTR, STATX, SETATTR, READLINK and STATFS.
 
 use super::errno::errno;
 use super::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
@@ -21,7 +21,9 @@ use super::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, Slot, 
 use crate::state::handle::Unapplied;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
-use common::fs::{Attr, Cred, Fh, FsError, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR};
+use common::fs::{
+    Attr, Cred, Fh, FsError, InodeNo, SetAttr, SetTime, Statfs, Time, FILE_MAX, S_IFDIR,
+};
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -380,6 +382,26 @@ impl Ops {
             };
             drop(state);
             reply(statfs.map_err(errno));
+        });
+    }
+
+    /// A GETATTR with the birth time.  Linux sends it only if a program asks for that time.
+    pub fn statx(&self, caller: Caller, ino: InodeNo, reply: Reply<(AttrOut, Option<Time>)>) {
+        // The root's attributes must be available without raftd.
+        let is_root = ino == InodeNo::ROOT;
+        let (deadline, op) = (self.fallback_deadline(is_root), FsOp::BirthTime { ino });
+        self.request_until(deadline, caller.cred, op, move |ops, response| {
+            let birth = match response.result {
+                Ok(FsRep::BirthTime(birth)) => birth,
+                Ok(_) => unexpected_response(),
+                Err(e @ (FsError::TimedOut | FsError::NoQuorum)) if !is_root => {
+                    return reply(Err(errno(e)));
+                }
+                // A snapshot has no birth times.  Any other error, GETATTR gets too.
+                Err(_) => None,
+            };
+            let reply = move |out: Result<_, _>| reply(out.map(|out| (out, birth)));
+            ops.getattr(caller, ino, Box::new(reply));
         });
     }
 }

@@ -12,16 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The IDs of a caller, where the kernel does not send them.
+//! The IDs, groups and privileges of a caller, where the kernel does not send them.
 //!
 //! Once a session allows idmapped mounts, Linux sends IDs only as the owner of a new inode, and on
-//! all mounts of the session.  A few decisions need the caller's (ops/killpriv.rs, ops/xattr.rs),
+//! all mounts of the session.  A few decisions need the caller's (`kill_priv`, ops/xattr.rs),
 //! and dfsctl shows who waits.  So they are read from /proc, and idmapped mounts are allowed only
 //! if that shows every thread.
 
-use super::Ops;
+use super::{Caller, Ops};
 use crate::util::lock;
-use common::fs::Cred;
+use common::fs::{Cred, InodeNo, KillPriv};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -61,5 +61,33 @@ impl Ops {
         }
         recent.insert(pid, (cred, now));
         cred
+    }
+
+    /// Whether the caller is a member of `group`.  FUSE does not send supplementary groups, so they
+    /// are read from /proc.  None if that fails.
+    pub(super) fn is_in_group(&self, caller: Caller, group: u32) -> Option<bool> {
+        if caller.cred.gid == group {
+            return Some(true);
+        }
+        let groups = self.processes.as_ref()?.groups(caller.pid)?;
+        Some(groups.contains(&group))
+    }
+
+    /// Which set-ID bits and capabilities the caller's change clears from `ino`; none unless
+    /// `kills`.  `Program` is the usual rule, which spares a set-group-ID bit without group
+    /// execute.  `NotInGroup` clears that too, for an unprivileged caller outside the file's group.
+    pub fn kill_priv(&self, caller: Caller, ino: InodeNo, kills: bool) -> KillPriv {
+        if !kills {
+            return KillPriv::No;
+        }
+        let mut state = lock(&self.state);
+        let inode = state.inodes.get(ino).filter(|i| i.is_sgid_without_exec());
+        let group = inode.and_then(|inode| inode.group);
+        drop(state);
+        let is_outside = |group| self.is_in_group(caller, group) == Some(false);
+        match group {
+            Some(group) if caller.cred.uid != 0 && is_outside(group) => KillPriv::NotInGroup,
+            _ => KillPriv::Program,
+        }
     }
 }

@@ -267,4 +267,31 @@ impl Ops {
             entry_ttl,
         }
     }
+
+    /// Whether handles stay valid.  Those of a snapshot would later name a file of another.
+    pub fn has_file_handles(&self) -> bool {
+        self.mount.snapshots.is_none()
+    }
+
+    /// A lookup with which Linux resolves a file handle: "." in an inode that it does not have, or
+    /// ".." to connect a directory to the tree.  Neither tells by which name the inode is known.
+    fn lookup_by_handle(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
+        let (parent, name) = (at.parent, at.name.to_vec());
+        let op = FsOp::Lookup { parent, name };
+        self.request(caller.cred, op, |ops, response| {
+            let attr = match response.result {
+                Ok(rep) => attr_of(rep),
+                Err(e) => return reply(Err(errno(e))),
+            };
+            let mut state = lock(&ops.state);
+            let out = state.attr_out_of_lookup(attr, response.index);
+            ops.prune_if_needed(&mut state);
+            drop(state);
+            reply(Ok(EntryOut {
+                attr: out.attr,
+                attr_ttl: out.ttl,
+                entry_ttl: Duration::ZERO,
+            }));
+        });
+    }
 }

@@ -21,8 +21,6 @@
 //! bookkeeping, never during a write to the kernel or to raftd.
 
 pub mod abandon;
-mod append;
-mod atime;
 mod attrs;
 mod coherence;
 mod cred;
@@ -32,12 +30,10 @@ mod dotdot;
 mod errno;
 mod exec;
 mod existing;
-mod file_handle;
 mod follow;
 mod inflight;
 pub mod interrupt;
 mod invalidate;
-mod killpriv;
 pub mod locks;
 pub mod lookup;
 mod lookup_process;
@@ -54,9 +50,7 @@ mod revalidate;
 mod size;
 mod sparse;
 mod stale_lookup;
-mod statx;
 mod takeover;
-mod tmpfile;
 mod unlock;
 pub mod write;
 mod xattr;
@@ -259,7 +253,7 @@ struct State {
     statfs: Option<Statfs>,
     /// The total `control_cost` of the pending writes on the control channel.
     control_bytes: u64,
-    /// The last append that was corked (append.rs).  It may have been sent since.
+    /// The last append that was corked (write.rs).  It may have been sent since.
     last_corked: Option<ReqId>,
     root_attr: Option<Attr>,
     lock_owners: LockOwners<Wake>,

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The operations that create, remove and rename directory entries.
+//! The operations that create files, and that add, remove and rename directory entries.
 
 use super::errno::errno;
 use super::existing::Create;
@@ -271,5 +271,42 @@ impl Ops {
             }));
         };
         self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
+    }
+
+    /// Creates and opens a file without a name.  LINK can give it one.
+    pub fn tmpfile(
+        &self,
+        caller: Caller,
+        parent: InodeNo,
+        (mode, umask): (u32, u32),
+        flags: i32,
+        reply: Reply<(EntryOut, OpenOut)>,
+    ) {
+        let op = FsOp::Tmpfile {
+            parent,
+            mode,
+            umask,
+        };
+        self.send_create(caller, parent, op, move |ops, response| {
+            let attr = match response.result {
+                Ok(rep) => attr_of(rep),
+                Err(e) => return reply(Err(ops.errno_for_dirs(caller.pid, &[parent], e))),
+            };
+            let (ino, mut state) = (attr.ino, lock(&ops.state));
+            state.end_retry(caller.pid);
+            let out = state.attr_out_of_lookup(attr, response.index);
+            if let Some(cache) = state.inodes.kernel_cache(ino) {
+                cache.created(Instant::now());
+            }
+            state.may_keep_cache(&out.attr);
+            let opened = state.open_handle(ino, flags);
+            drop(state);
+            let entry = EntryOut {
+                attr: out.attr,
+                attr_ttl: out.ttl,
+                entry_ttl: Duration::ZERO,
+            };
+            reply(Ok((entry, opened)));
+        });
     }
 }

@@ -14,16 +14,20 @@
 
 //! READ.  Data comes from the readahead buffer, from the backing file, or else from raftd.  A pool
 //! of threads reads backing files, so that the device readers never wait for a disk.
+//!
+//! Access times work as with `relatime`: a read is reported to raftd only if, by the last known
+//! attributes, it is the first since a change or for a day.
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::{DataReply, FilePos, Ops, Wake, TRIM_INTERVAL};
+use super::{DataReply, FilePos, Ops, State, Wake, TRIM_INTERVAL};
 use crate::state::backing::{Backing, Checksums, Verdict};
 use crate::state::read_queue::THREADS;
 use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::checksum::decode;
+use common::conf::Mount;
 use common::fs::{Cred, InodeNo, BLOCK, IO_MAX};
 use common::msg::{DiskRead, FsOp, FsRep, FusedToRaftd, CHECKSUM_WINDOW, DISK_READ_INTERVAL};
 use nix::errno::Errno;
@@ -80,6 +84,24 @@ pub fn start(ops: &Arc<Ops>) {
 
 fn prefix(data: &[u8], want: u32) -> &[u8] {
     data.get(..want as usize).unwrap_or(data)
+}
+
+impl State {
+    fn tracks_atime(&self, mount: &Mount) -> bool {
+        !mount.noatime && !mount.read_only && self.quorum
+    }
+
+    /// Whether this read must be reported to raftd to update the access time.
+    pub(super) fn take_atime_due(&mut self, mount: &Mount, ino: InodeNo) -> bool {
+        self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.take_atime_due())
+    }
+
+    /// Whether an open with `flags` must drop the page cache, so that fused sees the next read and
+    /// can update the access time.
+    pub(super) fn must_see_reads(&mut self, mount: &Mount, ino: InodeNo, flags: i32) -> bool {
+        let reads = flags & libc::O_ACCMODE != libc::O_WRONLY;
+        reads && self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.is_atime_due())
+    }
 }
 
 impl Ops {

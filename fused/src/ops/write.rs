@@ -24,6 +24,11 @@
 //! A small write does not wait for `Accepted`.  It uses the control channel, like every request
 //! that could depend on it, and raftd keeps the order within a channel.  For that reason a large
 //! write also uses the control channel while its inode has pending writes there.
+//!
+//! With `async append`, small appends are joined, since each would cost every node a write.
+//! An append is corked, that is held back, while an earlier write to its file is pending.  Further
+//! appends through the same handle extend it.  It is sent when a write completes, or before any
+//! other message on the control channel, so nothing that depends on it can overtake it.
 
 use super::errno::errno;
 use super::request::unexpected_response;
@@ -468,5 +473,27 @@ impl Ops {
         self.request(cred, FsOp::Fsync { ino }, |_, response| {
             reply(response.result.map(drop).map_err(errno));
         });
+    }
+
+    /// Adds the append `op` through `fh` to the corked one.  False if it does not continue that.
+    fn extend_corked(&self, state: &mut State, fh: Fh, op: &FsOp, data: &[u8]) -> bool {
+        let Some(id) = state.last_corked else {
+            return false;
+        };
+        let completion = state
+            .inflight
+            .get(id)
+            .map(|request| &mut request.completion);
+        let Some(Completion::Write(write)) = completion else {
+            return false;
+        };
+        if write.fh != Some(fh) || !self.control.extend_corked(id, op, data) {
+            return false;
+        }
+        write.len += data.len() as u32;
+        let (ino, end) = write.inode_and_end();
+        state.control_bytes += data.len() as u64;
+        state.inodes.get_or_new(ino).grow(end);
+        true
     }
 }

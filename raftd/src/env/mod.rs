@@ -26,7 +26,6 @@
 
 pub mod clock;
 pub mod file;
-pub mod task;
 pub mod tuning;
 
 /// Ends the process without running destructors.  For errors, see `common::fatal!`.
@@ -56,15 +55,70 @@ pub mod exit {
     }
 }
 
+/// Network sockets, and waiting for the Unix sockets that imsg reads and writes.
 pub mod net {
+    use common::imsg::ReadStatus;
+    use std::io;
+    use std::os::fd::OwnedFd;
+    use tokio::io::Interest;
+    use tokio::net::UnixStream;
+
     pub type TcpListener = tokio::net::TcpListener;
     pub type TcpStream = tokio::net::TcpStream;
     pub type UdpSocket = tokio::net::UdpSocket;
+
+    /// Registers a duplicate of an imsg socket with the runtime, only to wait for readiness.
+    pub fn readiness(socket: &OwnedFd) -> io::Result<UnixStream> {
+        UnixStream::from_std(socket.try_clone()?.into())
+    }
+
+    /// Calls `read` whenever the socket is readable, until it no longer would block.
+    pub async fn read_ready(
+        socket: &UnixStream,
+        mut read: impl FnMut() -> io::Result<ReadStatus>,
+    ) -> io::Result<ReadStatus> {
+        let read = || match read()? {
+            ReadStatus::WouldBlock => Err(io::ErrorKind::WouldBlock.into()),
+            status => Ok(status),
+        };
+        socket.async_io(Interest::READABLE, read).await
+    }
 }
 
 /// Random numbers from the kernel.
 pub mod random {
     pub fn random_u64() -> std::io::Result<u64> {
         common::sys::random::random_u64()
+    }
+}
+
+/// Tasks, blocking sections and threads.
+pub mod task {
+    use std::future::Future;
+    use std::{io, thread};
+    use tokio::task::JoinHandle;
+
+    pub fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<F::Output> {
+        tokio::spawn(future)
+    }
+
+    /// Runs `f` on the calling thread, after moving the runtime's other tasks to another thread.
+    pub fn block_in_place<T>(f: impl FnOnce() -> T) -> T {
+        tokio::task::block_in_place(f)
+    }
+
+    /// Runs `f` on the runtime's pool of blocking threads.
+    pub fn spawn_blocking<T: Send + 'static>(
+        f: impl FnOnce() -> T + Send + 'static,
+    ) -> JoinHandle<T> {
+        tokio::task::spawn_blocking(f)
+    }
+
+    /// Runs `f` on a new named thread.
+    pub fn spawn_thread(
+        name: &str,
+        f: impl FnOnce() + Send + 'static,
+    ) -> io::Result<thread::JoinHandle<()>> {
+        thread::Builder::new().name(name.into()).spawn(f)
     }
 }

@@ -20,12 +20,12 @@
 //! users have separate slots.
 
 use super::parent::{Parent, ACTION_TIMEOUT};
-use super::socket::{read_ready, readiness};
 use super::status::{NO_CLUSTER, QUOTA_TIMEOUT, SHOW_TIMEOUT};
 use super::Node;
 use crate::cluster::discovery::Discovery;
 use crate::cluster::{admin, join, recover, replace, token};
 use crate::env::clock::{sleep, timeout};
+use crate::env::net::{read_ready, readiness};
 use crate::env::task::spawn;
 use crate::fs::op::{LockRequest, Op};
 use crate::peer::handshake::NO_NODE_ID;

@@ -27,7 +27,7 @@
 //! | `alarm`, `free_space`, `report` | the problems of this node |
 //! | `survey` | the reports of all members, and the problems of the cluster |
 //! | `hooks` | decides when the hooks of dfsd.conf run |
-//! | `parent`, `socket` | the channel to the parent process; waiting for imsg sockets |
+//! | `parent` | the channel to the parent process |
 
 mod alarm;
 mod applied;
@@ -41,7 +41,6 @@ mod prometheus;
 mod report;
 mod rpc;
 mod snapshot;
-mod socket;
 mod start;
 mod status;
 mod survey;

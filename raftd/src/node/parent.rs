@@ -14,10 +14,10 @@
 
 //! The channel to the parent process.  A malformed message is fatal: it is a bug or an attack.
 
-use super::socket::{read_ready, readiness};
 use super::Node;
 use crate::env::clock::timeout;
 use crate::env::exit;
+use crate::env::net::{read_ready, readiness};
 use crate::raft::proposer::journal::Journal;
 use crate::util::Mutex;
 use common::conf::{Conf, MountId, Secret};

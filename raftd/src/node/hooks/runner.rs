@@ -17,7 +17,7 @@
 use super::lock::HookLock;
 use super::{follow, Hook};
 use crate::env::clock::{sleep_until, timeout_at, Instant};
-use crate::node::socket::{read_ready, readiness};
+use crate::env::net::{read_ready, readiness};
 use crate::node::Node;
 use crate::util::invalid;
 use common::ctl::hook::HookState;

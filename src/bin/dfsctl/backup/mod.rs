@@ -27,7 +27,6 @@
 
 mod acl;
 mod archive;
-mod before;
 mod diff;
 mod export;
 mod format;

@@ -26,7 +26,6 @@
 mod decide;
 mod execute;
 
-use super::before::{take_before, undo_command};
 use super::diff::{Pair, Step, Walk};
 use super::tree::{Node, Tree};
 use super::{Target, RESTORE};
@@ -35,11 +34,14 @@ use crate::files::escape;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
+use common::ctl::snapshot::Utc;
+use common::fs::FsError;
 use common::getopt::getopt;
 use common::transaction::TreePath;
 use decide::{Decider, Verdict};
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
+use std::time::SystemTime;
 
 /// What to restore, and where.
 struct Job {
@@ -200,4 +202,30 @@ impl Job {
         }
         out.flush().map_err(stdout_error)
     }
+}
+
+/// Takes the snapshot before-COMMAND-TIME, with a further number if that name is in use.  Restoring
+/// it undoes the changes that `command` then makes to the live tree.
+pub fn take_before(session: &mut Session, command: &str) -> Outcome<Tree> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let stem = format!("before-{command}-{}", Utc(now.as_secs() as i64).compact());
+    let (mut name, mut number) = (stem.clone(), 1);
+    loop {
+        match Tree::take(session, &name) {
+            Err(failure) if failure == Failure::error(FsError::Exists).at(&name) => number += 1,
+            taken => return taken,
+        }
+        name = format!("{stem}.{number}");
+    }
+}
+
+/// The command that returns `path` to its state in `before`, for sh(1).
+pub fn undo_command(before: &Tree, path: &str, existed: bool) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
+    let path = match path.chars().all(is_plain) {
+        true => path.into(),
+        false => format!("'{}'", path.replace('\'', r"'\''")),
+    };
+    let option = if existed { "" } else { "-d " };
+    format!("dfsctl snapshot restore {option}{} {path}", before.name)
 }
