@@ -13,7 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 # formats.sh [fixture]: the data directories that each release has left after kill -9 open
-# whole, with their log replayed, and go on working.  The fixtures are in ../formats.
+# whole, with their log replayed, and go on working.  Those from before cluster version 16 also
+# reach it with a member dead.  The fixtures are in ../formats.
 
 # shellcheck source=regress/formats/lib.sh
 . "$(dirname "$0")/../formats/lib.sh"
@@ -30,6 +31,23 @@ newest=$(sed -n 's/^pub const FORMAT: u32 = \(.*\);$/\1/p' "$TOP/raftd/src/store
 # It compares nodes, so it takes more than one.
 verify() { [ "$NODES" -eq 1 ] || dfsctl 1 verify || fail "$fixture: verify"; }
 
+has_snapshots() { [ "${fixture%-*}" -ge 13 ]; }
+must_list_snapshots() {
+	snapshot_listing "$1" >"$CLUSTER/listing" || fail "$fixture: node $1: snapshots"
+	diff "$FIXTURES/$fixture.snapshots" "$CLUSTER/listing" ||
+	    fail "$fixture: node $1: the snapshots differ"
+}
+has_version() { dfsctl "$1" -j status | grep -q "\"version\":$2,\"newest_version\""; }
+must_be_sound() {
+	for n in $NODE_LIST; do
+		dfsctl "$n" -j status | grep -q '"alarm":null' || fail "$(dfsctl "$n" status)"
+	done
+	verify
+	if grep -iE 'panicked|another tree|diverged|checksum|corrupt' "$CLUSTER"/n*/log; then
+		fail "$fixture: see above"
+	fi
+}
+
 fixture_up "$fixture"
 # The first release had no secret, and its configuration still has to do.
 [ "${fixture%-*}" != 5 ] || rm "$CLUSTER"/n*/dfsd.key || exit 1
@@ -37,6 +55,9 @@ start_fixture
 for n in $NODE_LIST; do
 	must_list "$n" "$fixture"
 	must_within "$LIMIT" grep -qx "format $newest" "$CLUSTER/n$n/db/identity"
+	has_snapshots || continue
+	mount_snapshots "$n"
+	must_list_snapshots "$n"
 done
 verify
 
@@ -64,9 +85,48 @@ for n in $NODE_LIST; do
 	done
 	exported "$n" after.tar
 	cmp "$CLUSTER/before.tar" "$CLUSTER/after.tar" || fail "node $n: the snapshot differs"
-	dfsctl "$n" -j status | grep -q '"alarm":null' || fail "$(dfsctl "$n" status)"
+	has_snapshots || continue
+	must_within "$LIMIT" is_serving "$n" "$CLUSTER/n$n/snap"
+	must_list_snapshots "$n"
 done
-verify
-if grep -iE 'panicked|another tree|diverged|checksum|corrupt' "$CLUSTER"/n*/log; then
-	fail "$fixture: see above"
+must_be_sound
+if [ "$NODES" -eq 1 ] || has_snapshots; then
+	exit 0
 fi
+
+# Nodes propose operations of version 16 without checking the cluster version, so it must rise
+# even while a member is dead.  That member is the old leader, which holds a lock.
+fixture_reset "$fixture"
+read -r one two dead <"$CLUSTER/order"
+for command in start wait; do
+	ctl $command "$one" "$two" || fail "$fixture: $command without node $dead"
+done
+for n in "$one" "$two"; do
+	must_within "$LIMIT" has_version "$n" 16
+done
+must_list "$one" "$fixture"
+put "$CLUSTER/want" "$(mnt "$one")/last/written" || fail "write"
+flock -w "$LIMIT" "$(mnt "$one")/held/locked" flock -n -E 42 "$(mnt "$two")/held/locked" true
+[ $? -eq 42 ] || fail "flock: not granted to exactly one node"
+dfsctl "$one" snapshot take upgraded || fail "snapshot"
+exported "$one" before.tar
+dfsctl "$two" txn <<END || fail "transaction"
+rename /last/written /last/renamed
+put /last/put from $CLUSTER/want
+commit
+END
+
+for command in start wait; do
+	ctl $command "$dead" || fail "$fixture: node $dead: $command"
+done
+listing "$one" >"$CLUSTER/expected" || fail "listing"
+for n in $NODE_LIST; do
+	must_within "$LIMIT" grep -qx "format $newest" "$CLUSTER/n$n/db/identity"
+	for file in renamed put; do
+		cmp "$CLUSTER/want" "$(mnt "$n")/last/$file" || fail "node $n: $file"
+	done
+	listing "$n" | diff "$CLUSTER/expected" - || fail "node $n: differs"
+	exported "$n" after.tar
+	cmp "$CLUSTER/before.tar" "$CLUSTER/after.tar" || fail "node $n: the snapshot differs"
+done
+must_be_sound

@@ -40,25 +40,45 @@ def records(segment):
         at += 40 + (size + 7) // 8 * 8
 
 
+def varints(data):
+    value = shift = 0
+    for byte in data:
+        value |= (byte & 127) << shift
+        shift += 7
+        if byte < 128:
+            yield value
+            value = shift = 0
+
+
 def operation(entry, names):
-    # The last byte of each varint: the log id, the kind of entry, and the command.
-    fields = [byte for byte in entry if byte < 128]
+    """The name of the operation, the session that proposed it, if any, and its first field."""
+    # The log ID (3 fields), the kind of entry, the optional origin (3), the time (2).
+    fields = list(varints(entry))
     if fields[3] != 1:
-        return "Blank" if fields[3] == 0 else "Membership"
-    return names[fields[10 if fields[4] else 7]]
+        return "Blank" if fields[3] == 0 else "Membership", None, None
+    session, at = (fields[5], 10) if fields[4] else (None, 7)
+    return names[fields[at]], session, fields[at + 1]
 
 
 def main(wal, checkpoint):
-    names, found, last, delegation = operation_names(), set(), 0, None
+    names, found, last, holders = operation_names(), set(), 0, set()
     for path in sorted(wal.glob("[0-9]*")):
         for kind, index, body in records(path.read_bytes()):
-            if kind == INDIRECT_APPEND and index > checkpoint:
+            if index <= checkpoint:
+                continue
+            if kind == INDIRECT_APPEND:
                 found.add("indirect-append")
             elif kind == ENTRY:
-                name, last = operation(body, names), index
-                found.update([name] if index > checkpoint else [])
-                delegation = name if name in ("Hold", "HoldPart", "LetGo") else delegation
-    found.update(["delegation-held"] if delegation in ("Hold", "HoldPart") else [])
+                name, session, argument = operation(body, names)
+                found.add(name)
+                last = index
+                # A request for a delegation may be refused; a batch proves that it was not.
+                if name == "Batch":
+                    holders.add(session)
+                elif name == "ReleaseDelegation" and argument in holders:
+                    holders.remove(argument)
+                    found.update(["delegation-revoked"] if session is None else [])
+    found.update(["delegation-held"] if holders else [])
     found.update(["copied-append"] if any(wal.glob("copy.*")) else [])
     print(f"checkpoint {checkpoint} last {last}:", *sorted(found))
 

@@ -58,6 +58,22 @@ listing() {
 	done
 }
 
+# mount_snapshots N: adds the mount that snapshot_listing reads.
+mount_snapshots() { mount_more "$1" "$CLUSTER/n$1/snap" "snapshots yes"; }
+
+# snapshot_listing N: the schedule, and the named snapshots of a fixture with their files.
+snapshot_listing() {
+	dfsctl "$1" show snapshots |
+	    awk '/^schedule:/; /^(checkpointed|dropped|replayed) / { print $1, $2, $3 }'
+	for listing_name in checkpointed replayed; do
+		echo "snapshot $listing_name"
+		python3 -B "$FIXTURES/listing.py" "$CLUSTER/n$1/snap/$listing_name" \
+		    >"$CLUSTER/snapshot" || return
+		# These inode numbers are local to the mount.
+		sed 's/ ino=[0-9]*//' "$CLUSTER/snapshot"
+	done
+}
+
 # must_list N NAME: the node shows exactly what the release did.
 must_list() {
 	listing "$1" >"$CLUSTER/listing" || fail "$2: node $1: listing"

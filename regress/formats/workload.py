@@ -82,6 +82,9 @@ def make_files():
     write("large", 2 * MIB + 123, flags=os.O_APPEND)
     write("large, overwritten", 2 * MIB)
     write("large, overwritten", 9000, offset=MIB + 1)
+    # Truncating so many extents under a snapshot takes a separate entry for the copies.
+    for extent in range(10):
+        write("extents", 2000, offset=extent * MIB)
 
 
 def make_names():
@@ -103,6 +106,12 @@ def make_names():
     rename("b", "deep/b", 1)
     rename("c", "d", 2)
     os.rename("deep/er/still", "moved")
+    rename("d", "whited out", 4)
+    fd = os.open(".", os.O_TMPFILE | os.O_WRONLY, 0o600)
+    os.write(fd, pattern("tmpfile", 2000))
+    # With a descriptor, Python calls linkat(2), which follows the link.
+    os.link(f"/proc/self/fd/{fd}", "tmpfile", src_dir_fd=fd)
+    os.close(fd)
 
 
 def set_attributes():
@@ -157,6 +166,13 @@ def modify(directory):
     os.unlink("zeroed")
     os.rename("deep", "renamed")
     os.setxattr("xattrs", "user.b", b"short")
+    os.truncate("extents", 1000)
+    # Writes that queue up behind a commit are proposed as a group.
+    with open("size0", "rb+", buffering=0) as f:
+        fcntl.flock(f, fcntl.LOCK_EX)
+        for n in range(40):
+            os.pwrite(f.fileno(), b"%d" % n, 100 * n)
+        fcntl.flock(f, fcntl.LOCK_UN)
 
 
 def churn(path):
@@ -199,22 +215,30 @@ def contend(*directories):
         thread.join()
 
 
+def kill(pids):
+    for pid in pids.split():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(pid), signal.SIGKILL)
+
+
+def fill_and_kill(directory, victims):
+    """Kills these processes while this node has the delegation of a new directory."""
+    os.mkdir(directory)
+    create_many(directory, 0)
+    kill(victims)
+
+
 def crash(mount, followers, victims):
     """Kills all nodes while this one has a delegation, and uncommitted entries."""
-    os.mkdir(f"{mount}/last")
-    create_many(f"{mount}/last", 0)
-    for pid in followers.split():
-        os.kill(int(pid), signal.SIGKILL)
+    fill_and_kill(f"{mount}/last", followers)
     if followers:
         args = (f"{mount}/uncommitted/file", 5000)
         threading.Thread(target=write, args=args, daemon=True).start()
         # Long enough for the leader's own log; the script make checks the result.
         time.sleep(0.2)
-    for pid in victims.split():
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(int(pid), signal.SIGKILL)
+    kill(victims)
 
 
 threading.excepthook = lambda args: print(args.exc_value, file=sys.stderr)
-steps = {step.__name__: step for step in (populate, modify, churn, hold, contend, crash)}
-steps[sys.argv[1]](*sys.argv[2:])
+steps = populate, modify, churn, hold, contend, fill_and_kill, crash
+{step.__name__: step for step in steps}[sys.argv[1]](*sys.argv[2:])
