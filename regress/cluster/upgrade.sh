@@ -13,142 +13,187 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# upgrade.sh [option]: a cluster of the last release is upgraded node by node, under
-# writers.  One node goes back, which none can once all have been upgraded.  It runs first
-# with each release's default mode ("ahead yes" beside "ahead no"), then with "ahead yes".
+# upgrade.sh: a cluster of the last release is upgraded node by node with dfsctl restart, under
+# writers and with files open and locked.  Each release leads the other, and nodes go back.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
+# shellcheck source=regress/cluster/health.lib
+. "$TOP/regress/cluster/health.lib"
 OLD=${OLD:-$TOP/target/before}
+[ "$(uname -s)" = Linux ] || skip "needs /proc and cluster-wide locks"
 [ -x "$OLD/dfsd" ] || skip "the last release is not built: sh regress/before"
 
-if [ $# -eq 0 ]; then
-	sh "$0" "" || exit
-	exec sh "$0" "ahead yes"
-fi
-export OPTIONS="$1"
+# Of the last release.  This one has the same, so a node can go back even after all are upgraded.
+OLD_FORMAT=13 OLD_VERSION=16
+LOCKER=$TOP/regress/cluster/upgrade.py
 
-# Of the last release.
-OLD_FORMAT=12 OLD_VERSION=15
-FORMAT=$(sed -n 's/^pub const FORMAT: u32 = \(.*\);$/\1/p' "$TOP/raftd/src/store/datadir/identity.rs")
-VERSION=$(sed -n 's/^pub const VERSIONS: .*\.\.=\(.*\);$/\1/p' "$TOP/raftd/src/peer/handshake.rs")
+# install_release N old|new: replaces the node's own programs.
+install_release() {
+	from=$BIN to=$CLUSTER/n$1/bin
+	[ "$2" = new ] || from=$OLD
+	mkdir -p "$to" || exit 1
+	# dfsd restarts from its resolved path, so it cannot be a symbolic link.
+	install -m 755 "$from/dfsd" "$to" || exit 1
+	ln -sf "$from/dfsctl" "$from/raftd" "$from/fused" "$to" || exit 1
+}
 
-# change N RELEASE: the node is stopped, and goes on with that one.
-change() {
-	for command in stop start wait; do
-		with "$2" ctl $command "$1" || fail "node $1: $2: $command"
+# on N WORD ...: runs the node's own dfsctl.
+on() { (BIN=$CLUSTER/n$1/bin && dfsctl "$@"); }
+
+# start N RELEASE
+start() {
+	install_release "$1" "$2"
+	(BIN=$CLUSTER/n$1/bin && ctl start "$1") || fail "node $1: $2: start"
+}
+
+runs_installed() {
+	ctl pids "$1" | sed 's/^parent/dfsd/' | while read -r program pid; do
+		[ "$(readlink "/proc/$pid/exe")" = "$(realpath "$CLUSTER/n$1/bin/$program")" ] ||
+		    exit 1
 	done
 }
-says() { grep -q "$2" "$CLUSTER/n$1/log"; }
-has_format() { grep -qx "format $2" "$CLUSTER/n$1/db/identity"; }
-has_version() { dfsctl "$1" -j status | grep -q "\"version\":$2,\"newest_version\":$3,"; }
 
-# is_seen FROM TO NAME: what one node has closed in a new directory, the other one opens.
+# under_writers COMMAND ...: a writer on each node runs from before the command until after it.
+round=0 written=
+under_writers() {
+	round=$((round + 1))
+	for w in $NODE_LIST; do
+		writer "$round-$w" "$(mnt "$w")/shared"
+		written="$written $round-$w"
+	done
+	writers_go_on
+	"$@"
+	writers_go_on
+	writers_stop
+	check_locks locked
+}
+writers_go_on() { for w in $NODE_LIST; do writer_goes_on "$round-$w" 5; done; }
+
+# restart N RELEASE: the steps under "Upgrading" in dfsd(8).
+restart() {
+	install_release "$1" "$2"
+	[ "$(on "$1" restart)" = ok ] || fail "node $1: $2: restart"
+	must_within "$LIMIT" on "$1" status
+	must_within "$LIMIT" runs_installed "$1"
+}
+
+# check_locks locked|free: the files of every holder, from every node.
+check_locks() {
+	python3 -B "$LOCKER" "$1" "$CLUSTER"/n[123]/mnt/held[123] || fail "not $1"
+}
+
+make_leader() { on "$1" transfer "$1" && wait_until "$LIMIT" is_leader "$1"; }
+has_old_version() { on "$1" -j status | grep -q "\"version\":$OLD_VERSION,\"newest_version\""; }
+
+# is_seen FROM TO NAME: one node opens the files that the other has closed under a delegation.
 is_seen() {
+	before=$(answered "$1")
 	maker "$1" "$3" unsynced
 	kill "$MAKER" && wait "$MAKER" 2>/dev/null
 	maker_kept "$2" "$3" closed || fail "$3: node $2 misses files of node $1"
+	[ "$(answered "$1")" -gt "$before" ] || fail "$3: node $1 had no delegation"
 }
 
-# mixed LEADER RELEASE: old node 1 and new node 2 work together under that leader.
+# mixed LEADER FOLLOWER SPARE RELEASE: the follower and the spare node run that release, and the
+# leader runs the other.
 mixed() {
-	thrice with "$2" dfsctl "$1" transfer "$1"
-	before=$(with old answered 1)
-	is_seen 1 2 "old$1"
-	[ "$(with old answered 1)" -gt "$before" ] || fail "node 1 had no delegation"
-	is_seen 2 1 "new$1"
-	writer "old$1" "$(mnt 1)/shared"
-	writer "new$1" "$(mnt 2)/shared"
-	dd if=/dev/urandom bs=1M count=4 2>/dev/null >>"$(mnt "$1")/large" || fail "append"
-	writer_goes_on "old$1" 20
-	writer_goes_on "new$1" 20
-	writers_stop
-	for name in "old$1" "new$1"; do
-		writer_no_error "$name"
-		writer_kept "$name" "$(mnt 3)/shared" || fail "see above"
+	under_writers thrice make_leader "$1"
+	is_seen "$1" "$2" "leader$1"
+	is_seen "$2" "$1" "follower$2"
+
+	# A large append, a snapshot of it, an overwrite that needs a copy, and a transaction.
+	large=large$1
+	dd if="$CLUSTER/large" bs=1M status=none >>"$(mnt "$1")/$large" || fail "append"
+	on "$2" snapshot take "$large" || fail "snapshot"
+	echo changed 1<>"$(mnt "$2")/$large" || fail "overwrite"
+	on "$2" put "/$large.put" "$CLUSTER/large" || fail "put"
+	on "$1" get "/$large.put" | cmp - "$CLUSTER/large" || fail "get"
+
+	start "$3" "$4"
+	on "$3" join -l "$(on "$1" token)" || fail "node $3: join"
+	ctl wait "$3" || fail "node $3: not current"
+	for n in "$1" "$2" "$3"; do
+		cmp "$(mnt 3)/$large" "$(mnt "$n")/$large" || fail "node $n: $large"
+		on "$n" export -f "$large" "/$large" | tar -xOf - --exclude=.dfsd |
+		    cmp - "$CLUSTER/large" || fail "node $n: the snapshot differs"
 	done
-	with "$2" dfsctl "$1" verify || fail "see above"
+	on "$1" verify || fail "see above"
+	on "$3" leave || fail "node $3: leave"
+	for n in "$1" "$2"; do
+		reports "$n" 0 "DFSD OK: 0 critical, 0 warning, 3 of 3 nodes reporting" "![a-z]"
+	done
 }
 
-# joins N RELEASE MEMBER RELEASE: a token of one release is good in the other.
-joins() {
-	with "$2" ctl start "$1" || fail "start"
-	with "$2" dfsctl "$1" join -l "$(with "$4" dfsctl "$3" token)" || fail "join"
-	with "$2" ctl wait "$1" || fail "node $1: not current"
-	cmp "$(mnt "$1")/large" "$(mnt "$3")/large" || fail "node $1: large"
-	with "$2" dfsctl "$1" leave || fail "leave"
+# kill_leader N RELEASE: the node dies as the leader, with a delegation.  That release replays
+# its log.
+kill_leader() {
+	thrice make_leader "$1"
+	maker "$1" "killed$1" 2>/dev/null
+	ctl kill "$1" || fail "kill"
+	kill "$MAKER" 2>/dev/null
+	writer_goes_on failover 5
+	start "$1" "$2"
+	ctl wait "$1" || fail "node $1: not current"
+	maker_kept "$1" "killed$1" || fail "see above"
 }
 
-with old cluster_up 5 -f 3
+with old cluster_up 5 -f 3 -g "lock lease 3600" -o "timeout $((2 * LIMIT))" -o "ahead yes"
 NODE_LIST="1 2 3"
-mkdir "$(mnt 1)/shared" || fail "mkdir"
-must_within "$LIMIT" with old has_version 1 $OLD_VERSION $OLD_VERSION
-writer busy "$(mnt 1)"
-change 2 new
-writer_goes_on busy 20
-writers_stop
-mixed 1 old
-mixed 2 new
-# The last release could not apply a transaction.
-refused 2 "older release" put /refused /dev/null
-refused 2 "older release" rm /large
-dfsctl 2 get /large | cmp - "$(mnt 1)/large" || fail "get"
-if [ -z "$OPTIONS" ]; then
-	joins 4 new 1 old
-	joins 5 old 2 new
-fi
-
-# The last release must understand the log that this one has written.
-has_format 2 $OLD_FORMAT || fail "node 2 cannot go back"
-writer rolling "$(mnt 1)"
-ctl kill 2 || fail "kill"
-change 2 old
-writer_goes_on rolling 20
-change 2 new
-change 3 new
-writer_goes_on rolling 20
-has_version 2 $OLD_VERSION "$VERSION" || fail "$(dfsctl 2 status)"
-writers_stop
-echo "longest gap of the writer: $(writer_gap rolling) ms"
-
-# The last old node dies with a delegation of the entire file system.
-maker 1 last 2>/dev/null
-ctl kill 1 || fail "kill"
-kill "$MAKER" 2>/dev/null
-change 1 new
-# Killed while the cluster version rises.
-ctl kill 1 2 3 && ctl start 1 2 3 && ctl wait 1 2 3 || fail "not current"
+ctl stop 1 2 3 || fail "stop"
+# Node 3 has the default mode.
+sed -i '/ahead yes/d' "$(ctl conf 3)" || exit 1
 for n in $NODE_LIST; do
-	must_within "$LIMIT" has_version "$n" "$VERSION" "$VERSION"
-	must_within "$LIMIT" has_format "$n" "$FORMAT"
+	start "$n" old
 done
-maker_kept 2 last || fail "see above"
-is_seen 1 2 upgraded
-dfsctl 2 put /accepted /dev/null || fail "put"
-must_trees_equal shared
-for name in busy rolling; do
-	writer_no_error $name
-	writer_kept $name "$(mnt 3)" || fail "see above"
+ctl wait 1 2 3 || fail "not current"
+random_file "$CLUSTER/large" 2048
+mkdir "$(mnt 1)/shared" || fail "mkdir"
+holders=
+for n in $NODE_LIST; do
+	must_within "$LIMIT" has_old_version "$n"
+	python3 -B "$LOCKER" hold "$(mnt "$n")/held$n" >"$CLUSTER/held$n" &
+	holders="$holders $!"
+	must_within "$LIMIT" grep -q ready "$CLUSTER/held$n"
 done
-dfsctl 1 verify || fail "see above"
-if grep -i 'panicked\|another tree\|diverged from this node' "$CLUSTER"/n*/log; then
-	fail "see above"
-fi
 
-if [ "$VERSION" -gt $OLD_VERSION ]; then
-	ctl stop 3 || fail "stop"
-	with old ctl start 3 2>/dev/null && fail "the last release takes the directory"
-	says 3 "format $FORMAT, need format $OLD_FORMAT" || fail "$(tail -n 3 "$CLUSTER/n3/log")"
-	ctl start 3 && ctl wait 3 || fail "not current"
-fi
-[ -z "$OPTIONS" ] || exit 0
+thrice make_leader 1
+under_writers restart 2 new
+mixed 2 1 4 old
+mixed 1 2 5 new
+under_writers restart 3 new
+under_writers restart 1 new
+for n in $NODE_LIST; do
+	has_old_version "$n" || fail "$(on "$n" status)"
+	grep -qx "format $OLD_FORMAT" "$CLUSTER/n$n/db/identity" || fail "node $n cannot go back"
+done
+under_writers restart 1 old
+for pid in $holders; do
+	kill "$pid"
+	wait "$pid" || fail "an open file did not survive"
+done
+check_locks free
 
-# From now on nobody needs the peers in dfsd.conf.
+# Both elections need a vote of each release.
+writer failover "$(mnt 3)/shared"
+kill_leader 2 old
+kill_leader 1 new
+writers_stop
+
+# The members know each other now, so dfsd.conf needs neither peers nor the secret.
 for n in $NODE_LIST; do
 	ctl stop "$n" || fail "stop"
-	awk '/^peer/ { skip = 1 } /^node/ || skip { if (/^}/) skip = 0; next } { print }' \
-	    "$CLUSTER/n$n/conf" >"$CLUSTER/conf" &&
-	    cat "$CLUSTER/conf" >"$CLUSTER/n$n/conf" && rm "$CLUSTER/n$n/dfsd.key" &&
-	    ctl start "$n" && ctl wait "$n" || fail "node $n without peers"
+	sed -i '/^peer/,/^}/d; /^node/d' "$(ctl conf "$n")" || exit 1
+	rm "$CLUSTER/n$n/dfsd.key" || exit 1
+	start "$n" new
+	ctl wait "$n" || fail "node $n without peers"
+done
+for name in $written failover; do
+	writer_no_error "$name"
+	writer_kept "$name" "$(mnt 2)/shared" || fail "see above"
 done
 must_trees_equal shared
+on 1 verify || fail "see above"
+if grep -iE 'panicked|another tree|diverged from this node' "$CLUSTER"/n*/log; then
+	fail "see above"
+fi
