@@ -72,7 +72,7 @@ use common::conf::{Conf, CONF_FILE};
 use common::getopt::getopt;
 use common::proc::{self, Exit};
 use common::sys::daemon;
-use common::sys::mount::check_release;
+use common::sys::mount::check_kernel;
 use common::sys::signal::Signals;
 use common::sys::socket::socketpair;
 use common::{fatal, fatalx, log, log_info};
@@ -175,7 +175,7 @@ fn main() {
         return;
     }
     let user = proc::check_privileges().unwrap_or_else(|e| fatalx!("{e}"));
-    check_release().unwrap_or_else(|e| fatalx!("{e}"));
+    check_kernel().unwrap_or_else(|e| fatalx!("{e}"));
     if let Mode::Salvage(cluster) = mode {
         salvage(&conf, cluster.as_deref(), options.debug);
     }

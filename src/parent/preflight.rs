@@ -27,7 +27,7 @@ use common::log::reason;
 use common::msg::{ParentToRaftd, RaftdToParent, PARENT_FRAME_MAX};
 use common::proc;
 use common::sys::bind;
-use common::sys::mount::check_release;
+use common::sys::mount::check_kernel;
 use common::sys::socket::socketpair;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -51,7 +51,7 @@ fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
         return Err("socket cannot change: stop dfsd and start it".into());
     }
     let user = proc::check_privileges()?;
-    check_release()?;
+    check_kernel()?;
     setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
     check_listen(conf.listen, in_use.listen)?;
     read_secret(options, conf)?;

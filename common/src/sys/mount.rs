@@ -350,7 +350,7 @@ fn entry(fs: &libc::statfs) -> MountEntry {
 const OPENBSD_MIN: (u32, u32) = (8, 0);
 
 /// Fails with a message if the kernel is too old for dfsd's mounts.
-pub fn check_release() -> Result<(), String> {
+pub fn check_kernel() -> Result<(), String> {
     if !cfg!(target_os = "openbsd") {
         return Ok(());
     }
@@ -430,6 +430,6 @@ mod release_tests {
     #[cfg(not(target_os = "openbsd"))]
     #[test]
     fn other_systems_skip_the_release_check() {
-        assert_eq!(check_release(), Ok(()));
+        assert_eq!(check_kernel(), Ok(()));
     }
 }

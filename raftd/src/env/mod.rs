@@ -99,7 +99,8 @@ pub mod task {
     use tokio::task::JoinHandle;
 
     pub fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<F::Output> {
-        tokio::spawn(future)
+        // Boxed, or tokio's code for tasks is compiled four times for each caller.
+        tokio::spawn(futures_util::FutureExt::boxed(future))
     }
 
     /// Runs `f` on the calling thread, after moving the runtime's other tasks to another thread.
@@ -111,7 +112,7 @@ pub mod task {
     pub fn spawn_blocking<T: Send + 'static>(
         f: impl FnOnce() -> T + Send + 'static,
     ) -> JoinHandle<T> {
-        tokio::task::spawn_blocking(f)
+        tokio::task::spawn_blocking(Box::new(f) as Box<dyn FnOnce() -> T + Send>)
     }
 
     /// Runs `f` on a new named thread.

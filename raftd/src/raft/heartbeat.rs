@@ -128,7 +128,7 @@ mod tests {
             let machine = StateMachine::new(store.clone(), Box::new(drop));
             let raft = Raft::new(NodeId(1), config, network, log.clone(), machine);
             let raft = raft.await.unwrap();
-            raft.append_entries(append(0)).await.unwrap();
+            raft.append_entries(append(0)).await.unwrap().unwrap();
 
             // No segment can be created while a directory has its temporary name.
             let obstacle = node.dir.0.join("wal/new");
@@ -149,7 +149,7 @@ mod tests {
             }
 
             std::fs::remove_dir(obstacle).unwrap();
-            appended.await.unwrap();
+            appended.await.unwrap().unwrap();
             raft.shutdown().await.unwrap();
         });
     }
