@@ -13,56 +13,49 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # For the make of BSD and for GNU make alike: no conditionals, no functions.
-# On OpenBSD "make regress" is "make test"; what needs root stands apart, as in
-# bsd.regress.mk, and is skipped aloud without it.
+# README describes the targets.
 
-REGRESS_TARGETS =	fmt lint man semantics walls install clippy unit sim fuzz
-REGRESS_ROOT_TARGETS =	cluster-quick
+RUN =	python3 ./run
+# Many nodes on one disk spend much of their time in flushes.
+RUN_IN_MEMORY =	TMPFS=$${TMPFS:-yes} $(RUN)
+
+# The checks that need no build, and all others that the script "checks" runs.
+STATIC =	lint fmt man semantics walls
+BUILDING =	clippy install before openbsd fuzz packages-cargo packages-deb
 
 # Prints the scripts that "make test" runs: one for each subject.
 QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
 
-HAS_SIM =	getconf GNU_LIBC_VERSION >/dev/null 2>&1
-# Selects the simulator and the fuzz targets too.
-WORKSPACE =	$$($(HAS_SIM) && echo --workspace)
-# The simulator draws the same faults as these scripts, so "make full" omits them.
-SIMULATED =	$$($(HAS_SIM) && printf 'cluster/%s.sh\n' joinkills majority)
-
-# Read by each line that needs it: finds the cargo that setup chose, and goes
-# to the source tree.
-RUST =	. ./lib.sh && find_cargo && cd ..
-
-.PHONY: all setup setup-test build demo test regress full thorough ahead kernels bench compare
-.PHONY: fmt lint man semantics walls openbsd install packages clippy unit sim fuzz before
-.PHONY: packages-cargo packages-deb cluster cluster-quick cluster-rest openbsd-kit clean
+.PHONY: all setup build demo test regress checks full thorough ahead kernels bench compare
+.PHONY: $(STATIC) $(BUILDING) unit sim packages cluster openbsd-kit clean
 .NOTPARALLEL:
 
-all: test
+all regress: test
 
-setup:
+setup build:
 	@sh ./setup
-
-build: setup
 
 demo:
 	@sh ./setup demo
 	@sh cluster/demo
 
-regress: test
-
-setup-test:
+test:
 	@sh ./setup test
+	@$(RUN_IN_MEMORY) unit +sim-quick $$($(QUICK))
 
-test: setup-test $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
+checks:
+	@sh ./setup checks
+	@$(RUN) $(STATIC)
 
-# The remaining checks of CI.  The one for OpenBSD only compiles, in a directory of its
-# own, and runs beside the cluster scripts.  The scripts use tmpfs here, because many
-# nodes on one disk spend much of their time in flushes.
-full: setup packages-deb
-	@TMPFS=$${TMPFS:-yes} BESIDE="$(MAKE) openbsd" $(MAKE) cluster-rest
+# All that "make test" omits.  Some scripts need the result of "before", and none may run
+# beside packages-deb.
+full: checks setup
+	@$(RUN) install +clippy +before +packages-deb
+	@$(RUN_IN_MEMORY) +fuzz +sim-named +sim-random +openbsd \
+	    $$(ls cluster/*.sh | grep -vxF "$$($(QUICK))")
 
-# Runs selected scripts at length, and tests cargo package and cargo install; some hours
-# with two processors.  For the other mode: OPTIONS="ahead yes" make thorough.
+# Runs selected scripts at length, and tests the packages; some hours with two processors.
+# For the other mode: OPTIONS="ahead yes" make thorough.
 thorough: setup
 	PROFILE=sim SEEDS=2000 $(MAKE) sim
 	OPS=100000 sh cluster/fsx.sh
@@ -85,9 +78,9 @@ thorough: setup
 	    DISKFS=$$fs sh cluster/diskfull.sh && \
 	    DISKFS=$$fs COUNT=3 sh cluster/overwrite.sh || exit; \
 	done
-	$(RUST) && SEEDS=100 $$CARGO test --locked --profile regress $(WORKSPACE) \
+	. ./lib.sh && find_cargo && cd .. && SEEDS=100 $$CARGO test --locked \
 	    --test state_machine random_operations_match_the_reference_node
-	$(MAKE) packages-cargo
+	$(MAKE) packages
 
 # The cluster scripts once more, with early acknowledgement; half an hour.
 ahead: setup before
@@ -98,78 +91,24 @@ kernels:
 	@sh ./setup kernels
 	@sh ./kernels
 
-# Not every system packages rustfmt and clippy with its compiler.
-fmt:
-	@. ./lib.sh && find_cargo && cd .. && \
-	if $$CARGO fmt --version >/dev/null 2>&1; then \
-		echo "==> fmt" && $$CARGO fmt --all --check; \
-	else \
-		echo "SKIPPED: fmt: no rustfmt"; \
-	fi
-
-lint:
-	@echo "==> lint" && sh ./lint
-
-clippy:
-	@$(RUST) && if $$CARGO clippy --version >/dev/null 2>&1; then \
-		echo "==> clippy" && $$CARGO clippy --locked --profile regress \
-		    $(WORKSPACE) --all-targets -- -D warnings; \
-	else \
-		echo "SKIPPED: clippy: no clippy"; \
-	fi
-
-# Inside man, for only there are the references between the pages found.
-man:
-	@echo "==> man" && cd ../man && mandoc -Tlint *.[578]
-
-# Each promise of the manual has its test.
-semantics:
-	@echo "==> semantics" && sh ./semantics
-
-walls:
-	@echo "==> walls" && sh ./walls
-
-# A skipped check is no failure.
-openbsd:
-	@echo "==> openbsd" && { sh ./openbsd-check && sh ./openbsd-kit -c || \
-	    [ $$? -eq 77 ]; }
-
-# Into a directory of its own, which goes away again.
-install:
-	@echo "==> install" && sh ./install
+# With all their output.  A skipped check is no failure.
+$(STATIC) $(BUILDING):
+	@sh ./checks $@ || [ $$? -eq 77 ]
 
 unit:
-	@$(RUST) && echo "==> unit" && $$CARGO test --locked --profile regress $(WORKSPACE)
+	@$(RUN) unit
 
 sim:
-	@echo "==> sim" && { sh sim/run || [ $$? -eq 77 ]; }
+	@sh sim/run || [ $$? -eq 77 ]
 
-fuzz:
-	@echo "==> fuzz" && { sh fuzz/run || [ $$? -eq 77 ]; }
+packages: packages-cargo
+	@PROFILE=release $(MAKE) packages-deb
 
-packages: packages-cargo packages-deb
-
-packages-cargo:
-	@echo "==> packages-cargo" && { sh ./packages cargo || [ $$? -eq 77 ]; }
-
-packages-deb:
-	@echo "==> packages-deb" && { sh ./packages deb || [ $$? -eq 77 ]; }
-
-# The programs of the last release, for cluster/upgrade.sh.
-before:
-	@sh ./before || [ $$? -eq 77 ]
-
-cluster: before
+cluster: setup before
 	@sh cluster/run
 
-cluster-quick:
-	@sh cluster/run $$($(QUICK))
-
-cluster-rest: before
-	@quick=$$($(QUICK)) && sh cluster/run \
-	    $$(ls cluster/*.sh | grep -vxF "$$quick" | grep -vxF "$(SIMULATED)")
-
-bench: setup
+bench:
+	@sh ./setup bench
 	@sh bench/run
 
 compare:

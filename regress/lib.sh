@@ -16,7 +16,7 @@
 # ksh; reading it changes nothing but these variables:
 #
 #	TOP		the source tree
-#	BIN		where the binaries are (target/release)
+#	BIN		where the binaries are (target/debug, or else target/release)
 #	CLUSTER		the directory of the cluster that ctl drives
 #	CARGO, PATH, RUST_SOURCE
 #			set by the functions that look for a compiler
@@ -42,7 +42,10 @@ find_top() {
 }
 
 TOP=${TOP:-$(find_top)}
-BIN=${BIN:-${CARGO_TARGET_DIR:-$TOP/target}/release}
+if [ -z "${BIN-}" ]; then
+	BIN=${CARGO_TARGET_DIR:-$TOP/target}/debug
+	[ -x "$BIN/dfsd" ] || [ ! -x "${BIN%/*}/release/dfsd" ] || BIN=${BIN%/*}/release
+fi
 NAME=${0##*/}
 NAME=${NAME%.sh}
 LIMIT=${LIMIT:-60}
@@ -254,6 +257,11 @@ cluster_down() {
 	: >"$CLUSTER/w.stop"
 	ctl down || [ "$cluster_rc" -ne 0 ] || cluster_rc=1
 	writers_stop
+	# dfsd replaces a child whose assertion has failed, so the script may not have noticed.
+	if grep -as -e 'panicked at ' -e ': panic: ' -e 'out of order: ' "$CLUSTER"/n*/log >&2; then
+		echo "FAILED: $NAME: an assertion has failed" >&2
+		cluster_rc=1
+	fi
 	case $cluster_rc in
 	0|77|130) ;;
 	*)	cluster_logs >&2 ;;
