@@ -14,7 +14,7 @@
 
 //! Makes the linker send the calls that the simulator handles to their wrappers.
 
-const CALLS: &str = "../../common/src/sys/intercept/calls.rs";
+const CALLS: &str = "src/intercept/calls.rs";
 
 fn main() {
     println!("cargo::rerun-if-changed={CALLS}");

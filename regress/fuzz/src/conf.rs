@@ -32,7 +32,7 @@ pub const TARGET: Target = Target {
 
 /// The production parser, without access to files or name servers.
 #[allow(dead_code)]
-#[path = "../../../src/config"]
+#[path = "../parsers/config"]
 mod config {
     pub mod check;
     pub mod grammar;

@@ -18,7 +18,7 @@
 use crate::Target;
 
 #[allow(dead_code)]
-#[path = "../../../src/srv.rs"]
+#[path = "../parsers/srv.rs"]
 mod srv;
 
 /// The owner of each record in the samples: a pointer to the name in the question.

@@ -25,7 +25,7 @@ use record::{Base, Mark, SegmentId, WalPos, WalState};
 use std::ops::Range;
 
 #[allow(dead_code)]
-#[path = "../../../raftd/src/store/wal/record.rs"]
+#[path = "../parsers/record.rs"]
 mod record;
 
 pub const FORGED: u8 = 0x80;

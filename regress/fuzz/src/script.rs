@@ -30,7 +30,7 @@ pub const TARGET: Target = Target {
 };
 
 #[allow(dead_code)]
-#[path = "../../../src/bin/dfsctl/files"]
+#[path = "../parsers/files"]
 mod files {
     pub mod plan;
     pub mod report;

@@ -40,8 +40,8 @@ mod coverage;
 mod ctl;
 mod digests;
 mod host;
+// A symbolic link into common/src/sys, which has all unsafe code.  cargo package follows it.
 #[allow(unsafe_code)]
-#[path = "../../../common/src/sys/intercept/mod.rs"]
 mod intercept;
 mod kernel;
 mod random;

@@ -1,0 +1,1 @@
+../../../raftd/src/store/wal/record.rs
