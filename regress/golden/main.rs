@@ -16,7 +16,7 @@
 //! .ok files here.
 //!
 //! A new enum variant, log operation or database key fails until it has a sample.
-//! `GOLDEN=add cargo test -p raftd --test golden` appends the missing samples; it never
+//! `GOLDEN=add cargo test --test golden` appends the missing samples; it never
 //! changes a line.  The bytes of a line that a release has written must not change, except
 //! in imsg.ok: there, raise IMSG_VERSION, delete the line and add it again.  After a
 //! rename, edit the names in the file by hand.

@@ -231,6 +231,10 @@ impl<'de> de::SeqAccess<'de> for Elements<'_> {
             self.trace.layout += if index > 0 { " " } else { "" };
             self.trace.layout += name;
         }
+        // openraft refuses a membership whose voter is not among its nodes.
+        if self.names == ["configs", "nodes"] && index == 1 {
+            self.trace.counter -= 1;
+        }
         seed.deserialize(&mut *self.trace).map(Some)
     }
 }

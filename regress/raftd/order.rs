@@ -141,7 +141,7 @@ fn a_stale_inode_counter_replaces_no_file() {
         unreachable!();
     };
     let result = raftd::fs::apply::apply(&mut tx, APPLIED + 1, &cmd);
-    assert!(matches!(result, Err(MetaError::Corrupt("inode counter"))));
+    assert!(matches!(result, Err(MetaError::Damaged { .. })));
     tx.save(&[SUPERBLOCK], &current, "superblock").unwrap();
     drop(tx);
     assert!(node.dump() == before);

@@ -1153,6 +1153,7 @@ async fn raft(store: &Arc<Store>) -> Raft {
     let sm = StateMachine::new(store.clone(), Box::new(|_| {}));
     let log = store.log().clone();
     let raft = Raft::new(ME, config, Alone, log, sm).await.unwrap();
+    raft.runtime_config().elect(true);
     if !raft.is_initialized().await.unwrap() {
         let members = BTreeMap::from([(ME, PeerNode)]);
         raft.initialize(members).await.unwrap();
@@ -1160,6 +1161,33 @@ async fn raft(store: &Arc<Store>) -> Raft {
     let wait = raft.wait(Some(PATIENCE));
     wait.current_leader(ME, "leader").await.unwrap();
     raft
+}
+
+/// Earlier releases changed every voter through joint consensus; cluster/reconcile.rs ends it so.
+#[test]
+fn an_empty_change_completes_joint_consensus() {
+    let dir = Dir::new("joint");
+    let store = Arc::new(open(&dir.0).unwrap());
+    Runtime::new().unwrap().block_on(async {
+        let nodes = BTreeMap::from([(ME, PeerNode)]);
+        let joint = openraft::Membership::new(vec![[ME].into(); 2], nodes).unwrap();
+        let entry = Entry {
+            log_id: log_id(0),
+            payload: EntryPayload::Membership(joint),
+        };
+        let mut log = store.log().clone();
+        log.blocking_append([entry]).await.unwrap();
+        log.save_vote(&Vote::new(9, ME)).await.unwrap();
+        let raft = raft(&store).await;
+        let wait = raft.wait(Some(PATIENCE));
+        let before = wait.applied_index(Some(1), "elected").await.unwrap();
+        assert_eq!(before.membership_config.get_joint_config().len(), 2);
+        let nothing = openraft::ChangeMembers::AddVoterIds([].into());
+        raft.change_membership(nothing, true).await.unwrap();
+        let after = wait.applied_index(Some(2), "changed").await.unwrap();
+        assert_eq!(after.membership_config.get_joint_config().len(), 1);
+        raft.shutdown().await.unwrap();
+    });
 }
 
 fn command(op: Op, bytes: &[u8]) -> Command {

@@ -367,6 +367,31 @@ fn batches_are_bounded_by_bytes() {
     assert_eq!(next, 40);
 }
 
+/// openraft collects the stream long before a slow node applies its entries.
+#[test]
+fn streamed_entries_do_not_keep_evicted_payloads() {
+    let dir = Dir::new("prefetch");
+    let mut opts = small();
+    (opts.wal.segment_size, opts.cache_bytes) = (4 << 20, 250_000);
+    let mut log = LogStore::open_with(&dir.0, &opts).unwrap();
+    let mut reader = block(log.get_log_reader());
+    let (mut buffers, mut streamed) = (Vec::new(), Vec::new());
+    for index in 0..10 {
+        let entry = entry(1, index, 100_000);
+        if let EntryPayload::Normal(command) = &entry.payload {
+            buffers.push(command.payload.bytes().unwrap());
+        }
+        append(&mut log, vec![entry]);
+        let mut stream = pin!(block(reader.entries_stream(index..=index)));
+        streamed.extend(block(futures_util::StreamExt::next(&mut stream)));
+    }
+    assert_eq!(buffers.iter().filter(|b| !b.is_unique()).count(), 2);
+    assert_eq!(streamed.len(), 10);
+    for (index, entry) in (0..).zip(streamed) {
+        check(&entry.unwrap(), index);
+    }
+}
+
 /// A peer assumes that the entries it receives follow the previous one.
 #[test]
 fn no_entries_are_sent_after_a_gap() {

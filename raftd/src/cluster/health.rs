@@ -77,13 +77,14 @@ pub struct Health {
     candidacy: Mutex<Candidacy>,
 }
 
-/// The two conditions behind openraft's one switch for elections.
+/// The conditions behind openraft's one switch for elections.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Candidacy {
     /// This node has a complete log, and does not decline leadership.
     is_eligible: bool,
     /// This node follows a leader that has just shown a sign of life.
     hears_leader: bool,
+    is_stopping: bool,
 }
 
 impl Health {
@@ -92,13 +93,19 @@ impl Health {
         *self.alarm.lock()
     }
 
+    /// Keeps a stopping node out of elections, such as the one after a slow leadership transfer.
+    pub fn withdraw(&self, raft: &Raft) {
+        self.update_candidacy(raft, |candidacy| candidacy.is_stopping = true);
+    }
+
     fn update_candidacy(&self, raft: &Raft, change: impl FnOnce(&mut Candidacy)) {
         let mut candidacy = self.candidacy.lock();
         let before = *candidacy;
         change(&mut candidacy);
         // Each call wakes openraft.
         if *candidacy != before {
-            let may_stand = candidacy.is_eligible && !candidacy.hears_leader;
+            let may_stand =
+                candidacy.is_eligible && !candidacy.hears_leader && !candidacy.is_stopping;
             raft.runtime_config().elect(may_stand);
         }
     }

@@ -166,7 +166,8 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
 async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), String> {
     let config = consensus.metrics().membership_config;
     if config.get_joint_config().len() > 1 {
-        // The previous leader failed during joint consensus; an empty change completes it.
+        // A leader of an earlier release failed during joint consensus, which openraft now skips
+        // for the change of one voter.  An empty change completes it.
         return change_membership(consensus, AddVoterIds([].into()), true).await;
     }
     if let Some(version) = next_cluster_version(consensus, None) {

@@ -21,6 +21,7 @@ use super::execution::Execution;
 use super::inode::{self, Birth, Contents, Inode, BIRTH_SINCE, PERM, SYMLINK_MODE};
 use super::member::cluster_version;
 use super::op::PermCheck;
+use crate::meta::schema::SUPERBLOCK;
 use crate::meta::{MetaError, MetaResult};
 use common::fs::{
     check_name, Attr, Cred, FsError, InodeNo, SessionId, LINK_MAX, SYMLINK_MAX, S_IFDIR, S_IFMT,
@@ -205,7 +206,8 @@ impl Execution<'_, '_> {
         let ino = self.allocate_ino()?;
         // A counter from a stale database page would make the new inode replace a file.
         if !self.options.is_speculative && matches!(inode::get(self.tx, ino), Ok(Some(_))) {
-            return Err(MetaError::Corrupt("inode counter").into());
+            let key = vec![SUPERBLOCK];
+            return Err(MetaError::Damaged { key, cause: None }.into());
         }
         self.sup.used_inodes += 1;
         self.sup.extra_records += inode.extra_records();

@@ -36,7 +36,7 @@ pub enum Location {
     #[default]
     Nowhere,
     Memory(Bytes),
-    /// In the log on disk, which keeps the bytes as long as this reference exists.
+    /// In the log, which keeps the bytes at least until the entry is purged or truncated.
     Log(Arc<dyn Stored>),
 }
 

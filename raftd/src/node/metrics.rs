@@ -28,7 +28,6 @@ use crate::peer::handshake::VERSIONS;
 use common::ctl::{CtlMount, MountState, PeerState};
 use common::fs::{InodeNo, BLOCK};
 use common::histogram::RequestClass;
-use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,29 +92,6 @@ impl Node {
             out
         });
         timeout_at(until, collected).await.ok()?.ok()
-    }
-
-    /// Task: counts the elections in which this node stands, and the changes of leader.
-    pub(super) async fn count_elections(self: Arc<Self>) {
-        let mut metrics = self.consensus.raft.server_metrics();
-        let mut last_term = metrics.borrow_watched().vote.leader_id.term;
-        let mut last_leader = None;
-        loop {
-            let (leader, vote) = {
-                let m = metrics.borrow_watched();
-                (m.current_leader, m.vote.leader_id)
-            };
-            if vote.term > last_term && vote.node_id == self.consensus.id() {
-                ELECTIONS.add(1);
-                last_term = vote.term;
-            }
-            if leader.is_some_and(|id| last_leader.replace(id).is_some_and(|last| last != id)) {
-                LEADER_CHANGES.add(1);
-            }
-            if metrics.changed().await.is_err() {
-                return;
-            }
-        }
     }
 
     fn node_metrics(&self, out: &mut Exposition) {

@@ -22,6 +22,7 @@ use crate::cluster::{health, introduce, reconcile, recover, version};
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
+use crate::metrics::{ELECTIONS, LEADER_CHANGES};
 use crate::mount::{DirtyReads, Mounts};
 use crate::peer::handshake::{LocalNode, NO_NODE_ID};
 use crate::peer::{server, Peers};
@@ -221,11 +222,10 @@ impl Node {
             spawn(verify::recheck(consensus(), self.differences.clone()));
         }
         spawn(self.clone().watch_leader());
-        spawn(self.clone().count_elections());
     }
 
     /// Listens on the peer port at once, but serves it and stands for election only one leader
-    /// lease after the start: a restarted voter has forgotten which leader it promised to follow.
+    /// lease after the start: a restarted leader has forgotten the read leases that it granted.
     pub fn serve_peers(self: Arc<Self>, listener: OwnedFd, connections: usize) {
         let listener = std::net::TcpListener::from(listener);
         let listening =
@@ -256,19 +256,32 @@ impl Node {
         });
     }
 
-    /// Task: logs each new leader and term, and ends raftd if openraft stops unexpectedly.  If a
-    /// corrupt log was the cause, `quarantine_wal` sets it aside and restarts raftd instead.
+    /// Task: logs and counts elections and new leaders, and tells the proposer.  No other task waits
+    /// for these metrics on a follower, where they change with each append.
+    ///
+    /// Ends raftd if openraft stops unexpectedly.  If a corrupt log was the cause, `quarantine_wal`
+    /// sets it aside and restarts raftd instead.
     async fn watch_leader(self: Arc<Self>) {
-        let mut metrics = self.consensus.raft.server_metrics();
-        let mut logged = None;
+        let (mut metrics, me) = (self.consensus.raft.server_metrics(), self.consensus.id());
+        let mut stood_in = metrics.borrow_watched().vote.leader_id.term;
+        let (mut last, mut logged) = (None, None);
         loop {
-            let (leader, term) = {
+            let (leader, types::LeaderId { term, node_id }) = {
                 let m = metrics.borrow_watched();
-                (m.current_leader, m.vote.leader_id.term)
+                (m.current_leader, m.vote.leader_id)
             };
+            if last.replace((leader, term)) != Some((leader, term)) {
+                self.consensus.proposer.note_new_leader();
+            }
+            if term > stood_in && node_id == me {
+                ELECTIONS.add(1);
+                stood_in = term;
+            }
             if let Some(id) = leader.filter(|id| logged != Some((*id, term))) {
-                logged = Some((id, term));
-                match id == self.consensus.id() {
+                if logged.replace((id, term)).is_some_and(|(was, _)| was != id) {
+                    LEADER_CHANGES.add(1);
+                }
+                match id == me {
                     true => log_info!("leader, term {term}"),
                     false => log_info!("follower of {id}, term {term}"),
                 }
@@ -290,6 +303,7 @@ impl Node {
         self.delegations().stop().await;
         self.mounts.abandon();
         self.mounts.disconnect();
+        self.health.withdraw(&self.consensus.raft);
         self.consensus.transfer_leadership().await;
         self.stopping.store(true, Ordering::Relaxed);
         let _ = timeout(SHUTDOWN_TIMEOUT, self.consensus.raft.shutdown()).await;

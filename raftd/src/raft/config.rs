@@ -27,8 +27,8 @@ pub type SnapshotData =
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
 const ELECTION_MIN: Duration = Duration::from_millis(300);
 const ELECTION_MAX: Duration = Duration::from_millis(500);
-/// A voter that has acknowledged a leader votes for no other candidate for this long.  A restart
-/// erases that promise, so raftd serves no peer during its first LEASE.
+/// A voter that has acknowledged a leader votes for no other candidate for this long.  The leader
+/// itself is exempt from that, but not in the pre-vote that precedes each of its elections.
 pub const LEASE: Duration = ELECTION_MAX;
 /// A follower does not stand for election for this long after any sign of the leader.
 pub const LEADER_HEARD: Duration = Duration::from_millis(200);
@@ -55,9 +55,10 @@ pub fn config(cluster: &str) -> Config {
         election_timeout_min: ELECTION_MIN.as_millis() as u64,
         election_timeout_max: ELECTION_MAX.as_millis() as u64,
         enable_pre_vote: Some(true),
-        // cluster/health.rs enables elections once it knows that the log was not rolled back.  A
-        // restarted leader must wait for that too.
+        // cluster/health.rs enables elections once it knows that the log was not rolled back.
         enable_elect: false,
+        // A restarted leader would stand at once, despite that and without a pre-vote, while its
+        // read leases may still be valid.
         enable_leader_restore: Some(false),
         // Followers write an entry in parallel with the leader.
         broadcast_submitted_on_append: Some(true),

@@ -13,74 +13,38 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! A follower's answer to a heartbeat.
-//!
-//! openraft answers a heartbeat only when all earlier appends are flushed, so bulk writes or slow
-//! disks would cost the leader its lease.  But the lease needs no entry to be durable.  It needs
-//! only that the follower's vote is, and that the follower has restarted its election timer.
 
-use super::config::{Raft, HEARTBEAT};
+use super::config::Raft;
 use super::leader_lease::Leases;
-use crate::env::clock::sleep;
 use crate::peer::wire::Appended;
 use crate::store::types::TypeConfig;
-use futures_util::{stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
-use openraft::type_config::TypeConfigExt;
-use std::time::Duration;
 
-/// openraft has this long for its own answer, which can also report a conflict.
-const FLUSH_WAIT: Duration = Duration::from_millis(20);
-/// How often a heartbeat is checked again while the log is stalled for lack of space.
-const STALLED_WAIT: Duration = Duration::from_secs(1);
-
-// The early acknowledgement must leave before the next heartbeat is due.
-const _: () = assert!(FLUSH_WAIT.as_millis() < HEARTBEAT.as_millis());
-
-/// Passes a heartbeat to openraft and returns its answer; None if openraft has stopped.  If that
-/// takes long, acknowledges early with `UpTo(None)`, which claims no entry.
+/// Passes a heartbeat to openraft and returns its answer, which does not wait for the flush of
+/// earlier appends.  None if openraft has stopped, or if those appends wait for disk space: such a
+/// follower must not count toward the leader's quorum.
 pub async fn answer(
     raft: &Raft,
     leases: &Leases,
     rpc: AppendEntriesRequest<TypeConfig>,
 ) -> Option<Appended> {
-    let (vote, received) = (rpc.vote, TypeConfig::now());
-    let mut answers = Box::pin(raft.stream_append(stream::iter([rpc])));
-    let accepted = async {
-        let log = leases.peers.me.store.log();
-        let mut wait = FLUSH_WAIT;
-        loop {
-            sleep(wait).await;
-            let is_renewed = raft.with_raft_state(move |state| {
-                *state.vote_ref() == vote && state.vote_last_modified() >= Some(received)
-            });
-            if !is_renewed.await.ok()? || log.vote() != Some(vote) {
-                continue;
-            }
-            // A log that is out of space will not flush at all, and must not count toward a quorum.
-            if !log.stats().stalled {
-                return Some(Appended::UpTo(None));
-            }
-            if wait == FLUSH_WAIT {
-                leases.note_leader_contact();
-                wait = STALLED_WAIT;
-            }
-        }
-    };
-    let answer = tokio::select! {
-        biased;
-        answer = answers.next() => Appended::from(answer?.ok()?),
-        answer = accepted => answer?,
-    };
+    let answer = Appended::from(raft.append_entries(rpc).await.ok()?);
     if !matches!(answer, Appended::HigherVote(_)) {
         leases.note_leader_contact();
     }
-    Some(answer)
+    let log = leases.peers.me.store.log();
+    let flushed = *log.flushed().borrow();
+    let is_stalled = log.stats().stalled && flushed < leases.peers.own_last_index();
+    match answer {
+        Appended::UpTo(_) if is_stalled => None,
+        answer => Some(answer),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::clock::timeout;
+    use crate::env::clock::{sleep, timeout};
     use crate::peer::handshake::tests::{me, run};
     use crate::peer::Peers;
     use crate::raft::{config, network::NetworkFactory};
@@ -90,6 +54,7 @@ mod tests {
     use openraft::entry::RaftEntry;
     use openraft::vote::RaftLeaderId;
     use std::pin::pin;
+    use std::time::Duration;
 
     const LEADER: NodeId = NodeId(2);
 
@@ -107,7 +72,7 @@ mod tests {
     async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
         let poll = async {
             while !condition() {
-                sleep(FLUSH_WAIT).await;
+                sleep(Duration::from_millis(20)).await;
             }
         };
         timeout(Duration::from_secs(60), poll).await.expect(what);
@@ -142,14 +107,12 @@ mod tests {
 
             let has_contact = || leases.since_leader_contact() < Duration::MAX;
             assert!(!has_contact());
-            tokio::select! {
-                biased;
-                _ = answer(&raft, &leases, append(0)) => panic!("a full log has answered"),
-                () = wait_until("contact with the leader", has_contact) => {}
-            }
+            assert!(answer(&raft, &leases, append(0)).await.is_none());
+            assert!(has_contact());
 
             std::fs::remove_dir(obstacle).unwrap();
             appended.await.unwrap().unwrap();
+            assert!(answer(&raft, &leases, append(0)).await.is_some());
             raft.shutdown().await.unwrap();
         });
     }

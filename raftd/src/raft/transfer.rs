@@ -22,6 +22,7 @@
 use super::config::Raft;
 use super::Consensus;
 use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::task::spawn;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
 use crate::store::types::LogId;
@@ -51,6 +52,13 @@ pub enum Target {
 /// named target gets a moment to catch up.  Returns whether a transfer was begun.  Transfers run
 /// one at a time, since two targets would depose each other.
 pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
+    // If a caller could cancel the transfer halfway, the leases would stay void for the whole term.
+    spawn(transfer(consensus.clone(), to))
+        .await
+        .unwrap_or(false)
+}
+
+async fn transfer(consensus: Consensus, to: Target) -> bool {
     let (raft, peers, leases) = (&consensus.raft, &consensus.peers, &consensus.leases);
     let _guard = leases.transferring.lock().await;
     if !raft.is_leader() {

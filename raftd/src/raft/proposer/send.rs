@@ -59,10 +59,15 @@ impl Route {
 }
 
 impl Proposer {
-    /// The task that sends pending operations to the leader, until openraft stops.  It expires
-    /// them, resends them after a change of leader or a loss, and probes when results stop coming.
+    /// Makes `run` notice a new leader or term before its next tick.
+    pub fn note_new_leader(&self) {
+        self.wake.notify_one();
+    }
+
+    /// The task that sends pending operations to the leader.  It expires them, resends them after
+    /// a change of leader or a loss, and probes when results stop coming.
     pub async fn run(self: Arc<Self>) {
-        let mut metrics = self.raft.server_metrics();
+        let metrics = self.raft.server_metrics();
         let mut route = Route::None;
         let mut stall = Stall::new(1, Instant::now());
         let mut session_asked = None;
@@ -94,10 +99,6 @@ impl Proposer {
             }
             tokio::select! {
                 _ = self.wake.notified() => {}
-                changed = metrics.changed() => if changed.is_err() {
-                    // openraft has stopped, so raftd is exiting.
-                    return;
-                },
                 () = wait_loss(&route) => {
                     route = Route::None;
                     sleep(RETRY).await;

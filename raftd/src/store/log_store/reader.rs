@@ -20,7 +20,7 @@ use crate::env::task::spawn_blocking;
 use crate::env::tuning::Tunable;
 use crate::fs::payload::{Location, Stored};
 use crate::store::indirect::IndirectRange;
-use crate::store::types::{Entry, EntryPayload, LeaderId, TypeConfig, Vote};
+use crate::store::types::{Entry, EntryPayload, LeaderId, LogId, TypeConfig, Vote};
 use crate::store::wal::{payload_offset, EntryPos, Segment};
 use crate::util::invalid;
 use bytes::Bytes;
@@ -34,6 +34,8 @@ use std::{io, vec};
 
 /// The memory budget of one batch of entries, in bytes.
 const BATCH: usize = 1 << 20;
+/// A cached payload up to this size stays in an entry that waits to be applied.
+const PREFETCH_PAYLOAD_MAX: u32 = 4096;
 
 type StreamError = openraft::storage::LeaderBoundedStreamError<TypeConfig>;
 
@@ -207,7 +209,10 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        EntryStream::start(self.shared.clone(), bounds(&range), None).map_err(|err| match err {
+        let shared = self.shared.clone();
+        let entries = EntryStream::start(shared.clone(), bounds(&range), None);
+        let entries = entries.map_ok(move |entry| DeferredPayload::substitute(&shared, entry));
+        entries.map_err(|err| match err {
             StreamError::IoError(err) => err,
             other => io::Error::other(other),
         })
@@ -226,6 +231,37 @@ impl RaftLogReader<TypeConfig> for LogReader {
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         Ok(self.shared.lock().vote)
+    }
+}
+
+/// A payload that is looked up when it is needed.  openraft reads a thousand entries ahead of apply,
+/// whatever their size, so they must not keep payloads in memory that the cache has evicted.
+struct DeferredPayload {
+    shared: Arc<LogShared>,
+    id: LogId,
+}
+
+impl DeferredPayload {
+    fn substitute(shared: &Arc<LogShared>, mut entry: Entry) -> Entry {
+        if let EntryPayload::Normal(command) = &mut entry.payload {
+            let payload = &mut command.payload;
+            if matches!(payload.at, Location::Memory(_)) && payload.len > PREFETCH_PAYLOAD_MAX {
+                let (shared, id) = (shared.clone(), entry.log_id);
+                payload.at = Location::Log(Arc::new(DeferredPayload { shared, id }));
+            }
+        }
+        entry
+    }
+}
+
+impl Stored for DeferredPayload {
+    fn read(&self, _len: u32, _crc: u32) -> io::Result<Bytes> {
+        let index = self.id.index;
+        let (disk_reads, cached) = self.shared.lock().take(index..index + 1, usize::MAX);
+        let on_disk = read(&disk_reads, usize::MAX)?;
+        let entry = on_disk.iter().chain(&cached).find(|e| e.log_id == self.id);
+        let missing = || invalid(format!("entry {index} is missing"));
+        entry.and_then(payload).ok_or_else(missing)?.bytes()
     }
 }
 

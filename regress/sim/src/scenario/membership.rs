@@ -50,7 +50,7 @@ fn or_done<T>(result: Attempt<T>, text: &str) -> Attempt {
 
 impl Cluster {
     /// Ok if the leader's members pass `check`, and that membership is committed.  dfsctl does not
-    /// show joint consensus, so the leader must have had the time to commit both of its entries.
+    /// show the latter, so the leader must commit a later entry in the same term.
     fn confirm(&self, check: impl Fn(&[CtlPeer]) -> Attempt) -> Attempt {
         let leader = self.current_leader()?;
         check(&leader.peers()?)?;

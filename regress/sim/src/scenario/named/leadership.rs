@@ -156,7 +156,7 @@ fn demoted_leader() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let leader = cluster.node(cluster.leader());
     let demoted = cluster.node(leader.index() % 3 + 1);
-    // Without the third node, the leader can neither commit the joint configuration nor be elected.
+    // Without the third node, the leader can neither commit the new configuration nor be elected.
     let links = between(&[leader.index()], &[demoted.index() % 3 + 1]);
     let cut = cluster.inject(Cut(links));
     let (node, votes) = (demoted.state().id, false);
