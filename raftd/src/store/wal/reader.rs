@@ -188,9 +188,26 @@ impl<'a> SegmentCursor<'a> {
         Ok(base.filter(|(head, base)| head.follows(base.prev_chain)))
     }
 
-    /// The durability marker at offset `at`, if there is one.  Its link to the previous record is
-    /// not checked, so it can be found beyond damage.
-    pub fn mark(&mut self, at: u64) -> io::Result<Option<Mark>> {
+    /// The first durability marker that starts in `range`.  Its link to the previous record is not
+    /// checked, so it can be found beyond damage.
+    pub fn find_mark(&mut self, range: Range<u64>) -> io::Result<Option<Mark>> {
+        static ZEROS: [u8; 4096] = [0; 4096];
+        let end = range.end.min(self.segment.size());
+        for start in (range.start..end).step_by(ZEROS.len()) {
+            // Most of a new segment is empty.
+            if self.get(start, ZEROS.len())? == Some(&ZEROS[..]) {
+                continue;
+            }
+            for at in (start..end.min(start + ZEROS.len() as u64)).step_by(8) {
+                if let Some(mark) = self.mark(at)? {
+                    return Ok(Some(mark));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn mark(&mut self, at: u64) -> io::Result<Option<Mark>> {
         let magic = MAGIC.to_le_bytes();
         if self.get(at, magic.len())? != Some(&magic[..]) {
             return Ok(None);

@@ -581,10 +581,12 @@ fn marked_beyond(segment: &Segment, from: u64) -> io::Result<bool> {
     let beyond = WalPos::new(segment.id(), from);
     let end = from + (GROUP_MAX + 2 * ENTRY_MAX) as u64;
     let mut cursor = SegmentCursor::new(segment);
-    for at in (from..end.min(segment.size())).step_by(8) {
-        if cursor.mark(at)?.is_some_and(|mark| mark.durable > beyond) {
+    let mut at = from;
+    while let Some(mark) = cursor.find_mark(at..end)? {
+        if mark.durable > beyond {
             return Ok(true);
         }
+        at = mark.offset + 8;
     }
     Ok(false)
 }
