@@ -127,12 +127,21 @@ skip() {
 	exit 77
 }
 
+# Sets CLOCK to milliseconds since any fixed time.  Starts no process on Linux.
+read_clock() {
+	[ -r /proc/uptime ] || { CLOCK=$(now_ms); return; }
+	read -r CLOCK _ </proc/uptime
+	CLOCK=${CLOCK%.*}${CLOCK#*.}0
+}
+
 # Waits until a command succeeds, $1 seconds at most.
 wait_until() {
-	wait_end=$(($(now_ms) + $1 * 1000))
+	read_clock
+	wait_end=$((CLOCK + $1 * 1000))
 	shift
 	until "$@" >/dev/null 2>&1; do
-		[ "$(now_ms)" -lt "$wait_end" ] || return 1
+		read_clock
+		[ "$CLOCK" -lt "$wait_end" ] || return 1
 		sleep 0.05
 	done
 }
