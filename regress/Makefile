@@ -25,6 +25,8 @@ BUILDING =	clippy install before openbsd fuzz packages-cargo packages-deb
 
 # Prints the scripts that "make test" runs: one for each subject.
 QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
+# Prints the remaining scripts.
+REST =	ls cluster/*.sh | grep -vxF "$$($(QUICK))"
 
 .PHONY: all setup build demo test regress checks full thorough ahead kernels bench compare
 .PHONY: $(STATIC) $(BUILDING) unit sim packages cluster openbsd-kit clean
@@ -41,22 +43,24 @@ demo:
 
 test:
 	@sh ./setup test
-	@$(RUN_IN_MEMORY) unit +sim-quick $$($(QUICK))
+	@$(RUN_IN_MEMORY) unit sim-quick $$($(QUICK))
 
 checks:
 	@sh ./setup checks
 	@$(RUN) $(STATIC)
 
 # All that "make test" omits.  Some scripts need the result of "before", and none may run
-# beside packages-deb.
+# beside packages-deb.  The simulator leaves the disk to the scripts that run alone.
 full: checks setup
-	@$(RUN) install +clippy +before +packages-deb
-	@$(RUN_IN_MEMORY) +fuzz +sim-named +sim-random +openbsd \
-	    $$(ls cluster/*.sh | grep -vxF "$$($(QUICK))")
+	@$(RUN) fuzz clippy install before packages-deb
+	@$(RUN) +sim-named +sim-random $$(grep -l "Runs alone\." $$($(REST)))
+	@$(RUN_IN_MEMORY) +openbsd-x86_64 $$(grep -L "Runs alone\." $$($(REST)))
 
 # Runs selected scripts at length, and tests the packages; some hours with two processors.
 # For the other mode: OPTIONS="ahead yes" make thorough.
 thorough: setup
+	$(MAKE) openbsd
+	PROFILE=sim sh sim/run named-more
 	PROFILE=sim SEEDS=2000 $(MAKE) sim
 	OPS=100000 sh cluster/fsx.sh
 	RECORDS=10000 sh cluster/append.sh

@@ -20,6 +20,8 @@
 . "$(dirname "$0")/../formats/lib.sh"
 
 if [ $# -eq 0 ]; then
+	# Waits while an interrupted fixture removes its cluster.
+	trap 'exit 130' HUP INT TERM
 	for file in "$FIXTURES"/*.tar.xz; do
 		sh "$0" "$(basename "$file" .tar.xz)" || exit
 	done
@@ -71,6 +73,11 @@ old=$(mnt 1)/checkpointed
 cat "$old/size70001" "$old/size1537" >"$CLUSTER/want" || fail "read"
 cat "$old/size1537" >>"$old/size70001" || fail "append"
 cp "$CLUSTER/want" "$old/inherits/new" || fail "create"
+# Files of older formats have no birth time.  A kernel that supports takeover also reports it.
+if takes_over; then
+	[ "$(stat -c %W "$old/inherits/new")" -gt 0 ] || fail "a new file has no birth time"
+	has_snapshots || [ "$(stat -c %W "$old/sparse")" -eq 0 ] || fail "an old file has a birth time"
+fi
 echo overwritten >"$old/sparse" || fail "overwrite"
 rm -r "$(mnt 1)/replayed" || fail "remove"
 dfsctl 1 lock -w "$LIMIT" "$(mnt 1)/held/locked" true || fail "lock"

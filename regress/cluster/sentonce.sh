@@ -23,24 +23,28 @@ grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 received() { ctl exec "$1" cat /proc/net/dev | awk '$1 == "eth0:" { print $2 }'; }
 fill() { dd if=/dev/urandom of="$1" bs=1M count="$2" conv=fsync 2>/dev/null; }
 
-lead=$(leader)
-node=$(others "$lead" | head -n 1)
-begun=$(received "$node")
-fill "$(mnt "$node")/large" 48 || fail "write"
-got=$(($(received "$node") - begun))
-is_leader "$lead" || skip "another one leads by now"
-echo "of 48 MiB the writer was sent $((got >> 20)) back"
-[ "$got" -lt $((12 << 20)) ] || fail "it was sent $got bytes"
+# not_sent_back FUNCTION: it writes 48 MiB on a follower.  Returns 1 after an election, because a
+# new leader sends whole entries.
+not_sent_back() {
+	lead=$(leader)
+	node=$(others "$lead" | head -n 1)
+	begun=$(received "$node")
+	"$1" || fail "$1"
+	got=$(($(received "$node") - begun))
+	is_leader "$lead" || return 1
+	echo "$1: of 48 MiB the writer was sent $((got >> 20)) back"
+	[ "$got" -lt $((12 << 20)) ] || fail "it was sent $got bytes"
+}
+
+large_file() { fill "$(mnt "$node")/large" 48; }
+thrice not_sent_back large_file
 
 # Small files as well, many of which are in one entry.
-begun=$(received "$node")
-mkdir "$(mnt "$node")/small" || fail "mkdir"
-split -b 16k "$(mnt "$node")/large" "$(mnt "$node")/small/" || fail "split"
-sync -f "$(mnt "$node")/small" || fail "sync"
-got=$(($(received "$node") - begun))
-is_leader "$lead" || skip "another one leads by now"
-echo "of 48 MiB in 3072 files the writer was sent $((got >> 20)) back"
-[ "$got" -lt $((12 << 20)) ] || fail "it was sent $got bytes"
+small_files() {
+	small=$(mnt "$node")/small$TRY
+	mkdir "$small" && split -b 16k "$(mnt "$node")/large" "$small/" && sync -f "$small"
+}
+thrice not_sent_back small_files
 
 # Each time in another place of what is on its way.
 for round in 1 2 3 4; do
