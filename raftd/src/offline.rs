@@ -24,7 +24,7 @@ use crate::env::clock::unix_time;
 use crate::fs::snapshot;
 use crate::meta::Meta;
 use crate::mount::snapshot::{answer, ReadError, Source};
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::store::salvage::offline::OfflineStore;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, Time};

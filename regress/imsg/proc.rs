@@ -74,6 +74,7 @@ fn main() {
     match args.get(1).map(String::as_str) {
         Some("child") => child(&args[2..]),
         Some("fatal") => fatal(),
+        Some("panic") => panic_in_thread(),
         Some("repeat") => repeat(),
         Some("stray") => drop(proc::child_init("stray", true, false)),
         _ => parent(),
@@ -101,13 +102,14 @@ impl Drop for Scratch {
 }
 
 fn parent() {
-    let tests: [(&str, fn()); 12] = [
+    let tests: [(&str, fn()); 13] = [
         ("child_has_its_channel_and_no_more", child_has_its_channel),
         ("title", title),
         ("ends_and_reasons", ends_and_reasons),
         ("exec_fails", exec_fails),
         ("stray_child", stray_child),
         ("fatal_lines", fatal_lines),
+        ("panic_ends_the_process", panic_ends_the_process),
         ("repeated_lines", repeated_lines),
         ("signals", signals),
         ("detaches", detaches),
@@ -294,6 +296,20 @@ fn fatal_lines() {
                 open: /nonexistent: No such file or directory\n\
                 fatal in raft engine: dispatch_parent: unexpected IMSG_FS_REP\n";
     assert_eq!(stderr, want);
+}
+
+fn panic_in_thread() {
+    nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0).unwrap();
+    proc::abort_on_panic();
+    let _ = std::thread::spawn(|| panic!("two\nlines")).join();
+}
+
+/// cluster_down in lib.sh searches the logs for the beginning of this line.
+fn panic_ends_the_process() {
+    let (code, stderr) = this_program("panic");
+    assert_eq!(code, None, "not ended by a signal");
+    assert!(stderr.starts_with("panicked at "), "{stderr}");
+    assert!(stderr.ends_with(": two lines\n"), "{stderr}");
 }
 
 /// Repeats a message, forks, and idles in a sandbox until stdin closes.  Then repeats it again.

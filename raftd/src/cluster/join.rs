@@ -39,7 +39,7 @@ use crate::peer::handshake::{self, NO_NODE_ID};
 use crate::peer::wire::{Denied, JoinReq, Joined, PeerMsg, RequestId};
 use crate::raft::Consensus;
 use crate::store::datadir::key::PublicKey;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::store::Store;
 use crate::util::invalid;
 use common::conf::{is_cluster_name, Conf};

@@ -25,7 +25,7 @@ use crate::fs::op::{Op, TokenHash};
 use crate::fs::token as records;
 use crate::raft::Consensus;
 use crate::store::datadir::key::PublicKey;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use common::conf::{is_cluster_name, parse_hex, Conf};
 use common::ctl::member::CtlToken;
 use common::fs::{FsError, NodeId};

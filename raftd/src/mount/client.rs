@@ -23,7 +23,7 @@ use super::resume::Received;
 use super::{Client, FsResult};
 use crate::env::task::spawn_thread;
 use crate::fs::{dirent, inode};
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use bytes::Bytes;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::imsg::{Imsg, ImsgError};

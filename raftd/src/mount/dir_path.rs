@@ -17,7 +17,7 @@
 use super::{Client, FsResult};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::{inode, path};
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::lookup::PATH_LEN_MAX;
 use common::msg::FsRep;

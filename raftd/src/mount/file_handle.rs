@@ -25,7 +25,7 @@ use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::{dirent, inode, superblock};
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::util::Mutex;
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, S_IFDIR};
 use common::msg::FsOp;

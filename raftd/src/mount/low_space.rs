@@ -22,7 +22,7 @@ use super::{Client, Mounts};
 use crate::env::clock::sleep;
 use crate::fs::{inode, quota, superblock};
 use crate::meta::MetaError;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use common::fs::{InodeNo, TreeNo};
 use common::msg::RaftdToFused;
 use std::collections::HashSet;

@@ -22,7 +22,7 @@ use super::{Client, FsResult, OpenCount};
 use crate::env::clock::Instant;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use bytes::Bytes;
 use common::checksum::BAD;
 use common::fs::{Attr, FsError, InodeNo, ReqId};

@@ -25,7 +25,7 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::{dirent, quota, xattr, OpResult};
 use crate::meta::View;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use bytes::Bytes;
 use common::checksum::{encode, BAD, UNKNOWN};
 use common::ctl::Wait;

@@ -32,7 +32,7 @@ use crate::fs::op::Op;
 use crate::fs::{inode, Outcome, Reply};
 use crate::raft::proposer::journal::{Receipt, RequestKey};
 use crate::raft::proposer::NO_DEADLINE;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::util::Mutex;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::log_warnx;

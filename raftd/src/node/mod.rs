@@ -57,7 +57,7 @@ use crate::session::delegation::Delegations;
 use crate::session::expiry::Liveness;
 use crate::space::compaction::LogLimit;
 use crate::space::schedule::ScheduleStatus;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::util::Mutex;
 use common::conf::{Conf, MountId};
 use common::fs::{FsError, InodeNo};

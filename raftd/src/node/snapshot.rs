@@ -21,7 +21,7 @@ use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::fs::superblock;
 use crate::meta::{MetaResult, View};
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use common::ctl::health::{CtlProblem, Severity};
 use common::ctl::snapshot::{CtlSnapshot, CtlSnapshotTotals, Period, SnapshotState};
 use common::ctl::CtlRep;

@@ -21,7 +21,7 @@ use crate::fs::{inode, lock, path, quota, session, superblock, OpResult};
 use crate::meta::View;
 use crate::peer::handshake::VERSIONS;
 use crate::peer::wire::PeerMsg;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::store::types::TypeConfig;
 use common::ctl::{
     CtlLock, CtlLog, CtlPeer, CtlQuota, CtlRecovery, CtlSummary, CtlSync, MemberRole, PeerState,

@@ -33,7 +33,7 @@ use crate::fs::lock::{self, Lock, LockOwner};
 use crate::fs::op::{LockRequest, Op};
 use crate::fs::{Change, Outcome, Reply};
 use crate::raft::proposer::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::store::Store;
 use crate::util::Mutex;
 use bytes::Bytes;

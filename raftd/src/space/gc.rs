@@ -25,7 +25,7 @@ use crate::fs::op::Op;
 use crate::fs::{orphan, quota, recount, snapshot, trim};
 use crate::meta::{MetaError, View};
 use crate::raft::Consensus;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::store::Store;
 use common::log_debug;
 use common::snapshot::SnapshotKind;

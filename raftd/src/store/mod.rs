@@ -68,7 +68,6 @@ pub mod limits;
 pub mod log_store;
 mod open;
 pub mod position;
-pub mod read_error;
 pub mod salvage;
 pub mod state_machine;
 mod sweep;
@@ -79,12 +78,13 @@ use crate::env::clock::unix_time;
 use crate::env::exit;
 use crate::env::file::fs::File;
 use crate::env::file::{self, Disk, Flock};
+use crate::fs::OpError;
 use crate::meta::digest::DigestHistory;
 use crate::meta::{self, Meta, MetaError};
 use crate::util::Mutex;
 use checkpoint::Trigger;
 use common::conf::Conf;
-use common::fs::{InodeNo, NodeId};
+use common::fs::{FsError, InodeNo, NodeId};
 use common::{fatal, log_warn, log_warnx};
 use damage::DamageMap;
 use data::Data;
@@ -637,5 +637,15 @@ impl Store {
 
     fn set_alarm(&self, text: Option<String>) {
         *self.alarm.lock() = text;
+    }
+}
+
+/// Converts the error of a read for the client.  A damaged record fails only this read; any other
+/// error of the store is fatal.
+pub fn fs_error(e: impl Into<OpError>) -> FsError {
+    match e.into() {
+        OpError::Fs(e) => e,
+        OpError::Meta(MetaError::Damaged { .. }) => FsError::Io,
+        OpError::Meta(e) => fatal!(e, "store"),
     }
 }

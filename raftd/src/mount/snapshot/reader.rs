@@ -24,7 +24,7 @@ use crate::fs::snapshot::{self, Location, Tree};
 use crate::fs::{OpError, OpResult};
 use crate::meta::{Meta, View};
 use crate::mount::read::{seek_with, SEEK_STEP};
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, IO_MAX};
 use common::log_warn;
 use common::snapshot::{join_ino, split_ino, TreeQuota};

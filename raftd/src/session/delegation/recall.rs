@@ -26,7 +26,7 @@ use crate::fs::Delegation;
 use crate::metrics::RECALL;
 use crate::peer::wire::PeerMsg;
 use crate::session::expiry::RECALL_GAP;
-use crate::store::read_error::fs_error;
+use crate::store::fs_error;
 use crate::util::Mutex;
 use common::fs::{FsError, NodeId, SessionId};
 use common::log_debug;

@@ -24,8 +24,8 @@
 //!   witness     only if the node stores no file data
 //! ```
 //!
-//! Formats 5 and 12 were released; regress/formats has a sample of each.  Every format from 5 on
-//! can be opened (identity/migrate.rs).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
+//! Formats 5, 12 and 13 were released; regress/formats has samples.  Every format from 5 on
+//! can be opened (`migrate`).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
 //! indirect writes, and 13 has a log that replays by the delegation rules of cluster version 16.
 //!
 //! A directory is raised to FORMAT when its node applies cluster version FORMAT_SINCE.
@@ -33,21 +33,18 @@
 //! While the directory is being created, the file is named `identity.new`.  A directory without
 //! `identity` has therefore never been used, and the next start initializes it again.
 
-mod migrate;
-
-pub(crate) use self::migrate::FIRST_COMPLETE_FORMAT;
-
-use self::migrate::OLDEST_FORMAT;
 use super::key;
 use super::known_peers::StoreId;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::fs::{create_dir, read_dir, remove_dir_all, rename, File, OpenOptions};
 use crate::env::file::{self, Flock, FlockArg};
 use crate::env::random::random_u64;
+use crate::meta;
 use crate::store::data::Data;
 use crate::store::{at, StoreError};
 use crate::util::ignore_missing;
 use common::fs::NodeId;
+use common::log_info;
 use nix::errno::Errno;
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -56,6 +53,10 @@ use std::time::Duration;
 
 /// The newest directory format.  It increases when an older raftd could not use the directory.
 pub const FORMAT: u32 = 13;
+/// The format of the first release.
+const OLDEST_FORMAT: u32 = 5;
+/// From this format on, only the number in `identity` changes.
+pub(crate) const FIRST_COMPLETE_FORMAT: u32 = 10;
 /// The cluster version (peer/handshake.rs) from which a directory has FORMAT.
 pub const FORMAT_SINCE: u16 = 16;
 /// The format below that version.
@@ -223,7 +224,7 @@ pub(crate) fn load(dir: &Path) -> Result<StoreIdentity, StoreError> {
 fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, StoreError> {
     let found = load(dir)?;
     let identity = configured(dir, &found, cluster, node)?;
-    migrate::run(dir, found.format)?;
+    migrate(dir, found.format)?;
     if identity != found {
         identity.save(dir).map_err(at(&dir.join(IDENTITY)))?;
     }
@@ -261,6 +262,28 @@ fn configured(
         return Err(StoreError::Node(dir.to_owned(), identity.node));
     }
     Ok(identity)
+}
+
+/// Migrates a data directory of an older format at startup.
+///
+/// ```text
+/// format 5 lacks            which is added
+/// the key pair              here
+/// checksums of records      by meta/migrate.rs
+/// the peers' public keys    at the next handshake with each      (peer/handshake.rs)
+/// checksums of file data    when a block is written or scrubbed  (repair/scrub.rs)
+/// the member table          by the next leader                   (cluster/reconcile.rs)
+/// ```
+///
+/// The log needs no conversion.  Each step is atomic and is skipped when already done, and the
+/// caller replaces `identity` last, so an interrupted migration is simply repeated.
+fn migrate(dir: &Path, format: u32) -> Result<(), StoreError> {
+    if format >= FIRST_COMPLETE_FORMAT {
+        return Ok(());
+    }
+    log_info!("data directory: format {format}: migrating");
+    key::make(dir).map_err(at(dir))?;
+    Ok(meta::migrate::add_checksums(&dir.join("meta"))?)
 }
 
 #[cfg(test)]
