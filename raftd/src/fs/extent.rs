@@ -142,7 +142,7 @@ impl Allocation {
 }
 
 /// The allocation bitmap of one extent (1 MiB) of a file; empty if it has no record.
-pub(super) fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
+pub fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
     let value = v.get(&key2(EXTENT, ino.0, extent))?;
     value.map_or(Ok(Bitmap::default()), Bitmap::decode)
 }

@@ -68,6 +68,7 @@ pub mod limits;
 pub mod log_store;
 mod open;
 pub mod position;
+mod replay_zeros;
 pub mod salvage;
 pub mod state_machine;
 mod sweep;

@@ -40,9 +40,10 @@
 use super::checksum::Edges;
 use super::position::{ApplyCursor, Position};
 use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
-use super::Store;
+use super::{replay_zeros, Store};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
+use crate::env::tuning::orders_allocation;
 use crate::fs::batch::Step;
 use crate::fs::inode::inode_key;
 use crate::fs::op::{Command, Op, Origin};
@@ -351,7 +352,10 @@ impl Applier {
         let (cmd, _) = step;
         let ino = cmd.op.written_file();
         let before = ino.map(|ino| InodeRecord::get(&tx, ino)).transpose()?;
-        let (verdict, effects, old_size) = fs::apply::apply_step(&mut tx, index, step)?;
+        let may_have_garbage = Some(index) <= self.tail && !orders_allocation();
+        let holes = may_have_garbage.then(|| replay_zeros::holes_beside(&tx, cmd));
+        let holes = holes.transpose()?;
+        let (verdict, mut effects, old_size) = fs::apply::apply_step(&mut tx, index, step)?;
         if let Some(log_id) = ends {
             tx.save(meta::LAST_APPLIED, &log_id, "last applied")?;
         }
@@ -379,6 +383,9 @@ impl Applier {
             }
             _ => None,
         };
+        if let Some(holes) = holes.filter(|_| deferred.is_some()) {
+            replay_zeros::insert(&mut effects.data, holes, old_size);
+        }
         if deferred.is_none() {
             store.visible_index.store(index, Ordering::SeqCst);
         }

@@ -25,7 +25,7 @@
 //! | zeros beside a write into a hole  | the whole block is allocated       | fsync(2)     |
 //! | behind the end, after an append   | FFS assumes that they are zeros    | write zeros  |
 //!
-//! fsync(2) writes the data before the inode.
+//! fsync(2) writes the data before the inode.  ../replay_zeros.rs covers a crash before it.
 
 use crate::env::file::fs::File;
 use crate::env::file::{FileExt, MetadataExt};

@@ -27,9 +27,12 @@ use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
 use common::fs::{InodeNo, KillPriv, BLOCK};
 use common::msg::FsOp;
+use raftd::env::tuning::orders_allocation;
 use raftd::fs::inode::getattr;
 use raftd::store::salvage::offline::OfflineStore;
 use std::fs;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -42,6 +45,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     stop_on_slow_disk,
     power_loss_after_checkpoint,
     power_loss_after_killed_write,
+    power_loss_before_replay,
     stop_on_full_disk,
     late_report_of_full_disk,
     export_with_uncommitted_atime,
@@ -205,13 +209,49 @@ fn stop_on_full_disk() {
 fn power_loss_after_killed_write() {
     let cluster = Cluster::form(Layout::static_peers(1));
     let file = TestFile::create(&cluster, "file");
+    let offset = OFFSET + 2 * BLOCK;
+    interrupt_write(&cluster, &file, offset, || cluster.inject(KillRaftd(1)));
+    file.expect_readable(1);
+    cluster.heal(cluster.inject(Down(1, PowerLoss)));
+    expect_zeros(&cluster, file.ino, offset);
+    cluster.finish();
+}
+
+/// On OpenBSD, a replay restores those zeros if the power failed before raftd ran again: behind the
+/// end of a file, and in a hole.
+fn power_loss_before_replay() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let file = TestFile::create(&cluster, "file");
+    for offset in [OFFSET + 2 * BLOCK, 3 * OFFSET, 2 * BLOCK] {
+        let down = interrupt_write(&cluster, &file, offset, || cluster.inject(Down(1, Kill)));
+        if !orders_allocation() {
+            let path = file.path(1, "");
+            let backing = fs::File::options().write(true).open(&path).expect("open");
+            backing
+                .write_all_at(&[0xff; BLOCK as usize], offset)
+                .expect("write");
+            disk::persist(1, &path);
+        }
+        cluster.heal(down);
+        expect_zeros(&cluster, file.ino, offset);
+    }
+    cluster.finish();
+}
+
+/// Writes the last byte of the block at `offset`, and calls `kill` before that is synced.
+fn interrupt_write<T>(
+    cluster: &Arc<Cluster>,
+    file: &TestFile<'_>,
+    offset: u64,
+    kill: impl FnOnce() -> T,
+) -> T {
     // After this checkpoint, a replay no longer rewrites the whole file.
     cluster.heal(cluster.inject(Down(1, Stop)));
     file.expect_readable(1);
-    let (ino, offset) = (file.ino, OFFSET + 2 * BLOCK);
+    let (ino, last) = (file.ino, offset + BLOCK - 1);
     let write = FsOp::Write {
         ino,
-        offset: offset + BLOCK - 1,
+        offset: last,
         len: 1,
         append: false,
         kill_priv: KillPriv::No,
@@ -220,20 +260,21 @@ fn power_loss_after_killed_write() {
     let slow = cluster.inject(SlowDisk(1, ms(100)));
     let (host, writer) = (cluster.node(1).host.clone(), cluster.clone());
     let writer = host.spawn("writer", move || call(&writer, 1, write, vec![BYTE]));
-    let is_written = || file.path(1, "").metadata().is_ok_and(|m| m.len() > offset);
-    await_that("write", is_written);
-    cluster.inject(KillRaftd(1));
+    let has_byte = |bytes: Vec<u8>| bytes.get(last as usize) == Some(&BYTE);
+    await_that("write", || fs::read(file.path(1, "")).is_ok_and(has_byte));
+    let killed = kill();
     cluster.heal(slow);
     _ = writer.join();
-    file.expect_readable(1);
-    cluster.heal(cluster.inject(Down(1, PowerLoss)));
+    killed
+}
+
+fn expect_zeros(cluster: &Cluster, ino: InodeNo, offset: u64) {
     let size = BLOCK as u32 - 1;
-    let read = || call(&cluster, 1, FsOp::Read { ino, offset, size }, Vec::new());
+    let read = || call(cluster, 1, FsOp::Read { ino, offset, size }, Vec::new());
     let (_, data) = cluster.retry("read", || read().map_err(|e| format!("{e:?}")));
     if data != vec![0; size as usize] {
         fail!("damage: inode {ino}: garbage beside a write");
     }
-    cluster.finish();
 }
 
 /// A node withdraws the report of a full disk that its previous raftd has sent, although that is
