@@ -18,6 +18,8 @@
 //! killed before that sync, and the power can fail before the next raftd has made up for it.  Holes
 //! have no checksums that would reveal this.  So a replay zeroes the bytes that may share a disk
 //! block with a change, and were zeros before it.  Later entries rewrite what they have put there.
+//!
+//! This misses holes that the extent map counts as allocated, as after fallocate(2).
 
 use crate::fs::extent::{self, EXTENT_BLOCKS};
 use crate::fs::op::{Command, Op, WriteAt};
@@ -71,12 +73,14 @@ pub fn insert(ops: &mut Vec<DataOp>, mut holes: Vec<Range<u64>>, old_size: u64) 
     let Some((i, ino, start)) = change.filter(|_| !spills) else {
         return;
     };
+    // Only whole blocks: the old last block keeps its checksum, which reveals any garbage in it.
+    let old_end = old_size.next_multiple_of(BLOCK);
     for hole in &mut holes {
-        hole.end = hole.end.min(old_size.next_multiple_of(BLOCK));
+        hole.end = hole.end.min(old_end);
     }
-    if start > old_size {
+    if start > old_end {
         let end = start.next_multiple_of(BLOCK);
-        let first = old_size..old_size.next_multiple_of(DISK_BLOCK).min(end);
+        let first = old_end..old_end.next_multiple_of(DISK_BLOCK).min(end);
         let last = first.end.max((start - 1) / DISK_BLOCK * DISK_BLOCK)..end;
         holes.extend([first, last]);
     }
