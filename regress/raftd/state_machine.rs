@@ -1216,6 +1216,8 @@ fn startup_does_not_wait_for_free_space() {
     let last = log_id(node.end() - 1);
     let saved = node.log.save_committed(Some(last));
     node.rt.block_on(saved).unwrap();
+    let vote = Vote::new_committed(last.leader_id.term, ME);
+    node.rt.block_on(node.log.save_vote(&vote)).unwrap();
     drop(node);
     fs::remove_file(data.join(format!("{:02x}/{:x}", ino.0, ino.0))).unwrap();
     let guest = Guest(data.join("guest"));
