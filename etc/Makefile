@@ -37,6 +37,9 @@ EXAMPLEDIR =	${PREFIX}/share/examples/dfsd
 MANDIR_Linux =	${PREFIX}/share/man
 MANDIR_OpenBSD = ${PREFIX}/man
 MANDIR =	${MANDIR_${SYSTEM}}
+# In the sample, new files get their group as on the system's own file system.
+GRPID_Linux =	no
+GRPID_OpenBSD =	yes
 
 # OpenBSD
 RCDIR =		/etc/rc.d
@@ -97,7 +100,9 @@ install-common:
 		to=${DESTDIR}${MANDIR}/man$${f##*.}/$$f; \
 		rm -f $$to; ${FILL} ../man/$$f >$$to; chmod 644 $$to; \
 	done; \
-	install -m 644 examples/dfsd.conf ${DESTDIR}${EXAMPLEDIR}/dfsd.conf
+	to=${DESTDIR}${EXAMPLEDIR}/dfsd.conf; rm -f $$to; \
+	sed -e 's,grpid no,grpid ${GRPID_${SYSTEM}},' examples/dfsd.conf >$$to; \
+	chmod 644 $$to
 
 install-OpenBSD:
 	@umask 022; set -e; \

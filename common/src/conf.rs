@@ -192,6 +192,8 @@ pub struct Mount {
     pub noexec: bool,
     /// Reads do not update the access time.
     pub noatime: bool,
+    /// A new file takes the group of its directory, as on BSD.
+    pub grpid: bool,
     /// Every read is linearizable; nothing is cached.
     pub strict: bool,
     /// Reads use this node's state, which may be stale, and work without a quorum.
@@ -233,6 +235,7 @@ impl Mount {
             nodev: true,
             noexec: false,
             noatime: false,
+            grpid: false,
             strict: false,
             dirty: false,
             maxage: None,

@@ -220,6 +220,7 @@ pub struct CtlAttach {
     pub nodev: bool,
     pub noexec: bool,
     pub noatime: bool,
+    pub grpid: bool,
 }
 
 impl CtlAttach {
@@ -239,13 +240,14 @@ impl CtlAttach {
             (self.nodev, conf.nodev, Restriction::Nodev),
             (self.noexec, conf.noexec, Restriction::Noexec),
             (self.noatime, conf.noatime, Restriction::Noatime),
+            (self.grpid, conf.grpid, Restriction::Grpid),
         ]
         .into_iter()
         .find_map(|(want, has, option)| (want && !has).then_some(option))
     }
 }
 
-/// A mount option that restricts access.  It prints as in dfsd.conf.
+/// A mount option that mount_dfs(8) can require.  It prints as in dfsd.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Restriction {
     ReadOnly,
@@ -253,6 +255,7 @@ pub enum Restriction {
     Nodev,
     Noexec,
     Noatime,
+    Grpid,
 }
 
 impl fmt::Display for Restriction {
@@ -263,6 +266,7 @@ impl fmt::Display for Restriction {
             Restriction::Nodev => "nodev",
             Restriction::Noexec => "noexec",
             Restriction::Noatime => "noatime",
+            Restriction::Grpid => "grpid",
         })
     }
 }

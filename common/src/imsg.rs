@@ -47,7 +47,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 /// Increment this when any message type changes, so that different builds refuse each other.
-pub const IMSG_VERSION: u32 = 15;
+pub const IMSG_VERSION: u32 = 16;
 
 pub const IMSG_HEADER_SIZE: usize = 16;
 /// The usual `max_frame`; only raftd and fused raise it.

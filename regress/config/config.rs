@@ -223,6 +223,7 @@ fn man_page_defaults() {
     }
     for name in [
         "auto",
+        "grpid",
         "noatime",
         "nodev",
         "noexec",

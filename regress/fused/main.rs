@@ -250,6 +250,7 @@ impl Fused {
             nodev: true,
             noexec: false,
             noatime: options.noatime,
+            grpid: false,
             strict: options.strict,
             dirty: false,
             maxage: None,

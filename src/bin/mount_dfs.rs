@@ -168,6 +168,8 @@ impl Options {
             "exec" => (&mut self.attach.noexec, false),
             "noatime" => (&mut self.attach.noatime, true),
             "atime" | "relatime" => (&mut self.attach.noatime, false),
+            "grpid" => (&mut self.attach.grpid, true),
+            "nogrpid" => (&mut self.attach.grpid, false),
             _ => return false,
         };
         *option = value;

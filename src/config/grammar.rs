@@ -93,6 +93,7 @@ const MOUNT_OPTIONS: &[Rule<Mount>] = &[
     one("async close", |p, m, _| p.yesno(&mut m.async_close)),
     one("auto", |p, m, _| p.yesno(&mut m.auto)),
     one("dirty", |p, m, _| p.yesno(&mut m.dirty)),
+    one("grpid", |p, m: &mut Mount, _| p.yesno(&mut m.grpid)).unreserved(),
     one("local lock", |p, m, _| p.yesno(&mut m.local_lock)),
     one("maxage", |p, m, at| {
         let seconds = p.number("maxage", conf::MAXAGE_RANGE, at)?;

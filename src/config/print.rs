@@ -83,6 +83,7 @@ fn print_mount(mount: &Mount) -> String {
     out += &format!("\tnodev {}\n", yesno(mount.nodev));
     out += &format!("\tnoexec {}\n", yesno(mount.noexec));
     out += &format!("\tnoatime {}\n", yesno(mount.noatime));
+    out += &format!("\tgrpid {}\n", yesno(mount.grpid));
     out += &format!("\tstrict {}\n", yesno(mount.strict));
     out += &format!("\tdirty {}\n", yesno(mount.dirty));
     if let Some(maxage) = mount.maxage {

@@ -32,6 +32,7 @@
 //! | `file_handle` | inodes that an NFS server names by number |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
+//! | `group` | the group of a new inode |
 //! | `copy` | mutations that need copies of extents for a snapshot |
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
 //! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
@@ -49,6 +50,7 @@ mod copy;
 mod dfsctl;
 mod dir_path;
 mod file_handle;
+mod group;
 mod invalidate;
 mod known;
 mod latency;

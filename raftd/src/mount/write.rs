@@ -44,6 +44,9 @@ const BACKLOG_MAX: usize = 16 << 20;
 /// How often a blocked channel thread checks the backlog.
 const BACKLOG_WAIT: Duration = Duration::from_millis(100);
 
+/// Linux checks ownership, the sticky bit and the set-group-ID bit.  OpenBSD leaves them to dfsd.
+const KERNEL_CHECKS: bool = !cfg!(target_os = "openbsd");
+
 /// A mutation that is ready to be proposed.
 pub(super) struct Mutation {
     request: MutationRequest,
@@ -72,10 +75,11 @@ impl Client {
         let waits = sync || (appends && !self.conf.async_append);
         let waits = waits || self.mounts.pace.is_full(bulk.len());
         let early = matches!(op, FsOp::Setattr { early: true, .. });
-        let op = match self.to_log_op(request.cred, op) {
+        let mut op = match self.to_log_op(request.cred, op) {
             Ok(op) => op,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
+        self.choose_group(&mut op, KERNEL_CHECKS);
         if self.is_under_lost_lock(&op) {
             return self.reply(id, 0, Err(FsError::Io));
         }
@@ -383,10 +387,9 @@ impl Client {
     /// Converts a request to a log operation, with global inode numbers.  `owner` is the file owner
     /// that the kernel's permission check assumed; apply checks again if that has changed.
     fn to_log_op(&self, cred: Cred, op: FsOp) -> FsResult<Op> {
-        // Ownership and the sticky bit are checked by the kernel on Linux, by apply on OpenBSD.
-        let check = match cfg!(target_os = "openbsd") {
-            true => PermCheck::Apply(cred),
-            false => PermCheck::Kernel,
+        let check = match KERNEL_CHECKS {
+            true => PermCheck::Kernel,
+            false => PermCheck::Apply(cred),
         };
         let check_for = |by: Option<u32>| match (check, by) {
             (PermCheck::Kernel, Some(owner)) => PermCheck::Owner {
