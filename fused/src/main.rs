@@ -199,7 +199,8 @@ fn main() {
     // stdio: the device, the sockets, threads, the log.  recvfd: new sockets from the parent, and
     // backing files from raftd.  raftd has already logged whether a sandbox is available.
     let proc_fd = processes.as_ref().map(AsFd::as_fd);
-    if let Err(e) = pledge_child("stdio recvfd", proc_fd) {
+    let promises = [&["stdio", "recvfd"], sys::groups::PROMISES].concat();
+    if let Err(e) = pledge_child(&promises.join(" "), proc_fd) {
         fatal!(e, "pledge");
     }
     use_timer_thread();

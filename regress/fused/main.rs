@@ -28,6 +28,7 @@ mod client;
 mod coherence;
 mod early;
 mod faults;
+mod groups;
 mod kernel;
 mod malformed;
 mod openbsd;

@@ -85,6 +85,8 @@ struct State {
     moved: u64,
     fenced: u64,
     is_resumed: bool,
+    /// The credentials and operation of the last SETATTR or WRITE.
+    last_change: Option<(Cred, FsOp)>,
     mode: Mode,
     /// Mutations accepted in `Mode::Hold`.
     held: Vec<Change>,
@@ -185,6 +187,7 @@ impl MockRaftd {
             moved: 0,
             fenced: 0,
             is_resumed: false,
+            last_change: None,
             mode: Mode::Apply,
             held: Vec::new(),
             deferred: Vec::new(),
@@ -271,6 +274,9 @@ impl MockRaftd {
     fn request(&self, id: ReqId, cred: Cred, op: FsOp, data: Vec<u8>) {
         let mut state = self.state();
         *state.asked.entry(name_of(&op)).or_default() += 1;
+        if matches!(op, FsOp::Setattr { .. } | FsOp::Write { .. }) {
+            state.last_change = Some((cred, op.clone()));
+        }
         let asks = matches!(op, FsOp::Lookup { .. } | FsOp::Getattr { .. });
         if state.mode == Mode::Silent || (state.mode == Mode::Mute && !asks) {
             return state.lost.push(Change { id, op, data });
@@ -458,6 +464,10 @@ impl MockRaftd {
 
     pub fn wait_releases(&self, n: u64) {
         self.wait_state("releases", |s| s.releases >= n);
+    }
+
+    pub fn last_change(&self) -> (Cred, FsOp) {
+        self.state().last_change.clone().unwrap()
     }
 
     pub fn releases(&self) -> u64 {

@@ -36,6 +36,7 @@ pub mod dir;
 pub mod fault;
 pub mod file;
 pub mod fskind;
+pub mod groups;
 #[cfg(target_os = "linux")]
 mod landlock;
 pub mod lookup;

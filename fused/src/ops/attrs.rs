@@ -217,9 +217,36 @@ impl Ops {
         out
     }
 
-    /// Handles SETATTR: chmod, chown, truncate and utimes.  Returns ESTALE if the kernel may have
-    /// followed a stale dentry.  Only ftruncate(2) comes with a handle.
+    /// Handles SETATTR: chmod, chown, truncate and utimes.  OpenBSD has not checked the caller's
+    /// permission.
     pub fn setattr(
+        &self,
+        caller: Caller,
+        ino: InodeNo,
+        fh: Option<Fh>,
+        mut set: SetAttr,
+        reply: Reply<AttrOut>,
+    ) {
+        if self.cache_mode() == CacheMode::Kernel || caller.cred.uid == 0 {
+            return self.setattr_as(caller, ino, fh, set, reply);
+        }
+        if lock(&self.state).kernel_uid(ino) != Some(caller.cred.uid) {
+            detect_touch(&mut set);
+        }
+        self.check_groups(
+            caller,
+            ino,
+            set.clone(),
+            move |ops, checked| match checked {
+                Ok(caller) => ops.setattr_as(caller, ino, fh, set, reply),
+                Err(e) => reply(Err(e)),
+            },
+        );
+    }
+
+    /// Continues `setattr`.  Returns ESTALE if the kernel may have followed a stale dentry.  Only
+    /// ftruncate(2) comes with a handle.
+    fn setattr_as(
         &self,
         caller: Caller,
         ino: InodeNo,
@@ -262,9 +289,6 @@ impl Ops {
         let early = creator.is_some() && !set_size;
         let fh = if early { creator } else { fh };
         let owner = state.kernel_uid(ino);
-        if state.cache_mode == CacheMode::Fused && cred.uid != 0 && owner != Some(cred.uid) {
-            detect_touch(&mut set);
-        }
         let op = FsOp::Setattr {
             ino,
             set,

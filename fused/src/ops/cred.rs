@@ -20,8 +20,11 @@
 //! if that shows every thread.
 
 use super::{Caller, Ops};
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo, KillPriv};
+use common::sys::groups;
+use common::sys::pending::Processes;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -64,23 +67,40 @@ impl Ops {
     }
 
     /// Whether the caller is a member of `group`.  FUSE does not send supplementary groups, so they
-    /// are read from /proc.  None if that fails.
+    /// are read from /proc, or from the process table of OpenBSD.  None if that fails.
     pub(super) fn is_in_group(&self, caller: Caller, group: u32) -> Option<bool> {
         if caller.cred.gid == group {
             return Some(true);
         }
-        let groups = self.processes.as_ref()?.groups(caller.pid)?;
-        Some(groups.contains(&group))
+        let groups = match &self.processes {
+            Some(all) => all.groups(caller.pid),
+            None => groups::of_thread(caller.pid, caller.cred),
+        };
+        Some(groups?.contains(&group))
+    }
+
+    /// Like `is_in_group`, for an answer that grants a permission.  Supplementary groups count only
+    /// if the thread has the IDs of the request, which an idmapped mount translates.
+    pub(super) fn verified_membership(&self, caller: Caller, group: u32) -> Option<bool> {
+        let has_other_ids = |all: &Processes| all.cred(caller.pid) != Some(caller.cred);
+        if caller.cred.gid != group && self.processes.as_ref().is_some_and(has_other_ids) {
+            return None;
+        }
+        self.is_in_group(caller, group)
     }
 
     /// Which set-ID bits and capabilities the caller's change clears from `ino`; none unless
     /// `kills`.  `Program` is the usual rule, which spares a set-group-ID bit without group
     /// execute.  `NotInGroup` clears that too, for an unprivileged caller outside the file's group.
+    /// On OpenBSD it does so for every unprivileged caller, as FFS does.
     pub fn kill_priv(&self, caller: Caller, ino: InodeNo, kills: bool) -> KillPriv {
         if !kills {
             return KillPriv::No;
         }
         let mut state = lock(&self.state);
+        if state.cache_mode == CacheMode::Fused && caller.cred.uid != 0 {
+            return KillPriv::NotInGroup;
+        }
         let inode = state.inodes.get(ino).filter(|i| i.is_sgid_without_exec());
         let group = inode.and_then(|inode| inode.group);
         drop(state);

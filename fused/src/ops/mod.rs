@@ -31,6 +31,7 @@ mod errno;
 mod exec;
 mod existing;
 mod follow;
+mod groups;
 mod inflight;
 pub mod interrupt;
 mod invalidate;

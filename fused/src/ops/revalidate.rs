@@ -211,6 +211,7 @@ impl Ops {
         op: FsOp,
         then: impl OnResponse,
     ) {
+        let caller = self.creator_in(caller, dir, &op);
         let inodes = match op {
             FsOp::Link { ino, .. } => (vec![dir, ino], Resolution::Cached),
             _ => (vec![dir], Resolution::Verified),

@@ -101,8 +101,8 @@ impl Execution<'_, '_> {
     }
 }
 
-/// Checks that `cred` may make these changes.  Only the caller's primary group is known here, so a
-/// chgrp to a supplementary group fails.
+/// Checks that `cred` may make these changes.  `cred.gid` is the one group of the caller that
+/// matters for them, which fused has chosen.
 fn check_owner(inode: &Inode, set: &SetAttr, cred: Cred) -> Result<(), FsError> {
     if cred.uid == 0 {
         return Ok(());
