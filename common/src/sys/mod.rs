@@ -40,6 +40,7 @@ pub mod groups;
 #[cfg(target_os = "linux")]
 mod landlock;
 pub mod lookup;
+pub mod mapping;
 pub mod memory;
 pub mod mount;
 pub mod pending;
