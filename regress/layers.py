@@ -28,6 +28,7 @@ LAYERS = {
     "fused/src": "kernel > ops > state > raftd parent > util",
     "common/src": "",
     "src": "",
+    "regress/conform/src": "",
     "regress/sim/src": "",
 }
 LINES_MAX = 700

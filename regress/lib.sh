@@ -156,7 +156,11 @@ case $(date +%3N 2>/dev/null) in
 [0-9][0-9][0-9])
 	now_ms() { date +%s%3N; } ;;
 *)
-	now_ms() { perl -MTime::HiRes=time -e 'printf "%d\n", time * 1000'; } ;;
+	if command -v perl >/dev/null; then
+		now_ms() { perl -MTime::HiRes=time -e 'printf "%d\n", time * 1000'; }
+	else
+		now_ms() { date +%s000; }
+	fi ;;
 esac
 
 # --- the cluster ----------------------------------------------------------

@@ -1,0 +1,96 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# conform.sh [option ...]: runs regress/conform on three nodes, once for each round-trip time
+# in DELAYS.  Without delay, busy followers get read leases.  With 30 ms they get none, and
+# races are frequent.  The options go to the program; without any, a short selection runs.
+# On OpenBSD this needs neither python3 nor perl.
+
+# shellcheck source=regress/lib.sh
+. "$(dirname "$0")/../lib.sh"
+[ -x "$BIN/conform" ] || fail "$BIN/conform: not built"
+cluster_up 3 -o "grpid yes" ${LOOPBACK:+-l}
+
+relay=
+stop_relay() {
+	[ -z "$relay" ] || { kill "$relay" && wait "$relay"; } 2>/dev/null
+	relay=
+}
+leave() {
+	leave_rc=$?
+	stop_relay
+	(exit "$leave_rc")
+	cluster_down
+}
+trap leave EXIT
+
+# relay_loopback MS: each node listens on the next port, and the relay takes the one that its
+# peers know.
+relay_loopback() {
+	stop_relay
+	ctl stop 1 2 3 || fail "stop"
+	port=$(sed -n 's/^port=//p' "$CLUSTER/cluster")
+	for n in 1 2 3; do
+		conf=$(ctl conf "$n") address=$(ctl addr "$n")
+		moved=$(sed "/^listen on /s/[0-9]*\$/$((port + 1))/" "$conf") || exit 1
+		echo "$moved" >"$conf"
+		set -- "$@" "$address:$port" "$address:$((port + 1))"
+	done
+	: >"$CLUSTER/relay"
+	"$BIN/conform" relay "$@" >"$CLUSTER/relay" &
+	relay=$!
+	must_within "$LIMIT" grep -q ready "$CLUSTER/relay"
+	ctl start 1 2 3 || fail "start"
+}
+
+set_delay() {
+	if grep -q '^net=netns' "$CLUSTER/cluster"; then
+		{ ctl heal && ctl far "$1" 1 2 3; } || fail "far"
+	else
+		relay_loopback "$1"
+	fi
+	ctl wait 1 2 3 || fail "$1 ms: not current"
+}
+
+conform() {
+	"$BIN/conform" -g -t $((2 * LIMIT)) -e "sh '$TOP/regress/cluster/conform.hook'" "$@" \
+	    "$(mnt 1)" "$(mnt 2)" "$(mnt 3)"
+}
+
+# Rare readers mostly wait.  Busy ones run singly, or each would revoke the others' leases.
+quick_near() {
+	conform -r 1 -n 10 -j 10 -c /rare
+	rare_rc=$?
+	conform -r 1 -n 25 -x /rare -x durable && return $rare_rc
+}
+
+# Omits what the delay does not affect, or makes too slow.
+quick_far() {
+	conform -r 1 -n 6 -j 12 -x /rare -x dotdot-300 -x dotdot-60 -x outage -x groups -x snapshot
+}
+
+failed=
+for delay in $(echo "${DELAYS:-0 30}" | tr ' ' '\n' | sort -n); do
+	[ "$delay" -eq 0 ] || set_delay "$delay"
+	echo "round-trip time $delay ms; node $(leader) leads"
+	if [ $# -gt 0 ]; then
+		conform "$@"
+	elif [ "$delay" -eq 0 ]; then
+		quick_near
+	else
+		quick_far
+	fi || failed="$failed $delay"
+done
+[ -z "$failed" ] || fail "with round-trip times of$failed ms"
