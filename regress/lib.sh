@@ -167,7 +167,14 @@ esac
 
 ctl() { sh "$TOP/regress/cluster/ctl" -d "$CLUSTER" "$@"; }
 mnt() { echo "$CLUSTER/n$1/mnt"; }
-dfsctl() { dfsctl_n=$1; shift; "$BIN/dfsctl" -s "$CLUSTER/n$dfsctl_n/dfsd.sock" "$@"; }
+
+# dfsctl N WORD ...: with the node's own program, if it has one.
+dfsctl() {
+	dfsctl_n=$1 dfsctl_bin=$CLUSTER/n$1/bin
+	shift
+	[ -x "$dfsctl_bin/dfsctl" ] || dfsctl_bin=$BIN
+	"$dfsctl_bin/dfsctl" -s "$CLUSTER/n$dfsctl_n/dfsd.sock" "$@"
+}
 
 # counted N NAME: one of the numbers of "dfsctl -j show log".
 counted() { dfsctl "$1" -j show log | sed "s/.*\"$2\":\([0-9]*\).*/\1/"; }

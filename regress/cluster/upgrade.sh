@@ -38,9 +38,6 @@ install_release() {
 	ln -sf "$from/dfsctl" "$from/raftd" "$from/fused" "$to" || exit 1
 }
 
-# on N WORD ...: runs the node's own dfsctl.
-on() { (BIN=$CLUSTER/n$1/bin && dfsctl "$@"); }
-
 # start N RELEASE
 start() {
 	install_release "$1" "$2"
@@ -73,8 +70,8 @@ writers_go_on() { for w in $NODE_LIST; do writer_goes_on "$round-$w" 5; done; }
 # restart N RELEASE: the steps under "Upgrading" in dfsd(8).
 restart() {
 	install_release "$1" "$2"
-	[ "$(on "$1" restart)" = ok ] || fail "node $1: $2: restart"
-	must_within "$LIMIT" on "$1" status
+	[ "$(dfsctl "$1" restart)" = ok ] || fail "node $1: $2: restart"
+	must_within "$LIMIT" dfsctl "$1" status
 	must_within "$LIMIT" runs_installed "$1"
 }
 
@@ -83,8 +80,8 @@ check_locks() {
 	python3 -B "$LOCKER" "$1" "$CLUSTER"/n[123]/mnt/held[123] || fail "not $1"
 }
 
-make_leader() { on "$1" transfer "$1" && wait_until "$LIMIT" is_leader "$1"; }
-has_old_version() { on "$1" -j status | grep -q "\"version\":$OLD_VERSION,\"newest_version\""; }
+make_leader() { dfsctl "$1" transfer "$1" && wait_until "$LIMIT" is_leader "$1"; }
+has_old_version() { dfsctl "$1" -j status | grep -q "\"version\":$OLD_VERSION,\"newest_version\""; }
 
 # is_seen FROM TO NAME: one node opens the files that the other has closed under a delegation.
 is_seen() {
@@ -105,21 +102,21 @@ mixed() {
 	# A large append, a snapshot of it, an overwrite that needs a copy, and a transaction.
 	large=large$1
 	dd if="$CLUSTER/large" bs=1M status=none >>"$(mnt "$1")/$large" || fail "append"
-	on "$2" snapshot take "$large" || fail "snapshot"
+	dfsctl "$2" snapshot take "$large" || fail "snapshot"
 	echo changed 1<>"$(mnt "$2")/$large" || fail "overwrite"
-	on "$2" put "/$large.put" "$CLUSTER/large" || fail "put"
-	on "$1" get "/$large.put" | cmp - "$CLUSTER/large" || fail "get"
+	dfsctl "$2" put "/$large.put" "$CLUSTER/large" || fail "put"
+	dfsctl "$1" get "/$large.put" | cmp - "$CLUSTER/large" || fail "get"
 
 	start "$3" "$4"
-	on "$3" join -l "$(on "$1" token)" || fail "node $3: join"
+	dfsctl "$3" join -l "$(dfsctl "$1" token)" || fail "node $3: join"
 	ctl wait "$3" || fail "node $3: not current"
 	for n in "$1" "$2" "$3"; do
 		cmp "$(mnt 3)/$large" "$(mnt "$n")/$large" || fail "node $n: $large"
-		on "$n" export -f "$large" "/$large" | tar -xOf - --exclude=.dfsd |
+		dfsctl "$n" export -f "$large" "/$large" | tar -xOf - --exclude=.dfsd |
 		    cmp - "$CLUSTER/large" || fail "node $n: the snapshot differs"
 	done
-	on "$1" verify || fail "see above"
-	on "$3" leave || fail "node $3: leave"
+	dfsctl "$1" verify || fail "see above"
+	dfsctl "$3" leave || fail "node $3: leave"
 	for n in "$1" "$2"; do
 		reports "$n" 0 "DFSD OK: 0 critical, 0 warning, 3 of 3 nodes reporting" "![a-z]"
 	done
@@ -164,7 +161,7 @@ mixed 1 2 5 new
 under_writers restart 3 new
 under_writers restart 1 new
 for n in $NODE_LIST; do
-	has_old_version "$n" || fail "$(on "$n" status)"
+	has_old_version "$n" || fail "$(dfsctl "$n" status)"
 	grep -qx "format $OLD_FORMAT" "$CLUSTER/n$n/db/identity" || fail "node $n cannot go back"
 done
 under_writers restart 1 old
@@ -193,7 +190,7 @@ for name in $written failover; do
 	writer_kept "$name" "$(mnt 2)/shared" || fail "see above"
 done
 must_trees_equal shared
-on 1 verify || fail "see above"
+dfsctl 1 verify || fail "see above"
 if grep -iE 'panicked|another tree|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi
