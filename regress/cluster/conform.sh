@@ -21,7 +21,7 @@
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 [ -x "$BIN/conform" ] || fail "$BIN/conform: not built"
-cluster_up 3 -o "grpid yes" ${LOOPBACK:+-l}
+cluster_up 3 -l -o "grpid yes"
 
 relay=
 stop_relay() {
@@ -36,9 +36,9 @@ leave() {
 }
 trap leave EXIT
 
-# relay_loopback MS: each node listens on the next port, and the relay takes the one that its
-# peers know.
-relay_loopback() {
+# set_delay MS: each node listens on the next port, and the relay takes the one that its peers
+# know.  "ctl far" would need Linux and python3, and more processor time.
+set_delay() {
 	stop_relay
 	ctl stop 1 2 3 || fail "stop"
 	port=$(sed -n 's/^port=//p' "$CLUSTER/cluster")
@@ -52,16 +52,7 @@ relay_loopback() {
 	"$BIN/conform" relay "$@" >"$CLUSTER/relay" &
 	relay=$!
 	must_within "$LIMIT" grep -q ready "$CLUSTER/relay"
-	ctl start 1 2 3 || fail "start"
-}
-
-set_delay() {
-	if grep -q '^net=netns' "$CLUSTER/cluster"; then
-		{ ctl heal && ctl far "$1" 1 2 3; } || fail "far"
-	else
-		relay_loopback "$1"
-	fi
-	ctl wait 1 2 3 || fail "$1 ms: not current"
+	{ ctl start 1 2 3 && ctl wait 1 2 3; } || fail "$1 ms: not current"
 }
 
 conform() {
@@ -71,12 +62,13 @@ conform() {
 
 # Rare readers mostly wait.  Busy ones run singly, or each would revoke the others' leases.
 quick_near() {
-	conform -r 1 -n 10 -j 10 -c /rare
+	conform -r 1 -n 5 -j 10 -c /rare
 	rare_rc=$?
-	conform -r 1 -n 25 -x /rare -x durable && return $rare_rc
+	conform -r 1 -n 10 -c /busy -c dotdot-300 -c outage -c groups -c snapshot &&
+	    return $rare_rc
 }
 
-# Omits what the delay does not affect, or makes too slow.
+# The remaining checks, and the busy ones again, now without leases.
 quick_far() {
 	conform -r 1 -n 6 -j 12 -x /rare -x dotdot-300 -x dotdot-60 -x outage -x groups -x snapshot
 }

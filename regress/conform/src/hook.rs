@@ -29,11 +29,20 @@ pub struct Armed<'a> {
 }
 
 pub fn arm<'a>(run: &'a Run, action: &'static str, node: usize) -> Result<Armed<'a>> {
+    start(run, "read -r go || exit 0", action, node)
+}
+
+/// Like `arm`, but the hook also runs if the check or the whole program ends before it is fired.
+pub fn arm_undo<'a>(run: &'a Run, action: &'static str, node: usize) -> Result<Armed<'a>> {
+    start(run, "read -r go", action, node)
+}
+
+fn start<'a>(run: &'a Run, wait: &str, action: &'static str, node: usize) -> Result<Armed<'a>> {
     let Some(hook) = &run.options.hook else {
         return Err(run.skip("needs a hook (-e)"));
     };
     let shell = Command::new("/bin/sh")
-        .args(["-c", &format!("read -r go || exit 0; {hook} \"$@\""), "sh"])
+        .args(["-c", &format!("{wait}; {hook} \"$@\""), "sh"])
         .args([action, &node.to_string()])
         .stdin(Stdio::piped())
         .stdout(std::io::stderr())
@@ -65,7 +74,7 @@ impl Armed<'_> {
 
 impl Drop for Armed<'_> {
     fn drop(&mut self) {
-        // This closes the shell's input, so one that was not fired exits.
+        // This closes the shell's input, which ends the wait of one that was not fired.
         let _ = self.shell.wait();
     }
 }

@@ -190,10 +190,12 @@ impl<'a> Run<'a> {
     /// system call is never excused.
     pub fn eventually(&self, probe: impl Fn() -> Result) -> Result {
         let deadline = Instant::now() + self.options.limit / 4;
+        let mut pause = Duration::from_millis(2);
         loop {
             match probe() {
                 Err(fault) if fault.errno.is_none() && Instant::now() < deadline => {
-                    thread::sleep(Duration::from_millis(5));
+                    thread::sleep(pause);
+                    pause = (pause * 2).min(Duration::from_millis(500));
                 }
                 result => return result,
             }

@@ -31,6 +31,7 @@ use std::time::{Duration, SystemTime};
 const BUSY_INTERVAL: Duration = Duration::from_millis(15);
 /// Enough reads for a node to ask for a lease, and to get it.
 const READS_FOR_LEASE: usize = 40;
+const DESCRIPTORS: u64 = 1024;
 const BUSY_FILE: &str = "busy";
 
 struct Suite<'a> {
@@ -56,6 +57,8 @@ pub fn main(options: &Options) -> Result<ExitCode> {
         nodes.push(Node::new(index + 1, mount.join(&name)));
     }
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    // OpenBSD's default limit is too low for several jobs.
+    common::sys::rlimit::raise_nofile(DESCRIPTORS).during("setrlimit")?;
     let churn = Arc::new(Churn::new(&name, options.churn_files));
     let suite = Suite {
         options,

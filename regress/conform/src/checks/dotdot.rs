@@ -159,7 +159,7 @@ fn outage(run: &Run) -> Result {
     for (round, node) in (0..run.options.rounds).zip(run.nodes.iter().cycle()) {
         let (cut, heal) = (
             hook::arm(run, "cut", node.number)?,
-            hook::arm(run, "heal", node.number)?,
+            hook::arm_undo(run, "heal", node.number)?,
         );
         let position = Position::descend(run, &run.dir(node), DEPTH)?;
         churn(run)?;
