@@ -192,26 +192,30 @@ pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()
     let new = dir.join(format!("{name}.new"));
     // After a power cut in rename(2) on FFS this is a second name of the current file.
     ignore_missing(remove_file(&new))?;
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(mode);
-    let mut file = options.open(&new)?;
+    let mut file = inodes::create(&new, mode)?;
     file.write_all(bytes)?;
-    inodes::register()?;
     file.sync_all()?;
     rename(&new, dir.join(name))?;
     sync_dir(dir)
 }
 
-/// Like `replace`, for contents that fit in one sector.  On a full disk it overwrites the old file
-/// in place, which is atomic for one sector.
+/// Like `replace`, for contents that fit in one sector.  On a full disk, or to avoid a wait for
+/// sync(2), it overwrites the old file in place, which is atomic for one sector.
 pub fn replace_small(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let path = dir.join(name);
+    let overwrite = || {
+        let mut file = OpenOptions::new().write(true).open(&path)?;
+        file.write_all(bytes)?;
+        file.set_len(bytes.len() as u64)?;
+        file.sync_all()
+    };
+    let has_same_len = || fs::metadata(&path).is_ok_and(|old| old.len() == bytes.len() as u64);
+    if inodes::lacks_spare(dir) && has_same_len() {
+        // A killed raftd may not have synced the name.
+        return overwrite().and_then(|()| sync_dir(dir));
+    }
     match replace(dir, name, 0o644, bytes) {
-        Err(e) if e.kind() == io::ErrorKind::StorageFull => {
-            let mut file = OpenOptions::new().write(true).open(dir.join(name))?;
-            file.write_all(bytes)?;
-            file.set_len(bytes.len() as u64)?;
-            file.sync_all()
-        }
+        Err(e) if e.kind() == io::ErrorKind::StorageFull => overwrite(),
         done => done,
     }
 }

@@ -37,11 +37,12 @@ pub enum Tunable {
     SegmentBytes,
 }
 
-#[derive(Debug)]
 pub struct Overrides {
     pub values: Vec<(Tunable, u64)>,
     /// Use the disk as on OpenBSD.
     pub is_openbsd: bool,
+    /// Stands in for sync(2) on that disk.
+    pub sync: fn(),
 }
 
 impl Overrides {
@@ -77,4 +78,10 @@ pub fn map_shows_writes() -> bool {
 /// `ORDERS_ALLOCATION` of the real or the simulated kernel.
 pub fn orders_allocation() -> bool {
     ORDERS_ALLOCATION && !simulates_openbsd()
+}
+
+/// The sync(2) of the simulated kernel, if that needs it.
+pub fn simulated_sync() -> Option<fn()> {
+    let all = OVERRIDES.get().filter(|all| all.is_openbsd)?;
+    Some(all.sync)
 }

@@ -349,7 +349,7 @@ pub(super) fn preallocate(dir: &Path, map_size: usize) -> MetaResult<usize> {
     let mut head = Vec::new();
     io::Read::read_to_end(&mut &file, &mut head)?;
     file.write_all_at(&head, 0)?;
-    file::inodes::register()?;
+    file::inodes::register(dir)?;
     fill(&file, head.len() as u64, map_size as u64)?;
     fs::rename(new_path, &path)?;
     fs::remove_dir_all(&new)?;

@@ -56,6 +56,7 @@
 //! The log is then purged directly (`LogStore::release`), and openraft catches up by the same steps
 //! later.  Its automatic snapshots and purging must be off (raft/config.rs).
 
+use super::data::DirtyFiles;
 use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::task::spawn_thread;
@@ -96,6 +97,8 @@ const UNLINK_PAUSE_MAX: Duration = Duration::from_millis(100);
 const INTERVAL: Duration = Duration::from_secs(30);
 /// Delay between commit attempts on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
+/// The longest that sync(2) delays a stop.
+const SYNC_GRACE: Duration = Duration::from_secs(1);
 
 /// Key of the list of dead files, which are unlinked after the checkpoint that commits it.
 const DEAD: &[u8] = b"!dead";
@@ -284,7 +287,7 @@ fn run(store: &Store) {
         for done in waiting {
             let _ = done.send(result);
         }
-        // A commit that was abandoned on a full disk cannot be followed by another checkpoint.
+        // An abandoned checkpoint cannot be followed by another.
         if kind == Kind::Final || !result && store.trigger.state.lock().stop {
             store.trigger.end();
             return;
@@ -293,7 +296,7 @@ fn run(store: &Store) {
 }
 
 /// Takes steps 1 to 6, which make all applied entries durable.  False if apply is stalled within an
-/// entry, or raftd stops on a full disk.
+/// entry, or raftd stops on a full disk or while sync(2) is blocked.
 fn checkpoint(store: &Store, kind: Kind) -> bool {
     let started = Instant::now();
     let at = store.cursor.blocking_lock();
@@ -322,8 +325,11 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     store.trigger.reset();
     drop(at);
 
+    if !register(store, &dirty) {
+        return false;
+    }
     store.syncing.store(true, Ordering::Relaxed);
-    if let Err(e) = store.data.sync(&dirty) {
+    if let Err(e) = store.data.sync_registered(&dirty) {
         fatal!(e, "checkpoint");
     }
     store.syncing.store(false, Ordering::Relaxed);
@@ -344,6 +350,20 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     }
     left.extend(unlink(store, &needed, kind));
     store.data.queue_unlink(left);
+    true
+}
+
+/// On OpenBSD, waits for the sync(2) that new backing files need.  False if raftd stops meanwhile:
+/// sync(2) may be waiting for a mount, and so for the next raftd.  The log has every change.
+fn register(store: &Store, dirty: &DirtyFiles) -> bool {
+    let ticket = store.data.register(dirty);
+    let ticket = ticket.unwrap_or_else(|e| fatal!(e, "checkpoint"));
+    while !ticket.wait_timeout(SYNC_GRACE) {
+        if store.trigger.state.lock().stop {
+            log_info!("checkpoint: skipped: sync(2) has not returned");
+            return false;
+        }
+    }
     true
 }
 

@@ -34,6 +34,7 @@ use super::indirect::{FileGuard, IndirectWrites};
 use super::limits::apply_reserve;
 use super::{cow, with_context};
 use crate::env::file::fs::{self, File, OpenOptions};
+use crate::env::file::inodes::{self, Ticket};
 use crate::env::file::{
     self, fstatvfs, open_retrying, read_full, sync_dir, write_zeros, FileExt, MetadataExt,
 };
@@ -406,8 +407,23 @@ impl Data {
     }
 
     /// Makes the dirty files and directories durable.  They may be written meanwhile.  After an
-    /// error the process must exit, because the kernel may have dropped the unwritten data.
+    /// error the process must exit, because the kernel may have dropped the unwritten data.  On
+    /// OpenBSD it waits for sync(2), so apply must not call it.
     pub fn sync(&self, dirty: &DirtyFiles) -> io::Result<()> {
+        self.register(dirty)?.wait();
+        self.sync_registered(dirty)
+    }
+
+    /// Starts the registration of the files that may be new; see env/file/inodes.rs.
+    pub(super) fn register(&self, dirty: &DirtyFiles) -> io::Result<Ticket> {
+        match dirty.dirs.is_empty() {
+            true => Ok(Ticket::default()),
+            false => inodes::request(&self.dir),
+        }
+    }
+
+    /// The rest of `sync`, once the ticket from `register` is complete.
+    pub(super) fn sync_registered(&self, dirty: &DirtyFiles) -> io::Result<()> {
         // On a copy-on-write file system, syncfs(2) also updates the count of free space.
         if dirty.files.len() >= SYNC_ALL || self.is_cow() {
             let written = self.written();
@@ -420,9 +436,6 @@ impl Data {
                     return Ok(());
                 }
             }
-        }
-        if !dirty.dirs.is_empty() {
-            file::inodes::register()?;
         }
         for ino in &dirty.files {
             // A write error that occurred while the file was closed is still reported to the first
@@ -444,11 +457,14 @@ impl Data {
 
     /// Makes the checksum file of `ino` durable, if it has one.
     pub(super) fn sync_checksums(&self, ino: InodeNo) -> io::Result<()> {
-        self.sync(&DirtyFiles {
-            files: [checksum_file(ino)].into(),
-            dirs: [dir_of(checksum_file(ino))].into(),
+        let checksums = checksum_file(ino);
+        self.sync_registered(&DirtyFiles {
+            files: [checksums].into(),
+            dirs: [dir_of(checksums)].into(),
             ..DirtyFiles::default()
-        })
+        })?;
+        let (path, file) = (self.path(checksums), self.open_write(checksums, false));
+        ignore_missing(file.and_then(|file| inodes::protect(&[(&path, &file)])))
     }
 
     /// Unlinks files whose removal is committed.  Returns those to retry at the next checkpoint.

@@ -42,6 +42,7 @@
 //! wal/        log segments; markers and copies of indirect writes  wal/, indirect/
 //! meta/       LMDB: data.mdb, lock.mdb                             ../meta/
 //! data/XX/N   backing file of inode N                              data_path.rs
+//! spare/      OpenBSD: empty files; journals of new ones           ../env/file/inodes.rs
 //! tmp/        /tmp of the chroot: OpenBSD keeps LMDB's semaphores there
 //! resync      a resync is in progress                              datadir/resync.rs
 //! resync.history  the backing files that resyncs have changed      datadir/resync_history.rs
@@ -78,6 +79,7 @@ pub mod wal;
 use crate::env::clock::unix_time;
 use crate::env::exit;
 use crate::env::file::fs::File;
+use crate::env::file::inodes::Registration;
 use crate::env::file::{self, Disk, Flock};
 use crate::fs::OpError;
 use crate::meta::digest::DigestHistory;
@@ -266,12 +268,13 @@ pub struct Store {
     is_expelled: bool,
     map_size: usize,
     alarm: Mutex<Option<String>>,
+    _registration: Registration,
     /// The lock on the data directory.
     _lock: Flock<File>,
 }
 
 impl Store {
-    /// Opens the data directory, and initializes it if it is empty.  Starts only the WAL's threads.
+    /// Opens the data directory, and initializes it if it is empty.  Starts no checkpoint thread.
     pub fn open(
         dir: &Path,
         cluster: &str,
@@ -283,6 +286,7 @@ impl Store {
             return Err(StoreError::Cloned(dir.to_owned()));
         }
         cow::disable(dir);
+        let registration = Registration::open(dir).map_err(at(dir))?;
         let mut found = Markers::of(dir, identity)?;
         let (log, meta, cached) = found.open(opts)?;
         let position = cached.position;
@@ -327,6 +331,7 @@ impl Store {
             is_expelled: recover::is_expelled(dir).map_err(at(dir))?,
             map_size: opts.map_size,
             alarm: Mutex::default(),
+            _registration: registration,
             _lock: lock,
         })
     }

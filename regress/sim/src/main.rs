@@ -122,7 +122,8 @@ fn simulate(seed: u64, scenario: fn()) -> ! {
     let overrides = tuning::draw(is_openbsd);
     kernel::boot(is_openbsd);
     trace!(
-        "seed {seed}: {overrides:?}, dead after {:?}",
+        "seed {seed}: {:?}, OpenBSD {is_openbsd}, dead after {:?}",
+        overrides.values,
         raftd::session::expiry::dead_after()
     );
     report::add("disk: as on OpenBSD", is_openbsd.into());

@@ -39,7 +39,11 @@ pub fn draw(is_openbsd: bool) -> Overrides {
         values.extend([(IndirectWriteMin, 8 << 10), (IndirectGroupMin, 8 << 10)]);
     }
     std::env::set_var("DFSD_DEAD_AFTER", log_uniform(3, 20).to_string());
-    Overrides { values, is_openbsd }
+    Overrides {
+        values,
+        is_openbsd,
+        sync: crate::kernel::inodes::sync,
+    }
 }
 
 /// The `log limit` of one host, in bytes.

@@ -12,145 +12,107 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes new inodes survive fsck(8) on OpenBSD.  Runs in raftd and in a child of it.
+//! Makes new inodes survive fsck(8) on OpenBSD.  On Linux there is nothing to do.
 //!
-//! FFS2 records in each cylinder group how many of its inodes are initialized, and
-//! fsck_ffs(8) discards all files beyond that count.  fsync(2) does not write the count,
-//! so a power cut soon after many files were created loses synced ones.  Only sync(2) and
-//! the kernel's periodic sync write it.  No promise of pledge(2) allows sync(2), so a
-//! child without one makes the call:
+//! FFS2 records in each cylinder group how many of its inodes are initialized, and fsck_ffs(8)
+//! discards all files beyond that count.  fsync(2) does not write the count, so a power cut soon
+//! after many files were created loses synced ones.  An inode is *registered* once sync(2) or the
+//! kernel's periodic sync has written the count.
 //!
-//! ```text
-//! raftd sends a byte; the child calls sync(2) and sends it back
-//! ```
+//! sync(2) first writes the dirty mapped pages of dfsd's own mounts, under a lock that every other
+//! sync(2) needs.  It therefore waits for FUSE requests, and nothing that they wait for may wait for
+//! it.  A thread makes the call (registrar.rs, child.rs), and the others choose among these:
 //!
-//! sync(2) only starts the writes.  Callers follow it with fsync(2), whose writes queue
-//! behind them.  Without a child, as on Linux, these functions do nothing.
+//! | function   | for                            | instead of waiting                             |
+//! | ---------- | ------------------------------ | ---------------------------------------------- |
+//! | `create`   | log segments, small files      | takes a registered, empty file (spares.rs)     |
+//! | `protect`  | copies, of which apply can     | also writes the contents to a registered file, |
+//! |            | need any number at once        | from which a start restores them (journal.rs)  |
+//! | `request`  | indirect writes, checkpoints   | the caller has another way, or can give up     |
+//! | `register` | a new log or database; resyncs | waits: the node is not serving yet             |
+//!
+//! `create` waits if there is no spare, and `protect` if the disk is full.  The periodic sync, which
+//! does not depend on any mount, ends every wait.
 
-use crate::env::clock::Instant;
-use crate::util::Mutex;
-use common::proc::{drop_privileges, setproctitle};
-use common::sys::poll::{self, PollFlags};
-use common::sys::process::fork_call;
-use std::io::{self, Read, Write};
-use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
+mod child;
+mod journal;
+mod registrar;
+mod spares;
+
+pub use self::child::start;
+pub use self::journal::has_lost_files;
+pub use self::registrar::{Registration, Ticket};
+
+use self::registrar::Registrar;
+use super::{open_retrying, sync_dir, OpenOptionsExt};
+use common::log_debug;
+use std::fs::File;
+use std::io;
 use std::path::Path;
-use std::sync::OnceLock;
-use std::time::Duration;
 
-/// sync(2) also waits for other file systems, dfsd's own mounts among them.  After this
-/// long the periodic sync, which comes every 30 seconds, has done the work.
-const PERIODIC_SYNC: Duration = Duration::from_secs(35);
+/// The subdirectory of the data directory that has the spares and the journals.
+const DIR: &str = "spare";
 
-/// Unanswered requests beyond which `register_within` sends no more; the socket holds them.
-const PENDING_MAX: usize = 64;
-
-static CHILD: OnceLock<Mutex<Child>> = OnceLock::new();
-
-struct Child {
-    socket: UnixStream,
-    /// Requests sent and not answered yet.
-    pending: usize,
-}
-
-impl Child {
-    /// Asks the child process to call sync(2), and waits for the answers to this and all earlier
-    /// requests.  False if they do not arrive within `limit`.
-    fn sync(&mut self, limit: Duration) -> io::Result<bool> {
-        let until = Instant::now() + limit;
-        self.socket.write_all(&[0])?;
-        self.pending += 1;
-        while self.pending > 0 {
-            let left = until.saturating_duration_since(Instant::now());
-            if !poll::wait(self.socket.as_fd(), PollFlags::POLLIN, Some(left))? {
-                return Ok(false);
-            }
-            self.socket.read_exact(&mut [0])?;
-            self.pending -= 1;
-        }
-        Ok(true)
+/// Starts the registration of all existing inodes.  `path` is in the data directory.  Blocks only if
+/// that has no `Registration`, as while it is initialized or salvaged.
+pub fn request(path: &Path) -> io::Result<Ticket> {
+    match Registrar::of(path) {
+        Some(registrar) => Ok(registrar.request()),
+        None => child::sync().map(|()| Ticket::default()),
     }
 }
 
-/// Starts the child that calls sync(2) for raftd, whose pledge(2) forbids it.  The caller is root,
-/// has one thread and knows no secret yet.
-pub fn start() -> io::Result<()> {
-    let (socket, theirs) = UnixStream::pair()?;
-    fork_call(Some(theirs.into()), || {
-        setproctitle("sync");
-        if drop_privileges(Path::new("/var/empty"), false).is_err() {
-            return 1;
-        }
-        let raftd = io::stdin().as_fd().try_clone_to_owned();
-        let served = raftd.and_then(|raftd| serve(raftd.into(), nix::unistd::sync));
-        i32::from(served.is_err())
-    })?;
-    CHILD.get_or_init(|| Mutex::new(Child { socket, pending: 0 }));
-    Ok(())
+/// Like `request`, but waits.  No FUSE request may depend on the caller.
+pub fn register(path: &Path) -> io::Result<()> {
+    request(path).map(|ticket| ticket.wait())
 }
 
-/// The child's loop: reads request bytes, calls `sync` once for all that wait, and echoes them.
-fn serve(mut raftd: UnixStream, mut sync: impl FnMut()) -> io::Result<()> {
-    let mut requests = [0; 256];
-    loop {
-        let count = raftd.read(&mut requests)?;
-        if count == 0 {
-            return Ok(());
-        }
-        sync();
-        raftd.write_all(requests.get(..count).unwrap_or_default())?;
+/// Whether `create` would have to wait.
+pub fn lacks_spare(path: &Path) -> bool {
+    Registrar::of(path).is_some_and(|registrar| registrar.lacks_spare())
+}
+
+/// Creates an empty file with a registered inode, for reading and writing.  `path` must not exist,
+/// and its directory must be registered.  The mode may be 0600 instead of `mode`.
+pub fn create(path: &Path, mode: u32) -> io::Result<File> {
+    if let Some(file) = Registrar::of(path).and_then(|registrar| registrar.take_spare(path)) {
+        return Ok(file);
     }
+    let mut options = File::options();
+    options.read(true).write(true).create_new(true).mode(mode);
+    let file = open_retrying(&options, path)?;
+    register(path)?;
+    Ok(file)
 }
 
-/// Has the child call sync(2), so that new files survive fsck(8).  Call it before relying on them.
-pub fn register() -> io::Result<()> {
-    let Some(child) = CHILD.get() else {
+/// Makes synced files survive although they may not be registered.  Each comes with its final path.
+/// If that is missing at a later start, it is restored with the present contents, in this order.  So
+/// the reappearance of a removed file must be harmless until the next `register`.
+pub fn protect(files: &[(&Path, &File)]) -> io::Result<()> {
+    let Some((path, _)) = files.first() else {
         return Ok(());
     };
-    let mut child = child.lock();
-    let synced = child.sync(PERIODIC_SYNC).map(drop);
-    synced.map_err(|e| io::Error::other(format!("sync process: {e}")))
-}
-
-/// Like `register`, but fails if the child is busy or takes longer than `limit`.
-pub fn register_within(limit: Duration) -> io::Result<()> {
-    match CHILD.get().map(Mutex::try_lock) {
-        None => Ok(()),
-        Some(Some(mut child)) if child.pending < PENDING_MAX => match child.sync(limit)? {
-            true => Ok(()),
-            false => Err(io::ErrorKind::TimedOut.into()),
-        },
-        Some(_) => Err(io::ErrorKind::WouldBlock.into()),
+    match Registrar::of(path).map(|registrar| registrar.journal(files)) {
+        Some(Ok(())) => return Ok(()),
+        Some(Err(e)) => log_debug!("{}: waiting for sync: {e}", path.display()),
+        None => {}
+    }
+    register(path)?;
+    // See child.rs.
+    match child::is_running() {
+        true => files.iter().try_for_each(|(_, file)| file.sync_all()),
+        false => Ok(()),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::sync::mpsc;
-
-    #[test]
-    fn a_late_answer_does_not_count_for_the_next_request() {
-        let (socket, theirs) = UnixStream::pair().unwrap();
-        let (finish, finished) = mpsc::channel();
-        let (begin, begun) = mpsc::channel();
-        let sync = move || {
-            begin.send(()).unwrap();
-            finished.recv().unwrap()
-        };
-        let server = std::thread::spawn(move || serve(theirs, sync));
-        let mut child = Child { socket, pending: 0 };
-        let short = Duration::from_millis(50);
-
-        assert!(!child.sync(short).unwrap());
-        begun.recv().unwrap();
-        finish.send(()).unwrap();
-        assert!(!child.sync(short).unwrap());
-        finish.send(()).unwrap();
-        finish.send(()).unwrap();
-        assert!(child.sync(PERIODIC_SYNC).unwrap());
-        drop(child);
-        server.join().unwrap().unwrap();
+/// For a program that changes a data directory without a `Registration`: restores the files that
+/// fsck(8) has discarded, and removes the journals.
+pub fn settle(root: &Path) -> io::Result<()> {
+    let journals = journal::restore(root)?;
+    if journals.is_empty() {
+        return Ok(());
     }
+    child::sync()?;
+    sync_dir(root)?;
+    journal::remove(root, &journals)
 }

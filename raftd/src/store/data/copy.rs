@@ -44,13 +44,16 @@ impl Data {
         self.remove_new_copy(dir_of(ino))?;
         let new = self.subdir(dir_of(ino)).join(NEW_COPY);
         let create = || {
-            let file = open_retrying(File::options().write(true).create_new(true), &new)?;
+            let mut options = File::options();
+            let file = open_retrying(options.read(true).write(true).create_new(true), &new)?;
             write_sparse(&file, bytes)?;
             file.set_len(len)?;
-            inodes::register()?;
             file.sync_data()?;
-            self.writable(checksum_file(ino))?.sync_data()?;
-            fs::rename(&new, self.path(ino))
+            let checksums = self.writable(checksum_file(ino))?;
+            checksums.sync_data()?;
+            let (path, checksums_path) = (self.path(ino), self.path(checksum_file(ino)));
+            inodes::protect(&[(&checksums_path, &checksums), (&path, &file)])?;
+            fs::rename(&new, path)
         };
         create().inspect_err(|_| drop(fs::remove_file(&new)))
     }

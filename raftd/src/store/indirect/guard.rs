@@ -209,7 +209,7 @@ impl FileGuard<'_> {
             self.cut(&File::options().read(true).write(true).open(&path)?, 0)?;
         }
         if let Some(marked) = self.indirect.state.lock().marked.get_mut(&self.ino) {
-            marked.is_durable = false;
+            (marked.is_durable, marked.ticket) = (false, None);
         }
         fs::remove_file(path)
     }

@@ -47,7 +47,8 @@ pub(super) use self::range::IndirectRanges;
 use self::range::SavedCopy;
 use super::data_path::backing_path;
 use crate::env::file::fs::{self, File};
-use crate::env::file::{inodes, sync_dir, Disk, FileExt};
+use crate::env::file::inodes::{self, Ticket};
+use crate::env::file::{sync_dir, Disk, FileExt};
 use crate::env::tuning::Tunable;
 use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};
@@ -118,6 +119,8 @@ struct MarkedFile {
     ranges: Vec<(Range<u64>, Weak<IndirectRange>)>,
     /// The marker and the backing file's name are known to be durable.
     is_durable: bool,
+    /// The registration of their inodes, which `is_durable` needs.
+    ticket: Option<Ticket>,
 }
 
 impl MarkedFile {
@@ -270,10 +273,27 @@ impl IndirectWrites {
             dirs.push(File::open(path.parent().unwrap_or(&path))?);
         }
         let file = File::options().write(true).create(!is_durable).open(path)?;
-        if !is_durable {
-            inodes::register_within(LOCK_TIMEOUT)?;
+        if !is_durable && !self.is_registered(ino)? {
+            return Err(io::Error::other("waiting for sync(2)"));
         }
         Ok((file, dirs))
+    }
+
+    /// Whether the marker and the backing file survive fsck(8).  The first call requests that.  The
+    /// log must not wait for it, so on OpenBSD the first appends go into the segment.
+    fn is_registered(&self, ino: InodeNo) -> io::Result<bool> {
+        let earlier = self
+            .state
+            .lock()
+            .marked
+            .entry(ino)
+            .or_default()
+            .ticket
+            .take();
+        let ticket = earlier.map_or_else(|| inodes::request(&self.wal), Ok)?;
+        let is_complete = ticket.is_complete();
+        self.state.lock().marked.entry(ino).or_default().ticket = Some(ticket);
+        Ok(is_complete)
     }
 
     /// Writes the whole blocks of an append to the backing file, without syncing.

@@ -250,13 +250,14 @@ impl SavedCopy {
             at += range.size() as u64;
         }
         let write = || {
-            let mut file = open_retrying(OpenOptions::new().write(true).create_new(true), &new)?;
+            let mut options = OpenOptions::new();
+            let mut file = open_retrying(options.read(true).write(true).create_new(true), &new)?;
             file.write_all(&table)?;
             for range in ranges {
                 file.write_all(&read_or_zeros(from, range)?)?;
             }
-            inodes::register()?;
             file.sync_all()?;
+            inodes::protect(&[(&path, &file)])?;
             fs::rename(&new, &path)
         };
         write().inspect_err(|_| drop(fs::remove_file(&new)))?;

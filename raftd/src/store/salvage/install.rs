@@ -122,6 +122,7 @@ impl Stage<'_> {
     /// it into place.  After a crash the next start finishes that.
     fn install(&self, what: &str, number: u32) -> io::Result<()> {
         // The staging directories must be durable before the marker.
+        file::inodes::register(self.0)?;
         sync_dir(self.0)?;
         file::replace(self.0, MARK, 0o644, format!("{what} {number}\n").as_bytes())?;
         finish(self.0)

@@ -52,6 +52,7 @@ use super::log_store::remains::DamagedLog;
 use super::types::{self, LogId, StoredMembership, Vote};
 use super::{at, checkpoint, StoreError, StoreOptions};
 use crate::env::clock::unix_time;
+use crate::env::file::inodes;
 use crate::fs::fsck::{self, Notes, Subject};
 use crate::fs::snapshot::is_copy;
 use crate::fs::{self, member, path};
@@ -112,6 +113,7 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
     if cluster.is_some_and(|cluster| cluster != identity.cluster) {
         return Err(StoreError::Cluster(dir.to_owned(), identity.cluster));
     }
+    inodes::settle(dir).map_err(at(dir))?;
     if let Some(report) = install::resume(dir).map_err(at(dir))? {
         return Ok(report);
     }

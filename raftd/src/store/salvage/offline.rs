@@ -27,7 +27,7 @@ use super::overlay::{DataOverlay, PayloadId};
 use super::replay::{self, Step};
 use super::{describe_log, next, read_log, resynced, Salvage};
 use crate::env::file::fs::File;
-use crate::env::file::{Disk, Flock};
+use crate::env::file::{inodes, Disk, Flock};
 use crate::fs::fsck::{self, Notes, Subject};
 use crate::fs::{dirent, Change};
 use crate::meta::{migrate, Meta, MAP_SIZE};
@@ -75,6 +75,10 @@ impl OfflineStore {
         let lock = lock(dir)?;
         if install::is_unfinished(dir)? {
             return Err("a salvage was interrupted: run dfsd -S again".into());
+        }
+        // A replay would take a missing copy from its source, which may have been overwritten.
+        if is_for_snapshot && inodes::has_lost_files(dir)? {
+            return Err("new files were lost in a power cut: run dfsd -s to restore them".into());
         }
         let (log_name, log) = read_log(dir)?;
         let mut scratch = Scratch { dir, stage: None };

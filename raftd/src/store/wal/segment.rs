@@ -23,7 +23,7 @@ use super::record::{SegmentId, SEGMENT_HEADER};
 use super::WalShared;
 use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File, OpenOptions};
-use crate::env::file::{self, open_retrying, sync_dir, Disk, FileExt, MetadataExt, OpenOptionsExt};
+use crate::env::file::{self, open_retrying, sync_dir, Disk, FileExt, MetadataExt};
 use crate::env::random::random_u64;
 use crate::store::cow::{self, lacks_nocow};
 use crate::store::limits::apply_reserve;
@@ -212,6 +212,12 @@ impl SegmentPool {
             sync_dir(dir.parent().unwrap_or(dir))?;
         }
         ignore_missing(fs::remove_file(dir.join(NEW)))?;
+        // The directory may be new, and must be registered before it gets its first segment.
+        let is_segment = |name: &str| name.parse::<u64>().is_ok();
+        let mut entries = fs::read_dir(dir)?.flatten();
+        if !entries.any(|entry| entry.file_name().to_str().is_some_and(is_segment)) {
+            file::inodes::register(dir)?;
+        }
         // A killed raftd may have renamed a segment without syncing its name.
         sync_dir(dir)?;
         Ok(Arc::new(SegmentPool {
@@ -502,9 +508,8 @@ impl SegmentPool {
 
     /// Builds the segment under the temporary name `new`, syncs it, and renames it to `id`.
     fn create_as(self: &Arc<SegmentPool>, new: &Path, id: SegmentId) -> io::Result<Spare> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(true);
-        let file = options.mode(0o600).open(new)?;
+        ignore_missing(fs::remove_file(new))?;
+        let file = file::inodes::create(new, 0o600)?;
         // Otherwise XFS speculatively reserves up to the same size again beyond the growing file.
         preallocate(&file, 0, self.size).unwrap_or(Ok(()))?;
         let zeros = vec![0; self.size.min(1 << 20) as usize];
@@ -519,7 +524,6 @@ impl SegmentPool {
         }
         let salt = random_u64()?;
         file.write_all_at(&encode_header(id, salt, self.size), 0)?;
-        file::inodes::register()?;
         file.sync_all()?;
         fs::rename(new, self.files.path(id))?;
         sync_dir(&self.files.dir)?;

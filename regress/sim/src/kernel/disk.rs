@@ -218,6 +218,13 @@ impl Kernel {
         }
     }
 
+    fn record_new_inode(&mut self, ino: Option<Ino>) {
+        if let Some(ino) = ino.filter(|_| self.is_openbsd) {
+            let host = self.me().host;
+            self.inodes[host].add(ino);
+        }
+    }
+
     fn open(&mut self, path: &Path, flags: i32, real: Real<'_>) -> Outcome {
         // Whether tmpfs allows direct I/O depends on the real kernel.
         if flags & libc::O_DIRECT != 0 {
@@ -226,6 +233,7 @@ impl Kernel {
         let (existing, fd) = (ino_of(path), real()?);
         let ino = existing.unwrap_or_else(|| self.disk().add_file(path, Vec::new()));
         if existing.is_none() {
+            self.record_new_inode(Some(ino));
             self.record_names(vec![(name_of(path), Some(ino))]);
         } else if flags & libc::O_TRUNC != 0 {
             self.disk().truncate(ino, 0);
@@ -252,6 +260,9 @@ impl Kernel {
         };
         let replaced = ino_of(to);
         real()?;
+        if matches!(call, FileCall::MakeDir(_)) {
+            self.record_new_inode(ino_of(to));
+        }
         self.disk().free_beyond(replaced, 0);
         let paths = from.into_iter().chain([to]);
         self.record_names(paths.map(|path| (name_of(path), ino_of(path))).collect());
@@ -356,6 +367,10 @@ pub fn lose_power(host: usize) {
         let root = ino_of(&disk.root).expect("stat");
         let mut old = disk.format();
         old.names.lose_power();
+        if k.is_openbsd {
+            let lost = k.inodes[host].lose_power();
+            old.names.durable.retain(|_, ino| !lost.contains(ino));
+        }
         old.files.values_mut().for_each(Inode::record_mapped_writes);
         disk.restore(&old, root, &old.root, k.is_openbsd);
     });

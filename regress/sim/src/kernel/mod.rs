@@ -23,12 +23,14 @@
 //! | `net` | carries TCP segments between hosts; network faults |
 //! | `disk` | file calls; disk faults |
 //! | `image` | what a disk holds after a power loss |
+//! | `inodes` | sync(2) on OpenBSD, and the new files that fsck(8) discards without it |
 //!
 //! Host 0 and process 0 are the test harness, to which no fault happens.
 
 pub mod clock;
 pub mod disk;
 mod image;
+pub mod inodes;
 pub mod net;
 mod poll;
 pub mod process;
@@ -62,6 +64,7 @@ struct Kernel {
     sockets: Vec<socket::Socket>,
     net: net::Network,
     disks: [disk::Disk; HOSTS],
+    inodes: [inodes::NewInodes; HOSTS],
     is_openbsd: bool,
 }
 

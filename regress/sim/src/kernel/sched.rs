@@ -36,6 +36,8 @@ pub enum Channel {
     Socket(SocketId),
     /// The beginning of a sync on this host.
     Sync(usize),
+    /// sync(2) on this host is no longer blocked.
+    SyncUnblocked(usize),
 }
 
 pub enum Event {

@@ -23,6 +23,7 @@ macro_rules! scenarios {
     ($($function:ident,)+) => { &[$((stringify!($function), $function)),+] };
 }
 
+mod blocked_sync;
 mod blocks;
 mod disks;
 mod leadership;
@@ -38,12 +39,13 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 7] = [
+    let lists: [&[Scenario]; 8] = [
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
         mounts::SCENARIOS,
         disks::SCENARIOS,
+        blocked_sync::SCENARIOS,
         blocks::SCENARIOS,
         resync::SCENARIOS,
     ];

@@ -1,0 +1,253 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The thread that waits for sync(2) on behalf of a data directory.  It works in rounds:
+//!
+//! 1. Close the current journal, and create the missing spares.
+//! 2. Call sync(2), without any lock.
+//! 3. Remove the closed journals, publish the new spares, and complete the earlier tickets.
+
+use super::journal::{self, Journal};
+use super::spares::{self, Slot};
+use super::{child, DIR};
+use crate::env::clock::sleep_blocking;
+use crate::env::file::sync_dir;
+use crate::env::random::random_u64;
+use crate::env::task::spawn_thread;
+use crate::util::{Condvar, Mutex};
+use common::{fatal, log_warn};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Delay after a round that has failed.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// One for each open data directory: the simulator runs many nodes in one process.
+static ALL: Mutex<Vec<Arc<Registrar>>> = Mutex::new(Vec::new());
+
+pub(super) struct Registrar {
+    /// The data directory.
+    root: PathBuf,
+    /// Held during an append.  It is locked before `state`.
+    journals: Mutex<Journals>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+struct Journals {
+    current: Option<Journal>,
+    /// All that may exist, including the current one.
+    ids: Vec<journal::Id>,
+    next_id: journal::Id,
+}
+
+#[derive(Default)]
+struct State {
+    spares: Vec<Slot>,
+    /// The slots that the next round fills.  One that is being taken is in neither set.
+    vacant: BTreeSet<Slot>,
+    /// The numbers of the last round that was requested, begun and completed.
+    requested: u64,
+    begun: u64,
+    completed: u64,
+    is_closed: bool,
+}
+
+/// Keeps the thread of a data directory running.
+pub struct Registration(Option<Arc<Registrar>>);
+
+impl Registration {
+    /// Restores the files that fsck(8) has discarded, and starts the thread if this system needs it.
+    /// The caller has locked the data directory, and has not yet opened the log or a backing file.
+    pub fn open(root: &Path) -> io::Result<Registration> {
+        if !child::is_running() {
+            return super::settle(root).map(|()| Registration(None));
+        }
+        let ids = journal::restore(root)?;
+        let next_id = match ids.last() {
+            Some(last) => last.saturating_add(1),
+            None => random_u64()? / 2,
+        };
+        let spares = spares::find(&root.join(DIR));
+        let vacant = (0..spares::COUNT).filter(|slot| !spares.contains(slot));
+        let state = State {
+            vacant: vacant.collect(),
+            requested: u64::from(!ids.is_empty() || spares.len() < spares::LOW),
+            spares,
+            ..State::default()
+        };
+        let registrar = Arc::new(Registrar {
+            root: root.to_owned(),
+            journals: Mutex::new(Journals {
+                current: None,
+                ids,
+                next_id,
+            }),
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+        });
+        let shared = registrar.clone();
+        spawn_thread("registrar", move || shared.run())?;
+        ALL.lock().push(registrar.clone());
+        Ok(Registration(Some(registrar)))
+    }
+}
+
+impl Drop for Registration {
+    /// Does not join the thread, which may be waiting for sync(2).
+    fn drop(&mut self) {
+        if let Some(registrar) = &self.0 {
+            ALL.lock().retain(|other| !Arc::ptr_eq(other, registrar));
+            registrar.state.lock().is_closed = true;
+            registrar.changed.notify_all();
+        }
+    }
+}
+
+/// Tells when the inodes that existed at its creation are registered.  The default is complete.
+#[derive(Clone, Default)]
+pub struct Ticket(Option<(Arc<Registrar>, u64)>);
+
+impl Ticket {
+    pub fn is_complete(&self) -> bool {
+        let round = self.0.as_ref();
+        round.is_none_or(|(registrar, round)| registrar.state.lock().completed >= *round)
+    }
+
+    /// Waits for at most `limit`, and returns whether the ticket is complete.
+    pub fn wait_timeout(&self, limit: Duration) -> bool {
+        if let Some((registrar, round)) = &self.0 {
+            let (state, changed) = (registrar.state.lock(), &registrar.changed);
+            drop(changed.wait_timeout_while(state, limit, |state| state.completed < *round));
+        }
+        self.is_complete()
+    }
+
+    pub fn wait(&self) {
+        while !self.wait_timeout(RETRY) {}
+    }
+}
+
+impl Registrar {
+    /// The registrar of the data directory that contains `path`.
+    pub fn of(path: &Path) -> Option<Arc<Registrar>> {
+        let all = ALL.lock();
+        all.iter().find(|one| path.starts_with(&one.root)).cloned()
+    }
+
+    pub fn request(self: &Arc<Self>) -> Ticket {
+        let mut state = self.state.lock();
+        state.requested = state.begun + 1;
+        self.changed.notify_all();
+        Ticket(Some((self.clone(), state.requested)))
+    }
+
+    pub fn lacks_spare(&self) -> bool {
+        self.state.lock().spares.is_empty()
+    }
+
+    /// Renames a spare to `to`.  None if there is none or that fails, as across file systems.
+    pub fn take_spare(self: &Arc<Self>, to: &Path) -> Option<File> {
+        let slot = self.state.lock().spares.pop()?;
+        let taken = spares::take(&self.root.join(DIR), slot, to);
+        let mut state = self.state.lock();
+        state.vacant.insert(slot);
+        let is_low = state.spares.len() < spares::LOW;
+        drop(state);
+        if is_low {
+            self.request();
+        }
+        taken.ok()
+    }
+
+    /// Durably appends `files` to the current journal, and requests their registration.
+    pub fn journal(self: &Arc<Self>, files: &[(&Path, &File)]) -> io::Result<()> {
+        let mut journals = self.journals.lock();
+        let mut journal = match journals.current.take() {
+            Some(journal) => journal,
+            None => self.new_journal(&mut journals)?,
+        };
+        journal.append(&self.root, files)?;
+        journals.current = Some(journal);
+        self.request();
+        Ok(())
+    }
+
+    fn new_journal(self: &Arc<Self>, journals: &mut Journals) -> io::Result<Journal> {
+        let id = journals.next_id;
+        journals.next_id = id.wrapping_add(1);
+        let file = self.take_spare(&journal::path(&self.root, id));
+        let file = file.ok_or_else(|| io::Error::other("no spare file"))?;
+        journals.ids.push(id);
+        sync_dir(&self.root.join(DIR))?;
+        Ok(Journal { id, file, len: 0 })
+    }
+
+    fn run(&self) {
+        while let Some(round) = self.next_round() {
+            if let Err(e) = self.round() {
+                log_warn!(e, "data directory: {DIR}");
+                sleep_blocking(RETRY);
+                continue;
+            }
+            self.state.lock().completed = round;
+            self.changed.notify_all();
+        }
+    }
+
+    /// Waits for a request, and returns the number of its round.  None once closed and idle.
+    fn next_round(&self) -> Option<u64> {
+        let mut state = self.state.lock();
+        while state.requested <= state.completed {
+            if state.is_closed {
+                return None;
+            }
+            state = self.changed.wait(state);
+        }
+        state.begun += 1;
+        Some(state.begun)
+    }
+
+    fn round(&self) -> io::Result<()> {
+        let dir = self.root.join(DIR);
+        let mut journals = self.journals.lock();
+        journals.current = None;
+        let closed = journals.ids.clone();
+        drop(journals);
+        // On a full disk there may be no directory and no new spares, but tickets must complete.
+        let _ = fs::create_dir(&dir);
+        let mut new = self.state.lock().vacant.clone();
+        new.retain(|slot| spares::prepare(&dir, *slot).is_ok());
+
+        child::sync().unwrap_or_else(|e| fatal!(e, "sync"));
+        sync_dir(&self.root)?;
+
+        if !closed.is_empty() {
+            journal::remove(&self.root, &closed)?;
+            self.journals.lock().ids.retain(|id| !closed.contains(id));
+        }
+        for slot in new {
+            if spares::publish(&dir, slot).is_ok() {
+                let mut state = self.state.lock();
+                state.vacant.remove(&slot);
+                state.spares.push(slot);
+            }
+        }
+        Ok(())
+    }
+}
