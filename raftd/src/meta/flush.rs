@@ -21,13 +21,14 @@
 //! the kernel may have written the meta page ahead of its data.
 //!
 //! LMDB has no hook between the two calls, so raftd is linked with `--wrap=msync`
-//! (build.rs).  Without that option it does not link.
+//! (build.rs).  Some linkers accept its absence, so `verify_wrapper` checks at each start.
 
 use crate::env::file::fs::File;
 use nix::errno::Errno;
 use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 /// Syncs the database file.  Tests replace it to observe the order of writes.
@@ -48,6 +49,25 @@ pub fn durably<T>(flush: &Flush, commit: impl FnOnce() -> T) -> T {
     let result = commit();
     FLUSH.set(None);
     result
+}
+
+/// Like `durably`, for a `sync` that calls msync(2).  Fails if that has bypassed the wrapper.
+pub fn verify_wrapper<E: From<io::Error>>(
+    flush: &Flush,
+    sync: impl FnOnce() -> Result<(), E>,
+) -> Result<(), E> {
+    let has_run = Arc::new(AtomicBool::new(false));
+    let (flush, flag) = (flush.clone(), has_run.clone());
+    let observed: Flush = Arc::new(move || {
+        flag.store(true, Ordering::Relaxed);
+        flush()
+    });
+    durably(&observed, sync)?;
+    let text = "commits would not be durable: link raftd with --wrap=msync";
+    match has_run.load(Ordering::Relaxed) {
+        true => Ok(()),
+        false => Err(io::Error::other(text).into()),
+    }
 }
 
 /// Replaces LMDB's msync(2).  It fails outside `durably`, so that no commit can skip its flush.

@@ -96,7 +96,11 @@ impl Lmdb {
         let flush = flush::fsync(env.try_clone_inner_file()?);
         // The previous process may have been killed during a commit that is now visible but not
         // durable.  Sync it before the Raft log is purged up to it.
-        durably(&flush, || env.force_sync())?;
+        let sync = || env.force_sync().map_err(MetaError::from);
+        match write_map {
+            true => flush::verify_wrapper(&flush, sync)?,
+            false => durably(&flush, sync)?,
+        }
         // The file may be new, and POSIX does not promise that its sync covers its name.
         file::sync_dir(dir)?;
         let txn = env.write_txn()?;

@@ -732,3 +732,18 @@ fn corrupt_structure_is_found() {
     }
     meta.verify_structure().unwrap();
 }
+
+/// Without a writable map, LMDB's sync does not reach the wrapper, as if that were not linked.
+#[test]
+fn a_sync_that_bypasses_the_msync_wrapper_is_refused() {
+    let verify = |write_map| {
+        let dir = Dir::new(&format!("wrapper-{write_map}"));
+        let meta = Meta::open_as(&dir.0, MIB, write_map).unwrap();
+        let sync = || meta.lmdb.env.force_sync().map_err(MetaError::from);
+        super::flush::verify_wrapper(&meta.lmdb.flush, sync)
+    };
+    verify(true).unwrap();
+    let e = verify(false).unwrap_err();
+    assert!(e.to_string().contains("--wrap=msync"), "{e}");
+    assert!(!e.is_damage(), "the database must not be quarantined");
+}
