@@ -48,7 +48,7 @@ use common::{log_warn, log_warnx};
 use std::borrow::Cow;
 use std::io;
 
-const SUM_LEN: usize = 4;
+pub(super) const SUM_LEN: usize = 4;
 
 /// Number of leading blocks of a file whose checksums are in the metadata record.
 pub fn in_record(ino: InodeNo) -> u64 {

@@ -69,6 +69,7 @@ pub mod limits;
 pub mod log_store;
 mod open;
 pub mod position;
+mod replay_checksums;
 mod replay_zeros;
 pub mod salvage;
 pub mod state_machine;

@@ -19,7 +19,7 @@
 //! have no checksums that would reveal this.  So a replay zeroes the bytes that may share a disk
 //! block with a change, and were zeros before it.  Later entries rewrite what they have put there.
 //!
-//! This misses holes that the extent map counts as allocated, as after fallocate(2).
+//! replay_checksums.rs covers the holes that the extent map counts as allocated, and checksum files.
 
 use crate::fs::extent::{self, EXTENT_BLOCKS};
 use crate::fs::op::{Command, Op, WriteAt};
@@ -29,7 +29,7 @@ use common::fs::BLOCK;
 use std::ops::Range;
 
 /// The largest block size of FFS.
-const DISK_BLOCK: u64 = 64 << 10;
+pub const DISK_BLOCK: u64 = 64 << 10;
 
 /// The holes beside a write, in order.  `v` is the state before the write.
 pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> {
@@ -61,8 +61,9 @@ pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> 
 }
 
 /// If `ops` write or extend a backing file of `old_size` bytes, makes them first zero its `holes`,
-/// and both ends of any gap that they leave behind its old end.
-pub fn insert(ops: &mut Vec<DataOp>, mut holes: Vec<Range<u64>>, old_size: u64) {
+/// both ends of any gap that they leave behind its old end, and a new last block.  A write has `len`
+/// bytes.
+pub fn insert(ops: &mut Vec<DataOp>, mut holes: Vec<Range<u64>>, old_size: u64, len: u64) {
     let change = ops.iter().enumerate().find_map(|(i, op)| match *op {
         DataOp::Write { ino, offset } => Some((i, ino, offset)),
         DataOp::Truncate { ino, size } => Some((i, ino, size)),
@@ -83,6 +84,11 @@ pub fn insert(ops: &mut Vec<DataOp>, mut holes: Vec<Range<u64>>, old_size: u64) 
         let first = old_end..old_end.next_multiple_of(DISK_BLOCK).min(end);
         let last = first.end.max((start - 1) / DISK_BLOCK * DISK_BLOCK)..end;
         holes.extend([first, last]);
+    }
+    // Otherwise the block's checksum would cover garbage that a later gap makes part of the file.
+    let end = start.saturating_add(len);
+    if len > 0 && end > old_end {
+        holes.push(end - end % BLOCK..end.next_multiple_of(BLOCK));
     }
     let zero = |hole: Range<u64>| DataOp::Zero {
         ino,

@@ -39,6 +39,7 @@
 
 use super::checksum::Edges;
 use super::position::{ApplyCursor, Position};
+use super::replay_checksums::ReplayChecksums;
 use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
 use super::{replay_zeros, Store};
 use crate::env::clock::{sleep, Instant};
@@ -118,6 +119,7 @@ impl StateMachine {
             store: store.clone(),
             replay: recovered_commit,
             tail: recovered.last.map(|id| id.index),
+            replay_checksums: ReplayChecksums::default(),
             sink,
             slow: false,
             has_delegation: false,
@@ -153,6 +155,7 @@ struct Applier {
     replay: Option<u64>,
     /// The last index of the log at startup.
     tail: Option<u64>,
+    replay_checksums: ReplayChecksums,
     sink: Sink,
     slow: bool,
     /// This node holds a delegation, so entries are applied in `block_in_place`.  Otherwise a
@@ -384,7 +387,7 @@ impl Applier {
             _ => None,
         };
         if let Some(holes) = holes.filter(|_| deferred.is_some()) {
-            replay_zeros::insert(&mut effects.data, holes, old_size);
+            replay_zeros::insert(&mut effects.data, holes, old_size, cmd.payload.len.into());
         }
         if deferred.is_none() {
             store.visible_index.store(index, Ordering::SeqCst);
@@ -406,14 +409,18 @@ impl Applier {
         let bytes = self.payload_bytes(index, ops, payload);
         let is_replay = Some(index) <= self.tail;
         for op in ops {
+            if is_replay && !orders_allocation() {
+                let len = bytes.len() as u64;
+                while let Err(e) = blocking(self.slow, || {
+                    self.replay_checksums.prepare(store, op, len, old_size)
+                }) {
+                    cursor = self.stall(cursor, store, op.ino(), e).await;
+                }
+            }
             // Verify the blocks that `op` partly overwrites now: a failed attempt may change them.
             let edges = blocking(self.slow, || store.edges(op, bytes.len() as u64, is_replay));
             while let Err(e) = self.data_op(index, op, old_size, &bytes, edges) {
-                self.report_stall(index, op.ino(), e);
-                cursor.unfinished = true;
-                drop(cursor);
-                sleep(RETRY).await;
-                cursor = store.cursor.lock().await;
+                cursor = self.stall(cursor, store, op.ino(), e).await;
             }
         }
         if cursor.unfinished {
@@ -424,6 +431,21 @@ impl Applier {
             log_info!("apply resumed at entry {index}");
         }
         cursor
+    }
+
+    /// Reports a failed change of a backing file, and waits before the next attempt.
+    async fn stall<'s>(
+        &self,
+        mut cursor: MutexGuard<'s, ApplyCursor>,
+        store: &'s Store,
+        ino: InodeNo,
+        e: io::Error,
+    ) -> MutexGuard<'s, ApplyCursor> {
+        self.report_stall(cursor.position.next_index(), ino, e);
+        cursor.unfinished = true;
+        drop(cursor);
+        sleep(RETRY).await;
+        store.cursor.lock().await
     }
 
     /// The entry's payload, which may have to be read from the log; empty if no `ops` write it.

@@ -18,6 +18,7 @@ use super::test_file::{await_that, call, data_directory, TestFile, BYTE, OFFSET}
 use super::Scenario;
 use crate::coverage::has_rejoined_since;
 use crate::kernel::disk::{self, Area};
+use crate::kernel::inodes::block_sync;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
@@ -25,7 +26,7 @@ use crate::scenario::fault::Outage::*;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
-use common::fs::{InodeNo, KillPriv, BLOCK};
+use common::fs::{Fallocate, FallocateMode, InodeNo, KillPriv, BLOCK};
 use common::msg::FsOp;
 use raftd::env::tuning::orders_allocation;
 use raftd::fs::inode::getattr;
@@ -46,6 +47,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     power_loss_after_checkpoint,
     power_loss_after_killed_write,
     power_loss_before_replay,
+    garbage_in_reserved_hole,
+    garbage_in_checksum_file,
+    garbage_behind_append,
     stop_on_full_disk,
     late_report_of_full_disk,
     export_with_uncommitted_atime,
@@ -224,18 +228,101 @@ fn power_loss_before_replay() {
     let file = TestFile::create(&cluster, "file");
     for offset in [OFFSET + 2 * BLOCK, 3 * OFFSET, 2 * BLOCK] {
         let down = interrupt_write(&cluster, &file, offset, || cluster.inject(Down(1, Kill)));
-        if !orders_allocation() {
-            let path = file.path(1, "");
-            let backing = fs::File::options().write(true).open(&path).expect("open");
-            backing
-                .write_all_at(&[0xff; BLOCK as usize], offset)
-                .expect("write");
-            disk::persist(1, &path);
-        }
+        leave_garbage(&file, "", offset, BLOCK);
         cluster.heal(down);
         expect_zeros(&cluster, file.ino, offset);
     }
     cluster.finish();
+}
+
+/// On OpenBSD, a peer corrects such garbage in a hole that fallocate(2) has reserved.
+fn garbage_in_reserved_hole() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let what = Fallocate {
+        how: FallocateMode::Reserve,
+        offset: 0,
+        len: 4 * OFFSET,
+        keep_size: false,
+        kill_priv: KillPriv::No,
+    };
+    let reserve = FsOp::Fallocate {
+        ino: file.ino,
+        what,
+    };
+    call(&cluster, 1, reserve, Vec::new()).expect("fallocate");
+    let offset = 2 * OFFSET + BLOCK;
+    let down = interrupt_write(&cluster, &file, offset, || cluster.inject(Down(1, Kill)));
+    leave_garbage(&file, "", offset - BLOCK, 3 * BLOCK);
+    cluster.node(1).edit().had_bit_flip = true;
+    cluster.heal(down);
+    for offset in [offset - BLOCK, offset, offset + BLOCK] {
+        expect_zeros(&cluster, file.ino, offset);
+    }
+    cluster.finish();
+}
+
+/// On OpenBSD, garbage in a new block of a checksum file does not make a hole unreadable.
+fn garbage_in_checksum_file() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let file = TestFile::create(&cluster, "file");
+    let down = interrupt_write(&cluster, &file, 5 * OFFSET, || {
+        cluster.inject(Down(1, Kill))
+    });
+    // The checksums of the blocks after the one at OFFSET, up to the new one.
+    leave_garbage(&file, ".sums", 4, 4 * (4 * OFFSET / BLOCK));
+    cluster.heal(down);
+    expect_zeros(&cluster, file.ino, 3 * OFFSET);
+    file.expect_readable(1);
+    cluster.finish();
+}
+
+/// On OpenBSD, the garbage behind an append to a new block does not fill a later gap.
+fn garbage_behind_append() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let file = TestFile::create(&cluster, "file");
+    cluster.heal(cluster.inject(Down(1, Stop)));
+    file.expect_readable(1);
+    // Without sync(2) there is no checkpoint, so both writes are replayed.
+    block_sync(1, true);
+    let (ino, offset) = (file.ino, OFFSET + BLOCK);
+    for (offset, byte) in [(offset, 0), (offset + BLOCK - 1, BYTE)] {
+        call(&cluster, 1, write_byte(ino, offset), vec![byte]).expect("write");
+    }
+    let down = cluster.inject(Down(1, Kill));
+    block_sync(1, false);
+    leave_garbage(&file, "", offset, BLOCK);
+    // The block's checksum has not reached the disk.
+    if !orders_allocation() {
+        let checksums = fs::File::options().write(true).open(file.path(1, ".sums"));
+        checksums
+            .and_then(|file| file.set_len(4))
+            .expect("truncate");
+    }
+    cluster.heal(down);
+    expect_zeros(&cluster, ino, offset);
+    cluster.finish();
+}
+
+/// On OpenBSD, fills a range of a backing file or checksum file of host 1 as a power loss can.
+fn leave_garbage(file: &TestFile<'_>, suffix: &str, offset: u64, len: u64) {
+    if !orders_allocation() {
+        let (path, garbage) = (file.path(1, suffix), vec![0xff; len as usize]);
+        let opened = fs::File::options().write(true).open(&path).expect("open");
+        opened.write_all_at(&garbage, offset).expect("write");
+        disk::persist(1, &path);
+    }
+}
+
+fn write_byte(ino: InodeNo, offset: u64) -> FsOp {
+    FsOp::Write {
+        ino,
+        offset,
+        len: 1,
+        append: false,
+        kill_priv: KillPriv::No,
+        sync: true,
+    }
 }
 
 /// Writes the last byte of the block at `offset`, and calls `kill` before that is synced.
@@ -248,15 +335,8 @@ fn interrupt_write<T>(
     // After this checkpoint, a replay no longer rewrites the whole file.
     cluster.heal(cluster.inject(Down(1, Stop)));
     file.expect_readable(1);
-    let (ino, last) = (file.ino, offset + BLOCK - 1);
-    let write = FsOp::Write {
-        ino,
-        offset: last,
-        len: 1,
-        append: false,
-        kill_priv: KillPriv::No,
-        sync: true,
-    };
+    let last = offset + BLOCK - 1;
+    let write = write_byte(file.ino, last);
     let slow = cluster.inject(SlowDisk(1, ms(100)));
     let (host, writer) = (cluster.node(1).host.clone(), cluster.clone());
     let writer = host.spawn("writer", move || call(&writer, 1, write, vec![BYTE]));
