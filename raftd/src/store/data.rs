@@ -28,13 +28,13 @@
 
 mod copy;
 mod ffs;
+mod sync;
 
+use super::cow;
 use super::data_path::{backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
 use super::limits::apply_reserve;
-use super::{cow, with_context};
 use crate::env::file::fs::{self, File, OpenOptions};
-use crate::env::file::inodes::{self, Ticket};
 use crate::env::file::{
     self, fstatvfs, open_retrying, read_full, sync_dir, write_zeros, FileExt, MetadataExt,
 };
@@ -42,7 +42,7 @@ use crate::env::tuning::orders_allocation;
 use crate::fs::DataOp;
 use crate::util::{ignore_missing, Mutex};
 use common::fs::{InodeNo, BLOCK};
-use common::sys::file::{preallocate, punch, syncfs};
+use common::sys::file::{preallocate, punch};
 use common::sys::fskind::FsKind;
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeSet, HashMap};
@@ -60,8 +60,6 @@ const SPACE_CHECK_BYTES: u64 = 1 << 20;
 const XFS_LOW: u64 = 1 << 30;
 /// A copy-on-write file system is made to commit after this many preallocated bytes.
 const PREALLOCATED_MAX: u64 = 64 << 20;
-/// From this many dirty files on, one syncfs(2) is cheaper than a sync of each file.
-const SYNC_ALL: usize = 16;
 
 /// The changes that the next checkpoint must make durable.
 #[derive(Debug, Default)]
@@ -404,67 +402,6 @@ impl Data {
     /// Whether a checkpoint that is under way has files to unlink.
     pub(super) fn is_unlinking(&self) -> bool {
         self.files.lock().is_unlinking
-    }
-
-    /// Makes the dirty files and directories durable.  They may be written meanwhile.  After an
-    /// error the process must exit, because the kernel may have dropped the unwritten data.  On
-    /// OpenBSD it waits for sync(2), so apply must not call it.
-    pub fn sync(&self, dirty: &DirtyFiles) -> io::Result<()> {
-        self.register(dirty)?.wait();
-        self.sync_registered(dirty)
-    }
-
-    /// Starts the registration of the files that may be new; see env/file/inodes.rs.
-    pub(super) fn register(&self, dirty: &DirtyFiles) -> io::Result<Ticket> {
-        match dirty.dirs.is_empty() {
-            true => Ok(Ticket::default()),
-            false => inodes::request(&self.dir),
-        }
-    }
-
-    /// The rest of `sync`, once the ticket from `register` is complete.
-    pub(super) fn sync_registered(&self, dirty: &DirtyFiles) -> io::Result<()> {
-        // On a copy-on-write file system, syncfs(2) also updates the count of free space.
-        if dirty.files.len() >= SYNC_ALL || self.is_cow() {
-            let written = self.written();
-            // This also flushes unrelated files, but those must reach the disk anyway, whereas one
-            // flush for each file would delay the log.
-            if let Some(result) = syncfs(&self.root) {
-                result.map_err(|e| with_context(self.dir.display(), &e))?;
-                self.counted.fetch_max(written, Ordering::Relaxed);
-                if self.kind.syncfs_reports_errors() {
-                    return Ok(());
-                }
-            }
-        }
-        for ino in &dirty.files {
-            // A write error that occurred while the file was closed is still reported to the first
-            // descriptor that syncs it.
-            let cached = self.cached(&mut self.files.lock(), *ino);
-            let synced = match cached {
-                Some(file) => file.sync_data(),
-                None => self.open_write(*ino, false).and_then(|f| f.sync_data()),
-            };
-            // A file that has disappeared is repaired when it is next used.
-            ignore_missing(synced).map_err(|e| with_context(self.path(*ino).display(), &e))?;
-        }
-        for &dir in &dirty.dirs {
-            let dir = self.subdir(dir);
-            ignore_missing(sync_dir(&dir)).map_err(|e| with_context(dir.display(), &e))?;
-        }
-        Ok(())
-    }
-
-    /// Makes the checksum file of `ino` durable, if it has one.
-    pub(super) fn sync_checksums(&self, ino: InodeNo) -> io::Result<()> {
-        let checksums = checksum_file(ino);
-        self.sync_registered(&DirtyFiles {
-            files: [checksums].into(),
-            dirs: [dir_of(checksums)].into(),
-            ..DirtyFiles::default()
-        })?;
-        let (path, file) = (self.path(checksums), self.open_write(checksums, false));
-        ignore_missing(file.and_then(|file| inodes::protect(&[(&path, &file)])))
     }
 
     /// Unlinks files whose removal is committed.  Returns those to retry at the next checkpoint.

@@ -17,8 +17,8 @@
 //! - A new block of a checksum file can hold garbage too, which would make holes seem corrupt.  A
 //!   replay clears the checksums of the holes that may share a disk block with those of a change.
 //! - The extent map counts some holes as allocated, as after fallocate(2).  They have no checksum,
-//!   but neither has data from before checksums, so they must not be zeroed.  If such a block beside
-//!   a write is not all zeros, it is marked UNVERIFIED, and a peer decides.
+//!   but neither has data from before checksums, so they must not be zeroed.  If such a block
+//!   beside a write is not all zeros, it is marked UNVERIFIED, and a peer decides.
 //!
 //! As always in a replay, later entries rewrite the checksums of the blocks that they change.
 

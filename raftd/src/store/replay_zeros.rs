@@ -19,7 +19,8 @@
 //! have no checksums that would reveal this.  So a replay zeroes the bytes that may share a disk
 //! block with a change, and were zeros before it.  Later entries rewrite what they have put there.
 //!
-//! replay_checksums.rs covers the holes that the extent map counts as allocated, and checksum files.
+//! replay_checksums.rs covers the holes that the extent map counts as allocated, and checksum
+//! files.
 
 use crate::fs::extent::{self, EXTENT_BLOCKS};
 use crate::fs::op::{Command, Op, WriteAt};
@@ -61,8 +62,8 @@ pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> 
 }
 
 /// If `ops` write or extend a backing file of `old_size` bytes, makes them first zero its `holes`,
-/// both ends of any gap that they leave behind its old end, and a new last block.  A write has `len`
-/// bytes.
+/// both ends of any gap that they leave behind its old end, and a new last block.  A write has
+/// `len` bytes.
 pub fn insert(ops: &mut Vec<DataOp>, mut holes: Vec<Range<u64>>, old_size: u64, len: u64) {
     let change = ops.iter().enumerate().find_map(|(i, op)| match *op {
         DataOp::Write { ino, offset } => Some((i, ino, offset)),

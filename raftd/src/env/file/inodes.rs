@@ -20,8 +20,8 @@
 //! kernel's periodic sync has written the count.
 //!
 //! sync(2) first writes the dirty mapped pages of dfsd's own mounts, under a lock that every other
-//! sync(2) needs.  It therefore waits for FUSE requests, and nothing that they wait for may wait for
-//! it.  A thread makes the call (registrar.rs, child.rs), and the others choose among these:
+//! sync(2) needs.  It therefore waits for FUSE requests, and nothing that they wait for may wait
+//! for it.  A thread makes the call (registrar.rs, child.rs), and the others choose among these:
 //!
 //! | function   | for                            | instead of waiting                             |
 //! | ---------- | ------------------------------ | ---------------------------------------------- |
@@ -31,8 +31,8 @@
 //! | `request`  | indirect writes, checkpoints   | the caller has another way, or can give up     |
 //! | `register` | a new log or database; resyncs | waits: the node is not serving yet             |
 //!
-//! `create` waits if there is no spare, and `protect` if the disk is full.  The periodic sync, which
-//! does not depend on any mount, ends every wait.
+//! `create` waits if there is no spare, and `protect` if the disk is full.  The periodic sync,
+//! which does not depend on any mount, ends every wait.
 
 mod child;
 mod journal;
@@ -53,8 +53,8 @@ use std::path::Path;
 /// The subdirectory of the data directory that has the spares and the journals.
 const DIR: &str = "spare";
 
-/// Starts the registration of all existing inodes.  `path` is in the data directory.  Blocks only if
-/// that has no `Registration`, as while it is initialized or salvaged.
+/// Starts the registration of all existing inodes.  `path` is in the data directory.  Blocks only
+/// if that has no `Registration`, as while it is initialized or salvaged.
 pub fn request(path: &Path) -> io::Result<Ticket> {
     match Registrar::of(path) {
         Some(registrar) => Ok(registrar.request()),
@@ -86,8 +86,8 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
 }
 
 /// Makes synced files survive although they may not be registered.  Each comes with its final path.
-/// If that is missing at a later start, it is restored with the present contents, in this order.  So
-/// the reappearance of a removed file must be harmless until the next `register`.
+/// If that is missing at a later start, it is restored with the present contents, in this order.
+/// So the reappearance of a removed file must be harmless until the next `register`.
 pub fn protect(files: &[(&Path, &File)]) -> io::Result<()> {
     let Some((path, _)) = files.first() else {
         return Ok(());

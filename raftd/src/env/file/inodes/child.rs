@@ -18,7 +18,8 @@
 //! raftd sends a byte; the child calls sync(2) and sends it back
 //! ```
 //!
-//! sync(2) only starts the writes.  Callers follow it with fsync(2), whose writes queue behind them.
+//! sync(2) only starts the writes.  Callers follow it with fsync(2), whose writes queue behind
+//! them.
 
 use crate::env::clock::Instant;
 use crate::env::tuning::simulated_sync;

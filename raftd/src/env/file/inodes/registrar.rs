@@ -72,8 +72,9 @@ struct State {
 pub struct Registration(Option<Arc<Registrar>>);
 
 impl Registration {
-    /// Restores the files that fsck(8) has discarded, and starts the thread if this system needs it.
-    /// The caller has locked the data directory, and has not yet opened the log or a backing file.
+    /// Restores the files that fsck(8) has discarded, and starts the thread if this system needs
+    /// it.  The caller has locked the data directory, and has not yet opened the log or a backing
+    /// file.
     pub fn open(root: &Path) -> io::Result<Registration> {
         if !child::is_running() {
             return super::settle(root).map(|()| Registration(None));

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Scripted tests in which OpenBSD's sync(2) waits for a mount, and so for raftd.  They use one node,
-//! which no peer can stand in for or repair.
+//! Scripted tests in which OpenBSD's sync(2) waits for a mount, and so for raftd.  They use one
+//! node, which no peer can stand in for or repair.
 
 use super::test_file::{await_that, data_directory, TestFile, BYTE, OFFSET};
 use super::Scenario;
