@@ -23,7 +23,7 @@
 //! | `imsg`                | framing and descriptor passing for both, as in imsg_init(3) |
 //! | `conf`                | the parsed configuration, its defaults and limits           |
 //! | `hook`                | the configuration of hooks; messages of the hook processes  |
-//! | `lookup`              | messages between fused and the lookup process on Linux      |
+//! | `lookup`              | messages between fused and the lookup process               |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
 //! | `acl`                 | the encoding of POSIX ACLs                                  |
 //! | `transaction`         | conditions and changes that are committed together          |

@@ -21,6 +21,8 @@
 //!
 //! `id` has 8 bytes, and `call` is a `Call` in one byte.
 
+pub mod dirs;
+
 use std::time::Duration;
 
 /// The longest path or tail, in bytes.  The kernel accepts no more.

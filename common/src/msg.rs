@@ -150,6 +150,27 @@ pub enum FusedToRaftd {
         /// Open handles minus pins.  Can be negative: cached opens share a pin that outlives them.
         unpinned_opens: i64,
     },
+    /// Precedes each Latencies.
+    Hang(Option<Hang>),
+}
+
+/// A sign that OpenBSD's kernel has a directory of the mount locked for good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Hang {
+    /// The lookup process has been opening one directory for longer than any request may take.
+    LookupProcess,
+    /// The kernel has followed ".." to a vnode that it had reclaimed.
+    LockedVnode,
+}
+
+/// What the system call behind an Open has got from its lookup of the inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LookedUp {
+    Unpinned,
+    /// The inode is pinned, so it may be opened although it is unlinked.
+    Pinned,
+    /// Like Pinned, and the lookup has had a read barrier or a lease, so the Open needs none.
+    Current,
 }
 
 /// An unfinished read of a backing file by fused.
@@ -256,8 +277,7 @@ pub enum FsOp {
     Open {
         ino: InodeNo,
         write: bool,
-        /// A LookupPin of the same system call has pinned it, so it may already be unlinked.
-        held: bool,
+        looked_up: LookedUp,
     },
     /// Drops one pin of the inode.  Not answered.
     Release {
@@ -418,6 +438,12 @@ pub enum FsOp {
     DirPath {
         ino: InodeNo,
     },
+    /// Like LookupPin, for every name in a path: the barrier is only for the directory and the
+    /// inode, so that a read lease can replace it, and it fails as soon as the quorum is lost.
+    LookupCurrent {
+        parent: InodeNo,
+        name: Vec<u8>,
+    },
 }
 
 impl FsOp {
@@ -448,7 +474,10 @@ impl FsOp {
         match (self, rep) {
             (FsOp::Open { ino, .. }, _) => Some(*ino),
             (
-                FsOp::LookupPin { .. } | FsOp::Create { .. } | FsOp::Tmpfile { .. },
+                FsOp::LookupPin { .. }
+                | FsOp::LookupCurrent { .. }
+                | FsOp::Create { .. }
+                | FsOp::Tmpfile { .. },
                 FsRep::Entry { attr, .. },
             ) => Some(attr.ino),
             _ => None,
@@ -462,6 +491,7 @@ impl FsOp {
             FsOp::Open { .. }
                 | FsOp::Lookup { .. }
                 | FsOp::LookupPin { .. }
+                | FsOp::LookupCurrent { .. }
                 | FsOp::Walk { .. }
                 | FsOp::DirPath { .. }
                 | FsOp::Getattr { .. }
@@ -614,6 +644,7 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Resume { .. } => "IMSG_FS_RESUME",
     FusedToRaftd::Retried => "IMSG_FS_RETRIED",
     FusedToRaftd::LeaseUse { .. } => "IMSG_FS_LEASE_USE",
+    FusedToRaftd::Hang(..) => "IMSG_HANG",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::ReqByPath { op: FsOp::Setxattr { len, .. }, .. } => *len as usize);

@@ -58,6 +58,8 @@
 //! 10. A request is kept until raftd responds, and repeated after a reconnect (`raftd::ledger`).
 //!     A mutation is held until raftd has resumed, and dropped if it times out (`ops::outage`).
 //! 11. What the kernel holds is in the mirror before it gets the reply (`state::mirror`).
+//! 12. On OpenBSD, LOOKUP needs a read barrier or a lease (`ops::resolve`).  The first GETATTR of a
+//!     vnode never fails, and that of a directory succeeds only if ".." is safe (`ops::getattr`).
 //!
 //! # Glossary
 //!
@@ -175,6 +177,7 @@ fn main() {
     let nofile =
         raise_nofile(NOFILE).unwrap_or_else(|e| fatal!(e, "cannot raise the open file limit"));
     let processes = Processes::open();
+    let sockets = kernel::Sockets::new().unwrap_or_else(|e| fatal!(e, "socketpair"));
     if let Err(e) = drop_privileges(Path::new(CHROOT), debug) {
         fatal!(e, "fused");
     }
@@ -209,17 +212,17 @@ fn main() {
     let readers = kernel::reader_count(&setup.device);
     let parent_pins = ParentPins::new(setup.lookups.map(File::from));
     let ops = Ops::new(setup.mount, backing_max, readers, processes, parent_pins);
-    if let Some(Err(e)) = inheritance.as_ref().map(|facts| ops.take_over(facts)) {
+    let take_over = |facts| ops.take_over(facts, !kernel::is_openbsd(readers));
+    if let Some(Err(e)) = inheritance.as_ref().map(take_over) {
         refuse_takeover(&point, &e);
     }
     ops::start(&ops);
     follow_orders(orders, ops.clone(), parent.clone());
     // fuser panics on the first message of a kernel older than OpenBSD 8.0.
     log_panics("FUSE device: unknown protocol");
-    let serve =
-        kernel::open(setup.device, replay, &ops).unwrap_or_else(|e| fatal!(e, "FUSE device"));
+    let serve = kernel::open(setup.device, sockets, inheritance.zip(replay), &ops);
+    let serve = serve.unwrap_or_else(|e| fatal!(e, "FUSE device"));
     log_panics("panic");
-    drop(inheritance);
     // Only now, since invalidations depend on the cache mode.
     ops.connect(setup.sockets, &parent);
 

@@ -132,6 +132,18 @@ struct State {
     /// How often each opcode was sent.
     sent: HashMap<u32, u64>,
     random: u64,
+    /// How many second replies are harmless: one for each fused that was killed.
+    repeats_allowed: u32,
+}
+
+impl State {
+    /// A request ID, by xorshift; never 0.
+    fn unique(&mut self) -> u64 {
+        self.random ^= self.random << 13;
+        self.random ^= self.random >> 7;
+        self.random ^= self.random << 17;
+        self.random
+    }
 }
 
 pub struct Device {
@@ -218,11 +230,7 @@ impl Device {
     fn expect(&self, op: Option<Op>, size: usize) -> (u64, Receiver<Result<Vec<u8>>>) {
         let (answer, receiver) = channel();
         let mut state = self.state();
-        // xorshift; never 0.
-        state.random ^= state.random << 13;
-        state.random ^= state.random >> 7;
-        state.random ^= state.random << 17;
-        let unique = state.random;
+        let unique = state.unique();
         match state.dead {
             true => answer.send(Err(Errno::ENXIO)).unwrap(),
             false => {
@@ -278,7 +286,18 @@ impl Device {
     }
 
     pub fn forget(&self, node: u64, nlookup: u64) {
-        self.send(&message(Op::Forget as u32, 0, node, 0, &u64s(&[nlookup])));
+        let unique = self.state().unique();
+        self.send(&message(
+            Op::Forget as u32,
+            unique,
+            node,
+            0,
+            &u64s(&[nlookup]),
+        ));
+    }
+
+    pub fn allow_repeated_reply(&self) {
+        self.state().repeats_allowed += 1;
     }
 
     pub fn sent(&self, op: Op) -> u64 {
@@ -355,6 +374,10 @@ impl Device {
             return;
         }
         let Some(caller) = state.callers.remove(&unique) else {
+            if let Some(left) = state.repeats_allowed.checked_sub(1) {
+                state.repeats_allowed = left;
+                return;
+            }
             return state.rejected.push(format!("nobody asked for {unique:x}"));
         };
         let body = &message[OUT_HEADER..];

@@ -25,17 +25,22 @@ mod built;
 mod append;
 mod attr_readers;
 mod client;
+mod close_to_open;
 mod coherence;
+mod dotdot;
 mod early;
 mod faults;
 mod groups;
 mod kernel;
 mod malformed;
 mod openbsd;
+mod openbsd_append;
 mod posix;
 mod raftd;
 mod read_lease;
+mod takeover;
 mod vnode;
+mod vnode_locks;
 mod xattr;
 
 use common::conf::{Mount as Conf, MountId};
@@ -93,6 +98,8 @@ pub struct OpenBsd {
     simulated: Simulated,
     /// The lookup process's end of its socket to fused.
     lookups: UnixStream,
+    /// The device, mirror and options for a successor, if `Options::is_supervised`.
+    session: Option<(OwnedFd, OwnedFd, Options)>,
 }
 
 /// A running fused, for which the test acts as the parent.
@@ -103,7 +110,10 @@ pub struct Fused {
     parent: Option<Imsgbuf<ParentToFused, FusedToParent>>,
 }
 
+#[derive(Clone, Copy)]
 pub struct Options {
+    /// Like dfsd, the test keeps the device open, and gives fused a mirror.
+    pub is_supervised: bool,
     pub timeout: Duration,
     pub read_only: bool,
     pub noatime: bool,
@@ -114,6 +124,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Options {
+            is_supervised: false,
             timeout: Duration::from_secs(30),
             read_only: false,
             noatime: false,
@@ -171,7 +182,7 @@ pub fn mount(options: Options) -> Option<Mount> {
         IO_MAX as u32,
     )
     .unwrap();
-    let (fused, raftd) = Fused::start(dir, device, None, options);
+    let (fused, raftd) = Fused::start(dir, device, None, Session::None, options);
     let mut mount = Mount {
         raftd,
         fused,
@@ -189,7 +200,7 @@ pub fn unmounted() -> Option<(Fused, Arc<Device>)> {
         return None;
     }
     let (device, theirs) = Device::new();
-    let (fused, _) = Fused::start(directory(), theirs, None, Options::default());
+    let (fused, _) = Fused::start(directory(), theirs, None, Session::None, Options::default());
     Some((fused, device))
 }
 
@@ -201,21 +212,30 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
     }
     let (device, theirs) = Device::new();
     let init = device.init();
-    let (paths, lookups) = socketpair().unwrap();
-    let paths = UnixStream::from(paths);
-    paths.set_nonblocking(false).unwrap();
-    let (mut fused, raftd) = Fused::start(directory(), theirs, Some(lookups), options);
+    let (dir, (paths, lookups)) = (directory(), socketpair().unwrap());
+    let session = options.is_supervised.then(|| {
+        let mirror = common::sys::shared::create(&dir.join("mirror")).unwrap();
+        (theirs.try_clone().unwrap(), mirror, options)
+    });
+    let first = (session.as_ref()).map_or(Session::None, |(_, mirror, _)| Session::First(mirror));
+    let (mut fused, raftd) = Fused::start(dir, theirs, Some(lookups), first, options);
     fused.wait_ready();
     Device::check_init(init);
     raftd.wait_resumed();
     let simulated = Simulated::new(raftd, device);
-    let (looks, lookups) = (simulated.clone(), paths.try_clone().unwrap());
-    std::thread::spawn(move || looks.serve_lookups(paths));
     Some(OpenBsd {
         fused,
+        lookups: simulated.start_lookup_process(paths),
         simulated,
-        lookups,
+        session,
     })
+}
+
+/// The mirror of a new fused, and for a successor the raftd of its predecessor.
+enum Session<'a> {
+    None,
+    First(&'a OwnedFd),
+    Successor(&'a OwnedFd, Arc<MockRaftd>),
 }
 
 impl Fused {
@@ -224,11 +244,18 @@ impl Fused {
         dir: PathBuf,
         device: OwnedFd,
         lookups: Option<OwnedFd>,
+        session: Session,
         options: Options,
     ) -> (Fused, Arc<MockRaftd>) {
         let (control, control_peer) = channel_pair(CONTROL_BUF);
         let (bulk, bulk_peer) = channel_pair(BULK_BUF);
-        let raftd = MockRaftd::new(control, bulk, dir.join("backing"));
+        let raftd = match &session {
+            Session::Successor(_, raftd) => {
+                raftd.reconnect(control, bulk);
+                raftd.clone()
+            }
+            _ => MockRaftd::new(control, bulk, dir.join("backing")),
+        };
         let (ours, theirs) = socketpair().unwrap();
         let log = File::create(dir.join("log")).unwrap();
         // The shell moves the socket to descriptor 3, where fused expects it.
@@ -271,6 +298,13 @@ impl Fused {
         send(ParentToFused::FuseFd, Some(device));
         if let Some(lookups) = lookups {
             send(ParentToFused::LookupFd, Some(lookups));
+        }
+        if let Session::First(mirror) | Session::Successor(mirror, _) = session {
+            let is_successor = matches!(session, Session::Successor(..));
+            send(
+                ParentToFused::MirrorFd { is_successor },
+                mirror.try_clone().ok(),
+            );
         }
         send(ParentToFused::Startup, None);
         parent.flush_blocking().unwrap();
@@ -349,6 +383,21 @@ impl Drop for Mount {
 }
 
 impl OpenBsd {
+    /// Kills fused unless it has exited, and starts a successor.
+    fn take_over(&mut self) {
+        let _ = self.fused.child.kill();
+        self.fused.child.wait().unwrap();
+        self.device.allow_repeated_reply();
+        let (device, mirror, options) = self.session.as_ref().unwrap();
+        let session = Session::Successor(mirror, self.raftd.clone());
+        let (device, (paths, lookups)) = (device.try_clone().unwrap(), socketpair().unwrap());
+        let dir = std::mem::take(&mut self.fused.dir);
+        self.fused = Fused::start(dir, device, Some(lookups), session, *options).0;
+        self.lookups = self.simulated.start_lookup_process(paths);
+        self.fused.wait_ready();
+        self.raftd.wait_resumed();
+    }
+
     /// Unmounts unless fused has exited, and checks for exit status 0.
     fn end(&mut self) {
         let status = match self.fused.child.try_wait().unwrap() {
@@ -430,7 +479,8 @@ pub fn wait_until(what: &str, mut is: impl FnMut() -> bool) {
             start.elapsed() < Duration::from_secs(20),
             "{what}: not within 20 s"
         );
-        std::thread::yield_now();
+        // A long wait should not keep a processor busy.
+        std::thread::sleep((start.elapsed() / 10).min(Duration::from_millis(10)));
     }
 }
 

@@ -114,7 +114,7 @@ fn end_of_file_without_destroy() {
     };
     m.device.hang_up();
     assert_eq!(m.fused.wait_exit().code(), Some(1));
-    assert!(m.fused.log().contains("Invalid request"));
+    assert!(m.fused.log().contains("unexpected end of file"));
 }
 
 #[test]

@@ -20,13 +20,12 @@
 use crate::client::{fails, Client};
 use crate::kernel::{u32s, u64_at, u64s, Op};
 use crate::raftd::Mode;
-use crate::{openbsd, unmounted, wait_until, OpenBsd, Options};
+use crate::{forbid_spawn, openbsd, unmounted, wait_until, OpenBsd, Options};
 use common::fs::FsError;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::Shutdown;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
@@ -34,6 +33,7 @@ use std::time::{Duration, UNIX_EPOCH};
 const READ: OFlag = OFlag::O_RDONLY;
 const WRITE: OFlag = OFlag::O_WRONLY;
 const BOTH: OFlag = OFlag::O_RDWR;
+const HOUR: Duration = Duration::from_secs(3600);
 const MEGABYTE: usize = 1 << 20;
 /// The read size of stdio(3) on OpenBSD.
 const BLOCK: usize = 2048;
@@ -76,6 +76,8 @@ fn cached_entries_need_no_request() {
     m.keep_vnodes();
     m.mkdir("d", 0o755).unwrap();
     m.put("d/f", b"text").unwrap();
+    let _no_child = forbid_spawn();
+    let lease = m.raftd.share_read_lease(HOUR, &[]);
     let first = m.stat("d/f").unwrap();
     let before = asked(&m);
     let sent = m.device.sent(Op::Getattr) + m.device.sent(Op::Lookup);
@@ -90,9 +92,10 @@ fn cached_entries_need_no_request() {
         "{sent} requests of the kernel"
     );
 
-    // The absence of a name is not cached.
+    // Without a lease, the absence of a name is not cached.
+    drop(lease);
     for i in 1..=3 {
-        assert_eq!(fails(m.stat("d/none")), Errno::ENOENT);
+        assert_eq!(fails(m.stat("none")), Errno::ENOENT);
         assert_eq!(asked(&m), before + i);
     }
     m.end();
@@ -182,7 +185,10 @@ fn remote_changes_invalidate_the_cache() {
     m.raftd.create("b", b"bb");
     for i in 0..200 {
         // Every change but the last of a round hits a cached entry.
-        let size = |name: &str| m.stat(name).map(|st| st.size);
+        let size = |name: &str| {
+            let _lease = m.raftd.share_read_lease(HOUR, &[]);
+            m.stat(name).map(|st| st.size)
+        };
         let mode = 0o600 + i % 8;
         m.raftd.chmod("a", mode);
         wait_until("the mode", || m.stat("a").unwrap().mode & 0o7777 == mode);
@@ -209,8 +215,8 @@ fn remote_changes_invalidate_the_cache() {
 
 /// Checks that the attributes and data of `paths`, as seen through the mount, match the mock's.
 fn compare(m: &OpenBsd, paths: &[String], step: &str) {
-    // Wait until fused has processed all earlier invalidations.
-    m.raftd.fence();
+    // This waits until fused has processed all earlier invalidations, and lets it use its cache.
+    let _lease = m.raftd.share_read_lease(HOUR, &[]);
     for path in paths {
         if !m.raftd.is_there(path) {
             assert_eq!(fails(m.stat(path)), Errno::ENOENT, "{step}: {path}");
@@ -291,27 +297,6 @@ fn random_local_and_remote_changes() {
 }
 
 #[test]
-fn open_follows_a_remotely_replaced_name() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    m.raftd.create("conf", b"0000");
-    let mut held = Vec::new();
-    for i in 1..200 {
-        held.push(m.open("conf", READ, 0).unwrap());
-        let text = format!("{i:04}");
-        m.raftd.create("new", text.as_bytes());
-        m.raftd.rename("new", "conf");
-        // OpenBSD does not retry an open that finds the old inode.
-        wait_until("the new file", || {
-            m.get("conf").is_ok_and(|bytes| bytes == text.as_bytes())
-        });
-    }
-    drop(held);
-    m.end();
-}
-
-#[test]
 fn attributes_reflect_local_changes() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
@@ -349,6 +334,7 @@ fn a_failed_lookup_is_not_enoent() {
         return;
     };
     m.raftd.create("known", b"text");
+    let _lease = m.raftd.share_read_lease(HOUR, &[]);
     assert_eq!(m.stat("known").unwrap().size, 4);
     m.raftd.set_mode(Mode::Silent);
     // With ENOENT the kernel would go on to create a name that may exist.
@@ -357,7 +343,7 @@ fn a_failed_lookup_is_not_enoent() {
     assert_eq!(fails(m.stat("new")), Errno::ENXIO);
     assert_eq!(fails(m.rename("known", "new")), Errno::ENXIO);
     assert_eq!(m.raftd.asked("mknod") + m.raftd.asked("rename"), 0);
-    // Cached attributes are still served.
+    // Under the lease, cached attributes are still served.
     assert_eq!(m.stat("known").unwrap().size, 4);
     assert_eq!(fails(m.open("known", READ, 0)), Errno::EIO);
 }
@@ -383,6 +369,7 @@ fn a_new_vnode_has_attributes() {
         m.raftd.unlink("gone");
         m.raftd.chmod("late", 0o600);
         m.raftd.fence();
+        wait_until("its pin ends", || m.raftd.pins(gone).is_none());
         assert_eq!(m.getattr(gone).unwrap().size, 4);
         assert_eq!(m.getattr(gone), Err(Errno::ESTALE));
         m.raftd.set_mode(Mode::Silent);
@@ -413,6 +400,7 @@ fn no_vnode_is_created_during_exit() {
         let look = |name: &[u8]| device.call(Op::Lookup, 1, 0, name);
         m.raftd.create("new", b"text");
         m.raftd.create("known", b"text");
+        let _lease = m.raftd.share_read_lease(HOUR, &[]);
         let new = u64_at(&look(b"new\0").unwrap(), 0);
         assert!(look(b"known\0").is_ok());
         m.raftd.chmod("new", 0o600);
@@ -425,117 +413,6 @@ fn no_vnode_is_created_during_exit() {
         assert_eq!(m.getattr(new).unwrap().size, 4);
         assert_eq!(m.fused.wait_exit().code(), Some(1));
     }
-}
-
-/// ".." works even if the kernel would have reclaimed the parent's vnode.
-#[test]
-fn dotdot_to_a_reclaimed_vnode() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    m.keep_vnodes();
-    m.mkdir("d", 0o755).unwrap();
-    m.mkdir("d/e", 0o755).unwrap();
-    let (d, e) = (m.node("d").unwrap(), m.open("d/e", READ, 0).unwrap());
-    let in_d = m.open("d", READ, 0).unwrap();
-    m.mkdir("d/e/f", 0o755).unwrap();
-    let f = m.open("d/e/f", READ, 0).unwrap();
-    for _ in 0..3 {
-        m.reclaim();
-        assert_eq!(m.up(&in_d), Ok(1));
-        m.reclaim();
-        assert_eq!(m.up(&e), Ok(d));
-    }
-    // Also after a remote rename of an ancestor.
-    m.close(in_d).unwrap();
-    m.close(e).unwrap();
-    m.raftd.rename("d", "b");
-    m.reclaim();
-    let e = m.up(&f).unwrap();
-    assert_eq!(m.node("b/e"), Ok(e));
-    m.rmdir("b/e/f").unwrap();
-    m.rmdir("b/e").unwrap();
-    m.reclaim();
-    // The parent is removed.  Any error is fine unless it leaves a vnode locked.
-    assert_eq!(m.up(&f), Err(Errno::ESTALE));
-    m.close(f).unwrap();
-    m.end();
-}
-
-/// Two threads follow ".." at once, one of them from the other's parent directory.
-#[test]
-fn concurrent_dotdot() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    m.keep_vnodes();
-    m.mkdir("d", 0o755).unwrap();
-    m.mkdir("d/e", 0o755).unwrap();
-    let dirs = ["d/e", "d"].map(|path| m.open(path, READ, 0).unwrap());
-    for _ in 0..20 {
-        m.reclaim();
-        thread::scope(|s| {
-            for dir in &dirs {
-                s.spawn(|| m.up(dir).unwrap());
-            }
-        });
-    }
-    for dir in dirs {
-        m.close(dir).unwrap();
-    }
-    m.end();
-}
-
-/// The path to one thread's parent directory leads through the other thread's directory.
-#[test]
-fn concurrent_dotdot_on_one_path() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    m.keep_vnodes();
-    for path in ["a", "a/b", "a/b/c", "a/b/c/d"] {
-        m.mkdir(path, 0o755).unwrap();
-    }
-    let dirs = ["a/b/c/d", "a/b"].map(|path| m.open(path, READ, 0).unwrap());
-    for _ in 0..20 {
-        m.reclaim();
-        thread::scope(|s| {
-            for dir in &dirs {
-                s.spawn(|| m.up(dir).unwrap());
-            }
-        });
-    }
-    for dir in dirs {
-        m.close(dir).unwrap();
-    }
-    m.end();
-}
-
-/// fused cannot protect ".." without the lookup process, so it exits and dfsd restarts both.
-#[test]
-fn exits_when_the_lookup_process_does() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    m.mkdir("d", 0o755).unwrap();
-    m.lookups.shutdown(Shutdown::Both).unwrap();
-    assert_eq!(m.fused.wait_exit().code(), Some(1));
-}
-
-/// A new directory's first GETATTR must not wait for the lookup process: the parent is locked.
-#[test]
-fn new_directories_need_no_pin() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    let (mut path, mut depth) = (String::from("0"), 0);
-    wait_until("40 directories in each other", || {
-        m.mkdir(&path, 0o755).unwrap();
-        depth += 1;
-        path += &format!("/{depth}");
-        depth == 40
-    });
-    m.end();
 }
 
 /// The kernel sends MKNOD and OPEN to create a file, and raftd gets a single Create.
@@ -555,34 +432,6 @@ fn mknod_and_open_are_one_request() {
     m.name("alone").unwrap();
     wait_until("a release", || m.raftd.asked("release") > released);
     assert_eq!(m.get("alone").unwrap(), b"");
-    m.end();
-}
-
-/// The kernel does not notice that a directory has a new parent, after a local or a remote rename.
-#[test]
-fn dotdot_after_a_rename() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    m.keep_vnodes();
-    for path in ["x", "x/y", "z"] {
-        m.mkdir(path, 0o755).unwrap();
-    }
-    let (x, z) = (m.node("x").unwrap(), m.node("z").unwrap());
-    let y = m.open("x/y", READ, 0).unwrap();
-    let leads_to = |parent| wait_until("the way up", || m.up(&y) == Ok(parent));
-    leads_to(x);
-    m.rename("x/y", "z/y").unwrap();
-    leads_to(z);
-    m.raftd.rename("z/y", "x/y");
-    leads_to(x);
-    // Move it into directories that the kernel has never looked up.
-    m.raftd.mkdir("x/new");
-    m.raftd.mkdir("x/new/er");
-    m.raftd.rename("x/y", "x/new/er/y");
-    wait_until("the way up", || m.up(&y).is_ok_and(|up| up != x));
-    assert_eq!(m.up(&y), m.node("x/new/er"));
-    m.close(y).unwrap();
     m.end();
 }
 
@@ -778,31 +627,6 @@ fn touch_by_a_non_owner() {
 }
 
 #[test]
-fn appends_go_to_the_last_known_end_of_file() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    m.raftd.create("log", b"one\n");
-    let f = m.open("log", WRITE | OFlag::O_APPEND, 0).unwrap();
-    let mut want = b"one\n".to_vec();
-    for i in 0..50 {
-        let theirs = format!("theirs {i}\n");
-        m.raftd.write("log", want.len() as u64, theirs.as_bytes());
-        want.extend(theirs.as_bytes());
-        wait_until("the new end", || {
-            m.fstat(&f).unwrap().size == want.len() as u64
-        });
-        let ours = format!("ours {i}\n");
-        assert_eq!(m.write(&f, ours.as_bytes()), Ok(ours.len()));
-        want.extend(ours.as_bytes());
-        assert_eq!(m.fstat(&f).unwrap().size, want.len() as u64);
-    }
-    m.close(f).unwrap();
-    assert!(m.raftd.contents("log") == want);
-    m.end();
-}
-
-#[test]
 fn all_calls_fail_when_fused_dies() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
@@ -884,7 +708,8 @@ fn readdir_replies_fit_the_buffer() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    for len in [1, 8, 9, 128, 255] {
+    for (len, buffer) in [(1, 4096), (8, 280), (9, 4096), (128, 1000), (255, 280)] {
+        m.simulated.dir_buffer = buffer;
         let (dir, names) = (format!("d{len}"), 1 + 30_000 / (25 + len));
         m.mkdir(&dir, 0o755).unwrap();
         let mut made = Vec::new();

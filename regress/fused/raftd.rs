@@ -24,7 +24,10 @@ use common::fs::{
     S_ISUID,
 };
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
-use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, CHECKSUMS_AT_OPEN, FUSED_FRAME_MAX};
+use common::msg::{
+    Claim, FsOp, FsRep, FusedToRaftd, Hang, LookedUp, RaftdToFused, CHECKSUMS_AT_OPEN,
+    FUSED_FRAME_MAX,
+};
 use common::xattr::XattrMode;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -96,6 +99,11 @@ struct State {
     lost: Vec<Change>,
     asked: HashMap<&'static str, u64>,
     releases: u64,
+    /// While this node lags: the invalidations that only a read barrier brings.
+    withheld: Option<Vec<RaftdToFused>>,
+    has_quorum: bool,
+    /// fused's answers to GetLatencies.
+    hangs: Vec<Option<Hang>>,
     passes_descriptors: bool,
     lock_acks: u64,
     /// The owner of each inode's lock.  The mock has only whole-file locks.
@@ -110,11 +118,12 @@ pub struct MockRaftd {
     bulk: Writer,
     /// The bulk channel is not read while a test holds this.
     gate: Mutex<()>,
+    readers: Mutex<Vec<thread::JoinHandle<()>>>,
 }
 
 fn name_of(op: &FsOp) -> &'static str {
     match op {
-        FsOp::Lookup { .. } => "lookup",
+        FsOp::Lookup { .. } | FsOp::LookupCurrent { .. } => "lookup",
         FsOp::LookupPin { .. } => "lookup hold",
         FsOp::Walk { .. } => "walk",
         FsOp::DirPath { .. } => "path",
@@ -194,6 +203,9 @@ impl MockRaftd {
             lost: Vec::new(),
             asked: HashMap::new(),
             releases: 0,
+            withheld: None,
+            has_quorum: true,
+            hangs: Vec::new(),
             passes_descriptors: true,
             lock_acks: 0,
             locks: HashMap::new(),
@@ -207,12 +219,41 @@ impl MockRaftd {
             control,
             bulk,
             gate: Mutex::new(()),
+            readers: Mutex::default(),
         });
-        for (reader, gated) in [(control_reader, false), (bulk_reader, true)] {
-            let raftd = raftd.clone();
-            thread::spawn(move || raftd.serve(reader, gated));
-        }
+        raftd.start_readers(control_reader, bulk_reader);
         raftd
+    }
+
+    fn start_readers(
+        self: &Arc<Self>,
+        control: ImsgReader<FusedToRaftd>,
+        bulk: ImsgReader<FusedToRaftd>,
+    ) {
+        for (reader, gated) in [(control, false), (bulk, true)] {
+            let raftd = self.clone();
+            let reader = thread::spawn(move || raftd.serve(reader, gated));
+            self.readers.lock().unwrap().push(reader);
+        }
+    }
+
+    /// Serves the successor of a dead fused, in `Mode::Apply`.  Only its claims pin an inode.
+    pub fn reconnect(self: &Arc<Self>, control: OwnedFd, bulk: OwnedFd) {
+        let readers = std::mem::take(&mut *self.readers.lock().unwrap());
+        readers
+            .into_iter()
+            .for_each(|reader| reader.join().unwrap());
+        let mut state = self.state();
+        state.inodes.values_mut().for_each(|inode| inode.opens = 0);
+        (state.mode, state.is_resumed) = (Mode::Apply, false);
+        (state.lost, state.held, state.deferred) = Default::default();
+        let [control, bulk] =
+            [(&self.control, control), (&self.bulk, bulk)].map(|(old, socket)| {
+                let (writer, reader) = split_channel(socket);
+                std::mem::swap(&mut *old.lock().unwrap(), &mut *writer.lock().unwrap());
+                reader
+            });
+        self.start_readers(control, bulk);
     }
 
     /// Closes both channels, as if raftd had died.
@@ -237,15 +278,23 @@ impl MockRaftd {
                 FusedToRaftd::Fenced { number } => self.state().fenced = number,
                 // Lock requests never block in the mock.
                 FusedToRaftd::CancelLock { .. } => {}
-                FusedToRaftd::Latencies(_) => panic!("nobody asked for latencies"),
+                FusedToRaftd::Latencies(_) => {}
+                FusedToRaftd::Hang(hang) => self.state().hangs.push(hang),
                 FusedToRaftd::DiskReads(_) | FusedToRaftd::LeaseUse { .. } => {}
-                FusedToRaftd::Claims(_) => {}
+                FusedToRaftd::Claims(claims) => {
+                    for claim in claims {
+                        if let Claim::Pinned(ino, count) = claim {
+                            self.state().get_mut(ino).unwrap().opens = count;
+                        }
+                    }
+                }
                 FusedToRaftd::Resume { .. } => {
                     self.state().moved += 1;
                     self.send(&RaftdToFused::Resumed { index: 0 }, None, &[]);
                 }
                 FusedToRaftd::Retried => self.state().is_resumed = true,
-                FusedToRaftd::Retry { .. } => panic!("there was no earlier connection"),
+                // A successor repeats what it has queued before its first connection.
+                FusedToRaftd::Retry { id, cred, op, .. } => self.request(id, cred, op, data),
                 FusedToRaftd::Unlocked { .. } => panic!("nobody asked for unlocks"),
             }
             self.changed.notify_all();
@@ -277,7 +326,10 @@ impl MockRaftd {
         if matches!(op, FsOp::Setattr { .. } | FsOp::Write { .. }) {
             state.last_change = Some((cred, op.clone()));
         }
-        let asks = matches!(op, FsOp::Lookup { .. } | FsOp::Getattr { .. });
+        let asks = matches!(
+            op,
+            FsOp::Lookup { .. } | FsOp::LookupCurrent { .. } | FsOp::Getattr { .. }
+        );
         if state.mode == Mode::Silent || (state.mode == Mode::Mute && !asks) {
             return state.lost.push(Change { id, op, data });
         }
@@ -285,6 +337,20 @@ impl MockRaftd {
     }
 
     fn perform(&self, state: &mut State, id: ReqId, cred: Cred, op: FsOp, data: Vec<u8>) {
+        let has_barrier = match op {
+            FsOp::Open { looked_up, .. } => looked_up != LookedUp::Current,
+            _ => matches!(op, FsOp::LookupCurrent { .. } | FsOp::LookupPin { .. }),
+        };
+        if has_barrier {
+            *state.asked.entry("barrier").or_default() += 1;
+        }
+        if matches!(op, FsOp::LookupCurrent { .. }) && !state.has_quorum {
+            return self.reply(state, id, Err(FsError::NoQuorum), None, &[]);
+        }
+        if has_barrier || op.is_mutation() {
+            let withheld = state.withheld.iter_mut().flat_map(std::mem::take);
+            withheld.for_each(|msg| self.send(&msg, None, &[]));
+        }
         match &op {
             FsOp::Release { ino } => return state.release(*ino),
             FsOp::Accessed { .. } => return,
@@ -512,7 +578,26 @@ impl MockRaftd {
         }
     }
 
+    /// From now on, fused hears of remote changes only at a read barrier or a mutation.
+    pub fn lag(&self) {
+        self.state().withheld = Some(Vec::new());
+    }
+
+    /// Asks as dfsctl health does.
+    pub fn hang(&self) -> Option<Hang> {
+        self.state().hangs.clear();
+        self.send(&RaftdToFused::GetLatencies, None, &[]);
+        self.wait_state("the answer", |s| !s.hangs.is_empty());
+        self.state().hangs[0]
+    }
+
+    /// The number of pins of an inode; None once it is deleted.
+    pub fn pins(&self, ino: u64) -> Option<u32> {
+        self.state().get(InodeNo(ino)).ok().map(|inode| inode.opens)
+    }
+
     pub fn quorum(&self, quorum: bool) {
+        self.state().has_quorum = quorum;
         self.send(&RaftdToFused::Quorum(quorum), None, &[]);
     }
 
@@ -530,21 +615,19 @@ impl MockRaftd {
         if !quietly {
             state.moved += lost.iter().flatten().count() as u64;
         }
+        let messages = std::cell::RefCell::new(Vec::new());
+        let inode = |ino: InodeNo, data: Option<u64>| {
+            let inval = RaftdToFused::InvalInode { ino, data, index };
+            messages.borrow_mut().push(inval);
+        };
         let entry = |parent: InodeNo, name: &[u8], lost: Option<InodeNo>| {
-            let name = name.to_vec();
-            let entry = RaftdToFused::InvalEntry {
+            messages.borrow_mut().push(RaftdToFused::InvalEntry {
                 parent,
-                name,
+                name: name.to_vec(),
                 lost,
                 index,
-            };
-            self.send(&entry, None, &[]);
-            let ino = parent;
-            let data = Some(0);
-            self.send(&RaftdToFused::InvalInode { ino, data, index }, None, &[]);
-        };
-        let inode = |ino: InodeNo, data: Option<u64>| {
-            self.send(&RaftdToFused::InvalInode { ino, data, index }, None, &[]);
+            });
+            inode(parent, Some(0));
         };
         match &op {
             _ if quietly => (),
@@ -571,6 +654,10 @@ impl MockRaftd {
                 lost.into_iter().flatten().for_each(|ino| inode(ino, None));
             }
             other => panic!("{other:?}"),
+        }
+        match &mut state.withheld {
+            Some(withheld) => withheld.extend(messages.take()),
+            None => (messages.take().iter()).for_each(|msg| self.send(msg, None, &[])),
         }
         if let Ok(FsRep::Written { .. }) = &rep {
             // A remote write can move inline data to a backing file.
@@ -1183,7 +1270,7 @@ impl State {
                 }
                 FsRep::Attr(self.get(ino)?.attr.clone())
             }
-            FsOp::LookupPin { parent, name } => {
+            FsOp::LookupPin { parent, name } | FsOp::LookupCurrent { parent, name } => {
                 let ino = self.find(*parent, name)?;
                 let inode = self.get_mut(ino)?;
                 inode.opens += 1;
@@ -1302,8 +1389,8 @@ impl State {
                 self.rename(op)?;
                 FsRep::Done
             }
-            FsOp::Open { ino, .. } => {
-                if self.get(*ino)?.attr.nlink == 0 {
+            FsOp::Open { ino, looked_up, .. } => {
+                if self.get(*ino)?.attr.nlink == 0 && *looked_up != LookedUp::Current {
                     return Err(FsError::Stale);
                 }
                 let inode = self.get_mut(*ino)?;

@@ -127,7 +127,10 @@ fn missing_names_last_as_long_as_the_lease(c: &impl Client) {
     let lease = c.raftd().share_read_lease(LONG, &["busy"]);
     assert_eq!([lookups_for("f"), lookups_for("f")], [1, 0]);
     lookups_for("busy/f");
-    assert_eq!(lookups_for("busy/f"), 1, "excluded");
+    let before = c.raftd().asked("lookup");
+    c.stat("busy").unwrap();
+    let for_dir = c.raftd().asked("lookup") - before;
+    assert_eq!(lookups_for("busy/f"), for_dir + 1, "excluded");
     drop(lease);
     c.raftd().create_quietly("f", b"new");
     assert_eq!(c.get("f").unwrap(), b"new");

@@ -16,12 +16,14 @@
 //! that kernel, it caches no data, attributes or names, checks permissions first, and behaves so:
 //!
 //! - Names are looked up one by one, and ".." is remembered.  Any error but ENXIO means ENOENT.
+//! - A directory is locked from its permission check until the vnode of the name is locked, and
+//!   while a name is created in it.  ".." unlocks it first.
 //! - A new vnode sends GETATTR with its parent locked.  If that fails, the vnode stays locked and
 //!   later users hang.
 //! - Directory entries that do not fit in the buffer as `struct dirent` leak memory.
 //! - open(2) creates a file with MKNOD, truncates it with SETATTR, and then sends OPEN.
 //! - All opens of a file with the same access mode share one handle.
-//! - O_APPEND is a GETATTR followed by a WRITE at that size.
+//! - O_APPEND is a GETATTR followed by a WRITE at that size, which has no flags.
 //! - FORGET is delayed, and does not count the reply to LINK.
 //!
 //! What would hang or leak in the real kernel fails the test.
@@ -31,16 +33,18 @@
 use crate::client::{Client, Space, Stat};
 use crate::kernel::{u32_at, u32s, u64_at, u64s, Device, Op};
 use crate::raftd::MockRaftd;
-use common::fs::{S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
+use crate::vnode_locks::{Lock, Locks};
+use common::fs::{InodeNo, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
+use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX, REQUEST_LEN};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::Result;
-use std::collections::{HashMap, HashSet, VecDeque};
-use std::io::{BufRead, BufReader, Write};
+use std::collections::HashMap;
+use std::io::{Read, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 const ROOT: u64 = 1;
 const S_IFIFO: u32 = 0o010000;
@@ -49,10 +53,6 @@ const SYMLINKS_MAX: u32 = 32;
 const DIR_BUF: usize = 4096;
 /// One unused vnode is reclaimed after this many lookups.
 const RECLAIM: u64 = 16;
-/// How many directories src/lookup.rs keeps open, and for how long.
-const OPEN_MAX: usize = 64;
-const IDLE: Duration = Duration::from_secs(1);
-
 const SET_MODE: u32 = 1;
 const SET_UID: u32 = 2;
 const SET_GID: u32 = 4;
@@ -97,17 +97,7 @@ struct Vnodes {
     table: Mutex<HashMap<u64, Locked>>,
     lookups: AtomicU64,
     keeps: AtomicBool,
-    /// The directories that are locked because a vnode is being created in them.
-    locked: Mutex<HashSet<u64>>,
-}
-
-/// The guard of a directory lock.
-struct Lock<'a>(&'a Vnodes, u64);
-
-impl Drop for Lock<'_> {
-    fn drop(&mut self) {
-        self.0.locked.lock().unwrap().remove(&self.1);
-    }
+    locks: Locks,
 }
 
 /// A mount of the simulated kernel, with its mock raftd.
@@ -118,6 +108,8 @@ pub struct Simulated {
     vnodes: Arc<Vnodes>,
     /// The effective user and group ID of the caller.
     pub uid: u32,
+    /// The buffer size for getdents(2).
+    pub dir_buffer: usize,
 }
 
 pub struct OpenFile {
@@ -160,13 +152,6 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 impl Vnodes {
-    fn lock(&self, node: u64) -> Lock<'_> {
-        while !self.locked.lock().unwrap().insert(node) {
-            std::thread::yield_now();
-        }
-        Lock(self, node)
-    }
-
     /// Returns the vnode of an inode, creating it if necessary, and counts a lookup.
     fn get(&self, node: u64, uid: u32) -> Result<Locked> {
         let mut table = self.table.lock().unwrap();
@@ -236,6 +221,11 @@ impl Vnodes {
 }
 
 impl OpenFile {
+    fn found(&self) -> Found {
+        let (node, kind, vnode) = (self.node, self.kind, self.vnode.clone());
+        Found { node, kind, vnode }
+    }
+
     fn fh(&self) -> u64 {
         let vnode = self.vnode.lock().unwrap();
         vnode.handles[self.class].map_or(u64::MAX, |handle| handle.fh)
@@ -267,13 +257,14 @@ impl Simulated {
             table: Mutex::default(),
             lookups: AtomicU64::new(0),
             keeps: AtomicBool::new(false),
-            locked: Mutex::default(),
+            locks: Locks::default(),
         };
         Simulated {
             raftd,
             device,
             vnodes: Arc::new(vnodes),
             uid: 0,
+            dir_buffer: DIR_BUF,
         }
     }
 
@@ -295,15 +286,31 @@ impl Simulated {
         Ok(Found { node, kind, vnode })
     }
 
-    /// Gets the vnode of an entry of `dir`, with `dir` locked.
-    fn found_in(&self, dir: &Found, node: u64, kind: u32) -> Result<Found> {
-        let _lock = self.vnodes.lock(dir.node);
-        self.found(node, kind)
+    /// Locks a vnode, as a system call does.
+    pub fn lock(&self, node: u64) -> Lock<'_> {
+        self.vnodes.locks.lock(node)
+    }
+
+    pub fn is_awaited(&self, node: u64) -> bool {
+        self.vnodes.locks.has_waiter(node)
+    }
+
+    pub fn has_vnode(&self, node: u64) -> bool {
+        self.vnodes.table.lock().unwrap().contains_key(&node)
     }
 
     /// Looks up one path component.  `takes` is set if the caller is going to remove the name.
     fn lookup(&self, dir: &Found, name: &str, takes: bool) -> Result<Found> {
-        drop(self.vnodes.lock(dir.node));
+        self.lookup_locked(dir, name, takes, &mut Some(self.lock(dir.node)))
+    }
+
+    fn lookup_locked(
+        &self,
+        dir: &Found,
+        name: &str,
+        takes: bool,
+        lock: &mut Option<Lock>,
+    ) -> Result<Found> {
         if name.len() > 255 {
             return Err(Errno::ENAMETOOLONG);
         }
@@ -314,7 +321,7 @@ impl Simulated {
         }
         match name {
             "." => return self.found(dir.node, S_IFDIR),
-            ".." => return self.parent_of(&dir.vnode),
+            ".." => return self.parent_of(&dir.vnode, lock.take()),
             _ => (),
         }
         self.vnodes.reclaim_some();
@@ -327,22 +334,30 @@ impl Simulated {
         assert!(node > ROOT, "such an entry is EIO");
         if takes {
             // The check for write permission.
-            if let Err(e) = self.getattr(dir.node) {
+            let may_write = |dir: Stat| self.uid == 0 || self.uid == dir.uid || dir.mode & 2 != 0;
+            let checked = self.getattr(dir.node).map(may_write);
+            if let Err(e) = checked.and_then(|may| may.then_some(()).ok_or(Errno::EACCES)) {
                 self.device.forget(node, 1);
                 return Err(e);
             }
         }
-        let found = self.found_in(dir, node, u32_at(&entry, 40 + 60) & S_IFMT)?;
+        // A thread that waits for a vnode keeps it from being reclaimed.
+        let _awaited = self.vnodes.table.lock().unwrap().get(&node).cloned();
+        let _lock = self.lock(node);
+        let found = self.found(node, u32_at(&entry, 40 + 60) & S_IFMT)?;
         found.vnode.lock().unwrap().parent = dir.node;
         Ok(found)
     }
 
     /// Resolves ".." without a request.  If the parent's vnode was reclaimed, the kernel creates
     /// one without a type, rejects it as not a directory, and leaves it locked.
-    fn parent_of(&self, dir: &Locked) -> Result<Found> {
+    fn parent_of(&self, dir: &Locked, lock: Option<Lock>) -> Result<Found> {
         let parent = dir.lock().unwrap().parent.max(ROOT);
         self.reclaim();
-        let is_known = self.vnodes.table.lock().unwrap().contains_key(&parent);
+        // The kernel does not sleep between the unlock and taking this reference.
+        let known = self.vnodes.table.lock().unwrap().get(&parent).cloned();
+        drop(lock);
+        let (is_known, _lock) = (known.is_some(), self.lock(parent));
         let found = self.found(parent, S_IFDIR)?;
         found.vnode.lock().unwrap().nlookup -= 1;
         if !is_known {
@@ -362,31 +377,56 @@ impl Simulated {
 
     /// The inode of ".." in an open directory.
     pub fn up(&self, dir: &OpenFile) -> Result<u64> {
-        // The check for search permission.
-        self.getattr(dir.node)?;
-        Ok(self.parent_of(&dir.vnode)?.node)
+        self.node_at(dir, "..")
     }
 
-    /// Acts as dfsd's lookup process until fused exits.
-    pub fn serve_lookups(&self, paths: UnixStream) {
-        paths.set_read_timeout(Some(IDLE)).unwrap();
-        let (mut paths, mut open) = (BufReader::new(paths), VecDeque::new());
-        loop {
-            let mut path = String::new();
-            match paths.read_line(&mut path) {
-                Ok(0) => return,
-                Ok(_) => (),
-                Err(_) => {
-                    open.clear();
-                    continue;
+    /// The inode of a path that is relative to an open directory.
+    pub fn node_at(&self, dir: &OpenFile, path: &str) -> Result<u64> {
+        let step = |at: Found, name| self.lookup(&at, name, false);
+        Ok(path.split('/').try_fold(dir.found(), step)?.node)
+    }
+
+    /// unveil(2) checks the permissions of a directory with its parent still locked.
+    pub fn unveil(&self, dir: &OpenFile, name: &str) -> Result<()> {
+        let mut lock = Some(self.lock(dir.node));
+        let found = self.lookup_locked(&dir.found(), name, false, &mut lock)?;
+        let _lock = self.lock(found.node);
+        self.getattr(found.node).map(drop)
+    }
+
+    /// Acts as dfsd's lookup process until fused exits.  Returns a copy of its socket.
+    pub fn start_lookup_process(&self, socket: OwnedFd) -> UnixStream {
+        let mut socket = UnixStream::from(socket);
+        socket.set_nonblocking(false).unwrap();
+        let (kernel, copy) = (
+            Simulated {
+                uid: 0,
+                ..self.clone()
+            },
+            socket.try_clone().unwrap(),
+        );
+        std::thread::spawn(move || {
+            let (mut open, mut bytes) = (HashMap::<_, OpenFile>::new(), [0; REQUEST_LEN]);
+            while socket.read_exact(&mut bytes).is_ok() {
+                match Request::decode(bytes) {
+                    Request::Close(dir) => drop(open.remove(&dir)),
+                    Request::Open { parent, dir } => {
+                        let found = match dir {
+                            InodeNo::ROOT => kernel.root(),
+                            _ => kernel.lookup(&open[&parent].found(), &name_of(dir), false),
+                        };
+                        let opened = found.and_then(|f| kernel.open_found(f, OFlag::O_RDONLY));
+                        let _ = socket.write_all(&[opened.is_ok().into()]);
+                        open.extend(opened.map(|opened| (dir, opened)));
+                    }
+                }
+                if open.len() > OPEN_MAX {
+                    kernel.device.fault("too many open directories".into());
                 }
             }
-            open.extend(self.open(path.trim_end(), OFlag::O_RDONLY, 0));
-            if open.len() > OPEN_MAX {
-                open.pop_front();
-            }
-            let _ = paths.get_mut().write_all(b"\n");
-        }
+            std::thread::sleep(GRACE);
+        });
+        copy
     }
 
     fn walk(&self, path: &str, follow: bool, depth: u32) -> Result<Found> {
@@ -432,22 +472,23 @@ impl Simulated {
         Ok(String::from_utf8(target).unwrap())
     }
 
-    /// Resolves the directory and the name for a new entry, which must not exist.
-    fn free(&self, path: &str) -> Result<(Found, String)> {
+    /// Resolves and locks the directory for a new entry, which must not exist.
+    fn free(&self, path: &str) -> Result<(Found, String, Option<Lock<'_>>)> {
         let (dir, name) = self.parent(path)?;
-        match self.lookup(&dir, name, false) {
-            Err(Errno::ENOENT) => Ok((dir, name.to_string())),
+        let mut lock = Some(self.lock(dir.node));
+        match self.lookup_locked(&dir, name, false, &mut lock) {
+            Err(Errno::ENOENT) => Ok((dir, name.to_string(), lock)),
             Ok(_) => Err(Errno::EEXIST),
             Err(e) => Err(e),
         }
     }
 
     fn make(&self, op: Op, path: &str, fixed: &[u8], rest: &[u8]) -> Result<Found> {
-        let (dir, name) = self.free(path)?;
+        let (dir, name, _lock) = self.free(path)?;
         let entry = self.call(op, dir.node, &[fixed, &c(&name), rest].concat())?;
         let node = u64_at(&entry, 0);
         assert!(node > ROOT, "such an entry is EIO");
-        self.found_in(&dir, node, u32_at(&entry, 40 + 60) & S_IFMT)
+        self.found(node, u32_at(&entry, 40 + 60) & S_IFMT)
     }
 
     fn mknod(&self, path: &str, mode: u32) -> Result<Found> {
@@ -467,6 +508,45 @@ impl Simulated {
     fn set_size(&self, node: u64, size: u64) -> Result<()> {
         let set = Stat { size, ..NOTHING };
         self.setattr(node, SET_SIZE, set)
+    }
+
+    /// open(2) of an existing file, which calls `between` after its last LOOKUP.
+    pub fn open_while(&self, path: &str, flags: OFlag, between: impl FnOnce()) -> Result<OpenFile> {
+        let found = self.at(path)?;
+        between();
+        self.open_found(found, flags)
+    }
+
+    /// write(2), which calls `between` before its first WRITE.
+    pub fn write_while(
+        &self,
+        file: &OpenFile,
+        bytes: &[u8],
+        between: impl FnOnce(),
+    ) -> Result<usize> {
+        let _lock = self.lock(file.node);
+        let offset = match file.append {
+            true => self.getattr(file.node)?.size,
+            false => file.offset.load(Ordering::Relaxed),
+        };
+        between();
+        let n = self.pwrite(file, bytes, offset)?;
+        file.offset.store(offset + n as u64, Ordering::Relaxed);
+        Ok(n)
+    }
+
+    /// The part of open(2) that follows the path lookup.
+    fn open_found(&self, found: Found, flags: OFlag) -> Result<OpenFile> {
+        let _lock = self.lock(found.node);
+        // The permission check.
+        self.getattr(found.node)?;
+        if found.kind == S_IFDIR && flags & OFlag::O_ACCMODE != OFlag::O_RDONLY {
+            return Err(Errno::EISDIR);
+        }
+        if flags.contains(OFlag::O_TRUNC) {
+            self.set_size(found.node, 0)?;
+        }
+        self.open_node(found, flags)
     }
 
     /// Opens a vnode.  Sends OPEN only if it has no handle for this access mode.
@@ -512,14 +592,14 @@ impl Simulated {
         let (mut names, mut next) = (Vec::new(), 0);
         loop {
             let mut body = u64s(&[fh, next]);
-            body.extend(u32s(&[DIR_BUF as u32, 0, 0, 0, 0, 0]));
-            let bytes = self
-                .device
-                .call_sized(Op::Readdir, node, self.uid, &body, DIR_BUF)?;
+            body.extend(u32s(&[self.dir_buffer as u32, 0, 0, 0, 0, 0]));
+            let bytes =
+                self.device
+                    .call_sized(Op::Readdir, node, self.uid, &body, self.dir_buffer)?;
             if bytes.is_empty() {
                 break;
             }
-            let (mut at, mut room) = (0, DIR_BUF);
+            let (mut at, mut room) = (0, self.dir_buffer);
             while at < bytes.len() {
                 let len = u32_at(&bytes, at + 16) as usize;
                 // `struct dirent` adds a NUL to the name.
@@ -615,16 +695,7 @@ impl Client for Simulated {
             Err(Errno::ENOENT) if create => self.mknod(path, S_IFREG | (mode & !0o022))?,
             Err(e) => return Err(e),
         };
-        // The permission check.
-        drop(self.vnodes.lock(found.node));
-        self.getattr(found.node)?;
-        if found.kind == S_IFDIR && flags & OFlag::O_ACCMODE != OFlag::O_RDONLY {
-            return Err(Errno::EISDIR);
-        }
-        if flags.contains(OFlag::O_TRUNC) {
-            self.set_size(found.node, 0)?;
-        }
-        self.open_node(found, flags)
+        self.open_found(found, flags)
     }
 
     fn close(&self, mut file: OpenFile) -> Result<()> {
@@ -646,13 +717,7 @@ impl Client for Simulated {
     }
 
     fn write(&self, file: &OpenFile, bytes: &[u8]) -> Result<usize> {
-        let offset = match file.append {
-            true => self.getattr(file.node)?.size,
-            false => file.offset.load(Ordering::Relaxed),
-        };
-        let n = self.pwrite(file, bytes, offset)?;
-        file.offset.store(offset + n as u64, Ordering::Relaxed);
-        Ok(n)
+        self.write_while(file, bytes, || ())
     }
 
     fn pread(&self, file: &OpenFile, buf: &mut [u8], offset: u64) -> Result<usize> {
@@ -718,7 +783,7 @@ impl Client for Simulated {
 
     fn link(&self, from: &str, to: &str) -> Result<()> {
         let found = self.at(from)?;
-        let (dir, name) = self.free(to)?;
+        let (dir, name, _lock) = self.free(to)?;
         let body = [u64s(&[found.node]), c(&name)].concat();
         self.call(Op::Link, dir.node, &body).map(drop)
     }

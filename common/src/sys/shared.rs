@@ -17,9 +17,9 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Creates an empty memory object.
 #[cfg(not(target_os = "openbsd"))]
@@ -56,4 +56,24 @@ pub fn map(object: OwnedFd, words: usize) -> io::Result<&'static [AtomicU64]> {
     // SAFETY: the mapping is aligned, has this length and is never removed.  Every bit pattern is
     // a valid atomic, and atomics may be changed through other references.
     Ok(unsafe { std::slice::from_raw_parts(at.cast(), words) })
+}
+
+/// Reads one message from `fd` into `buffer`, and returns its length.  The kernel itself stores the
+/// beginning in `shared`, so that is not lost if this process is killed during the call.  No other
+/// thread may use `shared` meanwhile.
+pub fn read_into(fd: BorrowedFd<'_>, shared: &[AtomicU64], buffer: &mut [u8]) -> io::Result<usize> {
+    let parts = buffer.split_at_mut_checked(size_of_val(shared));
+    let (start, rest) = parts.ok_or(io::ErrorKind::InvalidInput)?;
+    let vectors = [
+        (shared.as_ptr().cast_mut().cast(), start.len()),
+        (rest.as_mut_ptr().cast(), rest.len()),
+    ];
+    let vectors = vectors.map(|(iov_base, iov_len)| libc::iovec { iov_base, iov_len });
+    // SAFETY: both vectors describe memory that is borrowed for the call.  Atomics may be changed
+    // through a shared reference, and every bit pattern is valid.
+    let len = nix::Error::result(unsafe { libc::readv(fd.as_raw_fd(), vectors.as_ptr(), 2) })?;
+    for (bytes, word) in start.as_chunks_mut().0.iter_mut().zip(shared) {
+        *bytes = word.load(Ordering::Acquire).to_ne_bytes();
+    }
+    Ok(len as usize)
 }

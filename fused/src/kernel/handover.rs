@@ -19,9 +19,10 @@
 //! two requests; it stops after a STATFS, which the parent keeps causing.
 //!
 //! After a crash the successor has the kernel send the unanswered requests again, which Linux can
-//! since 6.9.  Before that, and on OpenBSD, it refuses to take over.
+//! since 6.9.  Before that it refuses to take over.  On OpenBSD they are in the mirror (relay.rs).
 
 use super::raw::resend;
+use super::relay;
 use super::serial::unanswered;
 use crate::ops::Ops;
 use crate::state::handle::Unapplied;
@@ -72,7 +73,8 @@ fn can_resend(init: &Init) -> bool {
 
 /// Whether the predecessor may have executed this request.
 pub(super) fn is_resent(req: &Request) -> bool {
-    req.request_id().0 & RESENT != 0 && INIT.get().is_some_and(can_resend)
+    let id = req.request_id().0;
+    (id & RESENT != 0 && INIT.get().is_some_and(can_resend)) || relay::is_resent(id)
 }
 
 pub(super) fn save_init(config: &KernelConfig) {
@@ -118,7 +120,8 @@ pub fn hand_over(ops: &Ops) {
                     ops.fail_lock_waits();
                 }
                 let (locks, others) = unanswered();
-                if others == 0 && !Unapplied::exists() && !ops.has_preopened() {
+                if others + relay::unanswered() == 0 && !Unapplied::exists() && !ops.has_preopened()
+                {
                     if locks == 0 || leaves_locks {
                         return mirror::finish();
                     }
@@ -163,7 +166,7 @@ impl InitReplay {
             }
         })?;
         let init = found.ok_or_else(|| io::Error::other("its state is incomplete"))?;
-        if !inheritance.is_finished && !can_resend(&init) {
+        if !inheritance.is_finished && !inheritance.has_requests && !can_resend(&init) {
             return Err(io::Error::other("this kernel cannot resend requests"));
         }
         // The header has a length, an opcode and a request ID; the rest of its 40 bytes is unused.

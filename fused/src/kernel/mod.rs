@@ -19,32 +19,33 @@ mod convert;
 mod handover;
 mod notify;
 mod raw;
+mod relay;
 mod requests;
 mod serial;
 
 use self::convert::S_IFCHR;
 pub use self::handover::{hand_over, InitReplay};
 use self::notify::start_notifying;
+pub use self::relay::Sockets;
 use self::requests::Device;
 use crate::ops::Ops;
-use crate::state::{mirror, CacheMode};
-use crate::util::{spawn, MUST_LINGER};
+use crate::state::mirror::{self, Inheritance};
+use crate::state::CacheMode;
+use crate::util::MUST_LINGER;
 use common::fs::{IO_MAX, S_IFMT};
 use common::log_debug;
 use common::sys::mount::fuse_dup;
 use fuser::{Config, InitFlags, KernelConfig, Session, SessionACL, Version};
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::Ordering;
-use std::sync::{mpsc, Arc};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of threads that read the device on Linux.
 const READERS: usize = 4;
 const MAX_BACKGROUND: u16 = 512;
-/// FUSE_MIN_READ_BUFFER: what a read of the device needs besides room for the longest WRITE.
-const READ_MIN: usize = 8192;
 /// The minor protocol versions of Linux 6.2 and 6.16.
 const EXPIRE_ONLY_SINCE: u32 = 38;
 const LARGE_READDIR_SINCE: u32 = 44;
@@ -61,13 +62,26 @@ pub fn reader_count(device: &OwnedFd) -> usize {
     }
 }
 
-/// Answers the kernel's INIT, or its `replay`, and starts the notifier threads on Linux.  Returns a
-/// function that serves requests until the unmount.
+/// Whether a device with this many readers is OpenBSD's, or the simulation of that.
+pub fn is_openbsd(readers: usize) -> bool {
+    readers == 1
+}
+
+/// Answers the kernel's INIT, or replays that of the predecessor, and starts the notifier threads
+/// on Linux or the relay on OpenBSD.  Returns a function that serves requests until the unmount.
 pub fn open(
-    device: OwnedFd,
-    replay: Option<InitReplay>,
+    mut device: OwnedFd,
+    sockets: Sockets,
+    predecessor: Option<(Inheritance, InitReplay)>,
     ops: &Arc<Ops>,
 ) -> io::Result<impl FnOnce() -> io::Result<()>> {
+    let (inheritance, replay) = predecessor.unzip();
+    let mut teardown = None;
+    if is_openbsd(ops.device_readers) {
+        let pause = handover::stop_if_asked;
+        let (socket, ended) = relay::start(sockets, device.into(), inheritance.as_ref(), pause)?;
+        (device, teardown) = (socket, Some(ended));
+    }
     let raw = Arc::new(File::from(device.try_clone()?));
     let fs = Device {
         ops: ops.clone(),
@@ -81,8 +95,10 @@ pub fn open(
         Some(replay) => (replay.socket, Some(replay.resender)),
         None => (device, None),
     };
-    let session = Session::from_fd(fs, source, SessionACL::All, config)?;
-    mirror::begin();
+    let session = Session::from_fd(fs, source, SessionACL::All, config);
+    relay::flush();
+    let session = session?;
+    mirror::begin(teardown.is_some());
     if let Some(resender) = resender {
         fuse_dup(raw.as_fd(), session.as_fd())?;
         resender.resend(&raw)?;
@@ -92,9 +108,12 @@ pub fn open(
     if cache_mode == CacheMode::Kernel {
         start_notifying(ops, &raw);
     }
-    Ok(move || match cache_mode {
-        CacheMode::Kernel => session.run(),
-        CacheMode::Fused => session.run().map(|()| await_teardown(raw)),
+    Ok(move || {
+        let served = session.run();
+        relay::flush();
+        served?;
+        teardown.map(|ended| ended.recv_timeout(TEARDOWN_TIMEOUT));
+        Ok(())
     })
 }
 
@@ -161,16 +180,4 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     let _ = config.set_max_write(IO_MAX as u32);
     let _ = config.set_max_background(MAX_BACKGROUND);
     Ok(killpriv_v2)
-}
-
-/// Keeps the device open until OpenBSD has finished the unmount, which shows as end of file.  After
-/// DESTROY its kernel frees state by device number, so no new mount may get that number before.
-fn await_teardown(raw: Arc<File>) {
-    let (done, wait) = mpsc::channel();
-    spawn("end", move || {
-        let mut request = vec![0; IO_MAX + READ_MIN];
-        while (&*raw).read(&mut request).is_ok_and(|n| n > 0) {}
-        let _ = done.send(());
-    });
-    let _ = wait.recv_timeout(TEARDOWN_TIMEOUT);
 }

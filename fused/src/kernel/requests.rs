@@ -36,6 +36,7 @@ use super::convert::{
 use super::handover::{is_resent, stop_if_asked};
 use super::negotiate;
 use super::raw::{readdir_size, send_partial_end, send_raw_dirents};
+use super::relay;
 use super::serial::{self, Serial};
 use crate::ops::abandon::Changed;
 use crate::ops::interrupt::CallKind;
@@ -83,14 +84,16 @@ impl Filesystem for Device {
         self.ops.lookup(caller, at, reply);
     }
 
-    fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
-        self.ops.forget(inode(ino), nlookup);
+    fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
+        self.ops.forget_by(req.pid(), inode(ino), nlookup);
+        relay::finish(req.request_id().0);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let reply = attr_reply(Class::Getattr, reply);
         let reply = self.ops.interruptible(call(req), reply);
-        self.ops.getattr(self.caller(req), inode(ino), reply);
+        self.ops
+            .getattr(self.caller(req), inode(ino), is_resent(req), reply);
     }
 
     fn statx(
@@ -139,6 +142,12 @@ impl Filesystem for Device {
             fh.map(|fh| Fh(fh.0)),
             attr_reply(Class::Setattr, reply),
         );
+        if let Err(e) = self
+            .ops
+            .check_verified(caller.pid, nix::errno::Errno::EROFS)
+        {
+            return reply(Err(e));
+        }
         let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
         self.ops.setattr(caller, inode(ino), fh, set, reply);
     }
@@ -241,6 +250,12 @@ impl Filesystem for Device {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
+        if let Some(outcome) = self.open_without_raftd(req) {
+            return Serial::new(Class::Open, reply).send(|reply| match outcome {
+                Ok(fh) => reply.opened(FileHandle(fh.0), FopenFlags::empty()),
+                Err(e) => reply.error(errno(e)),
+            });
+        }
         let reply = callback(
             Class::Open,
             reply,
@@ -314,13 +329,17 @@ impl Filesystem for Device {
         let at = file_pos(ino, fh, offset);
         // Not `self.caller`: the thread need not be waiting for this WRITE.
         let (cred, pid) = (self.cred(req), req.pid());
-        let write = WriteIn {
+        let mut write = WriteIn {
             at,
             data,
             flags: flags.0,
             mapped,
             kill_priv: self.ops.kill_priv(Caller { cred, pid }, at.ino, kills),
+            is_ambiguous: false,
         };
+        self.ops.recognize_append(pid, &mut write);
+        // The predecessor may have recognized an inherited WRITE as an append.
+        let may_append = write.flags & libc::O_APPEND != 0 || relay::is_resent(req.request_id().0);
         let (ops, len) = (self.ops.clone(), data.len() as u64);
         let reply = Serial::new(Class::Write, reply);
         let reply = Box::new(move |result| match result {
@@ -335,7 +354,7 @@ impl Filesystem for Device {
         let (changed, run) = (Changed::inode(at.ino), |reply| {
             self.ops.write(cred, write, reply)
         });
-        match flags.0 & libc::O_APPEND != 0 && !mapped {
+        match may_append && !mapped {
             true => self.once(req, changed, reply, run),
             false => run(self.mutation(req, changed, reply)),
         }
@@ -422,7 +441,8 @@ impl Filesystem for Device {
             reply.ok();
         };
         let reply = callback(Class::Readdir, reply, ReplyDirectory::error, send);
-        let (at, size) = (file_pos(ino, fh, at), readdir_size(&self.ops));
+        let (at, most) = (file_pos(ino, fh, at), readdir_size(&self.ops));
+        let size = relay::dir_size(unique).map_or(most, |size| size.min(most));
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.readdir(self.cred(req), at, size, false, reply);
     }
@@ -511,7 +531,9 @@ impl Filesystem for Device {
         );
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.statfs(self.cred(req), reply);
-        stop_if_asked();
+        if !relay::is_running() {
+            stop_if_asked();
+        }
     }
 
     fn getlk(

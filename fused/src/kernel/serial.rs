@@ -18,6 +18,7 @@
 //! fuser has no such lock.  The only reply that it sends by itself to that kernel after INIT is the
 //! one to DESTROY, and `close` makes that the last one.
 
+use super::relay;
 use crate::state::latency;
 use crate::util::lock;
 use common::histogram::RequestClass;
@@ -93,7 +94,10 @@ impl<R> Serial<R> {
         let closed = lock(&CLOSED);
         match *closed {
             true => std::mem::forget(reply),
-            false => write(reply),
+            false => {
+                write(reply);
+                relay::flush();
+            }
         }
     }
 }

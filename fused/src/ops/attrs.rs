@@ -12,25 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! GETATTR, STATX, SETATTR, READLINK and STATFS.
+//! SETATTR, READLINK and STATFS.
 
 use super::errno::errno;
-use super::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
+use super::request::{attr_of, unexpected_response};
 use super::revalidate::Resolution;
-use super::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, Slot, State};
+use super::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
 use crate::state::handle::Unapplied;
-use crate::state::{CacheMode, SHORT_TTL, TTL};
+use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{
-    Attr, Cred, Fh, FsError, InodeNo, SetAttr, SetTime, Statfs, Time, FILE_MAX, S_IFDIR,
-};
+use common::fs::{Attr, Cred, Fh, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX};
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-/// How long the first GETATTR of an OpenBSD vnode waits for raftd, if older attributes exist.
-const FIRST_GETATTR_TIMEOUT: Duration = Duration::from_millis(50);
-const PIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age, in seconds, up to which a timestamp can mean "now".  A SETATTR may have been queued.
 const TOUCH_AGE_MAX: i64 = 10;
 
@@ -53,26 +48,6 @@ impl PendingSetattr {
 }
 
 impl State {
-    /// For the first GETATTR of an OpenBSD vnode, returns attributes to fall back on and how long
-    /// to wait for raftd before using them.  Returns None for any other GETATTR.
-    ///
-    /// That request must never fail: the kernel would leave the vnode locked, and path lookups
-    /// would hang one after another.  The fallback is what LOOKUP returned or, for a forgotten
-    /// directory that the kernel reaches through "..", the attributes of a removed directory.
-    fn first_getattr_fallback(&mut self, ino: InodeNo) -> Option<(Attr, Duration)> {
-        if self.cache_mode == CacheMode::Kernel || ino == InodeNo::ROOT {
-            return None;
-        }
-        let mut inode = self.inodes.get(ino);
-        if inode.as_mut().is_some_and(|i| !i.take_first_getattr()) {
-            return None;
-        }
-        Some(match inode.and_then(|inode| inode.last_attr()) {
-            Some(recorded) => (recorded.clone(), FIRST_GETATTR_TIMEOUT),
-            None => (removed_dir_attr(ino), FALLBACK_TIMEOUT),
-        })
-    }
-
     /// Updates the caches after this mount's SETATTR has resulted in `attr`, at log `index`.
     pub(super) fn note_setattr(&mut self, attr: &Attr, index: u64) {
         if let Some(inode) = self.inodes.get(attr.ino) {
@@ -87,20 +62,6 @@ impl State {
     pub(super) fn creating_handle(&mut self, pid: u32, ino: InodeNo) -> Option<Fh> {
         let created = self.inodes.if_active(ino)?.created_by?;
         self.handles.created_by(created, ino, pid)
-    }
-
-    /// The attributes last sent for directory `ino`, or else those of a removed directory.
-    pub(super) fn last_dir_attr(&mut self, ino: InodeNo) -> Attr {
-        let recorded = self.inodes.get(ino).and_then(|inode| inode.last_attr());
-        recorded.cloned().unwrap_or_else(|| removed_dir_attr(ino))
-    }
-}
-
-fn removed_dir_attr(ino: InodeNo) -> Attr {
-    Attr {
-        ino,
-        mode: S_IFDIR,
-        ..Attr::default()
     }
 }
 
@@ -120,103 +81,6 @@ fn detect_touch(set: &mut SetAttr) {
 }
 
 impl Ops {
-    /// Handles GETATTR.  On OpenBSD it first waits for the parent to be pinned (state/dotdot.rs).
-    pub fn getattr(&self, caller: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
-        let now = Instant::now();
-        let mut state = lock(&self.state);
-        let Some(up) = state.parent_pins.unpinned_parent(ino, caller.pid, now) else {
-            drop(state);
-            return self.getattr_now(caller, ino, reply);
-        };
-        let slot = Slot::until(now + PIN_TIMEOUT);
-        let id = self.defer_reply(&mut state, slot, move |ops, pinned| {
-            if pinned.is_err() {
-                lock(&ops.state).parent_pins.cancel(up);
-            }
-            ops.getattr_now(caller, ino, reply);
-        });
-        state.parent_pins.pin(up, id, now);
-    }
-
-    /// Replies with the attributes of `ino`, from fused's caches or from raftd.  If raftd fails or
-    /// is slow, two cases use the last known attributes: the root, which every path walk needs (not
-    /// on a `strict` mount), and a new OpenBSD vnode, which an error would leave locked.
-    fn getattr_now(&self, Caller { cred, pid }: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
-        let is_root = ino == InodeNo::ROOT;
-        let mut state = lock(&self.state);
-        let fallback = state.first_getattr_fallback(ino);
-        if let Some(attr) = state.cached_attr(ino) {
-            drop(state);
-            return reply(Ok(AttrOut::uncached(attr)));
-        }
-        let cached = is_root && state.root_attr.is_some() && !state.strict;
-        let recorded = state.dir_cache.get(ino).filter(|_| !state.strict);
-        drop(state);
-        let deadline = match &fallback {
-            Some((_, timeout)) => Instant::now() + *timeout,
-            None => self.fallback_deadline(cached),
-        };
-        // Attributes from the directory cache may predate an acknowledged change.
-        let ttl_max = if recorded.is_some() { SHORT_TTL } else { TTL };
-        let then = move |ops: &Ops, response: Response<'_>| {
-            let mut state = lock(&ops.state);
-            let out = response.result.map(attr_of).map(|attr| {
-                let mut out = ops.attr_out_of_getattr(&mut state, pid, attr, response.index);
-                out.ttl = out.ttl.min(ttl_max);
-                state.mask_zero_nlink(out)
-            });
-            state.note_attr_reply(pid, ino, response.index);
-            let out = match (out, is_root) {
-                (Ok(out), false) => Ok(out),
-                (Err(e), false) => fallback.map(|(attr, _)| AttrOut::uncached(attr)).ok_or(e),
-                (Ok(out), true) => {
-                    state.root_attr = Some(out.attr.clone());
-                    Ok(out)
-                }
-                (Err(e), true) if state.strict => Err(e),
-                // The mounted subtree does not exist.
-                (Err(FsError::NotFound), true) => {
-                    state.root_attr = None;
-                    Err(FsError::NotFound)
-                }
-                (Err(e), true) => state.root_attr.clone().map(AttrOut::uncached).ok_or(e),
-            };
-            let strict = state.strict;
-            drop(state);
-            let out = out.map_err(|e| ops.errno_noting_retry(pid, ino, e));
-            // The kernel may still cache older attributes and serve the next stat(2) from them, so
-            // wait for queued invalidations.  Wait only briefly: this reply is correct either way.
-            if strict {
-                return reply(out);
-            }
-            let mut slot = response.slot;
-            slot.deadline = slot.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
-            ops.after_inode_notified(ino, slot, |_, _| reply(out));
-        };
-        let Some((attr, index)) = recorded else {
-            return self.request_until(deadline, cred, FsOp::Getattr { ino }, then);
-        };
-        let result = Ok(FsRep::Attr(attr));
-        then(self, Response::local(Slot::until(deadline), index, result));
-    }
-
-    /// Prepares `attr`, valid as of log `index`, for the GETATTR of thread `pid`.  If Linux may
-    /// cache older attributes, queues an invalidation, for which the reply must wait.
-    fn attr_out_of_getattr(&self, state: &mut State, pid: u32, attr: Attr, index: u64) -> AttrOut {
-        let (ino, now) = (attr.ino, Instant::now());
-        let has_ttls = state.cache_mode == CacheMode::Kernel && !state.strict;
-        if let Some(cache) = state.inodes.kernel_cache(ino).filter(|_| has_ttls) {
-            cache.readers().note_getattr(pid, &attr, now);
-            if cache.must_invalidate(pid, &attr) {
-                cache.readers().suspend_ttl(now);
-                self.drop_cached_inode(state, ino, None);
-            }
-        }
-        let out = state.attr_out(attr, index);
-        state.note_ttl(pid, &out);
-        out
-    }
-
     /// Handles SETATTR: chmod, chown, truncate and utimes.  OpenBSD has not checked the caller's
     /// permission.
     pub fn setattr(
@@ -289,6 +153,9 @@ impl Ops {
         let early = creator.is_some() && !set_size;
         let fh = if early { creator } else { fh };
         let owner = state.kernel_uid(ino);
+        if set_size {
+            state.appends.note_truncation(ino, pid);
+        }
         let op = FsOp::Setattr {
             ino,
             set,
@@ -406,26 +273,6 @@ impl Ops {
             };
             drop(state);
             reply(statfs.map_err(errno));
-        });
-    }
-
-    /// A GETATTR with the birth time.  Linux sends it only if a program asks for that time.
-    pub fn statx(&self, caller: Caller, ino: InodeNo, reply: Reply<(AttrOut, Option<Time>)>) {
-        // The root's attributes must be available without raftd.
-        let is_root = ino == InodeNo::ROOT;
-        let (deadline, op) = (self.fallback_deadline(is_root), FsOp::BirthTime { ino });
-        self.request_until(deadline, caller.cred, op, move |ops, response| {
-            let birth = match response.result {
-                Ok(FsRep::BirthTime(birth)) => birth,
-                Ok(_) => unexpected_response(),
-                Err(e @ (FsError::TimedOut | FsError::NoQuorum)) if !is_root => {
-                    return reply(Err(errno(e)));
-                }
-                // A snapshot has no birth times.  Any other error, GETATTR gets too.
-                Err(_) => None,
-            };
-            let reply = move |out: Result<_, _>| reply(out.map(|out| (out, birth)));
-            ops.getattr(caller, ino, Box::new(reply));
         });
     }
 }

@@ -12,34 +12,131 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Keeps OpenBSD's ".." correct when a directory moves, and reads the acknowledgements of the
-//! lookup process.  state/dotdot.rs explains the mechanism.
+//! Keeps OpenBSD's ".." safe and correct, with dfsd's lookup process.  state/dotdot.rs explains the
+//! mechanism.
 
 use super::inflight::changed_names;
 use super::lookup_process::receive;
 use super::request::attr_of;
-use super::Ops;
+use super::{AttrOut, Locked, Ops, Reply, Slot};
+use crate::state::dotdot::{Getattr, TICK};
 use crate::state::CacheMode;
-use crate::util::{linger, lock};
+use crate::util::{lock, wait_timeout};
 use common::fatalx;
-use common::fs::{Cred, InodeNo};
-use common::msg::FsOp;
+use common::fs::{Attr, Cred, InodeNo};
+use common::msg::{FsOp, Hang};
+use nix::errno::Errno;
 use std::fs::File;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-/// A deeper path would exceed the kernel's length limit.
+/// A directory that is moved below more unknown ones keeps its old "..".
 const ANCESTORS_MAX: usize = 500;
+/// How often the lookup process opens the root of an idle mount.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Ops {
-    /// The thread that reads the lookup process's acknowledgements and resumes GETATTR replies.
+    /// The thread that reads the answers of the lookup process.
     pub(super) fn read_lookup_acks(&self, lookups: File) {
-        while receive(&lookups, &mut [0]) {
-            let ready = lock(&self.state).parent_pins.done(Instant::now());
-            self.resume_replies(ready);
+        let mut is_open = [0];
+        while receive(&lookups, &mut is_open) {
+            let mut state = lock(&self.state);
+            state.parent_pins.opened(is_open == [1], Instant::now());
+            self.advance_pins(state);
         }
-        // The parent restarts both fused and the lookup process.
-        linger();
+        // A successor takes over, with a new lookup process.
         fatalx!("lookup process: connection closed: exiting");
+    }
+
+    /// The thread that does what is due by time: closes, retries, probes, and replies.
+    pub(super) fn run_pin_timer(&self) {
+        let mut probe_at = Instant::now() + PROBE_INTERVAL;
+        loop {
+            let mut state = lock(&self.state);
+            while !state.parent_pins.is_busy() && Instant::now() < probe_at {
+                let left = probe_at.saturating_duration_since(Instant::now());
+                state = wait_timeout(&self.parent_pins_used, state, left);
+            }
+            if probe_at <= Instant::now() {
+                probe_at = Instant::now() + PROBE_INTERVAL;
+                state.parent_pins.probe(Instant::now());
+            }
+            self.advance_pins(state);
+            std::thread::sleep(TICK);
+        }
+    }
+
+    fn advance_pins(&self, mut state: Locked) {
+        let ready = state.parent_pins.advance(Instant::now());
+        if state.parent_pins.is_busy() {
+            self.parent_pins_used.notify_one();
+        }
+        drop(state);
+        self.resume_replies(ready);
+    }
+
+    /// Replies to the GETATTR of a directory once ".." is safe, or with EIO at the deadline.
+    pub(super) fn reply_when_pinned(
+        &self,
+        mut state: Locked,
+        getattr: Getattr,
+        out: AttrOut,
+        reply: Reply<AttrOut>,
+    ) {
+        if state.parent_pins.pin(getattr, Instant::now()) {
+            drop(state);
+            return reply(Ok(out));
+        }
+        let slot = Slot::until(getattr.began + self.mount.timeout);
+        let id = self.defer_reply(&mut state, slot, move |ops, pinned| {
+            if pinned.is_err() {
+                let state = &mut *lock(&ops.state);
+                (state.parent_pins).cancel(|id| state.inflight.get(id).is_none());
+            }
+            reply(pinned.map(|()| out));
+        });
+        state.parent_pins.defer(id, getattr);
+        self.advance_pins(state);
+    }
+
+    /// Why the mount seems to hang.  A directory is locked for at most two requests at a time.
+    pub(super) fn hang(&self) -> Option<Hang> {
+        let pins = &lock(&self.state).parent_pins;
+        let is_stuck = pins.blocked_for(Instant::now()) > 2 * self.mount.timeout;
+        let hang = pins.has_locked_vnode.then_some(Hang::LockedVnode);
+        hang.or(is_stuck.then_some(Hang::LookupProcess))
+    }
+
+    /// Fails a LOOKUP that has found `ino` in `parent`, if the kernel would deadlock on the two.
+    pub(super) fn check_lock_order(&self, parent: InodeNo, ino: InodeNo) -> Result<(), Errno> {
+        let tree = &lock(&self.state).parent_pins.tree;
+        match tree.contains(ino) && tree.would_deadlock(parent, ino) {
+            true => Err(Errno::ENXIO),
+            false => Ok(()),
+        }
+    }
+
+    /// Records that thread `pid` is about to be sent `attr` for a name in `parent`.
+    pub(super) fn note_parent(&self, pid: u32, parent: InodeNo, attr: &Attr) {
+        if !attr.is_dir() {
+            return;
+        }
+        let mut state = lock(&self.state);
+        if state.cache_mode == CacheMode::Kernel {
+            return;
+        }
+        let tree = &mut state.parent_pins.tree;
+        let has_moved = tree.contains(attr.ino);
+        let has_moved = tree.found(attr.ino, parent, pid, Instant::now()) && has_moved;
+        // A cycle: `parent` has moved too, perhaps while there was no connection to raftd.
+        if has_moved && !tree.has_path(parent) {
+            drop(state);
+            self.find_new_ancestors(parent, Vec::new());
+        }
+    }
+
+    fn note_move(&self, mut state: Locked, ino: InodeNo, ancestors: &[InodeNo]) {
+        state.parent_pins.moved(ino, ancestors);
+        self.advance_pins(state);
     }
 
     /// Finds where a remote rename has moved directory `ino`, so that OpenBSD's ".." can be
@@ -54,9 +151,15 @@ impl Ops {
                 return;
             };
             ancestors.insert(0, up);
-            let mut state = lock(&ops.state);
-            if state.parent_pins.has_path(up) {
-                state.parent_pins.moved(ino, &ancestors, Instant::now());
+            let state = lock(&ops.state);
+            let tree = &state.parent_pins.tree;
+            // The recorded path of the new parent may lead through the moved directory.
+            if tree
+                .upward(up)
+                .take_while(|at| *at != ino)
+                .any(|at| at == InodeNo::ROOT)
+            {
+                ops.note_move(state, ino, &ancestors);
             } else if ancestors.len() < ANCESTORS_MAX {
                 drop(state);
                 ops.find_new_ancestors(ino, ancestors);
@@ -71,21 +174,20 @@ impl Ops {
         let Some(((parent, name), (new_parent, new_name))) = names.next().zip(names.next()) else {
             return;
         };
-        let mut state = lock(&self.state);
+        let state = lock(&self.state);
         if state.cache_mode == CacheMode::Kernel || parent == new_parent {
             return;
         }
         let (parent, known) = (new_parent, state.name_cache.get(parent, name));
         if let Some(ino) = known {
-            return state.parent_pins.moved(ino, &[parent], Instant::now());
+            return self.note_move(state, ino, &[parent]);
         }
         drop(state);
         let name = new_name.to_vec();
         let op = FsOp::Lookup { parent, name };
         self.request(Cred::default(), op, move |ops, response| {
             if let Ok(ino) = response.result.map(|rep| attr_of(rep).ino) {
-                let mut state = lock(&ops.state);
-                state.parent_pins.moved(ino, &[parent], Instant::now());
+                ops.note_move(lock(&ops.state), ino, &[parent]);
             }
         });
     }

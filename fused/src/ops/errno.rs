@@ -21,7 +21,7 @@ use common::fs::{FsError, InodeNo};
 use common::sys;
 use nix::errno::Errno;
 
-/// The errno for `e` in any request but LOOKUP.
+/// The errno for `e` in any request but OpenBSD's LOOKUP.
 pub(super) fn errno(e: FsError) -> Errno {
     match e {
         FsError::NotFound => Errno::ENOENT,
@@ -54,14 +54,13 @@ pub(super) fn errno(e: FsError) -> Errno {
     }
 }
 
-/// The errno for a failed LOOKUP.  OpenBSD treats every error except ENXIO as "no such name", and
-/// may then create the name.  So only errors that mean this are reported as ENOENT there.
-pub(super) fn lookup_errno(cache_mode: CacheMode, e: FsError) -> Errno {
-    match (cache_mode, e) {
-        (_, FsError::NotFound) | (CacheMode::Fused, FsError::Stale) => Errno::ENOENT,
-        (CacheMode::Fused, FsError::NameTooLong | FsError::Invalid) => Errno::ENOENT,
-        (CacheMode::Fused, _) => Errno::ENXIO,
-        (CacheMode::Kernel, e) => errno(e),
+/// The errno for a failed LOOKUP on OpenBSD.  That kernel treats every error except ENXIO as "no
+/// such name", and may then create the name.  So only errors that mean this are reported as ENOENT.
+pub(super) fn lookup_errno(e: FsError) -> Errno {
+    match e {
+        FsError::NotFound | FsError::Stale => Errno::ENOENT,
+        FsError::NameTooLong | FsError::Invalid => Errno::ENOENT,
+        _ => Errno::ENXIO,
     }
 }
 
@@ -126,8 +125,8 @@ mod tests {
             (FsError::TimedOut, Errno::EIO, Errno::ENXIO),
             (FsError::NoQuorum, Errno::EIO, Errno::ENXIO),
         ] {
-            assert_eq!(lookup_errno(CacheMode::Kernel, e), kernel);
-            assert_eq!(lookup_errno(CacheMode::Fused, e), fused);
+            assert_eq!(errno(e), kernel);
+            assert_eq!(lookup_errno(e), fused);
         }
     }
 }

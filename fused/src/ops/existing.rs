@@ -26,7 +26,7 @@ use super::{Caller, Dentry, Ops, Response};
 use crate::state::access::is_permitted;
 use crate::util::lock;
 use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};
-use common::msg::FsOp;
+use common::msg::{FsOp, LookedUp};
 use common::xattr::ACL_ACCESS;
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
@@ -150,8 +150,12 @@ impl Ops {
 
     /// Opens the file for a moment, which raftd refuses if another mount executes it.
     fn check_not_running(&self, create: Create, ino: InodeNo) {
-        let (write, held) = (true, true);
-        let op = FsOp::Open { ino, write, held };
+        let (write, looked_up) = (true, LookedUp::Pinned);
+        let op = FsOp::Open {
+            ino,
+            write,
+            looked_up,
+        };
         self.step(create, ino, op, move |ops, create, _| {
             ops.release_inode(ino);
             ops.truncate_existing(create, ino);
@@ -184,7 +188,7 @@ impl Ops {
                 lock(&ops.state).note_setattr(&attr, response.index);
             }
             let at = Dentry::new(create.parent, &create.name);
-            let mut entry = ops.entry_out(at, attr, response.index);
+            let mut entry = ops.entry_out(create.caller.pid, at, attr, response.index);
             let mut state = lock(&ops.state);
             // Linux accepts these attributes even if the inode was invalidated meanwhile.
             entry.attr_ttl = Duration::ZERO;

@@ -168,7 +168,7 @@ mod tests {
         let open = FsOp::Open {
             ino,
             write: false,
-            held: false,
+            looked_up: common::msg::LookedUp::Unpinned,
         };
         let short = insert(1, Some(open));
         assert_eq!(requests.oldest(), long);

@@ -77,7 +77,7 @@ impl Ops {
             state.lost_name_count += 1;
         }
         if state.cache_mode == CacheMode::Fused {
-            let dir = lost.filter(|ino| state.parent_pins.is_known(*ino));
+            let dir = lost.filter(|ino| state.parent_pins.tree.contains(*ino));
             drop(state);
             if let Some(dir) = dir {
                 self.find_new_ancestors(dir, Vec::new());

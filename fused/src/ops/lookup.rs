@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! LOOKUP and FORGET.
+//! LOOKUP on Linux, and FORGET.  resolve.rs has LOOKUP on OpenBSD.
 
-use super::errno::{errno, lookup_errno};
+use super::errno::errno;
 use super::request::attr_of;
 use super::{Caller, Dentry, Ops, Reply, Slot};
 use crate::state::CacheMode;
@@ -53,42 +53,22 @@ pub(super) struct Lookup {
 }
 
 impl Ops {
-    /// Handles LOOKUP.  On OpenBSD, fused itself answers from its name cache, and resolves the
-    /// inode numbers that dfsd's lookup process uses as names.  A read lease may show that the
-    /// name is missing.  Everything else goes to raftd.
+    /// Handles LOOKUP.  A read lease may show that the name is missing.  Everything else goes to
+    /// raftd.
     pub fn lookup(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
         let Dentry { parent, name } = at;
         let mut state = lock(&self.state);
-        let cache_mode = state.cache_mode;
-        if is_dot(name) && cache_mode == CacheMode::Kernel {
+        if state.cache_mode == CacheMode::Fused {
+            drop(state);
+            return self.resolve(caller, at, reply);
+        } else if is_dot(name) {
             drop(state);
             return self.lookup_by_handle(caller, at, reply);
-        }
-        let requested = match caller.cred.uid {
-            0 => state.parent_pins.resolve_numeric(name, caller.pid),
-            _ => None,
-        };
-        let found = requested.map(|ino| state.last_dir_attr(ino));
-        let found = found.or_else(|| {
-            let ino = state.name_cache.get(parent, name)?;
-            state.cached_attr(ino)
-        });
-        if let Some(attr) = found {
-            state.inodes.looked_up(attr.ino);
-            if attr.is_dir() {
-                state.parent_pins.set_parent(attr.ino, parent);
-            }
-            drop(state);
-            return reply(Ok(EntryOut {
-                attr,
-                attr_ttl: Duration::ZERO,
-                entry_ttl: Duration::ZERO,
-            }));
         }
         let alias = state.lookup_process.alias.as_ref();
         let alias = alias.filter(|(alias, _)| alias == name && caller.cred.uid == 0);
         let alias = alias.map(|(_, ino)| *ino);
-        let pin = !is_dot(name) && state.note_retry_lookup(caller.pid, parent);
+        let pin = state.note_retry_lookup(caller.pid, parent);
         let is_missing = !pin && self.is_missing(&mut state, parent, name);
         drop(state);
         let lookup = Lookup {
@@ -97,12 +77,12 @@ impl Ops {
             name: name.to_vec(),
             began: Instant::now(),
             pin,
-            is_confirmed: is_dot(name),
+            is_confirmed: false,
             tries: LOOKUP_TRIES,
             reply,
         };
         match (check_name(name), alias) {
-            (Err(e), _) if !is_dot(name) => (lookup.reply)(Err(lookup_errno(cache_mode, e))),
+            (Err(e), _) => (lookup.reply)(Err(errno(e))),
             (_, Some(ino)) => {
                 self.request(
                     caller.cred,
@@ -164,7 +144,8 @@ impl Ops {
     }
 
     pub(super) fn reply_found(&self, lookup: Lookup, attr: Attr, index: u64) {
-        let mut entry = self.entry_out(Dentry::new(lookup.parent, &lookup.name), attr, index);
+        let at = Dentry::new(lookup.parent, &lookup.name);
+        let mut entry = self.entry_out(lookup.caller.pid, at, attr, index);
         lock(&self.state).note_attr_reply(lookup.caller.pid, entry.attr.ino, index);
         if lookup.pin {
             // The pinned result is valid for this system call only.
@@ -176,7 +157,6 @@ impl Ops {
     /// Replies that the name does not exist as of log `index`.
     pub(super) fn reply_missing(&self, lookup: Lookup, index: u64) {
         let mut state = lock(&self.state);
-        state.cache_lookup(Dentry::new(lookup.parent, &lookup.name), None, index);
         state.dentries.remove(lookup.parent, &lookup.name, index);
         state.estale.lookup_failed(lookup.caller.pid);
         drop(state);
@@ -202,9 +182,8 @@ impl Ops {
             })
         });
         let Some(attr) = attr else {
-            let e = lookup_errno(state.cache_mode, e);
             drop(state);
-            return self.reply_error(lookup, e);
+            return self.reply_error(lookup, errno(e));
         };
         state.inodes.looked_up(attr.ino);
         drop(state);
@@ -228,12 +207,17 @@ impl Ops {
         }
     }
 
-    /// Handles FORGET.  The last one drops the inode's state, and releases a removed directory.
+    /// Takes back lookups that the kernel has not counted.
     pub fn forget(&self, ino: InodeNo, nlookup: u64) {
+        self.forget_by(0, ino, nlookup);
+    }
+
+    /// Handles FORGET.  The last one drops the inode's state, and releases a removed directory.
+    pub fn forget_by(&self, pid: u32, ino: InodeNo, nlookup: u64) {
         let mut state = lock(&self.state);
         let orphan = state.inodes.forget(ino, nlookup);
         let known = state.inodes.is_known(ino);
-        state.parent_pins.note_forget(ino, known);
+        state.parent_pins.tree.note_forget(ino, pid, nlookup, known);
         if !known {
             state.stale_dentries.note_forget(ino);
             state.dentries.note_forget(ino);
@@ -246,14 +230,11 @@ impl Ops {
     }
 
     /// Builds the reply for a name that resolved to `attr` as of log `index`, and counts a lookup.
-    pub(super) fn entry_out(&self, at: Dentry, attr: Attr, index: u64) -> EntryOut {
+    pub(super) fn entry_out(&self, pid: u32, at: Dentry, attr: Attr, index: u64) -> EntryOut {
         let Dentry { parent, name } = at;
         let mut state = lock(&self.state);
         let out = state.attr_out_of_lookup(attr, index);
         let attr = &out.attr;
-        if attr.is_dir() && !is_dot(name) {
-            state.parent_pins.set_parent(attr.ino, parent);
-        }
         if !state.changes.name_changed_since(parent, name, index) {
             state.stale_dentries.walked(attr.ino, Instant::now());
         }
@@ -261,6 +242,7 @@ impl Ops {
         let entry_ttl = self.send_name(&mut state, at, attr, index);
         self.prune_if_needed(&mut state);
         drop(state);
+        self.note_parent(pid, parent, attr);
         EntryOut {
             attr: out.attr,
             attr_ttl: out.ttl,

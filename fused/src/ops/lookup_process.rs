@@ -50,6 +50,8 @@ impl Ops {
             return;
         };
         if state.cache_mode == CacheMode::Fused {
+            let timer = self.clone();
+            spawn("pins", move || timer.run_pin_timer());
             return spawn("lookups", move || ops.read_lookup_acks(socket));
         }
         let sender = std::mem::take(&mut state.parent_pins).lookups();

@@ -31,6 +31,7 @@ mod errno;
 mod exec;
 mod existing;
 mod follow;
+mod getattr;
 mod groups;
 mod inflight;
 pub mod interrupt;
@@ -46,6 +47,7 @@ mod read_lease;
 pub mod readdir;
 mod reconnect;
 mod request;
+mod resolve;
 mod retry;
 mod revalidate;
 mod size;
@@ -64,6 +66,7 @@ use self::outage::Outage;
 use self::read::BackingRead;
 use self::write::PendingWrite;
 use crate::raftd::{free_spare_buffers, RaftdChannel};
+use crate::state::appends::Appends;
 use crate::state::changes::RecentChanges;
 use crate::state::dentries::Dentries;
 use crate::state::dir_cache::DirCache;
@@ -74,6 +77,7 @@ use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
 use crate::state::kernel_cache::ThreadTable;
 use crate::state::lock_owners::LockOwners;
+use crate::state::lookup_pins::LookupPins;
 use crate::state::lookup_process::LookupProcess;
 use crate::state::mirror::Saved;
 use crate::state::name_cache::NameCache;
@@ -263,6 +267,10 @@ struct State {
     /// The deferred answers to `AwaitUnlocks` that wait for a RELEASE of the inode.
     release_waiters: HashMap<InodeNo, Vec<ReqId>>,
     parent_pins: ParentPins,
+    lookup_pins: LookupPins,
+    /// The threads that have lately resolved a name without a quorum, and until when that counts.
+    unverified: HashMap<u32, Instant>,
+    appends: Appends,
     /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and its timer's ID.
     preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
 }
@@ -276,6 +284,8 @@ pub struct Ops {
     outage_changed: Condvar,
     /// Signalled when `State::uses_read_lease` becomes true.
     read_lease_used: Condvar,
+    /// Signalled when `ParentPins::is_busy` may have become true.
+    parent_pins_used: Condvar,
     /// The kernel's requests that a signal can end.
     calls: Arc<Calls>,
     /// Access to /proc, where it exists.
@@ -321,6 +331,7 @@ impl Ops {
             timer: Condvar::new(),
             outage_changed: Condvar::new(),
             read_lease_used: Condvar::new(),
+            parent_pins_used: Condvar::new(),
             calls: Arc::default(),
             processes,
             recent_creds: Mutex::default(),

@@ -48,7 +48,7 @@ impl Ops {
             inodes.push(ino);
         }
         self.send_create(caller, parent, op, move |ops, response| {
-            match ops.finish_entry(&done, Dentry::new(parent, &name), response) {
+            match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
                 Ok(entry) => {
                     lock(&ops.state).end_retry(pid);
                     reply(Ok(entry));
@@ -59,14 +59,20 @@ impl Ops {
     }
 
     /// Updates the caches if `op` has created the name `at`, and builds the reply.
-    fn finish_entry(&self, op: &FsOp, at: Dentry, response: Response) -> Result<EntryOut, FsError> {
+    fn finish_entry(
+        &self,
+        pid: u32,
+        op: &FsOp,
+        at: Dentry,
+        response: Response,
+    ) -> Result<EntryOut, FsError> {
         let (attr, index) = (attr_of(response.result?), response.index);
         let mut state = lock(&self.state);
         state.local_mutation(op, response.dirs, index);
         let linked = matches!(op, FsOp::Link { .. });
         let counted = state.cache_mode == CacheMode::Kernel || !linked;
         drop(state);
-        let mut entry = self.entry_out(at, attr, index);
+        let mut entry = self.entry_out(pid, at, attr, index);
         if !counted {
             // OpenBSD ignores the reply to LINK, so it does not count as a lookup.
             self.forget(entry.attr.ino, 1);
@@ -190,7 +196,7 @@ impl Ops {
         let (done, pid) = (op.clone(), caller.pid);
         self.send_create(caller, parent, op, move |ops, response| {
             let slot = response.slot;
-            let entry = match ops.finish_entry(&done, Dentry::new(parent, &name), response) {
+            let entry = match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
                 Ok(entry) => entry,
                 Err(FsError::Stale) if !excl => return ops.lose_create(create),
                 Err(e) => return (create.then)(ops, Err(ops.errno_for_dirs(pid, &[parent], e))),
@@ -253,6 +259,10 @@ impl Ops {
         let (done, pid) = (op.clone(), caller.pid);
         let dirs: Vec<_> = changed_names(&op).map(|(parent, _)| parent).collect();
         let inodes = (dirs.clone(), Resolution::Cached);
+        // The kernel has locked the target of a rename, but not its source.
+        if let Some((parent, name)) = changed_names(&op).last() {
+            self.unpin_removed(Dentry::new(parent, name));
+        }
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {
                 ops.update_renamed_parent(&done);

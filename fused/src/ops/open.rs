@@ -22,7 +22,7 @@ use crate::state::open_cache::OpenedFile;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Attr, Fh, FsError, InodeNo};
-use common::msg::{FsOp, FsRep};
+use common::msg::{FsOp, FsRep, LookedUp};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
@@ -74,6 +74,14 @@ impl State {
         }
     }
 
+    /// Records an OPEN on OpenBSD, whose writes will not repeat its flags.
+    fn note_append_flag(&mut self, pid: u32, ino: InodeNo, flags: i32) {
+        if flags & libc::O_ACCMODE != libc::O_RDONLY {
+            self.appends
+                .note_open(ino, pid, flags & libc::O_APPEND != 0);
+        }
+    }
+
     /// Records the data version of a file being opened.  Returns whether the kernel may keep its
     /// page cache: the version is unchanged, and no page invalidation is being delayed.
     pub(super) fn may_keep_cache(&mut self, attr: &Attr) -> bool {
@@ -90,8 +98,8 @@ impl Ops {
         lock(&self.state).cannot_map_direct = true;
     }
 
-    /// Handles OPEN.  `held` lets raftd open an unlinked file that a lookup has pinned during this
-    /// thread's retry after ESTALE.  An open by file handle looks up no name, so it pins nothing.
+    /// Handles OPEN.  raftd opens an unlinked file if a lookup has pinned it: on Linux during this
+    /// thread's retry after ESTALE, on OpenBSD always.  An open by file handle looks up no name.
     pub fn open(&self, caller: Caller, ino: InodeNo, flags: i32, reply: Reply<OpenOut>) {
         let Caller { cred, pid } = caller;
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
@@ -102,7 +110,6 @@ impl Ops {
             return reply(Ok(opened));
         }
         let (mut state, began) = (lock(&self.state), Instant::now());
-        let held = state.estale.has_pinned(pid, ino);
         let call = OpenCall {
             pid,
             began,
@@ -118,15 +125,24 @@ impl Ops {
         }
         // raftd lets a pinned file be opened after its unlink.  The open cache's pin is not an open
         // file, so fused must refuse that open itself.
-        let needs_name = !held && !state.may_be_open(ino);
+        let looked_up = match state.lookup_pins.begin_request(ino) {
+            true => LookedUp::Current,
+            false if state.estale.has_pinned(pid, ino) => LookedUp::Pinned,
+            false => LookedUp::Unpinned,
+        };
+        let needs_name = looked_up == LookedUp::Unpinned && !state.may_be_open(ino);
         drop(state);
-        self.request(
-            cred,
-            FsOp::Open { ino, write, held },
-            move |ops, response| {
-                ops.on_opened(call, needs_name, response);
-            },
-        );
+        let op = FsOp::Open {
+            ino,
+            write,
+            looked_up,
+        };
+        self.request(cred, op, move |ops, response| {
+            if looked_up == LookedUp::Current {
+                lock(&ops.state).lookup_pins.end_request(ino);
+            }
+            ops.on_opened(call, needs_name, response);
+        });
     }
 
     /// Keeps `fh` for the OPEN that OpenBSD sends after MKNOD.  A timer closes it if none comes.
@@ -151,6 +167,7 @@ impl Ops {
         state.preopened.remove(&ino);
         let mut opened = state.open_handle(ino, flags);
         opened.no_flush = false;
+        state.note_append_flag(pid, ino, flags);
         state.handles.close(preopened);
         // OpenBSD sends no FLUSH for a read-only handle, so its close could not wait for a SETATTR.
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
@@ -229,6 +246,7 @@ impl Ops {
         opened.keep_cache = keep_cache && !state.must_see_reads(&self.mount, ino, flags);
         if state.cache_mode == CacheMode::Fused {
             state.attr_out(attr, index);
+            state.note_append_flag(pid, ino, flags);
         }
         if suid_cleared {
             self.drop_cached_inode(&mut state, ino, None);
@@ -267,6 +285,9 @@ impl Ops {
         if state.handles.close(fh).is_some() {
             if let Some(active) = state.inodes.if_active(ino) {
                 active.opens = active.opens.saturating_sub(1);
+                if active.opens == 0 {
+                    state.appends.note_release(ino);
+                }
             }
             state.inodes.drop_if_unused(ino);
             drop(state);

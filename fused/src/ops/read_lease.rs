@@ -16,8 +16,10 @@
 //!
 //! raftd shares its lease with a read-heavy mount.  fused then caches the responses to read-only
 //! opens, and reuses them for files that the lease covers and that have had no invalidation.
+//! One thread sweeps that cache and the pins of lookups.
 
 use super::{Ops, State};
+use crate::state::lookup_pins::Use;
 use crate::state::open_cache::OpenedFile;
 use crate::state::read_lease::ReadLease;
 use crate::state::CacheMode;
@@ -51,7 +53,21 @@ impl State {
     }
 
     fn uses_read_lease(&self) -> bool {
-        self.leased_reads > 0 || !self.open_cache.is_empty()
+        self.leased_reads > 0 || !self.open_cache.is_empty() || self.lookup_pins.count() > 0
+    }
+
+    /// Returns the lookup pins that have ended.
+    fn sweep_lookup_pins(&mut self, is_dirty: bool) -> Vec<InodeNo> {
+        let lease = self.read_lease.as_ref();
+        let may_cache = is_dirty || lease.is_some_and(|lease| lease.expired_for() <= RENEWAL_WAIT);
+        self.lookup_pins.sweep(|ino| match self.inodes.get(ino) {
+            _ if self.outage.is_some() => Use::Awaited,
+            Some(inode) if inode.has_pending() => Use::Awaited,
+            Some(inode) if may_cache && inode.cached_attr().is_some_and(|a| a.nlink > 0) => {
+                Use::Cached
+            }
+            _ => Use::Unused,
+        })
     }
 }
 
@@ -72,9 +88,10 @@ pub(super) fn start(ops: &Arc<Ops>) {
 impl Ops {
     fn sweep_open_cache(&self) {
         let mut state = lock(&self.state);
-        let dropped = state.open_cache.sweep(Instant::now());
+        let mut dropped = state.open_cache.sweep(Instant::now());
+        dropped.extend(state.sweep_lookup_pins(self.mount.dirty));
         let reads = std::mem::take(&mut state.leased_reads);
-        let unpinned_opens = state.open_cache.unpinned_opens();
+        let unpinned_opens = state.open_cache.unpinned_opens() - state.lookup_pins.count() as i64;
         let reported = state.reported_unpinned.replace(unpinned_opens);
         drop(state);
         for ino in dropped {
@@ -88,13 +105,13 @@ impl Ops {
         }
     }
 
-    fn wake_sweeper(&self, state: &State) {
+    pub(super) fn wake_sweeper(&self, state: &State) {
         if !state.uses_read_lease() {
             self.read_lease_used.notify_one();
         }
     }
 
-    fn count_leased_read(&self, state: &mut State) {
+    pub(super) fn count_leased_read(&self, state: &mut State) {
         self.wake_sweeper(state);
         state.leased_reads = state.leased_reads.saturating_add(1);
     }
@@ -102,7 +119,7 @@ impl Ops {
     /// Opens `ino` for reading, if that needs no request.
     pub(super) fn open_cached(&self, state: &mut State, ino: InodeNo) -> Option<OpenedFile> {
         let lease = state.read_lease.as_ref()?;
-        let is_leased = || !state.inodes.has_pending(ino) && lease.covers(ino);
+        let is_leased = || !state.inodes.has_pending(ino) && lease.covers(&[ino]);
         let file = state.open_cache.open(ino, is_leased)?;
         self.count_leased_read(state);
         Some(file)

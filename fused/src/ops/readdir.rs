@@ -28,10 +28,6 @@ use std::time::Duration;
 const DIRENT_SIZE: usize = 24;
 const DIRENTPLUS_SIZE: usize = 152;
 
-/// The smallest buffer that OpenBSD uses, that of getcwd(3).  Its kernel converts the entries,
-/// adding a NUL to each name, and leaks the reply's memory if they then do not fit.
-const OPENBSD_DIR_SIZE: u32 = 4096;
-
 /// A directory entry for the kernel.  One with attributes counts as a lookup.
 pub struct DirentOut {
     pub dirent: Dirent,
@@ -73,13 +69,9 @@ impl Ops {
     ) {
         let (ino, fh, after) = (at.ino, at.fh, Cookie(at.offset));
         let mut state = lock(&self.state);
-        let size = match state.cache_mode {
-            CacheMode::Kernel => {
-                state.inodes.get_or_new(ino).listed = true;
-                size
-            }
-            CacheMode::Fused => OPENBSD_DIR_SIZE,
-        };
+        if state.cache_mode == CacheMode::Kernel {
+            state.inodes.get_or_new(ino).listed = true;
+        }
         let accessed = state.take_atime_due(&self.mount, ino);
         drop(state);
         if accessed {
@@ -111,7 +103,7 @@ impl Ops {
     }
 
     /// Prepares as many `entries` as fit in `size` bytes, and counts those with attributes as
-    /// lookups.  OpenBSD needs one more byte for each name, for a NUL.
+    /// lookups.  OpenBSD adds a NUL to each name, and leaks the reply if they then do not fit.
     fn dirents_out(
         &self,
         dir: InodeNo,

@@ -44,7 +44,10 @@ impl State {
     fn claims(&self) -> Vec<Claim> {
         let slots = self.snapshot_slots.iter();
         let slots = slots.map(|(&slot, &(id, _))| Claim::SnapshotSlot { slot, id });
-        let known = self.inodes.in_use().map(Claim::Known);
+        // The kernel can return to a forgotten directory through "..".
+        let dirs = self.parent_pins.tree.inodes();
+        let dirs = dirs.filter(|ino| !self.inodes.is_known(*ino));
+        let known = self.inodes.in_use().chain(dirs).map(Claim::Known);
         let lost = self.lost_locks.iter();
         known
             .chain(lost.map(|&(ino, owner)| Claim::LostLock { ino, owner }))

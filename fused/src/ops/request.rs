@@ -100,7 +100,10 @@ impl Ops {
     ) -> ReqId {
         let takes_reference = matches!(
             op,
-            FsOp::Open { .. } | FsOp::LookupPin { .. } | FsOp::Lock { .. }
+            FsOp::Open { .. }
+                | FsOp::LookupPin { .. }
+                | FsOp::LookupCurrent { .. }
+                | FsOp::Lock { .. }
         );
         debug_assert!(state.local_refusal(&self.mount, op).is_none());
         let has_effect = op.is_mutation() || takes_reference;
@@ -236,7 +239,7 @@ mod tests {
             FsOp::Open {
                 ino,
                 write: true,
-                held: false,
+                looked_up: common::msg::LookedUp::Unpinned,
             },
             FsOp::Getattr { ino },
             FsOp::Fsync { ino },

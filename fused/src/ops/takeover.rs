@@ -27,19 +27,25 @@ use std::io;
 use std::time::Instant;
 
 impl Ops {
-    pub fn take_over(&self, inheritance: &Inheritance) -> io::Result<()> {
+    pub fn take_over(&self, inheritance: &Inheritance, kernel_caches: bool) -> io::Result<()> {
         let (mut state, expires) = (lock(&self.state), Instant::now() + TTL);
         state.has_reconnected = true;
+        state.parent_pins.note_takeover(Instant::now());
         let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
         let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
         inheritance.for_each(|fact| match fact {
-            Fact::Init(_) => {}
+            Fact::Init(_) | Fact::Request { .. } => {}
             Fact::Inode(saved) => state.inodes.restore(saved),
             Fact::Name { parent, name, ino } => {
                 state.dentries.restore((parent, name.into()), ino, expires)
             }
             Fact::OldName { parent, name } => state.dentries.restore_old((parent, name.into())),
-            Fact::Handle(saved) => state.handles.restore(saved),
+            Fact::Handle(saved) => {
+                if saved.write && !kernel_caches {
+                    state.appends.restore(saved.ino, false);
+                }
+                state.handles.restore(saved);
+            }
             Fact::DirHandle { fh, ino, opener } => {
                 state.dir_streams.insert(ino, fh);
                 state.dir_streams.publish(ino, fh, opener);
@@ -56,7 +62,13 @@ impl Ops {
                 parent,
                 known,
                 new,
-            } => state.parent_pins.put(ino, parent, known, new),
+            } => state.parent_pins.tree.restore(ino, parent, known, !new),
+            Fact::LookupPin { ino } => drop(state.lookup_pins.insert(ino)),
+            Fact::Appending { ino } => state.appends.restore(ino, true),
+            Fact::EndOfFile { ino, thread, size } => {
+                state.appends.restore(ino, false);
+                state.appends.note_size(ino, thread, size);
+            }
         })?;
         for (ino, owner, fh) in lockers {
             // A program's file is locked before its handle is published.
@@ -88,6 +100,7 @@ impl Ops {
             state.inodes.activate(*ino).opens += 1;
         }
         pinned.extend(state.inodes.orphans());
+        pinned.extend(state.lookup_pins.inodes());
         drop(state);
         pinned
             .into_iter()
@@ -114,6 +127,11 @@ impl Ops {
             drop(state);
             self.release(fh);
         }
+    }
+
+    /// The handle that a predecessor has opened for request `opener`.
+    pub fn inherited_handle(&self, opener: u64) -> Option<Fh> {
+        lock(&self.state).handles.opened_by(opener)
     }
 
     /// Whether a handle exists that the kernel has yet to ask for, and would never close.

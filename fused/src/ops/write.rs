@@ -34,10 +34,12 @@ use super::errno::errno;
 use super::request::unexpected_response;
 use super::{Caller, Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
+use crate::state::appends::Placement;
 use crate::state::handle::{Report, Rollback, Unapplied};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
+use common::log_warnx;
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
@@ -56,6 +58,8 @@ pub struct WriteIn<'a> {
     /// Writeback of a mapping, for which the kernel only guesses the handle and the caller.
     pub mapped: bool,
     pub kill_priv: KillPriv,
+    /// It may not be an append at all, so it fails unless it lands at its offset.
+    pub is_ambiguous: bool,
 }
 
 /// A WRITE in flight.  `reply` is None once the kernel has been answered.
@@ -65,6 +69,7 @@ pub struct PendingWrite {
     offset: u64,
     pub(super) len: u32,
     append: bool,
+    is_ambiguous: bool,
     direct: bool,
     pub(super) sync: bool,
     /// It was sent on the control channel.
@@ -128,6 +133,19 @@ impl State {
 }
 
 impl Ops {
+    /// Adds the flags that OpenBSD omits to a WRITE of thread `pid`.  Does nothing on Linux.
+    pub fn recognize_append(&self, pid: u32, write: &mut WriteIn<'_>) {
+        let (FilePos { ino, offset, .. }, len) = (write.at, write.data.len());
+        match lock(&self.state).appends.place(ino, pid, offset, len) {
+            Placement::AtOffset => (),
+            Placement::AtEnd => write.flags |= libc::O_APPEND,
+            Placement::Ambiguous => {
+                write.flags |= libc::O_APPEND | libc::O_SYNC;
+                write.is_ambiguous = true;
+            }
+        }
+    }
+
     /// Handles WRITE: waits if too much data is queued for raftd, then sends it.  Fails instead if
     /// an earlier, acknowledged write on the handle has failed, or the mount cannot be written.
     pub fn write(&self, cred: Cred, write: WriteIn<'_>, reply: Reply<u32>) {
@@ -233,6 +251,7 @@ impl Ops {
             offset,
             len,
             append,
+            is_ambiguous: write.is_ambiguous,
             direct,
             sync,
             on_control,
@@ -355,6 +374,13 @@ impl Ops {
         let Some(reply) = write.reply else {
             return;
         };
+        if write.is_ambiguous && offset != write.offset {
+            let point = self.mount.point.display();
+            log_warnx!(
+                "mount {point}: inode {ino}: write has met a remote append: stored after it"
+            );
+            return reply(Err(Errno::EIO));
+        }
         let len = write.len;
         match stale_pages && write.direct {
             // A buffered write locks its pages until the reply, so it cannot await invalidation.

@@ -15,81 +15,97 @@
 //! Pins the parents of the directories in use, to avoid a hang in OpenBSD's kernel.
 //!
 //! That kernel resolves ".." itself, by the inode number of the directory in which it found the
-//! child.  If it has reclaimed that vnode meanwhile, it creates one without a type, returns EIO and
-//! leaves it locked, which soon hangs the machine.  But it first sends a GETATTR for the child, to
-//! check search permission.  fused defers that reply until dfsd's lookup process (src/lookup.rs)
-//! has opened the parent, which keeps its vnode alive.  The paths that it sends to that process
-//! consist of inode numbers, so that renames and removals do not affect them:
+//! child (dir_tree.rs).  If it has reclaimed that vnode meanwhile, it creates one without a type,
+//! returns EIO and leaves it locked, which soon hangs the machine.  But it first sends a GETATTR for
+//! the child, to check search permission.  That GETATTR succeeds only while the parent's vnode is
+//! in use, and otherwise waits, and fails at its deadline.  The vnode is in use if:
 //!
-//! ```text
-//! path = [name *("/" name)] "\n"    relative to the root of the mount; empty: the root
-//! name = %x01 decimal-inode         resolves only for uid 0, while the path is outstanding
-//! done = "\n"                       one acknowledgement for each path, in order
-//! ```
+//! - dfsd's lookup process has the parent open.  It opens the ancestors first, one at a time.
+//! - A thread has the parent locked and waits for the child, or has locked both, as unveil(2) does.
+//!   The lookup process then waits for the same GETATTR.  fused cannot see locks, so it concludes
+//!   this when both that process and the child's finder have been stuck for `STUCK_TIME`.
 //!
-//! The kernel keeps a directory locked during a request, so ancestors are opened first, one by one.
-//! A moved directory is opened in the same way, since only a lookup tells the kernel its new
-//! parent.
+//! The lookup process also opens a moved directory, since only a lookup tells the kernel its new
+//! parent, and at times the root, to find out whether that can still be locked.
 
-use super::mirror::{Fact, Saved};
+use super::dir_tree::{DirTree, Link};
 use common::fs::{InodeNo, ReqId};
+use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX};
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-/// How many directories the lookup process is sure to keep open, and for how long.  It really keeps
-/// a few more, and closes them after being idle for twice that time.
-const OPEN_MAX: usize = 48;
-const OPEN_FOR: Duration = Duration::from_millis(500);
-/// The longest path to send, in bytes.  The kernel accepts 1023.
-const PATH_LEN_MAX: usize = 1000;
-/// How many outstanding paths fit in the socket buffer.
-const SENT_MAX: usize = 100;
-const MARK: u8 = 1;
+/// How often `advance` must be called while `is_busy`.
+pub const TICK: Duration = Duration::from_millis(25);
+const STUCK_TIME: Duration = Duration::from_millis(50);
+/// An unused directory is closed after this time, or the mount would stay busy.
+const IDLE: Duration = Duration::from_secs(1);
+/// For this long after its LOOKUP, a finder's own GETATTR may belong to the same system call.
+const CALL_TIME: Duration = Duration::from_secs(1);
+/// For this long after a takeover, a thread may be a finder that only the predecessor knew.
+const TAKEOVER_TIME: Duration = Duration::from_secs(2);
+/// The most directories that are opened for one job, before the next one has its turn.
+const STEPS_MAX: usize = 64;
 
-#[derive(Default)]
-struct Dir {
-    /// The directory in which the kernel last found this one.
-    parent: InodeNo,
-    /// The number of entries that have this one as `parent`.
-    children: usize,
-    /// The kernel has not forgotten the directory.
-    known: bool,
-    /// The next GETATTR is that of a new vnode.  The kernel then has the parent locked, so the
-    /// parent needs no pin, and the lookup process could not open it.
-    new: bool,
-    saved: Saved,
+const _: () = assert!(GRACE.as_millis() <= IDLE.as_millis());
+
+/// A GETATTR whose reply is deferred.
+#[derive(Clone, Copy)]
+pub struct Getattr {
+    pub ino: InodeNo,
+    pub thread: u32,
+    pub began: Instant,
 }
 
-impl Dir {
-    fn save(&mut self, ino: InodeNo) {
-        let Dir {
-            parent, known, new, ..
-        } = *self;
-        self.saved = Fact::Parent {
-            ino,
-            parent,
-            known,
-            new,
+/// Work that needs the parents of a directory open.
+#[derive(Clone, Copy)]
+enum Job {
+    Reply(ReqId, Getattr),
+    /// Open the directory in its new parent.
+    Move(InodeNo),
+}
+
+impl Job {
+    fn ino(&self) -> InodeNo {
+        match self {
+            Job::Reply(_, getattr) => getattr.ino,
+            Job::Move(ino) => *ino,
         }
-        .save();
     }
+}
+
+struct OpenDir {
+    used_at: Instant,
+    /// A reply has relied on it.
+    is_pin: bool,
+}
+
+/// The unanswered request to the lookup process.
+#[derive(Clone, Copy)]
+struct Opening {
+    parent: InodeNo,
+    dir: InodeNo,
+    since: Instant,
 }
 
 #[derive(Default)]
 pub struct ParentPins {
     /// The socket to the lookup process.  None on Linux.
     lookups: Option<File>,
-    /// The thread ID of the lookup process, once it has sent a request.
+    /// The thread ID of the lookup process, once it has looked up a name.
     lookup_thread: Option<u32>,
-    dirs: HashMap<InodeNo, Dir>,
-    /// Deferred replies, by the directory that must be opened first.
-    waiters: HashMap<InodeNo, Vec<ReqId>>,
-    /// The paths that the lookup process has not acknowledged yet, oldest first.
-    sent: VecDeque<Vec<InodeNo>>,
-    /// The directories that the lookup process has opened, and when; oldest first.
-    open: VecDeque<(InodeNo, Instant)>,
+    pub tree: DirTree,
+    open: HashMap<InodeNo, OpenDir>,
+    opening: Option<Opening>,
+    jobs: VecDeque<Job>,
+    /// The directories to open next, from the last to the first.
+    steps: Vec<InodeNo>,
+    /// An open has failed, and the next one waits until then.
+    retry_at: Option<Instant>,
+    taken_over_at: Option<Instant>,
+    /// The kernel has created a vnode without a type.
+    pub has_locked_vnode: bool,
 }
 
 impl ParentPins {
@@ -105,180 +121,206 @@ impl ParentPins {
         self.lookups.as_ref()?.try_clone().ok()
     }
 
-    /// Records that a lookup found directory `ino` in `parent`.  Does nothing on Linux.
-    pub fn set_parent(&mut self, ino: InodeNo, parent: InodeNo) {
-        if self.lookups.is_some() && ino != InodeNo::ROOT {
-            let new = self.dirs.get(&ino).is_none_or(|dir| dir.new || !dir.known);
-            self.put(ino, parent, true, new);
-        }
+    pub fn note_takeover(&mut self, now: Instant) {
+        self.taken_over_at = Some(now);
     }
 
-    /// Stores the entry of a directory, also one of the predecessor.
-    pub fn put(&mut self, ino: InodeNo, parent: InodeNo, known: bool, new: bool) {
-        let dir = self.dirs.entry(ino).or_default();
-        let before = std::mem::replace(&mut dir.parent, parent);
-        (dir.known, dir.new) = (known, new);
-        dir.save(ino);
-        if before != parent {
-            self.dirs.entry(parent).or_default().children += 1;
-            self.remove_child(before);
-        }
+    pub fn is_busy(&self) -> bool {
+        !self.jobs.is_empty() || !self.open.is_empty()
     }
 
-    /// Whether `ino` is a directory that the kernel has not forgotten.
-    pub fn is_known(&self, ino: InodeNo) -> bool {
-        self.dirs.get(&ino).is_some_and(|dir| dir.known)
+    /// How long the lookup process has been opening its present directory.
+    pub fn blocked_for(&self, now: Instant) -> Duration {
+        self.opening.map_or(Duration::ZERO, |o| now - o.since)
     }
 
-    /// Whether a path from the root to `ino` is recorded.
-    pub fn has_path(&self, ino: InodeNo) -> bool {
-        let parent = self.dirs.get(&ino).map(|dir| dir.parent);
-        ino == InodeNo::ROOT || parent.is_some_and(|parent| parent != InodeNo::default())
+    pub fn is_lookup_thread(&self, thread: u32) -> bool {
+        self.lookup_thread == Some(thread)
     }
 
-    /// After directory `ino` was moved, has dfsd's lookup process open it at its new location,
-    /// since OpenBSD updates ".." only on a lookup.  `ancestors` runs from a directory with a
-    /// recorded path down to the new parent.
-    pub fn moved(&mut self, ino: InodeNo, ancestors: &[InodeNo], now: Instant) {
-        let (Some(first), Some(dir)) = (ancestors.first(), self.dirs.get(&ino)) else {
-            return;
+    /// The directory that the lookup process is opening, if it is `name` in `parent`.  Remembers
+    /// `thread` as that process.
+    pub fn resolve(&mut self, parent: InodeNo, name: &[u8], thread: u32) -> Option<InodeNo> {
+        let opening = self.opening.filter(|opening| opening.parent == parent)?;
+        (opening.dir != InodeNo::ROOT && name == name_of(opening.dir).as_bytes()).then(|| {
+            self.lookup_thread = Some(thread);
+            opening.dir
+        })
+    }
+
+    /// Whether `getattr` may succeed now.  If so, its reply must follow at once.
+    pub fn pin(&mut self, getattr: Getattr, now: Instant) -> bool {
+        let links = self.tree.links(getattr.ino);
+        let is_in_use = |link: &Link| {
+            self.open.contains_key(&link.parent) || self.is_locked(link, getattr, now)
         };
-        if !dir.known || ancestors.last() == Some(&dir.parent) {
+        if !links.iter().all(is_in_use) {
+            return false;
+        }
+        for link in links {
+            if let Some(dir) = self.open.get_mut(&link.parent) {
+                (dir.used_at, dir.is_pin) = (now, true);
+            }
+        }
+        true
+    }
+
+    /// Whether a finder has the parent locked until `getattr` is answered.
+    fn is_locked(&self, link: &Link, getattr: Getattr, now: Instant) -> bool {
+        let may_hold = link.finder.is_some_and(|finder| {
+            let is_own = finder.thread == getattr.thread && getattr.began < finder.at + CALL_TIME;
+            (is_own || !finder.has_arrived) && finder.at + STUCK_TIME <= now
+        });
+        let is_unknown = (self.taken_over_at).is_some_and(|at| getattr.began < at + TAKEOVER_TIME);
+        (may_hold || is_unknown)
+            && self.blocked_for(now) >= STUCK_TIME
+            && self.tree.may_have_vnode(link.parent)
+    }
+
+    /// Queues the deferred reply `id`, until `advance` returns it.
+    pub fn defer(&mut self, id: ReqId, getattr: Getattr) {
+        self.jobs.push_back(Job::Reply(id, getattr));
+    }
+
+    /// Drops the replies for which `has_timed_out` is true.
+    pub fn cancel(&mut self, mut has_timed_out: impl FnMut(ReqId) -> bool) {
+        (self.jobs).retain(|job| !matches!(job, Job::Reply(id, _) if has_timed_out(*id)));
+    }
+
+    /// Has the kernel learn that `ino` has moved.  `ancestors` runs from a directory with a known
+    /// path down to the new parent.
+    pub fn moved(&mut self, ino: InodeNo, ancestors: &[InodeNo]) {
+        if !self.tree.contains(ino) {
             return;
         }
-        let before = self.path(dir.parent);
-        let mut path = self.path(*first);
-        path.extend(ancestors.iter().skip(1));
-        // A program inside may be about to follow "..", to the old parent or the new one.
-        self.keep_open(&before, now);
-        self.keep_open(&path, now);
-        path.push(ino);
-        self.send(path);
-    }
-
-    /// Records a FORGET, after which the vnode is new.  `known`: it was looked up again meanwhile.
-    pub fn note_forget(&mut self, ino: InodeNo, known: bool) {
-        if let Some(dir) = self.dirs.get_mut(&ino) {
-            (dir.known, dir.new) = (known, true);
-            dir.save(ino);
-            self.drop_if_unused(ino);
-        }
-    }
-
-    /// The parent of directory `ino`, if it must be pinned before `thread` gets its GETATTR reply.
-    pub fn unpinned_parent(&mut self, ino: InodeNo, thread: u32, now: Instant) -> Option<InodeNo> {
-        let dir = self.dirs.get_mut(&ino)?;
-        if std::mem::take(&mut dir.new) {
-            dir.save(ino);
-            return None;
-        }
-        let parent = dir.parent;
-        let is_open = self.is_open(parent, now, OPEN_FOR);
-        // The lookup process must not wait for itself.
-        (ino != InodeNo::ROOT && !is_open && self.lookup_thread != Some(thread)).then_some(parent)
-    }
-
-    /// Whether the lookup process opened `ino` less than `since` ago, and so still holds it.
-    fn is_open(&self, ino: InodeNo, now: Instant, since: Duration) -> bool {
-        let mut open = self.open.iter();
-        open.any(|(dir, at)| *dir == ino && now.duration_since(*at) < since)
-    }
-
-    /// Pins `ino` and its ancestors.  Reply `id` waits for that, or times out.
-    pub fn pin(&mut self, ino: InodeNo, id: ReqId, now: Instant) {
-        self.waiters.entry(ino).or_default().push(id);
-        self.keep_open(&self.path(ino), now);
-    }
-
-    /// Pins the root and each directory on `path`, top down, unless requested or opened recently.
-    fn keep_open(&mut self, path: &[InodeNo], now: Instant) {
-        for len in 0..=path.len() {
-            let path = path.get(..len).unwrap_or(path);
-            let is_open = self.is_open(end_of(path), now, OPEN_FOR / 2);
-            if !is_open && !self.sent.iter().any(|sent| sent == path) {
-                self.send(path.to_vec());
+        let children = ancestors.iter().skip(1).chain([&ino]);
+        for (parent, child) in ancestors.iter().zip(children) {
+            let is_queued = |job: &Job| matches!(job, Job::Move(ino) if ino == child);
+            if self.tree.set_parent(*child, *parent) && !self.jobs.iter().any(is_queued) {
+                self.jobs.push_back(Job::Move(*child));
             }
         }
     }
 
-    /// Records the acknowledgement of the oldest path.  Returns the replies that waited for it.
-    pub fn done(&mut self, now: Instant) -> Vec<ReqId> {
-        let Some(path) = self.sent.pop_front() else {
-            return Vec::new();
+    /// Has the root opened, unless the lookup process is at work anyway.
+    pub fn probe(&mut self, now: Instant) {
+        if self.opening.is_none() {
+            self.send_open(InodeNo::ROOT, InodeNo::ROOT, now);
+        }
+    }
+
+    /// Records the answer of the lookup process.
+    pub fn opened(&mut self, is_open: bool, now: Instant) {
+        let Some(Opening { dir, .. }) = self.opening.take() else {
+            return;
         };
-        let ino = end_of(&path);
-        self.open.push_back((ino, now));
-        if self.open.len() > OPEN_MAX {
-            self.open.pop_front();
-        }
-        self.waiters.remove(&ino).unwrap_or_default()
-    }
-
-    /// Sends `path` to the lookup process, unless the line is too long or the socket is full.
-    fn send(&mut self, path: Vec<InodeNo>) {
-        let name = |ino: &InodeNo| format!("{}{}", char::from(MARK), ino.0);
-        let names: Vec<_> = path.iter().map(name).collect();
-        let line = names.join("/") + "\n";
-        let fits = line.len() <= PATH_LEN_MAX && self.sent.len() < SENT_MAX;
-        let lookups = self.lookups.as_ref().filter(|_| fits);
-        if lookups.is_some_and(|mut lookups| lookups.write(line.as_bytes()).is_ok()) {
-            self.sent.push_back(path);
+        if !is_open {
+            self.steps.clear();
+            self.retry_at = Some(now + TICK);
+        } else if !self.is_busy() {
+            self.send(Request::Close(dir));
+        } else {
+            let (used_at, is_pin) = (now, false);
+            self.open.entry(dir).or_insert(OpenDir { used_at, is_pin });
         }
     }
 
-    /// Forgets the replies that wait for the lookup process to open `ino`, after a timeout.
-    pub fn cancel(&mut self, ino: InodeNo) {
-        self.waiters.remove(&ino);
-    }
-
-    /// Resolves a name of the form `MARK` + inode number, if the inode is on an outstanding path.
-    /// Remembers `thread` as the lookup process, which must never be made to wait for itself.
-    pub fn resolve_numeric(&mut self, name: &[u8], thread: u32) -> Option<InodeNo> {
-        let digits = name.strip_prefix(&[MARK])?;
-        let ino = InodeNo(std::str::from_utf8(digits).ok()?.parse().ok()?);
-        if !self.sent.iter().flatten().any(|at| *at == ino) {
-            return None;
+    /// Gives the lookup process its next work, and returns the replies to send at once.
+    pub fn advance(&mut self, now: Instant) -> Vec<ReqId> {
+        let (mut ready, mut jobs) = (Vec::new(), std::mem::take(&mut self.jobs));
+        jobs.retain(|job| match *job {
+            Job::Reply(id, getattr) if self.pin(getattr, now) => {
+                ready.push(id);
+                false
+            }
+            Job::Reply(..) => true,
+            Job::Move(ino) => self.tree.may_have_vnode(ino) && self.tree.has_path(ino),
+        });
+        self.jobs = jobs;
+        // While that process is blocked, it could not open a directory again.
+        if self.opening.is_none() && self.retry_at.is_none_or(|at| at <= now) {
+            self.open_next(now);
+            if self.opening.is_none() {
+                self.close_idle(now);
+            }
         }
-        self.lookup_thread = Some(thread);
-        Some(ino)
+        ready
     }
 
-    /// The directories from the root (excluded) down to `ino`.
-    fn path(&self, ino: InodeNo) -> Vec<InodeNo> {
-        let parent = |at: &InodeNo| self.dirs.get(at).map(|dir| dir.parent);
-        let upward = std::iter::successors(Some(ino), parent)
-            .take_while(|at| *at != InodeNo::ROOT)
-            // Remote renames can leave a cycle in the recorded parents.
-            .take(PATH_LEN_MAX);
-        let mut path: Vec<_> = upward.collect();
-        path.reverse();
-        path
-    }
-
-    fn remove_child(&mut self, parent: InodeNo) {
-        if let Some(dir) = self.dirs.get_mut(&parent) {
-            dir.children = dir.children.saturating_sub(1);
-            self.drop_if_unused(parent);
-        }
-    }
-
-    /// Removes `ino` if the kernel has forgotten it and it has no children; likewise its ancestors.
-    fn drop_if_unused(&mut self, mut ino: InodeNo) {
-        while let Some(dir) = self.dirs.get(&ino) {
-            if dir.known || dir.children > 0 {
+    fn open_next(&mut self, now: Instant) {
+        for _ in 0..=self.jobs.len() {
+            if let Some(dir) = self.steps.pop() {
+                let parent = self.tree.parent(dir).unwrap_or(InodeNo::ROOT);
+                let is_reachable = dir == InodeNo::ROOT
+                    || (self.tree.contains(dir) && self.open.contains_key(&parent));
+                if is_reachable && self.make_room(parent, now) {
+                    return self.send_open(parent, dir, now);
+                }
+                self.steps.clear();
+            }
+            let Some(job) = self.jobs.pop_front() else {
                 return;
+            };
+            // A moved directory may be locked for a GETATTR, so all its parents are opened first.
+            let mut parents = self.tree.links(job.ino()).iter().map(|link| link.parent);
+            match parents.find(|parent| !self.open.contains_key(parent)) {
+                Some(parent) => {
+                    self.steps = self.steps_to(parent);
+                    self.jobs.push_back(job);
+                }
+                None => self.steps = vec![job.ino()],
             }
-            let parent = dir.parent;
-            self.dirs.remove(&ino);
-            match self.dirs.get_mut(&parent) {
-                Some(dir) => dir.children = dir.children.saturating_sub(1),
-                None => return,
-            }
-            ino = parent;
         }
     }
-}
 
-fn end_of(path: &[InodeNo]) -> InodeNo {
-    path.last().copied().unwrap_or(InodeNo::ROOT)
+    /// The topmost of `dir` and its ancestors that are not open, from the bottom up.
+    fn steps_to(&self, dir: InodeNo) -> Vec<InodeNo> {
+        let upward = self.tree.upward(dir);
+        let mut steps = Vec::from_iter(upward.take_while(|at| !self.open.contains_key(at)));
+        steps.split_off(steps.len().saturating_sub(STEPS_MAX))
+    }
+
+    /// At the limit, closes the directory that was used longest ago, other than `parent`.  False if
+    /// callers may still need all of them.
+    fn make_room(&mut self, parent: InodeNo, now: Instant) -> bool {
+        // The probe may add the root.
+        if self.open.len() + 1 < OPEN_MAX {
+            return true;
+        }
+        let unused = self
+            .open
+            .iter()
+            .filter(|(ino, dir)| **ino != parent && (!dir.is_pin || dir.used_at + GRACE <= now));
+        let oldest = unused
+            .min_by_key(|(_, dir)| dir.used_at)
+            .map(|(ino, _)| *ino);
+        oldest.map(|ino| self.close(ino)).is_some()
+    }
+
+    fn close_idle(&mut self, now: Instant) {
+        let idle = self
+            .open
+            .iter()
+            .filter(|(_, dir)| dir.used_at + IDLE <= now);
+        for ino in Vec::from_iter(idle.map(|(ino, _)| *ino)) {
+            self.close(ino);
+        }
+    }
+
+    fn close(&mut self, ino: InodeNo) {
+        self.open.remove(&ino);
+        self.send(Request::Close(ino));
+    }
+
+    fn send_open(&mut self, parent: InodeNo, dir: InodeNo, since: Instant) {
+        self.opening = Some(Opening { parent, dir, since });
+        self.send(Request::Open { parent, dir });
+    }
+
+    /// The socket holds all that can be unread.  If the process has died, its reader notices.
+    fn send(&self, request: Request) {
+        if let Some(mut lookups) = self.lookups.as_ref() {
+            let _ = lookups.write_all(&request.encode());
+        }
+    }
 }

@@ -20,9 +20,10 @@
 //! | ---- | ------------------------------------------------------------------------- |
 //! |    0 | `MAGIC`; 0 after a fact did not fit                                       |
 //! |    1 | the number of predecessors                                                |
-//! |    2 | 1 if the last one has finished its requests                               |
+//! |    2 | 1 if the last one has finished its requests, 2 while it saves them        |
 //! |    3 | the end of the cells                                                      |
 //! |    4 | the cells                                                                 |
+//! |  -37 | the inbox: the start of the request being read, or 0                    |
 //!
 //! A cell is a header word and a `Fact` in postcard.  The header has the number of data words in
 //! its upper half, and the number of bytes in use, or 0 for a free cell, in its lower half.
@@ -51,6 +52,10 @@ const GENERATION_AT: usize = 1;
 const FINISHED_AT: usize = 2;
 const END_AT: usize = 3;
 const CELLS_AT: usize = 4;
+const INBOX_AT: usize = WORDS - REQUEST_MAX / 8;
+
+/// How much of a request is saved, in bytes: enough for a LOOKUP of the longest name.
+pub const REQUEST_MAX: usize = 296;
 
 /// What the kernel sent in INIT.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -125,7 +130,7 @@ pub enum Fact<'a> {
         slot: u16,
         id: u64,
     },
-    /// OpenBSD: where the kernel has found a directory (dotdot.rs).
+    /// OpenBSD: where the kernel has found a directory (dir_tree.rs).
     Parent {
         ino: InodeNo,
         parent: InodeNo,
@@ -147,6 +152,25 @@ pub enum Fact<'a> {
         pid: u32,
         size: Option<u64>,
     },
+    /// OpenBSD: a system call may be about to open the inode (lookup_pins.rs).
+    LookupPin {
+        ino: InodeNo,
+    },
+    /// OpenBSD: the file was opened with O_APPEND (appends.rs).
+    Appending {
+        ino: InodeNo,
+    },
+    /// OpenBSD: the thread may be about to append at this size.
+    EndOfFile {
+        ino: InodeNo,
+        thread: u32,
+        size: u64,
+    },
+    /// OpenBSD: the start of an unanswered request (kernel/relay.rs).  The numbers ascend.
+    Request {
+        number: u64,
+        bytes: &'a [u8],
+    },
 }
 
 struct Mirror {
@@ -165,6 +189,8 @@ pub struct Saved(usize);
 pub struct Inheritance {
     /// The predecessor has answered all that it had read, except lock requests.
     pub is_finished: bool,
+    /// It has saved the requests that it has not answered.
+    pub has_requests: bool,
     cells: Vec<Saved>,
 }
 
@@ -183,6 +209,7 @@ pub fn open(object: OwnedFd, is_successor: bool) -> io::Result<Option<Inheritanc
     mirror.set(GENERATION_AT, mirror.get(GENERATION_AT).wrapping_add(1));
     Ok(Some(Inheritance {
         is_finished: mirror.get(FINISHED_AT) == 1,
+        has_requests: mirror.get(FINISHED_AT) == 2,
         cells: cells.into_iter().map(Saved).collect(),
     }))
 }
@@ -194,9 +221,27 @@ pub fn first_unique() -> u64 {
         .map_or(0, |mirror| mirror.get(GENERATION_AT) << 44)
 }
 
-/// Records that this process begins to read requests.
-pub fn begin() {
-    MIRROR.get().inspect(|mirror| mirror.set(FINISHED_AT, 0));
+/// Records that this process begins to read requests, and whether it saves them.
+pub fn begin(saves_requests: bool) {
+    let progress = if saves_requests { 2 } else { 0 };
+    MIRROR.get().inspect(|m| m.set(FINISHED_AT, progress));
+}
+
+/// The words into which the device is read.
+pub fn inbox() -> &'static [AtomicU64] {
+    let words = MIRROR.get().and_then(|mirror| mirror.words.get(INBOX_AT..));
+    words.unwrap_or_default()
+}
+
+/// The start of the request that the predecessor has read and not saved.
+pub fn inbox_request() -> Option<Vec<u8>> {
+    let words = inbox().iter().map(|word| word.load(Ordering::Acquire));
+    let words = Vec::from_iter(words);
+    (*words.first()? != 0).then(|| words.into_iter().flat_map(u64::to_ne_bytes).collect())
+}
+
+pub fn clear_inbox() {
+    MIRROR.get().inspect(|mirror| mirror.set(INBOX_AT, 0));
 }
 
 /// Records that it has finished them.  Any thread that would change the mirror now blocks.
@@ -279,7 +324,7 @@ impl Mirror {
         let header = (size as u64) << 32;
         let cell = free.get_mut(size)?.pop().or_else(|| {
             let cell = self.get(END_AT) as usize;
-            self.words.get(cell + size)?;
+            self.words.get(..INBOX_AT)?.get(cell + size)?;
             self.set(cell, header);
             self.set(END_AT, (cell + 1 + size) as u64);
             Some(cell)

@@ -51,9 +51,10 @@ impl ReadLease {
         }
     }
 
-    /// Whether every change to `ino` that any node has acknowledged has been reported to fused.
-    pub fn covers(&self, ino: InodeNo) -> bool {
-        let is_excluded = self.except.iter().any(|range| range.contains(&ino.0));
+    /// Whether every change to `inodes` that any node has acknowledged has been reported to fused.
+    pub fn covers(&self, inodes: &[InodeNo]) -> bool {
+        let excludes = |range: &Range<u64>| inodes.iter().any(|ino| range.contains(&ino.0));
+        let is_excluded = self.except.iter().any(excludes);
         !is_excluded && boottime() < self.until && has_writer(self.pipe.as_fd())
     }
 
@@ -72,6 +73,6 @@ impl ReadLease {
 
     pub fn is_missing(&self, dir: InodeNo, name: &[u8]) -> bool {
         let names = self.missing.get(&dir);
-        names.is_some_and(|names| names.contains(name)) && self.covers(dir)
+        names.is_some_and(|names| names.contains(name)) && self.covers(&[dir])
     }
 }

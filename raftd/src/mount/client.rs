@@ -119,6 +119,7 @@ impl Client {
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
             FusedToRaftd::Unlocked { number } => self.mounts.unlocked(number),
             FusedToRaftd::Latencies(latencies) => self.set_latencies(latencies),
+            FusedToRaftd::Hang(hang) => self.set_hang(hang),
             FusedToRaftd::LeaseUse {
                 reads,
                 unpinned_opens,

@@ -17,9 +17,10 @@
 
 use super::{Client, Mounts};
 use crate::env::clock::{timeout_at, Instant};
+use crate::util::Mutex;
 use common::conf::MountId;
 use common::histogram::Latencies;
-use common::msg::RaftdToFused;
+use common::msg::{Hang, RaftdToFused};
 use futures_util::future::join_all;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
@@ -33,6 +34,7 @@ pub(super) struct LatencyQueries {
     sent: AtomicU64,
     /// The number of answers, and the last one.
     answers: watch::Sender<(u64, Box<Latencies>)>,
+    hang: Mutex<Option<Hang>>,
 }
 
 pub struct MountStats {
@@ -40,6 +42,7 @@ pub struct MountStats {
     pub responds: bool,
     pub latencies: Box<Latencies>,
     pub unanswered: usize,
+    pub hang: Option<Hang>,
 }
 
 impl Client {
@@ -48,8 +51,16 @@ impl Client {
         answers.send_modify(|last| *last = (last.0 + 1, latencies));
     }
 
+    pub(super) fn set_hang(&self, hang: Option<Hang>) {
+        *self.latency_queries.hang.lock() = hang;
+    }
+
     async fn stats(&self, until: Instant) -> MountStats {
-        let LatencyQueries { sent, answers } = &self.latency_queries;
+        let LatencyQueries {
+            sent,
+            answers,
+            hang,
+        } = &self.latency_queries;
         let mut answers = answers.subscribe();
         let most = answers.borrow().0 + UNANSWERED_MAX;
         let next = |sent| (sent < most).then_some(sent + 1);
@@ -64,6 +75,7 @@ impl Client {
             responds,
             latencies,
             unanswered: self.unanswered_count(),
+            hang: *hang.lock(),
         }
     }
 }

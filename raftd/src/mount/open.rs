@@ -26,7 +26,7 @@ use crate::store::fs_error;
 use bytes::Bytes;
 use common::checksum::BAD;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
-use common::msg::{FsOp, FsRep, CHECKSUMS_AT_OPEN};
+use common::msg::{FsOp, FsRep, LookedUp, CHECKSUMS_AT_OPEN};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -87,6 +87,50 @@ impl Client {
         self.reply(id, index, found);
     }
 
+    pub(super) async fn serve_lookup_current(
+        self: Arc<Self>,
+        id: ReqId,
+        parent: InodeNo,
+        name: Vec<u8>,
+        deadline: Instant,
+    ) {
+        let mut quorum = self.mounts.quorum.clone();
+        let passed = tokio::select! {
+            biased;
+            passed = self.pass_name_barrier(id, parent, &name, deadline) => passed,
+            // The kernel has the directory locked, and fused can answer without a quorum.
+            _ = quorum.wait_for(|&has| !has) => Err(FsError::NoQuorum),
+        };
+        let index = self.applied();
+        if let Err(e) = passed {
+            return self.reply(id, index, Err(e));
+        }
+        self.share_read_lease();
+        let found = self.lookup_pin(id, parent, &name, deadline).await;
+        self.reply(id, index, found);
+    }
+
+    /// Read barrier for a directory and the inode that `name` has in it.
+    async fn pass_name_barrier(
+        &self,
+        id: ReqId,
+        parent: InodeNo,
+        name: &[u8],
+        deadline: Instant,
+    ) -> FsResult<()> {
+        let named = || {
+            let parent = self.to_global_ino(parent).ok()?;
+            Some(lookup(&self.mounts.view(), parent, name).ok()?.ino)
+        };
+        let (mut scope, expected) = (self.to_inode_set([parent]), named());
+        scope.add(&InodeSet::of(expected));
+        self.pass_barrier(id, &scope, deadline).await?;
+        match named().is_none_or(|ino| scope.contains(ino)) {
+            true => Ok(()),
+            false => self.pass_barrier(id, &InodeSet::all(), deadline).await,
+        }
+    }
+
     /// Looks up a name and counts a handle on its inode, which then survives an unlink until the
     /// open that follows.  Retries if it was unlinked before that, unless it is already open here.
     async fn lookup_pin(
@@ -126,18 +170,20 @@ impl Client {
 
     /// Opens an inode, after a read barrier and its pending writes (close-to-open consistency).  An
     /// unlinked inode gives ESTALE, so that the kernel looks the name up again, unless this mount
-    /// has it open or the preceding lookup has pinned it (`held`).
+    /// has it open or the preceding lookup has pinned it.
     pub(super) async fn open(
         self: Arc<Self>,
         id: ReqId,
         ino: InodeNo,
         write: bool,
-        held: bool,
+        looked_up: LookedUp,
         until: Instant,
     ) {
         let ready = async {
             let ino = self.to_global_ino(ino)?;
-            self.pass_barrier(id, &InodeSet::of([ino]), until).await?;
+            if looked_up != LookedUp::Current {
+                self.pass_barrier(id, &InodeSet::of([ino]), until).await?;
+            }
             if write {
                 self.check_not_running(ino).await?;
             }
@@ -156,7 +202,7 @@ impl Client {
         let was_open = self.opened(ino);
         let index = self.read_point().index(|| InodeSet::of([ino]));
         let found = inode::getattr(&self.mounts.view(), ino).map_err(fs_error);
-        let is_pinned = || was_open || (held && self.pins_orphan(ino));
+        let is_pinned = || was_open || (looked_up != LookedUp::Unpinned && self.pins_orphan(ino));
         let error = match found {
             Ok(attr) if attr.nlink > 0 || is_pinned() => return self.reply_opened(id, index, attr),
             Ok(_) => FsError::Stale,

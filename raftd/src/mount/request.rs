@@ -151,8 +151,12 @@ impl Client {
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
                 self.serve_sync(id, ino, &request.op, deadline);
             }
-            FsOp::Open { ino, write, held } => {
-                run_or_spawn(self.clone().open(id, ino, write, held, deadline));
+            FsOp::Open {
+                ino,
+                write,
+                looked_up,
+            } => {
+                run_or_spawn(self.clone().open(id, ino, write, looked_up, deadline));
             }
             FsOp::Lookup { parent, name } if name == b"." => {
                 run_or_spawn(self.clone().serve_handle(id, parent, deadline));
@@ -160,6 +164,12 @@ impl Client {
             FsOp::DirPath { ino } => self.serve_dir_path(id, ino),
             FsOp::LookupPin { parent, name } => {
                 run_or_spawn(self.clone().serve_lookup_pin(id, parent, name, deadline));
+            }
+            FsOp::LookupCurrent { parent, name } => {
+                run_or_spawn(
+                    self.clone()
+                        .serve_lookup_current(id, parent, name, deadline),
+                );
             }
             FsOp::Lock { .. } | FsOp::Unlock { .. } | FsOp::TestLock { .. } => {
                 run_or_spawn(self.clone().serve_lock(id, request.op, deadline));
@@ -189,9 +199,9 @@ impl Client {
         let meta = self.mounts.store.meta();
         uncertain.resolve(meta);
         let (ino, name) = match op {
-            FsOp::Lookup { parent, name } | FsOp::LookupPin { parent, name } => {
-                (parent, Some(name))
-            }
+            FsOp::Lookup { parent, name }
+            | FsOp::LookupPin { parent, name }
+            | FsOp::LookupCurrent { parent, name } => (parent, Some(name)),
             FsOp::Getattr { ino }
             | FsOp::Readlink { ino }
             | FsOp::Read { ino, .. }

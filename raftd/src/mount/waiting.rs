@@ -123,6 +123,7 @@ impl Unanswered {
 pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
     Some(match *op {
         FsOp::Lookup { parent, .. } | FsOp::LookupPin { parent, .. } => ("lookup", parent),
+        FsOp::LookupCurrent { parent, .. } => ("lookup", parent),
         FsOp::Walk { dir, .. } | FsOp::DirPath { ino: dir } => ("lookup", dir),
         FsOp::Getattr { ino } | FsOp::LastByte { ino } => ("getattr", ino),
         FsOp::BirthTime { ino } => ("getattr", ino),

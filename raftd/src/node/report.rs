@@ -38,6 +38,7 @@ use common::ctl::snapshot::CtlSnapshotTotals;
 use common::ctl::MountState;
 use common::fs::NodeId;
 use common::log::reason;
+use common::msg::Hang;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
@@ -167,18 +168,30 @@ impl Node {
         problems.collect()
     }
 
-    /// A problem for each serving mount whose fused has not answered by `deadline`.
+    /// A problem for each serving mount that hangs, or whose fused has not answered by `deadline`.
     async fn hung_mounts(&self, deadline: Instant) -> Vec<CtlProblem> {
         let mut mounts = self.mounts.show(&self.conf().mounts);
         mounts.retain(|mount| mount.state == MountState::Serving);
         let ids: Vec<MountId> = mounts.iter().map(|mount| mount.id).collect();
         let stats = self.mounts.stats(&ids, deadline).await;
-        let all = mounts.iter().zip(stats);
-        let hung = all.filter(|(_, stats)| stats.as_ref().is_some_and(|s| !s.responds));
-        let problems = hung.map(|(mount, _)| {
-            let text = format!("mount {}: fused does not answer", mount.point);
-            let remedy = "if it persists, kill that fused with SIGKILL, and dfsd starts another";
-            CtlProblem::new(Critical, "mount", text, remedy)
+        let problems = mounts.iter().zip(stats).filter_map(|(mount, stats)| {
+            let (text, remedy) = match stats.map(|stats| (stats.responds, stats.hang))? {
+                (true, None) => return None,
+                (false, _) => (
+                    "fused does not answer",
+                    "if it persists, kill that fused with SIGKILL, and dfsd starts another",
+                ),
+                (true, Some(Hang::LookupProcess)) => (
+                    "lookup process is stuck",
+                    "kill that lookup process with SIGKILL; if it does not end, run reboot -q",
+                ),
+                (true, Some(Hang::LockedVnode)) => (
+                    "the kernel has locked a directory for good",
+                    "stop the programs that write to local disks, then run sync and reboot -q",
+                ),
+            };
+            let text = format!("mount {}: {text}", mount.point);
+            Some(CtlProblem::new(Critical, "mount", text, remedy))
         });
         problems.collect()
     }

@@ -16,13 +16,15 @@
 
 use crate::kernel::convert::{call, empty_reply, inode, lock_in, sent_cred, F_UNLCK};
 use crate::kernel::handover::{is_resent, RESENT};
+use crate::kernel::relay;
 use crate::ops::abandon::{Changed, Outcome};
 use crate::ops::interrupt::CallKind;
 use crate::ops::{Caller, FilePos, Ops, Reply};
-use common::fs::Cred;
+use common::fs::{Cred, Fh};
 use common::histogram::RequestClass as Class;
 use common::lock::LockRange;
 use fuser::{INodeNo, Owner, ReplyEmpty, Request};
+use nix::errno::Errno;
 use std::fs::File;
 use std::sync::Arc;
 
@@ -83,8 +85,25 @@ impl Device {
         run: impl FnOnce(Reply<T>),
     ) {
         match is_resent(req) {
-            true => reply(Err(nix::errno::Errno::EIO)),
-            false => run(self.mutation(req, changed, reply)),
+            true => reply(Err(Errno::EIO)),
+            false => match self.ops.check_verified(req.pid(), Errno::EROFS) {
+                Ok(()) => run(self.mutation(req, changed, reply)),
+                Err(e) => reply(Err(e)),
+            },
+        }
+    }
+
+    /// The result of an OPEN on OpenBSD whose path is unverified, or for which the predecessor has
+    /// made a handle.  The kernel may already have that handle.
+    pub(super) fn open_without_raftd(&self, req: &Request) -> Option<Result<Fh, Errno>> {
+        let id = req.request_id().0;
+        match relay::is_resent(id) {
+            true => self.ops.inherited_handle(id & !RESENT).map(Ok),
+            false => self
+                .ops
+                .check_verified(req.pid(), Errno::EIO)
+                .err()
+                .map(Err),
         }
     }
 
@@ -128,7 +147,7 @@ impl Device {
                 let range = LockRange::new(at.offset, end);
                 self.ops.unlock(caller.pid, at.ino, owner, range, reply);
             }
-            None => reply(Err(nix::errno::Errno::EINVAL)),
+            None => reply(Err(Errno::EINVAL)),
         }
     }
 }

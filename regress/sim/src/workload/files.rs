@@ -26,7 +26,7 @@ use crate::report::count;
 use crate::{coverage, ctl, time};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{Attr, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, IO_MAX};
-use common::msg::{ChannelKind, FsOp, FsRep};
+use common::msg::{ChannelKind, FsOp, FsRep, LookedUp};
 use raftd::raft::read_lease;
 use std::cell::Cell;
 use std::fmt::Debug;
@@ -95,8 +95,12 @@ fn has_lost_session(file: &Handle) -> bool {
 
 impl Caller<'_> {
     pub fn open(&self, ino: InodeNo) -> Result<Handle> {
-        let (start, write, held) = (now(), false, false);
-        self.call(FsOp::Open { ino, write, held })?;
+        let (start, write, looked_up) = (now(), false, LookedUp::Unpinned);
+        self.call(FsOp::Open {
+            ino,
+            write,
+            looked_up,
+        })?;
         Ok(Handle::new(&self.client, ino, start))
     }
 
@@ -106,12 +110,15 @@ impl Caller<'_> {
             count("op: open under a read lease");
             return Ok(attr);
         }
-        let (write, held) = (false, false);
+        let (write, looked_up) = (false, LookedUp::Unpinned);
         let reply = match self.client.conf.strict {
             true => self.call(FsOp::Getattr { ino }),
-            false => {
-                (self.call(FsOp::Open { ino, write, held })).inspect(|_| self.client.release(ino))
-            }
+            false => (self.call(FsOp::Open {
+                ino,
+                write,
+                looked_up,
+            }))
+            .inspect(|_| self.client.release(ino)),
         };
         reply.map(attr_of)
     }

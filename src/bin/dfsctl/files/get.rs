@@ -19,7 +19,7 @@ use super::reader::{Reader, SHORT};
 use super::report::{Failure, Outcome, Progress};
 use super::session::{unexpected_reply, Session};
 use common::fs::{Attr, FsError};
-use common::msg::{FsOp, FsRep};
+use common::msg::{FsOp, FsRep, LookedUp};
 use common::transaction::Version;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -65,8 +65,12 @@ fn open(session: &mut Session, path: &UserPath) -> Outcome<Attr> {
             }
             _ => return Err(Failure::error("not a regular file")),
         };
-        let (write, held) = (false, true);
-        match session.call(FsOp::Open { ino, write, held })? {
+        let (write, looked_up) = (false, LookedUp::Pinned);
+        match session.call(FsOp::Open {
+            ino,
+            write,
+            looked_up,
+        })? {
             Ok(FsRep::Opened { attr, .. }) => return Ok(attr),
             Ok(_) => return Err(unexpected_reply()),
             // The file was deleted meanwhile, and the path may name another one.

@@ -1,0 +1,68 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The lookup process on OpenBSD.  It keeps open the directories that fused names, so that the
+//! kernel keeps their vnodes (fused/src/state/dotdot.rs).  common/src/lookup/dirs.rs has the
+//! protocol.
+//!
+//! It runs as root in order to traverse any directory, but is pledged to reading.  It reports only
+//! whether a directory is open, and exits with its fused.
+
+use crate::covered::open_dir;
+use common::fs::InodeNo;
+use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX, REQUEST_LEN};
+use common::sys::dir::Dir;
+use common::sys::pledge::pledge;
+use common::sys::rlimit::raise_nofile;
+use std::collections::HashMap;
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
+
+/// Serves the requests on stdin.  Returns the exit status.
+pub fn serve(point: &Path) -> i32 {
+    let socket = raise_nofile(2 * OPEN_MAX as u64)
+        .and_then(|_| pledge("stdio rpath", None))
+        .and_then(|()| io::stdin().as_fd().try_clone_to_owned());
+    let Ok(mut socket) = socket.map(UnixStream::from) else {
+        return 1;
+    };
+    // close(2) blocks while a program has the directory locked, and that program may be waiting for
+    // the next request.  So another thread closes.
+    let (closer, closes) = mpsc::channel::<Dir>();
+    thread::spawn(move || closes.into_iter().for_each(drop));
+
+    let (mut open, mut bytes) = (HashMap::new(), [0; REQUEST_LEN]);
+    while socket.read_exact(&mut bytes).is_ok() {
+        let unused = match Request::decode(bytes) {
+            Request::Close(dir) => open.remove(&dir),
+            Request::Open { parent, dir } => {
+                let opened = match dir {
+                    InodeNo::ROOT => open_dir(point).map(Dir).ok(),
+                    _ => (open.get(&parent))
+                        .and_then(|parent: &Dir| parent.open_dir(name_of(dir).as_bytes()).ok()),
+                };
+                // If fused has exited, the next read tells.
+                let _ = socket.write_all(&[opened.is_some().into()]);
+                opened.and_then(|opened| open.insert(dir, opened))
+            }
+        };
+        unused.map(|dir| closer.send(dir));
+    }
+    thread::sleep(GRACE);
+    0
+}
