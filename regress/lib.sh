@@ -257,9 +257,9 @@ private_programs() {
 	ctl stop $NODE_LIST && ctl start $NODE_LIST && ctl wait $NODE_LIST || fail "start"
 }
 
-# Whether a new fused can take over the mount of a killed one: from Linux 6.9.
+# Whether a new fused can take over the mount of a killed one: not before Linux 6.9.
 takes_over() {
-	[ "$(uname -s)" = Linux ] && uname -r | awk -F. '{ exit $1 * 1000 + $2 < 6009 }'
+	[ "$(uname -s)" != Linux ] || uname -r | awk -F. '{ exit $1 * 1000 + $2 < 6009 }'
 }
 
 # raftd_fails N: kills raftd, and its successor cannot open the data directory, which ends dfsd.

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The mount option `async append`.  OpenBSD does not pass O_APPEND on.
+//! The mount option `async append`, on Linux.  openbsd_append.rs has OpenBSD's appends.
 
 #![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]

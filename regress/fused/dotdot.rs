@@ -131,6 +131,44 @@ fn a_locked_parent_needs_no_pin() {
     m.end();
 }
 
+/// The lookup process needs the lock of a, which is held for a GETATTR that needs the parent of a.
+#[test]
+fn the_lookup_process_does_not_wait_for_its_own_pin() {
+    let Some(mut m) = openbsd(Options::default()) else {
+        return;
+    };
+    for path in ["g", "g/a", "g/a/busy", "g/a/b", "g/a/b/c"] {
+        m.raftd.mkdir(path);
+    }
+    let [g, a, b] = ["g", "g/a", "g/a/b"].map(|path| m.node(path).unwrap());
+    let [busy, c] = ["g/a/busy", "g/a/b/c"].map(|path| m.open(path, READ, 0).unwrap());
+    wait_until("only a is pinned", || {
+        m.fstat(&busy).unwrap();
+        m.reclaim();
+        !m.has_vnode(g) && !m.has_vnode(b)
+    });
+    thread::scope(|s| {
+        let _lock = m.lock(a);
+        s.spawn(|| assert_eq!(m.up(&c), Ok(b)));
+        wait_until("the lookup process waits", || m.is_awaited(a));
+        assert!(m.getattr(a).is_ok());
+    });
+    drop((busy, c));
+    m.end();
+}
+
+#[test]
+fn one_thread_can_exchange_directories() {
+    let Some(m) = openbsd(Options::default()) else {
+        return;
+    };
+    m.mkdir("a", 0o755).unwrap();
+    m.mkdir("a/b", 0o755).unwrap();
+    m.rename("a/b", "b").unwrap();
+    m.rename("a", "b/a").unwrap();
+    assert!(m.stat("b/a").is_ok());
+}
+
 /// One thread has a locked and waits for b, when other nodes move a into b.
 #[test]
 fn exchanged_directories_do_not_deadlock() {

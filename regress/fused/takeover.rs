@@ -86,6 +86,48 @@ fn a_call_continues_with_the_successor() {
 }
 
 #[test]
+fn an_inherited_getattr_waits_for_its_pin() {
+    let Some(mut m) = supervised() else {
+        return;
+    };
+    m.raftd.mkdir("d");
+    let (kernel, dir) = (m.simulated.clone(), m.open("d", READ, 0).unwrap());
+    m.raftd.chmod("d", 0o700);
+    m.raftd.fence();
+    crate::wait_until("the root is reclaimed", || {
+        m.reclaim();
+        !m.has_vnode(1)
+    });
+    thread::scope(|s| {
+        let asked = m.raftd.asked("getattr");
+        m.raftd.set_mode(Mode::Silent);
+        let up = s.spawn(|| kernel.up(&dir));
+        m.raftd.wait_asked("getattr", asked + 1);
+        m.take_over();
+        assert_eq!(up.join().unwrap(), Ok(1));
+    });
+}
+
+#[test]
+fn an_inherited_write_is_not_repeated() {
+    let Some(mut m) = supervised() else {
+        return;
+    };
+    let kernel = m.simulated.clone();
+    m.raftd.create("log", b"");
+    let log = m.open("log", APPEND, 0).unwrap();
+    thread::scope(|s| {
+        m.raftd.set_mode(Mode::Mute);
+        let written = s.spawn(|| kernel.write(&log, b"text"));
+        m.raftd.wait_asked("write", 1);
+        m.take_over();
+        assert_eq!(written.join().unwrap(), Err(Errno::EIO));
+    });
+    assert_eq!(m.fsync(&log), Err(Errno::EIO));
+    assert_eq!(m.raftd.asked("write"), 1);
+}
+
+#[test]
 fn a_successor_follows_the_lookup_process() {
     let Some(mut m) = supervised() else {
         return;

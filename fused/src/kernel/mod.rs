@@ -79,7 +79,8 @@ pub fn open(
     let mut teardown = None;
     if is_openbsd(ops.device_readers) {
         let pause = handover::stop_if_asked;
-        let (socket, ended) = relay::start(sockets, device.into(), inheritance.as_ref(), pause)?;
+        let (socket, ended) =
+            relay::start(sockets, device.into(), inheritance.as_ref(), ops, pause)?;
         (device, teardown) = (socket, Some(ended));
     }
     let raw = Arc::new(File::from(device.try_clone()?));
@@ -98,7 +99,9 @@ pub fn open(
     let session = Session::from_fd(fs, source, SessionACL::All, config);
     relay::flush();
     let session = session?;
-    mirror::begin(teardown.is_some());
+    if teardown.is_none() {
+        mirror::begin(false);
+    }
     if let Some(resender) = resender {
         fuse_dup(raw.as_fd(), session.as_fd())?;
         resender.resend(&raw)?;

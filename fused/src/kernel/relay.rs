@@ -24,13 +24,14 @@
 //!
 //! So each unanswered request is in the mirror, wherever this process dies.  A successor passes
 //! those to fuser first, in their order, as if Linux had sent them again.  Of a long request only
-//! the beginning is kept, and it fails with EIO.  The last reply may already have been written; the
-//! kernel rejects the second one.
+//! the beginning is kept, so it fails with EIO, as does a WRITE, which may have been an append.  The
+//! last reply may already have been written; the kernel rejects the second one.
 
+use crate::ops::Ops;
 use crate::state::mirror::{self, Fact, Inheritance, Saved, REQUEST_MAX};
 use crate::util::{lock, spawn};
 use common::fatal;
-use common::fs::IO_MAX;
+use common::fs::{InodeNo, IO_MAX};
 use common::sys::mount::LOSES_PARENTS;
 use common::sys::shared::read_into;
 use common::sys::socket::set_bufs;
@@ -46,12 +47,14 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+const FUSE_WRITE: u32 = 16;
 const FUSE_STATFS: u32 = 17;
 const FUSE_READDIR: u32 = 28;
 const FUSE_DESTROY: u32 = 38;
-/// The offsets of the opcode, of the ID in a request or reply, and of the size in a READDIR.
+/// The offsets of the opcode, of the ID in a request or reply, of the inode, and of READDIR's size.
 const OPCODE_AT: usize = 4;
 const ID_AT: usize = 8;
+const INODE_AT: usize = 16;
 const READDIR_SIZE_AT: usize = 56;
 /// Room for the longest message, a WRITE or the reply to a READ.
 const MESSAGE_MAX: usize = IO_MAX + 8192;
@@ -124,6 +127,7 @@ pub fn start(
     Sockets(socket, for_fuser): Sockets,
     device: File,
     inheritance: Option<&Inheritance>,
+    ops: &Ops,
     pause: fn(),
 ) -> io::Result<(OwnedFd, Receiver<()>)> {
     let mut resent = inheritance.map_or(Ok(Vec::new()), inherited_requests)?;
@@ -136,6 +140,13 @@ pub fn start(
     let mut numbers = mirror::first_unique()..;
     // A predecessor may have saved a request twice.
     resent.retain(|request| relay.save(numbers.next().unwrap_or(0), request, true));
+    // The kernel discards the error if it was writing back a mapping.
+    for write in resent
+        .iter()
+        .filter(|request| opcode_of(request) == FUSE_WRITE)
+    {
+        ops.note_lost_write(InodeNo(u64::from_ne_bytes(field(write, INODE_AT))));
+    }
     mirror::clear_inbox();
     mirror::begin(true);
     let (running, ended) = mpsc::channel();
@@ -177,7 +188,8 @@ impl Relay {
     }
 
     fn resend(&self, start: &[u8]) {
-        if let Some(request) = start.get(..u32::from_ne_bytes(field(start, 0)) as usize) {
+        let whole = start.get(..u32::from_ne_bytes(field(start, 0)) as usize);
+        if let Some(request) = whole.filter(|_| opcode_of(start) != FUSE_WRITE) {
             return self
                 .pass_on(request)
                 .unwrap_or_else(|e| fatal!(e, "FUSE device"));

@@ -338,8 +338,7 @@ impl Filesystem for Device {
             is_ambiguous: false,
         };
         self.ops.recognize_append(pid, &mut write);
-        // The predecessor may have recognized an inherited WRITE as an append.
-        let may_append = write.flags & libc::O_APPEND != 0 || relay::is_resent(req.request_id().0);
+        let appends = write.flags & libc::O_APPEND != 0;
         let (ops, len) = (self.ops.clone(), data.len() as u64);
         let reply = Serial::new(Class::Write, reply);
         let reply = Box::new(move |result| match result {
@@ -354,7 +353,7 @@ impl Filesystem for Device {
         let (changed, run) = (Changed::inode(at.ino), |reply| {
             self.ops.write(cred, write, reply)
         });
-        match may_append && !mapped {
+        match appends && !mapped {
             true => self.once(req, changed, reply, run),
             false => run(self.mutation(req, changed, reply)),
         }

@@ -24,7 +24,7 @@ use crate::util::lock;
 use common::fs::{Attr, Cred, Fh, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX};
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// The age, in seconds, up to which a timestamp can mean "now".  A SETATTR may have been queued.
 const TOUCH_AGE_MAX: i64 = 10;
@@ -153,6 +153,7 @@ impl Ops {
         let early = creator.is_some() && !set_size;
         let fh = if early { creator } else { fh };
         let owner = state.kernel_uid(ino);
+        (state.parent_pins.tree).note_arrival(ino, pid, Instant::now());
         if set_size {
             state.appends.note_truncation(ino, pid);
         }

@@ -21,7 +21,7 @@ use crate::state::dir_tree::Vnode;
 use crate::state::dotdot::Getattr;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
-use common::fs::{Attr, FsError, InodeNo, Time, S_IFDIR};
+use common::fs::{Attr, FsError, InodeNo, Time, S_IFDIR, S_IFREG};
 use common::log_warnx;
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
@@ -37,18 +37,26 @@ impl State {
     /// Records a GETATTR on OpenBSD, and returns a fallback if it may be the first of its vnode.
     ///
     /// That request must never fail: the kernel would leave the vnode locked, and path lookups
-    /// would hang one after another.  The fallback is what LOOKUP returned or, for a forgotten
-    /// directory that the kernel reaches through "..", the attributes of a removed directory.
-    fn first_getattr_fallback(&mut self, ino: InodeNo, is_resent: bool) -> Fallback {
+    /// would hang one after another.  The fallback is what LOOKUP returned, or else the attributes
+    /// of a removed inode.  An inherited request may be the first, or a program may be waiting for
+    /// its result, so it gets the fallback only after `resent_timeout`.
+    fn first_getattr_fallback(
+        &mut self,
+        ino: InodeNo,
+        resent_timeout: Option<Duration>,
+    ) -> Fallback {
         let mut inode = self.inodes.get(ino).filter(|_| ino != InodeNo::ROOT);
         let is_first = inode.as_mut().is_none_or(|i| i.take_first_getattr());
-        if ino == InodeNo::ROOT || !(is_first || is_resent) {
+        if ino == InodeNo::ROOT || !(is_first || resent_timeout.is_some()) {
             return None;
         }
-        Some(match inode.and_then(|inode| inode.last_attr()) {
-            Some(recorded) => (recorded.clone(), FIRST_GETATTR_TIMEOUT),
-            None => (removed_dir_attr(ino), FALLBACK_TIMEOUT),
-        })
+        let mut removed = removed_dir_attr(ino);
+        match inode.map(|inode| (inode.last_attr().cloned(), inode.is_dir())) {
+            Some((Some(recorded), _)) => return Some((recorded, FIRST_GETATTR_TIMEOUT)),
+            Some((None, false)) => removed.mode = S_IFREG,
+            _ => (),
+        }
+        Some((removed, resent_timeout.unwrap_or(FALLBACK_TIMEOUT)))
     }
 
     /// The attributes last sent for directory `ino`, or else those of a removed directory.
@@ -77,11 +85,9 @@ impl Ops {
         }
         let tree = &mut state.parent_pins.tree;
         let vnode = tree.note_getattr(ino, thread, began);
-        // The predecessor may have recorded a new vnode, whose parent is then locked.
-        let has_parents = (tree.links(ino).iter()).all(|link| tree.may_have_vnode(link.parent));
         let is_dir = tree.contains(ino);
-        let needs_pin = is_dir && vnode == Vnode::Existing && !(is_resent && has_parents);
-        let fallback = state.first_getattr_fallback(ino, is_resent && has_parents);
+        let needs_pin = is_dir && vnode == Vnode::Existing;
+        let fallback = state.first_getattr_fallback(ino, is_resent.then_some(self.mount.timeout));
         if vnode == Vnode::Untyped {
             state.parent_pins.has_locked_vnode = true;
             let point = self.mount.point.display();

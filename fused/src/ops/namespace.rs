@@ -259,10 +259,7 @@ impl Ops {
         let (done, pid) = (op.clone(), caller.pid);
         let dirs: Vec<_> = changed_names(&op).map(|(parent, _)| parent).collect();
         let inodes = (dirs.clone(), Resolution::Cached);
-        // The kernel has locked the target of a rename, but not its source.
-        if let Some((parent, name)) = changed_names(&op).last() {
-            self.unpin_removed(Dentry::new(parent, name));
-        }
+        self.end_lookups(pid, &op);
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {
                 ops.update_renamed_parent(&done);

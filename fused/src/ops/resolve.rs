@@ -23,6 +23,7 @@
 //! quorum returns during that system call, it must not open or change what it has found.
 
 use super::errno::lookup_errno;
+use super::inflight::changed_names;
 use super::lookup::EntryOut;
 use super::request::attr_of;
 use super::{Caller, Dentry, Ops, Reply, Response, State};
@@ -165,7 +166,7 @@ impl Ops {
         let (pid, index) = (resolve.caller.pid, response.index);
         let entry = match response.result.map(attr_of) {
             Ok(attr) => self.check_lock_order(at.parent, attr.ino).map(|()| {
-                lock(&self.state).appends.note_lookup(attr.ino);
+                lock(&self.state).appends.note_lookup(attr.ino, pid);
                 self.entry_out(pid, at, attr, index)
             }),
             Err(e) => {
@@ -187,7 +188,7 @@ impl Ops {
         self.check_lock_order(parent, attr.ino)?;
         let mut state = lock(&self.state);
         state.inodes.looked_up(attr.ino);
-        state.appends.note_lookup(attr.ino);
+        state.appends.note_lookup(attr.ino, pid);
         drop(state);
         self.note_parent(pid, parent, &attr);
         Ok(EntryOut {
@@ -208,14 +209,20 @@ impl Ops {
         }
     }
 
-    /// Releases the lookup pin of the file that a local removal of `at` deletes, so that its space
-    /// is free at once.  The kernel has that file locked, so no other call is about to open it.
-    pub(super) fn unpin_removed(&self, at: Dentry) {
-        let mut state = lock(&self.state);
-        let ino = state.name_cache.get(at.parent, at.name);
-        let ino = ino.filter(|ino| state.lookup_pins.remove(*ino));
+    /// Records that thread `pid` has finished the lookups for `op`, which removes or renames a name.
+    /// The file that it deletes loses its pin, so that its space is free at once.  The kernel has
+    /// that file locked, so no other call is about to open it.
+    pub(super) fn end_lookups(&self, pid: u32, op: &FsOp) {
+        let (mut state, mut last) = (lock(&self.state), None);
+        for (parent, name) in changed_names(op) {
+            last = state.name_cache.get(parent, name);
+            if let Some(ino) = last {
+                (state.parent_pins.tree).note_arrival(ino, pid, Instant::now());
+            }
+        }
+        let unpinned = last.filter(|ino| state.lookup_pins.remove(*ino));
         drop(state);
-        if let Some(ino) = ino {
+        if let Some(ino) = unpinned {
             self.send_oneway(FsOp::Release { ino });
         }
     }

@@ -129,6 +129,11 @@ impl Ops {
         }
     }
 
+    /// Has the next fsync(2) or close(2) of `ino` fail.
+    pub fn note_lost_write(&self, ino: InodeNo) {
+        lock(&self.state).handles.fail(ino, None, FsError::Io);
+    }
+
     /// The handle that a predecessor has opened for request `opener`.
     pub fn inherited_handle(&self, opener: u64) -> Option<Fh> {
         lock(&self.state).handles.opened_by(opener)

@@ -25,6 +25,7 @@
 use super::mirror::{Fact, Saved};
 use common::fs::{InodeNo, IO_MAX};
 use std::collections::{HashMap, HashSet};
+use std::time::Instant;
 
 /// The most threads that are remembered for one file.
 const THREADS_MAX: usize = 4096;
@@ -37,16 +38,23 @@ pub enum Placement {
     Ambiguous,
 }
 
+struct End {
+    size: u64,
+    sent_at: Instant,
+    _saved: Saved,
+}
+
 #[derive(Default)]
 struct File {
     /// Exists if an OPEN has had O_APPEND.
     appending: Option<Saved>,
     /// The file was looked up while it was open, so it may have been opened without an OPEN.
     is_shared: bool,
-    /// The threads that have sent an OPEN without O_APPEND, or have truncated the file.
+    /// The threads that, since their last LOOKUP, have sent an OPEN without O_APPEND or have
+    /// truncated the file.
     overwriters: HashSet<u32>,
     /// The size last sent to each thread since the last local change.
-    ends: HashMap<u32, (u64, Saved)>,
+    ends: HashMap<u32, End>,
 }
 
 /// The files that are open for writing.
@@ -57,6 +65,7 @@ impl Appends {
     /// Records an OPEN for writing.
     pub fn note_open(&mut self, ino: InodeNo, thread: u32, appends: bool) {
         let file = self.0.entry(ino).or_default();
+        file.ends.remove(&thread);
         if appends {
             file.appending
                 .get_or_insert_with(|| Fact::Appending { ino }.save());
@@ -68,7 +77,7 @@ impl Appends {
     /// Adopts a file that the predecessor had open for writing.
     pub fn restore(&mut self, ino: InodeNo, appends: bool) {
         self.note_open(ino, 0, appends);
-        self.note_lookup(ino);
+        self.note_lookup(ino, 0);
     }
 
     /// The kernel releases all handles of a file together.
@@ -76,9 +85,10 @@ impl Appends {
         self.0.remove(&ino);
     }
 
-    pub fn note_lookup(&mut self, ino: InodeNo) {
+    pub fn note_lookup(&mut self, ino: InodeNo, thread: u32) {
         if let Some(file) = self.0.get_mut(&ino) {
             file.is_shared = true;
+            file.overwriters.remove(&thread);
         }
     }
 
@@ -88,16 +98,16 @@ impl Appends {
             return;
         };
         if file.ends.len() >= THREADS_MAX && !file.ends.contains_key(&thread) {
-            // Those of an earlier size first.  An appender loses its entry only to that many
-            // other threads between its two requests.
-            let oldest = file.ends.iter().min_by_key(|(_, (size, _))| *size);
+            let oldest = file.ends.iter().min_by_key(|(_, end)| end.sent_at);
             let oldest = oldest.map_or(0, |(thread, _)| *thread);
             file.ends.remove(&oldest);
         }
-        if file.ends.get(&thread).is_none_or(|(end, _)| *end != size) {
-            let saved = Fact::EndOfFile { ino, thread, size }.save();
-            file.ends.insert(thread, (size, saved));
-        }
+        let end = End {
+            size,
+            sent_at: Instant::now(),
+            _saved: Fact::EndOfFile { ino, thread, size }.save(),
+        };
+        file.ends.insert(thread, end);
     }
 
     pub fn note_truncation(&mut self, ino: InodeNo, thread: u32) {
@@ -115,17 +125,14 @@ impl Appends {
         let Some(file) = self.0.get_mut(&ino) else {
             return Placement::AtOffset;
         };
-        let is_at_end = file
-            .ends
-            .get(&thread)
-            .is_some_and(|(end, _)| *end == offset);
+        let is_at_end = file.ends.get(&thread).is_some_and(|end| end.size == offset);
         file.ends.clear();
-        let placement = if is_at_end && file.appending.is_some() {
-            Placement::AtEnd
-        } else if is_at_end && file.is_shared && !file.overwriters.contains(&thread) {
-            Placement::Ambiguous
-        } else {
-            return Placement::AtOffset;
+        let overwrites = file.overwriters.contains(&thread);
+        let placement = match file.appending.is_some() {
+            _ if !is_at_end => return Placement::AtOffset,
+            true if !overwrites => Placement::AtEnd,
+            false if overwrites || !file.is_shared => return Placement::AtOffset,
+            _ => Placement::Ambiguous,
         };
         // The kernel splits a longer append, and sends no GETATTR between its parts.
         if len == IO_MAX {
@@ -165,12 +172,16 @@ mod tests {
         };
         appends.note_open(INO, 1, false);
         assert_eq!(at_end(&mut appends, 2), AtOffset, "no other open");
-        appends.note_lookup(INO);
+        appends.note_lookup(INO, 2);
         assert_eq!(
             [1, 2].map(|t| at_end(&mut appends, t)),
             [AtOffset, Ambiguous]
         );
         appends.note_truncation(INO, 2);
         assert_eq!(at_end(&mut appends, 2), AtOffset);
+        appends.note_lookup(INO, 2);
+        assert_eq!(at_end(&mut appends, 2), Ambiguous, "opened again");
+        appends.note_open(INO, 2, true);
+        assert_eq!([1, 2].map(|t| at_end(&mut appends, t)), [Ambiguous, AtEnd]);
     }
 }

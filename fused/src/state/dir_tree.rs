@@ -22,7 +22,7 @@
 //! 3. It locks the vnode, which may take long.  If there is none, it creates one and sends GETATTR.
 //! 4. It stores the parent's inode number in the vnode.
 //!
-//! Only the finder's next GETATTR shows that step 4 is done, and some calls send none.  So a
+//! Only the finder's next request shows that step 4 is done, and some calls send none.  So a
 //! directory that has moved can have several possible parents.
 
 use super::mirror::{Fact, Saved};
@@ -38,7 +38,7 @@ pub struct Finder {
     pub thread: u32,
     /// When it got the reply to its LOOKUP.
     pub at: Instant,
-    /// It has sent a GETATTR since.
+    /// It has sent a request for the directory since.
     pub has_arrived: bool,
 }
 
@@ -211,8 +211,17 @@ impl DirTree {
         if !std::mem::replace(&mut dir.has_vnode, true) {
             dir.save(ino);
         }
+        self.note_arrival(ino, thread, now);
+        vnode
+    }
+
+    /// Records a request which shows that the lookup of `ino` by `thread` is complete.
+    pub fn note_arrival(&mut self, ino: InodeNo, thread: u32, now: Instant) {
+        let Some(dir) = self.dirs.get_mut(&ino) else {
+            return;
+        };
         let Some(at) = dir.links.iter().position(|link| link.awaits(thread)) else {
-            return vnode;
+            return;
         };
         if let Some(finder) = dir.links.get_mut(at).and_then(|link| link.finder.as_mut()) {
             finder.has_arrived = true;
@@ -221,10 +230,8 @@ impl DirTree {
             let finder = link.waiting_finder();
             finder.is_none_or(|finder| finder.at + OVERTAKEN_MAX < now)
         };
-        for link in Vec::from_iter(dir.links.extract_if(..at, is_over)) {
-            self.unlink(vec![link]);
-        }
-        vnode
+        let outdated = dir.links.extract_if(..at, is_over).collect();
+        self.unlink(outdated);
     }
 
     /// Records that `thread` has sent a FORGET for `count` lookups.  `is_known`: others remain.

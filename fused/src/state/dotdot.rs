@@ -172,8 +172,13 @@ impl ParentPins {
             (is_own || !finder.has_arrived) && finder.at + STUCK_TIME <= now
         });
         let is_unknown = (self.taken_over_at).is_some_and(|at| getattr.began < at + TAKEOVER_TIME);
+        let is_blocked_above = |opening: Opening| {
+            let mut upward = self.tree.upward(link.parent);
+            opening.since + STUCK_TIME <= now
+                && upward.any(|at| at == opening.dir || at == opening.parent)
+        };
         (may_hold || is_unknown)
-            && self.blocked_for(now) >= STUCK_TIME
+            && self.opening.is_some_and(is_blocked_above)
             && self.tree.may_have_vnode(link.parent)
     }
 
@@ -251,8 +256,8 @@ impl ParentPins {
         for _ in 0..=self.jobs.len() {
             if let Some(dir) = self.steps.pop() {
                 let parent = self.tree.parent(dir).unwrap_or(InodeNo::ROOT);
-                let is_reachable = dir == InodeNo::ROOT
-                    || (self.tree.contains(dir) && self.open.contains_key(&parent));
+                let is_reachable =
+                    dir == InodeNo::ROOT || (self.tree.contains(dir) && self.is_enterable(parent));
                 if is_reachable && self.make_room(parent, now) {
                     return self.send_open(parent, dir, now);
                 }
@@ -263,7 +268,7 @@ impl ParentPins {
             };
             // A moved directory may be locked for a GETATTR, so all its parents are opened first.
             let mut parents = self.tree.links(job.ino()).iter().map(|link| link.parent);
-            match parents.find(|parent| !self.open.contains_key(parent)) {
+            match parents.find(|parent| !self.is_enterable(*parent)) {
                 Some(parent) => {
                     self.steps = self.steps_to(parent);
                     self.jobs.push_back(job);
@@ -273,35 +278,46 @@ impl ParentPins {
         }
     }
 
-    /// The topmost of `dir` and its ancestors that are not open, from the bottom up.
+    /// Whether the lookup process can look up a name in `dir`.  It waits for the lock of `dir`,
+    /// which may be held for a GETATTR, so the parent of `dir` must be pinned too.
+    fn is_enterable(&self, dir: InodeNo) -> bool {
+        let is_open = |at: InodeNo| self.open.contains_key(&at);
+        is_open(dir) && self.tree.parent(dir).is_none_or(is_open)
+    }
+
+    /// The first directories to open on the way to `dir`, from the bottom up.
     fn steps_to(&self, dir: InodeNo) -> Vec<InodeNo> {
-        let upward = self.tree.upward(dir);
-        let mut steps = Vec::from_iter(upward.take_while(|at| !self.open.contains_key(at)));
+        let upward = self
+            .tree
+            .upward(dir)
+            .take_while(|at| !self.is_enterable(*at));
+        let mut steps = Vec::from_iter(upward.filter(|at| !self.open.contains_key(at)));
         steps.split_off(steps.len().saturating_sub(STEPS_MAX))
     }
 
-    /// At the limit, closes the directory that was used longest ago, other than `parent`.  False if
-    /// callers may still need all of them.
+    /// At the limit, closes the directory that was used longest ago, unless entering `parent` needs
+    /// it.  False if callers may still need all of them.
     fn make_room(&mut self, parent: InodeNo, now: Instant) -> bool {
-        // The probe may add the root.
-        if self.open.len() + 1 < OPEN_MAX {
+        if self.open.len() < OPEN_MAX {
             return true;
         }
-        let unused = self
-            .open
-            .iter()
-            .filter(|(ino, dir)| **ino != parent && (!dir.is_pin || dir.used_at + GRACE <= now));
+        let needed = [Some(InodeNo::ROOT), Some(parent), self.tree.parent(parent)];
+        let unused = self.open.iter().filter(|(ino, dir)| {
+            !needed.contains(&Some(**ino)) && (!dir.is_pin || dir.used_at + GRACE <= now)
+        });
         let oldest = unused
             .min_by_key(|(_, dir)| dir.used_at)
             .map(|(ino, _)| *ino);
         oldest.map(|ino| self.close(ino)).is_some()
     }
 
+    /// The root is closed last, because nothing shows when the kernel reclaims its vnode.
     fn close_idle(&mut self, now: Instant) {
+        let is_last = self.open.len() == 1;
         let idle = self
             .open
             .iter()
-            .filter(|(_, dir)| dir.used_at + IDLE <= now);
+            .filter(|(ino, dir)| dir.used_at + IDLE <= now && (is_last || **ino != InodeNo::ROOT));
         for ino in Vec::from_iter(idle.map(|(ino, _)| *ino)) {
             self.close(ino);
         }

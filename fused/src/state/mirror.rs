@@ -28,7 +28,9 @@
 //! A cell is a header word and a `Fact` in postcard.  The header has the number of data words in
 //! its upper half, and the number of bytes in use, or 0 for a free cell, in its lower half.
 //!
-//! The next release reads this, so variants of `Fact` may only be appended.
+//! The next release reads this, so variants of `Fact` may only be appended.  So does the previous
+//! release, after a downgrade, and it gives up the mount at an unknown variant.  A fact that it can
+//! do without therefore follows `SKIPPED` in its cell.
 
 use crate::util::lock;
 use common::fs::{Fh, FsError, InodeNo};
@@ -173,6 +175,12 @@ pub enum Fact<'a> {
     },
 }
 
+/// A fact without effect, because no handle has that number.
+const SKIPPED: Fact = Fact::Unreported {
+    fh: Fh(0),
+    error: FsError::Io,
+};
+
 struct Mirror {
     words: &'static [AtomicU64],
     /// The free cells, by their number of data words.
@@ -253,12 +261,31 @@ pub fn finish() {
 }
 
 impl Fact<'_> {
+    /// Returns the length.
+    fn encode(&self, buffer: &mut [u8]) -> postcard::Result<usize> {
+        let bytes = match self {
+            Fact::LookupPin { .. }
+            | Fact::Appending { .. }
+            | Fact::EndOfFile { .. }
+            | Fact::Request { .. } => postcard::to_slice(&(SKIPPED, self), buffer),
+            _ => postcard::to_slice(self, buffer),
+        };
+        bytes.map(|bytes| bytes.len())
+    }
+
+    fn decode(bytes: &[u8]) -> postcard::Result<Fact<'_>> {
+        match postcard::take_from_bytes(bytes)? {
+            (Fact::Unreported { fh: Fh(0), .. }, rest) => postcard::from_bytes(rest),
+            (fact, _) => Ok(fact),
+        }
+    }
+
     pub fn save(&self) -> Saved {
         let Some(mirror) = MIRROR.get() else {
             return Saved::default();
         };
         let mut buffer = [0; FACT_WORDS * 8];
-        let len = postcard::to_slice(self, &mut buffer).map(|bytes| bytes.len());
+        let len = self.encode(&mut buffer);
         let cell = len.ok().and_then(|len| mirror.put(&buffer, len));
         if cell.is_none() && mirror.get(MAGIC_AT) != 0 {
             mirror.set(MAGIC_AT, 0);
@@ -290,7 +317,7 @@ impl Inheritance {
             let data = cell + 1..=cell + mirror.header(*cell).0;
             let bytes: Vec<u8> = data.flat_map(|at| mirror.get(at).to_le_bytes()).collect();
             visit(
-                postcard::from_bytes(&bytes)
+                Fact::decode(&bytes)
                     .map_err(|_| io::Error::other("its state is of a later version"))?,
             );
         }
@@ -346,5 +373,21 @@ impl Mirror {
             cell += 1 + size;
         }
         Some(used)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_previous_release_skips_the_longest_request() {
+        let (mut buffer, bytes) = ([0; FACT_WORDS * 8], &[7; REQUEST_MAX][..]);
+        let number = u64::MAX;
+        Fact::Request { number, bytes }.encode(&mut buffer).unwrap();
+        let first = postcard::from_bytes(&buffer);
+        assert!(matches!(first, Ok(Fact::Unreported { fh: Fh(0), .. })));
+        let decoded = Fact::decode(&buffer);
+        assert!(matches!(decoded, Ok(Fact::Request { bytes: found, .. }) if found == bytes));
     }
 }
