@@ -49,7 +49,7 @@ pub enum Request<'a> {
 /// The kind of system call that has caused a FUSE request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// It cannot be seen.  Also the answer to `Request::Path`.
+    /// It cannot be seen.  Also the usual answer to `Request::Path`.
     Unknown = 0,
     /// It changes the attributes of an inode that it names by a path.
     Changes = 1,
@@ -58,6 +58,8 @@ pub enum Call {
     /// It creates such a name, but its paths do not show that the LOOKUP is for that one.
     MayCreate = 3,
     Other = 4,
+    /// The answer to a `Request::Path` that has failed with ESTALE.
+    Stale = 5,
 }
 
 fn components(path: &[u8]) -> Vec<&[u8]> {
@@ -85,7 +87,13 @@ impl Call {
     }
 
     pub fn decode(byte: u8) -> Call {
-        let known = [Call::Changes, Call::Creates, Call::MayCreate, Call::Other];
+        let known = [
+            Call::Changes,
+            Call::Creates,
+            Call::MayCreate,
+            Call::Other,
+            Call::Stale,
+        ];
         let call = known.into_iter().find(|call| *call as u8 == byte);
         call.unwrap_or(Call::Unknown)
     }

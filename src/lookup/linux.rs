@@ -17,7 +17,7 @@
 //! it tells fused which kind of system call a thread is in, which FUSE requests do not say.
 //!
 //! It runs as root, but seccomp limits it to reading.  It opens nothing in the mount, and reports
-//! nothing about what it found there.  Of a thread's path it reports only how it matches the names
+//! nothing about a lookup but ESTALE.  Of a thread's path it reports only how it matches the names
 //! that fused has sent.
 
 use common::lookup::{Call, Request, BODY_LEN_MAX, ID_LEN, PENDING_MAX, THREAD_TIMEOUT};
@@ -51,8 +51,11 @@ pub fn serve(point: &Path) -> i32 {
     let (point, answers) = (point.to_owned(), socket.clone());
     thread::spawn(move || {
         for (id, path) in queue {
-            let _ = stat_beneath(&point, &path);
-            answer(&answers, id, Call::Unknown);
+            let call = match stat_beneath(&point, &path).map_err(|e| e.kind()) {
+                Err(io::ErrorKind::StaleNetworkFileHandle) => Call::Stale,
+                _ => Call::Unknown,
+            };
+            answer(&answers, id, call);
         }
     });
     let mut requests = BufReader::new(&*socket);

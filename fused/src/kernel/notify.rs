@@ -85,7 +85,13 @@ fn notify_entry(ops: &Ops, raw: &File) {
                 .iter()
                 .chain(stale.iter().filter(|ino| !lost.contains(ino)))
             {
-                ops.follow_rename(*ino, drop_name);
+                if ops.follow_rename(*ino, drop_name).is_err() {
+                    // The kernel still has the old name, and dropping it would detach the mounts.
+                    if ops.can_expire() {
+                        expire_name(parent, &name);
+                    }
+                    ops.follow_later(*ino, parent, &name);
+                }
             }
             // Either way the kernel first waits for running readers of the directory, so no stale
             // entry is added to its cache afterwards.

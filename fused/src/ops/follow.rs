@@ -18,21 +18,29 @@
 //! along with the mounts and working directories below it, and a stat(2) makes it fetch the owner.
 //! dfsd's lookup process does both.  The notifier of names calls these functions, and they block
 //! it, so that a fence covers them and the old name is not dropped before.
+//!
+//! The kernel only tries the locks that a move needs (`__d_unalias`).  If a local program holds one,
+//! as during any rename between directories, the lookup fails with ESTALE after fused has replied.
+//! The table of dentries then has the new name, so only the lookup process can tell.
 
 use super::{Ops, Slot};
 use crate::state::dentries::Name;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
-use common::lookup::Request;
+use common::lookup::{Call, Request};
 use common::msg::{FsOp, FsRep};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// How long one step may block the notifier.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The limit on the steps for one directory.  Each stale name on its new path takes one, and so does
-/// each lookup that fails because a local program has the old directory locked.
+/// The limit on the steps for one directory.  Each stale name on its new path takes one.
 const STEPS_MAX: usize = 8;
+/// The pause after a move that the kernel has refused.  The notifier does other work meanwhile.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The kernel has refused to move a dentry, because a local program holds a lock.
+pub struct Locked;
 
 /// Runs `start`, and waits for the value that it sends.
 fn wait_for<T>(start: impl FnOnce(Slot, mpsc::Sender<T>)) -> Option<T> {
@@ -63,42 +71,74 @@ enum Walked {
 impl Ops {
     /// Moves the dentry of `ino` to its current path, if it is a directory that still has one.
     /// `drop_name` drops a name from the kernel's cache.
-    pub fn follow_rename(&self, ino: InodeNo, drop_name: impl Fn(InodeNo, &[u8])) {
+    pub fn follow_rename(
+        &self,
+        ino: InodeNo,
+        drop_name: impl Fn(InodeNo, &[u8]),
+    ) -> Result<(), Locked> {
         for _ in 0..STEPS_MAX {
             let Some(path) = self.current_path(ino) else {
-                return;
+                break;
             };
-            match self.walk_cached(&path) {
-                Walked::To(found) if found == ino => return,
-                Walked::To(_) | Walked::Uncached => self.look_up(&path),
-                Walked::Stale { dir, name, ino } => self.vacate(&dir, name, ino, &drop_name),
+            if let Walked::Stale { dir, name, ino } = self.walk_cached(&path) {
+                self.vacate(&dir, name, ino, &drop_name)?;
+                continue;
             }
+            // Even if the table has the path: the lookup that recorded it may have failed.
+            self.look_up(&path)?;
             if matches!(self.walk_cached(&path), Walked::To(found) if found == ino) {
-                return;
+                break;
             }
         }
+        Ok(())
+    }
+
+    /// Queues the invalidation of `name`, which `ino` has lost, again after `RETRY_DELAY`.
+    pub fn follow_later(&self, ino: InodeNo, parent: InodeNo, name: &[u8]) {
+        let mut state = lock(&self.state);
+        if !state.lookup_process.retries.insert(ino) {
+            return;
+        }
+        let (slot, name) = (Slot::until(Instant::now() + RETRY_DELAY), name.to_vec());
+        self.defer_reply(&mut state, slot, move |ops, _| {
+            let mut state = lock(&ops.state);
+            state.lookup_process.retries.remove(&ino);
+            if state.inodes.is_known(ino) {
+                state.stale_dentries.record(ino, (parent, &name));
+                ops.invalidations.push_entry(parent, &name, Some(ino));
+            }
+        });
     }
 
     /// Frees the stale `name` of `ino`, in the directory at path `dir`.  A directory that still
     /// exists, as after an exchange, first moves to a temporary name, and from there to its own.
-    fn vacate(&self, dir: &[u8], name: Name, ino: InodeNo, drop_name: impl Fn(InodeNo, &[u8])) {
+    fn vacate(
+        &self,
+        dir: &[u8],
+        name: Name,
+        ino: InodeNo,
+        drop_name: impl Fn(InodeNo, &[u8]),
+    ) -> Result<(), Locked> {
         let (parent, name) = name;
         match self.current_path(ino) {
             Some(path) if path == join(dir, &name) => {
-                return (lock(&self.state).dentries).set_stale(parent, &name, ino, false);
+                (lock(&self.state).dentries).set_stale(parent, &name, ino, false);
+                return Ok(());
             }
             Some(_) => {
                 let alias = format!(".dfsd-moving-{ino}").into_bytes();
                 lock(&self.state).lookup_process.alias = Some((alias.clone(), ino));
-                self.look_up(&join(dir, &alias));
+                let moved = self.look_up(&join(dir, &alias));
                 lock(&self.state).lookup_process.alias = None;
                 self.invalidate_name(parent, &alias, None);
+                moved?;
             }
             None => (),
         }
         if self.take_stale_name(parent, &name) {
             drop_name(parent, &name);
         }
+        Ok(())
     }
 
     fn walk_cached(&self, path: &[u8]) -> Walked {
@@ -135,10 +175,16 @@ impl Ops {
         })
     }
 
-    fn look_up(&self, path: &[u8]) {
-        wait_for(|slot, sender: mpsc::Sender<()>| {
-            self.ask_lookup_process(Request::Path(path), slot, |_, _| drop(sender));
+    fn look_up(&self, path: &[u8]) -> Result<(), Locked> {
+        let answer = wait_for(|slot, sender| {
+            self.ask_lookup_process(Request::Path(path), slot, move |_, call| {
+                let _ = sender.send(call);
+            });
         });
+        match answer {
+            Some(Call::Stale) => Err(Locked),
+            _ => Ok(()),
+        }
     }
 
     /// Makes the kernel fetch the new owner of `ino`: chmod(2) and the like check against the cached
@@ -177,7 +223,7 @@ impl Ops {
         let upward = Vec::from_iter(lock(&self.state).dentries.upward(ino).cloned());
         if upward.last().map_or(ino, |top| top.0) == InodeNo::ROOT {
             let down = upward.iter().rev();
-            self.look_up(&down.fold(b".".to_vec(), |dir, (_, name)| join(&dir, name)));
+            let _ = self.look_up(&down.fold(b".".to_vec(), |dir, (_, name)| join(&dir, name)));
         }
     }
 }

@@ -16,7 +16,7 @@
 
 use common::fs::{InodeNo, ReqId};
 use common::lookup::{Call, Request, PATH_LEN_MAX, PENDING_MAX};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::Write as _;
 
@@ -36,6 +36,8 @@ pub struct LookupProcess {
     path: Option<u64>,
     /// A name that exists only for the process, and the directory that it leads to.
     pub alias: Option<(Vec<u8>, InodeNo)>,
+    /// The directories that wait for another attempt to move their dentry.
+    pub retries: HashSet<InodeNo>,
 }
 
 impl LookupProcess {
