@@ -38,6 +38,8 @@ const ATTRIBUTE: &[u8] = b"user.conform";
 enum Visible {
     OnReturn,
     AtOpen,
+    /// At open, but on Linux only at a creation in the directory: footnote 3 of the table.
+    AtOpenOfDirectory,
     Shortly,
 }
 
@@ -87,7 +89,11 @@ impl Row {
     pub fn observe(&self, run: &Run, dir: &Path) -> Result {
         match self.visible {
             Visible::Shortly => run.eventually(|| (self.verify)(dir)),
-            Visible::OnReturn | Visible::AtOpen => (self.verify)(dir),
+            Visible::AtOpenOfDirectory if !is_openbsd() => {
+                refuses_creation(dir)?;
+                run.eventually(|| (self.verify)(dir))
+            }
+            Visible::OnReturn | Visible::AtOpen | Visible::AtOpenOfDirectory => (self.verify)(dir),
         }
     }
 }
@@ -109,6 +115,11 @@ fn has_new_data(dir: &Path) -> Result {
 fn is_gone(dir: &Path) -> Result {
     let opened = files::open(&dir.join("f"), OFlag::O_RDONLY);
     expect_error("open of the old name", opened, Errno::ENOENT)
+}
+
+fn refuses_creation(dir: &Path) -> Result {
+    let created = files::open(&dir.join("f/new"), OFlag::O_WRONLY | OFlag::O_CREAT);
+    expect_error("creation in the old directory", created, Errno::ENOENT)
 }
 
 pub const ROWS: &[Row] = &[
@@ -172,7 +183,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "rmdir",
         before: Before::Directory,
-        visible: Visible::AtOpen,
+        visible: Visible::AtOpenOfDirectory,
         needs: Needs::Nothing,
         change: |dir| closed(fs::remove_dir(dir.join("f")).during("rmdir")),
         verify: is_gone,
@@ -287,7 +298,7 @@ pub const ROWS: &[Row] = &[
         name: "write-oappend",
         before: Before::File,
         visible: Visible::AtOpen,
-        needs: Needs::Linux,
+        needs: Needs::Nothing,
         change: |dir| written(dir, OFlag::O_APPEND).map(Some),
         verify: |dir| expect_data(&dir.join("f"), &format!("{OLD}{NEW}")),
     },
@@ -328,7 +339,8 @@ pub fn checks() -> Vec<Check> {
     let check = |row: &'static Row| {
         let when = match row.visible {
             Visible::OnReturn => "on return",
-            Visible::AtOpen => "at open",
+            Visible::AtOpenOfDirectory if !is_openbsd() => "at a creation, and shortly at open",
+            Visible::AtOpen | Visible::AtOpenOfDirectory => "at open",
             Visible::Shortly => "shortly",
         };
         let guarantee = format!("other nodes see it {when}");
