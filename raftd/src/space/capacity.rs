@@ -143,8 +143,8 @@ struct Measurement {
     is_consistent: bool,
     /// Bytes of file data in the file system and its snapshots.
     file_bytes: u64,
-    /// Bytes not used by other programs: file data, log, metadata and free space.  None while
-    /// backing files or log segments are being removed.
+    /// Bytes not used by other programs: file data, log, metadata, journals and free space.  None
+    /// while backing files or log segments are being removed.
     ours: Option<u64>,
     /// Bytes written to backing files since the start; see `Data::written`.
     written: u64,
@@ -251,7 +251,7 @@ async fn measure(
     }
     // Pause apply: an entry's blocks are counted before they are written.
     let between = store.between_entries().await;
-    let own_bytes = || store.log_and_meta_bytes();
+    let own_bytes = || store.overhead_bytes();
     let measured = || {
         let before = own_bytes()?;
         // A segment is unlinked some time before its blocks are freed.

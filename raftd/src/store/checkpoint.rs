@@ -311,6 +311,7 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     let is_same = position.last_applied == store.checkpointed().last_applied;
     if is_same && store.meta.overlay_bytes() == 0 && store.data.is_reclaimed() {
         store.finish_resync_at(&position);
+        store.remove_unreadable_journals_at(&position);
         store.trigger.reset();
         return true;
     }

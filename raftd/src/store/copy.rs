@@ -21,7 +21,8 @@
 //!    So if that name is missing, this node has never applied anything after the operation.
 //! 2. A replay keeps a copy that exists.  Its checksums still detect corruption since the crash.
 //! 3. If a resync may have moved the source ahead, it is not read.  The copy is a *placeholder*: a
-//!    hole whose checksums are all BAD, so that repair/blocks.rs fetches it from a peer.
+//!    hole whose checksums are all BAD, so that repair/blocks.rs fetches it from a peer.  The same holds
+//!    if a power cut may have discarded the copy, and its journal is unreadable (env/file/inodes.rs).
 //!
 //! A block that is corrupt in the source is BAD in the copy, and is repaired in the same way.
 //!
@@ -60,7 +61,8 @@ impl Store {
         offset: u64,
         len: u64,
     ) -> io::Result<()> {
-        let source = (index > self.resync_upto()).then_some((from, offset));
+        let ahead_upto = self.resync_upto().max(self.lost_copies_upto);
+        let source = (index > ahead_upto).then_some((from, offset));
         let is_source_corrupt = self.checksum_table().copy(ino, source, len)?;
         self.damage.touch(ino, 0, len);
         let checksums = self.checksums(ino, 0, len.div_ceil(BLOCK))?;
@@ -135,4 +137,54 @@ impl ChecksumTable<'_> {
 
 fn count_bad(checksums: &[u32]) -> usize {
     checksums.iter().filter(|sum| **sum == BAD).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::snapshot::COPY_BIT;
+    use crate::store::types::{Entry, EntryPayload, LogId, Vote};
+    use crate::store::{test_dir, StoreOptions};
+    use common::fs::NodeId;
+    use openraft::storage::RaftLogStorageExt;
+    use std::fs;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_replay_distrusts_the_source_if_a_journal_is_unreadable() {
+        let dir = test_dir("lost-copy");
+        let mut opts = StoreOptions {
+            map_size: 1 << 20,
+            open_files: 16,
+            log: Default::default(),
+        };
+        opts.log.wal.segment_size = 1 << 16;
+        let open = || Store::open(&dir, "test", NodeId(1), &opts).unwrap();
+        let entries = (0..=9).map(|index| Entry {
+            log_id: LogId::new(Vote::new(1, NodeId(1)).leader_id, index),
+            payload: EntryPayload::Blank,
+        });
+        let store = open();
+        store.log().clone().blocking_append(entries).await.unwrap();
+        drop(store);
+
+        // A record with an invalid path has the same effect as a media error.
+        let list = postcard::to_stdvec(&vec![("/", 0u64)]).unwrap();
+        let record = [&(list.len() as u32).to_le_bytes()[..], &list].concat();
+        let crc = crc32c::crc32c(&[&1u64.to_le_bytes()[..], &record].concat());
+        let journal = dir.join("spare/journal.0000000000000001");
+        fs::create_dir(dir.join("spare")).unwrap();
+        fs::write(&journal, [&record[..], &crc.to_le_bytes()].concat()).unwrap();
+
+        let (store, from) = (open(), InodeNo(100));
+        store.data.write(from, 0, &[7; BLOCK as usize]).unwrap();
+        for (index, byte) in [(9, 0), (10, 7)] {
+            let ino = InodeNo(COPY_BIT | index);
+            store.copy(index, ino, from, 0, BLOCK).unwrap();
+            assert_eq!(store.data.read(ino, 0, 1).unwrap(), [byte]);
+        }
+        store.remove_unreadable_journals_at(&store.checkpointed());
+        assert!(journal.exists());
+        drop(store);
+        fs::remove_dir_all(dir).unwrap();
+    }
 }

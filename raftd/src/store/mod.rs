@@ -80,7 +80,7 @@ pub mod wal;
 use crate::env::clock::unix_time;
 use crate::env::exit;
 use crate::env::file::fs::File;
-use crate::env::file::inodes::Registration;
+use crate::env::file::inodes::{self, Registration, Unreadable};
 use crate::env::file::{self, Disk, Flock};
 use crate::fs::OpError;
 use crate::meta::digest::DigestHistory;
@@ -269,6 +269,10 @@ pub struct Store {
     is_expelled: bool,
     map_size: usize,
     alarm: Mutex<Option<String>>,
+    /// The unreadable journals of new files, until a checkpoint reaches `lost_copies_upto`.
+    unreadable_journals: Mutex<Vec<Unreadable>>,
+    /// A missing copy of an entry up to this one may have been in such a journal.  0 without any.
+    lost_copies_upto: u64,
     _registration: Registration,
     /// The lock on the data directory.
     _lock: Flock<File>,
@@ -287,7 +291,10 @@ impl Store {
             return Err(StoreError::Cloned(dir.to_owned()));
         }
         cow::disable(dir);
-        let registration = Registration::open(dir).map_err(at(dir))?;
+        let (registration, unreadable) = Registration::open(dir).map_err(at(dir))?;
+        for journal in &unreadable {
+            log_warnx!("{}: new files may be lost", journal.error);
+        }
         let mut found = Markers::of(dir, identity)?;
         let (log, meta, cached) = found.open(opts)?;
         let position = cached.position;
@@ -304,6 +311,7 @@ impl Store {
             // The next resync reclaims their space.
             Err(e) => log_warn!(e, "metadata: cannot read the list of removed files"),
         }
+        let tail = log.recovered().last.filter(|_| !unreadable.is_empty());
         Ok(Store {
             dir: dir.to_owned(),
             identity: found.identity,
@@ -332,6 +340,8 @@ impl Store {
             is_expelled: recover::is_expelled(dir).map_err(at(dir))?,
             map_size: opts.map_size,
             alarm: Mutex::default(),
+            unreadable_journals: Mutex::new(unreadable),
+            lost_copies_upto: tail.map_or(0, |id| id.index),
             _registration: registration,
             _lock: lock,
         })
@@ -578,10 +588,19 @@ impl Store {
         self.checkpoints.load(Ordering::Relaxed)
     }
 
-    /// Disk space used by the log and the metadata, in bytes.
-    pub fn log_and_meta_bytes(&self) -> io::Result<u64> {
+    /// Disk space used by the log, the metadata and the journals of new files, in bytes.
+    pub fn overhead_bytes(&self) -> io::Result<u64> {
         let parts = ["wal", "meta"].map(|part| file::allocated_bytes(&self.dir.join(part)));
-        parts.into_iter().sum()
+        let journals = inodes::journal_bytes(&self.dir);
+        parts.into_iter().chain([Ok(journals)]).sum()
+    }
+
+    /// Removes the unreadable journals, once no replay can need a copy that was in them.
+    fn remove_unreadable_journals_at(&self, position: &Position) {
+        if position.index() >= Some(self.lost_copies_upto) {
+            let journals = std::mem::take(&mut *self.unreadable_journals.lock());
+            journals.iter().for_each(|one| one.remove(&self.dir));
+        }
     }
 
     /// Removes the marker of a resync, once the checkpoint has caught up with the copied file data.
@@ -600,6 +619,7 @@ impl Store {
     fn publish(&self, position: Position) {
         self.log.set_checkpointed(position.index());
         self.finish_resync_at(&position);
+        self.remove_unreadable_journals_at(&position);
         self.checkpoints.fetch_add(1, Ordering::Relaxed);
         self.published.send_replace(position);
     }

@@ -26,7 +26,7 @@ use super::checksum::{in_record, SUM_LEN};
 use super::replay_zeros::DISK_BLOCK;
 use super::Store;
 use crate::env::file::is_unreadable;
-use crate::fs::extent::{self, EXTENT_BLOCKS};
+use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS};
 use crate::fs::DataOp;
 use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
@@ -78,18 +78,44 @@ impl ReplayChecksums {
     }
 }
 
-fn is_allocated(store: &Store, ino: InodeNo, block: u64) -> io::Result<bool> {
-    let bitmap = extent::bitmap(&store.meta.read(), ino, block / EXTENT_BLOCKS);
-    Ok(bitmap.map_err(io::Error::other)?.has(block % EXTENT_BLOCKS))
+/// Looks up the blocks of one file in the extent map, and keeps the last bitmap.
+struct Allocation<'a> {
+    store: &'a Store,
+    ino: InodeNo,
+    /// An extent and its bitmap, which is None if the record is damaged.
+    last: Option<(u64, Option<Bitmap>)>,
+}
+
+impl Allocation<'_> {
+    fn of(store: &Store, ino: InodeNo) -> Allocation<'_> {
+        let last = None;
+        Allocation { store, ino, last }
+    }
+
+    /// Whether `block` is allocated.  It counts as such if its record is damaged: that keeps its
+    /// checksum, and does not stall an entry that does not need the record.
+    fn has(&mut self, block: u64) -> io::Result<bool> {
+        let number = block / EXTENT_BLOCKS;
+        let bitmap = match self.last {
+            Some((last, bitmap)) if last == number => bitmap,
+            _ => match extent::bitmap(&self.store.meta.read(), self.ino, number) {
+                Err(e) if e.is_damage() => None,
+                read => Some(read.map_err(io::Error::other)?),
+            },
+        };
+        self.last = Some((number, bitmap));
+        Ok(bitmap.is_none_or(|bitmap| bitmap.has(block % EXTENT_BLOCKS)))
+    }
 }
 
 /// Among PER_DISK_BLOCK blocks, clears the checksums that say that a hole is not zeros.  All blocks
 /// from `old_blocks` on count as holes.
 fn clear_holes(store: &Store, ino: InodeNo, from: u64, old_blocks: u64) -> io::Result<()> {
     let (zeros, mut wrong) = (block_checksum(&[]), Vec::new());
+    let mut allocation = Allocation::of(store, ino);
     for (block, sum) in (from..).zip(store.checksums(ino, from, PER_DISK_BLOCK)?) {
         let is_data = sum > UNVERIFIED && sum != zeros;
-        if is_data && (block >= old_blocks || !is_allocated(store, ino, block)?) {
+        if is_data && (block >= old_blocks || !allocation.has(block)?) {
             wrong.push(block);
         }
     }
@@ -107,6 +133,7 @@ fn clear_holes(store: &Store, ino: InodeNo, from: u64, old_blocks: u64) -> io::R
 fn mark_beside(store: &Store, ino: InodeNo, bytes: &Range<u64>, old_blocks: u64) -> io::Result<()> {
     let before = bytes.start - bytes.start % DISK_BLOCK..bytes.start;
     let after = bytes.end..bytes.end.next_multiple_of(DISK_BLOCK);
+    let mut allocation = Allocation::of(store, ino);
     for side in [before, after].into_iter().filter(|side| !side.is_empty()) {
         let blocks = side.start / BLOCK..side.end.div_ceil(BLOCK).min(old_blocks);
         let count = blocks.end.saturating_sub(blocks.start);
@@ -114,7 +141,7 @@ fn mark_beside(store: &Store, ino: InodeNo, bytes: &Range<u64>, old_blocks: u64)
         checksums.resize(count as usize, UNKNOWN);
         for (block, sum) in blocks.zip(checksums) {
             let within = side.start.max(block * BLOCK)..side.end.min((block + 1) * BLOCK);
-            if sum == UNKNOWN && is_allocated(store, ino, block)? && has_data(store, ino, within)? {
+            if sum == UNKNOWN && allocation.has(block)? && has_data(store, ino, within)? {
                 store.set_checksums(ino, block, &[UNVERIFIED])?;
                 store.damage.report((ino, block / EXTENT_BLOCKS));
             }

@@ -31,8 +31,9 @@
 //! | `request`  | indirect writes, checkpoints   | the caller has another way, or can give up     |
 //! | `register` | a new log or database; resyncs | waits: the node is not serving yet             |
 //!
-//! `create` waits if there is no spare, and `protect` if the disk is full.  The periodic sync,
-//! which does not depend on any mount, ends every wait.
+//! `create` waits if there is no spare, and `protect` also if the disk is full; both log that.  The
+//! periodic sync, which does not depend on any mount, ends each round, so a wait lasts for at most
+//! two: the round in progress and the next.
 
 mod child;
 mod journal;
@@ -40,18 +41,21 @@ mod registrar;
 mod spares;
 
 pub use self::child::start;
-pub use self::journal::has_lost_files;
+pub use self::journal::{journal_bytes, Findings, Unreadable};
 pub use self::registrar::{Registration, Ticket};
 
 use self::registrar::Registrar;
 use super::{open_retrying, sync_dir, OpenOptionsExt};
-use common::log_debug;
+use common::{log_warn, log_warnx};
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 /// The subdirectory of the data directory that has the spares and the journals.
 const DIR: &str = "spare";
+/// `create` logs a longer wait than this.  A short one is normal in a new data directory.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// Starts the registration of all existing inodes.  `path` is in the data directory.  Blocks only
 /// if that has no `Registration`, as while it is initialized or salvaged.
@@ -81,23 +85,25 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create_new(true).mode(mode);
     let file = open_retrying(&options, path)?;
-    register(path)?;
+    let ticket = request(path)?;
+    if !ticket.wait_timeout(LONG_WAIT) {
+        log_warnx!("{}: waiting for sync: no spare file", path.display());
+        ticket.wait();
+    }
     Ok(file)
 }
 
 /// Makes synced files survive although they may not be registered.  Each comes with its final path.
 /// If that is missing at a later start, it is restored with the present contents, in this order.
 /// So the reappearance of a removed file must be harmless until the next `register`.
-pub fn protect(files: &[(&Path, &File)]) -> io::Result<()> {
-    let Some((path, _)) = files.first() else {
-        return Ok(());
-    };
-    match Registrar::of(path).map(|registrar| registrar.journal(files)) {
+/// `dir` is in the data directory.
+pub fn protect(dir: &Path, files: &[(&Path, &File)]) -> io::Result<()> {
+    match Registrar::of(dir).map(|registrar| registrar.journal(files)) {
         Some(Ok(())) => return Ok(()),
-        Some(Err(e)) => log_debug!("{}: waiting for sync: {e}", path.display()),
+        Some(Err(e)) => log_warn!(e, "{}: waiting for sync", dir.display()),
         None => {}
     }
-    register(path)?;
+    register(dir)?;
     // See child.rs.
     match child::is_running() {
         true => files.iter().try_for_each(|(_, file)| file.sync_all()),
@@ -105,14 +111,19 @@ pub fn protect(files: &[(&Path, &File)]) -> io::Result<()> {
     }
 }
 
+/// The most disk space that `protect` takes for `len` bytes of data, until they are registered.
+pub fn protect_bytes(dir: &Path, len: u64) -> u64 {
+    Registrar::of(dir).map_or(0, |_| journal::record_bytes(len))
+}
+
 /// For a program that changes a data directory without a `Registration`: restores the files that
-/// fsck(8) has discarded, and removes the journals.
-pub fn settle(root: &Path) -> io::Result<()> {
-    let journals = journal::restore(root)?;
-    if journals.is_empty() {
-        return Ok(());
+/// fsck(8) has discarded, and removes the journals, except the unreadable ones that it returns.
+pub fn settle(root: &Path) -> io::Result<Vec<Unreadable>> {
+    let found = journal::restore(root)?;
+    if !found.readable.is_empty() || found.lost_files().next().is_some() {
+        child::sync()?;
+        sync_dir(root)?;
+        journal::remove(root, &found.readable)?;
     }
-    child::sync()?;
-    sync_dir(root)?;
-    journal::remove(root, &journals)
+    Ok(found.unreadable)
 }

@@ -40,7 +40,9 @@ impl Data {
         bytes: &[u8],
         len: u64,
     ) -> io::Result<()> {
-        self.account_write(bytes.len() as u64)?;
+        // Counting the journal too makes this node report its capacity before the disk is full.
+        let size = bytes.len() as u64;
+        self.account_write(size + inodes::protect_bytes(&self.dir, size))?;
         self.remove_new_copy(dir_of(ino))?;
         let new = self.subdir(dir_of(ino)).join(NEW_COPY);
         let create = || {
@@ -52,7 +54,7 @@ impl Data {
             let checksums = self.writable(checksum_file(ino))?;
             checksums.sync_data()?;
             let (path, checksums_path) = (self.path(ino), self.path(checksum_file(ino)));
-            inodes::protect(&[(&checksums_path, &checksums), (&path, &file)])?;
+            inodes::protect(&self.dir, &[(&checksums_path, &checksums), (&path, &file)])?;
             fs::rename(&new, path)
         };
         create().inspect_err(|_| drop(fs::remove_file(&new)))

@@ -87,6 +87,6 @@ impl Data {
             ..DirtyFiles::default()
         })?;
         let (path, file) = (self.path(checksums), self.open_write(checksums, false));
-        ignore_missing(file.and_then(|file| inodes::protect(&[(&path, &file)])))
+        ignore_missing(file.and_then(|file| inodes::protect(&self.dir, &[(&path, &file)])))
     }
 }

@@ -257,7 +257,7 @@ impl SavedCopy {
                 file.write_all(&read_or_zeros(from, range)?)?;
             }
             file.sync_all()?;
-            inodes::protect(&[(&path, &file)])?;
+            inodes::protect(&indirect.wal, &[(&path, &file)])?;
             fs::rename(&new, &path)
         };
         write().inspect_err(|_| drop(fs::remove_file(&new)))?;

@@ -52,7 +52,7 @@ use super::log_store::remains::DamagedLog;
 use super::types::{self, LogId, StoredMembership, Vote};
 use super::{at, checkpoint, StoreError, StoreOptions};
 use crate::env::clock::unix_time;
-use crate::env::file::inodes;
+use crate::env::file::inodes::{self, Unreadable};
 use crate::fs::fsck::{self, Notes, Subject};
 use crate::fs::snapshot::is_copy;
 use crate::fs::{self, member, path};
@@ -89,6 +89,8 @@ struct Salvage<'a> {
     is_complete: bool,
     /// The entries up to this one may find later data in the backing files, from a resync.
     resynced: u64,
+    /// A missing copy for a snapshot may have been made and lost, so its source cannot be trusted.
+    may_lack_copies: bool,
     time: Time,
     notes: Notes,
     /// The inodes that are removed, and those that got a backing file during the replay.
@@ -113,18 +115,21 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
     if cluster.is_some_and(|cluster| cluster != identity.cluster) {
         return Err(StoreError::Cluster(dir.to_owned(), identity.cluster));
     }
-    inodes::settle(dir).map_err(at(dir))?;
+    let unreadable = inodes::settle(dir).map_err(at(dir))?;
     if let Some(report) = install::resume(dir).map_err(at(dir))? {
         return Ok(report);
     }
     let stage = Stage::new(dir).map_err(at(dir))?;
-    let report = build(dir, &identity, &stage, cluster.is_some(), opts);
+    let report = build(dir, &identity, &stage, &unreadable, cluster.is_some(), opts);
     let done = match &report {
         Ok(report) if cluster.is_some() => stage.commit(report),
         _ => stage.discard(),
     };
     let report = report?;
     done.map_err(at(dir))?;
+    if cluster.is_some() {
+        unreadable.iter().for_each(|journal| journal.remove(dir));
+    }
     Ok(report)
 }
 
@@ -133,6 +138,7 @@ fn build(
     dir: &Path,
     identity: &StoreIdentity,
     stage: &Stage<'_>,
+    unreadable: &[Unreadable],
     may_write: bool,
     opts: &StoreOptions,
 ) -> Result<String, StoreError> {
@@ -154,6 +160,7 @@ fn build(
     data.set_replaying(true);
     let mut salvage = Salvage::new(dir, meta, &data, &log, &database, last);
     salvage.may_write = may_write;
+    salvage.may_lack_copies = !unreadable.is_empty();
     salvage.replay(next(database.position)..next(last), |_| Ok(()))?;
     database.add_strays(meta, &mut salvage.notes)?;
     salvage.check_snapshots(dir, stage, &database, next(last))?;
@@ -163,10 +170,12 @@ fn build(
     let mut report = format!("node {} of cluster {}\n", identity.node, identity.cluster);
     report += &format!("database: {database}\n");
     report += &describe_log(log_name, &log, next(last));
+    report += &describe_journals(unreadable);
     report += &salvage.listing();
     let inodes = fs::superblock::load(&meta.read())?.used_inodes;
     let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
     let losses = match salvage.notes.len() {
+        0 if salvage.is_complete && salvage.may_lack_copies => "snapshots may be lost".into(),
         0 if salvage.is_complete => "this node has lost nothing".into(),
         0 => "later changes may be lost".into(),
         n => format!("{n} listed"),
@@ -258,6 +267,12 @@ fn describe_log(name: &str, log: &DamagedLog, applied: u64) -> String {
     }
 }
 
+/// The report's lines about the unreadable journals of new files.
+fn describe_journals(unreadable: &[Unreadable]) -> String {
+    let line = |journal: &Unreadable| format!("{}: new files may be lost\n", journal.error);
+    unreadable.iter().map(line).collect()
+}
+
 impl<'a> Salvage<'a> {
     /// Begins a dry run on `meta`, which contains `database`.  `last` is the last entry to apply.
     fn new(
@@ -289,6 +304,7 @@ impl<'a> Salvage<'a> {
             may_write: false,
             is_complete: database.is_complete && !log.is_open_ended && next(last) == log.end(),
             resynced,
+            may_lack_copies: false,
             time: Time { sec, nsec: 0 },
             notes: Notes::new(),
             dead,

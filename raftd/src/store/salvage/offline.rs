@@ -25,11 +25,11 @@ use super::database::Database;
 use super::install::{self, Stage, STAGED_META};
 use super::overlay::{DataOverlay, PayloadId};
 use super::replay::{self, Step};
-use super::{describe_log, next, read_log, resynced, Salvage};
+use super::{describe_journals, describe_log, next, read_log, resynced, visible, Salvage};
 use crate::env::file::fs::File;
 use crate::env::file::{inodes, Disk, Flock};
 use crate::fs::fsck::{self, Notes, Subject};
-use crate::fs::{dirent, Change};
+use crate::fs::{dirent, Change, DataOp};
 use crate::meta::{migrate, Meta, MAP_SIZE};
 use crate::store::checksum::ChecksumTable;
 use crate::store::data::Data;
@@ -76,10 +76,8 @@ impl OfflineStore {
         if install::is_unfinished(dir)? {
             return Err("a salvage was interrupted: run dfsd -S again".into());
         }
-        // A replay would take a missing copy from its source, which may have been overwritten.
-        if is_for_snapshot && inodes::has_lost_files(dir)? {
-            return Err("new files were lost in a power cut: run dfsd -s to restore them".into());
-        }
+        let mut losses = check_journals(dir, keep_going)?;
+        let may_lack_copies = !losses.is_empty();
         let (log_name, log) = read_log(dir)?;
         let mut scratch = Scratch { dir, stage: None };
         let database = match format < FIRST_COMPLETE_FORMAT && scratch.convert()? {
@@ -131,7 +129,9 @@ impl OfflineStore {
             };
             let payload = (id, u64::from(step.payload.len));
             for op in &step.effects.data {
-                overlay.apply(&disk, op, payload, index <= ahead_upto)?;
+                // The source of a lost copy may have been overwritten.
+                let may_be_lost = may_lack_copies && matches!(op, DataOp::Copy { .. });
+                overlay.apply(&disk, op, payload, index <= ahead_upto || may_be_lost)?;
             }
             // Housekeeping, such as an access time, changes nothing that an archive contains.
             if index >= log.committed && step.op.is_visible() {
@@ -145,7 +145,6 @@ impl OfflineStore {
         if !is_for_snapshot {
             salvage.notes = notes;
         }
-        let mut losses = String::new();
         if is_lossy {
             if in_place.is_none() && !is_for_snapshot {
                 let repaired = database.add_strays(&meta, &mut salvage.notes);
@@ -196,6 +195,25 @@ fn identify(dir: &Path, keep_going: bool) -> Outcome<(u32, String)> {
         Err(_) if keep_going => Ok((identity::FORMAT, String::new())),
         Err(_) => Err("the file identity is damaged or missing: use -k to ignore that".into()),
     }
+}
+
+/// Lines about the new files that a power cut has or may have discarded: copies for snapshots, and
+/// data of log entries.  Fails if there are any, unless `keep_going`.
+fn check_journals(dir: &Path, keep_going: bool) -> Outcome<String> {
+    let found = inodes::Findings::of(dir)?;
+    if !keep_going && found.lost_files().next().is_some() {
+        let advice = "run dfsd -s to restore them, or use -k to export what is left";
+        return Err(format!("new files were lost in a power cut: {advice}").into());
+    }
+    if let Some(journal) = found.unreadable.first().filter(|_| !keep_going) {
+        return Err(format!("{}: {KEEP_GOING}", journal.error).into());
+    }
+    let mut losses = describe_journals(&found.unreadable);
+    for name in found.lost_files() {
+        let name = visible(name.as_os_str().as_encoded_bytes());
+        losses += &format!("data directory: {name}: lost in a power cut: dfsd -s restores it\n");
+    }
+    Ok(losses)
 }
 
 /// Locks the directory.  One without a lock file is a copy that no raftd has used.

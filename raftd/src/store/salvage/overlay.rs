@@ -125,8 +125,8 @@ pub struct DataOverlay {
 }
 
 impl DataOverlay {
-    /// Records `op`, whose `payload` has `len` bytes.  `is_ahead` means that a resync may have put
-    /// later bytes into the backing files than this node has ever applied.
+    /// Records `op`, whose `payload` has `len` bytes.  `is_ahead` means that the source of a
+    /// missing copy may have later bytes: from a resync, or because the copy was made and lost.
     pub fn apply(
         &mut self,
         disk: &ChecksumTable<'_>,

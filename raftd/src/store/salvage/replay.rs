@@ -111,7 +111,8 @@ impl Salvage<'_> {
             } => {
                 self.spilled.insert(ino);
                 if self.may_write {
-                    let source = (step.index > self.resynced).then_some((*from, *offset));
+                    let is_ahead = step.index <= self.resynced || self.may_lack_copies;
+                    let source = (!is_ahead).then_some((*from, *offset));
                     self.checksums.copy(ino, source, *len)?;
                 }
                 return Ok(());

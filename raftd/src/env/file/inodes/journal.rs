@@ -25,11 +25,13 @@
 //!    4  crc32c of the ID and all of the above, little-endian
 //!       zeros up to a multiple of ALIGN
 //! ```
+//!
+//! Long runs of zeros are holes, so that a sparse file takes little space here too.
 
 use super::DIR;
-use crate::env::file::{sync_dir, FileExt};
+use crate::env::file::{read_retrying, sync_dir, FileExt, MetadataExt};
 use crate::util::{ignore_missing, invalid};
-use common::log_warnx;
+use common::{log_warn, log_warnx};
 use crc32c::{crc32c, crc32c_append};
 use std::fs::{self, File};
 use std::io;
@@ -51,6 +53,18 @@ pub fn path(root: &Path, id: Id) -> PathBuf {
     root.join(DIR).join(format!("{PREFIX}{id:016x}"))
 }
 
+/// The most disk space that a record takes for `len` bytes of data, not counting holes.
+pub fn record_bytes(len: u64) -> u64 {
+    len.saturating_add(2 * ALIGN)
+}
+
+/// The disk space that the journals of a data directory take, as far as it can be found.
+pub fn journal_bytes(root: &Path) -> u64 {
+    let ids = list(root).into_iter().flatten();
+    let files = ids.filter_map(|id| fs::metadata(path(root, id)).ok());
+    files.map(|file| file.blocks().saturating_mul(512)).sum()
+}
+
 /// A journal that is open for appending.
 pub struct Journal {
     pub id: Id,
@@ -69,7 +83,7 @@ impl Journal {
         let encoded = postcard::to_stdvec(&list).map_err(io::Error::other)?;
         let (mut at, mut crc) = (self.len, crc32c(&self.id.to_le_bytes()));
         let mut write = |bytes: &[u8]| {
-            self.file.write_all_at(bytes, at)?;
+            write_unless_zeros(&self.file, bytes, at)?;
             at += bytes.len() as u64;
             crc = crc32c_append(crc, bytes);
             Ok(())
@@ -84,6 +98,14 @@ impl Journal {
         self.file.write_all_at(&tail, at)?;
         self.len = end;
         self.file.sync_data()
+    }
+}
+
+/// Writes to a part of a file that is still a hole, or beyond its end.
+fn write_unless_zeros(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
+    match bytes.iter().any(|byte| *byte != 0) {
+        true => file.write_all_at(bytes, at),
+        false => Ok(()),
     }
 }
 
@@ -165,46 +187,86 @@ fn list(root: &Path) -> io::Result<Vec<Id>> {
     Ok(ids)
 }
 
-/// The latest version of each file in these journals that is missing from the data directory.
-fn lost_files(root: &Path, ids: &[Id]) -> io::Result<Vec<Saved>> {
-    let mut lost: Vec<Saved> = Vec::new();
-    for &id in ids {
-        let (file, mut at) = (File::open(path(root, id))?, 0);
-        while let Some((files, next)) = read_record(&file, id, at)? {
+/// A journal that cannot be read to its end, so that files may be missing without notice.
+pub struct Unreadable {
+    pub(super) id: Id,
+    /// Names the journal.
+    pub error: io::Error,
+}
+
+impl Unreadable {
+    /// Removes the journal, once nothing depends on knowing that files may be missing.
+    pub fn remove(&self, root: &Path) {
+        if let Err(e) = remove(root, &[self.id]) {
+            log_warn!(e, "{}", path(root, self.id).display());
+        }
+    }
+}
+
+/// What the journals of a data directory contain.
+#[derive(Default)]
+pub struct Findings {
+    /// The journals that were read to their end, oldest first.
+    pub(super) readable: Vec<Id>,
+    pub unreadable: Vec<Unreadable>,
+    /// The latest version of each file that is missing from the data directory.
+    lost: Vec<Saved>,
+}
+
+impl Findings {
+    /// Reads the journals, and changes nothing.
+    pub fn of(root: &Path) -> io::Result<Findings> {
+        let mut found = Findings::default();
+        for id in list(root)? {
+            match found.read(root, id) {
+                Ok(()) => found.readable.push(id),
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    found.unreadable.push(Unreadable { id, error });
+                }
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(found)
+    }
+
+    fn read(&mut self, root: &Path, id: Id) -> io::Result<()> {
+        let name = format!("{DIR}/{PREFIX}{id:016x}");
+        let (file, mut at) = (read_retrying(&name, || File::open(path(root, id)))?, 0);
+        while let Some((files, next)) = read_retrying(&name, || read_record(&file, id, at))? {
             for saved in files {
                 let is_name = |part| matches!(part, Component::Normal(_));
                 if !saved.name.components().all(is_name) {
-                    return Err(invalid(format!("{PREFIX}{id:016x}: invalid path")));
+                    return Err(invalid(format!("{name}: invalid path")));
                 }
                 if !root.join(&saved.name).try_exists()? {
-                    lost.retain(|older| older.name != saved.name);
-                    lost.push(saved);
+                    self.lost.retain(|older| older.name != saved.name);
+                    self.lost.push(saved);
                 }
             }
             at = next;
         }
+        Ok(())
     }
-    Ok(lost)
+
+    /// The files that a start restores, relative to the data directory.
+    pub fn lost_files(&self) -> impl Iterator<Item = &Path> {
+        self.lost.iter().map(|saved| saved.name.as_path())
+    }
 }
 
-/// Whether the next start will restore a file in this data directory.
-pub fn has_lost_files(root: &Path) -> io::Result<bool> {
-    Ok(!lost_files(root, &list(root)?)?.is_empty())
-}
-
-/// Restores the missing files.  Returns the journals, which must stay until those are registered.
-pub fn restore(root: &Path) -> io::Result<Vec<Id>> {
-    let ids = list(root)?;
-    for id in &ids {
+/// Restores the missing files.  The journals must stay until those are registered.
+pub fn restore(root: &Path) -> io::Result<Findings> {
+    let found = Findings::of(root)?;
+    for id in &found.readable {
         // A killed raftd may not have synced its last record.
         File::open(path(root, *id))?.sync_all()?;
     }
-    let lost = lost_files(root, &ids)?;
+    let lost = &found.lost;
     lost.iter().try_for_each(|file| restore_file(root, file))?;
     if !lost.is_empty() {
         log_warnx!("data directory: {} new files restored", lost.len());
     }
-    Ok(ids)
+    Ok(found)
 }
 
 /// Creates a file atomically and durably, with holes for long runs of zeros.
@@ -220,9 +282,7 @@ fn restore_file(root: &Path, saved: &Saved) -> io::Result<()> {
     ignore_missing(fs::remove_file(&new))?;
     let (file, mut at) = (File::create_new(&new)?, 0);
     read_range(&journal, saved.contents.clone(), |bytes| {
-        if bytes.iter().any(|byte| *byte != 0) {
-            file.write_all_at(bytes, at)?;
-        }
+        write_unless_zeros(&file, bytes, at)?;
         at += bytes.len() as u64;
         Ok(())
     })?;
@@ -260,6 +320,33 @@ mod tests {
         (root, journal)
     }
 
+    fn count_lost(root: &Path) -> usize {
+        Findings::of(root).unwrap().lost_files().count()
+    }
+
+    #[test]
+    fn zeros_take_no_space() {
+        let zeros = vec![0; 1 << 20];
+        let (root, _) = journaled("zeros", &[("a", &zeros), ("b", b"b")]);
+        assert!((1..=record_bytes(0) + record_bytes(1)).contains(&journal_bytes(&root)));
+        restore(&root).unwrap();
+        assert!(fs::read(root.join("a")).unwrap() == zeros);
+        assert_eq!(fs::read(root.join("b")).unwrap(), b"b");
+        fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn an_unreadable_journal_is_used_as_far_as_possible_and_kept() {
+        let (root, _) = journaled("unreadable", &[("a", b"a"), ("d/../b", b"b")]);
+        let unreadable = super::super::settle(&root).unwrap();
+        assert_eq!(unreadable.len(), 1);
+        assert_eq!(fs::read(root.join("a")).unwrap(), b"a");
+        assert_eq!(list(&root).unwrap(), [1]);
+        unreadable[0].remove(&root);
+        assert!(list(&root).unwrap().is_empty());
+        fs::remove_dir_all(root).unwrap();
+    }
+
     #[test]
     fn missing_files_get_their_latest_contents() {
         let sparse = [
@@ -271,9 +358,9 @@ mod tests {
         let files: [(_, &[u8]); 4] = [("a", b"old"), ("d/b", &sparse), ("c", b"c"), ("a", b"new")];
         let (root, _) = journaled("restore", &files);
         fs::write(root.join("c"), b"changed").unwrap();
-        assert!(has_lost_files(&root).unwrap());
-        assert_eq!(restore(&root).unwrap(), [1]);
-        assert!(!has_lost_files(&root).unwrap());
+        assert_eq!(count_lost(&root), 2);
+        assert_eq!(restore(&root).unwrap().readable, [1]);
+        assert_eq!(count_lost(&root), 0);
         assert_eq!(fs::read(root.join("a")).unwrap(), b"new");
         assert!(fs::read(root.join("d/b")).unwrap() == sparse);
         assert_eq!(fs::read(root.join("c")).unwrap(), b"changed");
@@ -286,20 +373,19 @@ mod tests {
     fn a_torn_or_foreign_record_is_ignored() {
         let (root, journal) = journaled("torn", &[("a", b"first"), ("b", b"second")]);
         let intact = fs::read(path(&root, 1)).unwrap();
-        let count = |id| lost_files(&root, &[id]).unwrap().len();
-        assert_eq!(count(1), 2);
+        assert_eq!(count_lost(&root), 2);
         // The length, the list, the contents and the checksum.
         for at in ALIGN..ALIGN + 4 + 4 + 6 + 4 {
             let flipped = [!intact[at as usize]];
             journal.file.write_all_at(&flipped, at).unwrap();
-            assert_eq!(count(1), 1, "byte {at} changed");
+            assert_eq!(count_lost(&root), 1, "byte {at} changed");
             journal.file.set_len(at).unwrap();
-            assert_eq!(count(1), 1, "cut at {at}");
+            assert_eq!(count_lost(&root), 1, "cut at {at}");
             journal.file.write_all_at(&intact, 0).unwrap();
         }
         // On FFS, a new block can show what a removed journal had there.
-        fs::write(path(&root, 2), intact).unwrap();
-        assert_eq!(count(2), 0);
+        fs::rename(path(&root, 1), path(&root, 2)).unwrap();
+        assert_eq!(count_lost(&root), 0);
         fs::remove_dir_all(root).unwrap();
     }
 }

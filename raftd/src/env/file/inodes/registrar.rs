@@ -18,7 +18,7 @@
 //! 2. Call sync(2), without any lock.
 //! 3. Remove the closed journals, publish the new spares, and complete the earlier tickets.
 
-use super::journal::{self, Journal};
+use super::journal::{self, Journal, Unreadable};
 use super::spares::{self, Slot};
 use super::{child, DIR};
 use crate::env::clock::sleep_blocking;
@@ -51,7 +51,7 @@ pub(super) struct Registrar {
 
 struct Journals {
     current: Option<Journal>,
-    /// All that may exist, including the current one.
+    /// All that may exist, including the current one, but not the unreadable ones.
     ids: Vec<journal::Id>,
     next_id: journal::Id,
 }
@@ -74,13 +74,14 @@ pub struct Registration(Option<Arc<Registrar>>);
 impl Registration {
     /// Restores the files that fsck(8) has discarded, and starts the thread if this system needs
     /// it.  The caller has locked the data directory, and has not yet opened the log or a backing
-    /// file.
-    pub fn open(root: &Path) -> io::Result<Registration> {
+    /// file.  Also returns the unreadable journals, which the caller must remove.
+    pub fn open(root: &Path) -> io::Result<(Registration, Vec<Unreadable>)> {
         if !child::is_running() {
-            return super::settle(root).map(|()| Registration(None));
+            return Ok((Registration(None), super::settle(root)?));
         }
-        let ids = journal::restore(root)?;
-        let next_id = match ids.last() {
+        let found = journal::restore(root)?;
+        let (ids, unreadable) = (found.readable, found.unreadable);
+        let next_id = match ids.last().max(unreadable.last().map(|journal| &journal.id)) {
             Some(last) => last.saturating_add(1),
             None => random_u64()? / 2,
         };
@@ -105,7 +106,7 @@ impl Registration {
         let shared = registrar.clone();
         spawn_thread("registrar", move || shared.run())?;
         ALL.lock().push(registrar.clone());
-        Ok(Registration(Some(registrar)))
+        Ok((Registration(Some(registrar)), unreadable))
     }
 }
 
