@@ -26,22 +26,22 @@
 
 mod device;
 mod ioctl;
+mod listing;
 
 pub(super) use self::device::Device;
 use super::convert::{
     attr_reply, call, callback, create_reply, data_reply, dentry, empty_reply, entry_reply, errno,
-    file_pos, file_type, has_attr, inode, lock_in, open_flags, reply_dirents, set_time,
-    statx_reply, xattr_reply, F_RDLCK, F_UNLCK, F_WRLCK,
+    file_pos, inode, lock_in, open_flags, set_time, statx_reply, xattr_reply, F_RDLCK, F_UNLCK,
+    F_WRLCK,
 };
 use super::handover::{is_resent, stop_if_asked};
 use super::negotiate;
-use super::raw::{readdir_size, send_partial_end, send_raw_dirents};
+use super::raw::readdir_size;
 use super::relay;
 use super::serial::{self, Serial};
 use crate::ops::abandon::Changed;
 use crate::ops::interrupt::CallKind;
 use crate::ops::open::OpenOut;
-use crate::ops::readdir::{DirentOut, ReaddirOut};
 use crate::ops::write::WriteIn;
 use crate::ops::{Caller, DataReply, Ops};
 use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
@@ -426,27 +426,13 @@ impl Filesystem for Device {
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, at: u64, reply: ReplyDirectory) {
-        let (unique, raw) = (req.request_id().0, self.raw.clone());
-        let send = move |mut reply: ReplyDirectory, listing: ReaddirOut| {
-            if listing.partial_end {
-                return send_partial_end(reply, &raw, unique);
-            }
-            for DirentOut { dirent, .. } in listing.entries {
-                let (number, kind) = (INodeNo(dirent.ino.0), file_type(dirent.kind));
-                if reply.add(number, dirent.next.0, kind, OsStr::from_bytes(&dirent.name)) {
-                    break;
-                }
-            }
-            reply.ok();
-        };
-        let reply = callback(Class::Readdir, reply, ReplyDirectory::error, send);
+        let reply = self.readdir_reply(req, reply);
         let (at, most) = (file_pos(ino, fh, at), readdir_size(&self.ops));
-        let size = relay::dir_size(unique).map_or(most, |size| size.min(most));
+        let size = relay::dir_size(req.request_id().0).map_or(most, |size| size.min(most));
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.readdir(self.cred(req), at, size, false, reply);
     }
 
-    /// `Ops` has counted a lookup for each entry with attributes; that is undone for unsent ones.
     fn readdirplus(
         &self,
         req: &Request,
@@ -455,27 +441,7 @@ impl Filesystem for Device {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let (unique, raw, ops) = (req.request_id().0, self.raw.clone(), self.ops.clone());
-        let reply = Serial::new(Class::Readdir, reply);
-        let entries = Box::new(move |result: Result<ReaddirOut, _>| match result {
-            Ok(listing) if listing.partial_end => {
-                reply.send(|reply| send_partial_end(reply, &raw, unique))
-            }
-            Ok(ReaddirOut { entries, .. }) => {
-                let mut sent = 0;
-                reply.send(|reply| {
-                    sent = match entries.iter().all(has_attr) {
-                        true => reply_dirents(reply, &entries),
-                        false => send_raw_dirents(reply, &raw, unique, &entries),
-                    };
-                });
-                let unsent = entries.iter().skip(sent).map(|listed| &listed.dirent);
-                for dirent in unsent.filter(|dirent| dirent.attr.is_some()) {
-                    ops.forget(dirent.ino, 1);
-                }
-            }
-            Err(e) => reply.send(|reply| reply.error(errno(e))),
-        });
+        let entries = self.readdirplus_reply(req, reply);
         let (at, size) = (file_pos(ino, fh, offset), readdir_size(&self.ops));
         let reply = self.ops.interruptible(call(req), entries);
         self.ops.readdir(self.cred(req), at, size, true, reply);
