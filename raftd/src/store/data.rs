@@ -28,15 +28,14 @@
 
 mod copy;
 mod ffs;
+mod space;
 mod sync;
 
-use super::cow;
 use super::data_path::{backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
-use super::limits::apply_reserve;
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{
-    self, fstatvfs, open_retrying, read_full, sync_dir, write_zeros, FileExt, MetadataExt,
+    self, open_retrying, read_full, sync_dir, write_zeros, FileExt, MetadataExt,
 };
 use crate::env::tuning::orders_allocation;
 use crate::fs::DataOp;
@@ -53,14 +52,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::{io, mem};
 
-/// Free space is checked after this many written bytes.  A new file counts as one more block.
-const SPACE_CHECK_BYTES: u64 = 1 << 20;
-/// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than this
-/// that is prevented, because the cluster counts on the space.
-const XFS_LOW: u64 = 1 << 30;
-/// A copy-on-write file system is made to commit after this many preallocated bytes.
-const PREALLOCATED_MAX: u64 = 64 << 20;
-
 /// The changes that the next checkpoint must make durable.
 #[derive(Debug, Default)]
 pub struct DirtyFiles {
@@ -74,17 +65,6 @@ pub struct DirtyFiles {
     dirs: BTreeSet<u8>,
     /// Files of removed inodes, to be unlinked after the checkpoint.
     pub dead: Vec<InodeNo>,
-}
-
-/// Free space on the local disk, not counting the reserve of apply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FreeSpace {
-    pub bytes: u64,
-    /// Bytes by which the disk's free space falls short of the reserve.
-    pub reserve_deficit: u64,
-    pub inodes: u64,
-    /// Total size of the local file system, in bytes.
-    pub all: u64,
 }
 
 struct OpenFile {
@@ -116,7 +96,7 @@ pub struct Data {
     counted: AtomicU64,
     /// Bytes preallocated since `count_preallocated` last forced a commit.
     preallocated: AtomicU64,
-    /// Appends allocate exactly their own range first; see XFS_LOW.
+    /// Appends allocate exactly their own range first; see XFS_LOW in space.rs.
     allocates: AtomicBool,
     /// The most backing files that are kept open.
     open_max: usize,
@@ -294,27 +274,6 @@ impl Data {
         }
     }
 
-    /// Whether `bytes` are free.  With copy-on-write, waits for a commit before it says no.
-    fn has_space(&self, bytes: u64) -> io::Result<bool> {
-        if self.is_cow() && self.free_space()?.bytes < bytes {
-            self.update_count(cow::commit);
-        }
-        Ok(bytes == 0 || self.free_space()?.bytes >= bytes)
-    }
-
-    /// btrfs may report preallocated space as free until its next commit, so `free_space` subtracts
-    /// it.  If btrfs already counts it as used, it is subtracted twice.  Regular commits limit that
-    /// error, but each blocks apply for a syncfs(2).
-    /// To be called after the preallocation, or a concurrent commit could mark it as counted.
-    fn count_preallocated(&self, bytes: u64) {
-        self.written.fetch_add(bytes, Ordering::Relaxed);
-        let before = self.preallocated.fetch_add(bytes, Ordering::Relaxed);
-        if before.saturating_add(bytes) > PREALLOCATED_MAX {
-            self.preallocated.store(0, Ordering::Relaxed);
-            self.update_count(cow::commit);
-        }
-    }
-
     /// Makes `contents` the entire file, when an inode's inline data moves to a backing file.  On
     /// FFS, notes that a replay rewrites the file completely, which spares later writes a sync.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
@@ -457,91 +416,10 @@ impl Data {
         }))
     }
 
-    /// Whether an overwrite may need free space.
-    pub fn is_cow(&self) -> bool {
-        self.kind.is_cow()
-    }
-
-    /// Bytes written since the start.  With copy-on-write, preallocated bytes count too.
-    pub fn written(&self) -> u64 {
-        self.written.load(Ordering::Relaxed)
-    }
-
-    /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block.
-    pub fn exact_free_space(&self) -> io::Result<FreeSpace> {
-        if self.is_cow() {
-            self.update_count(cow::commit_if_low);
-        }
-        self.free_space()
-    }
-
-    /// Marks the bytes written so far as counted, if `commit` commits the file system.
-    fn update_count(&self, commit: fn(&Path) -> bool) {
-        let written = self.written();
-        if commit(&self.dir) {
-            self.counted.fetch_max(written, Ordering::Relaxed);
-        }
-    }
-
-    /// The current free space.  With copy-on-write, assumes that unsynced writes take new space.
-    pub fn free_space(&self) -> io::Result<FreeSpace> {
-        let st = fstatvfs(&self.root)?;
-        // The widths of these fields differ between systems.
-        #[allow(clippy::unnecessary_cast)]
-        let (files, files_free) = (st.files() as u64, st.files_available() as u64);
-        #[allow(clippy::unnecessary_cast)]
-        let bytes = |n: libc::fsblkcnt_t| (n as u64).saturating_mul(st.fragment_size() as u64);
-        let (all, mut free) = (bytes(st.blocks()), bytes(st.blocks_available()));
-        if self.is_cow() {
-            let counted = self.counted.load(Ordering::Relaxed);
-            free = free.saturating_sub(self.written().saturating_sub(counted));
-        }
-        let reserve = apply_reserve(all);
-        Ok(FreeSpace {
-            bytes: free.saturating_sub(reserve),
-            reserve_deficit: reserve.saturating_sub(free),
-            // File systems that allocate inodes on demand report 0.
-            inodes: if files == 0 { 1 << 32 } else { files_free },
-            all,
-        })
-    }
-
     /// Sets whether the following changes may have been made before the start.  They may then use
     /// the disk's reserve: a replay must not stall for space that its entries already occupy.
     pub fn set_replaying(&self, is_replaying: bool) {
         self.is_replaying.store(is_replaying, Ordering::Relaxed);
-    }
-
-    fn account_write(&self, len: u64) -> io::Result<()> {
-        self.check_reserve(len)?;
-        self.written.fetch_add(len, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Fails if writing `len` bytes would use the space reserved for the log and checkpoints.
-    /// Checks only once per SPACE_CHECK_BYTES, and then also updates `allocates`.
-    fn check_reserve(&self, len: u64) -> io::Result<()> {
-        if self.is_replaying.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let mut files = self.files.lock();
-        files.unchecked += len;
-        if files.unchecked < SPACE_CHECK_BYTES {
-            return Ok(());
-        }
-        drop(files);
-        let free = self.free_space()?.bytes;
-        let allocates = self.kind == FsKind::Xfs && free < XFS_LOW;
-        if !self.allocates.swap(allocates, Ordering::Relaxed) && allocates {
-            // XFS frees what it has reserved when the file is closed.
-            self.files.lock().open.clear();
-        }
-        if free < len && self.exact_free_space()?.bytes < len {
-            let text = "disk full: only the reserve is left";
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-        }
-        self.files.lock().unchecked = 0;
-        Ok(())
     }
 
     /// Runs `change`, which writes `range` of the file or, if that is empty, sets the size.  On
