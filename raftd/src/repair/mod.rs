@@ -35,6 +35,7 @@ pub mod source;
 pub mod verify;
 
 use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::tuning::orders_allocation;
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::store::types::LogId;
@@ -101,6 +102,13 @@ async fn wait_replayed(store: &Store) {
 /// been written before a crash, and the entries that data copied from a peer may include.
 fn is_replaying(store: &Store) -> bool {
     applied_index(store) < inherited_tail(store).max(store.resync_upto())
+}
+
+/// Whether a block without a checksum may hold garbage from a power cut.  On FFS, that holds until
+/// this node has applied the log that it had at the start (store/replay_zeros.rs), which goes
+/// beyond `wait_replayed`.  To be called before the block is read.
+fn may_have_garbage(store: &Store) -> bool {
+    !orders_allocation() && applied_index(store) < inherited_tail(store)
 }
 
 /// The lower of the log's last index at startup and now.

@@ -18,7 +18,7 @@
 //! metadata or log lead to a resync.  It also records checksums for blocks that have none.
 
 use super::blocks::{extent_len, RETRY_SOON};
-use super::wait_replayed;
+use super::{may_have_garbage, wait_replayed};
 use crate::env::clock::{sleep, unix_time, Instant};
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
@@ -259,6 +259,7 @@ async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u
     if len == 0 {
         return Ok((0, 0));
     }
+    let may_have_garbage = may_have_garbage(store);
     store.damage.begin_scrub(at);
     let (offset, count) = (extent * EXTENT_BYTES, len.div_ceil(BLOCK));
     let read = block_in_place(|| {
@@ -276,6 +277,10 @@ async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u
         store.damage.report(at);
         return Ok((len, 0));
     };
+    // A checksum would make garbage pass for data, and hide it from the replay.
+    if may_have_garbage {
+        return Ok((len, 0));
+    }
     recorded.resize(count as usize, UNKNOWN);
     let mut is_new = false;
     for (block, recorded) in bytes.chunks(BLOCK as usize).zip(&mut recorded) {
