@@ -40,7 +40,7 @@ pub fn path(program: &str, debug: bool) -> PathBuf {
     DIR.get_or_init(find).join(program)
 }
 
-/// Returns the path of dfsd itself, which is also the program of the hook processes.  On OpenBSD
+/// Returns the path of dfsd itself, which the hook and lookup processes also execute.  On OpenBSD
 /// only argv[0] is known, so a bare name is looked up in PATH, as the shell has done.
 pub fn dfsd() -> Option<&'static Path> {
     static PATH: OnceLock<Option<PathBuf>> = OnceLock::new();

@@ -27,7 +27,12 @@ use common::sys::title;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
+
+/// The first argument with which dfsd is executed as a lookup process.
+pub const FLAG: &str = "--lookup";
 
 /// Holds all that fused sends before it waits.  A truncated request would end this process.
 const SOCKET_BUF: usize = 128 << 10;
@@ -37,17 +42,33 @@ pub fn start(point: &Path) -> io::Result<OwnedFd> {
     let (ours, theirs) = channel_pair(SOCKET_BUF)?;
     let theirs = UnixStream::from(theirs);
     theirs.set_nonblocking(false)?;
+    // Only execve(2) ends the parent's unveil(2), under which each openat(2) would walk up ".." to
+    // the root, through directories that are not pinned.  pledge(2) allows no more than it did.
+    let missing = || io::Error::other("dfsd not found: start it by its full path");
+    let program = LOSES_PARENTS.then(|| crate::libexec::dfsd().ok_or_else(missing));
+    let program = program.transpose()?;
     fork_call(Some(theirs.into()), || {
-        setproctitle(&format!("lookup {}", point.display()));
-        title::set_name(c"lookup");
         // Like the other children; the parent's handlers would write to a closed descriptor.
         for signal in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
             let _ = signal::ignore(signal);
         }
-        match LOSES_PARENTS {
-            true => openbsd::serve(point),
-            false => linux::serve(point),
+        if let Some(dfsd) = program {
+            let _ = Command::new(dfsd).arg(FLAG).arg(point).exec();
+            return 1;
         }
+        set_title(point);
+        linux::serve(point)
     })?;
     Ok(ours)
+}
+
+/// The lookup process on OpenBSD, after `start` has executed dfsd again.
+pub fn main(point: &Path) -> ! {
+    set_title(point);
+    std::process::exit(openbsd::serve(point))
+}
+
+fn set_title(point: &Path) {
+    setproctitle(&format!("lookup {}", point.display()));
+    title::set_name(c"lookup");
 }

@@ -154,8 +154,11 @@ fn inherit(options: &mut Options) -> Option<Inherited> {
 
 fn main() {
     common::proc::abort_on_panic();
-    if std::env::args_os().nth(1).is_some_and(|a| a == hook::FLAG) {
-        hook::main();
+    let mut args = std::env::args_os().skip(1);
+    match (args.next(), args.next()) {
+        (Some(flag), _) if flag == hook::FLAG => hook::main(),
+        (Some(flag), Some(point)) if flag == lookup::FLAG => lookup::main(point.as_ref()),
+        _ => (),
     }
     log::log_init("dfsd", true, false);
     let (mut options, mode) = parse_args();

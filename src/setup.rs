@@ -128,7 +128,7 @@ pub fn restrict(conf: &Conf, debug: bool) -> io::Result<()> {
     for program in ["raftd", "fused"] {
         unveil(&crate::libexec::path(program, debug), "rx")?;
     }
-    // For the hook processes and for dfsctl restart.
+    // For the hook and lookup processes, and for dfsctl restart.
     if let Some(dfsd) = crate::libexec::dfsd() {
         unveil(dfsd, "rx")?;
     }
