@@ -20,7 +20,9 @@
 //! with O_APPEND.  Where no other node interferes, that is the offset of the WRITE.
 //!
 //! The kernel sends no OPEN, and so no flags, if the file is already open in that access mode.
-//! Such a WRITE may then be an append or may follow fstat(2), and is `Ambiguous`.
+//! Such a WRITE may then be an append or may follow fstat(2), and is `Ambiguous`.  So is one
+//! that follows a LOOKUP and a single GETATTR: open(2) and a plain write send that, but so do
+//! realpath(3) and an append.
 
 use super::mirror::{Fact, Saved};
 use common::fs::{InodeNo, IO_MAX};
@@ -41,6 +43,8 @@ pub enum Placement {
 struct End {
     size: u64,
     sent_at: Instant,
+    /// It was the first since the thread's LOOKUP, and so may have answered the check of open(2).
+    follows_lookup: bool,
     _saved: Saved,
 }
 
@@ -53,6 +57,8 @@ struct File {
     /// The threads that, since their last LOOKUP, have sent an OPEN without O_APPEND or have
     /// truncated the file.
     overwriters: HashSet<u32>,
+    /// The threads that have been sent no size since their last LOOKUP.
+    finders: HashSet<u32>,
     /// The size last sent to each thread since the last local change.
     ends: HashMap<u32, End>,
 }
@@ -66,6 +72,7 @@ impl Appends {
     pub fn note_open(&mut self, ino: InodeNo, thread: u32, appends: bool) {
         let file = self.0.entry(ino).or_default();
         file.ends.remove(&thread);
+        file.finders.remove(&thread);
         if appends {
             file.appending
                 .get_or_insert_with(|| Fact::Appending { ino }.save());
@@ -89,6 +96,10 @@ impl Appends {
         if let Some(file) = self.0.get_mut(&ino) {
             file.is_shared = true;
             file.overwriters.remove(&thread);
+            if file.finders.len() >= THREADS_MAX {
+                file.finders.clear();
+            }
+            file.finders.insert(thread);
         }
     }
 
@@ -105,6 +116,7 @@ impl Appends {
         let end = End {
             size,
             sent_at: Instant::now(),
+            follows_lookup: file.finders.remove(&thread),
             _saved: Fact::EndOfFile { ino, thread, size }.save(),
         };
         file.ends.insert(thread, end);
@@ -125,12 +137,14 @@ impl Appends {
         let Some(file) = self.0.get_mut(&ino) else {
             return Placement::AtOffset;
         };
-        let is_at_end = file.ends.get(&thread).is_some_and(|end| end.size == offset);
+        let end = file.ends.remove(&thread).filter(|end| end.size == offset);
         file.ends.clear();
+        let Some(End { follows_lookup, .. }) = end else {
+            return Placement::AtOffset;
+        };
         let overwrites = file.overwriters.contains(&thread);
         let placement = match file.appending.is_some() {
-            _ if !is_at_end => return Placement::AtOffset,
-            true if !overwrites => Placement::AtEnd,
+            true if !overwrites && !follows_lookup => Placement::AtEnd,
             false if overwrites || !file.is_shared => return Placement::AtOffset,
             _ => Placement::Ambiguous,
         };
@@ -183,5 +197,10 @@ mod tests {
         assert_eq!(at_end(&mut appends, 2), Ambiguous, "opened again");
         appends.note_open(INO, 2, true);
         assert_eq!([1, 2].map(|t| at_end(&mut appends, t)), [Ambiguous, AtEnd]);
+        appends.note_lookup(INO, 3);
+        assert_eq!(at_end(&mut appends, 3), Ambiguous, "the GETATTR of open");
+        appends.note_lookup(INO, 3);
+        appends.note_size(INO, 3, 0);
+        assert_eq!(at_end(&mut appends, 3), AtEnd, "the one after it");
     }
 }

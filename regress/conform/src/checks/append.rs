@@ -17,7 +17,9 @@
 use super::Check;
 use crate::fault::{expect, During, Fault, Result};
 use crate::files;
+use crate::node::is_openbsd;
 use crate::run::{in_parallel, Run, Trial};
+use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -139,6 +141,8 @@ fn verify(mailbox: &str, writers: usize, count: usize) -> Result {
 
 /// OpenBSD does not say which descriptor a write comes from.  The hardest case for fused is
 /// therefore a pwrite at the end of file that its node knows, after another node has appended.
+/// Through a handle that it shares with an appender, its requests are those of an append, and dfs(7)
+/// promises EIO and that nothing is overwritten.
 fn positional(trial: &Trial) -> Result {
     let (path, remote) = (trial.reader_dir.join("f"), trial.writer_dir.join("f"));
     let open_appender = || files::open(&path, OFlag::O_WRONLY | OFlag::O_APPEND);
@@ -150,17 +154,20 @@ fn positional(trial: &Trial) -> Result {
         (open_appender()?, files::open(&path, mode)?)
     };
     files::write_with(&remote, OFlag::O_APPEND, "remote\n")?;
-    for (data, offset) in [(b"RE", HEADER.len()), (b"MA", 0)] {
-        expect(
-            "bytes written",
-            plain.write_at(data, offset as u64).during("pwrite")?,
-            2,
-        )?;
-    }
+    let pwrite = |data, offset| {
+        let written = plain.write_at(data, offset as u64).during("pwrite")?;
+        expect("bytes written", written, 2)
+    };
+    let is_shared = is_openbsd() && mode == OFlag::O_WRONLY;
+    let expected = match pwrite(b"RE", HEADER.len()) {
+        Err(fault) if is_shared && fault.errno == Some(Errno::EIO) => "MAilbox\nremote\nRElocal\n",
+        result => result.map(|()| "MAilbox\nREmote\nlocal\n")?,
+    };
+    pwrite(b"MA", 0)?;
     files::write(&appender, "local\n")?;
     files::close(plain)?;
     files::close(appender)?;
     let order = ["appender first", "appender last"][trial.variant % 2];
-    files::expect_data(&remote, "MAilbox\nREmote\nlocal\n")
+    files::expect_data(&remote, expected)
         .map_err(|fault| fault.within(format_args!("{order}, pwrite with {mode:?}")))
 }
