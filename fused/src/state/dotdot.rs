@@ -31,7 +31,7 @@
 use super::dir_tree::{DirTree, Link};
 use common::fs::{InodeNo, ReqId};
 use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fs::File;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -311,14 +311,17 @@ impl ParentPins {
         oldest.map(|ino| self.close(ino)).is_some()
     }
 
-    /// The root is closed last, because nothing shows when the kernel reclaims its vnode.
+    /// Keeps the ancestors of the directories in use, or each step up would start from the root
+    /// again.  The root is closed last, because nothing shows when the kernel reclaims its vnode.
     fn close_idle(&mut self, now: Instant) {
+        let mut needed = HashSet::new();
+        for (ino, _) in self.open.iter().filter(|(_, dir)| now < dir.used_at + IDLE) {
+            self.tree.upward(*ino).all(|at| needed.insert(at));
+        }
         let is_last = self.open.len() == 1;
-        let idle = self
-            .open
-            .iter()
-            .filter(|(ino, dir)| dir.used_at + IDLE <= now && (is_last || **ino != InodeNo::ROOT));
-        for ino in Vec::from_iter(idle.map(|(ino, _)| *ino)) {
+        let idle = (self.open.keys())
+            .filter(|ino| !needed.contains(ino) && (is_last || **ino != InodeNo::ROOT));
+        for ino in Vec::from_iter(idle.copied()) {
             self.close(ino);
         }
     }
