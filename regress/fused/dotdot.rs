@@ -22,6 +22,7 @@ use crate::kernel::{u64_at, Op};
 use crate::raftd::Mode;
 use crate::vnode::OpenFile;
 use crate::{openbsd, wait_until, OpenBsd, Options};
+use common::lookup::dirs::OPEN_MAX;
 use common::msg::Hang;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -140,10 +141,18 @@ fn the_lookup_process_does_not_wait_for_its_own_pin() {
     for path in ["g", "g/a", "g/a/busy", "g/a/b", "g/a/b/c"] {
         m.raftd.mkdir(path);
     }
+    let deep = |depth| vec!["d"; depth].join("/");
+    (1..=OPEN_MAX + 4).for_each(|depth| m.raftd.mkdir(&deep(depth)));
     let [g, a, b] = ["g", "g/a", "g/a/b"].map(|path| m.node(path).unwrap());
     let [busy, c] = ["g/a/busy", "g/a/b/c"].map(|path| m.open(path, READ, 0).unwrap());
+    // An ancestor of a pinned directory is closed only to make room.
     wait_until("only a is pinned", || {
-        m.fstat(&busy).unwrap();
+        thread::scope(|s| {
+            let walker = s.spawn(|| m.node(&deep(OPEN_MAX + 4)).unwrap());
+            while !walker.is_finished() {
+                m.fstat(&busy).unwrap();
+            }
+        });
         m.reclaim();
         !m.has_vnode(g) && !m.has_vnode(b)
     });
