@@ -78,7 +78,7 @@ impl Fixture {
         })
     }
 
-    /// Creates the file "f" anew.
+    /// Creates the file "f" again.
     fn file(&self, uid: u32, gid: u32, mode: u32) {
         let _ = self.m.unlink("f");
         self.m.put("f", b"text").unwrap();

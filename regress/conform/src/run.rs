@@ -76,7 +76,7 @@ impl<'a> Run<'a> {
     }
 
     /// Tells the watchdog what happens next.  Background threads must not call this, or they
-    /// would hide a hang of the others.
+    /// would hide a hang of the checking thread.
     pub fn step(&self, step: impl Display) {
         self.progress.step(step.to_string());
     }

@@ -21,7 +21,7 @@
 //!
 //! sync(2) first writes the dirty mapped pages of dfsd's own mounts, under a lock that every other
 //! sync(2) needs.  It therefore waits for FUSE requests, and nothing that they wait for may wait
-//! for it.  A thread makes the call (registrar.rs, child.rs), and the others choose among these:
+//! for it.  A thread makes the call (registrar.rs, child.rs), and the store chooses among these:
 //!
 //! | function   | for                            | instead of waiting                             |
 //! | ---------- | ------------------------------ | ---------------------------------------------- |
