@@ -133,10 +133,11 @@ impl Ops {
                 Err(_) => (),
             }
             drop(state);
-            ops.finish_resolve(resolve, response);
+            // Before the reply, so that a removal that follows frees the file at once.
             if let Some(ino) = spare {
                 ops.send_oneway(FsOp::Release { ino });
             }
+            ops.finish_resolve(resolve, response);
         });
     }
 
