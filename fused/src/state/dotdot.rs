@@ -343,3 +343,34 @@ impl ParentPins {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ancestors_stay_open_while_a_pin_is_in_use() {
+        let (mut pins, began) = (ParentPins::new(None), Instant::now());
+        for dir in 2..=5 {
+            pins.tree.found(InodeNo(dir), InodeNo(dir - 1), 7, began);
+        }
+        let getattr = |dir| Getattr {
+            ino: InodeNo(dir),
+            thread: 8,
+            began,
+        };
+        pins.defer(ReqId(1), getattr(5));
+        for _ in 1..=4 {
+            assert!(pins.advance(began).is_empty());
+            pins.opened(true, began);
+        }
+        assert_eq!(pins.advance(began), [ReqId(1)]);
+
+        let later = began + 2 * IDLE;
+        assert!(pins.pin(getattr(5), later));
+        pins.advance(later);
+        assert!(pins.pin(getattr(4), later));
+        pins.advance(later + IDLE);
+        assert!(!pins.pin(getattr(4), later + IDLE));
+    }
+}
