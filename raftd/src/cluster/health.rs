@@ -40,6 +40,9 @@ use std::time::Duration;
 
 /// An entry that peers have flushed must be flushed to the local log within this time.
 const FLUSH_LAG_MAX: Duration = Duration::from_secs(1);
+/// The lower limit for a lag that every entry has had for `LASTING_AFTER`.
+const LASTING_LAG_MAX: Duration = Duration::from_millis(300);
+const LASTING_AFTER: Duration = Duration::from_secs(5);
 /// A leader whose flush lag reaches this limit counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 const HEALTHY_AFTER: Duration = Duration::from_secs(10);
@@ -116,6 +119,10 @@ impl Health {
 struct FlushLag {
     /// An index that only peers had flushed, and when that was first seen.
     behind: Option<(u64, Instant)>,
+    /// The last result of `update`.
+    lag: Duration,
+    /// Each index in `behind` since this time has waited for `LASTING_LAG_MAX`.
+    late_since: Option<Instant>,
 }
 
 impl FlushLag {
@@ -123,8 +130,16 @@ impl FlushLag {
     fn update(&mut self, flushed: u64, by_peers: u64, now: Instant) -> Duration {
         if self.behind.is_none_or(|(index, _)| flushed >= index) {
             self.behind = (flushed < by_peers).then_some((by_peers, now));
+            if self.lag < LASTING_LAG_MAX || self.behind.is_none() {
+                self.late_since = self.behind.map(|_| now);
+            }
         }
-        self.behind.map_or(Duration::ZERO, |(_, since)| now - since)
+        self.lag = self.behind.map_or(Duration::ZERO, |(_, since)| now - since);
+        self.lag
+    }
+
+    fn is_slow(&self, now: Instant) -> bool {
+        self.lag >= FLUSH_LAG_MAX || self.late_since.is_some_and(|at| now - at >= LASTING_AFTER)
     }
 }
 
@@ -207,7 +222,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let is_rolled_back = peers.is_rolled_back();
         let lag = flush_lag.update(flushed, flushed_by_peers(consensus), now);
         let is_log_full = store.log().stats().stalled;
-        let cause = match lag >= FLUSH_LAG_MAX {
+        let cause = match flush_lag.is_slow(now) {
             _ if is_rolled_back => Some(ROLLED_BACK),
             _ if is_log_full => Some(NO_SPACE),
             true => Some(SLOW_DISK),
@@ -370,6 +385,33 @@ mod tests {
         assert_eq!(high_seconds(|second| second % 2 * (1 << 20)), [0; 0]);
         let later = |second| u64::from(second > 10) << 20;
         assert_eq!(high_seconds(later), Vec::from_iter(5..20));
+    }
+
+    /// Whether a disk is ever found slow in a minute with one entry per millisecond.  Each flush
+    /// covers the entries that were committed when it began.
+    fn is_found_slow(flush_ms_at: impl Fn(u64) -> u64) -> bool {
+        let (mut lag, start) = (FlushLag::default(), Instant::now());
+        let (mut flushed, mut began) = (0, 0);
+        let mut polls = (1..60_000).step_by(POLL_INTERVAL.as_millis() as usize);
+        polls.any(|ms| {
+            while began + flush_ms_at(began) <= ms {
+                (flushed, began) = (began, began + flush_ms_at(began));
+            }
+            let now = start + Duration::from_millis(ms);
+            lag.update(flushed, ms, now);
+            lag.is_slow(now)
+        })
+    }
+
+    #[test]
+    fn only_lasting_slow_flushes_are_a_fault() {
+        for ms in (400..2000).step_by(10) {
+            assert!(is_found_slow(|_| ms), "{ms} ms");
+        }
+        for ms in 1..200 {
+            assert!(!is_found_slow(|_| ms), "{ms} ms");
+        }
+        assert!(!is_found_slow(|at| if at % 4000 < 2000 { 450 } else { 5 }));
     }
 
     #[test]
