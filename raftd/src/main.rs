@@ -89,7 +89,9 @@ fn main() {
     common::log::use_timer_thread();
 
     crash::watch(Path::new("/")).unwrap_or_else(|e| fatal!(e, "signal"));
-    let store = daemon::open_store(Path::new("/"), &startup.conf, 2 * part);
+    let segment_size =
+        test_setting(debug, "DFSD_SEGMENT_MIB").map(|mib| (mib.clamp(8, 64) as u64) << 20);
+    let store = daemon::open_store(Path::new("/"), &startup.conf, 2 * part, segment_size);
 
     let opts = daemon::Options {
         workers: workers(debug),
@@ -99,12 +101,15 @@ fn main() {
     daemon::run(channel, startup, store, &opts)
 }
 
-/// The number of runtime threads.  With -d, tests on a small machine can set it in DFSD_WORKERS.
+/// A number that tests can set in the environment (regress/README).  It counts only with -d.
+fn test_setting(debug: bool, name: &str) -> Option<usize> {
+    std::env::var(name).ok().filter(|_| debug)?.parse().ok()
+}
+
+/// The number of runtime threads.
 fn workers(debug: bool) -> usize {
-    let given = std::env::var("DFSD_WORKERS").ok().filter(|_| debug);
-    let given = given.and_then(|count| count.parse().ok());
     let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
-    let workers = given
+    let workers = test_setting(debug, "DFSD_WORKERS")
         .unwrap_or(cpus / CPUS_PER_WORKER)
         .clamp(1, WORKERS_MAX);
     log_debug!("runtime threads: {workers}");

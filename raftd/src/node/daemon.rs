@@ -45,11 +45,18 @@ pub struct Options {
 
 /// Opens the data directory, and exits if it does not fit dfsd.conf.  Without `peer` statements, a
 /// new directory is in no cluster, and an existing one must itself record its cluster and the
-/// addresses of its peers.
-pub fn open_store(dir: &Path, conf: &Conf, open_files: usize) -> Arc<Store> {
+/// addresses of its peers.  Only tests give a `segment_size` for the log.
+pub fn open_store(
+    dir: &Path,
+    conf: &Conf,
+    open_files: usize,
+    segment_size: Option<u64>,
+) -> Arc<Store> {
     let (cluster, node) = static_identity(conf);
-    let store = StoreOptions::new(dir, conf, open_files)
-        .and_then(|opts| Store::open(dir, cluster, node, &opts));
+    let store = StoreOptions::new(dir, conf, open_files).and_then(|mut opts| {
+        opts.log.wal.segment_size = segment_size.unwrap_or(opts.log.wal.segment_size);
+        Store::open(dir, cluster, node, &opts)
+    });
     let data = conf.data.display();
     let store = match store {
         Ok(store) => store,

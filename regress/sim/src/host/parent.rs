@@ -225,7 +225,7 @@ fn raftd_main(host: usize, fd: OwnedFd, dir: &Path) {
     let mut channel = ParentChannel::new(fd, PARENT_FRAME_MAX);
     channel.allow_fdpass();
     let startup = startup(&mut channel);
-    let store = daemon::open_store(dir, &startup.conf, *random::pick(&[4, 256]));
+    let store = daemon::open_store(dir, &startup.conf, *random::pick(&[4, 256]), None);
     digests::watch(host, store.clone());
     let workers = *random::pick(&[1, 1, 1, 2]);
     daemon::run(
