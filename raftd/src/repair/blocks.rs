@@ -355,7 +355,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     let mut states = replies
         .iter()
         .flat_map(|reply| reply.states.iter().flatten());
-    let is_final = have_all_answered && states.all(|state| *state != Block::Corrupt(UNVERIFIED));
+    let is_pending = |state: &Block| matches!(state, Block::Corrupt(UNKNOWN | UNVERIFIED));
+    let is_final = have_all_answered && !states.any(is_pending);
     if has_unfetched && is_final && !is_copy(ino) && !is_replaying(store) {
         store.confirm_corrupt(at);
     } else if has_unfetched && is_overdue && store.damage.confirm(at) {
@@ -427,7 +428,7 @@ fn write_data(
         let is_own = match state {
             // The peer's block is corrupt, but its recorded checksum confirms the local block.
             Block::Corrupt(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
-            Block::Corrupt(UNVERIFIED) => {
+            Block::Corrupt(UNKNOWN | UNVERIFIED) => {
                 failed = Some("not yet verified on the peer");
                 continue;
             }

@@ -14,7 +14,7 @@
 
 //! Serves a peer's resync or repair: the metadata as of a checkpoint, and current file data.
 
-use super::{applied_index, inherited_tail, wait_applied};
+use super::{applied_index, inherited_tail, may_have_garbage, wait_applied};
 use crate::env::clock::timeout;
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
@@ -164,6 +164,10 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
 /// Zeros, or Included, whose data are appended to `bytes`.  A block that is corrupt here is never
 /// sent, and is queued for repair.  In place of a checksum, BAD marks an unreadable block, UNKNOWN
 /// one without a checksum, and UNVERIFIED one whose checksum is in doubt after a crash.
+///
+/// A block that may be garbage from a power cut is withheld as `Corrupt(UNKNOWN)`.  A resync then
+/// tries the other peers, or leaves the block to a later repair.  It must not wait as it does for
+/// UNVERIFIED: the rest of this node's replay may need a quorum that includes the resyncing peer.
 fn read_extent(
     store: &Store,
     extent: &ExtentRequest,
@@ -192,6 +196,7 @@ fn read_extent(
         }
         found => Ok::<_, io::Error>((found?, store.checksums(ino, offset / BLOCK, count as u64)?)),
     };
+    let may_have_garbage = may_have_garbage(store);
     let (mut found, mut recorded) = read()?;
     if !verify_blocks(&found, &recorded) {
         // A write in progress also causes a mismatch, so read again with apply paused.
@@ -219,13 +224,15 @@ fn read_extent(
             _ if is_same && (is_intact || recorded == UNVERIFIED) => Block::Same,
             _ if !is_intact => Block::Corrupt(recorded),
             true => Block::Zeros,
+            false if may_have_garbage && recorded == UNKNOWN => Block::Corrupt(UNKNOWN),
             false => {
                 bytes.extend_from_slice(block);
                 Block::Included
             }
         });
     }
-    if states.iter().any(|s| matches!(s, Block::Corrupt(_))) {
+    let is_damaged = |state: &Block| matches!(*state, Block::Corrupt(sum) if sum != UNKNOWN);
+    if states.iter().any(is_damaged) {
         store.damage.report((ino, extent.extent));
     }
     Ok(states)

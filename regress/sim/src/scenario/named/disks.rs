@@ -14,7 +14,7 @@
 
 //! Scripted tests of slow, full and corrupt disks.
 
-use super::test_file::{await_that, call, data_directory, TestFile, BYTE, OFFSET};
+use super::test_file::{await_that, call, data_directory, schedule_resync, TestFile, BYTE, OFFSET};
 use super::Scenario;
 use crate::coverage::has_rejoined_since;
 use crate::kernel::disk::{self, Area};
@@ -48,6 +48,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     power_loss_after_killed_write,
     power_loss_before_replay,
     garbage_in_reserved_hole,
+    garbage_on_resync_source,
     garbage_in_checksum_file,
     garbage_behind_append,
     stop_on_full_disk,
@@ -217,7 +218,7 @@ fn power_loss_after_killed_write() {
     interrupt_write(&cluster, &file, offset, || cluster.inject(KillRaftd(1)));
     file.expect_readable(1);
     cluster.heal(cluster.inject(Down(1, PowerLoss)));
-    expect_zeros(&cluster, file.ino, offset);
+    expect_zeros(&cluster, 1, file.ino, offset);
     cluster.finish();
 }
 
@@ -228,9 +229,9 @@ fn power_loss_before_replay() {
     let file = TestFile::create(&cluster, "file");
     for offset in [OFFSET + 2 * BLOCK, 3 * OFFSET, 2 * BLOCK] {
         let down = interrupt_write(&cluster, &file, offset, || cluster.inject(Down(1, Kill)));
-        leave_garbage(&file, "", offset, BLOCK);
+        leave_garbage(&file, 1, "", offset, BLOCK);
         cluster.heal(down);
-        expect_zeros(&cluster, file.ino, offset);
+        expect_zeros(&cluster, 1, file.ino, offset);
     }
     cluster.finish();
 }
@@ -253,11 +254,32 @@ fn garbage_in_reserved_hole() {
     call(&cluster, 1, reserve, Vec::new()).expect("fallocate");
     let offset = 2 * OFFSET + BLOCK;
     let down = interrupt_write(&cluster, &file, offset, || cluster.inject(Down(1, Kill)));
-    leave_garbage(&file, "", offset - BLOCK, 3 * BLOCK);
+    leave_garbage(&file, 1, "", offset - BLOCK, 3 * BLOCK);
     cluster.node(1).edit().had_bit_flip = true;
     cluster.heal(down);
     for offset in [offset - BLOCK, offset, offset + BLOCK] {
-        expect_zeros(&cluster, file.ino, offset);
+        expect_zeros(&cluster, 1, file.ino, offset);
+    }
+    cluster.finish();
+}
+
+/// On OpenBSD, a resync does not copy garbage from a source that has yet to replay the write beside
+/// it.  Nor does it wait for that replay, which needs both nodes.
+fn garbage_on_resync_source() {
+    let cluster = Cluster::form(Layout::static_peers(2));
+    let file = TestFile::create(&cluster, "file");
+    let source = cluster.leader();
+    let resyncing = 3 - source;
+    let kill = cluster.inject(Down(resyncing, Kill));
+    _ = file.try_fill(source, BLOCK, BYTE);
+    let stop = cluster.inject(Down(source, Stop));
+    leave_garbage(&file, source, "", 0, 2 * BLOCK);
+    fs::write(file.damage(resyncing, ""), b"").expect("backing file");
+    schedule_resync(resyncing);
+    cluster.heal(kill);
+    cluster.heal(stop);
+    for host in [source, resyncing] {
+        expect_zeros(&cluster, host, file.ino, 0);
     }
     cluster.finish();
 }
@@ -270,9 +292,9 @@ fn garbage_in_checksum_file() {
         cluster.inject(Down(1, Kill))
     });
     // The checksums of the blocks after the one at OFFSET, up to the new one.
-    leave_garbage(&file, ".sums", 4, 4 * (4 * OFFSET / BLOCK));
+    leave_garbage(&file, 1, ".sums", 4, 4 * (4 * OFFSET / BLOCK));
     cluster.heal(down);
-    expect_zeros(&cluster, file.ino, 3 * OFFSET);
+    expect_zeros(&cluster, 1, file.ino, 3 * OFFSET);
     file.expect_readable(1);
     cluster.finish();
 }
@@ -291,7 +313,7 @@ fn garbage_behind_append() {
     }
     let down = cluster.inject(Down(1, Kill));
     block_sync(1, false);
-    leave_garbage(&file, "", offset, BLOCK);
+    leave_garbage(&file, 1, "", offset, BLOCK);
     // The block's checksum has not reached the disk.
     if !orders_allocation() {
         let checksums = fs::File::options().write(true).open(file.path(1, ".sums"));
@@ -300,17 +322,17 @@ fn garbage_behind_append() {
             .expect("truncate");
     }
     cluster.heal(down);
-    expect_zeros(&cluster, ino, offset);
+    expect_zeros(&cluster, 1, ino, offset);
     cluster.finish();
 }
 
-/// On OpenBSD, fills a range of a backing file or checksum file of host 1 as a power loss can.
-fn leave_garbage(file: &TestFile<'_>, suffix: &str, offset: u64, len: u64) {
+/// On OpenBSD, fills a range of a backing file or checksum file as a power loss can.
+fn leave_garbage(file: &TestFile<'_>, host: usize, suffix: &str, offset: u64, len: u64) {
     if !orders_allocation() {
-        let (path, garbage) = (file.path(1, suffix), vec![0xff; len as usize]);
+        let (path, garbage) = (file.path(host, suffix), vec![0xff; len as usize]);
         let opened = fs::File::options().write(true).open(&path).expect("open");
         opened.write_all_at(&garbage, offset).expect("write");
-        disk::persist(1, &path);
+        disk::persist(host, &path);
     }
 }
 
@@ -348,9 +370,9 @@ fn interrupt_write<T>(
     killed
 }
 
-fn expect_zeros(cluster: &Cluster, ino: InodeNo, offset: u64) {
+fn expect_zeros(cluster: &Cluster, host: usize, ino: InodeNo, offset: u64) {
     let size = BLOCK as u32 - 1;
-    let read = || call(cluster, 1, FsOp::Read { ino, offset, size }, Vec::new());
+    let read = || call(cluster, host, FsOp::Read { ino, offset, size }, Vec::new());
     let (_, data) = cluster.retry("read", || read().map_err(|e| format!("{e:?}")));
     if data != vec![0; size as usize] {
         fail!("damage: inode {ino}: garbage beside a write");
