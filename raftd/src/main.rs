@@ -69,9 +69,7 @@ fn main() {
     }
     let (debug, verbose) = flags();
     let fd = proc::child_init("raftd", debug, verbose);
-    if !sys::file::ORDERS_ALLOCATION {
-        inodes::start().unwrap_or_else(|e| fatal!(e, "sync process"));
-    }
+    start_sync_process();
     let mut channel = ParentChannel::new(fd, PARENT_FRAME_MAX);
     channel.allow_fdpass();
     let startup = parent::startup(&mut channel);
@@ -101,6 +99,13 @@ fn main() {
     daemon::run(channel, startup, store, &opts)
 }
 
+/// On OpenBSD, starts the child that makes the sync(2) calls that the sandbox forbids.
+fn start_sync_process() {
+    if !sys::file::ORDERS_ALLOCATION {
+        inodes::start().unwrap_or_else(|e| fatal!(e, "sync process"));
+    }
+}
+
 /// A number that tests can set in the environment (regress/README).  It counts only with -d.
 fn test_setting(debug: bool, name: &str) -> Option<usize> {
     std::env::var(name).ok().filter(|_| debug)?.parse().ok()
@@ -117,13 +122,10 @@ fn workers(debug: bool) -> usize {
 }
 
 /// Salvages a damaged data directory offline, in the same chroot and sandbox as the daemon, and
-/// prints the report: dfsd -s, or dfsd -S if `cluster` is given.  On OpenBSD a child process is
-/// started first, to make the sync(2) calls that the sandbox forbids.
+/// prints the report: dfsd -s, or dfsd -S if `cluster` is given.
 fn salvage(data: &Path, cluster: Option<&str>) -> ! {
     common::log::log_init("raftd", true, false);
-    if !sys::file::ORDERS_ALLOCATION {
-        inodes::start().unwrap_or_else(|e| fatal!(e, "sync process"));
-    }
+    start_sync_process();
     proc::drop_privileges(data, false).unwrap_or_else(|e| fatalx!("{e}"));
     pledge();
     let opts = StoreOptions {
@@ -213,6 +215,7 @@ fn pledge() {
 /// not fit it.
 fn check_data_dir() {
     common::log::log_init("raftd", true, false);
+    start_sync_process();
     let socket = io::stdin().as_fd().try_clone_to_owned();
     let socket = socket.unwrap_or_else(|e| fatal!(e, "stdin"));
     let conf = parent::read_conf(&mut ParentChannel::new(socket, PARENT_FRAME_MAX));

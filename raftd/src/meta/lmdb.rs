@@ -335,7 +335,8 @@ pub(super) fn put(
 
 /// Creates or extends a writable map's file.  Returns the size to map, which never shrinks.
 pub(super) fn preallocate(dir: &Path, map_size: usize) -> MetaResult<usize> {
-    let path = dir.join("data.mdb");
+    let (path, new_path) = (dir.join("data.mdb"), dir.join("data.new"));
+    ignore_missing(fs::remove_file(&new_path))?;
     if path.exists() {
         return preallocate_to(&path, map_size);
     }
@@ -348,12 +349,9 @@ pub(super) fn preallocate(dir: &Path, map_size: usize) -> MetaResult<usize> {
     let flush = flush::fsync(env.try_clone_inner_file()?);
     durably(&flush, || env.force_sync())?;
     env.prepare_for_closing().wait();
-    let new_path = new.join("data.mdb");
-    let file = File::options().read(true).write(true).open(&new_path)?;
-    let mut head = Vec::new();
-    io::Read::read_to_end(&mut &file, &mut head)?;
+    let head = fs::read(new.join("data.mdb"))?;
+    let file = file::inodes::create(&new_path, 0o600)?;
     file.write_all_at(&head, 0)?;
-    file::inodes::register(dir)?;
     fill(&file, head.len() as u64, map_size as u64)?;
     fs::rename(new_path, &path)?;
     fs::remove_dir_all(&new)?;

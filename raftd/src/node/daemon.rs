@@ -28,7 +28,7 @@ use crate::store::{Store, StoreOptions};
 use common::conf::Conf;
 use common::fs::NodeId;
 use common::msg::RaftdToParent;
-use common::{fatal, fatalx, log_info, proc, sys};
+use common::{fatal, fatalx, log_info, log_warn, proc, sys};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub fn open_store(
 }
 
 /// Exits if the data directory does not fit `conf`.  Another raftd may be using the directory, so
-/// this only reads its small files.
+/// this only reads its small files, and adds the spare files that an older release lacks.
 pub fn check_store(dir: &Path, conf: &Conf) {
     let data = conf.data.display();
     let (cluster, node) = static_identity(conf);
@@ -78,6 +78,9 @@ pub fn check_store(dir: &Path, conf: &Conf) {
     if let Some(owner) = owner.unwrap_or_else(|e| fatalx!("{data}: {e}")) {
         let known = KnownPeers::open(dir).unwrap_or_else(|e| fatal!(e, "{data}: peers"));
         check_owner(conf, &owner, &known);
+        if let Err(e) = file::inodes::provision(dir) {
+            log_warn!(e, "{data}: cannot create spare files");
+        }
     }
 }
 

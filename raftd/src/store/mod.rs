@@ -43,6 +43,7 @@
 //! meta/       LMDB: data.mdb, lock.mdb                             ../meta/
 //! data/XX/N   backing file of inode N                              data_path.rs
 //! spare/      OpenBSD: empty files; journals of new ones           ../env/file/inodes.rs
+//! spare.N/    OpenBSD: empty directories                           ../env/file/inodes/spares.rs
 //! tmp/        /tmp of the chroot: OpenBSD keeps LMDB's semaphores there
 //! resync      a resync is in progress                              datadir/resync.rs
 //! resync.history  the backing files that resyncs have changed      datadir/resync_history.rs

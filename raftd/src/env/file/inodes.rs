@@ -23,17 +23,18 @@
 //! sync(2) needs.  It therefore waits for FUSE requests, and nothing that they wait for may wait
 //! for it.  A thread makes the call (registrar.rs, child.rs), and the store chooses among these:
 //!
-//! | function   | for                            | instead of waiting                             |
-//! | ---------- | ------------------------------ | ---------------------------------------------- |
-//! | `create`   | log segments, small files      | takes a registered, empty file (spares.rs)     |
-//! | `protect`  | copies, of which apply can     | also writes the contents to a registered file, |
-//! |            | need any number at once        | from which a start restores them (journal.rs)  |
-//! | `request`  | indirect writes, checkpoints   | the caller has another way, or can give up     |
-//! | `register` | a new log or database; resyncs | waits: the node is not serving yet             |
+//! | function     | for                          | instead of waiting                             |
+//! | ------------ | ---------------------------- | ---------------------------------------------- |
+//! | `create`,    | the log, the database,       | takes a registered, empty file or directory    |
+//! | `create_dir` | small files                  | (spares.rs)                                    |
+//! | `protect`    | copies and resynced files,   | also writes the contents to a registered file, |
+//! |              | whose number has no bound    | from which a start restores them (journal.rs)  |
+//! | `request`    | indirect writes, checkpoints | the caller has another way, or can give up     |
 //!
-//! `create` waits if there is no spare, and `protect` also if the disk is full; both log that.  The
-//! periodic sync, which does not depend on any mount, ends each round, so a wait lasts for at most
-//! two: the round in progress and the next.
+//! Data can be durable only in a registered inode.  So `create` waits if there is no spare, as in a
+//! new data directory, and `protect` also if the disk is full; both log that.  The periodic sync,
+//! which does not depend on any mount, ends each round, so a wait lasts for at most two: the round
+//! in progress and the next.
 
 mod child;
 mod journal;
@@ -46,8 +47,9 @@ pub use self::registrar::{Registration, Ticket};
 
 use self::registrar::Registrar;
 use super::{open_retrying, sync_dir, OpenOptionsExt};
+use crate::util::ignore_missing;
 use common::{log_warn, log_warnx};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -85,12 +87,60 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create_new(true).mode(mode);
     let file = open_retrying(&options, path)?;
+    register_without_spare(path)?;
+    Ok(file)
+}
+
+/// Creates an empty directory in the data directory itself, unless `path` exists.  With a
+/// `Registration`, it is registered before it gets that name; without one, by the next `create`.
+pub fn create_dir(path: &Path) -> io::Result<()> {
+    if path.try_exists()? {
+        return Ok(());
+    }
+    let Some(registrar) = Registrar::of(path) else {
+        return fs::create_dir(path);
+    };
+    if registrar.take_spare_dir(path) {
+        return Ok(());
+    }
+    let new = path.with_file_name(format!("{DIR}.dir"));
+    ignore_missing(fs::remove_dir(&new))?;
+    fs::create_dir(&new)?;
+    register_without_spare(path)?;
+    fs::rename(new, path)
+}
+
+fn register_without_spare(path: &Path) -> io::Result<()> {
     let ticket = request(path)?;
     if !ticket.wait_timeout(LONG_WAIT) {
         log_warnx!("{}: waiting for sync: no spare file", path.display());
         ticket.wait();
     }
-    Ok(file)
+    Ok(())
+}
+
+/// Adds spares to the data directory of a release that keeps none.  To be called before a restart,
+/// while that release still serves the mounts, so that sync(2) can return.
+pub fn provision(root: &Path) -> io::Result<()> {
+    if !child::is_running() || root.join(DIR).try_exists()? {
+        return Ok(());
+    }
+    // The data directory is not locked, so the spares appear in one step.
+    let new = root.join(format!("{DIR}.new"));
+    ignore_missing(fs::remove_dir_all(&new))?;
+    fs::create_dir(&new)?;
+    for slot in spares::ALL {
+        spares::prepare(&new, slot)?;
+        spares::publish(&new, slot)?;
+    }
+    child::sync()?;
+    sync_dir(root)?;
+    fs::rename(new, root.join(DIR))
+}
+
+/// Whether a start may restore files that `protect` has saved.  The next `register` ends that.
+pub fn has_journal(path: &Path) -> bool {
+    Registrar::of(path).is_some_and(|registrar| registrar.has_journal())
 }
 
 /// Makes synced files survive although they may not be registered.  Each comes with its final path.

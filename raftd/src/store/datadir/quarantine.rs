@@ -25,7 +25,7 @@
 
 use super::known_peers::StoreId;
 use crate::env::file;
-use crate::env::file::fs::{create_dir, remove_dir_all, remove_file, rename};
+use crate::env::file::fs::{remove_dir_all, remove_file, rename};
 use crate::env::random::random_u64;
 use crate::store::wal::remove_spares;
 use crate::util::ignore_missing;
@@ -72,10 +72,7 @@ pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
 /// Creates the subdirectories that an interrupted `set_aside` has left missing.
 pub fn make(dir: &Path) -> io::Result<()> {
     for part in ["wal", "meta"] {
-        match create_dir(dir.join(part)) {
-            Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
-            _ => {}
-        }
+        file::inodes::create_dir(&dir.join(part))?;
     }
     file::sync_dir(dir)
 }

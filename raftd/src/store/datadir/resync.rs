@@ -29,7 +29,7 @@
 //! of that or later ones.  Replaying the log makes them consistent.
 
 use super::resync_history;
-use crate::env::file::fs::{self, create_dir, remove_dir_all, remove_file, rename};
+use crate::env::file::fs::{self, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
 use crate::store::with_context;
 use crate::util::{ignore_missing, invalid};
@@ -106,8 +106,15 @@ pub(crate) fn is_complete(dir: &Path) -> bool {
 /// Creates an empty directory for a peer's metadata.
 pub(crate) fn new_meta(dir: &Path) -> io::Result<PathBuf> {
     let new = dir.join(META_NEW);
-    ignore_missing(remove_dir_all(&new))?;
-    create_dir(&new)?;
+    file::inodes::create_dir(&new)?;
+    // Reuse the directory of an earlier attempt: there are only a few spare ones.
+    for entry in fs::read_dir(&new)? {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true => remove_dir_all(entry.path())?,
+            false => remove_file(entry.path())?,
+        }
+    }
     Ok(new)
 }
 

@@ -208,16 +208,10 @@ struct Spares {
 impl SegmentPool {
     pub fn new(dir: &Path, size: u64) -> io::Result<Arc<SegmentPool>> {
         if !dir.is_dir() {
-            fs::create_dir(dir)?;
+            file::inodes::create_dir(dir)?;
             sync_dir(dir.parent().unwrap_or(dir))?;
         }
         ignore_missing(fs::remove_file(dir.join(NEW)))?;
-        // The directory may be new, and must be registered before it gets its first segment.
-        let is_segment = |name: &str| name.parse::<u64>().is_ok();
-        let mut entries = fs::read_dir(dir)?.flatten();
-        if !entries.any(|entry| entry.file_name().to_str().is_some_and(is_segment)) {
-            file::inodes::register(dir)?;
-        }
         // A killed raftd may have renamed a segment without syncing its name.
         sync_dir(dir)?;
         Ok(Arc::new(SegmentPool {

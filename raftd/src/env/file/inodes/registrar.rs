@@ -30,6 +30,7 @@ use common::{fatal, log_warn};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +59,7 @@ struct Journals {
 
 #[derive(Default)]
 struct State {
-    spares: Vec<Slot>,
+    spares: BTreeSet<Slot>,
     /// The slots that the next round fills.  One that is being taken is in neither set.
     vacant: BTreeSet<Slot>,
     /// The numbers of the last round that was requested, begun and completed.
@@ -86,10 +87,10 @@ impl Registration {
             None => random_u64()? / 2,
         };
         let spares = spares::find(&root.join(DIR));
-        let vacant = (0..spares::COUNT).filter(|slot| !spares.contains(slot));
+        let vacant = spares::ALL.filter(|slot| !spares.contains(slot));
         let state = State {
             vacant: vacant.collect(),
-            requested: u64::from(!ids.is_empty() || spares.len() < spares::LOW),
+            requested: u64::from(!ids.is_empty() || spares::is_low(&spares)),
             spares,
             ..State::default()
         };
@@ -160,16 +161,42 @@ impl Registrar {
     }
 
     pub fn lacks_spare(&self) -> bool {
-        self.state.lock().spares.is_empty()
+        self.state
+            .lock()
+            .spares
+            .range(spares::FILES)
+            .next()
+            .is_none()
+    }
+
+    pub fn has_journal(&self) -> bool {
+        !self.journals.lock().ids.is_empty()
     }
 
     /// Renames a spare to `to`.  None if there is none or that fails, as across file systems.
     pub fn take_spare(self: &Arc<Self>, to: &Path) -> Option<File> {
-        let slot = self.state.lock().spares.pop()?;
-        let taken = spares::take(&self.root.join(DIR), slot, to);
+        self.take(spares::FILES, |dir, slot| spares::take(dir, slot, to))
+    }
+
+    /// Like `take_spare`, for a directory.
+    pub fn take_spare_dir(self: &Arc<Self>, to: &Path) -> bool {
+        let rename = |dir: &Path, slot| spares::take_dir(dir, slot, to);
+        self.take(spares::DIRS, rename).is_some()
+    }
+
+    fn take<T>(
+        self: &Arc<Self>,
+        slots: Range<Slot>,
+        rename: impl FnOnce(&Path, Slot) -> io::Result<T>,
+    ) -> Option<T> {
+        let mut state = self.state.lock();
+        let slot = *state.spares.range(slots).next()?;
+        state.spares.remove(&slot);
+        drop(state);
+        let taken = rename(&self.root.join(DIR), slot);
         let mut state = self.state.lock();
         state.vacant.insert(slot);
-        let is_low = state.spares.len() < spares::LOW;
+        let is_low = spares::is_low(&state.spares);
         drop(state);
         if is_low {
             self.request();
@@ -247,7 +274,7 @@ impl Registrar {
             if spares::publish(&dir, slot).is_ok() {
                 let mut state = self.state.lock();
                 state.vacant.remove(&slot);
-                state.spares.push(slot);
+                state.spares.insert(slot);
             }
         }
         Ok(())
