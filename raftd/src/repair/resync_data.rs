@@ -31,6 +31,7 @@ use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::checksum::in_record;
 use crate::store::copy::hidden_note;
+use crate::store::data::Unregistered;
 use crate::store::datadir::resync_history::ResyncHistory;
 use crate::store::{position, Store};
 use crate::util::invalid;
@@ -156,6 +157,8 @@ pub(super) struct DataTransfer<'a> {
     files: VecDeque<StaleFile>,
     unsynced_bytes: u64,
     unsynced_files: u64,
+    /// Until the transfer is complete, a power cut may discard these: the next one fetches them.
+    synced: Unregistered,
     requests: usize,
     /// The peers' last log index at the previous check for load, and the time of that check.
     last_sample: (u64, Instant),
@@ -189,6 +192,7 @@ impl<'a> DataTransfer<'a> {
             files: VecDeque::new(),
             unsynced_bytes: 0,
             unsynced_files: 0,
+            synced: Unregistered::default(),
             requests: 0,
             last_sample: (0, Instant::now()),
             is_busy: true,
@@ -252,6 +256,7 @@ impl<'a> DataTransfer<'a> {
         }
         block_in_place(|| {
             self.sync();
+            self.store.data().protect(&self.synced)?;
             self.commit_checksums(0)
         })?;
         // A kept file may have writes from after this node's checkpoint, whose log may be lost.
@@ -568,7 +573,7 @@ impl<'a> DataTransfer<'a> {
     fn sync(&mut self) {
         let data = self.store.data();
         let dirty = data.take_dirty();
-        if let Err(e) = data.sync(&dirty) {
+        if let Err(e) = data.sync_contents(&dirty, &mut self.synced) {
             fatal!(e, "resync");
         }
         data.queue_unlink(data.unlink(&dirty.dead));

@@ -318,7 +318,11 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     if let Err(e) = store.log.check_checkpoint(position.index()) {
         fatal!(e, "checkpoint");
     }
-    let dirty = store.data.take_dirty();
+    let dirty = match store.is_resyncing() {
+        // A resync must make its files durable itself: it does not wait for this checkpoint.
+        true => store.data.take_dead(),
+        false => store.data.take_dirty(),
+    };
     put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| store.exit_on_error(e, "checkpoint"));
     if !store.meta.freeze() {
         fatalx!("checkpoint: the previous checkpoint is not committed");

@@ -31,6 +31,8 @@ mod ffs;
 mod space;
 mod sync;
 
+pub use self::sync::Unregistered;
+
 use super::data_path::{backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
@@ -352,6 +354,16 @@ impl Data {
         mem::take(&mut files.dirty)
     }
 
+    /// Like `take_dirty`, but takes only the dead files.
+    pub(super) fn take_dead(&self) -> DirtyFiles {
+        let mut files = self.files.lock();
+        files.is_unlinking |= !files.dirty.dead.is_empty();
+        DirtyFiles {
+            dead: mem::take(&mut files.dirty.dead),
+            ..DirtyFiles::default()
+        }
+    }
+
     /// Whether the files of all removed inodes have been unlinked.
     pub fn is_reclaimed(&self) -> bool {
         let files = self.files.lock();
@@ -522,8 +534,32 @@ impl Data {
 mod tests {
     use super::*;
     use crate::env::file::ZERO_STEP;
+    use crate::store::{checkpoint::Checkpoint, Store, StoreOptions};
+    use common::fs::NodeId;
 
     const OPEN_MAX: usize = 64;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_checkpoint_leaves_the_dirty_files_to_a_resync() {
+        let dir = crate::store::test_dir("resync-dirty");
+        let mut opts = StoreOptions {
+            map_size: 1 << 20,
+            open_files: OPEN_MAX,
+            log: Default::default(),
+        };
+        opts.log.wal.segment_size = 1 << 16;
+        let open = || Arc::new(Store::open(&dir, "test", NodeId(1), &opts).unwrap());
+        open().begin_resync().unwrap();
+        let (store, fetched, dead) = (open(), InodeNo(100), InodeNo(101));
+        store.data.write(fetched, 0, b"new").unwrap();
+        store.data.write(dead, 0, b"old").unwrap();
+        store.data.remove(dead);
+        Checkpoint::start(store.clone()).unwrap().shutdown();
+        assert_eq!(store.data.take_dirty().files, [fetched].into());
+        assert!(!store.data.exists(dead));
+        drop(store);
+        fs::remove_dir_all(dir).unwrap();
+    }
 
     #[test]
     fn life_of_backing_files() {

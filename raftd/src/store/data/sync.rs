@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes the changes of backing files durable, mainly for a checkpoint.
+//! Makes the changes of backing files durable, for a checkpoint or a resync.
 
 use super::{Data, DirtyFiles};
 use crate::env::file::inodes::{self, Ticket};
@@ -21,12 +21,26 @@ use crate::store::data_path::{checksum_file, dir_of};
 use crate::store::with_context;
 use crate::util::ignore_missing;
 use common::fs::InodeNo;
+use common::log_warnx;
 use common::sys::file::syncfs;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// From this many dirty files on, one syncfs(2) is cheaper than a sync of each file.
 const SYNC_ALL: usize = 16;
+/// How long `protect` gives sync(2) before it uses the journal.
+const SYNC_GRACE: Duration = Duration::from_millis(200);
+/// The most files and bytes that it journals.  More could take as long as the periodic sync.
+const JOURNAL_FILES: usize = 4096;
+const JOURNAL_BYTES: u64 = 256 << 20;
+/// The files in one record of the journal.
+const RECORD_FILES: usize = 16;
+
+/// Synced files that fsck(8) may still discard on OpenBSD.  Incomplete beyond JOURNAL_FILES.
+#[derive(Default)]
+pub struct Unregistered(BTreeSet<InodeNo>);
 
 impl Data {
     /// Makes the dirty files and directories durable.  They may be written meanwhile.  After an
@@ -37,9 +51,52 @@ impl Data {
         self.sync_registered(dirty)
     }
 
-    /// Starts the registration of the files that may be new; see env/file/inodes.rs.
+    /// Like `sync`, but a power cut may discard new files until `protect` is called for `synced`.
+    pub fn sync_contents(&self, dirty: &DirtyFiles, synced: &mut Unregistered) -> io::Result<()> {
+        if synced.0.len() <= JOURNAL_FILES {
+            synced.0.extend(&dirty.files);
+        }
+        // A start would restore the dead files that are in a journal.
+        if !dirty.dead.is_empty() && inodes::has_journal(&self.dir) {
+            inodes::register(&self.dir)?;
+        }
+        self.sync_registered(dirty)
+    }
+
+    /// Makes `synced` survive a power cut.  Waits for a blocked sync(2) only if the files do not fit
+    /// in the journal.  They must not be written meanwhile.
+    pub fn protect(&self, synced: &Unregistered) -> io::Result<()> {
+        let ticket = inodes::request(&self.dir)?;
+        if ticket.wait_timeout(SYNC_GRACE) {
+            return Ok(());
+        }
+        let (mut existing, mut bytes) = (Vec::new(), 0u64);
+        for ino in &synced.0 {
+            if let Some(size) = self.file_size(*ino)? {
+                existing.push(*ino);
+                bytes = bytes.saturating_add(size);
+            }
+        }
+        let records = existing.chunks(RECORD_FILES);
+        let padding = records.len() as u64 * inodes::protect_bytes(&self.dir, 0);
+        let is_small = synced.0.len() <= JOURNAL_FILES && bytes <= JOURNAL_BYTES;
+        if !is_small || !self.has_space(bytes + padding)? {
+            log_warnx!("resync: waiting for sync: too much data for the journal");
+            ticket.wait();
+        }
+        for record in records.take_while(|_| !ticket.is_complete()) {
+            let open = |ino: &InodeNo| Ok((self.path(*ino), self.open_write(*ino, false)?));
+            let files = record.iter().map(open).collect::<io::Result<Vec<_>>>()?;
+            let files = files.iter().map(|(path, file)| (path.as_path(), file));
+            inodes::protect(&self.dir, &Vec::from_iter(files))?;
+        }
+        Ok(())
+    }
+
+    /// Starts the registration of the files that may be new; see env/file/inodes.rs.  That also
+    /// removes the journals, whose contents a checkpoint would outdate.
     pub(in crate::store) fn register(&self, dirty: &DirtyFiles) -> io::Result<Ticket> {
-        match dirty.dirs.is_empty() {
+        match dirty.dirs.is_empty() && !inodes::has_journal(&self.dir) {
             true => Ok(Ticket::default()),
             false => inodes::request(&self.dir),
         }
