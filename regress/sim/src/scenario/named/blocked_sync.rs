@@ -12,14 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Scripted tests in which OpenBSD's sync(2) waits for a mount, and so for raftd.  They use one
+//! Scripted tests in which OpenBSD's sync(2) waits for a mount, and so for raftd.  Most use one
 //! node, which no peer can stand in for or repair.
 
-use super::test_file::{await_that, data_directory, TestFile, BYTE, OFFSET};
+use super::test_file::{await_that, data_directory, schedule_resync, TestFile, BYTE, OFFSET};
 use super::Scenario;
 use crate::client::Client;
 use crate::kernel::inodes::block_sync;
+use crate::kernel::{disk, process};
 use crate::scenario::cluster::Cluster;
+use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
 use crate::scenario::formation::Layout;
@@ -28,14 +30,22 @@ use common::ctl::CtlReq;
 use common::fs::{InodeNo, BLOCK};
 use common::msg::{FsOp, FsRep};
 use common::snapshot::{join_ino, split_ino, OpenSnapshot};
+use raftd::env::tuning::orders_allocation;
+use raftd::node::daemon::check_store;
 use std::fs;
+use std::io::Read;
+use std::os::unix::net::UnixStream;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     copies_during_blocked_sync,
     log_growth_during_blocked_sync,
     restart_during_blocked_sync,
     upgrade_during_blocked_sync,
+    copy_after_upgrade_during_blocked_sync,
     missing_file_during_blocked_sync,
+    resync_during_blocked_sync,
+    rejoin_during_blocked_sync,
+    full_journal_during_blocked_sync,
 ];
 
 /// Apply makes more copies for a snapshot than there are spare files.  They survive power losses,
@@ -44,10 +54,7 @@ fn copies_during_blocked_sync() {
     let cluster = Cluster::form(Layout::static_peers(1));
     let create = |n| TestFile::create(&cluster, &format!("file{n}"));
     let files: Vec<_> = (0..70).map(create).collect();
-    let take = CtlReq::TakeSnapshot("backup".into());
-    cluster.retry("snapshot", || cluster.node(1).command(take.clone()));
-    // After this checkpoint, a replay no longer rewrites the sources of the copies.
-    cluster.heal(cluster.inject(Down(1, Stop)));
+    take_snapshot(&cluster);
     files[0].expect_readable(1);
     block_sync(1, true);
     files.iter().for_each(|file| file.fill(!BYTE));
@@ -59,17 +66,26 @@ fn copies_during_blocked_sync() {
             .for_each(|file| expect_in_snapshot(&cluster, file.ino));
     }
     block_sync(1, false);
-    await_that("removal of the journals", || {
-        let spares = fs::read_dir(data_directory(1).join("spare")).into_iter();
-        let mut names = spares.flatten().flatten().map(|entry| entry.file_name());
-        !names.any(|name| name.to_string_lossy().starts_with("journal"))
-    });
+    await_that("removal of the journals", || !has_journal(1));
     cluster.heal(cluster.inject(Down(1, PowerLoss)));
     files[0].fill(!BYTE);
     files
         .iter()
         .for_each(|file| expect_in_snapshot(&cluster, file.ino));
     cluster.finish();
+}
+
+fn take_snapshot(cluster: &Cluster) {
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || cluster.node(1).command(take.clone()));
+    // After this checkpoint, a replay no longer rewrites the sources of the copies.
+    cluster.heal(cluster.inject(Down(1, Stop)));
+}
+
+fn has_journal(host: usize) -> bool {
+    let spares = fs::read_dir(data_directory(host).join("spare")).into_iter();
+    let mut names = spares.flatten().flatten().map(|entry| entry.file_name());
+    names.any(|name| name.to_string_lossy().starts_with("journal"))
 }
 
 fn expect_in_snapshot(cluster: &Cluster, ino: InodeNo) {
@@ -136,6 +152,30 @@ fn upgrade_during_blocked_sync() {
     cluster.finish();
 }
 
+/// The check before a restart gives such a directory the spare file that a journal needs.
+fn copy_after_upgrade_during_blocked_sync() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let file = TestFile::create(&cluster, "file");
+    take_snapshot(&cluster);
+    file.expect_readable(1);
+    let stop = cluster.inject(Down(1, Stop));
+    let (dir, conf) = (disk::remount(1), cluster.node(1).host.conf());
+    let (mut ours, theirs) = UnixStream::pair().expect("socketpair");
+    process::spawn(1, theirs.into(), move |_socket| {
+        _ = fs::remove_dir_all(dir.join("spare"));
+        check_store(&dir, &conf);
+    });
+    ours.read_to_end(&mut Vec::new()).expect("end of the check");
+    block_sync(1, true);
+    cluster.heal(stop);
+    file.fill(!BYTE);
+    cluster.heal(cluster.inject(Down(1, PowerLoss)));
+    file.fill(!BYTE);
+    expect_in_snapshot(&cluster, file.ino);
+    block_sync(1, false);
+    cluster.finish();
+}
+
 /// Apply replaces a backing file that has disappeared.
 fn missing_file_during_blocked_sync() {
     let cluster = Cluster::form(Layout::static_peers(1));
@@ -147,5 +187,80 @@ fn missing_file_during_blocked_sync() {
     file.write();
     file.expect_readable(1);
     block_sync(1, false);
+    cluster.finish();
+}
+
+/// A resync completes, and its database and files survive a power loss.
+fn resync_during_blocked_sync() {
+    resync_after(|_, host| schedule_resync(host));
+}
+
+/// So does that of a node that must first replace its log and its database.
+fn rejoin_during_blocked_sync() {
+    resync_after(|cluster, host| {
+        let path = data_directory(host).join("meta/data.mdb");
+        let mut bytes = fs::read(&path).expect("database");
+        // The page size.
+        bytes[40..44].fill(0);
+        fs::write(path, bytes).expect("database");
+        cluster.node(host).edit().had_damage = true;
+    });
+}
+
+/// Stops a follower, and creates more files than it has spares.  `cause` makes it resync.
+fn resync_after(cause: fn(&Cluster, usize)) {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    let create = |n| TestFile::create(&cluster, &format!("file{n}"));
+    let files: Vec<_> = (0..40).map(create).collect();
+    cause(&cluster, host);
+    block_sync(host, true);
+    cluster.heal(stop);
+    files[0].expect_readable(host);
+    let read = |file: &TestFile<'_>| ["", ".sums"].map(|end| fs::read(file.path(host, end)).ok());
+    let before = Vec::from_iter(files.iter().map(read));
+    // No peer may repair the files before they are compared.
+    let cut = cluster.inject(Cut(around(host)));
+    cluster.heal(cluster.inject(Down(host, PowerLoss)));
+    await_that("start", || cluster.node(host).host.is_ready());
+    if !files.iter().map(read).eq(before) || cluster.node(host).is_resyncing() {
+        fail!("damage: host {host}: a power loss has undone the resync");
+    }
+    cluster.heal(cut);
+    files.iter().for_each(|file| file.expect_readable(host));
+    block_sync(host, false);
+    await_that("removal of the journals", || !has_journal(host));
+    cluster.finish();
+}
+
+/// The disk has space for a copy, but not for its journal.  The source stays unchanged until
+/// sync(2) returns, or until a replay after a power loss finds space.
+fn full_journal_during_blocked_sync() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let files = ["first", "second"].map(|name| TestFile::create(&cluster, name));
+    take_snapshot(&cluster);
+    for (file, loses_power) in files.iter().zip([true, false]) {
+        cluster.expect_liveness();
+        await_that("removal of the journals", || !has_journal(1));
+        let is_overwritten = || fs::read(file.path(1, "")).is_ok_and(|all| all.contains(&!BYTE));
+        block_sync(1, true);
+        let full = cluster.inject(FullDisk(1, OFFSET + 8 * BLOCK));
+        _ = file.try_fill(1, OFFSET, !BYTE);
+        if !orders_allocation() && (is_overwritten() || !has_journal(1)) {
+            fail!("damage: inode {}: no wait for a full journal", file.ino);
+        }
+        if !loses_power {
+            block_sync(1, false);
+            await_that("overwrite", is_overwritten);
+        }
+        let down = cluster.inject(Down(1, PowerLoss));
+        cluster.heal(full);
+        cluster.heal(down);
+        file.fill(!BYTE);
+        expect_in_snapshot(&cluster, file.ino);
+        block_sync(1, false);
+    }
     cluster.finish();
 }
