@@ -18,7 +18,7 @@
 
 use super::{decode, encode, payload, LogOptions, LogStore};
 use crate::env::file::fs::{read_dir, remove_file, File};
-use crate::env::file::{sync_dir, FileExt};
+use crate::env::file::{inodes, sync_dir, FileExt};
 use crate::store::indirect::{IndirectRange, IndirectWrites, MARK};
 use crate::store::types::{Entry, EntryPayload, LogId, Vote};
 use crate::store::wal::scan::{body_offset, scan, ScanItem};
@@ -269,7 +269,7 @@ impl DamagedLog {
         for entry in read_dir(&self.dir)? {
             let name = entry?.file_name();
             if name.to_string_lossy().starts_with(MARK) {
-                File::create(dir.join(name))?;
+                inodes::create(&dir.join(name), 0o600)?;
             }
         }
         sync_dir(dir)

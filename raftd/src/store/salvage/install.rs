@@ -69,9 +69,8 @@ impl Stage<'_> {
     pub fn new(dir: &Path) -> io::Result<Stage<'_>> {
         let stage = Stage(dir);
         stage.discard()?;
-        for part in PARTS {
-            create_dir(staged(dir, part))?;
-        }
+        file::inodes::create_dir(&stage.wal())?;
+        create_dir(stage.meta())?;
         Ok(stage)
     }
 
@@ -106,6 +105,7 @@ impl Stage<'_> {
         let number = self.number();
         sync_dir(&self.meta())?;
         file::replace(self.0, &report_name(number), 0o600, report.as_bytes())?;
+        file::inodes::register(self.0)?;
         self.install("all", number)
     }
 
@@ -119,10 +119,9 @@ impl Stage<'_> {
     }
 
     /// Durably records that the staged "log", or "all" of log and database, is complete, then moves
-    /// it into place.  After a crash the next start finishes that.
+    /// it into place.  After a crash the next start finishes that.  Its inodes must be registered.
     fn install(&self, what: &str, number: u32) -> io::Result<()> {
         // The staging directories must be durable before the marker.
-        file::inodes::register(self.0)?;
         sync_dir(self.0)?;
         file::replace(self.0, MARK, 0o644, format!("{what} {number}\n").as_bytes())?;
         finish(self.0)
