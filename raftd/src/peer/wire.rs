@@ -319,6 +319,8 @@ pub enum Block {
     Zeros,
     Included,
     /// The sender's copy is corrupt; this is the checksum that it should have (store/checksum.rs).
+    /// UNKNOWN: it has no checksum and may be garbage from a power cut, so the sender withholds it
+    /// until it has replayed its log.  Older releases treat that as any other corrupt copy.
     Corrupt(u32),
 }
 

@@ -43,7 +43,7 @@ mod spares;
 
 pub use self::child::start;
 pub use self::journal::{journal_bytes, Findings, Unreadable};
-pub use self::registrar::{Registration, Ticket};
+pub use self::registrar::{Registration, Ticket, RECORD_FILES};
 
 use self::registrar::Registrar;
 use super::{open_retrying, sync_dir, OpenOptionsExt};
@@ -51,7 +51,7 @@ use crate::util::ignore_missing;
 use common::{log_warn, log_warnx};
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The subdirectory of the data directory that has the spares and the journals.
@@ -148,7 +148,8 @@ pub fn has_journal(path: &Path) -> bool {
 /// So the reappearance of a removed file must be harmless until the next `register`.
 /// `dir` is in the data directory.
 pub fn protect(dir: &Path, files: &[(&Path, &File)]) -> io::Result<()> {
-    match Registrar::of(dir).map(|registrar| registrar.journal(files)) {
+    let items = Vec::from_iter(files.iter().map(|(path, file)| (*path, Some(*file))));
+    match Registrar::of(dir).map(|registrar| registrar.journal(&items)) {
         Some(Ok(())) => return Ok(()),
         Some(Err(e)) => log_warn!(e, "{}: waiting for sync", dir.display()),
         None => {}
@@ -158,6 +159,34 @@ pub fn protect(dir: &Path, files: &[(&Path, &File)]) -> io::Result<()> {
     match child::is_running() {
         true => files.iter().try_for_each(|(_, file)| file.sync_all()),
         false => Ok(()),
+    }
+}
+
+/// Like `protect`, for any number and size of files.  Ends early once their `ticket` is complete.
+pub fn protect_all(dir: &Path, paths: &[PathBuf], ticket: &Ticket) {
+    if let Some(registrar) = Registrar::of(dir).filter(|_| !paths.is_empty()) {
+        wait_on_error(dir, registrar.journal_all(paths, ticket), ticket);
+    }
+}
+
+/// Keeps a start from restoring these files.  `ticket` must be later than their last `protect`.
+pub fn unprotect(dir: &Path, paths: &[PathBuf], ticket: &Ticket) {
+    let Some(registrar) = Registrar::of(dir) else {
+        return;
+    };
+    for record in paths
+        .chunks(RECORD_FILES)
+        .take_while(|_| !ticket.is_complete())
+    {
+        let items = Vec::from_iter(record.iter().map(|path| (path.as_path(), None)));
+        wait_on_error(dir, registrar.journal(&items), ticket);
+    }
+}
+
+fn wait_on_error(dir: &Path, journaled: io::Result<()>, ticket: &Ticket) {
+    if let Some(e) = journaled.err().filter(|_| !ticket.is_complete()) {
+        log_warn!(e, "{}: waiting for sync", dir.display());
+        ticket.wait();
     }
 }
 

@@ -30,17 +30,12 @@ use std::time::Duration;
 
 /// From this many dirty files on, one syncfs(2) is cheaper than a sync of each file.
 const SYNC_ALL: usize = 16;
-/// How long `protect` gives sync(2) before it uses the journal.
+/// How long a resync gives sync(2) before it uses the journal.
 const SYNC_GRACE: Duration = Duration::from_millis(200);
-/// The most files and bytes that it journals.  More could take as long as the periodic sync.
-const JOURNAL_FILES: usize = 4096;
-const JOURNAL_BYTES: u64 = 256 << 20;
-/// The files in one record of the journal.
-const RECORD_FILES: usize = 16;
 
-/// Synced files that fsck(8) may still discard on OpenBSD.  Incomplete beyond JOURNAL_FILES.
+/// Batches of synced files that fsck(8) may discard on OpenBSD until their ticket is complete.
 #[derive(Default)]
-pub struct Unregistered(BTreeSet<InodeNo>);
+pub struct Unregistered(Vec<(Ticket, Vec<InodeNo>)>);
 
 impl Data {
     /// Makes the dirty files and directories durable.  They may be written meanwhile.  After an
@@ -52,45 +47,66 @@ impl Data {
     }
 
     /// Like `sync`, but a power cut may discard new files until `protect` is called for `synced`.
+    /// The caller then unlinks the dead files.
     pub fn sync_contents(&self, dirty: &DirtyFiles, synced: &mut Unregistered) -> io::Result<()> {
-        if synced.0.len() <= JOURNAL_FILES {
-            synced.0.extend(&dirty.files);
-        }
-        // A start would restore the dead files that are in a journal.
         if !dirty.dead.is_empty() && inodes::has_journal(&self.dir) {
-            inodes::register(&self.dir)?;
+            self.unprotect(&dirty.dead)?;
         }
-        self.sync_registered(dirty)
+        self.sync_registered(dirty)?;
+        if !dirty.files.is_empty() {
+            let files = dirty.files.iter().copied().collect();
+            synced.0.push((inodes::request(&self.dir)?, files));
+        }
+        synced.0.retain(|(ticket, _)| !ticket.is_complete());
+        Ok(())
     }
 
-    /// Makes `synced` survive a power cut.  Waits for a blocked sync(2) only if the files do not fit
-    /// in the journal.  They must not be written meanwhile.
+    /// Keeps a start from restoring dead files from a journal.
+    fn unprotect(&self, dead: &[InodeNo]) -> io::Result<()> {
+        let ticket = inodes::request(&self.dir)?;
+        if ticket.wait_timeout(SYNC_GRACE) {
+            return Ok(());
+        }
+        // After a crash before the unlink, the next attempt must not keep an unprotected file.
+        self.truncate_all(dead);
+        if self.fits_journal_or_wait(dead.len(), 0, &ticket)? {
+            let paths = Vec::from_iter(dead.iter().map(|ino| self.path(*ino)));
+            inodes::unprotect(&self.dir, &paths, &ticket);
+        }
+        Ok(())
+    }
+
+    /// Makes `synced` survive a power cut.  Waits for a blocked sync(2) only if the journal cannot
+    /// be written.  The files must not be written meanwhile.
     pub fn protect(&self, synced: &Unregistered) -> io::Result<()> {
         let ticket = inodes::request(&self.dir)?;
         if ticket.wait_timeout(SYNC_GRACE) {
             return Ok(());
         }
-        let (mut existing, mut bytes) = (Vec::new(), 0u64);
-        for ino in &synced.0 {
+        let batches = synced.0.iter().filter(|(ticket, _)| !ticket.is_complete());
+        let (mut paths, mut bytes) = (Vec::new(), 0u64);
+        for ino in BTreeSet::from_iter(batches.flat_map(|(_, files)| files)) {
             if let Some(size) = self.file_size(*ino)? {
-                existing.push(*ino);
+                paths.push(self.path(*ino));
                 bytes = bytes.saturating_add(size);
             }
         }
-        let records = existing.chunks(RECORD_FILES);
-        let padding = records.len() as u64 * inodes::protect_bytes(&self.dir, 0);
-        let is_small = synced.0.len() <= JOURNAL_FILES && bytes <= JOURNAL_BYTES;
-        if !is_small || !self.has_space(bytes + padding)? {
-            log_warnx!("resync: waiting for sync: too much data for the journal");
-            ticket.wait();
-        }
-        for record in records.take_while(|_| !ticket.is_complete()) {
-            let open = |ino: &InodeNo| Ok((self.path(*ino), self.open_write(*ino, false)?));
-            let files = record.iter().map(open).collect::<io::Result<Vec<_>>>()?;
-            let files = files.iter().map(|(path, file)| (path.as_path(), file));
-            inodes::protect(&self.dir, &Vec::from_iter(files))?;
+        if self.fits_journal_or_wait(paths.len(), bytes, &ticket)? {
+            inodes::protect_all(&self.dir, &paths, &ticket);
         }
         Ok(())
+    }
+
+    /// Whether the disk has space to journal `files` with `bytes`.  If not, waits for `ticket`.
+    fn fits_journal_or_wait(&self, files: usize, bytes: u64, ticket: &Ticket) -> io::Result<bool> {
+        let records = files.div_ceil(inodes::RECORD_FILES) as u64;
+        let padding = records * inodes::protect_bytes(&self.dir, 0);
+        let fits = self.has_space(bytes.saturating_add(padding))?;
+        if !fits {
+            log_warnx!("resync: waiting for sync: no space for the journal");
+            ticket.wait();
+        }
+        Ok(fits)
     }
 
     /// Starts the registration of the files that may be new; see env/file/inodes.rs.  That also

@@ -26,13 +26,15 @@
 //!       zeros up to a multiple of ALIGN
 //! ```
 //!
-//! Long runs of zeros are holes, so that a sparse file takes little space here too.
+//! Long runs of zeros are holes, so that a sparse file takes little space here too.  The length
+//! REMOVED has no contents, and cancels the earlier records of that file.
 
 use super::DIR;
 use crate::env::file::{read_retrying, sync_dir, FileExt, MetadataExt};
 use crate::util::{ignore_missing, invalid};
 use common::{log_warn, log_warnx};
 use crc32c::{crc32c, crc32c_append};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
@@ -45,6 +47,7 @@ const ALIGN: u64 = 64 << 10;
 /// Bytes that are copied at a time.
 const STEP: u64 = 64 << 10;
 const LIST_MAX: u32 = 4096;
+const REMOVED: u64 = u64::MAX;
 
 pub type Id = u64;
 type List = Vec<(PathBuf, u64)>;
@@ -72,17 +75,30 @@ pub struct Journal {
     pub len: u64,
 }
 
+/// The final path of a file, and the file unless it is being removed.
+pub type Item<'a> = (&'a Path, Option<&'a File>);
+
 impl Journal {
-    /// Durably appends one record.  After an error nothing more may be appended.
-    pub fn append(&mut self, root: &Path, files: &[(&Path, &File)]) -> io::Result<()> {
+    /// Durably appends one record, or fails as soon as it `is_obsolete`.  After an error nothing
+    /// more may be appended.
+    pub fn append(
+        &mut self,
+        root: &Path,
+        files: &[Item<'_>],
+        is_obsolete: impl Fn() -> bool,
+    ) -> io::Result<()> {
         let mut list = List::new();
         for (path, file) in files {
             let name = path.strip_prefix(root).map_err(io::Error::other)?;
-            list.push((name.to_owned(), file.metadata()?.len()));
+            let metadata = file.map(File::metadata).transpose()?;
+            list.push((name.to_owned(), metadata.map_or(REMOVED, |m| m.len())));
         }
         let encoded = postcard::to_stdvec(&list).map_err(io::Error::other)?;
         let (mut at, mut crc) = (self.len, crc32c(&self.id.to_le_bytes()));
         let mut write = |bytes: &[u8]| {
+            if is_obsolete() {
+                return Err(io::Error::other("journal is obsolete"));
+            }
             write_unless_zeros(&self.file, bytes, at)?;
             at += bytes.len() as u64;
             crc = crc32c_append(crc, bytes);
@@ -90,7 +106,9 @@ impl Journal {
         };
         write(&[&(encoded.len() as u32).to_le_bytes()[..], &encoded].concat())?;
         for ((_, file), (_, len)) in files.iter().zip(list) {
-            read_range(file, 0..len, &mut write)?;
+            if let Some(file) = file {
+                read_range(file, 0..len, &mut write)?;
+            }
         }
         let end = (at + 4).next_multiple_of(ALIGN);
         let mut tail = crc.to_le_bytes().to_vec();
@@ -130,6 +148,7 @@ struct Saved {
     name: PathBuf,
     journal: Id,
     contents: Range<u64>,
+    is_removed: bool,
 }
 
 /// The files in the record at `start`, and the offset of the next.  None if it is incomplete.
@@ -152,7 +171,8 @@ fn read_record(file: &File, id: Id, start: u64) -> io::Result<Option<(Vec<Saved>
     };
     let mut files = Vec::new();
     for (name, len) in list {
-        let Some(end) = fits(at, len) else {
+        let is_removed = len == REMOVED;
+        let Some(end) = fits(at, if is_removed { 0 } else { len }) else {
             return Ok(None);
         };
         let (journal, contents) = (id, at..end);
@@ -160,6 +180,7 @@ fn read_record(file: &File, id: Id, start: u64) -> io::Result<Option<(Vec<Saved>
             name,
             journal,
             contents,
+            is_removed,
         });
         at = end;
     }
@@ -226,6 +247,11 @@ impl Findings {
                 Err(e) => return Err(e),
             }
         }
+        // Only the last record of a file counts.
+        let (lost, mut seen) = (&mut found.lost, BTreeSet::new());
+        lost.reverse();
+        lost.retain(|saved| seen.insert(saved.name.clone()) && !saved.is_removed);
+        lost.reverse();
         Ok(found)
     }
 
@@ -239,7 +265,6 @@ impl Findings {
                     return Err(invalid(format!("{name}: invalid path")));
                 }
                 if !root.join(&saved.name).try_exists()? {
-                    self.lost.retain(|older| older.name != saved.name);
                     self.lost.push(saved);
                 }
             }
@@ -292,12 +317,14 @@ fn restore_file(root: &Path, saved: &Saved) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Durably removes journals, once their files are registered.
+/// Durably removes journals, once their files are registered.  None may outlast a later one, which
+/// may cancel its records.
 pub fn remove(root: &Path, ids: &[Id]) -> io::Result<()> {
     for id in ids {
         ignore_missing(fs::remove_file(path(root, *id)))?;
+        sync_dir(&root.join(DIR))?;
     }
-    sync_dir(&root.join(DIR))
+    Ok(())
 }
 
 #[cfg(test)]
@@ -314,7 +341,7 @@ mod tests {
             fs::write(root.join("source"), bytes).unwrap();
             let source = File::open(root.join("source")).unwrap();
             journal
-                .append(&root, &[(&root.join(name), &source)])
+                .append(&root, &[(&root.join(name), Some(&source))], || false)
                 .unwrap();
         }
         (root, journal)
@@ -322,6 +349,19 @@ mod tests {
 
     fn count_lost(root: &Path) -> usize {
         Findings::of(root).unwrap().lost_files().count()
+    }
+
+    #[test]
+    fn removals_count_in_order_and_an_obsolete_record_is_abandoned() {
+        let (root, mut journal) = journaled("removed", &[("a", b"a")]);
+        let (a, source) = (root.join("a"), File::open(root.join("source")).unwrap());
+        for (file, lost) in [(None, 0), (Some(&source), 1)] {
+            journal.append(&root, &[(&a, file)], || false).unwrap();
+            assert_eq!(count_lost(&root), lost);
+        }
+        assert!(journal.append(&root, &[(&a, None)], || true).is_err());
+        assert_eq!(count_lost(&root), 1);
+        fs::remove_dir_all(root).unwrap();
     }
 
     #[test]

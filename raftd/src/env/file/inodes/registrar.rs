@@ -18,11 +18,11 @@
 //! 2. Call sync(2), without any lock.
 //! 3. Remove the closed journals, publish the new spares, and complete the earlier tickets.
 
-use super::journal::{self, Journal, Unreadable};
+use super::journal::{self, Item, Journal, Unreadable};
 use super::spares::{self, Slot};
 use super::{child, DIR};
 use crate::env::clock::sleep_blocking;
-use crate::env::file::sync_dir;
+use crate::env::file::{open_retrying, sync_dir};
 use crate::env::random::random_u64;
 use crate::env::task::spawn_thread;
 use crate::util::{Condvar, Mutex};
@@ -37,6 +37,8 @@ use std::time::Duration;
 
 /// Delay after a round that has failed.
 const RETRY: Duration = Duration::from_secs(1);
+/// The files in one record of `journal_all`, which are open together.
+pub const RECORD_FILES: usize = 16;
 
 /// One for each open data directory: the simulator runs many nodes in one process.
 static ALL: Mutex<Vec<Arc<Registrar>>> = Mutex::new(Vec::new());
@@ -205,15 +207,34 @@ impl Registrar {
     }
 
     /// Durably appends `files` to the current journal, and requests their registration.
-    pub fn journal(self: &Arc<Self>, files: &[(&Path, &File)]) -> io::Result<()> {
+    pub fn journal(self: &Arc<Self>, files: &[Item<'_>]) -> io::Result<()> {
         let mut journals = self.journals.lock();
         let mut journal = match journals.current.take() {
             Some(journal) => journal,
             None => self.new_journal(&mut journals)?,
         };
-        journal.append(&self.root, files)?;
+        journal.append(&self.root, files, || false)?;
         journals.current = Some(journal);
         self.request();
+        Ok(())
+    }
+
+    /// Saves files in a journal of their own, and fails once their `ticket` is complete.  It writes
+    /// without the lock, so that rounds continue: one that removes the journal has registered them.
+    pub fn journal_all(self: &Arc<Self>, paths: &[PathBuf], ticket: &Ticket) -> io::Result<()> {
+        let mut journals = self.journals.lock();
+        // Later records belong in a later journal.
+        journals.current = None;
+        let mut journal = self.new_journal(&mut journals)?;
+        drop(journals);
+        self.request();
+        for record in paths.chunks(RECORD_FILES) {
+            let paths = record.iter().map(PathBuf::as_path);
+            let open = |path| open_retrying(File::options().read(true), path);
+            let files = paths.clone().map(open).collect::<io::Result<Vec<_>>>()?;
+            let items = Vec::from_iter(paths.zip(files.iter().map(Some)));
+            journal.append(&self.root, &items, || ticket.is_complete())?;
+        }
         Ok(())
     }
 

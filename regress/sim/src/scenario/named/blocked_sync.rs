@@ -15,7 +15,7 @@
 //! Scripted tests in which OpenBSD's sync(2) waits for a mount, and so for raftd.  Most use one
 //! node, which no peer can stand in for or repair.
 
-use super::test_file::{await_that, data_directory, schedule_resync, TestFile, BYTE, OFFSET};
+use super::test_file::{await_that, call, data_directory, schedule_resync, TestFile, BYTE, OFFSET};
 use super::Scenario;
 use crate::client::Client;
 use crate::kernel::inodes::block_sync;
@@ -30,11 +30,13 @@ use common::ctl::CtlReq;
 use common::fs::{InodeNo, BLOCK};
 use common::msg::{FsOp, FsRep};
 use common::snapshot::{join_ino, split_ino, OpenSnapshot};
+use raftd::env::file::inodes::Findings;
 use raftd::env::tuning::orders_allocation;
-use raftd::node::daemon::check_store;
+use raftd::node::daemon::{check_store, open_store};
 use std::fs;
 use std::io::Read;
 use std::os::unix::net::UnixStream;
+use std::thread::sleep;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     copies_during_blocked_sync,
@@ -45,6 +47,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     missing_file_during_blocked_sync,
     resync_during_blocked_sync,
     rejoin_during_blocked_sync,
+    large_resync_during_blocked_sync,
+    second_resync_during_blocked_sync,
+    log_rebuild_during_blocked_sync,
     full_journal_during_blocked_sync,
 ];
 
@@ -232,6 +237,106 @@ fn resync_after(cause: fn(&Cluster, usize)) {
     files.iter().for_each(|file| file.expect_readable(host));
     block_sync(host, false);
     await_that("removal of the journals", || !has_journal(host));
+    cluster.finish();
+}
+
+/// A resync journals thousands of files, but not those of a batch that is registered.
+fn large_resync_during_blocked_sync() {
+    const FILES: u64 = 4100;
+    let cluster = Cluster::form(Layout::static_peers(1));
+    cluster.workload.finish(&[]);
+    if orders_allocation() {
+        return cluster.finish();
+    }
+    let stop = cluster.inject(Down(1, Stop));
+    let (dir, conf) = (disk::remount(1), cluster.node(1).host.conf());
+    let (mut ours, theirs) = UnixStream::pair().expect("socketpair");
+    process::spawn(1, theirs.into(), move |_socket| {
+        let store = open_store(&dir, &conf, 64, None);
+        let (data, mut synced) = (store.data(), Default::default());
+        let inodes = Vec::from_iter((0..=FILES).map(|n| InodeNo((1 << 20) + n)));
+        for batch in [&inodes[..1], &inodes[1..]] {
+            for ino in batch {
+                data.truncate(*ino, 0).expect("backing file");
+            }
+            data.sync_contents(&data.take_dirty(), &mut synced)
+                .expect("sync");
+            sleep(secs(10));
+            block_sync(1, true);
+        }
+        data.protect(&synced).expect("journal");
+        data.unlink(&inodes);
+        let saved = Findings::of(&dir).expect("journal").lost_files().count();
+        if saved as u64 != FILES {
+            fail!("damage: {saved} files in the journal");
+        }
+        block_sync(1, false);
+        await_that("removal of the journals", || !has_journal(1));
+        std::process::exit(0);
+    });
+    ours.read_to_end(&mut Vec::new())
+        .expect("end of the resync");
+    cluster.heal(stop);
+    cluster.finish();
+}
+
+/// A resync removes a file that is in the journal of an earlier one, and no start restores it.
+fn second_resync_during_blocked_sync() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    let [kept, removed] = ["kept", "removed"].map(|name| TestFile::create(&cluster, name));
+    schedule_resync(host);
+    block_sync(host, true);
+    cluster.heal(stop);
+    removed.expect_readable(host);
+
+    let stop = cluster.inject(Down(host, Stop));
+    let (leader, parent, name) = (cluster.leader(), InodeNo::ROOT, "removed".into());
+    _ = call(&cluster, leader, FsOp::Unlink { parent, name }, Vec::new());
+    let exists = |host| {
+        ["", ".sums"]
+            .iter()
+            .any(|end| removed.path(host, end).exists())
+    };
+    await_that("removal", || !exists(leader));
+    schedule_resync(host);
+    cluster.heal(stop);
+    kept.expect_readable(host);
+    cluster.heal(cluster.inject(Down(host, PowerLoss)));
+    kept.expect_readable(host);
+    if exists(host) {
+        fail!("damage: host {host}: a removed file was restored");
+    }
+    block_sync(host, false);
+    cluster.finish();
+}
+
+/// A sole voter rebuilds its damaged log, and the new one survives a power loss.
+fn log_rebuild_during_blocked_sync() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let file = TestFile::create(&cluster, "file");
+    file.fill(!BYTE);
+    let stop = cluster.inject(Down(1, Stop));
+    for entry in fs::read_dir(data_directory(1).join("wal")).expect("log") {
+        let path = entry.expect("log").path();
+        let mut bytes = fs::read(&path).expect("segment");
+        if bytes.starts_with(b"dfsdwal1") {
+            bytes[0] ^= 1;
+            fs::write(path, bytes).expect("segment");
+        }
+    }
+    cluster.node(1).edit().had_damage = true;
+    block_sync(1, true);
+    cluster.heal(stop);
+    file.write();
+    await_that("rebuild", || {
+        data_directory(1).join("wal.damaged.1").exists()
+    });
+    cluster.heal(cluster.inject(Down(1, PowerLoss)));
+    file.expect_readable(1);
+    block_sync(1, false);
     cluster.finish();
 }
 
