@@ -165,7 +165,14 @@ pub fn finish(dir: &Path) -> io::Result<()> {
         return Ok(());
     };
     let (is_all, number) = parse(&text)?;
-    let keep = |part| ignore_missing(rename(dir.join(part), damaged(dir, part, number)));
+    let keep = |part| {
+        // After a crash, the restore from a journal can recreate a part that is already renamed.
+        let number = match damaged(dir, part, number).exists() {
+            true => Stage(dir).number(),
+            false => number,
+        };
+        ignore_missing(rename(dir.join(part), damaged(dir, part, number)))
+    };
     for part in PARTS.into_iter().filter(|part| is_all || *part == "wal") {
         if staged(dir, part).exists() {
             keep(part)?;
@@ -209,4 +216,26 @@ pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &LogOptions) -
     stage.install("log", number)?;
     log_warnx!("log: rebuilt without loss: the damaged one is in wal.damaged.{number}");
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn a_recreated_log_directory_does_not_block_the_installation() {
+        let dir = crate::store::test_dir("recreated-log");
+        for part in ["wal", "wal.damaged.1", "wal.salvaged"] {
+            create_dir(dir.join(part)).unwrap();
+            fs::write(dir.join(part).join("origin"), part).unwrap();
+        }
+        fs::write(dir.join(MARK), "log 1\n").unwrap();
+        finish(&dir).unwrap();
+        let origin = |part| read_to_string(dir.join(part).join("origin")).unwrap();
+        assert_eq!(origin("wal"), "wal.salvaged");
+        assert_eq!(origin("wal.damaged.1"), "wal.damaged.1");
+        assert_eq!(origin("wal.damaged.2"), "wal");
+        remove_dir_all(&dir).unwrap();
+    }
 }
