@@ -12,11 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads all records of one checkpoint, over several calls, for a resync or the scrub.
+//! Reads all records as of one entry, over several calls, for a resync or the scrub.
+//!
+//! The scrub reads the last checkpoint.  A peer gets the applied state, which is that checkpoint
+//! under a copy of the overlays: a new checkpoint could have to wait for sync(2).
 
 use super::error::MetaResult;
+use super::key::Key;
 use super::lmdb::{Lmdb, ReadTxn};
 use super::lock::off_runtime;
+use super::overlay::{Layers, Records};
 use super::record::verified_value;
 use super::schema::{is_local, DIGEST, LAST_APPLIED, MEMBERSHIP};
 use crate::env::clock::Instant;
@@ -25,7 +30,7 @@ use heed::{Env, WithoutTls};
 use std::ops::Bound;
 use std::time::Duration;
 
-/// Local records that are exported too, because they describe the checkpoint, not the node.
+/// Local records that are exported too, because they describe the state, not the node.
 const EXPORTED_LOCAL: [&[u8]; 3] = [LAST_APPLIED, MEMBERSHIP, DIGEST];
 
 /// An export expires when it has not been read for `IDLE_MAX`, or when the file has both doubled
@@ -39,6 +44,8 @@ pub const SCRUB_EXPORT: u64 = 0;
 struct Export {
     id: u64,
     txn: ReadTxn,
+    /// The changes since that checkpoint.
+    changes: Records,
     used: Instant,
     /// Size of the file, in pages, when the export began.
     pages: usize,
@@ -71,7 +78,7 @@ impl Exporter {
     }
 
     /// Implements `Meta::begin_export`.  The caller holds the store's lock shared.
-    pub fn begin(&self, lmdb: &Lmdb, id: u64) -> MetaResult<bool> {
+    pub fn begin(&self, lmdb: &Lmdb, layers: &Layers, id: u64) -> MetaResult<bool> {
         let mut export = self.0.lock();
         // A peer's export preempts the scrub, which can run again later.
         let is_in_use =
@@ -82,6 +89,10 @@ impl Exporter {
         *export = Some(Export {
             id,
             txn: lmdb.take_read()?,
+            changes: match id {
+                SCRUB_EXPORT => Records::new(),
+                _ => layers.changes(),
+            },
             used: Instant::now(),
             pages: lmdb.env.info().last_page_number,
         });
@@ -102,14 +113,31 @@ impl Exporter {
         };
         export.used = Instant::now();
         let is_exported = |key: &[u8]| !is_local(key) || EXPORTED_LOCAL.contains(&key);
+        let mut is_full = |key: &[u8], value: Option<&[u8]>| {
+            value.is_some_and(|value| is_exported(key) && !take(key, value))
+        };
         // Skip the block checksums, which sort before `DIGEST` and are not exported.
-        let bounds = (Bound::Included(from.max(DIGEST)), Bound::Unbounded);
+        let first = from.max(DIGEST);
+        let bounds = (Bound::Included(first), Bound::Unbounded);
+        let mut changes = export.changes.range(Key::new(first)..).peekable();
         for record in lmdb.db.range(&export.txn, &bounds)? {
             let (key, stored) = record.map_err(|e| lmdb.damaged(from, Some(e)))?;
-            let value = verified_value(key, stored).ok_or_else(|| lmdb.damaged(key, None))?;
-            if is_exported(key) && !take(key, value) {
-                return Ok(true);
+            let mut is_hidden = false;
+            while let Some((changed, value)) = changes.next_if(|(k, _)| k.as_slice() <= key) {
+                is_hidden = changed.as_slice() == key;
+                if is_full(changed, value.as_deref()) {
+                    return Ok(true);
+                }
             }
+            if !is_hidden {
+                let value = verified_value(key, stored).ok_or_else(|| lmdb.damaged(key, None))?;
+                if is_full(key, Some(value)) {
+                    return Ok(true);
+                }
+            }
+        }
+        if changes.any(|(key, value)| is_full(key, value.as_deref())) {
+            return Ok(true);
         }
         // Ending a transaction writes to the mapped lock file, which may block.
         off_runtime(|| *slot = None);

@@ -35,7 +35,7 @@
 //! | `overlay`, `key`, `lock` | the in-memory layers, their key type and their lock |
 //! | `lmdb`, `flush` | the database file, verified reads, durable commits |
 //! | `record`, `digest` | checksums of one record; the digest of all records |
-//! | `export` | reading a whole checkpoint, for a resync or the scrub |
+//! | `export` | reading all records, for a resync or the scrub |
 //! | `migrate` | conversion from format 1 |
 //! | `pages` | reading a damaged file without LMDB, for salvage or after a crash |
 //! | `error` | `MetaError`; encoding and decoding of values |
@@ -69,7 +69,6 @@ use digest::DigestSum;
 use export::Exporter;
 use flush::durably;
 use heed::{MdbError, RwTxn};
-use key::Key;
 use lmdb::{decode_format, needs_write_map, preallocate_to, put, Lmdb, GROWTH_STEP};
 use lock::{off_runtime, FairLock};
 use overlay::Layers;
@@ -280,9 +279,7 @@ impl Meta {
         if layers.frozen.is_some() {
             return false;
         }
-        let applied = layers.active.map.get(&Key::new(LAST_APPLIED));
-        if let (Some(sum), Some(Some(applied))) = (layers.sum, applied) {
-            let saved = [&sum.0.to_be_bytes()[..], applied].concat();
+        if let Some(saved) = layers.digest_record() {
             layers.active.set(DIGEST, Some(saved));
         }
         layers.frozen = Some(Arc::new(std::mem::take(&mut layers.active)));
@@ -321,13 +318,11 @@ impl Meta {
         Ok(())
     }
 
-    /// Opens a read transaction on the last checkpoint, identified by `number`, for a resync or
-    /// the scrub.  Returns false if a peer is still reading another such export.
+    /// Opens export `number`: of the last checkpoint for the scrub, and otherwise of the applied
+    /// state, for which apply must be paused between two entries.  Returns false if a peer is still
+    /// reading another export.
     pub fn begin_export(&self, number: u64) -> MetaResult<bool> {
-        off_runtime(|| {
-            let _no_resize = self.layers.shared();
-            self.export.begin(&self.lmdb, number)
-        })
+        off_runtime(|| self.export.begin(&self.lmdb, &self.layers.shared(), number))
     }
 
     /// Passes the exported records from key `from` on to `take`, in order, until it returns false.

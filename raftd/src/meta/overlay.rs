@@ -16,17 +16,20 @@
 
 use super::digest::DigestSum;
 use super::key::Key;
-use super::schema::is_local;
+use super::schema::{is_local, DIGEST, LAST_APPLIED};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Estimated bytes of memory for an overlay entry, excluding its key and value.
 pub(super) const ENTRY_COST: usize = 64;
 
-/// Changes that are not in LMDB yet.  A value of None marks a deleted key.
+/// A value of None marks a deleted key.
+pub(super) type Records = BTreeMap<Key, Option<Vec<u8>>>;
+
+/// Changes that are not in LMDB yet.
 #[derive(Default)]
 pub(super) struct Overlay {
-    pub map: BTreeMap<Key, Option<Vec<u8>>>,
+    pub map: Records,
     pub bytes: usize,
 }
 
@@ -83,4 +86,25 @@ pub(super) struct Layers {
     pub frozen: Option<Arc<Overlay>>,
     /// The state digest, without speculative changes.  None after replacing an unreadable record.
     pub sum: Option<DigestSum>,
+}
+
+impl Layers {
+    /// The value for `DIGEST` as of the active overlay; None if that has no new entry.
+    pub fn digest_record(&self) -> Option<Vec<u8>> {
+        let applied = self.active.map.get(&Key::new(LAST_APPLIED))?.as_ref()?;
+        Some([&self.sum?.0.to_be_bytes()[..], applied].concat())
+    }
+
+    /// A copy of all that a checkpoint would write now.
+    pub fn changes(&self) -> Records {
+        let frozen = self.frozen.iter().flat_map(|frozen| &frozen.map);
+        let mut all = Records::new();
+        for (key, value) in frozen.chain(&self.active.map) {
+            all.insert(Key::new(key), value.clone());
+        }
+        if let Some(digest) = self.digest_record() {
+            all.insert(Key::new(DIGEST), Some(digest));
+        }
+        all
+    }
 }

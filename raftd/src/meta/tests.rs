@@ -159,7 +159,7 @@ fn layers() {
     assert_eq!(in_lmdb(b"a3"), None);
 }
 
-/// An export shows one checkpoint, regardless of later ones.
+/// An export shows the applied state from all layers, regardless of later changes.
 #[test]
 fn export_and_import() {
     let (_dir, meta) = create("export", MIB);
@@ -167,8 +167,16 @@ fn export_and_import() {
     for n in 0..1000 {
         meta.write().put(&key(n), vec![n as u8; 50]);
     }
-    put(&meta, "!last_applied=7 !dead=x");
+    put(&meta, "!last_applied=5 !dead=x");
     checkpoint(&meta);
+    meta.write().delete(&key(1)).unwrap();
+    put(
+        &meta,
+        "0002=frozen 0003=frozen 0003a=frozen !last_applied=6",
+    );
+    assert!(meta.freeze());
+    meta.write().delete(&key(999)).unwrap();
+    put(&meta, "0003=active 0=first z=last !last_applied=7");
     let want = sum(&meta);
     assert!(meta.begin_export(1).unwrap());
     assert!(!meta.begin_export(2).unwrap() && !meta.read_export(2, b"", |_, _| true).unwrap());
@@ -191,6 +199,7 @@ fn export_and_import() {
         parts += 1;
         meta.write().put(&key(5000 + parts), vec![1]);
         meta.write().delete(&key(parts * 90)).unwrap();
+        meta.commit_frozen().unwrap();
         checkpoint(&meta);
         match next {
             Some(next) => from = next,

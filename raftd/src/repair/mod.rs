@@ -20,7 +20,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `resync`, `resync_data` | when to resync, and the transfer of metadata; then of file data |
-//! | `source` | serves checkpoints and blocks to peers |
+//! | `source` | serves metadata and blocks to peers |
 //! | `blocks` | repairs blocks that failed their checksum |
 //! | `scrub` | reads everything in the background to find damage |
 //! | `divergence` | resyncs a node whose state digest differs from the majority's |

@@ -21,16 +21,16 @@
 //!  leader                              this node
 //!    LogGone  ---------------------->  marks the resync on disk, and restarts
 //!  any peer with a complete copy
-//!    <--------------  SnapshotRequest  all metadata as of a checkpoint, in parts
+//!    <--------------  SnapshotRequest  all metadata as of one entry, in parts
 //!    <------------------------  Fetch  the file data that differ (resync_data.rs)
 //!                                      marks the transfer complete, and restarts
 //!  leader
-//!    Append   ---------------------->  the log after that checkpoint
+//!    Append   ---------------------->  the log after that entry
 //! ```
 //!
 //! store/datadir/resync.rs explains why a crash at any point is safe; source.rs is the peer's side.
 //! During the transfer this node votes and takes heartbeats, but serves no reads and normally
-//! accepts no entries.  File data are copied as they are at the time, newer than the checkpoint;
+//! accepts no entries.  File data are copied as they are at the time, newer than the metadata;
 //! replaying the log makes them consistent.  The leader retains that log up to its limit
 //! (space/compaction.rs).  If that is not enough the resync starts over, with less to fetch.
 //!
@@ -199,7 +199,7 @@ fn is_disk_full(consensus: &Consensus, e: &io::Error) -> bool {
     is_full(e) || disk.is_ok_and(|disk| disk.bytes == 0)
 }
 
-/// Copies a peer's last metadata checkpoint, in parts, into a new database, and verifies its
+/// Copies a peer's metadata, in parts, into a new database, and verifies its
 /// digest.  The first `attempt` asks the leader, which retains the log; later ones rotate.
 async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<Meta> {
     let mut sources = consensus.peers.sources();
@@ -221,7 +221,7 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
                 let cause = format!("node {node}: busy serving another resync");
                 return Err(io::Error::other(cause));
             }
-            // The peer keeps the checkpoint open for longer than a reconnection takes.
+            // The peer keeps the export open for longer than a reconnection takes.
             Err(_) if tries < TRIES => {
                 tries += 1;
                 sleep(RETRY).await;

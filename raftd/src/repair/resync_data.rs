@@ -159,6 +159,8 @@ pub(super) struct DataTransfer<'a> {
     unsynced_files: u64,
     /// Until the transfer is complete, a power cut may discard these: the next one fetches them.
     synced: Unregistered,
+    /// Files to unlink.  A checkpoint would put that off until sync(2) returns, or for good.
+    dead: Vec<InodeNo>,
     requests: usize,
     /// The peers' last log index at the previous check for load, and the time of that check.
     last_sample: (u64, Instant),
@@ -175,7 +177,7 @@ impl<'a> DataTransfer<'a> {
         let lags = Some(meta_index) < store.checkpointed().index();
         block_in_place(|| store.set_source_lags(lags));
         if lags {
-            let cause = "the peer's checkpoint is older than the local state";
+            let cause = "the peer's state is older than the local state";
             return Err(io::Error::other(cause));
         }
         consensus.peers.set_resync_index(meta_index);
@@ -193,6 +195,7 @@ impl<'a> DataTransfer<'a> {
             unsynced_bytes: 0,
             unsynced_files: 0,
             synced: Unregistered::default(),
+            dead: Vec::new(),
             requests: 0,
             last_sample: (0, Instant::now()),
             is_busy: true,
@@ -250,7 +253,7 @@ impl<'a> DataTransfer<'a> {
                 sleep(PAUSE * started.elapsed().as_millis() as u32).await;
             }
             if self.consensus.peers.compaction_index() > self.meta_index {
-                let cause = "the log after the peer's checkpoint was compacted: starting over";
+                let cause = "the log after the peer's metadata was compacted: starting over";
                 return Err(io::Error::other(cause));
             }
         }
@@ -287,7 +290,7 @@ impl<'a> DataTransfer<'a> {
                     Some(Contents::Backing { size, .. }) => data.shorten(ino, size)?,
                     // This node has overwritten its source, which an empty file tells the replay.
                     _ if ino >= next_copy => data.truncate(ino, 0)?,
-                    _ => data.remove(ino),
+                    _ => self.dead.extend(data.forget(ino)),
                 }
                 self.unsynced_files += 1;
                 if self.unsynced_files >= Tunable::ResyncSyncFiles.or(SYNC_FILES) {
@@ -572,7 +575,8 @@ impl<'a> DataTransfer<'a> {
     /// Syncs the changed backing files, and unlinks the removed ones or queues them for next time.
     fn sync(&mut self) {
         let data = self.store.data();
-        let dirty = data.take_dirty();
+        let mut dirty = data.take_dirty();
+        dirty.dead.append(&mut self.dead);
         if let Err(e) = data.sync_contents(&dirty, &mut self.synced) {
             fatal!(e, "resync");
         }

@@ -12,10 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Serves a peer's resync or repair: the metadata as of a checkpoint, and current file data.
+//! Serves a peer's resync or repair: the metadata as of one entry, and current file data.
 
 use super::{applied_index, inherited_tail, may_have_garbage, wait_applied};
-use crate::env::clock::timeout;
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
 use crate::env::task::{block_in_place, spawn_blocking};
@@ -36,14 +35,12 @@ use ring::digest::{digest, SHA256};
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Bytes of metadata per reply.
 const PART_BYTES: usize = 512 << 10;
 /// The limits of one fetch, in bytes and in extents.
 pub const FETCH_BYTES_MAX: u64 = EXTENT_BYTES;
 pub const EXTENTS_MAX: usize = 256;
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The collision-resistant hash by which two nodes compare a block.
 pub fn block_hash(block: &[u8]) -> BlockSum {
@@ -51,7 +48,7 @@ pub fn block_hash(block: &[u8]) -> BlockSum {
     digest.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
-/// Returns one part of a checkpoint, beginning at key `from`, for peer `to`.  Without the ID of an
+/// Returns one part of the metadata, beginning at key `from`, for peer `to`.  Without the ID of an
 /// `export`, opens a new one first.  None if the peer must try again later.
 pub async fn serve_metadata(
     consensus: &Consensus,
@@ -74,23 +71,17 @@ fn ok_or_warn<T>(result: Result<T, impl Display>) -> Option<T> {
 
 /// Opens a metadata export for peer `to`, and returns its random ID; None on timeout or while
 /// another peer reads one.  The peer will need the log after the export.  From now on that is
-/// retained, but the purge of any committed entry may already be decided, so this first waits for a
-/// checkpoint at the current commit index.
+/// retained, but the purge of any committed entry may already be decided, so this first waits until
+/// the current commit index is applied.
 async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     let (raft, leases, store) = (&consensus.raft, &consensus.leases, &consensus.store);
     consensus.peers.note_resync_served(to);
     let index = read_index::read_index(raft, leases).await.unwrap_or(0);
-    let index = index.max(store.committed());
-    let mut checkpoints = store.checkpoints();
-    let checkpointed = async {
-        while checkpoints.borrow_and_update().index().unwrap_or(0) < index {
-            store.trigger_checkpoint();
-            checkpoints.changed().await.ok()?;
-        }
-        Some(())
-    };
-    timeout(CHECKPOINT_TIMEOUT, checkpointed).await.ok()??;
+    wait_applied(store, index.max(store.committed()))
+        .await
+        .then_some(())?;
     let number = random_u64().ok()?;
+    let _between = store.between_entries().await?;
     let is_open = ok_or_warn(block_in_place(|| store.meta().begin_export(number)))?;
     RESYNCS_SERVED.add(u64::from(is_open));
     is_open.then_some(number)

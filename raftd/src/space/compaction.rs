@@ -186,7 +186,7 @@ fn unneeded_index(
     let needed = |(id, matched): (&NodeId, &Option<LogId>)| {
         let index = matched.map_or(0, |id| id.index);
         match peers.view(*id).filter(|_| *id != peers.me.node) {
-            // A peer in a resync needs the log after its checkpoint; all if that is unknown (0).
+            // A peer in a resync needs the log after its metadata; all if that is unknown (0).
             Some(view) if view.needs_resync && index + 1 < first => {
                 let has = match view.resync {
                     Some(0) => first.saturating_sub(1),

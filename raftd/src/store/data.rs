@@ -296,13 +296,19 @@ impl Data {
     /// Queues the files of a removed inode for unlinking.  They stay until a checkpoint has
     /// committed the removal, so that every checkpoint finds the files of its inodes.
     pub fn remove(&self, ino: InodeNo) {
+        let dead = self.forget(ino);
+        self.files.lock().dirty.dead.extend(dead);
+    }
+
+    /// Closes the files of a removed inode, and returns them for the caller to unlink.
+    pub fn forget(&self, ino: InodeNo) -> impl Iterator<Item = InodeNo> {
         let checksums = Some(checksum_file(ino)).filter(|checksums| self.exists(*checksums));
-        let mut files = self.files.lock();
-        for ino in [Some(ino), checksums].into_iter().flatten() {
-            files.open.remove(&ino);
-            files.dirty.files.remove(&ino);
-            files.dirty.dead.push(ino);
+        let (dead, mut files) = ([Some(ino), checksums], self.files.lock());
+        for ino in dead.iter().flatten() {
+            files.open.remove(ino);
+            files.dirty.files.remove(ino);
         }
+        dead.into_iter().flatten()
     }
 
     /// Empties the checksum file of `ino`, before a resync replaces the file's data.

@@ -98,7 +98,7 @@ pub fn log_limit(conf: u64, capacity: u64, used: u64) -> u64 {
 }
 
 /// Free bytes at which apply stops writing, on a disk of that size.
-pub(super) fn apply_reserve(all: u64) -> u64 {
+pub fn apply_reserve(all: u64) -> u64 {
     APPLY_RESERVE.min(all / 32)
 }
 

@@ -19,7 +19,7 @@
 //!              begun     file data may not match the metadata: nothing is applied or served
 //!              whole N   the copy is complete; the next start replaces meta by meta.new
 //!              upto N    it has done so; file data may be as of entry N, until a checkpoint is too
-//! meta.new/  the peer's metadata, as of one of its checkpoints
+//! meta.new/  the peer's metadata, as of one entry
 //! ```
 //!
 //! In the state `begun`, `meta` does not change.  The files to compare are those whose version

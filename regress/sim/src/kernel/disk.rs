@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub const DEFAULT_LATENCY: Duration = Duration::from_millis(1);
-const CAPACITY: usize = 64 << 30;
+pub const CAPACITY: usize = 64 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Io {

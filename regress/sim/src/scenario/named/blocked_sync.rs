@@ -33,6 +33,7 @@ use common::snapshot::{join_ino, split_ino, OpenSnapshot};
 use raftd::env::file::inodes::Findings;
 use raftd::env::tuning::orders_allocation;
 use raftd::node::daemon::{check_store, open_store};
+use raftd::store::limits::apply_reserve;
 use std::fs;
 use std::io::Read;
 use std::os::unix::net::UnixStream;
@@ -47,6 +48,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     missing_file_during_blocked_sync,
     resync_during_blocked_sync,
     rejoin_during_blocked_sync,
+    resync_from_blocked_source,
+    full_resync_journal_during_blocked_sync,
     large_resync_during_blocked_sync,
     second_resync_during_blocked_sync,
     log_rebuild_during_blocked_sync,
@@ -200,7 +203,46 @@ fn resync_during_blocked_sync() {
     resync_after(|_, host| schedule_resync(host));
 }
 
-/// So does that of a node that must first replace its log and its database.
+/// So does one whose sources cannot complete a checkpoint.
+fn resync_from_blocked_source() {
+    resync_after(|cluster, host| {
+        (1..=3).for_each(|host| block_sync(host, true));
+        TestFile::create(cluster, "unregistered");
+        schedule_resync(host);
+    });
+}
+
+/// The disk has space for the files of a resync, but not for their journal.  The resync is not
+/// complete until sync(2) returns.
+fn full_resync_journal_during_blocked_sync() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    let file = TestFile::create(&cluster, "large");
+    file.fill_at(8 << 20, BYTE);
+    schedule_resync(host);
+    block_sync(host, true);
+    let full = cluster.inject(FullDisk(
+        host,
+        apply_reserve(disk::CAPACITY as u64) + (12 << 20),
+    ));
+    cluster.heal(stop);
+    let is_copied = || fs::read(file.path(host, "")).is_ok_and(|all| all.ends_with(&[BYTE]));
+    await_that("copy", is_copied);
+    sleep(secs(10));
+    if !orders_allocation() && !cluster.node(host).is_resyncing() {
+        fail!("damage: host {host}: no wait for a full journal");
+    }
+    block_sync(host, false);
+    file.expect_readable(host);
+    cluster.heal(full);
+    cluster.heal(cluster.inject(Down(host, PowerLoss)));
+    file.expect_readable(host);
+    cluster.finish();
+}
+
+/// A node completes a resync for which it must first replace its log and its database.
 fn rejoin_during_blocked_sync() {
     resync_after(|cluster, host| {
         let path = data_directory(host).join("meta/data.mdb");
@@ -235,7 +277,7 @@ fn resync_after(cause: fn(&Cluster, usize)) {
     }
     cluster.heal(cut);
     files.iter().for_each(|file| file.expect_readable(host));
-    block_sync(host, false);
+    (1..=3).for_each(|host| block_sync(host, false));
     await_that("removal of the journals", || !has_journal(host));
     cluster.finish();
 }
