@@ -169,6 +169,17 @@ pub fn protect_all(dir: &Path, paths: &[PathBuf], ticket: &Ticket) {
     }
 }
 
+/// The most space that the contents of these files take in a journal, without their holes.  Stops
+/// counting once `ticket` is complete, because no journal is needed then.
+pub fn data_bytes(paths: &[PathBuf], ticket: &Ticket) -> io::Result<u64> {
+    let mut bytes = 0;
+    for path in paths {
+        let file = open_retrying(File::options().read(true), path)?;
+        bytes += journal::data_bytes(&file, || ticket.is_complete())?;
+    }
+    Ok(bytes)
+}
+
 /// Keeps a start from restoring these files.  `ticket` must be later than their last `protect`.
 pub fn unprotect(dir: &Path, paths: &[PathBuf], ticket: &Ticket) {
     let Some(registrar) = Registrar::of(dir) else {

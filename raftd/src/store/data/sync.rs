@@ -91,17 +91,25 @@ impl Data {
                 bytes = bytes.saturating_add(size);
             }
         }
+        // The journal leaves out holes, which on FFS only reading can find.
+        if !self.has_space(self.journal_bytes(paths.len(), bytes))? {
+            bytes = inodes::data_bytes(&paths, &ticket)?;
+        }
         if self.fits_journal_or_wait(paths.len(), bytes, &ticket)? {
             inodes::protect_all(&self.dir, &paths, &ticket);
         }
         Ok(())
     }
 
+    /// The disk space for a journal of `files` with `bytes` of data.
+    fn journal_bytes(&self, files: usize, bytes: u64) -> u64 {
+        let records = files.div_ceil(inodes::RECORD_FILES) as u64;
+        bytes.saturating_add(records * inodes::protect_bytes(&self.dir, 0))
+    }
+
     /// Whether the disk has space to journal `files` with `bytes`.  If not, waits for `ticket`.
     fn fits_journal_or_wait(&self, files: usize, bytes: u64, ticket: &Ticket) -> io::Result<bool> {
-        let records = files.div_ceil(inodes::RECORD_FILES) as u64;
-        let padding = records * inodes::protect_bytes(&self.dir, 0);
-        let fits = self.has_space(bytes.saturating_add(padding))?;
+        let fits = self.has_space(self.journal_bytes(files, bytes))?;
         if !fits {
             log_warnx!("resync: waiting for sync: no space for the journal");
             ticket.wait();

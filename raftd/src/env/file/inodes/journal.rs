@@ -61,6 +61,28 @@ pub fn record_bytes(len: u64) -> u64 {
     len.saturating_add(2 * ALIGN)
 }
 
+/// The most disk space that the contents of `file` take in a record.  Stops when it `is_obsolete`.
+pub fn data_bytes(file: &File, is_obsolete: impl Fn() -> bool) -> io::Result<u64> {
+    let (len, mut bytes, mut is_after_hole) = (file.metadata()?.len(), 0, false);
+    for at in (0..len).step_by(STEP as usize) {
+        if is_obsolete() {
+            break;
+        }
+        read_range(file, at..len.min(at + STEP), |piece| {
+            let is_hole = is_zeros(piece);
+            // A record is not aligned, so each hole can cost a block.
+            bytes += match is_hole {
+                true if is_after_hole => 0,
+                true => ALIGN,
+                false => piece.len() as u64,
+            };
+            is_after_hole = is_hole;
+            Ok(())
+        })?;
+    }
+    Ok(bytes)
+}
+
 /// The disk space that the journals of a data directory take, as far as it can be found.
 pub fn journal_bytes(root: &Path) -> u64 {
     let ids = list(root).into_iter().flatten();
@@ -121,10 +143,14 @@ impl Journal {
 
 /// Writes to a part of a file that is still a hole, or beyond its end.
 fn write_unless_zeros(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-    match bytes.iter().any(|byte| *byte != 0) {
-        true => file.write_all_at(bytes, at),
-        false => Ok(()),
+    match is_zeros(bytes) {
+        true => Ok(()),
+        false => file.write_all_at(bytes, at),
     }
+}
+
+fn is_zeros(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
 }
 
 /// Passes a range of a file to `each`, in pieces.
@@ -372,6 +398,18 @@ mod tests {
         restore(&root).unwrap();
         assert!(fs::read(root.join("a")).unwrap() == zeros);
         assert_eq!(fs::read(root.join("b")).unwrap(), b"b");
+        fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn the_space_for_a_sparse_file_is_that_of_its_data() {
+        let mut sparse = vec![0; 8 << 20];
+        (sparse[0], sparse[3 << 20], sparse[(8 << 20) - 1]) = (1, 1, 1);
+        let (root, _) = journaled("sparse", &[("a", &sparse)]);
+        let file = File::open(root.join("source")).unwrap();
+        let needed = record_bytes(data_bytes(&file, || false).unwrap());
+        assert!((journal_bytes(&root)..1 << 20).contains(&needed));
+        assert_eq!(data_bytes(&file, || true).unwrap(), 0);
         fs::remove_dir_all(root).unwrap();
     }
 
