@@ -49,6 +49,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     resync_during_blocked_sync,
     rejoin_during_blocked_sync,
     resync_from_blocked_source,
+    sparse_resync_during_blocked_sync,
     full_resync_journal_during_blocked_sync,
     large_resync_during_blocked_sync,
     second_resync_during_blocked_sync,
@@ -212,33 +213,46 @@ fn resync_from_blocked_source() {
     });
 }
 
+/// The holes of a file need no space in the journal of a resync.
+fn sparse_resync_during_blocked_sync() {
+    resync_with_little_space(true);
+}
+
 /// The disk has space for the files of a resync, but not for their journal.  The resync is not
 /// complete until sync(2) returns.
 fn full_resync_journal_during_blocked_sync() {
+    resync_with_little_space(false);
+}
+
+/// Resyncs a file that takes two thirds of the free space.
+fn resync_with_little_space(is_sparse: bool) {
+    const SIZE: u64 = 4 << 20;
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     let host = cluster.leader() % 3 + 1;
     let stop = cluster.inject(Down(host, Stop));
     let file = TestFile::create(&cluster, "large");
-    file.fill_at(8 << 20, BYTE);
+    let step = if is_sparse { SIZE } else { OFFSET };
+    (1..=SIZE / step).for_each(|n| file.fill_at(n * step, BYTE));
     schedule_resync(host);
     block_sync(host, true);
-    let full = cluster.inject(FullDisk(
-        host,
-        apply_reserve(disk::CAPACITY as u64) + (12 << 20),
-    ));
+    let free = apply_reserve(disk::CAPACITY as u64) + SIZE * 3 / 2;
+    let full = cluster.inject(FullDisk(host, free));
     cluster.heal(stop);
-    let is_copied = || fs::read(file.path(host, "")).is_ok_and(|all| all.ends_with(&[BYTE]));
-    await_that("copy", is_copied);
-    sleep(secs(10));
-    if !orders_allocation() && !cluster.node(host).is_resyncing() {
-        fail!("damage: host {host}: no wait for a full journal");
+    if !is_sparse {
+        let is_copied = || fs::read(file.path(host, "")).is_ok_and(|all| all.ends_with(&[BYTE]));
+        await_that("copy", is_copied);
+        sleep(secs(10));
+        if !orders_allocation() && !cluster.node(host).is_resyncing() {
+            fail!("damage: host {host}: no wait for a full journal");
+        }
+        block_sync(host, false);
     }
-    block_sync(host, false);
     file.expect_readable(host);
     cluster.heal(full);
     cluster.heal(cluster.inject(Down(host, PowerLoss)));
     file.expect_readable(host);
+    block_sync(host, false);
     cluster.finish();
 }
 
