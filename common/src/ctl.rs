@@ -17,6 +17,7 @@
 //! A Show request, which any user may send, is answered with records and then End.  All other
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
+pub mod audit;
 pub mod health;
 pub mod hook;
 pub mod member;
@@ -28,7 +29,7 @@ use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
 use crate::lock::{LockKind, LockRange};
-use crate::snapshot::Schedule;
+use crate::snapshot::{Grace, Schedule};
 use serde::{Deserialize, Serialize};
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -133,14 +134,21 @@ pub enum CtlReq {
     ShowSnapshots,
     TakeSnapshot(String),
     DropSnapshot(String),
-    /// Adds or changes the schedule with this period.  To keep 0 snapshots ends it.
-    SetSchedule(Schedule),
+    /// Adds or changes the schedule with this period.  To keep 0 snapshots ends it.  Without a
+    /// grace time, the previous one stays.
+    SetSchedule(Schedule, Option<Grace>),
     /// Runs the installed programs under the same mounts.  After Ok the connection stays open until
     /// this raftd exits.  A newer dfsctl sends it, so its encoding and its replies never change.
     Restart,
     /// Asks for the outcome of the last Restart: Busy until it is complete, Failed if dfsd is
     /// stopping, an Error, or the mounts that the client should wait for.
     RestartResult,
+    /// Holds the snapshot with this name, or releases it.
+    HoldSnapshot {
+        name: String,
+        is_held: bool,
+    },
+    Audit(audit::AuditReq),
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -306,7 +314,7 @@ pub enum CtlRep {
     Problem(health::CtlProblem),
     Hook(hook::CtlHook),
     Snapshot(snapshot::CtlSnapshot),
-    Schedule(Schedule),
+    Schedule(snapshot::CtlSchedule),
     SnapshotTotals(snapshot::CtlSnapshotTotals),
 }
 
@@ -664,6 +672,8 @@ message!(CtlReq, 7, {
     CtlReq::TakeSnapshot(..) => "IMSG_CTL_TAKE_SNAPSHOT",
     CtlReq::DropSnapshot(..) => "IMSG_CTL_DROP_SNAPSHOT",
     CtlReq::SetSchedule(..) => "IMSG_CTL_SET_SCHEDULE",
+    CtlReq::HoldSnapshot { .. } => "IMSG_CTL_HOLD_SNAPSHOT",
+    CtlReq::Audit(..) => "IMSG_CTL_AUDIT",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {

@@ -127,6 +127,8 @@ pub struct Attr {
     pub data_version: u64,
     /// Whether the inode has extended attributes.
     pub xattrs: bool,
+    /// Tells the inode from one that has had its number in another cluster or before a recovery.
+    pub generation: u32,
 }
 
 impl Attr {

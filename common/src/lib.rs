@@ -28,6 +28,7 @@
 //! | `acl`                 | the encoding of POSIX ACLs                                  |
 //! | `transaction`         | conditions and changes that are committed together          |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
+//! | `identity`            | the identity of a cluster                                   |
 //! | `checksum`            | checksums of file data blocks                               |
 //! | `histogram`           | latency histograms, and the classes of requests             |
 //! | `proc`                | starting and reaping children, dropping privileges          |
@@ -62,6 +63,7 @@ pub mod fs;
 pub mod getopt;
 pub mod histogram;
 pub mod hook;
+pub mod identity;
 pub mod imsg;
 pub mod lock;
 pub mod log;

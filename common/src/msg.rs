@@ -38,7 +38,7 @@ use crate::fs::{
 use crate::histogram::Latencies;
 use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
-use crate::snapshot::{OpenSnapshot, OpenedSnapshot};
+use crate::snapshot::{BackupOp, ClusterId, OpenSnapshot, OpenedSnapshot};
 use crate::transaction::{Abort, Transaction, TreePath};
 use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
@@ -444,6 +444,8 @@ pub enum FsOp {
         parent: InodeNo,
         name: Vec<u8>,
     },
+    /// For dfsctl only.
+    Backup(BackupOp),
 }
 
 impl FsOp {
@@ -627,6 +629,8 @@ pub enum FsRep {
     Snapshot(Box<OpenedSnapshot>),
     /// The time at which the inode was created, if that is recorded.
     BirthTime(Option<Time>),
+    /// The cluster whose archive was imported into a directory, if that is recorded.
+    Origin(Option<ClusterId>),
 }
 
 message!(FusedToRaftd, 5, {

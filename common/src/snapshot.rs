@@ -21,10 +21,12 @@
 //! ```
 
 use crate::fs::{Attr, FsError, InodeNo, Time};
+pub use crate::identity::{ClusterId, ClusterIdentity};
+use crate::transaction::TreePath;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Most named and scheduled snapshots together.
+/// Most named and scheduled snapshots together.  Each other kind has this limit for itself.
 pub const SNAPSHOTS_MAX: usize = 256;
 pub const SCHEDULES_MAX: usize = 4;
 pub const SNAPSHOT_NAME_MAX: usize = 63;
@@ -40,6 +42,38 @@ pub enum SnapshotKind {
     Scheduled { period: u64 },
     /// Dropped once it is not pinned.
     Temporary,
+    /// Since cluster version 17: like `Named`, but taken by a command so that it can be undone.
+    Undo,
+}
+
+impl SnapshotKind {
+    /// Whether snapshots of both kinds count against the same limit.
+    pub fn shares_limit(self, other: SnapshotKind) -> bool {
+        let class = |kind| match kind {
+            SnapshotKind::Scheduled { .. } => SnapshotKind::Named,
+            kind => kind,
+        };
+        class(self) == class(other)
+    }
+}
+
+/// How long the early drop of a scheduled snapshot, for lack of space, is announced beforehand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Grace {
+    Seconds(u64),
+    /// The snapshot is not dropped early.
+    Never,
+}
+
+impl Grace {
+    pub const DEFAULT: Grace = Grace::Seconds(3600);
+
+    pub fn seconds(self) -> Option<u64> {
+        match self {
+            Grace::Seconds(seconds) => Some(seconds),
+            Grace::Never => None,
+        }
+    }
 }
 
 /// Takes a snapshot every `period` seconds, and keeps the newest `keep`.
@@ -72,7 +106,7 @@ pub fn split_ino(ino: InodeNo) -> (u16, InodeNo) {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpenSnapshot {
     Existing(String),
-    /// Takes a snapshot with this name.
+    /// Takes a snapshot with this name, by which the command can be undone.
     New(String),
     /// Takes a snapshot that ends with the connection.
     Temporary,
@@ -81,12 +115,33 @@ pub enum OpenSnapshot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenedSnapshot {
     pub cluster: String,
+    /// None until all nodes support one.
+    pub identity: Option<ClusterIdentity>,
     pub name: String,
     /// The log index whose state it has.
     pub index: u64,
     pub time: Time,
     /// Its root directory.
     pub root: InodeNo,
+}
+
+/// A request of the backup commands of dfsctl.  Those that change something are answered with Done,
+/// or with Unsupported until all nodes are upgraded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupOp {
+    /// Holds the snapshot with the index `source` until a restore of `to` has succeeded.
+    BeginRestore { source: u64, to: TreePath },
+    /// Releases the sources of all restores at or below `to`.
+    EndRestore { to: TreePath },
+    /// Answered with Origin.  `dir` may be in a snapshot.
+    Origin { dir: InodeNo },
+    /// Records the cluster whose archive was imported into `dir`.
+    SetOrigin {
+        dir: InodeNo,
+        cluster: Option<ClusterId>,
+    },
+    /// Offline only.  Answered with Data: the `CtlRep` records of `CtlReq::ShowSnapshots`.
+    ShowSnapshots,
 }
 
 /// A part of a directory, in the order of the names.

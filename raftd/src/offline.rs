@@ -21,16 +21,17 @@
 //! | stderr | the losses that belong to no file in a listing |
 
 use crate::env::clock::unix_time;
-use crate::fs::snapshot;
+use crate::fs::{identity, snapshot};
 use crate::meta::Meta;
 use crate::mount::snapshot::{answer, ReadError, Source};
+use crate::node::snapshot::records;
 use crate::store::fs_error;
 use crate::store::salvage::offline::OfflineStore;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, Time};
 use common::imsg::Imsgbuf;
 use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
-use common::snapshot::{join_ino, OpenSnapshot, OpenedSnapshot};
+use common::snapshot::{encode, join_ino, BackupOp, OpenSnapshot, OpenedSnapshot};
 use std::io;
 use std::os::fd::OwnedFd;
 
@@ -78,6 +79,11 @@ fn respond(store: &OfflineStore, op: &FsOp) -> Result<(FsRep, Bytes), FsError> {
         let opened = open_snapshot(store, which)?;
         return Ok((FsRep::Snapshot(Box::new(opened)), Bytes::new()));
     }
+    if let FsOp::Backup(BackupOp::ShowSnapshots) = op {
+        let bulk = encode(&records(&store.meta.read()).map_err(fs_error)?)?;
+        let len = bulk.len() as u32;
+        return Ok((FsRep::Data { len }, bulk.into()));
+    }
     answer(store, op).map_err(|e| match e {
         ReadError::Failed(e) => e,
         ReadError::Unverified { .. } => FsError::Io,
@@ -89,6 +95,8 @@ fn open_snapshot(store: &OfflineStore, which: &OpenSnapshot) -> Result<OpenedSna
     let sec = unix_time().as_secs() as i64;
     let live = OpenedSnapshot {
         cluster: store.cluster.clone(),
+        // Damage to this record must not prevent a backup.
+        identity: identity::get(&store.meta.read()).unwrap_or(None),
         name: String::new(),
         index: store.index,
         time: Time { sec, nsec: 0 },

@@ -25,7 +25,7 @@ mod restart;
 
 use common::conf::MountId;
 use common::ctl::hook::{CtlHook, HookState};
-use common::ctl::snapshot::{CtlSnapshot, CtlSnapshotTotals, SnapshotState};
+use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals, SnapshotState};
 use common::ctl::{
     CtlAttach, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRep, CtlReq,
     CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, MemberRole, MountState, PeerState,
@@ -35,7 +35,7 @@ use common::fs::{FsError, InodeNo, NodeId};
 use common::hook::{HookEvent, HookResult};
 use common::imsg::Imsgbuf;
 use common::lock::{LockKind, LockRange};
-use common::snapshot::Schedule;
+use common::snapshot::Grace;
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -318,6 +318,7 @@ fn hooks() -> Vec<CtlRep> {
 fn snapshots() -> Vec<CtlRep> {
     let snapshot = |name: &str, index, kept_bytes, period, state| {
         CtlRep::Snapshot(CtlSnapshot {
+            is_held: false,
             name: name.into(),
             time: 1_798_261_200,
             index,
@@ -331,7 +332,11 @@ fn snapshots() -> Vec<CtlRep> {
     vec![
         snapshot(named, 40112, 1 << 29, None, SnapshotState::Ready),
         snapshot(hourly, 48007, 1032, Some(period), SnapshotState::InUse),
-        CtlRep::Schedule(Schedule { period, keep }),
+        CtlRep::Schedule(CtlSchedule {
+            period,
+            keep,
+            grace: Grace::DEFAULT,
+        }),
         CtlRep::SnapshotTotals(CtlSnapshotTotals {
             count: 2,
             age: Some(61),

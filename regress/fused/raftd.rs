@@ -164,6 +164,7 @@ fn name_of(op: &FsOp) -> &'static str {
         | FsOp::OpenSnapshot(_)
         | FsOp::ListTree { .. }
         | FsOp::SnapshotQuotas { .. }
+        | FsOp::Backup(_)
         | FsOp::SetQuota { .. } => panic!("only dfsctl sends {op:?}"),
     }
 }
@@ -1499,6 +1500,7 @@ impl State {
             | FsOp::OpenSnapshot(_)
             | FsOp::ListTree { .. }
             | FsOp::SnapshotQuotas { .. }
+            | FsOp::Backup(_)
             | FsOp::SetQuota { .. } => return Err(FsError::NoPermission),
         })
     }

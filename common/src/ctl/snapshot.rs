@@ -14,6 +14,7 @@
 
 //! The records of dfsctl show snapshots, and the notation of periods and times.
 
+use crate::snapshot::Grace;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -95,6 +96,15 @@ pub struct CtlSnapshot {
     /// The period of the schedule that took it, in seconds.
     pub period: Option<u64>,
     pub state: SnapshotState,
+    /// An administrator or an unfinished restore holds it.
+    pub is_held: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CtlSchedule {
+    pub period: u64,
+    pub keep: u32,
+    pub grace: Grace,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +116,8 @@ pub enum SnapshotState {
     Temporary,
     /// It is dropped, and its space is being freed.
     Dropping,
+    /// An administrator holds it.
+    Held,
 }
 
 impl fmt::Display for SnapshotState {
@@ -115,6 +127,7 @@ impl fmt::Display for SnapshotState {
             SnapshotState::InUse => "in use",
             SnapshotState::Temporary => "temporary",
             SnapshotState::Dropping => "dropping",
+            SnapshotState::Held => "held",
         })
     }
 }

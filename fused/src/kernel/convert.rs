@@ -153,6 +153,14 @@ pub(super) fn callback<R: Send + 'static, T: 'static>(
     })
 }
 
+/// Linux requires generation 0 for the root, which in a subtree mount is an ordinary directory.
+pub(super) fn generation(attr: &Attr) -> Generation {
+    match attr.ino {
+        InodeNo::ROOT => Generation(0),
+        _ => Generation(attr.generation.into()),
+    }
+}
+
 /// The callback for a reply with a directory entry.  It fails while fused is exiting: OpenBSD would
 /// create a vnode, and leave it locked forever when its first GETATTR fails.
 pub(super) fn entry_reply(class: RequestClass, reply: ReplyEntry) -> Reply<EntryOut> {
@@ -161,7 +169,12 @@ pub(super) fn entry_reply(class: RequestClass, reply: ReplyEntry) -> Reply<Entry
             return reply.error(Errno::ENXIO);
         }
         let attr = file_attr(&entry.attr);
-        reply.entry_with_ttls(&entry.attr_ttl, &entry.entry_ttl, &attr, Generation(0));
+        reply.entry_with_ttls(
+            &entry.attr_ttl,
+            &entry.entry_ttl,
+            &attr,
+            generation(&entry.attr),
+        );
     })
 }
 
@@ -183,7 +196,7 @@ pub(super) fn create_reply(reply: ReplyCreate) -> Reply<(EntryOut, OpenOut)> {
     let send = |reply: ReplyCreate, (entry, opened): (EntryOut, OpenOut)| {
         let (attr, ttl) = (file_attr(&entry.attr), entry.attr_ttl.min(entry.entry_ttl));
         let (fh, flags) = (FileHandle(opened.fh.0), open_flags(&opened));
-        reply.created(&ttl, &attr, Generation(0), fh, flags);
+        reply.created(&ttl, &attr, generation(&entry.attr), fh, flags);
     };
     callback(RequestClass::Create, reply, ReplyCreate::error, send)
 }
@@ -257,10 +270,11 @@ pub(super) fn reply_dirents(mut reply: ReplyDirectoryPlus, entries: &[DirentOut]
     let mut sent = 0;
     for listed in entries {
         let dirent = &listed.dirent;
-        let attr = file_attr(&dirent_attr(dirent));
+        let attr = dirent_attr(dirent);
+        let (attr, generation) = (file_attr(&attr), generation(&attr));
         let ttl = listed.attr_ttl.min(listed.entry_ttl);
         let name = OsStr::from_bytes(&dirent.name);
-        if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, Generation(0)) {
+        if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, generation) {
             break;
         }
         sent += 1;

@@ -31,7 +31,7 @@
 //! | offset | size | field                                                         |
 //! | ------ | ---- | ------------------------------------------------------------- |
 //! |      0 |    8 | inode whose lookup count is raised, or 0 for none             |
-//! |      8 |    8 | generation: 0                                                 |
+//! |      8 |    8 | generation                                                    |
 //! |     16 |   24 | TTL of the name and of the attributes: seconds, nanoseconds   |
 //! |     40 |   48 | inode, size, blocks, atime, mtime, ctime                      |
 //! |     88 |   40 | their nanoseconds, mode, nlink, uid, gid, rdev, block size, 0 |
@@ -39,7 +39,7 @@
 //! |    144 |    8 | length of the name, file type                                 |
 //! |    152 |    . | name                                                          |
 
-use super::convert::dirent_attr;
+use super::convert::{dirent_attr, generation};
 use crate::ops::readdir::DirentOut;
 use crate::ops::Ops;
 use common::fs::{InodeNo, BLOCK};
@@ -113,7 +113,8 @@ fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
     let a = dirent_attr(dirent);
     let (entry_ttl, attr_ttl) = (listed.entry_ttl, listed.attr_ttl);
-    put_u64(out, &[nodeid, 0, entry_ttl.as_secs(), attr_ttl.as_secs()]);
+    put_u64(out, &[nodeid, generation(&a).0]);
+    put_u64(out, &[entry_ttl.as_secs(), attr_ttl.as_secs()]);
     put_u32(out, &[entry_ttl.subsec_nanos(), attr_ttl.subsec_nanos()]);
     put_u64(out, &[a.ino.0, a.size, a.blocks]);
     put_u64(out, &[a.atime, a.mtime, a.ctime].map(|t| t.sec as u64));

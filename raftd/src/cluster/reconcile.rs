@@ -22,7 +22,7 @@ use super::membership::{
     can_spare, change_membership, commit, has_locks, is_caught_up, is_departing, is_member,
     is_voter, member_table, own_addr, rejoins_as, POLL_INTERVAL, TIMEOUT,
 };
-use super::version::next_cluster_version;
+use super::version::{lacks_identity, new_identity, next_cluster_version};
 use super::{pins, replace};
 use crate::env::clock::{tick, timeout, Instant};
 use crate::env::task::block_in_place;
@@ -158,6 +158,7 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
         || !replace::unfinished(consensus).is_empty()
         || !replace::lost_logs(consensus).is_empty()
         || next_cluster_version(consensus, None).is_some()
+        || lacks_identity(consensus)
         || !outdated_identities(consensus, my_addr, &table).is_empty()
         || !table.iter().all(is_in_effect)
 }
@@ -173,6 +174,13 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     if let Some(version) = next_cluster_version(consensus, None) {
         commit(consensus, Op::SetClusterVersion(version)).await?;
         log_info!("cluster version: raised to {version}");
+    }
+    if lacks_identity(consensus) {
+        // Delegations can delay this, and the members must not wait for it.
+        let op = new_identity().map_err(|e| e.to_string())?;
+        if let Err(e) = commit(consensus, op).await {
+            log_debug!("cluster identity: {e}");
+        }
     }
     if let Some(lost) = consensus.store.lost_peers() {
         return commit_recovery(consensus, &lost).await;

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Raises the cluster version.
+//! Raises the cluster version, and gives the cluster its identity.
 //!
 //! This release uses all features of its lowest protocol version without checking for them.  A new
 //! cluster, and data of an older format, start below that version, so the proposer sends nothing
@@ -20,10 +20,14 @@
 //! any session, and does not wait for dead members.  Every node does so, because a leader of the
 //! previous release would wait for them.
 //!
-//! A higher version needs all members to be up and to support it: `next_cluster_version`.
+//! A higher version needs all members to be up and to support it: `next_cluster_version`.  If that
+//! holds from the start, `raise_to_lowest` goes there at once and sets the identity, so that the
+//! first files have a generation (fs/identity.rs).  Otherwise the leader does both later.
 
 use super::membership::{POLL_INTERVAL, TIMEOUT};
 use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::random::random_u64;
+use crate::fs::identity;
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
 use crate::peer::handshake::VERSIONS;
@@ -31,6 +35,7 @@ use crate::peer::wire::{PeerMsg, Proposal};
 use crate::raft::submit::submit;
 use crate::raft::Consensus;
 use common::fs::NodeId;
+use common::identity::ClusterId;
 use common::{log_debug, log_info, log_warnx};
 use futures_util::future::try_join_all;
 use std::io;
@@ -43,15 +48,14 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// Task: raises the cluster version to the lowest one of this release, and then ends.
 pub async fn raise_to_lowest(consensus: Consensus) {
-    let version = *VERSIONS.start();
-    let is_raised = || consensus.store.cluster_version() >= version;
+    let is_raised = || consensus.store.cluster_version() >= *VERSIONS.start();
     let (mut blocked_since, mut warned_of, mut has_proposed) = (None, None, false);
     while !is_raised() {
         let mut pause = POLL_INTERVAL;
         // The log may have the version already, and members that this node does not know yet.
         if consensus.sync(TIMEOUT).await.is_ok() && !is_raised() {
             match find_outdated(&consensus).await {
-                Ok(None) => match propose(&consensus, version).await {
+                Ok(None) => match propose(&consensus).await {
                     Ok(()) => (pause, has_proposed) = (RESEND_AFTER, true),
                     Err(e) => log_debug!("cluster version: {e}"),
                 },
@@ -70,6 +74,7 @@ pub async fn raise_to_lowest(consensus: Consensus) {
         sleep(pause).await;
     }
     if has_proposed {
+        let version = consensus.store.cluster_version();
         log_info!("cluster version: raised to {version}");
     }
 }
@@ -105,12 +110,18 @@ async fn find_outdated(consensus: &Consensus) -> io::Result<Option<NodeId>> {
 }
 
 /// Sends `Op::SetClusterVersion` to the leader.  Apply ignores duplicates.
-async fn propose(consensus: &Consensus, version: u16) -> io::Result<()> {
-    let batch = vec![Proposal {
+async fn propose(consensus: &Consensus) -> io::Result<()> {
+    let version = next_cluster_version(consensus, None).unwrap_or(*VERSIONS.start());
+    let mut ops = vec![Op::SetClusterVersion(version)];
+    if version >= identity::SINCE {
+        ops.push(new_identity()?);
+    }
+    let proposal = |op| Proposal {
         origin: None,
-        op: Op::SetClusterVersion(version),
+        op,
         payload: Payload::none(),
-    }];
+    };
+    let batch = Vec::from_iter(ops.into_iter().map(proposal));
     let me = consensus.id();
     if let Some(leader) = consensus.read_barrier.leader().filter(|id| *id != me) {
         let link = consensus.peers.entries(leader)?;
@@ -120,6 +131,17 @@ async fn propose(consensus: &Consensus, version: u16) -> io::Result<()> {
         true => Ok(()),
         false => Err(io::Error::other("no leader")),
     }
+}
+
+pub(super) fn new_identity() -> io::Result<Op> {
+    Ok(Op::SetClusterId(ClusterId([random_u64()?, random_u64()?])))
+}
+
+/// Whether the cluster can have an identity, and has none.
+pub(super) fn lacks_identity(consensus: &Consensus) -> bool {
+    let store = &consensus.store;
+    store.cluster_version() >= identity::SINCE
+        && matches!(identity::get(&store.meta().read()), Ok(None))
 }
 
 /// The highest protocol version that all members except `without` support.  None unless that is

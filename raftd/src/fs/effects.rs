@@ -17,7 +17,7 @@
 use super::inode_set::InodeSet;
 use super::op::Identity;
 use common::ctl::MemberRole;
-use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId};
+use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId, Time};
 use common::transaction::Abort;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -26,15 +26,17 @@ use std::ops::Range;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     Done,
-    Attr(Attr),
+    Attr(#[serde(with = "StoredAttr")] Attr),
     /// A directory entry was created, or `Op::Create` found an existing one.
     Entry {
+        #[serde(with = "StoredAttr")]
         attr: Attr,
         created: bool,
     },
     /// The offset at which the data was written, and the attributes afterwards.
     Written {
         offset: u64,
+        #[serde(with = "StoredAttr")]
         attr: Attr,
     },
     /// A session has started.  Its ID is the log index of the entry that first requested it.
@@ -49,6 +51,45 @@ pub enum Reply {
     },
     /// The transaction has changed nothing.
     Aborted(Abort),
+}
+
+impl Reply {
+    /// The generation of the inode in the reply; 0 without one.
+    pub(super) fn generation(&self) -> u32 {
+        match self {
+            Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. } => {
+                attr.generation
+            }
+            _ => 0,
+        }
+    }
+
+    pub(super) fn set_generation(&mut self, generation: u32) {
+        if let Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. } = self {
+            attr.generation = generation;
+        }
+    }
+}
+
+/// The released encoding of an `Attr`.  `session` stores the generation after the reply.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Attr", rename = "Attr")]
+struct StoredAttr {
+    ino: InodeNo,
+    size: u64,
+    blocks: u64,
+    mode: u32,
+    nlink: u32,
+    uid: u32,
+    gid: u32,
+    rdev: u32,
+    atime: Time,
+    mtime: Time,
+    ctime: Time,
+    data_version: u64,
+    xattrs: bool,
+    #[serde(skip)]
+    generation: u32,
 }
 
 pub type Outcome = Result<Reply, FsError>;

@@ -44,7 +44,7 @@ impl InodeSet {
         let named @ [source, target] = named(v, op)?;
         let needs_all = match op {
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } => true,
-            Op::TakeSnapshot { .. } => true,
+            Op::TakeSnapshot { .. } | Op::SetClusterId(_) => true,
             Op::Rename { how, .. } if with_subtrees => {
                 let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
                 moved.iter().flatten().any(NameRecord::is_dir)

@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Inode records.  A record is an `Inode`, followed by its `Birth` if it has one.
+//! Inode records.  A record is an `Inode`, followed by its `Birth` if it has one, and by its
+//! generation unless that is 0.
 
 use super::error::OpResult;
 use crate::meta::schema::{key, INODE};
@@ -50,6 +51,9 @@ pub struct Inode {
     /// None for an inode that was created before cluster version `BIRTH_SINCE`.
     #[serde(skip)]
     pub birth: Option<Birth>,
+    /// See `identity`.
+    #[serde(skip)]
+    pub generation: u32,
 }
 
 /// When and how an inode was created.
@@ -96,6 +100,7 @@ impl Inode {
             xattrs: 0,
             tree: TreeNo::NONE,
             birth: None,
+            generation: 0,
         }
     }
 
@@ -104,7 +109,12 @@ impl Inode {
         let decoded = postcard::take_from_bytes::<Inode>(value);
         let (mut inode, rest) = decoded.map_err(|_| MetaError::Corrupt("inode"))?;
         if !rest.is_empty() {
-            inode.birth = Some(decode(rest, "inode")?);
+            let decoded = postcard::take_from_bytes(rest);
+            let (birth, rest) = decoded.map_err(|_| MetaError::Corrupt("inode"))?;
+            inode.birth = Some(birth);
+            if !rest.is_empty() {
+                inode.generation = decode(rest, "inode")?;
+            }
         }
         Ok(inode)
     }
@@ -181,6 +191,7 @@ impl Inode {
             ctime: self.ctime,
             data_version: self.data_version,
             xattrs: self.xattrs > 0,
+            generation: self.generation,
         }
     }
 
@@ -236,9 +247,11 @@ pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> MetaResult<Inode> {
 
 /// Stores an inode.  A change that snapshots must not see needs `Execution::put_inode` instead.
 pub(super) fn put(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
-    match &inode.birth {
-        Some(birth) => tx.save(&inode_key(ino), &(inode, birth), "inode"),
-        None => tx.save(&inode_key(ino), inode, "inode"),
+    let key = &inode_key(ino);
+    match (&inode.birth, inode.generation) {
+        (None, _) => tx.save(key, inode, "inode"),
+        (Some(birth), 0) => tx.save(key, &(inode, birth), "inode"),
+        (Some(birth), generation) => tx.save(key, &(inode, birth, generation), "inode"),
     }
 }
 

@@ -41,7 +41,7 @@
 //! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `lock` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
-//! | cluster membership | `member`, `token`, `replace` |
+//! | cluster membership | `member`, `token`, `replace`, `identity` |
 //! | offline repair | `fsck` |
 
 #![forbid(unsafe_code)]
@@ -61,6 +61,7 @@ pub mod extent;
 pub mod fallocate;
 pub mod footprint;
 pub mod fsck;
+pub mod identity;
 pub mod inode;
 pub mod inode_set;
 pub mod lock;

@@ -199,6 +199,7 @@ impl Execution<'_, '_> {
         if cluster_version(self.tx)? >= BIRTH_SINCE {
             let (time, is_linkable) = (self.time, false);
             inode.birth.get_or_insert(Birth { time, is_linkable });
+            inode.generation = super::identity::generation(self.tx, time)?;
         }
         let blocks = inode.xattr_blocks();
         self.check_quota(inode.tree, blocks, 1)?;

@@ -20,7 +20,7 @@ use super::payload::Payload;
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
 use common::lock::{LockKind, LockRange};
-use common::snapshot::{Schedule, SnapshotKind};
+use common::snapshot::{ClusterId, Grace, Schedule, SnapshotKind};
 use common::transaction::{Transaction, TreePath};
 use common::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
@@ -353,6 +353,41 @@ pub enum Op {
     Group {
         items: Vec<u8>,
     },
+    // The variants from here on need cluster version 17.
+    /// Gives the cluster its identity, unless it has one.
+    SetClusterId(ClusterId),
+    SetOrigin {
+        dir: InodeNo,
+        cluster: Option<ClusterId>,
+    },
+    /// Sets the administrator's hold on a snapshot, or ends all its holds.
+    HoldSnapshot {
+        id: u64,
+        is_held: bool,
+    },
+    /// Holds a snapshot as the source of a restore.
+    BeginRestore {
+        source: u64,
+        to: TreePath,
+    },
+    /// Ends the holds of all restores at or below this path.
+    EndRestore {
+        to: TreePath,
+    },
+    SetGrace {
+        period: u64,
+        grace: Grace,
+    },
+    /// Replaces the list of the snapshots that are to be dropped for lack of space.
+    AnnounceDrops(Vec<u64>),
+    /// Drops announced snapshots: all of them, or none.
+    DropEarly(Vec<u64>),
+    /// Ends the alarm about snapshots that were dropped early.
+    DismissDrops,
+    /// Frees some of the copies that `CopyExtents` has made and no change has needed.
+    FreeCopies {
+        ino: InodeNo,
+    },
 }
 
 impl Op {
@@ -393,6 +428,7 @@ impl Op {
                 | Op::Tmpfile { .. }
                 | Op::Transaction(_)
                 | Op::TakeSnapshot { .. }
+                | Op::SetClusterId(_)
         )
     }
 
@@ -411,6 +447,7 @@ impl Op {
                 | Op::Trim
                 | Op::PurgeSnapshot
                 | Op::CopyExtents { .. }
+                | Op::FreeCopies { .. }
         )
     }
 
@@ -440,6 +477,10 @@ impl Op {
             Op::ReleaseOrphans { .. } | Op::ReapOrphans { .. } => vec![],
             Op::TakeSnapshot { .. } | Op::DropSnapshot { .. } | Op::PinSnapshot { .. } => vec![],
             Op::SetSchedule(_) | Op::PurgeSnapshot | Op::CopyExtents { .. } => vec![],
+            Op::SetClusterId(_) | Op::SetOrigin { .. } | Op::FreeCopies { .. } => vec![],
+            Op::HoldSnapshot { .. } | Op::BeginRestore { .. } | Op::EndRestore { .. } => vec![],
+            Op::SetGrace { .. } | Op::AnnounceDrops(_) | Op::DropEarly(_) => vec![],
+            Op::DismissDrops => vec![],
             // These name paths; see `footprint`.
             Op::Stage { .. } | Op::Transaction(_) => vec![],
             // Quotas and trimming change no attribute that a user relies on.

@@ -28,7 +28,7 @@ use super::execution::Execution;
 use super::op::Origin;
 use super::{capacity, superblock};
 use crate::meta::schema::{key, key2, EVICTED, INO_RANGE, REPLY, SESSION};
-use crate::meta::{MetaResult, View, WriteView};
+use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -93,10 +93,20 @@ pub(super) fn admit(v: &View<'_>, origin: &Origin) -> MetaResult<Result<SessionR
         return Ok(Err(Verdict::Gap { expected }));
     }
     if origin.seq < expected {
-        let stored = v.load(&key2(REPLY, origin.session.0, origin.seq), "reply")?;
+        let stored = v.get(&key2(REPLY, origin.session.0, origin.seq))?;
+        let stored = stored.map(decode_outcome).transpose()?;
         return Ok(Err(Verdict::Duplicate(stored)));
     }
     Ok(Ok(session))
+}
+
+fn decode_outcome(value: &[u8]) -> MetaResult<Outcome> {
+    let decoded = postcard::take_from_bytes::<Outcome>(value);
+    let (mut outcome, rest) = decoded.map_err(|_| MetaError::Corrupt("reply"))?;
+    if let (Ok(reply), false) = (&mut outcome, rest.is_empty()) {
+        reply.set_generation(decode(rest, "reply")?);
+    }
+    Ok(outcome)
 }
 
 /// Stores the outcome of an executed proposal, to answer retransmissions, and advances the session.
@@ -111,7 +121,11 @@ pub(super) fn record(
     debug_assert_eq!(origin.seq, session.next, "executed twice or out of order");
     let is_known = origin.acked == origin.seq;
     if !is_known {
-        tx.save(&key2(REPLY, origin.session.0, origin.seq), outcome, "reply")?;
+        let key = &key2(REPLY, origin.session.0, origin.seq);
+        match outcome.as_ref().map_or(0, |reply| reply.generation()) {
+            0 => tx.save(key, outcome, "reply")?,
+            generation => tx.save(key, &(outcome, generation), "reply")?,
+        }
     }
     session.next += 1;
     while session.acked < origin.acked.min(origin.seq - 1) {

@@ -98,7 +98,7 @@ impl Kept {
             .saturating_add(self.bytes.div_ceil(Kept::RECORD_BYTES))
     }
 
-    pub(super) fn add(&mut self, more: Kept) {
+    pub fn add(&mut self, more: Kept) {
         self.blocks += more.blocks;
         self.files += more.files;
         self.bytes += more.bytes;

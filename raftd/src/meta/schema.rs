@@ -43,7 +43,8 @@ pub const BLOCK_CHECKSUMS: &[u8] = b"!c";
 
 /// The `Superblock`; then its `SnapshotTotals`, if a snapshot was ever taken.
 pub const SUPERBLOCK: u8 = b's';
-/// `ino:8`: an `Inode`; then its `Birth`, if it was created at cluster version 16 or later.
+/// `ino:8`: an `Inode`; then its `Birth`, if it was created at cluster version 16 or later; then
+/// its generation, if the cluster had an identity.
 pub const INODE: u8 = b'i';
 /// `parent:8 name`: a directory entry as `NameRecord`, for lookup.
 pub const BY_NAME: u8 = b'd';
@@ -75,6 +76,14 @@ pub const VERSIONS_OF: u8 = b'U';
 pub const SNAPSHOT_QUOTAS: u8 = b'Q';
 /// A list of each `Schedule`.
 pub const SCHEDULES: &[u8] = b"T";
+/// A list of each period and `Grace` that is not the default.
+pub const GRACES: &[u8] = b"G";
+/// `id:8`: the `Holds` of that snapshot, if it has any.
+pub const HOLDS: u8 = b'D';
+/// The `EarlyDrops`, if there are any.
+pub const EARLY_DROPS: &[u8] = b"W";
+/// `ino:8`: the `EarlyCopies` of a file.
+pub const EARLY_COPIES: u8 = b'C';
 
 // Space accounting.
 
@@ -95,7 +104,7 @@ pub const MISCOUNTED: &[u8] = b"m";
 
 /// `session:8`: a `SessionRecord`.
 pub const SESSION: u8 = b't';
-/// `session:8 seq:8`: the `Outcome` of that proposal.
+/// `session:8 seq:8`: the `Outcome` of that proposal; then the generation of its inode, unless 0.
 pub const REPLY: u8 = b'r';
 /// `session:8`: the `NodeId` of an evicted session.
 pub const EVICTED: u8 = b'y';
@@ -131,6 +140,10 @@ pub const TOKEN: u8 = b'h';
 pub const TOKEN_NOTE: u8 = b'K';
 /// The cluster version.
 pub const CLUSTER_VERSION: &[u8] = b"b";
+/// The `ClusterIdentity`.
+pub const IDENTITY: &[u8] = b"I";
+/// A list of imported directories, each with the `ClusterId` of its archive.
+pub const ORIGINS: &[u8] = b"F";
 /// `store:8`: the `Replacement` of a lost data directory.
 pub const REPLACEMENT: u8 = b'j';
 /// `index:8`: a `ForcedRecovery`.
@@ -180,7 +193,7 @@ pub fn describe(key: &[u8]) -> String {
         LOCKS => format!("inode {n}: locks"),
         ORPHAN => format!("inode {n}: removed"),
         QUOTA => format!("directory {n}: quota"),
-        SNAPSHOT | VERSIONS_OF | SNAPSHOT_QUOTAS => format!("snapshot at index {n}"),
+        SNAPSHOT | VERSIONS_OF | SNAPSHOT_QUOTAS | HOLDS => format!("snapshot at index {n}"),
         VERSION => format!("snapshot: {}", describe_version(key)),
         tag => format!("record {} {n}", tag.escape_ascii()),
     }

@@ -16,16 +16,19 @@
 //!
 //! A copy needs space and three flushes.  So a write that needs one is not acknowledged before it
 //! is applied, and the copies of a long truncation or fallocate are made first, a few per entry.
+//! If it fails, they are freed again (fs/snapshot/early_copy.rs).
 
 use super::speculate::MutationRequest;
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::Instant;
+use crate::env::task::block_in_place;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::Contents;
 use crate::fs::op::{Op, WriteAt};
 use crate::fs::snapshot::{self, Tree};
 use crate::fs::{superblock, OpResult};
 use crate::meta::View;
+use crate::store::fs_error;
 use common::ctl::Wait;
 use common::fs::{FallocateMode, FsError, InodeNo, FILE_MAX};
 use common::msg::RaftdToFused;
@@ -108,13 +111,37 @@ impl Client {
         snapshot::next_to_copy(&self.mounts.store.meta().read(), ino, bytes, count).ok()?
     }
 
-    /// Commits copies until the mutation needs only a few more.  Each step renews its deadline.
-    /// Steps go one at a time, so that the entries of other writers come between them.
+    /// Commits copies until the mutation needs only a few more.  Fails at once if all do not fit.
     pub(super) async fn copy_extents(&self, request: &mut MutationRequest) -> FsResult<()> {
-        let (id, Some((ino, bytes))) = (request.id, cleared_by(&request.op)) else {
+        let Some((ino, bytes)) = cleared_by(&request.op) else {
             return Ok(());
         };
+        let copied = self.copy_in_steps(request, ino, bytes).await;
+        // In other cases, and if this fails too, the leader frees them later (space/gc.rs).
+        let has_copies = || snapshot::has_early_copies(&self.mounts.store.meta().read(), ino);
+        while copied == Err(FsError::NoSpace) && has_copies().unwrap_or(false) {
+            let freed = self.step(Op::FreeCopies { ino }, request.deadline).await;
+            if freed.1.is_err() {
+                break;
+            }
+        }
+        copied
+    }
+
+    /// Each step renews the deadline.  Steps go one at a time, so that the entries of other writers
+    /// come between them.
+    async fn copy_in_steps(
+        &self,
+        request: &mut MutationRequest,
+        ino: InodeNo,
+        bytes: Range<u64>,
+    ) -> FsResult<()> {
+        let (id, meta) = (request.id, self.mounts.store.meta());
         for _ in 0..PASSES_MAX {
+            if !self.needs_copy_steps(&request.op) {
+                return Ok(());
+            }
+            block_in_place(|| snapshot::fits_copies(meta, ino, bytes.clone())).map_err(fs_error)?;
             let mut start = bytes.start;
             while let Some(end) = self.step_end(ino, start..bytes.end) {
                 self.set_step(id, Wait::Commit);
@@ -126,11 +153,11 @@ impl Client {
                     false => RaftdToFused::Progress { id },
                 });
             }
-            if !self.needs_copy_steps(&request.op) {
-                return Ok(());
-            }
         }
-        // All copies in one entry would stall every node.
-        Err(FsError::Busy)
+        match self.needs_copy_steps(&request.op) {
+            // All copies in one entry would stall every node.
+            true => Err(FsError::Busy),
+            false => Ok(()),
+        }
     }
 }

@@ -156,6 +156,7 @@ pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
         FsOp::TestLock { ino, .. } => ("testlock", ino),
         FsOp::Stage { .. } => ("put", InodeNo::ROOT),
         FsOp::OpenSnapshot(_) | FsOp::SnapshotQuotas { .. } => ("snapshot", InodeNo::ROOT),
+        FsOp::Backup(_) => ("snapshot", InodeNo::ROOT),
         FsOp::ListTree { dir, .. } => ("readdir", dir),
         FsOp::SetQuota { ino, .. } => ("quota", ino),
         FsOp::Transaction(_) => ("txn", InodeNo::ROOT),

@@ -14,7 +14,7 @@
 
 //! The alarms: conditions of this node that need an administrator's attention.
 
-use super::snapshot::SNAPSHOT;
+use super::snapshot::{self, SNAPSHOT};
 use super::status::NO_CLUSTER;
 use super::Node;
 use crate::cluster::{health, membership, recover};
@@ -106,8 +106,10 @@ impl Node {
             limit.as_deref(),
             "drop some with dfsctl snapshot drop",
         );
-        let remedy = "free space or keep fewer snapshots, then use dfsctl reload";
-        add(Warning, SNAPSHOT, schedules.shortage.as_deref(), remedy);
+        let shortage = snapshot::shortage_alarms(&store.meta().read());
+        for (text, remedy) in shortage.unwrap_or_default() {
+            add(Warning, SNAPSHOT, Some(&text), remedy);
+        }
         all
     }
 

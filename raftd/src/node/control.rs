@@ -20,22 +20,21 @@
 //! users have separate slots.
 
 use super::parent::{Parent, ACTION_TIMEOUT};
-use super::status::{NO_CLUSTER, QUOTA_TIMEOUT, SHOW_TIMEOUT};
+use super::status::{NO_CLUSTER, QUOTA_TIMEOUT};
 use super::Node;
 use crate::cluster::discovery::Discovery;
 use crate::cluster::{admin, join, recover, replace, token};
 use crate::env::clock::{sleep, timeout};
 use crate::env::net::{read_ready, readiness};
 use crate::env::task::spawn;
-use crate::fs::op::{LockRequest, Op};
+use crate::fs::op::Op;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
 use common::ctl::member::two_voters_warning;
-use common::ctl::{CtlPath, CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
-use common::fs::{FsError, InodeNo, ReqId};
+use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
+use common::fs::{FsError, InodeNo};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
-use common::lock::{LockKind, LockRange};
 use common::msg::RaftdToParent;
 use common::{log_debug, log_warn, sys};
 use std::collections::VecDeque;
@@ -47,24 +46,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::mpsc::{self, UnboundedReceiver};
-use tokio::sync::{oneshot, Semaphore};
+use tokio::sync::{mpsc, oneshot, Semaphore};
 use tokio::task::JoinSet;
 
 /// A client that takes longer to send a request, or to read a reply, is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of serving a client.  An error closes its connection.
-type Served<T = ()> = Result<T, ImsgError>;
+pub(super) type Served<T = ()> = Result<T, ImsgError>;
 
 #[derive(Clone)]
 pub struct Control {
-    local: Arc<Node>,
+    pub(super) local: Arc<Node>,
     parent: Arc<Parent>,
     discovery: Arc<Discovery>,
     /// The limit for each of: clients of root, clients of other users, lock clients, and file clients.
     clients: usize,
-    lock_slots: Arc<Semaphore>,
+    pub(super) lock_slots: Arc<Semaphore>,
     file_slots: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
     /// Never released once a command has requested a restart of raftd.
@@ -134,9 +132,7 @@ impl Control {
             _ = eviction => return Ok(()),
         };
         match special {
-            Some(CtlReq::Lock { path, pid, wait }) => {
-                self.serve_lock(client, path, pid, wait).await
-            }
+            Some(req @ CtlReq::Lock { .. }) => self.serve_lock(client, req).await,
             Some(CtlReq::Verify) => self.serve_verify(client).await,
             Some(CtlReq::Restart) => self.forward_restart(client).await,
             Some(req) => self.serve_restart(client, req).await,
@@ -274,7 +270,12 @@ impl Control {
             CtlReq::DropQuota(path) => self.change_quota(&path, |ino| Op::DropQuota { ino }).await,
             CtlReq::TakeSnapshot(name) => return action_reply(local.take_snapshot(name).await),
             CtlReq::DropSnapshot(name) => return action_reply(local.drop_snapshot(&name).await),
-            CtlReq::SetSchedule(new) => return action_reply(local.set_schedule(new).await),
+            CtlReq::SetSchedule(new, grace) => {
+                return action_reply(local.set_schedule(new, grace).await)
+            }
+            CtlReq::HoldSnapshot { name, is_held } => {
+                return action_reply(local.hold_snapshot(&name, is_held).await)
+            }
             CtlReq::Reload => {
                 *local.reload_warning.lock() = None;
                 let reply = self.parent.ask(CtlReq::Reload).await;
@@ -323,48 +324,6 @@ impl Control {
             Err(FsError::NotFound) if drops => CtlResult::NoQuota,
             Err(e) => CtlResult::Refused(e),
         }
-    }
-
-    /// Serves dfsctl lock: an exclusive lock on the whole file, held or awaited until the client
-    /// disconnects.  The client is sent the lock's fencing number, and is told if the lock is lost.
-    async fn serve_lock(
-        &self,
-        mut client: CtlClient,
-        path: CtlPath,
-        pid: u32,
-        wait: bool,
-    ) -> Served {
-        let Ok(_lock_slot) = self.lock_slots.clone().try_acquire_owned() else {
-            let full = CtlResult::Lock(FsError::NoLocks);
-            return client.send(vec![CtlRep::Result(full)]).await;
-        };
-        let (mounts, locks) = (&self.local.mounts, &self.local.mounts.locks);
-        let (tx, mut events) = mpsc::unbounded_channel();
-        let lost = tx.clone();
-        let locker = locks.register(Box::new(move |_, _| {
-            let _ = lost.send(CtlRep::LockLost);
-            false
-        }));
-        let report = |result: Result<u64, FsError>| match result {
-            Ok(fence) => CtlRep::Locked(fence),
-            Err(e) => CtlRep::Result(CtlResult::Lock(e)),
-        };
-        let answer = tx.clone();
-        let done = Box::new(move |_, result| drop(answer.send(report(result))));
-        let request = LockRequest {
-            owner: 0,
-            pid,
-            range: LockRange::WHOLE_AND_FLOCK,
-            kind: LockKind::Exclusive,
-        };
-        let caller = (locker, ReqId(0));
-        match self.local.resolve_current(&path, SHOW_TIMEOUT).await {
-            Ok(ino) => mounts.lock(caller, ino, request, wait, done).await,
-            Err(e) => done(0, Err(e)),
-        }
-        let served = client.serve_events(&self.local, &mut events).await;
-        locks.unregister(locker);
-        served
     }
 
     /// Serves dfsctl restart.  The client learns from the end of the connection that raftd is gone.
@@ -504,7 +463,8 @@ fn needs_cluster(req: &CtlReq) -> bool {
             | CtlReq::ShowSnapshots
             | CtlReq::TakeSnapshot(_)
             | CtlReq::DropSnapshot(_)
-            | CtlReq::SetSchedule(_)
+            | CtlReq::SetSchedule(..)
+            | CtlReq::HoldSnapshot { .. }
     )
 }
 
@@ -521,7 +481,7 @@ fn records<T>(items: Vec<T>, record: fn(T) -> CtlRep) -> Vec<CtlRep> {
     items.into_iter().map(record).collect()
 }
 
-struct CtlClient {
+pub(super) struct CtlClient {
     imsgbuf: Imsgbuf<CtlRep, CtlReq>,
     socket: UnixStream,
     /// The descriptor that came with the last request.
@@ -530,7 +490,7 @@ struct CtlClient {
 
 impl CtlClient {
     /// Reads the next request; None if the client has closed.
-    async fn next(&mut self) -> Served<Option<CtlReq>> {
+    pub(super) async fn next(&mut self) -> Served<Option<CtlReq>> {
         loop {
             if let Some(imsg) = self.imsgbuf.get()? {
                 self.passed = imsg.fd;
@@ -542,30 +502,7 @@ impl CtlClient {
         }
     }
 
-    /// Forwards the events of dfsctl lock until the lock fails or is lost, or the client closes.
-    async fn serve_events(
-        &mut self,
-        node: &Node,
-        events: &mut UnboundedReceiver<CtlRep>,
-    ) -> Served {
-        loop {
-            let rep = tokio::select! {
-                rep = events.recv() => rep,
-                next = self.next() => return next.map(drop),
-            };
-            let Some(rep) = rep else {
-                return Ok(());
-            };
-            if !matches!(rep, CtlRep::Locked(_)) {
-                return self.send(vec![rep]).await;
-            }
-            // The command must see everything that the previous holder of the lock wrote.
-            node.mounts.fence().await;
-            self.send(vec![rep]).await?;
-        }
-    }
-
-    async fn send(&mut self, reps: Vec<CtlRep>) -> Served {
+    pub(super) async fn send(&mut self, reps: Vec<CtlRep>) -> Served {
         for rep in &reps {
             self.imsgbuf.compose(rep, 0, None, &[])?;
         }

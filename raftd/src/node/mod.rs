@@ -22,6 +22,7 @@
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
+//! | `lock_client` | serves dfsctl lock |
 //! | `snapshot` | the snapshot commands, and the figures of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
@@ -35,12 +36,13 @@ mod control;
 pub mod daemon;
 mod free_space;
 mod hooks;
+mod lock_client;
 mod metrics;
 pub mod parent;
 mod prometheus;
 mod report;
 mod rpc;
-mod snapshot;
+pub mod snapshot;
 mod start;
 mod status;
 mod survey;
@@ -106,7 +108,7 @@ impl Node {
     pub fn reconf(&self, mut conf: Conf) {
         self.consensus.peers.reconf(&conf.peers);
         self.mounts.clear_loss_alarm();
-        self.schedules.lock().shortage = None;
+        self.dismiss_drops();
         self.mounts.slow_log.set_limit(conf.log_slow);
         let me = &self.consensus.peers.me;
         (conf.cluster, conf.node) = (me.cluster.clone(), me.node);

@@ -17,20 +17,29 @@
 use super::status::{QUOTA_TIMEOUT, SHOW_TIMEOUT};
 use super::Node;
 use crate::env::clock::now;
+use crate::env::task::spawn;
+use crate::fs::identity::SINCE;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::fs::superblock;
 use crate::meta::{MetaResult, View};
+use crate::space::shortage::CAUSE;
 use crate::store::fs_error;
 use common::ctl::health::{CtlProblem, Severity};
-use common::ctl::snapshot::{CtlSnapshot, CtlSnapshotTotals, Period, SnapshotState};
+use common::ctl::snapshot::{
+    CtlSchedule, CtlSnapshot, CtlSnapshotTotals, Period, SnapshotState, Utc,
+};
 use common::ctl::CtlRep;
-use common::fs::FsError;
-use common::snapshot::{Schedule, SnapshotKind, SCHEDULES_MAX, SNAPSHOTS_MAX};
+use common::fs::{FsError, Time};
+use common::snapshot::{Grace, Schedule, SnapshotKind, SCHEDULES_MAX, SNAPSHOTS_MAX};
+use std::iter::once;
 
 /// The kind of all problems with snapshots.
 pub const SNAPSHOT: &str = "snapshot";
 
+/// The most bytes of a path in a problem.
+const PATH_SHOWN: usize = 200;
+const NO_SNAPSHOT: &str = "no such snapshot: see dfsctl show snapshots";
 const NOT_CURRENT: &str = "this node is not current: the list may be outdated";
 
 impl Node {
@@ -41,7 +50,7 @@ impl Node {
         let op = Op::TakeSnapshot { name, kind, pin };
         let done = self.consensus.commit(op, QUOTA_TIMEOUT).await;
         done.map_err(|e| match e {
-            FsError::Exists => "snapshot exists: drop it, or use another name".into(),
+            FsError::Exists => "snapshot exists: use another name".into(),
             FsError::NoSpace => "file system full: delete files first".into(),
             FsError::TooBig => {
                 "inode numbers exceed 48 bits: copy the files to a new cluster".into()
@@ -51,31 +60,78 @@ impl Node {
         })
     }
 
+    /// Only an administrator's hold prevents this.  That of an unfinished restore ends.
     pub(super) async fn drop_snapshot(&self, name: &str) -> Result<(), String> {
-        self.prepare_snapshot_command().await?;
-        let found = snapshot::find(&self.consensus.store.meta().read(), name.as_bytes());
-        let op = match found.map_err(fs_error) {
-            Ok(found) => found.map(|s| Op::DropSnapshot { id: s.id }),
-            Err(e) => return Err(explain(e)),
+        let (id, state, is_held) = self.find_snapshot(name).await?;
+        let done = async {
+            match state {
+                SnapshotState::Held => return Err(FsError::NoPermission),
+                SnapshotState::Ready if is_held => self.commit_hold(id, false).await?,
+                _ => {}
+            }
+            let op = Op::DropSnapshot { id };
+            self.consensus.commit(op, QUOTA_TIMEOUT).await
         };
-        let done = match op {
-            Some(op) => self.consensus.commit(op, QUOTA_TIMEOUT).await,
-            None => Err(FsError::NotFound),
-        };
-        done.map_err(|e| match e {
-            FsError::NotFound => "no such snapshot: see dfsctl show snapshots".into(),
+        done.await.map_err(|e| match e {
+            FsError::NotFound => NO_SNAPSHOT.into(),
+            FsError::NoPermission => "snapshot is held: see dfsctl snapshot release".into(),
             FsError::Busy => "snapshot in use: end the command that reads it".into(),
             e => explain(e),
         })
     }
 
-    pub(super) async fn set_schedule(&self, schedule: Schedule) -> Result<(), String> {
-        if !Period(schedule.period).is_valid() {
+    pub(super) async fn hold_snapshot(&self, name: &str, is_held: bool) -> Result<(), String> {
+        let (id, ..) = self.find_snapshot(name).await?;
+        self.check_upgraded()?;
+        self.commit_hold(id, is_held).await.map_err(|e| match e {
+            FsError::NotFound => NO_SNAPSHOT.into(),
+            FsError::Invalid => "snapshot is temporary: it ends with its command".into(),
+            e => explain(e),
+        })
+    }
+
+    async fn commit_hold(&self, id: u64, is_held: bool) -> Result<(), FsError> {
+        let op = Op::HoldSnapshot { id, is_held };
+        self.consensus.commit(op, QUOTA_TIMEOUT).await
+    }
+
+    /// The ID and the state of a snapshot, and whether it has any hold.
+    async fn find_snapshot(&self, name: &str) -> Result<(u64, SnapshotState, bool), String> {
+        self.prepare_snapshot_command().await?;
+        let v = &self.consensus.store.meta().read();
+        let found = snapshot::find(v, name.as_bytes()).and_then(|found| {
+            let shown = found.map(|snapshot| describe(v, snapshot));
+            shown.transpose()
+        });
+        let found = found.map_err(|e| explain(fs_error(e)))?;
+        let found = found.ok_or(NO_SNAPSHOT)?;
+        Ok((found.index, found.state, found.is_held))
+    }
+
+    fn check_upgraded(&self) -> Result<(), String> {
+        match self.consensus.store.cluster_version() >= SINCE {
+            true => Ok(()),
+            false => Err("not supported until all nodes are upgraded".into()),
+        }
+    }
+
+    pub(super) async fn set_schedule(
+        &self,
+        schedule: Schedule,
+        grace: Option<Grace>,
+    ) -> Result<(), String> {
+        let (period, seconds) = (schedule.period, grace.and_then(Grace::seconds));
+        if !once(period).chain(seconds).all(|n| Period(n).is_valid()) {
             return Err(explain(FsError::Invalid));
         }
         self.prepare_snapshot_command().await?;
-        let op = Op::SetSchedule(schedule);
-        let done = self.consensus.commit(op, QUOTA_TIMEOUT).await;
+        grace.map_or(Ok(()), |_| self.check_upgraded())?;
+        let commit = |op| self.consensus.commit(op, QUOTA_TIMEOUT);
+        let mut done = commit(Op::SetSchedule(schedule)).await;
+        // The snapshots of an ended schedule can still get another grace time.
+        if let (Some(grace), Ok(()) | Err(FsError::NotFound)) = (grace, done) {
+            done = commit(Op::SetGrace { period, grace }).await;
+        }
         done.map_err(|e| match e {
             FsError::NotFound => "no such schedule: see dfsctl show snapshots".into(),
             FsError::TooManyLinks => format!(
@@ -100,8 +156,25 @@ impl Node {
         Ok(warning.into_iter().chain(records).collect())
     }
 
-    /// A problem of the cluster for each schedule that is overdue.
+    /// The problems of the cluster that concern snapshots.
     pub(super) fn overdue_schedules(&self) -> Vec<CtlProblem> {
+        let v = &self.consensus.store.meta().read();
+        let mut all = self.late_schedules();
+        all.extend(unfinished_restores(v).unwrap_or_default());
+        all
+    }
+
+    /// Ends the alarm about dropped snapshots on all nodes.
+    pub(super) fn dismiss_drops(&self) {
+        let drops = snapshot::early_drops(&self.consensus.store.meta().read());
+        if drops.is_ok_and(|drops| drops.dropped > 0) {
+            let consensus = self.consensus.clone();
+            spawn(async move { consensus.submit(Op::DismissDrops, QUOTA_TIMEOUT).await });
+        }
+    }
+
+    /// A problem for each schedule that is overdue.
+    fn late_schedules(&self) -> Vec<CtlProblem> {
         let status = self.schedules.lock();
         let problems = status.overdue().map(|(period, delay)| {
             let delay = delay.as_secs();
@@ -120,32 +193,89 @@ fn explain(error: FsError) -> String {
     }
 }
 
-fn records(v: &View<'_>) -> MetaResult<Vec<CtlRep>> {
+/// A problem for each restore that has begun and is neither complete nor still running.
+fn unfinished_restores(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
+    let mut problems = Vec::new();
+    for snapshot in snapshot::list(v)? {
+        let holds = snapshot::holds(v, snapshot.id)?.unwrap_or_default();
+        let Some(to) = holds.restores.first() else {
+            continue;
+        };
+        if !snapshot::is_pinned(v, &snapshot)? {
+            let to = to.0.get(..PATH_SHOWN).unwrap_or(&to.0).escape_ascii();
+            let name = snapshot.name;
+            let text = format!("snapshot {name}: the restore of {to} is unfinished");
+            let remedy = format!("repeat or undo it, or use dfsctl snapshot release {name}");
+            problems.push(CtlProblem::new(Severity::Warning, SNAPSHOT, text, &remedy));
+        }
+    }
+    Ok(problems)
+}
+
+/// The alarms about snapshots that are to be dropped, or were, for lack of space; with remedies.
+pub(super) fn shortage_alarms(v: &View<'_>) -> MetaResult<Vec<(String, &'static str)>> {
+    let (drops, mut alarms) = (snapshot::early_drops(v)?, Vec::new());
+    let subject = |name: &str, count: u64| match count {
+        ..=1 => format!("snapshot {name}"),
+        _ => format!("snapshot {name} and {} more", count - 1),
+    };
+    if let Some((first, _)) = drops.announced.first() {
+        let graces = snapshot::graces_of_droppable(v)?;
+        let end = |(id, since): &(u64, Time)| Some(since.sec + *graces.get(id)? as i64);
+        // A snapshot that may no longer go is about to leave the list.
+        let ends: Option<Vec<i64>> = drops.announced.iter().map(end).collect();
+        let end = ends.and_then(|ends| ends.into_iter().max());
+        if let (Some(end), Some(first)) = (end, snapshot::get(v, *first)?) {
+            let subject = subject(&first.name, drops.announced.len() as u64);
+            let text = format!("{subject}: to be dropped after {}: {CAUSE}", Utc(end));
+            alarms.push((text, "free space, or use dfsctl snapshot hold"));
+        }
+    }
+    if drops.dropped > 0 {
+        let subject = subject(&drops.last_dropped, drops.dropped);
+        let remedy = "free space, then use dfsctl reload";
+        alarms.push((format!("{subject}: dropped: {CAUSE}"), remedy));
+    }
+    Ok(alarms)
+}
+
+/// The records of dfsctl show snapshots.
+pub fn records(v: &View<'_>) -> MetaResult<Vec<CtlRep>> {
     let mut records = Vec::new();
     for snapshot in snapshot::list(v)? {
-        records.push(CtlRep::Snapshot(CtlSnapshot {
-            state: state(v, &snapshot)?,
-            name: snapshot.name,
-            time: snapshot.time.sec,
-            index: snapshot.id,
-            kept_bytes: snapshot.kept.size(),
-            period: match snapshot.kind {
-                SnapshotKind::Scheduled { period } => Some(period),
-                _ => None,
-            },
+        records.push(CtlRep::Snapshot(describe(v, snapshot)?));
+    }
+    for Schedule { period, keep } in snapshot::schedules(v)? {
+        let grace = snapshot::grace(v, period)?;
+        records.push(CtlRep::Schedule(CtlSchedule {
+            period,
+            keep,
+            grace,
         }));
     }
-    records.extend(snapshot::schedules(v)?.into_iter().map(CtlRep::Schedule));
     records.push(CtlRep::SnapshotTotals(totals(v)?));
     Ok(records)
 }
 
-fn state(v: &View<'_>, snapshot: &Snapshot) -> MetaResult<SnapshotState> {
-    Ok(match snapshot.kind {
-        _ if snapshot.is_dropped => SnapshotState::Dropping,
-        SnapshotKind::Temporary => SnapshotState::Temporary,
-        _ if snapshot::is_pinned(v, snapshot)? => SnapshotState::InUse,
-        _ => SnapshotState::Ready,
+fn describe(v: &View<'_>, snapshot: Snapshot) -> MetaResult<CtlSnapshot> {
+    let holds = snapshot::holds(v, snapshot.id)?;
+    Ok(CtlSnapshot {
+        state: match snapshot.kind {
+            _ if snapshot.is_dropped => SnapshotState::Dropping,
+            SnapshotKind::Temporary => SnapshotState::Temporary,
+            _ if holds.as_ref().is_some_and(|holds| holds.is_manual) => SnapshotState::Held,
+            _ if snapshot::is_pinned(v, &snapshot)? => SnapshotState::InUse,
+            _ => SnapshotState::Ready,
+        },
+        is_held: holds.is_some(),
+        name: snapshot.name,
+        time: snapshot.time.sec,
+        index: snapshot.id,
+        kept_bytes: snapshot.kept.size(),
+        period: match snapshot.kind {
+            SnapshotKind::Scheduled { period } => Some(period),
+            _ => None,
+        },
     })
 }
 

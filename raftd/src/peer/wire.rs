@@ -31,6 +31,7 @@
 //!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
 //!          tokens, transactions, AwaitUnlocks, groups of operations, certificates,
 //!          read leases that a follower's own operations do not revoke, Commit
+//!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.

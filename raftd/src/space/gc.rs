@@ -27,9 +27,11 @@ use crate::meta::{MetaError, View};
 use crate::raft::Consensus;
 use crate::store::fs_error;
 use crate::store::Store;
+use common::fs::InodeNo;
 use common::log_debug;
 use common::snapshot::SnapshotKind;
 use futures_util::future::join_all;
+use std::collections::BTreeMap;
 use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +45,8 @@ const TRIMS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The least time between two recounts, each of which blocks all other operations.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
+/// Copies that were made for a truncation are freed when it has taken no step for this long.
+const EARLY_COPY_TIME: Duration = Duration::from_secs(30);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Task: on the leader, commits the steps of background cleanup (`due_ops`) and the operations of
@@ -51,12 +55,18 @@ pub async fn run(consensus: Consensus, mut scheduler: Scheduler) {
     let mut recounted: Option<Instant> = None;
     // The state in which there was last nothing to do; it need not be scanned again.
     let mut idle_at = None;
+    let mut copying = Copying::default();
     loop {
         let may_recount = recounted.is_none_or(|at| at.elapsed() > RECOUNT_INTERVAL);
         let now = (consensus.store.committed(), may_recount);
         let leads = consensus.raft.is_leader();
-        let next = match leads && idle_at != Some(now) {
-            true => block_in_place(|| due_ops(&consensus.store.meta().read(), may_recount)),
+        let next = match leads && (idle_at != Some(now) || !copying.0.is_empty()) {
+            true => block_in_place(|| {
+                let v = &consensus.store.meta().read();
+                let mut ops = due_ops(v, may_recount)?;
+                ops.extend(or_nothing(copying.next_op(v)));
+                Ok(ops)
+            }),
             false => Ok(Vec::new()),
         };
         if next.as_ref().is_ok_and(Vec::is_empty) {
@@ -82,6 +92,24 @@ pub async fn run(consensus: Consensus, mut scheduler: Scheduler) {
             }
         }
         tick(POLL_INTERVAL).await;
+    }
+}
+
+/// For each file with early copies: its last step, and when this node first saw that step.
+#[derive(Default)]
+struct Copying(BTreeMap<InodeNo, (u64, Instant)>);
+
+impl Copying {
+    fn next_op(&mut self, v: &View<'_>) -> Result<Option<Op>, MetaError> {
+        let before = std::mem::take(&mut self.0);
+        for (ino, copies) in snapshot::early_copies(v)? {
+            let known = before.get(&ino).filter(|(at, _)| *at == copies.last_step);
+            let since = known.map_or_else(Instant::now, |(_, since)| *since);
+            self.0.insert(ino, (copies.last_step, since));
+        }
+        let mut all = self.0.iter();
+        let idle = all.find(|(_, (_, since))| since.elapsed() >= EARLY_COPY_TIME);
+        Ok(idle.map(|(ino, _)| Op::FreeCopies { ino: *ino }))
     }
 }
 

@@ -26,4 +26,4 @@ pub mod capacity;
 pub mod compaction;
 pub mod gc;
 pub mod schedule;
-mod shortage;
+pub mod shortage;

@@ -22,10 +22,10 @@
 use super::shortage::Shortage;
 use crate::env::clock::{unix_time, Instant};
 use crate::env::task::block_in_place;
+use crate::fs::identity::SINCE;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
-use crate::fs::superblock;
-use crate::fs::superblock::Superblock;
+use crate::fs::superblock::{self, Superblock};
 use crate::meta::{MetaResult, View};
 use crate::raft::Consensus;
 use crate::util::Mutex;
@@ -46,8 +46,6 @@ pub struct ScheduleStatus {
     due: Vec<(Period, Instant)>,
     /// The limit on the number of snapshots prevents one that is due.
     is_blocked: bool,
-    /// The alarm about the last snapshot that this node has dropped for lack of space.
-    pub shortage: Option<String>,
 }
 
 impl ScheduleStatus {
@@ -123,23 +121,14 @@ impl Scheduler {
         let meta = consensus.store.meta();
         let may_act = leads && has_applied_earlier_terms(consensus);
         let op = block_in_place(|| {
-            self.shortage.observe(&meta.read())?;
+            self.shortage.observe(&meta.read(), may_act)?;
             let op = self.plan(&meta.read(), now, leads)?.filter(|_| may_act);
-            // Retention comes first: it may free enough.
-            if !may_act || matches!(op, Some(Op::DropSnapshot { .. })) {
+            // Retention comes first: it may free enough.  An older version cannot announce a drop.
+            let is_retention = matches!(op, Some(Op::DropSnapshot { .. }));
+            if !may_act || is_retention || consensus.store.cluster_version() < SINCE {
                 return Ok(op);
             }
-            let Some(victim) = self.shortage.victim(meta)? else {
-                return MetaResult::Ok(op);
-            };
-            let cause = "less than a tenth of the file system is free";
-            let alarm = format!("snapshot {}: dropped: {cause}", victim.name);
-            // A failed proposal is repeated.
-            let previous = self.status.lock().shortage.replace(alarm.clone());
-            if previous.as_ref() != Some(&alarm) {
-                log_warnx!("{alarm}");
-            }
-            Ok(Some(Op::DropSnapshot { id: victim.id }))
+            MetaResult::Ok(self.shortage.next_op(meta)?.or(op))
         })?;
         let is_idle = op.is_none() && may_act == leads && !self.shortage.is_waiting();
         self.idle_at = state.filter(|_| is_idle);
@@ -156,7 +145,8 @@ impl Scheduler {
             false => snapshot::list(v)?,
         };
         all.retain(|s| !s.is_dropped && s.kind != SnapshotKind::Temporary);
-        let is_full = all.len() >= SNAPSHOTS_MAX;
+        let counts = |s: &&Snapshot| s.kind.shares_limit(SnapshotKind::Named);
+        let is_full = all.iter().filter(counts).count() >= SNAPSHOTS_MAX;
         let (mut drop, mut take, mut due) = (None, None, Vec::new());
         for Schedule { period, keep } in schedules {
             let (kind, number) = (SnapshotKind::Scheduled { period }, now / period.max(1));
@@ -174,7 +164,7 @@ impl Scheduler {
             // At the limit, the snapshot that the next one would displace goes first.
             let keep = (keep as usize).saturating_sub(usize::from(is_due && is_full));
             for old in own.iter().rev().skip(keep.max(1)) {
-                if !snapshot::is_pinned(v, old)? {
+                if !snapshot::is_protected(v, old)? {
                     drop = Some(Op::DropSnapshot { id: old.id });
                 }
             }

@@ -12,44 +12,56 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Chooses the scheduled snapshot to drop when less than a tenth of the file system is free.
+//! Chooses the scheduled snapshots to drop when less than a tenth of the file system is free.
 //!
-//! A snapshot that keeps nothing may have to go so that a later one frees something.  So the unit
-//! of judgement is a *run*: consecutive snapshots that may all be dropped.  The oldest snapshot of
-//! a run is dropped if the whole run would free enough to matter.
+//! They are the oldest that may go, and as few as end the shortage; if all of them would not, none
+//! goes.  A snapshot that keeps nothing may have to go so that a later one frees something.  So the
+//! unit of a forecast is a *run*: consecutive snapshots that may all be dropped.
+//!
+//! The grace time runs on the leader's monotonic clock, and begins again with each leader, so that
+//! no step of a clock can shorten it.
 
 use crate::env::clock::Instant;
+use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::fs::superblock::{self, Capacity, Kept, Superblock};
 use crate::fs::trim;
 use crate::meta::{Meta, MetaResult, View};
 use common::fs::BLOCK;
-use common::snapshot::SnapshotKind;
-use std::collections::VecDeque;
+use common::log_warnx;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+pub const CAUSE: &str = "less than a tenth of the file system is free";
 /// Space is short if less than this part of the capacity is free.
 const SHORT_SHARE: u64 = 10;
-/// Freeing this part of the capacity matters, and so does doubling the free space.
-const GAIN_SHARE: u64 = 100;
 /// Freed files stay on each disk until its next checkpoint, and reduce the capacity for so long.
 const RECLAIM_TIME: Duration = Duration::from_secs(45);
-/// The pause after a forecast which showed that nothing would be gained.
-const FORECAST_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between two forecasts is this long at least, and so many times their duration.
+const FORECAST_INTERVAL: Duration = Duration::from_secs(1);
+const FORECAST_PAUSES: u32 = 20;
+
+/// Consecutive snapshots that may be dropped, and the one before them.
+struct Run {
+    heir: Option<Snapshot>,
+    snapshots: Vec<Snapshot>,
+}
 
 #[derive(Default)]
 pub struct Shortage {
     last: Superblock,
     /// The capacity before each recent purge.
     capacities: VecDeque<(Instant, Capacity)>,
-    futile_at: Option<Instant>,
-    /// `victim` has put off its decision.
+    next_forecast: Option<Instant>,
+    /// When this leader first saw each announced snapshot, by ID.
+    announced: BTreeMap<u64, Instant>,
+    /// `next_op` has put off its decision.
     is_waiting: bool,
 }
 
 impl Shortage {
     /// Notes the current figures.  Followers do so too, in case they become the leader.
-    pub fn observe(&mut self, v: &View<'_>) -> MetaResult<()> {
+    pub fn observe(&mut self, v: &View<'_>, leads: bool) -> MetaResult<()> {
         let sup = superblock::load(v)?;
         let before = std::mem::replace(&mut self.last, sup);
         if sup.snapshots.kept.blocks < before.snapshots.kept.blocks {
@@ -59,74 +71,154 @@ impl Shortage {
         let is_recent = |(at, _): &(Instant, _)| at.elapsed() < RECLAIM_TIME;
         self.capacities.retain(is_recent);
         self.is_waiting = false;
+        let known = std::mem::take(&mut self.announced);
+        if leads {
+            for (id, _) in snapshot::early_drops(v)?.announced {
+                let since = known.get(&id).copied().unwrap_or_else(Instant::now);
+                self.announced.insert(id, since);
+            }
+        }
         Ok(())
     }
 
-    /// Whether `victim` must be called again even if the state does not change.
+    /// Whether `next_op` must be called again even if the state does not change.
     pub fn is_waiting(&self) -> bool {
         self.is_waiting
     }
 
-    /// The snapshot to drop now, if any.  Call `observe` first.
-    pub fn victim(&mut self, meta: &Meta) -> MetaResult<Option<Snapshot>> {
+    /// The operation that announces or drops snapshots now, if any.  Call `observe` first.
+    pub fn next_op(&mut self, meta: &Meta) -> MetaResult<Option<Op>> {
         let sup = self.last;
-        let Some(now) = sup
-            .usable()
-            .filter(|c| matters(&sup, *c, sup.snapshots.kept))
-        else {
-            return Ok(None);
+        let is_short = |capacity: &Capacity| !suffices(&sup, *capacity, Kept::default());
+        let Some(now) = sup.usable().filter(is_short) else {
+            return Ok((!self.announced.is_empty()).then(|| Op::AnnounceDrops(Vec::new())));
         };
+        let began = Instant::now();
+        self.is_waiting = true;
+        if self.next_forecast.is_some_and(|at| began < at) || is_freeing(&meta.read(), &sup)? {
+            return Ok(None);
+        }
         let capacity = self.capacities.iter().fold(now, |a, (_, b)| Capacity {
             bytes: a.bytes.max(b.bytes),
             inodes: a.inodes.max(b.inodes),
         });
-        let is_pausing = (self.futile_at).is_some_and(|at| at.elapsed() < FORECAST_INTERVAL);
-        if is_pausing || !matters(&sup, capacity, sup.snapshots.kept) {
+        let graces = snapshot::graces_of_droppable(&meta.read())?;
+        let runs = runs(&meta.read(), &graces)?;
+        let victims = choose(meta, runs, |gain| suffices(&sup, capacity, gain))?;
+        let pause = FORECAST_INTERVAL.max(began.elapsed() * FORECAST_PAUSES);
+        self.next_forecast = Some(Instant::now() + pause);
+        self.is_waiting = !victims.is_empty() || !self.capacities.is_empty();
+
+        let ids = Vec::from_iter(victims.iter().map(|s| s.id));
+        if !ids.iter().eq(self.announced.keys()) {
+            let is_new = |s: &&Snapshot| !self.announced.contains_key(&s.id);
+            for snapshot in victims.iter().filter(is_new) {
+                log_warnx!("snapshot {}: to be dropped: {CAUSE}", snapshot.name);
+            }
             self.is_waiting = true;
+            return Ok(Some(Op::AnnounceDrops(ids)));
+        }
+        let is_due = |(id, since): (&u64, &Instant)| {
+            (graces.get(id)).is_some_and(|grace| since.elapsed().as_secs() >= *grace)
+        };
+        if ids.is_empty() || !self.announced.iter().all(is_due) {
             return Ok(None);
         }
-        let runs = runs(&meta.read(), &sup)?;
-        for (heir, run) in runs {
-            let mut gain = snapshot::kept_by(&run);
-            if let Some(heir) = heir.filter(|_| matters(&sup, capacity, gain)) {
-                gain = snapshot::freed_by(meta, &heir, &run)?;
-                self.futile_at = Some(Instant::now());
-            }
-            if matters(&sup, capacity, gain) {
-                self.futile_at = None;
-                return Ok(run.into_iter().next());
-            }
+        for snapshot in victims {
+            log_warnx!("snapshot {}: dropped: {CAUSE}", snapshot.name);
         }
-        Ok(None)
+        Ok(Some(Op::DropEarly(ids)))
     }
 }
 
-/// The runs, oldest first, each with the snapshot before it.  Empty while space is being freed, or
-/// if some was freed after `sup` was read.
-fn runs(v: &View<'_>, sup: &Superblock) -> MetaResult<Vec<(Option<Snapshot>, Vec<Snapshot>)>> {
+/// Whether space is being freed, or some was freed after `sup` was read.
+fn is_freeing(v: &View<'_>, sup: &Superblock) -> MetaResult<bool> {
     let has_freed = superblock::load(v)?.disk_blocks() < sup.disk_blocks();
-    if has_freed || snapshot::is_purge_due(v)? || trim::is_due(v).unwrap_or(false) {
-        return Ok(Vec::new());
-    }
-    let mut runs = vec![(None, Vec::new())];
+    Ok(has_freed || snapshot::is_purge_due(v)? || trim::is_due(v).unwrap_or(false))
+}
+
+/// The runs, oldest first.
+fn runs(v: &View<'_>, droppable: &BTreeMap<u64, u64>) -> MetaResult<Vec<Run>> {
+    let run = |heir| Run {
+        heir,
+        snapshots: Vec::new(),
+    };
+    let mut runs = vec![run(None)];
     for snapshot in snapshot::list(v)? {
-        let is_scheduled = matches!(snapshot.kind, SnapshotKind::Scheduled { .. });
-        let may_drop = is_scheduled && !snapshot::is_pinned(v, &snapshot)?;
-        match runs.last_mut().filter(|_| may_drop) {
-            Some((_, run)) => run.push(snapshot),
-            None => runs.push((Some(snapshot), Vec::new())),
+        match runs.last_mut() {
+            Some(run) if droppable.contains_key(&snapshot.id) => run.snapshots.push(snapshot),
+            _ => runs.push(run(Some(snapshot))),
         }
     }
+    runs.retain(|run| !run.snapshots.is_empty());
     Ok(runs)
 }
 
-/// Whether bytes or records are short, and freeing `gain` would make a difference to them.
-fn matters(sup: &Superblock, capacity: Capacity, gain: Kept) -> bool {
-    let helps = |all: u64, used: u64, gain: u64| {
-        let free = all.saturating_sub(used);
-        free < all / SHORT_SHARE && gain > free.min(all / GAIN_SHARE)
+/// The snapshots to drop, oldest first; none unless the space that they free `is_enough`.
+fn choose(
+    meta: &Meta,
+    runs: Vec<Run>,
+    is_enough: impl Fn(Kept) -> bool,
+) -> MetaResult<Vec<Snapshot>> {
+    let at_most = sum(runs.iter().map(|run| snapshot::kept_by(&run.snapshots)));
+    if is_enough(Kept::default()) || !is_enough(at_most) {
+        return Ok(Vec::new());
+    }
+    let (mut chosen, mut total) = (Vec::new(), Kept::default());
+    for run in runs {
+        let gain = run.frees(meta, run.snapshots.len())?;
+        total.add(gain);
+        chosen.push((run, gain));
+        if is_enough(total) {
+            break;
+        }
+    }
+    if !is_enough(total) {
+        return Ok(Vec::new());
+    }
+    // Spare the newest snapshots of each run, as far as the rest suffices.
+    let (mut victims, mut later) = (Vec::new(), Kept::default());
+    while let Some((mut run, mut gain)) = chosen.pop() {
+        let others = sum(chosen.iter().map(|(_, gain)| *gain).chain([later]));
+        let (mut low, mut high) = (0, run.snapshots.len());
+        while low < high {
+            let count = low.midpoint(high);
+            let less = run.frees(meta, count)?;
+            match is_enough(sum([others, less])) {
+                true => (high, gain) = (count, less),
+                false => low = count + 1,
+            }
+        }
+        later.add(gain);
+        run.snapshots.truncate(high);
+        victims.splice(0..0, run.snapshots);
+    }
+    Ok(victims)
+}
+
+impl Run {
+    /// The space that dropping its first `count` snapshots frees.
+    fn frees(&self, meta: &Meta, count: usize) -> MetaResult<Kept> {
+        let dropped = self.snapshots.get(..count).unwrap_or_default();
+        match &self.heir {
+            Some(heir) => snapshot::freed_by(meta, heir, dropped),
+            None => Ok(snapshot::kept_by(dropped)),
+        }
+    }
+}
+
+fn sum(parts: impl IntoIterator<Item = Kept>) -> Kept {
+    let mut total = Kept::default();
+    parts.into_iter().for_each(|part| total.add(part));
+    total
+}
+
+/// Whether neither bytes nor records are short once `gain` is freed.
+fn suffices(sup: &Superblock, capacity: Capacity, gain: Kept) -> bool {
+    let is_enough = |all: u64, used: u64, gain: u64| {
+        all.saturating_sub(used.saturating_sub(gain)) >= all / SHORT_SHARE
     };
     let blocks = gain.size() / BLOCK;
-    helps(capacity.bytes / BLOCK, sup.disk_blocks(), blocks)
-        || helps(capacity.inodes, sup.records(), gain.records())
+    is_enough(capacity.bytes / BLOCK, sup.disk_blocks(), blocks)
+        && is_enough(capacity.inodes, sup.records(), gain.records())
 }

@@ -440,8 +440,8 @@ impl Store {
     pub fn set_cluster_version(&self, cluster_version: u16) -> io::Result<()> {
         self.cluster_version
             .store(cluster_version, Ordering::Relaxed);
-        let (format, identity) = (identity::FORMAT, self.identity.clone());
-        if cluster_version >= identity::FORMAT_SINCE && identity.format != format {
+        let (format, identity) = (identity::format_for(cluster_version), self.identity.clone());
+        if format > identity.format {
             StoreIdentity { format, ..identity }.save(&self.dir)?;
         }
         if !self.is_witness() && !self.is_resyncing() {

@@ -323,7 +323,7 @@ impl Applier {
             Op::Setattr { set, .. } => set.size.is_some(),
             Op::Fallocate { .. } | Op::ReleaseOrphans { .. } | Op::OpenSession { .. } => true,
             Op::Trim | Op::ReapOrphans { .. } | Op::Recount => true,
-            Op::PurgeSnapshot | Op::CopyExtents { .. } => true,
+            Op::PurgeSnapshot | Op::CopyExtents { .. } | Op::FreeCopies { .. } => true,
             Op::Transaction(transaction) => transaction.steps.len() > LONG_TRANSACTION,
             _ => false,
         };

@@ -17,13 +17,12 @@
 use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
-use common::ctl::snapshot::{CtlSnapshot, CtlSnapshotTotals};
+use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals};
 use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
     CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
 };
 use common::imsg::{ImsgError, Imsgbuf};
-use common::snapshot::Schedule;
 use common::sys::pledge::pledge;
 use common::{fatal, log_warnx};
 use std::io;
@@ -66,7 +65,7 @@ pub struct Records {
     pub problems: Vec<CtlProblem>,
     pub hooks: Vec<CtlHook>,
     pub snapshots: Vec<CtlSnapshot>,
-    pub schedules: Vec<Schedule>,
+    pub schedules: Vec<CtlSchedule>,
     pub snapshot_totals: Option<CtlSnapshotTotals>,
 }
 

@@ -19,13 +19,12 @@ use crate::output::{alarms, limit};
 use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
-use common::ctl::snapshot::{CtlSnapshot, CtlSnapshotTotals};
+use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals};
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
     CtlSummary, CtlSync, PeerState, Role,
 };
 use common::fs::NodeId;
-use common::snapshot::Schedule;
 use common::text::is_unprintable;
 use std::fmt::Display;
 
@@ -227,11 +226,13 @@ fn snapshot(o: &mut Object, s: &CtlSnapshot) {
     o.plain("kept_bytes", s.kept_bytes);
     o.nullable("period", s.period);
     o.string("state", &s.state);
+    o.plain("held", s.is_held);
 }
 
-fn schedule(o: &mut Object, s: &Schedule) {
+fn schedule(o: &mut Object, s: &CtlSchedule) {
     o.plain("period", s.period);
     o.plain("keep", s.keep);
+    o.nullable("grace", s.grace.seconds());
 }
 
 fn snapshot_totals(o: &mut Object, t: &CtlSnapshotTotals) {

@@ -31,6 +31,7 @@
 
 mod backup;
 mod client;
+mod confirm;
 mod files;
 mod health;
 mod join;

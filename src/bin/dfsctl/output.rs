@@ -20,7 +20,7 @@ use common::conf::DEFAULTS;
 use common::ctl::health::CtlNode;
 use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
-use common::ctl::snapshot::{CtlSnapshot, Period, Utc};
+use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, Period, Utc};
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
     CtlSummary, CtlSync, CtlVerified, MemberRole, Role,
@@ -28,7 +28,7 @@ use common::ctl::{
 use common::fatal;
 use common::fs::NodeId;
 use common::lock::LockRange;
-use common::snapshot::Schedule;
+use common::snapshot::Grace;
 use common::text::is_unprintable;
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
@@ -230,9 +230,18 @@ fn snapshots(records: &Records) -> String {
     ];
     let total = records.snapshot_totals.unwrap_or_default().kept_bytes;
     let total = format!("{:width$} {total:>45}\n", "total:");
-    let schedule = |s: &Schedule| format!("schedule: every {} keep {}\n", Period(s.period), s.keep);
     let schedules: String = records.schedules.iter().map(schedule).collect();
     table(columns, &records.snapshots) + &total + &schedules
+}
+
+fn schedule(s: &CtlSchedule) -> String {
+    let grace = match s.grace {
+        Grace::DEFAULT => String::new(),
+        Grace::Seconds(seconds) => format!(" grace {}", Period(seconds)),
+        Grace::Never => " grace never".into(),
+    };
+    let period = Period(s.period);
+    format!("schedule: every {period} keep {}{grace}\n", s.keep)
 }
 
 const QUOTAS: &[Column<CtlQuota>] = &[

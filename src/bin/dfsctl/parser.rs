@@ -21,7 +21,7 @@ use common::ctl::{CtlPath, CtlReq, MemberRole};
 use common::fs::NodeId;
 use common::getopt::getopt;
 use common::log::reason;
-use common::snapshot::{is_valid_name, Schedule};
+use common::snapshot::{is_valid_name, Grace, Schedule};
 use common::text::{escape, parse_size};
 use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, SocketAddr};
@@ -142,7 +142,7 @@ const MAIN: Table = &[
 ];
 
 const JOIN: &str = "join [-f] [-l | -w] token";
-const EVERY: &str = "every period keep number";
+const EVERY: &str = "every period keep number [grace period | never]";
 const QUOTA: &str = "quota [-d] [-b bytes] [-i inodes] [path]";
 
 #[rustfmt::skip]
@@ -193,7 +193,10 @@ const SNAPSHOT: Table = &[
             Parse(|w| name(w).map(CtlReq::TakeSnapshot))),
     ],
     // Not released yet: new words go here.
-    &[],
+    &[
+        keyword("hold name", "keep a snapshot from being dropped", Parse(|w| hold(w, true))),
+        keyword("release name", "end the holds of a snapshot", Parse(|w| hold(w, false))),
+    ],
 ];
 
 fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
@@ -389,14 +392,28 @@ fn name(words: &[OsString]) -> Result<String, Invalid> {
     }
 }
 
+fn hold(words: &[OsString], is_held: bool) -> Result<CtlReq, Invalid> {
+    name(words).map(|name| CtlReq::HoldSnapshot { name, is_held })
+}
+
 fn schedule(words: &[OsString]) -> Result<CtlReq, Invalid> {
-    match words {
-        [period, word, keep] if word == "keep" => Ok(CtlReq::SetSchedule(Schedule {
-            period: value::<Period>(period, "not a period from 1s to 366d, such as 15m or 1h")?.0,
-            keep: value(keep, "not a number of snapshots")?,
-        })),
-        _ => Err(invalid(format!("usage: dfsctl snapshot {EVERY}"), &[])),
-    }
+    let usage = || invalid(format!("usage: dfsctl snapshot {EVERY}"), &[]);
+    let seconds = |word| value(word, "not a period from 1s to 366d, such as 15m or 1h");
+    let seconds = |word| seconds(word).map(|Period(seconds)| seconds);
+    let (schedule, rest) = match words {
+        [period, word, keep, rest @ ..] if word == "keep" => {
+            let (period, keep) = (seconds(period)?, value(keep, "not a number of snapshots")?);
+            (Schedule { period, keep }, rest)
+        }
+        _ => return Err(usage()),
+    };
+    let grace = match rest {
+        [] => None,
+        [word, time] if word == "grace" && time == "never" => Some(Grace::Never),
+        [word, time] if word == "grace" => Some(Grace::Seconds(seconds(time)?)),
+        _ => return Err(usage()),
+    };
+    Ok(CtlReq::SetSchedule(schedule, grace))
 }
 
 fn quota(words: &[OsString]) -> Result<CtlReq, Invalid> {

@@ -24,7 +24,7 @@ use crate::fs::snapshot::{self, is_copy, Snapshot, Tree, COPY_BIT};
 use crate::fs::{inode, orphan, superblock, DataOp, Effects, OpError};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
-    BY_COOKIE, BY_NAME, EXTENT, INODE, ORPHAN, QUOTA, SESSION, SNAPSHOT, SNAPSHOT_QUOTAS,
+    BY_COOKIE, BY_NAME, EXTENT, HOLDS, INODE, ORPHAN, QUOTA, SESSION, SNAPSHOT, SNAPSHOT_QUOTAS,
     SUPERBLOCK, TRIM, VERSION, VERSIONS_OF, XATTR,
 };
 use crate::meta::{number, Meta, MetaResult, View};
@@ -52,7 +52,7 @@ pub fn depend_on(lost: &LostKeys) -> bool {
 
 /// Deletes all snapshots, whatever is left of them.  Returns the hidden inodes that it has deleted.
 pub fn remove_all(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
-    for tag in OWN_TAGS {
+    for tag in OWN_TAGS.into_iter().chain([HOLDS]) {
         for_each(meta, &[tag], |key, _| meta.write().delete(key))?;
     }
     let mut hidden = Vec::new();

@@ -22,9 +22,10 @@ use super::{referenced, Snapshot};
 use crate::fs::execution::Execution;
 use crate::fs::extent::{self, Bitmap, EXTENT_BYTES};
 use crate::fs::inode::{self, inode_key, Contents, Inode};
-use crate::fs::{superblock, DataOp, OpResult};
+use crate::fs::superblock::{self, Superblock};
+use crate::fs::{DataOp, OpResult};
 use crate::meta::schema::{key2, EXTENT};
-use crate::meta::{MetaResult, View};
+use crate::meta::{Meta, MetaResult, View};
 use common::fs::{FsError, InodeNo};
 use std::ops::Range;
 
@@ -33,6 +34,8 @@ use std::ops::Range;
 pub const COPY_BIT: u64 = 1 << 62;
 /// Most copies in one `Op::CopyExtents`.  Each takes three flushes.
 const STEP: usize = 8;
+/// The copies that `fits_copies` counts with one view, which delays apply.
+const SLICE: usize = 128;
 
 pub fn is_copy(ino: InodeNo) -> bool {
     ino.0 & COPY_BIT != 0
@@ -51,6 +54,16 @@ pub(in crate::fs) struct Copies {
     ino: InodeNo,
     snapshot: u64,
     extents: Vec<OldExtent>,
+    /// The numbers of all extents that the operation changes.
+    changed: Range<u64>,
+}
+
+impl Copies {
+    /// The numbers of files and of data blocks that they take.
+    fn size(&self) -> (u64, u64) {
+        let sizes = self.extents.iter().map(|extent| extent.bitmap.count());
+        (sizes.clone().filter(|n| *n > 0).count() as u64, sizes.sum())
+    }
 }
 
 struct OldExtent {
@@ -84,6 +97,32 @@ pub fn next_to_copy(
     Ok(copies.extents.get(count).map(|e| e.number * EXTENT_BYTES))
 }
 
+/// Fails with `NoSpace` unless all copies that clearing `bytes` needs have space now.
+pub fn fits_copies(meta: &Meta, ino: InodeNo, mut bytes: Range<u64>) -> OpResult<()> {
+    let (mut files, mut blocks) = (0, 0);
+    loop {
+        let v = &meta.read();
+        let sup = superblock::load(v)?;
+        let (Some(newest), Some(inode)) = (sup.snapshots.newest, inode::get(v, ino)?) else {
+            return Ok(());
+        };
+        let (newest, change) = (referenced(v, newest)?, Overwrite::Clear(bytes.clone()));
+        let copies = plan(v, &newest, (ino, &inode), change, SLICE)?;
+        let Some(last) = copies.extents.last() else {
+            return Ok(());
+        };
+        (files, blocks) = (files + copies.size().0, blocks + copies.size().1);
+        check_space(&sup, files, blocks)?;
+        bytes.start = (last.number + 1) * EXTENT_BYTES;
+    }
+}
+
+/// A copy and its checksum file are one record each.
+fn check_space(sup: &Superblock, copies: u64, blocks: u64) -> Result<(), FsError> {
+    sup.check_blocks(blocks + 2 * copies)?;
+    sup.check_records(2 * copies)
+}
+
 /// The largest size of the file in those snapshots up to `id` that have no older version of this
 /// extent.  It can exceed the size in snapshot `id`, if a hole was cut off in between.
 pub(super) fn visible_size(v: &View<'_>, ino: InodeNo, extent: u64, id: u64) -> MetaResult<u64> {
@@ -107,10 +146,12 @@ fn plan(
     change: Overwrite,
     max: usize,
 ) -> MetaResult<Copies> {
+    let (Overwrite::Write(bytes) | Overwrite::Clear(bytes)) = &change;
     let mut copies = Copies {
         ino,
         snapshot: newest.id,
         extents: Vec::new(),
+        changed: bytes.start / EXTENT_BYTES..bytes.end.div_ceil(EXTENT_BYTES),
     };
     let (Contents::Backing { size, .. }, false) = (&inode.contents, newest.unborn.contains(ino))
     else {
@@ -179,22 +220,22 @@ impl Execution<'_, '_> {
             return Ok(Copies::default());
         };
         let copies = plan(self.tx, &referenced(self.tx, newest)?, file, change, max)?;
-        let sizes = copies.extents.iter().map(|extent| extent.bitmap.count());
-        let (files, blocks) = (sizes.clone().filter(|n| *n > 0).count() as u64, sizes.sum());
+        let (files, blocks) = copies.size();
         match (self.options.is_speculative, blocks) {
-            (true, 0u64) => return Ok(Copies::default()),
+            (true, 0) => return Ok(Copies::default()),
             (true, _) => return Err(FsError::NoSpace.into()),
             (false, 0) => return Ok(copies),
             (false, _) => {}
         }
-        // A copy and its checksum file are one record each.
-        self.sup.check_blocks(blocks + 2 * files + more)?;
-        self.sup.check_records(2 * files)?;
+        check_space(&self.sup, files, blocks + more)?;
         Ok(copies)
     }
 
     /// Saves the planned versions, and queues their copies before all other changes to the file.
     pub(in crate::fs) fn make_copies(&mut self, copies: Copies) -> MetaResult<()> {
+        if !copies.changed.is_empty() {
+            self.note_change(copies.ino, copies.changed)?;
+        }
         let mut ops = Vec::new();
         for old in copies.extents {
             let record = key2(EXTENT, copies.ino.0, old.number);
@@ -222,7 +263,11 @@ impl Execution<'_, '_> {
     pub(in crate::fs) fn copy_extents(&mut self, ino: InodeNo, bytes: Range<u64>) -> OpResult<()> {
         let inode = inode::load(self.tx, ino)?;
         let copies = self.plan_at_most((ino, &inode), Overwrite::Clear(bytes), 0, STEP)?;
-        Ok(self.make_copies(copies)?)
+        if !copies.extents.is_empty() {
+            self.note_early_copies(ino, InodeNo(COPY_BIT | self.sup.snapshots.copies))?;
+        }
+        let changed = Range::default();
+        Ok(self.make_copies(Copies { changed, ..copies })?)
     }
 
     /// Deletes a copy whose version is gone.

@@ -26,7 +26,7 @@ use common::fs::{InodeNo, BLOCK};
 /// The versions that are examined with one view, which delays apply.
 const SLICE: usize = 128;
 /// The most versions that one forecast examines.
-const VERSIONS_MAX: usize = 100_000;
+const VERSIONS_MAX: usize = 1_000_000;
 
 pub fn kept_by(snapshots: &[Snapshot]) -> Kept {
     let mut total = Kept::default();
@@ -35,7 +35,7 @@ pub fn kept_by(snapshots: &[Snapshot]) -> Kept {
 }
 
 /// The space that is freed if the consecutive snapshots `dropped` go and `heir`, the one before
-/// them, stays.  Versions beyond the first `VERSIONS_MAX` are presumed to be freed.
+/// them, stays.  It is an underestimate beyond `VERSIONS_MAX` versions.
 pub fn freed_by(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<Kept> {
     let (kept, inherited) = (kept_by(dropped), inherited(meta, heir, dropped)?);
     Ok(Kept {
@@ -64,10 +64,14 @@ fn inherited(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<K
             next = Some([key, &[0]].concat());
         }
         let Some(next) = next else {
-            break;
+            return Ok(total);
         };
         from = next;
     }
+    // No snapshot may be lost on a guess, so all that was not examined counts as needed.
+    let first_unknown = number(&from, 1)?;
+    let unknown = dropped.iter().filter(|s| s.id >= first_unknown);
+    unknown.for_each(|s| total.add(s.kept));
     Ok(total)
 }
 

@@ -14,7 +14,7 @@
 
 //! Taking, pinning and dropping snapshots, and setting their schedules.
 
-use super::{get, has_space, list, may_drop, put, quotas, schedules, Pin, Snapshot};
+use super::{get, has_space, holds, list, may_drop, put, quotas, schedules, Pin, Snapshot};
 use crate::fs::execution::Execution;
 use crate::fs::superblock::Kept;
 use crate::fs::{delegation, session, Change, OpResult};
@@ -24,8 +24,6 @@ use common::snapshot::{
     is_valid_name, Schedule, SnapshotKind, SCHEDULES_MAX, SLOT_MAX, SNAPSHOTS_MAX,
 };
 
-/// Most temporary snapshots.  They have their own limit, so that an export is always possible.
-const TEMPORARY_MAX: usize = 256;
 /// Most pins of one snapshot.
 const PINS_MAX: usize = 256;
 
@@ -47,21 +45,17 @@ impl Execution<'_, '_> {
         if present.clone().any(|s| s.name == name) {
             return Err(FsError::Exists.into());
         }
-        let is_temporary = |kind| kind == SnapshotKind::Temporary;
         // An export must be possible on a full disk too.
-        if !is_temporary(kind) && !has_space(&all, &self.sup) {
+        if kind != SnapshotKind::Temporary && !has_space(&all, &self.sup) {
             return Err(FsError::NoSpace.into());
         }
-        let alike = present.filter(|s| is_temporary(s.kind) == is_temporary(kind));
-        let limit = match is_temporary(kind) {
-            true => TEMPORARY_MAX,
-            false => SNAPSHOTS_MAX,
-        };
+        // Separate limits keep an export and a restore possible.
+        let alike = present.filter(|s| s.kind.shares_limit(kind));
         // Slots are reused as late as possible, because a mount may still know the old inodes.
         let last = self.sup.snapshots.last_slot;
         let mut slots = (last + 1..=SLOT_MAX).chain(1..=last);
         let slot = slots.find(|slot| all.iter().all(|s| s.slot != *slot));
-        let slot = slot.filter(|_| alike.count() < limit);
+        let slot = slot.filter(|_| alike.count() < SNAPSHOTS_MAX);
         let snapshot = Snapshot {
             id: self.index,
             name: name.into(),
@@ -89,7 +83,7 @@ impl Execution<'_, '_> {
     /// Makes a snapshot unreadable.  `purge_snapshot` frees its space afterwards.
     pub(in crate::fs) fn drop_snapshot(&mut self, id: u64) -> OpResult<()> {
         let mut snapshot = get(self.tx, id)?.ok_or(FsError::NotFound)?;
-        if !may_drop(self.tx, &snapshot)? {
+        if !may_drop(self.tx, &snapshot)? || holds(self.tx, id)?.is_some() {
             return Err(FsError::Busy.into());
         }
         snapshot.is_dropped = true;

@@ -43,12 +43,17 @@
 //! | `version` | keys and values of versions; reading records as of a snapshot |
 //! | `tree` | the files of one snapshot |
 //! | `manage` | take, drop, pin, schedules |
+//! | `hold`, `early_drop` | keeping snapshots from being dropped; dropping them for lack of space |
+//! | `early_copy` | freeing the copies of a truncation that has failed |
 //! | `preserve`, `copy` | saving versions of records; of extents |
 //! | `kept`, `purge` | hidden inodes and space accounting; freeing dropped snapshots |
 //! | `forecast` | how much space dropping would free |
 
 mod copy;
+mod early_copy;
+mod early_drop;
 mod forecast;
+mod hold;
 mod kept;
 mod manage;
 mod preserve;
@@ -57,8 +62,11 @@ mod tree;
 mod version;
 
 pub(super) use copy::Overwrite;
-pub use copy::{is_copy, next_to_copy, COPY_BIT};
+pub use copy::{fits_copies, is_copy, next_to_copy, COPY_BIT};
+pub use early_copy::{early_copies, has_early_copies, EarlyCopies};
+pub use early_drop::{early_drops, grace, graces_of_droppable, EarlyDrops};
 pub use forecast::{freed_by, kept_by};
+pub use hold::{holds, Holds};
 pub use tree::{Location, Tree};
 
 use super::inode_set::InodeSet;
@@ -144,6 +152,11 @@ fn quotas(v: &View<'_>, id: Option<u64>) -> MetaResult<Vec<TreeQuota>> {
 pub fn is_pinned(v: &View<'_>, snapshot: &Snapshot) -> MetaResult<bool> {
     let live = session::holders(v)?;
     Ok(snapshot.pins.iter().any(|(s, _)| live.contains(s)))
+}
+
+/// Whether the snapshot is pinned or held.
+pub fn is_protected(v: &View<'_>, snapshot: &Snapshot) -> MetaResult<bool> {
+    Ok(is_pinned(v, snapshot)? || holds(v, snapshot.id)?.is_some())
 }
 
 /// Whether the `removal_reserve` was free when the snapshots began.  A temporary snapshot does not

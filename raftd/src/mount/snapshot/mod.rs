@@ -33,13 +33,13 @@ use super::request::{run_or_spawn, wait};
 use super::waiting::describe;
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
-use crate::fs::OpResult;
+use crate::fs::{identity, OpResult};
 use crate::meta::{Meta, View};
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{encode, split_ino};
+use common::snapshot::{encode, split_ino, BackupOp};
 use futures_util::FutureExt;
 use reader::{find_slot, Reader};
 pub use reader::{ReadError, Source};
@@ -82,6 +82,10 @@ pub fn answer(source: &impl Source, op: &FsOp) -> Answer {
             with_data,
         } => data(encode(&of(dir).list(after, with_data)?)?, &mut bulk),
         FsOp::SnapshotQuotas { root } => data(encode(&of(root).quotas()?)?, &mut bulk),
+        FsOp::Backup(BackupOp::Origin { dir }) => {
+            let origin = identity::origin(&source.meta().read(), split_ino(dir).1);
+            FsRep::Origin(origin.map_err(reader::read_error)?)
+        }
         _ => return Err(FsError::Unsupported.into()),
     };
     Ok((reply, bulk))
@@ -126,16 +130,24 @@ impl Client {
         match op {
             _ if !self.is_dfsctl() => self.conf.snapshots.is_some(),
             FsOp::OpenSnapshot(_) | FsOp::ListTree { .. } | FsOp::SnapshotQuotas { .. } => true,
+            FsOp::Backup(_) => true,
             _ => op.is_read_only() && describe(op).is_some_and(has_slot),
         }
     }
 
     pub(super) fn serve_snapshot(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        if let FsOp::OpenSnapshot(which) = op {
-            // On the channel's thread, so that no pin is proposed after the client is detached.
-            let opened = wait(self.open_snapshot(id, which, deadline));
-            return self.reply(id, self.applied(), opened);
-        }
+        // On the channel's thread, so that nothing is proposed after the client is detached.
+        let reply = |result| self.reply(id, self.applied(), result);
+        let op = match op {
+            FsOp::OpenSnapshot(which) => {
+                return reply(wait(self.open_snapshot(id, which, deadline)))
+            }
+            FsOp::Backup(_) if !self.is_dfsctl() => return reply(Err(FsError::NoPermission)),
+            FsOp::Backup(op) if !matches!(op, BackupOp::Origin { .. }) => {
+                return reply(wait(self.commit_backup_op(op, deadline)))
+            }
+            op => op,
+        };
         let client = self.clone();
         run_or_spawn(async move {
             let needs_barrier = !client.is_dfsctl() && browse::reads_top(&op);

@@ -16,6 +16,7 @@
 
 use super::reader::read_error;
 use crate::env::clock::Instant;
+use crate::fs::identity;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::mount::{Client, FsResult, Mounts};
@@ -24,10 +25,21 @@ use crate::session::delegation::RecallKind;
 use common::ctl::Wait;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::msg::FsRep;
-use common::snapshot::{is_valid_name, join_ino, OpenSnapshot, OpenedSnapshot, SnapshotKind};
+use common::snapshot::{
+    is_valid_name, join_ino, BackupOp, OpenSnapshot, OpenedSnapshot, SnapshotKind,
+};
+use common::transaction::TreePath;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+
+/// A hold records at most so many bytes of a path.
+const HOLD_PATH_MAX: usize = 4096;
+
+fn bounded(mut path: TreePath) -> TreePath {
+    path.0.truncate(HOLD_PATH_MAX);
+    path
+}
 
 impl Client {
     pub(super) async fn open_snapshot(
@@ -45,7 +57,13 @@ impl Client {
                 self.while_quorum(self.commit_pin(op, deadline)).await?;
                 snapshot
             }
-            OpenSnapshot::New(name) => self.take(id, name, SnapshotKind::Named, deadline).await?,
+            OpenSnapshot::New(name) => {
+                let kind = match self.mounts.store.cluster_version() >= identity::SINCE {
+                    true => SnapshotKind::Undo,
+                    false => SnapshotKind::Named,
+                };
+                self.take(id, name, kind, deadline).await?
+            }
             OpenSnapshot::Temporary => {
                 let session = self.mounts.proposer.session().ok_or(FsError::NoQuorum)?;
                 let name = format!("tmp-{session}-{}-{id}", self.id.0);
@@ -58,11 +76,31 @@ impl Client {
             .insert(snapshot.slot, snapshot.id);
         Ok(FsRep::Snapshot(Box::new(OpenedSnapshot {
             cluster: self.mounts.store.identity().cluster.clone(),
+            identity: identity::get(&self.mounts.store.meta().read()).map_err(read_error)?,
             name: snapshot.name,
             index: snapshot.id,
             time: snapshot.time,
             root: join_ino(snapshot.slot, InodeNo::ROOT),
         })))
+    }
+
+    /// Commits a request of a backup command, unless it only reads.
+    pub(super) async fn commit_backup_op(&self, op: BackupOp, deadline: Instant) -> FsResult {
+        let op = match op {
+            BackupOp::BeginRestore { source, to } => Op::BeginRestore {
+                source,
+                to: bounded(to),
+            },
+            BackupOp::EndRestore { to } => Op::EndRestore { to: bounded(to) },
+            BackupOp::SetOrigin { dir, cluster } => Op::SetOrigin { dir, cluster },
+            BackupOp::Origin { .. } | BackupOp::ShowSnapshots => return Err(FsError::Invalid),
+        };
+        if self.mounts.store.cluster_version() < identity::SINCE {
+            return Err(FsError::Unsupported);
+        }
+        let limit = deadline.saturating_duration_since(Instant::now());
+        self.mounts.proposer.commit(op, limit).await?;
+        Ok(FsRep::Done)
     }
 
     fn find_snapshot(&self, name: &str) -> FsResult<Snapshot> {

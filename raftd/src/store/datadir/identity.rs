@@ -26,9 +26,10 @@
 //!
 //! Formats 5, 12 and 13 were released; regress/formats has samples.  Every format from 5 on
 //! can be opened (`migrate`).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
-//! indirect writes, and 13 has a log that replays by the delegation rules of cluster version 16.
+//! indirect writes, 13 has a log that replays by the delegation rules of cluster version 16, and
+//! 14 the log entries and records of version 17.
 //!
-//! A directory is raised to FORMAT when its node applies cluster version FORMAT_SINCE.
+//! A directory is raised to the format of a cluster version when its node applies that version.
 //!
 //! While the directory is being created, the file is named `identity.new`.  A directory without
 //! `identity` has therefore never been used, and the next start initializes it again.
@@ -52,14 +53,12 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The newest directory format.  It increases when an older raftd could not use the directory.
-pub const FORMAT: u32 = 13;
+pub const FORMAT: u32 = 14;
 /// The format of the first release.
 const OLDEST_FORMAT: u32 = 5;
 /// From this format on, only the number in `identity` changes.
 pub(crate) const FIRST_COMPLETE_FORMAT: u32 = 10;
-/// The cluster version (peer/handshake.rs) from which a directory has FORMAT.
-pub const FORMAT_SINCE: u16 = 16;
-/// The format below that version.
+/// The format below cluster version 16.
 const LAST_FORMAT: u32 = 12;
 const TITLE: &str = "dfsd data directory";
 pub(crate) const IDENTITY: &str = "identity";
@@ -71,6 +70,15 @@ const LOCK_POLL: Duration = Duration::from_millis(20);
 const PARTS: [&str; 4] = ["wal", "meta", "data", "tmp"];
 /// The most bytes that are read of an identity file.
 const IDENTITY_MAX: u64 = 4096;
+
+/// The format that a cluster version (peer/handshake.rs) needs.
+pub fn format_for(cluster_version: u16) -> u32 {
+    match cluster_version {
+        ..=15 => LAST_FORMAT,
+        16 => 13,
+        17.. => FORMAT,
+    }
+}
 
 /// The contents of the identity file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,7 +185,7 @@ pub(crate) fn lock_with(dir: &Path, mut file: File) -> Result<Flock<File>, Store
 /// Initializes the data directory, removing whatever an interrupted attempt has left.
 fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     let identity = StoreIdentity {
-        // A new log starts below FORMAT_SINCE.
+        // A new log starts below cluster version 16.
         format: LAST_FORMAT,
         node,
         store: StoreId(random_u64().map_err(at(dir))?.max(1)),

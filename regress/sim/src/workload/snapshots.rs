@@ -77,7 +77,7 @@ impl Workload {
         match below(10) {
             0 => {
                 let (period, keep) = (PERIOD, range(0..=2) as u32);
-                let request = CtlReq::SetSchedule(Schedule { period, keep });
+                let request = CtlReq::SetSchedule(Schedule { period, keep }, None);
                 command(host, request, "op: snapshot schedule").map(drop)
             }
             1 => self.dfsctl(host, |caller| caller.read_snapshot(OpenSnapshot::Temporary)),
@@ -124,7 +124,9 @@ impl Workload {
         for reply in replies.or(Err(Error::NotExecuted))? {
             match reply {
                 CtlRep::Snapshot(snapshot) => match snapshot.state {
-                    SnapshotState::Ready | SnapshotState::InUse => names.push(snapshot.name),
+                    SnapshotState::Ready | SnapshotState::InUse | SnapshotState::Held => {
+                        names.push(snapshot.name)
+                    }
                     SnapshotState::Temporary | SnapshotState::Dropping => {}
                 },
                 CtlRep::Schedule(_) | CtlRep::SnapshotTotals(_) | CtlRep::End => {}

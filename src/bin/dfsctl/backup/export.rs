@@ -132,6 +132,11 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let survey = source.survey(session)?;
     let begin = Begin {
         cluster: tree.cluster.clone(),
+        id: tree.identity.map(|identity| identity.id),
+        origin: match tree.find(session, &top)? {
+            Some(top) => super::tree::origin(session, top.attr.ino)?,
+            None => None,
+        },
         snapshot: tree.name.clone(),
         index: tree.index,
         path: top.0,

@@ -44,6 +44,7 @@ use super::acl;
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use common::fs::{Attr, Time, S_IFMT};
+use common::identity::ClusterId;
 use common::xattr::{ACL_ACCESS, ACL_DEFAULT};
 use std::fmt::{self, Write};
 use std::str::FromStr;
@@ -77,6 +78,10 @@ pub type Xattr = (Vec<u8>, Vec<u8>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Begin {
     pub cluster: String,
+    /// The identity of that cluster, if it has one.
+    pub id: Option<ClusterId>,
+    /// The cluster from whose archive the tree was imported there, if any.
+    pub origin: Option<ClusterId>,
     pub snapshot: String,
     /// The log index of the snapshot.
     pub index: u64,
@@ -139,6 +144,9 @@ impl Begin {
     pub fn encode(&self) -> Vec<u8> {
         let mut text = format!("{MAGIC} {VERSION}\n");
         let _ = writeln!(text, "cluster {}", quote(self.cluster.as_bytes()));
+        for (key, id) in [("id", self.id), ("origin", self.origin)] {
+            let _ = id.map(|id| writeln!(text, "{key} {id}"));
+        }
         let _ = writeln!(text, "snapshot {}", quote(self.snapshot.as_bytes()));
         let _ = writeln!(text, "index {}\npath {}", self.index, quote(&self.path));
         if let Some(base) = &self.base {
@@ -170,6 +178,8 @@ impl Begin {
         let name = |value: &str| escape(&unquote(value.as_bytes()));
         match key {
             "cluster" => self.cluster = name(value),
+            "id" => self.id = Some(value.parse().ok()?),
+            "origin" => self.origin = Some(value.parse().ok()?),
             "snapshot" => self.snapshot = name(value),
             "index" => self.index = value.parse().ok()?,
             "path" => self.path = unquote(value.as_bytes()),

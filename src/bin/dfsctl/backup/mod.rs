@@ -46,7 +46,7 @@ use std::process::ExitCode;
 
 pub const DIFF: &str = "snapshot diff old [new] [path]";
 pub const EXPORT: &str = "export [-kS] [-f snapshot] [-i base] [path]";
-pub const IMPORT: &str = "import [-i] path";
+pub const IMPORT: &str = "import [-fin] [path]";
 pub const MIRROR: &str = "mirror [-f snapshot] path directory";
 pub const RESTORE: &str = "snapshot restore [-dn] name path [to]";
 

@@ -20,8 +20,11 @@ use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::{unexpected_reply, Session};
 use common::fs::{Attr, FsError, InodeNo, ReqId, Time, NAME_MAX, S_IFMT};
+use common::identity::{ClusterId, ClusterIdentity};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{self, OpenSnapshot, TreeEntry, TreeFile, TreePage, SNAPSHOTS_MAX};
+use common::snapshot::{
+    self, BackupOp, OpenSnapshot, TreeEntry, TreeFile, TreePage, SNAPSHOTS_MAX,
+};
 use common::transaction::TreePath;
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -45,6 +48,7 @@ pub struct Node {
 pub struct Tree {
     pub root: InodeNo,
     pub cluster: String,
+    pub identity: Option<ClusterIdentity>,
     pub name: String,
     pub index: u64,
     pub time: Time,
@@ -142,6 +146,7 @@ impl Tree {
                 return Ok(Tree {
                     root: opened.root,
                     cluster: opened.cluster,
+                    identity: opened.identity,
                     name: opened.name,
                     index: opened.index,
                     time: opened.time,
@@ -226,6 +231,16 @@ pub fn lookup(session: &mut Session, parent: InodeNo, name: &[u8]) -> Outcome<Op
         Ok(_) => Err(unexpected_reply()),
         Err(FsError::NotFound) => Ok(None),
         Err(e) => Err(Failure::error(e)),
+    }
+}
+
+/// The cluster whose archive was imported into `dir`, if that is known.
+pub fn origin(session: &mut Session, dir: InodeNo) -> Outcome<Option<ClusterId>> {
+    match session.call(FsOp::Backup(BackupOp::Origin { dir }))? {
+        Ok(FsRep::Origin(cluster)) => Ok(cluster),
+        Ok(_) => Err(unexpected_reply()),
+        // Damage to this record must not prevent a backup.
+        Err(_) => Ok(None),
     }
 }
 
