@@ -13,7 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# snapspace.sh: when space is short, scheduled snapshots are dropped if that frees some.
+# snapspace.sh: when space is short, scheduled snapshots are dropped after their grace time, if
+# that ends the shortage; never the newest, or a held one.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

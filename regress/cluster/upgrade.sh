@@ -24,7 +24,7 @@ OLD=${OLD:-$TOP/target/before}
 [ "$(uname -s)" = Linux ] || skip "needs /proc and cluster-wide locks"
 [ -x "$OLD/dfsd" ] || skip "the last release is not built: sh regress/before"
 
-# Of the last release.  This one has the same, so a node can go back even after all are upgraded.
+# Of the last release.  A node can go back until all are upgraded.
 OLD_FORMAT=13 OLD_VERSION=16
 LOCKER=$TOP/regress/cluster/upgrade.py
 
@@ -159,12 +159,13 @@ under_writers restart 2 new
 mixed 2 1 4 old
 mixed 1 2 5 new
 under_writers restart 3 new
+under_writers restart 2 old
 under_writers restart 1 new
+refused 1 "until all nodes are upgraded" snapshot hold large1
 for n in $NODE_LIST; do
 	has_old_version "$n" || fail "$(dfsctl "$n" status)"
 	grep -qx "format $OLD_FORMAT" "$CLUSTER/n$n/db/identity" || fail "node $n cannot go back"
 done
-under_writers restart 1 old
 for pid in $holders; do
 	kill "$pid"
 	wait "$pid" || fail "an open file did not survive"
@@ -173,8 +174,18 @@ check_locks free
 
 # Both elections need a vote of each release.
 writer failover "$(mnt 3)/shared"
-kill_leader 2 old
-kill_leader 1 new
+kill_leader 1 old
+kill_leader 2 new
+
+# The last upgrade raises the version, and the cluster gets its identity.
+has_identity() { dfsctl "$1" export /held1 | tar -xOf - .dfsd/begin | grep -q "^id "; }
+writer raise "$(mnt 2)/shared"
+restart 1 new
+for n in $NODE_LIST; do
+	must_within "$LIMIT" has_identity "$n"
+done
+dfsctl 1 snapshot hold large1 || fail "hold"
+writer_goes_on raise 5
 writers_stop
 
 # The members know each other now, so dfsd.conf needs neither peers nor the secret.
@@ -185,7 +196,7 @@ for n in $NODE_LIST; do
 	start "$n" new
 	ctl wait "$n" || fail "node $n without peers"
 done
-for name in $written failover; do
+for name in $written failover raise; do
 	writer_no_error "$name"
 	writer_kept "$name" "$(mnt 2)/shared" || fail "see above"
 done

@@ -161,7 +161,7 @@ async fn hello_and_frames() {
         let cause = caller.err().expect("refused").to_string();
         assert_eq!(
             cause,
-            "handshake: peer has versions 15 to 15, need 16 to 16"
+            "handshake: peer has versions 15 to 15, need 16 to 17"
         );
     }
     samples.finish();

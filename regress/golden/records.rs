@@ -24,7 +24,7 @@ use crate::samples::{hex, Samples};
 use common::ctl::MemberRole;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
-use common::snapshot::{Schedule, SnapshotKind};
+use common::snapshot::{ClusterId, Grace, Schedule, SnapshotKind};
 use common::transaction::{Access, Condition, Expect, Step, Transaction, TreePath, Version};
 use common::xattr::{XattrMode, ACL_DEFAULT};
 use raftd::fs::apply::{apply, apply_acknowledged, init};
@@ -618,6 +618,47 @@ fn transactions(log: &mut Log) {
     log.by(s, op);
 }
 
+/// The entries from here on need cluster version 17.
+fn identity(log: &mut Log) {
+    log.leader(Op::SetClusterVersion(17));
+    log.leader(Op::SetClusterId(ClusterId([1, 2])));
+    let s = log.start(1, 200);
+    log.file(s, "generation");
+    let cluster = Some(ClusterId([3, 4]));
+    log.by(s, Op::SetOrigin { dir: ROOT, cluster });
+}
+
+fn holds(log: &mut Log) {
+    let s = log.start(1, 201);
+    let ino = log.file(s, "truncated");
+    log.entry(Some(s), write(ino, WriteAt::Offset(0)), &[1; 5000]);
+    let (period, grace) = (3600, Grace::Seconds(60));
+    log.leader(Op::SetGrace { period, grace });
+    let scheduled = SnapshotKind::Scheduled { period };
+    let kinds = [scheduled, scheduled, SnapshotKind::Undo];
+    let [id, ..] = kinds.map(|kind| {
+        let (name, pin) = (format!("s{}", log.index), None);
+        log.leader(Op::TakeSnapshot { name, kind, pin })
+    });
+    let (start, end) = (0, 5000);
+    log.by(s, Op::CopyExtents { ino, start, end });
+    log.leader(Op::FreeCopies { ino });
+    let to = || TreePath("/www".into());
+    log.by(
+        s,
+        Op::BeginRestore {
+            source: id,
+            to: to(),
+        },
+    );
+    log.by(s, Op::HoldSnapshot { id, is_held: true });
+    log.by(s, Op::EndRestore { to: to() });
+    log.by(s, Op::HoldSnapshot { id, is_held: false });
+    log.leader(Op::AnnounceDrops(vec![id]));
+    log.leader(Op::DropEarly(vec![id]));
+    log.leader(Op::DismissDrops);
+}
+
 fn script(log: &mut Log) {
     let (node, nonce, lease) = (NodeId(1), 1, LEASE);
     log.leader(Op::OpenSession { node, nonce, lease });
@@ -647,6 +688,8 @@ fn script(log: &mut Log) {
     tmpfiles(log);
     whiteouts(log);
     groups(log);
+    identity(log);
+    holds(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

@@ -16,7 +16,8 @@
 
 use super::snapshot_model::Model;
 use super::*;
-use common::snapshot::{Schedule, SnapshotKind, SNAPSHOTS_MAX};
+use common::snapshot::{Grace, Schedule, SnapshotKind, SNAPSHOTS_MAX};
+use common::transaction::TreePath;
 use raftd::fs::extent::EXTENT_BYTES;
 use raftd::fs::snapshot;
 
@@ -320,6 +321,115 @@ fn a_long_truncation_is_prepared_in_steps() {
 }
 
 #[test]
+fn a_failed_truncation_frees_the_copies_that_no_change_has_needed() {
+    let mut m = Model::new();
+    let ino = m.create("f");
+    for extent in 0..100 {
+        m.write(ino, extent * EXTENT_BYTES, b"old").unwrap();
+    }
+    m.take();
+    m.write(ino, 0, b"before").unwrap();
+    let copy = |m: &mut Model| {
+        for _ in 0..10 {
+            let (start, end) = (0, u64::MAX);
+            m.run(Op::CopyExtents { ino, start, end }, b"").unwrap();
+        }
+    };
+    copy(&mut m);
+    m.write(ino, 5 * EXTENT_BYTES, b"copied").unwrap();
+    m.write(ino, 90 * EXTENT_BYTES, b"not yet copied").unwrap();
+    m.take();
+    copy(&mut m);
+    assert_eq!(m.kept().files, 82 + 80);
+    while snapshot::has_early_copies(&m.t.meta.read(), ino).unwrap() {
+        m.run(Op::FreeCopies { ino }, b"").unwrap();
+    }
+    // One for each write, and the second early copy of extent 5, which has changed in between.
+    assert_eq!(m.kept().files, 3 + 1);
+    m.compare();
+    m.run(setattr(ino, size(0)), b"").unwrap();
+    m.finish();
+}
+
+#[test]
+fn a_hold_lasts_until_it_is_released_or_its_restores_end() {
+    let mut t = Tree::new();
+    t.op(take("s", SnapshotKind::Named, None)).unwrap();
+    let (id, path) = (t.index, |text: &str| TreePath(text.into()));
+    let begin = |to| Op::BeginRestore { source: id, to };
+    let is_held = |t: &mut Tree, op| {
+        t.op(op).unwrap();
+        t.session(1, t.index);
+        snapshot::holds(&t.meta.read(), id).unwrap().is_some()
+    };
+    assert!(is_held(&mut t, begin(path("/www/a"))) && is_held(&mut t, begin(path("/mail"))));
+    assert_eq!(t.op(Op::DropSnapshot { id }), Err(FsError::Busy));
+    let end = |to| Op::EndRestore { to: path(to) };
+    for to in ["/mail", "/ww", "/www/a/b"] {
+        assert!(is_held(&mut t, end(to)), "{to}");
+    }
+    assert!(!is_held(&mut t, end("/www")));
+    for n in 0..100 {
+        assert!(is_held(&mut t, begin(path(&format!("/{n}")))));
+    }
+    assert!(is_held(&mut t, end("/99")) && !is_held(&mut t, end("/")));
+
+    let hold = |is_held| Op::HoldSnapshot { id, is_held };
+    assert!(is_held(&mut t, hold(true)) && is_held(&mut t, end("/")));
+    assert!(is_held(&mut t, begin(path("/"))) && !is_held(&mut t, hold(false)));
+    t.op(Op::DropSnapshot { id }).unwrap();
+    assert_eq!(t.op(hold(true)), Err(FsError::NotFound));
+}
+
+#[test]
+fn apply_refuses_an_early_drop_of_a_protected_snapshot() {
+    let mut t = Tree::new();
+    let mut new = |name, kind| {
+        t.op(take(name, kind, None)).unwrap();
+        t.index
+    };
+    let every = |period| SnapshotKind::Scheduled { period };
+    let named = new("named", SnapshotKind::Named);
+    let [old, held, source, unannounced, newest] =
+        ["a", "b", "c", "d", "e"].map(|n| new(n, every(1)));
+    let [never, _] = ["f", "g"].map(|name| new(name, every(2)));
+    let (period, grace, is_held, to) = (2, Grace::Never, true, TreePath("/".into()));
+    let protected = [named, held, source, newest, never];
+    t.op(Op::AnnounceDrops([&[old], &protected[..]].concat()))
+        .unwrap();
+    t.op(Op::SetGrace { period, grace }).unwrap();
+    t.op(Op::HoldSnapshot { id: held, is_held }).unwrap();
+    t.op(Op::BeginRestore { source, to }).unwrap();
+    for id in protected.into_iter().chain([unannounced]) {
+        assert_eq!(t.op(Op::DropEarly(vec![old, id])), Err(FsError::Busy));
+    }
+    t.op(Op::DropEarly(vec![old])).unwrap();
+    let drops = snapshot::early_drops(&t.meta.read()).unwrap();
+    assert_eq!((drops.dropped, &drops.last_dropped[..]), (1, "a"));
+    t.op(Op::DismissDrops).unwrap();
+    assert_eq!(
+        snapshot::early_drops(&t.meta.read()).unwrap(),
+        Default::default()
+    );
+}
+
+#[test]
+fn a_repeated_proposal_gets_the_generation_too() {
+    let mut t = Tree::new();
+    t.op(Op::SetClusterVersion(17)).unwrap();
+    assert_eq!(attr_of(t.op(create(ROOT, "old"))).generation, 0);
+    t.op(Op::SetClusterId(common::identity::ClusterId([1, 2])))
+        .unwrap();
+    let cmd = by(t.session(1, 1), 1, 0, create(ROOT, "new"));
+    let Verdict::Done(outcome) = t.apply(&cmd).0 else {
+        panic!("not executed");
+    };
+    assert_eq!(t.apply(&cmd).0, Verdict::Duplicate(Some(outcome.clone())));
+    let attr = attr_of(outcome);
+    assert!(attr.generation != 0 && t.attr(attr.ino) == attr);
+}
+
+#[test]
 fn names_and_limits() {
     use SnapshotKind::*;
     let mut t = Tree::new();
@@ -333,12 +443,13 @@ fn names_and_limits() {
     assert_eq!(t.op(take("0", Named, None)), Err(FsError::Exists));
     assert_eq!(t.op(take("more", Named, None)), Err(FsError::TooManyLinks));
     t.op(take("export", Temporary, None)).unwrap();
+    t.op(take("before-restore", Undo, None)).unwrap();
     t.op(Op::DropSnapshot { id }).unwrap();
     assert_eq!(t.op(Op::DropSnapshot { id }), Err(FsError::NotFound));
     t.op(take("255", Named, None)).unwrap();
     let all = snapshot::list(&t.meta.read()).unwrap();
     let slots = BTreeSet::from_iter(all.iter().map(|s| s.slot));
-    assert_eq!(slots.len(), SNAPSHOTS_MAX + 2);
+    assert_eq!(slots.len(), SNAPSHOTS_MAX + 3);
 
     let mut set = |period, keep| t.op(Op::SetSchedule(Schedule { period, keep }));
     assert_eq!(set(0, 1), Err(FsError::Invalid));

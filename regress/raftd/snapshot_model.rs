@@ -53,6 +53,7 @@ impl Model {
     pub fn new() -> Model {
         let mut t = Tree::new();
         t.op(Op::Trim).unwrap();
+        t.op(Op::SetClusterVersion(17)).unwrap();
         let session = t.session(1, 1);
         let (files, copies) = Default::default();
         Model {
@@ -258,7 +259,7 @@ impl Model {
         self.check_space();
         assert_eq!(self.kept(), Default::default());
         let v = self.t.meta.read();
-        assert!(dump(&v).iter().all(|(key, _)| !b"SBUQ".contains(&key[0])));
+        assert!(dump(&v).iter().all(|(key, _)| !b"SBUQD".contains(&key[0])));
         let inodes = inode::list(&v, ROOT, usize::MAX).unwrap();
         assert!(inodes.iter().all(|(_, inode)| !inode.is_hidden()));
     }
@@ -290,7 +291,7 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
     let bytes = vec![1 + rng.below(255) as u8; 1 + rng.below(12) as usize];
     let (check, kill_priv) = (PermCheck::Kernel, KillPriv::No);
     let ids = Vec::from_iter(m.copies.keys().copied());
-    let op = match rng.below(40) {
+    let op = match rng.below(45) {
         0..=2 if inodes.iter().filter(|(_, i)| i.nlink > 0).count() < 9 => create(dir, name),
         3 if dirs.len() < 5 => mkdir(dir, name),
         4 => link(ino, dir, name),
@@ -330,7 +331,8 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
         21 => Op::UpdateAtime {
             inodes: inodes.iter().map(|(ino, i)| (*ino, i.ctime)).collect(),
         },
-        22 => Op::CopyExtents {
+        40 | 41 => Op::FreeCopies { ino },
+        22 | 42 => Op::CopyExtents {
             ino,
             start: offset(rng),
             end: u64::MAX,

@@ -178,6 +178,7 @@ impl Ops {
                 nlink: 2,
                 uid,
                 gid,
+                generation: dir.generation,
                 ..Attr::default()
             })
         });

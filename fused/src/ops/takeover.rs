@@ -35,7 +35,8 @@ impl Ops {
         let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
         inheritance.for_each(|fact| match fact {
             Fact::Init(_) | Fact::Request { .. } => {}
-            Fact::Inode(saved) => state.inodes.restore(saved),
+            Fact::Inode(saved) => state.inodes.restore(saved, 0),
+            Fact::Directory(saved, generation) => state.inodes.restore(saved, generation),
             Fact::Name { parent, name, ino } => {
                 state.dentries.restore((parent, name.into()), ino, expires)
             }

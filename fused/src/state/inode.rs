@@ -94,6 +94,8 @@ pub struct Inode<W> {
     pub size: u64,
     owner: Option<u32>,
     pub group: Option<u32>,
+    /// The generation that the kernel has for a directory; 0 for other files.
+    pub generation: u32,
     /// The owner was changed remotely.  The kernel may discard newer attributes, so the owner that
     /// it checks against is unknown until it forgets the inode.
     owner_changed: bool,
@@ -133,6 +135,7 @@ impl<W> Default for Inode<W> {
             size: 0,
             owner: None,
             group: None,
+            generation: 0,
             owner_changed: false,
             listed: false,
             kernel_cache: KernelCache::new(),
@@ -164,6 +167,10 @@ impl<W> Inode<W> {
         self.update_atime_due(attr);
         (self.size, self.is_size_unknown) = (attr.size, false);
         self.kind = attr.mode & S_IFMT;
+        if attr.is_dir() && attr.generation != 0 && self.generation != attr.generation {
+            self.generation = attr.generation;
+            self.save();
+        }
         self.record_owner(attr);
         let newest = self.is_newest(index);
         self.index = self.index.max(index);

@@ -173,6 +173,8 @@ pub enum Fact<'a> {
         number: u64,
         bytes: &'a [u8],
     },
+    /// `Inode` with its generation.  The previous release cannot run in a cluster that has those.
+    Directory(SavedInode, u32),
 }
 
 /// A fact without effect, because no handle has that number.

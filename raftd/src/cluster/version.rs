@@ -48,7 +48,7 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// Task: raises the cluster version to the lowest one of this release, and then ends.
 pub async fn raise_to_lowest(consensus: Consensus) {
-    let is_raised = || consensus.store.cluster_version() >= *VERSIONS.start();
+    let is_raised = || consensus.peers.me.has_needed_version();
     let (mut blocked_since, mut warned_of, mut has_proposed) = (None, None, false);
     while !is_raised() {
         let mut pause = POLL_INTERVAL;

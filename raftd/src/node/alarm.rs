@@ -107,6 +107,7 @@ impl Node {
             "drop some with dfsctl snapshot drop",
         );
         let shortage = snapshot::shortage_alarms(&store.meta().read());
+        let shortage = shortage.ok().filter(|_| self.consensus.raft.is_leader());
         for (text, remedy) in shortage.unwrap_or_default() {
             add(Warning, SNAPSHOT, Some(&text), remedy);
         }

@@ -181,6 +181,14 @@ impl LocalNode {
         buf
     }
 
+    /// Whether the cluster version lets this node propose.  A forced recovery needs the newest, which
+    /// a sole member can reach at once: new files must not get the handles of lost ones.
+    pub fn has_needed_version(&self) -> bool {
+        let version = self.store.cluster_version();
+        version >= *VERSIONS.end()
+            || version >= *VERSIONS.start() && self.store.lost_peers().is_none()
+    }
+
     /// The oldest protocol version of this release, or the cluster version if that is higher.
     pub fn lowest_version(&self) -> u16 {
         self.store.cluster_version().max(*VERSIONS.start())

@@ -15,6 +15,7 @@
 """snapcopy.py: the checks of snapcopy.sh, run by nodes.py."""
 
 import errno
+import json
 import os
 import subprocess
 import time
@@ -55,6 +56,13 @@ filler, calm = os.open(f"{A}/filler", os.O_WRONLY | os.O_CREAT), []
 eventually(lambda: leaves_free(96))
 does(1, "snapshot", "take", "old")
 check(64 < free_extents() < extents, free_extents(), extents)
+
+# A truncation that cannot finish takes no space.
+def kept():
+    return json.loads(does(1, "-j", "show", "snapshots"))["kept_bytes"]
+fails(errno.ENOSPC, os.truncate, path, 0)
+check(kept() < MIB, kept())
+
 fd, written = os.open(path, os.O_WRONLY), 0
 def overwrite_all():
     global written

@@ -20,6 +20,7 @@ import os
 import subprocess
 import time
 
+from files import refuses
 from lockers import ctl, dfsctl
 from nodes import CLUSTER, A, check, eventually, fails, get, same
 
@@ -36,13 +37,30 @@ def names():
     return [s["name"] for s in snapshots()]
 
 def scheduled():
-    """Has a schedule take one snapshot, and returns its name."""
-    period = f"{len(taken) + 1}w"
-    run("snapshot", "every", period, "keep", 1)
-    eventually(lambda: any(name.startswith(period) for name in names()))
-    run("snapshot", "every", period, "keep", 0)
-    taken.append(names()[-1])
-    return taken[-1]
+    """Has the schedule take one snapshot, and returns its name."""
+    before = names()
+    os.utime(A)
+    run("snapshot", "every", "1s", "keep", 100)
+    eventually(lambda: set(names()) - set(before))
+    run("snapshot", "every", "1s", "keep", 0)
+    return names()[-1]
+
+def grace(time):
+    run("snapshot", "every", "1s", "keep", 0, "grace", time)
+
+def health():
+    return subprocess.run(dfsctl(1, "health"), capture_output=True, text=True, check=False).stdout
+
+def announces(first, count):
+    more = f" and {count - 1} more" if count > 1 else ""
+    eventually(lambda: f"snapshot {first}{more}: to be dropped after" in health())
+
+def announces_nothing():
+    eventually(lambda: "to be dropped" not in health())
+
+def restart():
+    for command in "stop", "start", "wait":
+        ctl(command, 1)
 
 def space():
     """The capacity, and the free part of it."""
@@ -58,12 +76,11 @@ def leave_free(name, percent):
     capacity, free = space()
     allocate(name, free - capacity * percent // 100)
 
-def settle():
-    """Returns when the leader has considered the present state, which precedes any schedule."""
-    run("snapshot", "drop", scheduled())
-    eventually(lambda: taken[-1] not in names())
+def stays(want):
+    """The list is the same after the leader has had time for two forecasts and the grace time."""
+    end = time.monotonic() + 3.5
+    eventually(lambda: same(names(), want) or time.sleep(0.2) or time.monotonic() > end)
 
-taken = []
 # Even the first report leaves out the reserve and the three segments that the log will have.
 check(space()[0] <= (512 - 4 * 64) * MB, space())
 part = space()[0] // 8
@@ -74,48 +91,78 @@ run("snapshot", "take", "named")
 idle = scheduled()
 os.unlink(f"{A}/shared")
 kept = {}
-for name in "a", "b":
+for name in "a", "b", "c":
     allocate(name, part)
     kept[name] = [scheduled(), scheduled()]
     os.unlink(f"{A}/{name}")
 everything = names()
-same(len(everything), 6)
+same(len(everything), 8)
 
-# The oldest go, until a tenth is free.
+# The oldest that end the shortage are announced, and stay for the grace time.
 leave_free("live", 5)
-eventually(lambda: names() == ["named", *kept["b"]])
-alarm = f"snapshot {kept['a'][1]}: dropped: less than a tenth"
-check(alarm in run("status") and alarm in get(f"{CLUSTER}/n1/log").decode())
-# The freed file is on the disk until the next checkpoint; that must not cost another snapshot.
-shrunk = time.monotonic() + 1.5
-eventually(lambda: time.sleep(0.1) or time.monotonic() > shrunk)
-settle()
-same(names(), ["named", *kept["b"]])
-run("reload")
-check("dropped" not in run("status"))
+announces(idle, 3)
+restart()
+announces(idle, 3)
+same(names(), everything)
 
-# Snapshots stay if a named one would keep their space anyway.
-for name in kept["b"]:
-    run("snapshot", "drop", name)
-ctl("stop", 1)
-ctl("start", 1)
-ctl("wait", 1)
+# A held snapshot is spared, and so are those whose drop then frees nothing.
+run("snapshot", "hold", kept["a"][0])
+announces(kept["a"][1], 3)
+refuses(1, "is held", 1, "snapshot", "drop", kept["a"][0])
+same([s["name"] for s in snapshots() if s["held"] and s["state"] == "held"], [kept["a"][0]])
+
+# The newest of a schedule is spared, although it would end the shortage.
+run("snapshot", "hold", kept["b"][0])
+announces_nothing()
+grace("1s")
+stays(everything)
+
+# A schedule can forbid early drops.
+grace("never")
+run("snapshot", "release", kept["b"][0])
+stays(everything)
+check("to be dropped" not in health())
+
+grace("1s")
+left = ["named", idle, kept["a"][0], *kept["c"]]
+eventually(lambda: names() == left)
+alarm = f"snapshot {kept['b'][1]} and 2 more: dropped: less than a tenth"
+check(alarm in run("status"))
+check(f"snapshot {kept['b'][1]}: dropped" in get(f"{CLUSTER}/n1/log").decode())
+
+# The freed file is on the disk until the next checkpoint; that must not cost another snapshot.
+run("snapshot", "release", kept["a"][0])
+stays(left)
+restart()
+eventually(lambda: alarm in health())
+run("reload")
+eventually(lambda: "dropped" not in health())
+
+# Nothing goes if all that may go would not end the shortage.
+grace("never")
+run("snapshot", "drop", kept["a"][0])
+eventually(lambda: len(names()) == 4)
+restart()
 eventually(lambda: space()[1] > 2 * part)
-run("snapshot", "take", "later")
-useless = scheduled()
-os.unlink(f"{A}/live")
+allocate("small", part // 8)
+scheduled()
+os.unlink(f"{A}/small")
+run("snapshot", "hold", kept["c"][1])
+scheduled()
+everything = names()
 leave_free("more", 5)
-settle()
-same(names(), ["named", "later", useless])
-check(snapshots()[-1]["kept_bytes"] > part)
+grace("1s")
+stays(everything)
+check("to be dropped" not in health())
 
 # Kept space is not mistaken for that of other programs, and dropping works on a full disk.
 fd = os.open(f"{A}/rest", os.O_WRONLY | os.O_CREAT)
 fails(errno.ENOSPC, lambda: [os.posix_fallocate(fd, n * MB, MB) for n in range(512)])
 os.close(fd)
 check("other programs" not in run("status"), run("status"))
-run("snapshot", "drop", "later")
-eventually(lambda: names() == ["named"])
-eventually(lambda: space()[1] > part)
-run("snapshot", "drop", "named")
+grace("never")
+for name in everything:
+    run("snapshot", "release", name)
+    run("snapshot", "drop", name)
 eventually(lambda: names() == [])
+eventually(lambda: space()[1] > part)

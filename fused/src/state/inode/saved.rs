@@ -23,7 +23,7 @@ pub(super) const RETRIES_MAX: u16 = 2000;
 
 impl<W> Inode<W> {
     pub(super) fn save(&mut self) {
-        let fact = Fact::Inode(SavedInode {
+        let saved = SavedInode {
             ino: self.ino,
             nlookup: self.nlookup,
             kind: self.kind,
@@ -31,7 +31,11 @@ impl<W> Inode<W> {
             owner_changed: self.owner_changed,
             orphan: self.orphan,
             has_vnode: self.has_vnode,
-        });
+        };
+        let fact = match self.generation {
+            0 => Fact::Inode(saved),
+            generation => Fact::Directory(saved, generation),
+        };
         self.saved = match self.nlookup {
             0 => Saved::default(),
             _ => fact.save(),
@@ -46,10 +50,11 @@ impl<W> Inode<W> {
 
 impl<W> Inodes<W> {
     /// Adopts an inode of the predecessor, of which the kernel may have cached anything.
-    pub fn restore(&mut self, saved: SavedInode) {
+    pub fn restore(&mut self, saved: SavedInode, generation: u32) {
         let inode = self.get_or_new(saved.ino);
         inode.nlookup = inode.nlookup.max(saved.nlookup);
         inode.kind = inode.kind.max(saved.kind);
+        inode.generation = inode.generation.max(generation);
         let owner = inode.sent_owner();
         inode.owner_changed |= saved.owner_changed || owner.is_some_and(|o| Some(o) != saved.owner);
         (inode.owner, inode.group) = saved.owner.or(owner).unzip();

@@ -19,7 +19,6 @@ use super::Proposer;
 use crate::env::clock::{sleep, sleep_until, tick, timeout, Instant};
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
-use crate::peer::handshake::VERSIONS;
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Proposal};
 use crate::raft::submit::may_write;
@@ -79,8 +78,7 @@ impl Proposer {
             };
             // Any operation may need this version, so none gets a route before it is applied
             // (cluster/version.rs).  Without a route, `send_now` submits nothing either.
-            let version = self.leases.peers.me.store.cluster_version();
-            let leader = leader.filter(|_| version >= *VERSIONS.start());
+            let leader = leader.filter(|_| self.leases.peers.me.has_needed_version());
             stall.probe_if_due(&mut self.window.lock(), Instant::now());
             route = self.update_route(route, leader, term);
             match self.send(&mut route, &mut session_asked).await {

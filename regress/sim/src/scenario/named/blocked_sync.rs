@@ -84,7 +84,7 @@ fn copies_during_blocked_sync() {
     cluster.finish();
 }
 
-fn take_snapshot(cluster: &Cluster) {
+pub(super) fn take_snapshot(cluster: &Cluster) {
     let take = CtlReq::TakeSnapshot("backup".into());
     cluster.retry("snapshot", || cluster.node(1).command(take.clone()));
     // After this checkpoint, a replay no longer rewrites the sources of the copies.
@@ -97,7 +97,7 @@ fn has_journal(host: usize) -> bool {
     names.any(|name| name.to_string_lossy().starts_with("journal"))
 }
 
-fn expect_in_snapshot(cluster: &Cluster, ino: InodeNo) {
+pub(super) fn expect_in_snapshot(cluster: &Cluster, ino: InodeNo) {
     let host = cluster.node(1).host.clone();
     let reader = host.clone().spawn("backup", move || {
         Client::with_dfsctl(&host, secs(30), |client| {

@@ -30,6 +30,7 @@ mod leadership;
 mod members;
 mod mounts;
 mod resync;
+mod snapshots;
 mod test_file;
 
 use super::cluster::Cluster;
@@ -39,7 +40,7 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 8] = [
+    let lists: [&[Scenario]; 9] = [
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
@@ -48,6 +49,7 @@ pub fn all() -> Vec<Scenario> {
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,
         resync::SCENARIOS,
+        snapshots::SCENARIOS,
     ];
     lists.concat()
 }

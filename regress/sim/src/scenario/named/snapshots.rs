@@ -1,0 +1,79 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Scripted tests of the space that snapshots keep.
+
+use super::blocked_sync::{expect_in_snapshot, take_snapshot};
+use super::test_file::{await_that, TestFile, BYTE, OFFSET};
+use super::Scenario;
+use crate::client::Client;
+use crate::scenario::cluster::Cluster;
+use crate::scenario::fault::Fault::Down;
+use crate::scenario::fault::Outage::{Kill, PowerLoss};
+use crate::scenario::formation::Layout;
+use crate::scenario::secs;
+use common::ctl::{CtlRep, CtlReq};
+use common::fs::SetAttr;
+use common::msg::FsOp;
+use raftd::fs::extent::EXTENT_BYTES;
+use std::thread::sleep;
+
+pub const SCENARIOS: &[Scenario] = scenarios![interrupted_truncation,];
+
+/// raftd is killed while it makes the copies for a truncation.  They are freed, and the snapshot
+/// still has the data after a power loss and an overwrite.
+fn interrupted_truncation() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let file = TestFile::create(&cluster, "file");
+    (1..80).for_each(|extent| file.fill_at(extent * EXTENT_BYTES, BYTE));
+    take_snapshot(&cluster);
+    file.expect_readable(1);
+    let before = kept_bytes(&cluster);
+    let (host, ino) = (cluster.node(1).host.clone(), file.ino);
+    let truncation = host.clone().spawn("truncate", move || {
+        let set = SetAttr {
+            size: Some(OFFSET),
+            ..SetAttr::default()
+        };
+        let (early, owner) = (false, None);
+        Client::with_dfsctl(&host, secs(30), |client| {
+            client.wait(client.start(FsOp::Setattr {
+                ino,
+                set,
+                early,
+                owner,
+            }))
+        })
+    });
+    await_that("copy", || kept_bytes(&cluster) > before);
+    cluster.heal(cluster.inject(Down(1, Kill)));
+    _ = truncation.join();
+    file.expect_readable(1);
+    await_that("release of the copies", || {
+        sleep(secs(1));
+        kept_bytes(&cluster) == before
+    });
+    cluster.heal(cluster.inject(Down(1, PowerLoss)));
+    file.fill(!BYTE);
+    expect_in_snapshot(&cluster, file.ino);
+    cluster.finish();
+}
+
+fn kept_bytes(cluster: &Cluster) -> Option<u64> {
+    let records = cluster.node(1).query(CtlReq::ShowSnapshots, secs(5));
+    records.ok()?.iter().find_map(|record| match record {
+        CtlRep::Snapshot(snapshot) if snapshot.name == "backup" => Some(snapshot.kept_bytes),
+        _ => None,
+    })
+}
