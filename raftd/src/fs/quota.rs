@@ -31,7 +31,7 @@ use super::effects::Reply;
 use super::error::OpResult;
 use super::execution::Execution;
 use super::inode::{self, Contents, Inode};
-use super::superblock::{self, QuotaLimit};
+use super::superblock::{self, QuotaLimit, Superblock};
 use crate::meta::schema::{key, key2, QUOTA, QUOTA_SCAN};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
@@ -87,18 +87,23 @@ pub fn low_on_space(v: &View<'_>) -> MetaResult<HashSet<TreeNo>> {
     Ok(low)
 }
 
-/// Total and free space as seen from `dir`: the capacity, reduced by the quotas that apply there.
-pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
-    let sup = superblock::load(v)?;
+/// Total and free space, regardless of quotas.
+pub fn disk_statfs(sup: &Superblock) -> Statfs {
     let (bytes_free, inodes_free) = sup.free().unwrap_or((UNKNOWN_BYTES, UNKNOWN_INODES));
     let charged = sup.charged_blocks().saturating_mul(BLOCK);
     let used = charged.saturating_add(sup.snapshots.kept.size());
-    let mut statfs = Statfs {
+    Statfs {
         bytes: used.saturating_add(bytes_free),
         bytes_free,
         inodes: sup.used_inodes.saturating_add(inodes_free),
         inodes_free,
-    };
+    }
+}
+
+/// Total and free space as seen from `dir`: the capacity, reduced by the quotas that apply there.
+pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
+    let sup = superblock::load(v)?;
+    let mut statfs = disk_statfs(&sup);
     let limit = sup.limit;
     limit.clamp_statfs(&mut statfs, sup.charged_blocks(), sup.used_inodes);
     let tree = inode::get(v, dir)?.map_or(TreeNo::NONE, |inode| inode.tree);

@@ -23,7 +23,7 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::fs::extent::{find_data, find_hole, SearchResult, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
-use crate::fs::{dirent, quota, xattr, OpResult};
+use crate::fs::{dirent, quota, superblock, xattr, OpResult};
 use crate::meta::View;
 use crate::store::fs_error;
 use bytes::Bytes;
@@ -516,6 +516,11 @@ impl Client {
     }
 
     pub(super) fn statfs(&self) -> FsResult {
+        // A restore checks the quotas separately: removed files leave those, but not the disk.
+        if self.is_dfsctl() {
+            let sup = superblock::load(&self.mounts.view()).map_err(fs_error)?;
+            return Ok(FsRep::Statfs(quota::disk_statfs(&sup)));
+        }
         let root = self.to_global_ino(InodeNo::ROOT).unwrap_or(InodeNo::ROOT);
         let statfs = quota::statfs(&self.mounts.view(), root);
         statfs.map(FsRep::Statfs).map_err(fs_error)
