@@ -48,6 +48,15 @@ pub fn getopt(args: impl IntoIterator<Item = OsString>, spec: &str) -> Option<Ar
     Some(Args { options, operands })
 }
 
+/// Quotes `word` if a shell would not take it as it is.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.into(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -21,7 +21,7 @@
 . "$TOP/regress/cluster/health.lib"
 cluster_up 3
 mount_dfs() { mount_n=$1; shift; "$BIN/mount_dfs" -s "$(ctl sock "$mount_n")" "$@"; }
-NO_SPARE="critical: cluster: no redundancy: 2 of 3 voters working, 2 needed: restore node 3$"
+NO_SPARE="critical: cluster: no redundancy: 2 of 3 voters working, 2 needed: bring node 3 back into service$"
 
 for n in $NODE_LIST; do
 	all_well "$n"

@@ -38,7 +38,7 @@ must_within "$LIMIT" dfsctl 1 transfer 1
 fsfreeze -f "$db" || fail "fsfreeze"
 FROZEN="critical: node 3: cannot write for [0-9]* s: the disk does not flush the log: check the disk$"
 for n in 1 3; do
-	reports $n 2 "$FROZEN" "critical: cluster: no redundancy: .*: restore node 3$"
+	reports $n 2 "$FROZEN" "critical: cluster: no redundancy: .*: bring node 3 back into service$"
 done
 fsfreeze -f "$CLUSTER/n2/db" || fail "fsfreeze"
 reports 2 2 "$FROZEN" "critical: node 1: cannot write for [0-9]* s: its changes are not committed: "

@@ -50,6 +50,6 @@ ctl heal || fail "heal"
 all_well 1
 
 ctl kill 2 || fail "kill"
-reports 3 2 "critical: cluster: no redundancy: only node 1 has current file data: restore node 2$"
+reports 3 2 "critical: cluster: no redundancy: only node 1 has current file data: bring node 2 back into service$"
 ctl start 2 || fail "start"
 all_well 2

@@ -35,7 +35,7 @@ refused 1 "in no cluster" quota
 refused 1 "invalid cluster name" init "a b"
 dfsctl 1 init prod || fail "init"
 ctl wait 1 || fail "not current"
-refused 1 "in cluster prod already: stop dfsd and empty" init other
+refused 1 "in cluster prod already: check the machine" init other
 
 random_file "$CLUSTER/data" 300
 mkdir "$(mnt 1)/d" || fail "mkdir"
@@ -89,7 +89,7 @@ must_within "$LIMIT" dfsctl 1 promote 4
 must_within "$LIMIT" votes 2 4
 must_within "$LIMIT" dfsctl 2 demote 4
 must_within "$LIMIT" has_role 2 4 learner
-refused 1 "run dfsctl leave there" remove 4
+refused 1 "the node is up: only a node that is down" remove 4
 
 # One leaves; its directory is no way back, and its number is not used again.
 has_ended() { [ -z "$(ctl pids 2)" ]; }

@@ -30,6 +30,7 @@ runs() {
 }
 said() { grep -q "$1" "$CLUSTER/says" || fail "no \"$1\" in: $(cat "$CLUSTER/says")"; }
 said_nothing() { [ ! -s "$CLUSTER/says" ] || fail "unexpected: $(cat "$CLUSTER/says")"; }
+said_only() { said "$1" && sed -i 1d "$CLUSTER/says" && said_nothing; }
 printed() { [ "$(cat "$CLUSTER/out")" = "$1" ] || fail "not \"$1\": $(cat "$CLUSTER/out")"; }
 members() { [ "$(dfsctl 1 show peers | sed 1d | wc -l)" -eq "$1" ]; }
 tokens() { dfsctl "$1" show tokens | awk 'NR > 1 { print $1 }'; }
@@ -96,7 +97,7 @@ new_token 1
 leave_free 3 30
 refused 3 "disk full: [0-9]* of 48 MB copied.*dfsctl remove 3" join -f "$token"
 refused 3 "stop dfsd.*dfsctl remove 3" leave
-sees_resync() { dfsctl 1 remove 3 2>&1 | grep -q "stop dfsd there first"; }
+sees_resync() { dfsctl 1 remove 3 2>&1 | grep -q "is up and in a resync"; }
 must_within "$LIMIT" sees_resync
 ctl stop 3 || fail "stop"
 runs 1 remove 3
@@ -175,7 +176,7 @@ runs 1 demote 4
 said "$TWO"
 printed ok
 runs 1 demote 2
-said_nothing
+said_only "node 2 .* is to lose its vote; 1 voter would remain"
 runs 1 promote 2
 said "$TWO"
 runs 1 promote 4
@@ -196,7 +197,7 @@ runs 4 join -w "$token"
 said_nothing
 rm "$(mnt 1)/large" || fail "rm"
 runs 4 leave
-said_nothing
+said_only "node 5 is to leave the cluster permanently"
 
 echo "token for a lost node"
 ctl kill 3 || fail "kill"
@@ -232,4 +233,4 @@ said "was a static member: remove its peer statement"
 token=$(cat "$CLUSTER/out")
 rm -rf "$CLUSTER/n3/db"
 ctl start 3 || fail "start"
-refused 3 "remove cluster, node and peer" join "$token"
+refused 3 "dfsd.conf has cluster, node and peer" join "$token"

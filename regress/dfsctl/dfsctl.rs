@@ -24,6 +24,7 @@ mod health;
 mod restart;
 
 use common::conf::MountId;
+use common::ctl::audit::AuditReq;
 use common::ctl::hook::{CtlHook, HookState};
 use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals, SnapshotState};
 use common::ctl::{
@@ -33,7 +34,7 @@ use common::ctl::{
 };
 use common::fs::{FsError, InodeNo, NodeId};
 use common::hook::{HookEvent, HookResult};
-use common::imsg::Imsgbuf;
+use common::imsg::{ImsgError, Imsgbuf};
 use common::lock::{LockKind, LockRange};
 use common::snapshot::Grace;
 use std::ffi::OsStr;
@@ -55,20 +56,46 @@ impl Socket {
 
     /// Runs `client` and answers its requests in order.  Returns the requests and its output.
     fn serve(&self, client: &mut Command, answers: &[&[CtlRep]]) -> (Vec<CtlReq>, Output) {
+        self.serve_except(client, answers, |_| false)
+    }
+
+    /// Answers the request `req`.  If that is a change, dfsctl gets no figures for its notice.
+    fn serve_one(&self, client: &mut Command, req: &CtlReq, rep: CtlRep) -> (Vec<CtlReq>, Output) {
+        let fails = match req.is_show() {
+            true => |_: &CtlReq| false,
+            false => CtlReq::is_show,
+        };
+        self.serve_except(client, &[&[rep]], fails)
+    }
+
+    /// Like `serve`, but the requests that `fails` selects only get an error.
+    fn serve_except(
+        &self,
+        client: &mut Command,
+        answers: &[&[CtlRep]],
+        fails: fn(&CtlReq) -> bool,
+    ) -> (Vec<CtlReq>, Output) {
         let _ = fs::remove_file(&self.0);
         let listener = UnixListener::bind(&self.0).expect("bind");
         let answers: Vec<Vec<CtlRep>> = answers.iter().map(|a| a.to_vec()).collect();
         let server = thread::spawn(move || {
-            let (stream, _) = listener.accept().expect("accept");
-            let mut channel = Imsgbuf::<CtlRep, CtlReq>::new(stream.into(), CTL_FRAME_MAX);
-            let mut asked = Vec::new();
-            let mut answers = answers.into_iter();
-            while let Some(imsg) = channel.recv_blocking().expect("imsg") {
-                asked.push(imsg.msg);
-                for rep in answers.next().expect("a question too many") {
-                    channel.compose(&rep, 0, None, &[]).expect("compose");
+            let (mut asked, mut answers) = (Vec::new(), answers.into_iter());
+            let mut goes_on = true;
+            while std::mem::take(&mut goes_on) {
+                let (stream, _) = listener.accept().expect("accept");
+                let mut channel = Imsgbuf::<CtlRep, CtlReq>::new(stream.into(), CTL_FRAME_MAX);
+                while let Some(req) = next_request(&mut channel).expect("imsg") {
+                    goes_on = fails(&req);
+                    let answer = match goes_on {
+                        true => vec![CtlRep::Result(CtlResult::Failed)],
+                        false => answers.next().expect("a question too many"),
+                    };
+                    asked.extend((!goes_on).then_some(req));
+                    for rep in answer {
+                        channel.compose(&rep, 0, None, &[]).expect("compose");
+                    }
+                    channel.flush_blocking().expect("write");
                 }
-                channel.flush_blocking().expect("write");
             }
             asked
         });
@@ -76,6 +103,23 @@ impl Socket {
         // Unblock the server in case the client never connected.
         drop(UnixStream::connect(&self.0));
         (server.join().expect("server"), output)
+    }
+}
+
+/// Skips the login name, which has no reply.
+fn next_request(channel: &mut Imsgbuf<CtlRep, CtlReq>) -> Result<Option<CtlReq>, ImsgError> {
+    match channel.recv_blocking()?.map(|imsg| imsg.msg) {
+        Some(CtlReq::Audit(AuditReq::Login(_))) => next_request(channel),
+        other => Ok(other),
+    }
+}
+
+/// The standard error of a command, without the notice that precedes a destructive one as root.
+fn without_notice(out: &Output) -> String {
+    let all = text(&out.stderr);
+    match all.split_once('\n') {
+        Some((notice, rest)) if notice.contains(" is to ") => rest.into(),
+        _ => all,
     }
 }
 
@@ -493,7 +537,7 @@ fn membership_commands() {
     ];
     for (words, req) in cases {
         let no = CtlRep::Error("not now".into());
-        let (asked, out) = socket.serve(&mut dfsctl(&socket.0, words), &[&[no]]);
+        let (asked, out) = socket.serve_one(&mut dfsctl(&socket.0, words), &req, no);
         assert_eq!(asked, std::slice::from_ref(&req), "{words:?}");
         // A token is a secret.
         let words = if words.contains(&"join") || words.contains(&"revoke") {
@@ -502,7 +546,7 @@ fn membership_commands() {
             words
         };
         let said = format!("dfsctl: {}: not now\n", words.join(" "));
-        assert_eq!((out.status.code(), text(&out.stderr)), (Some(1), said));
+        assert_eq!((out.status.code(), without_notice(&out)), (Some(1), said));
     }
     let token = CtlRep::Token("8a1f".into());
     let (_, out) = socket.serve(&mut dfsctl(&socket.0, &["token"]), &[&[token]]);
@@ -589,7 +633,7 @@ fn commands_may_be_abbreviated() {
         } else {
             CtlRep::Result(CtlResult::Ok)
         };
-        let (asked, out) = socket.serve(&mut dfsctl(&socket.0, words), &[&[answer]]);
+        let (asked, out) = socket.serve_one(&mut dfsctl(&socket.0, words), &req, answer);
         assert_eq!(asked, std::slice::from_ref(&req), "{words:?}");
         if !req.is_show() {
             assert_eq!(text(&out.stdout), "ok\n");
@@ -665,7 +709,7 @@ fn lock_runs_a_command() {
 fn errors() {
     let nowhere = Path::new("/nonexistent/dfsd.sock");
     let mut all = String::new();
-    let cases: [&[&str]; 21] = [
+    let cases: [&[&str]; 23] = [
         &[],
         &["cancel"],
         &["cancel", "x"],
@@ -682,6 +726,8 @@ fn errors() {
         &["quota", "-d", "-b1", "/"],
         &["quota", "-b", "1,5G", "/"],
         &["init", "prod", "myhost"],
+        &["init", "192.0.2.1"],
+        &["init", "--version"],
         &["address", "1", "::1", "0"],
         &["quota", "-i", "16777216T", "/"],
         &["quota", "/", "/"],
@@ -747,7 +793,7 @@ fn quota_options() {
             false => CtlRep::Result(CtlResult::Ok),
         };
         let mut command = dfsctl(&socket.0, words);
-        let (asked, _) = socket.serve(command.current_dir("/usr"), &[&[answer]]);
+        let (asked, _) = socket.serve_one(command.current_dir("/usr"), &req, answer);
         assert_eq!(asked, [req], "{words:?}");
     }
     let mut all = String::new();
@@ -776,12 +822,13 @@ fn arguments_need_not_be_utf8() {
     socket.0.as_mut_os_string().push(OsStr::from_bytes(b"\xff"));
     let path = OsStr::from_bytes(b"/caf\xe9");
 
-    let refusal = [CtlRep::Result(CtlResult::NoQuota)];
+    let refusal = CtlRep::Result(CtlResult::NoQuota);
     let mut quota = dfsctl(&socket.0, &["quota", "-d"]);
-    let (asked, out) = socket.serve(quota.arg(path), &[&refusal]);
-    assert_eq!(asked, [CtlReq::DropQuota(path.into())]);
+    let req = CtlReq::DropQuota(path.into());
+    let (asked, out) = socket.serve_one(quota.arg(path), &req, refusal);
+    assert_eq!(asked, [req]);
     let want = "dfsctl: quota -d /caf\u{fffd}: has no quota\n";
-    assert_eq!(text(&out.stderr), want);
+    assert_eq!(without_notice(&out), want);
 
     let mut lock = dfsctl(&socket.0, &["lock"]);
     lock.arg(path).arg("echo").arg(path);
@@ -816,7 +863,7 @@ fn control_characters_are_escaped() {
         let cases: [(&[&str], &[CtlRep]); 4] = [
             (&["status"], &records),
             (&["-j", "status"], &records),
-            (&["leave"], &[CtlRep::Error(name.clone())]),
+            (&["reload"], &[CtlRep::Error(name.clone())]),
             (&["token"], &[CtlRep::Token(name.clone())]),
         ];
         for (words, answer) in cases {
@@ -837,6 +884,26 @@ fn help_and_version() {
     for word in ["help", "-h", "--help"] {
         must_be("help.ok", &run(&[word]));
     }
+    let list = run(&["help"]);
+    assert_eq!(run(&["help", "frob"]), list);
+    let entries = list.lines().filter_map(|line| line.strip_prefix("  "));
+    for entry in entries.filter(|entry| !entry.starts_with(' ')) {
+        let is_group = ["log ", "show ", "snapshot "]
+            .iter()
+            .any(|g| entry.starts_with(g));
+        let name = Vec::from_iter(entry.split(' ').take(1 + usize::from(is_group)));
+        let usage = run(&[&["help"], &name[..]].concat());
+        let synopsis = entry.split("  ").next().expect("synopsis");
+        assert!(
+            usage.starts_with(&format!("usage: dfsctl {synopsis}\n\n")),
+            "{usage}"
+        );
+        let operand: &[&str] = if name == ["help"] { &[] } else { &["3"] };
+        assert_eq!(run(&[&name[..], &["--help"]].concat()), usage);
+        assert_eq!(run(&[&name[..], operand, &["-h"]].concat()), usage);
+    }
+    assert_eq!(run(&["-h", "le"]), run(&["--help", "leave"]));
+    assert!(run(&["snapshot", "-h"]).contains("\n  snapshot drop name "));
     let version = concat!("dfsctl ", env!("CARGO_PKG_VERSION"), "\n");
     assert_eq!(run(&["-V"]), version);
 }

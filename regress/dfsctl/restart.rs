@@ -56,12 +56,12 @@ fn restart(test: &str, connections: Vec<(u32, Vec<CtlRep>)>) -> (Vec<CtlReq>, Ou
         let (stream, _) = listener.accept().expect("accept");
         let mut channel =
             Imsgbuf::<CtlRep, CtlReq>::with_version(stream.into(), CTL_FRAME_MAX, version);
-        let request = channel.recv_blocking().ok().flatten();
+        let request = next_request(&mut channel).ok().flatten();
         for reply in answer {
             channel.compose(&reply, 0, None, &[]).expect("compose");
         }
         channel.flush_blocking().ok()?;
-        request.map(|imsg| imsg.msg)
+        request
     };
     let server = thread::spawn(|| connections.into_iter().filter_map(serve).collect());
     let output = dfsctl(&socket.0, &["restart"]).output().expect("run");

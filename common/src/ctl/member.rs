@@ -34,13 +34,19 @@ pub struct CtlToken {
     pub replaces: Option<NodeId>,
 }
 
-/// A warning if exactly two of `peers` vote, or will once the pending changes are complete.
+impl CtlPeer {
+    /// Whether it votes, or will once the pending changes are complete.
+    pub fn is_voter(&self) -> bool {
+        match self.member {
+            Some(role) => matches!(role, MemberRole::Voter | MemberRole::Witness),
+            // A static member has no entry in the member table at first.
+            None => matches!(self.role, Role::Leader | Role::Follower | Role::Candidate),
+        }
+    }
+}
+
+/// A warning if exactly two of `peers` are voters.
 pub fn two_voters_warning(peers: &[CtlPeer]) -> Option<&'static str> {
-    let votes = |peer: &&CtlPeer| match peer.member {
-        Some(role) => matches!(role, MemberRole::Voter | MemberRole::Witness),
-        // A static member has no entry in the member table at first.
-        None => matches!(peer.role, Role::Leader | Role::Follower | Role::Candidate),
-    };
-    (peers.iter().filter(votes).count() == 2)
+    (peers.iter().filter(|peer| peer.is_voter()).count() == 2)
         .then_some("cluster: two voters survive no failure: add a third voter or a witness")
 }

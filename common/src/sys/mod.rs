@@ -60,4 +60,5 @@ pub mod shared;
 pub mod signal;
 pub mod socket;
 pub mod syslog;
+pub mod terminal;
 pub mod title;

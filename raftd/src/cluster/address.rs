@@ -113,7 +113,7 @@ pub(super) async fn check_member(
         // A machine that was reinstalled may join before its former self is removed.
         warnings.push(format!(
             "{addr}: is also the address of node {node}, which is down: \
-             use dfsctl remove {node}, or dfsctl address {node} if it has moved"
+             use dfsctl address {node} if it has moved, or dfsctl remove {node} if it is lost"
         ));
     }
     Ok(())

@@ -29,10 +29,18 @@ use common::ctl::MemberRole::{Learner, Leaving, Removed, Voter, Witness};
 use common::fs::NodeId;
 use std::net::SocketAddr;
 
+/// The ID may be a slip, so this does not say how to remove a running node.
+const ONLY_DOWN: &str = "only a node that is down can be removed: check the ID with dfsctl status";
+
 /// Read barrier, so that the checks of a command see the current member table.
 pub(super) async fn sync(consensus: &Consensus) -> Result<(), String> {
     let current = consensus.sync(TIMEOUT).await;
-    current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
+    current.map_err(|e| {
+        format!(
+            "{e}: start the missing nodes or repair the network; \
+             if they have moved, see \"Changing an address\" in dfsd(8)"
+        )
+    })
 }
 
 /// Serves dfsctl leave: returns Ok once this node has lost its vote, and so can stop.
@@ -43,7 +51,8 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
     }
     if consensus.store.is_resyncing() {
         return Err(format!(
-            "resync in progress: wait, or stop dfsd and run dfsctl remove {node} on another node"
+            "resync in progress: wait; if it cannot finish, stop dfsd and run dfsctl remove {node} \
+             on another node"
         ));
     }
     sync(consensus).await?;
@@ -74,8 +83,8 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     if node == consensus.id() || consensus.peers.is_alive(node).await {
         return Err(
             match consensus.peers.view(node).and_then(|view| view.resync) {
-                Some(_) => "the node is up and in a resync: stop dfsd there first".into(),
-                None => "the node is up: run dfsctl leave there".into(),
+                Some(_) => format!("the node is up and in a resync: {ONLY_DOWN}"),
+                None => format!("the node is up: {ONLY_DOWN}"),
             },
         );
     }
@@ -85,9 +94,7 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     }
     for (other, _) in m.membership_config.nodes() {
         if is_reachable_from(consensus, *other, node).await {
-            return Err(format!(
-                "still reachable from node {other}: run dfsctl leave there, or stop it"
-            ));
+            return Err(format!("still reachable from node {other}: {ONLY_DOWN}"));
         }
     }
     check_remaining(consensus, node)?;
@@ -116,7 +123,7 @@ pub async fn set_voter(consensus: &Consensus, node: NodeId, votes: bool) -> Resu
         (Voter | Learner, true) => Voter,
         (Voter | Learner, false) => Learner,
         (Witness, true) => return Ok(()),
-        (Witness, false) => return Err("a witness cannot be demoted: remove it instead".into()),
+        (Witness, false) => return Err("a witness cannot be demoted: it has no file data".into()),
         (Leaving | Removed, _) => return Err("the node is leaving the cluster".into()),
     };
     if !votes {

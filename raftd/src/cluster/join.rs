@@ -55,17 +55,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Fails if the data directory already belongs to a cluster.
 fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
-    let (cluster, data) = (&consensus.peers.me.cluster, conf.data.display());
-    match consensus.id() {
-        NO_NODE_ID => Ok(()),
-        _ if !conf.peers.is_empty() => Err(format!(
-            "this node is in cluster {cluster} already: stop dfsd, remove cluster, node and peer \
-             from dfsd.conf, and empty {data} first"
-        )),
-        _ => Err(format!(
-            "this node is in cluster {cluster} already: stop dfsd and empty {data} first"
-        )),
+    if consensus.id() == NO_NODE_ID {
+        return Ok(());
     }
+    // The command may be a repetition, or meant for another machine.
+    let advice = match conf.peers.is_empty() {
+        true => "check the machine with dfsctl status",
+        false => "dfsd.conf has cluster, node and peer statements",
+    };
+    Err(format!(
+        "this node is in cluster {} already: {advice}; \
+         to join it as a new node, see \"Removing a node\" in dfsd(8)",
+        consensus.peers.me.cluster
+    ))
 }
 
 /// Makes this node the only member, node 1, of a new cluster; raftd must then restart.  Peers will

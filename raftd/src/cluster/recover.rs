@@ -73,7 +73,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         ));
     }
     if 2 * members.voter_ids().filter(is_up).count() > members.voter_ids().count() {
-        return Err("a majority is up: use dfsctl remove, or stop those nodes first".into());
+        return Err("a majority is up: no recovery is needed: see dfsctl health".into());
     }
     check_log_is_newest(consensus, &others).await?;
     let mut lost = store.known_peers().all();

@@ -100,7 +100,8 @@ pub async fn create(
     let addr = own_addr(consensus, conf)
         .ok_or("address of this node unknown: add \"listen on\" to dfsd.conf")?;
     if let Some(node) = lost.filter(|node| !me.store.known_peers().is_removed(*node)) {
-        admin::remove(consensus, node).await?;
+        let removed = admin::remove(consensus, node).await;
+        removed.map_err(|e| format!("{e}; to add a node, use dfsctl token without an ID"))?;
         warnings.push(format!(
             "node {node}: removed permanently: its successor must join with an empty data \
              directory, and gets a new node ID"

@@ -19,6 +19,7 @@
 //! ones are closed, and when there are too many, a new one evicts the oldest.  Root and the other
 //! users have separate slots.
 
+use super::audit::{self, Entry, User};
 use super::parent::{Parent, ACTION_TIMEOUT};
 use super::status::{NO_CLUSTER, QUOTA_TIMEOUT};
 use super::Node;
@@ -31,6 +32,7 @@ use crate::fs::op::Op;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
+use common::ctl::audit::AuditReq;
 use common::ctl::member::two_voters_warning;
 use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
 use common::fs::{FsError, InodeNo};
@@ -60,10 +62,12 @@ pub struct Control {
     pub(super) local: Arc<Node>,
     parent: Arc<Parent>,
     discovery: Arc<Discovery>,
-    /// The limit for each of: clients of root, clients of other users, lock clients, and file clients.
+    /// The limit for each of: clients of root, clients of other users, lock clients, file clients,
+    /// and the connections on which those report their results.
     clients: usize,
     pub(super) lock_slots: Arc<Semaphore>,
     file_slots: Arc<Semaphore>,
+    audit_slots: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
     /// Never released once a command has requested a restart of raftd.
     restarting: Arc<Semaphore>,
@@ -83,6 +87,7 @@ impl Control {
             clients,
             lock_slots: Arc::new(Semaphore::new(clients)),
             file_slots: Arc::new(Semaphore::new(clients)),
+            audit_slots: Arc::new(Semaphore::new(clients)),
             verifying: Arc::new(Semaphore::new(1)),
             restarting: Arc::new(Semaphore::new(1)),
         }
@@ -121,6 +126,7 @@ impl Control {
             socket: readiness(&fd)?,
             imsgbuf: Imsgbuf::new(fd, CTL_FRAME_MAX),
             passed: None,
+            user: User { uid, login: None },
         };
         // Send the version at once: a newer dfsctl needs it for a restart.
         client.send(Vec::new()).await?;
@@ -128,12 +134,13 @@ impl Control {
             client.imsgbuf.allow_fdpass();
         }
         let special = tokio::select! {
-            special = self.serve_requests(&mut client, uid) => special?,
+            special = self.serve_requests(&mut client) => special?,
             _ = eviction => return Ok(()),
         };
         match special {
             Some(req @ CtlReq::Lock { .. }) => self.serve_lock(client, req).await,
             Some(CtlReq::Verify) => self.serve_verify(client).await,
+            Some(req @ CtlReq::Audit(_)) => self.serve_audit(client, req).await,
             Some(CtlReq::Restart) => self.forward_restart(client).await,
             Some(req) => self.serve_restart(client, req).await,
             None => Ok(()),
@@ -142,25 +149,35 @@ impl Control {
 
     /// Answers requests until the client closes; users other than root may only show.  Returns
     /// early with a long-running request, such as a lock, which the caller must serve.
-    async fn serve_requests(&self, client: &mut CtlClient, uid: u32) -> Served<Option<CtlReq>> {
+    async fn serve_requests(&self, client: &mut CtlClient) -> Served<Option<CtlReq>> {
+        let uid = client.user.uid;
         loop {
             let next = timeout(IDLE_TIMEOUT, client.next()).await;
             let Some(req) = next.map_err(io::Error::from)?? else {
                 return Ok(None);
             };
             let reps = match req {
-                _ if uid != 0 && !req.is_show() => vec![CtlRep::Result(CtlResult::Permission)],
+                CtlReq::Audit(AuditReq::Login(name)) => {
+                    client.user.login = Some(name);
+                    continue;
+                }
+                _ if uid != 0 && !req.is_show() => {
+                    audit::log_refusal(uid, &req, &self.local.conf());
+                    vec![CtlRep::Result(CtlResult::Permission)]
+                }
                 _ if takes_over_connection(&req) => return Ok(Some(req)),
                 _ if needs_cluster(&req) && self.local.consensus.id() == NO_NODE_ID => {
-                    vec![CtlRep::Error(format!("this node is {NO_CLUSTER}"))]
+                    let reply = CtlRep::Error(format!("this node is {NO_CLUSTER}"));
+                    self.entry(client, &req).finish_with(&reply);
+                    vec![reply]
                 }
                 CtlReq::AttachFiles => self.attach_files(client.passed.take()),
-                CtlReq::RestartResult => self.restart_result().await,
+                CtlReq::RestartResult => self.restart_result(client).await,
                 _ if req.is_show() => match self.show(req).await {
                     Ok(records) => records.into_iter().chain([CtlRep::End]).collect(),
                     Err(result) => vec![CtlRep::Result(result)],
                 },
-                _ => self.execute_and_warn(req).await,
+                _ => self.execute_and_warn(self.entry(client, &req), req).await,
             };
             client.send(reps).await?;
         }
@@ -205,15 +222,23 @@ impl Control {
         })
     }
 
-    /// Executes an action, and returns its warnings and then its reply.
-    async fn execute_and_warn(&self, req: CtlReq) -> Vec<CtlRep> {
-        use CtlReq::{CreateToken, Leave, Remove, SetVoter};
+    fn entry(&self, client: &CtlClient, req: &CtlReq) -> Entry {
+        Entry::new(&client.user, req, &self.local.conf())
+    }
+
+    /// Executes and logs an action, and returns its warnings and then its reply.
+    async fn execute_and_warn(&self, entry: Entry, req: CtlReq) -> Vec<CtlRep> {
+        use CtlReq::{CreateToken, Leave, Remove, SetVoter, Stop};
+        if matches!(req, Leave | Stop) {
+            entry.log_start();
+        }
         let sets_voters = matches!(
             req,
             Leave | Remove(_) | SetVoter { .. } | CreateToken(Some(_))
         );
         let mut warnings = Vec::new();
         let reply = self.execute(req, &mut warnings).await;
+        entry.finish_with(&reply);
         if sets_voters && !matches!(reply, CtlRep::Error(_)) {
             warnings.extend(two_voters_warning(&self.local.show_peers()).map(String::from));
         }
@@ -326,15 +351,35 @@ impl Control {
         }
     }
 
+    /// Logs a file or backup command, which `begin` names, and waits for its result.
+    async fn serve_audit(&self, mut client: CtlClient, begin: CtlReq) -> Served {
+        let entry = self.entry(&client, &begin);
+        entry.log_start();
+        let Ok(_slot) = self.audit_slots.try_acquire() else {
+            entry.finish("result unknown: too many file commands are running");
+            return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
+        };
+        // A dfsctl that has not waited for this reply may have sent its result.
+        let _ = client.send(vec![CtlRep::Result(CtlResult::Ok)]).await;
+        let Some(CtlReq::Audit(AuditReq::End(result))) = client.next().await? else {
+            return Ok(());
+        };
+        entry.finish(&result);
+        client.send(vec![CtlRep::Result(CtlResult::Ok)]).await
+    }
+
     /// Serves dfsctl restart.  The client learns from the end of the connection that raftd is gone.
     async fn forward_restart(&self, mut client: CtlClient) -> Served {
+        let entry = self.entry(&client, &CtlReq::Restart);
+        entry.log_start();
         let reply = self.parent.ask(CtlReq::Restart).await;
+        entry.finish_with(&reply);
         client.send(vec![reply]).await?;
         client.next().await.map(drop)
     }
 
     /// The parent's answer follows the sockets of the mounts, so their records are up to date.
-    async fn restart_result(&self) -> Vec<CtlRep> {
+    async fn restart_result(&self, client: &CtlClient) -> Vec<CtlRep> {
         let local = &self.local;
         match self.parent.ask(CtlReq::RestartResult).await {
             // The mounts cannot serve before init or join.
@@ -345,14 +390,21 @@ impl Control {
                 let mounts = local.mounts.show(&local.conf().mounts).into_iter();
                 mounts.map(CtlRep::Mount).chain([CtlRep::End]).collect()
             }
+            error @ CtlRep::Error(_) => {
+                self.entry(client, &CtlReq::Restart).finish_with(&error);
+                vec![error]
+            }
             other => vec![other],
         }
     }
 
     /// Serves init, join and recover, which change the data directory and then restart raftd.
     async fn serve_restart(&self, mut client: CtlClient, req: CtlReq) -> Served {
+        let entry = self.entry(&client, &req);
         let Ok(permit) = self.restarting.try_acquire() else {
-            return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
+            let busy = CtlRep::Result(CtlResult::Busy);
+            entry.finish_with(&busy);
+            return client.send(vec![busy]).await;
         };
         let (consensus, conf) = (&self.local.consensus, &self.local.conf());
         let mut warnings = Vec::new();
@@ -369,9 +421,9 @@ impl Control {
             _ => return Ok(()),
         };
         let must_restart = result.is_ok();
-        let sent = client
-            .send(after_warnings(warnings, action_reply(result)))
-            .await;
+        let reply = action_reply(result);
+        entry.finish_with(&reply);
+        let sent = client.send(after_warnings(warnings, reply)).await;
         if must_restart {
             permit.forget();
             self.parent.send(&RaftdToParent::Restart);
@@ -435,6 +487,7 @@ fn takes_over_connection(req: &CtlReq) -> bool {
     matches!(
         req,
         CtlReq::Lock { .. }
+            | CtlReq::Audit(AuditReq::Begin { .. })
             | CtlReq::Verify
             | CtlReq::Restart
             | CtlReq::Init { .. }
@@ -486,6 +539,7 @@ pub(super) struct CtlClient {
     socket: UnixStream,
     /// The descriptor that came with the last request.
     passed: Option<OwnedFd>,
+    user: User,
 }
 
 impl CtlClient {

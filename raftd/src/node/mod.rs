@@ -32,6 +32,7 @@
 
 mod alarm;
 mod applied;
+mod audit;
 mod control;
 pub mod daemon;
 mod free_space;

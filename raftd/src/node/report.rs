@@ -37,6 +37,7 @@ use common::ctl::hook::{CtlHook, HookState};
 use common::ctl::snapshot::CtlSnapshotTotals;
 use common::ctl::MountState;
 use common::fs::NodeId;
+use common::getopt::shell_word;
 use common::log::reason;
 use common::msg::Hang;
 use std::cmp::Reverse;
@@ -302,15 +303,6 @@ fn hook_problem(hook: &CtlHook) -> Option<CtlProblem> {
     };
     let text = format!("hook {}: {cause}", hook.name);
     Some(CtlProblem::new(Warning, "hook", text, remedy))
-}
-
-/// Quotes `word` if a shell would not take it as it is.
-fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    match word.chars().all(is_plain) {
-        true => word.into(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }
 
 /// Background work that may never end.  At most one run exists, and all callers wait for that one.

@@ -31,6 +31,9 @@ use std::time::Duration;
 /// The time that a peer gets to answer, beyond that for a write probe.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// With an argument, that command removes a node.
+const TOKEN: &str = "use dfsctl token, without an argument";
+
 struct Member {
     id: NodeId,
     is_witness: bool,
@@ -181,8 +184,13 @@ fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem
     let up = &ids(members, |m| m.has_reported) & voters;
     (up.len() < majority(voters)).then(|| {
         let text = format!("no quorum: reaches {} of {} voters", up.len(), voters.len());
-        let (down, recover) = (list(&(voters - &up)), see("Loss of quorum"));
-        let remedy = format!("start node {down}, or repair the network; failing that, {recover}");
+        let remedy = format!(
+            "start node {}, or repair the network; if nodes have moved, {}; \
+             only if they are lost for good, {}",
+            list(&(voters - &up)),
+            see("Changing an address"),
+            see("Loss of quorum")
+        );
         CtlProblem::new(Critical, NO_QUORUM, text, remedy)
     })
 }
@@ -192,6 +200,10 @@ fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem
 fn no_spare_voter(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
     let working = &ids(members, Member::is_working) & voters;
     let (count, all) = (working.len(), voters.len());
+    let more_voters = |what| match list(&ids(members, |m| !voters.contains(&m.id))) {
+        learners if learners.is_empty() => format!("join {what}: {TOKEN}"),
+        learners => format!("let node {learners} catch up and vote: see dfsctl promote"),
+    };
     let (severity, text, remedy) = if count > majority(voters) {
         return None;
     } else if count < all {
@@ -199,15 +211,13 @@ fn no_spare_voter(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlPr
             "{count} of {all} voters working, {} needed",
             majority(voters)
         );
-        let remedy = format!("restore node {}", list(&(voters - &working)));
-        (Critical, text, remedy)
+        (Critical, text, bring_back(&(voters - &working)))
     } else if all == 1 {
         let text = format!("node {} is the only voter", list(voters));
-        (Notice, text, "add two voters with dfsctl token".into())
+        (Notice, text, more_voters("two more machines"))
     } else {
         let text = format!("both voters, node {}, are needed", list(voters));
-        let remedy = "add a voter or a witness with dfsctl token";
-        (Warning, text, remedy.into())
+        (Warning, text, more_voters("a third voter or a witness"))
     };
     let text = format!("no redundancy: {text}");
     Some(CtlProblem::new(severity, "redundancy", text, remedy))
@@ -223,12 +233,9 @@ fn no_spare_copy(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlP
     let (severity, remedy) = if working.len() > 1 {
         return None;
     } else if working != all {
-        (
-            Critical,
-            format!("restore node {}", list(&(&all - &working))),
-        )
+        (Critical, bring_back(&(&all - &working)))
     } else if members.iter().any(|m| m.is_witness) {
-        (Warning, "add a node with dfsctl token".into())
+        (Warning, format!("join another machine: {TOKEN}"))
     } else {
         // A cluster of one node, which `no_spare_voter` reports.
         return None;
@@ -238,6 +245,10 @@ fn no_spare_copy(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlP
         None => "no redundancy: no working node has file data".into(),
     };
     Some(CtlProblem::new(severity, "copies", text, remedy))
+}
+
+fn bring_back(nodes: &BTreeSet<NodeId>) -> String {
+    format!("bring node {} back into service", list(nodes))
 }
 
 fn ids(members: &[Member], filter: impl Fn(&Member) -> bool) -> BTreeSet<NodeId> {

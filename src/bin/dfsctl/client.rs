@@ -22,12 +22,13 @@ use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
     CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
 };
-use common::imsg::{ImsgError, Imsgbuf};
+use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
 use common::sys::pledge::pledge;
 use common::{fatal, log_warnx};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 pub type Connection = Imsgbuf<CtlReq, CtlRep>;
 
@@ -67,6 +68,8 @@ pub struct Records {
     pub snapshots: Vec<CtlSnapshot>,
     pub schedules: Vec<CtlSchedule>,
     pub snapshot_totals: Option<CtlSnapshotTotals>,
+    /// Those that have not been printed.
+    pub warnings: Vec<String>,
 }
 
 /// Reduces this process to the given pledge(2) promises, or exits.
@@ -87,46 +90,81 @@ pub fn request(
 ) -> Result<Reply, ImsgError> {
     connection.compose(req, 0, None, &[])?;
     connection.flush_blocking()?;
-    let mut records = Box::<Records>::default();
+    let mut records = Records::default();
     while let Some(imsg) = connection.recv_blocking()? {
         match imsg.msg {
-            CtlRep::Summary(summary) => records.summary = Some(summary),
-            CtlRep::Peer(peer) => records.peers.push(peer),
-            CtlRep::Mount(mount) => records.mounts.push(mount),
-            CtlRep::Log(log) => records.log = Some(log),
-            CtlRep::Quota(quota) => records.quotas.push(quota),
-            CtlRep::Lock(lock) => records.locks.push(lock),
-            CtlRep::Difference(difference) => records.differing.push((difference, None)),
-            CtlRep::Path(path) => {
-                if let Some((_, last)) = records.differing.last_mut() {
-                    *last = Some(path);
+            CtlRep::Warning(text) => log_warnx!("warning: {text}"),
+            rep => {
+                if let CtlRep::Verified(verified) = &rep {
+                    progress(verified);
+                }
+                if let Some(reply) = records.add(rep) {
+                    return Ok(reply);
                 }
             }
-            CtlRep::Verified(verified) => {
-                progress(&verified);
-                records.verified = Some(verified);
-            }
-            CtlRep::Sync(sync) => records.syncs.push(sync),
-            CtlRep::Source(source) => records.sources.push(source),
-            CtlRep::Recovery(recovery) => records.recoveries.push(recovery),
-            CtlRep::ValidToken(token) => records.tokens.push(token),
-            CtlRep::Warning(text) => log_warnx!("warning: {text}"),
-            CtlRep::Metric(line) => records.metrics.push(line),
-            CtlRep::Request(request) => records.requests.push(request),
-            CtlRep::Omitted(count) => records.omitted = count,
-            CtlRep::Node(node) => records.nodes.push(node),
-            CtlRep::Problem(problem) => records.problems.push(problem),
-            CtlRep::Hook(hook) => records.hooks.push(hook),
-            CtlRep::Snapshot(snapshot) => records.snapshots.push(snapshot),
-            CtlRep::Schedule(schedule) => records.schedules.push(schedule),
-            CtlRep::SnapshotTotals(totals) => records.snapshot_totals = Some(totals),
-            CtlRep::Token(token) => return Ok(Reply::Token(token)),
-            CtlRep::Error(e) => return Ok(Reply::Error(e)),
-            // Only dfsctl lock gets these, and it reads them itself.
-            CtlRep::Locked(_) | CtlRep::LockLost => return Ok(Reply::Closed),
-            CtlRep::End => return Ok(Reply::Records(records)),
-            CtlRep::Result(result) => return Ok(Reply::Result(result)),
         }
     }
     Ok(Reply::Closed)
+}
+
+/// Like `request`, for a reply that the command can do without.  Prints nothing.  Returns None
+/// after an error or after `limit`.
+pub fn request_within(connection: &mut Connection, req: &CtlReq, limit: Duration) -> Option<Reply> {
+    connection.compose(req, 0, None, &[]).ok()?;
+    connection.flush_blocking().ok()?;
+    let (mut records, deadline) = (Records::default(), Instant::now() + limit);
+    loop {
+        while let Some(imsg) = connection.get().ok()? {
+            if let Some(reply) = records.add(imsg.msg) {
+                return Some(reply);
+            }
+        }
+        let left = deadline.checked_duration_since(Instant::now())?;
+        let is_readable = connection.wait_readable(Some(left)).ok()?;
+        if is_readable && connection.read().ok()? == ReadStatus::Closed {
+            return Some(Reply::Closed);
+        }
+    }
+}
+
+impl Records {
+    /// Adds one message of a reply.  Returns the reply if that was its last.
+    pub fn add(&mut self, rep: CtlRep) -> Option<Reply> {
+        match rep {
+            CtlRep::Summary(summary) => self.summary = Some(summary),
+            CtlRep::Peer(peer) => self.peers.push(peer),
+            CtlRep::Mount(mount) => self.mounts.push(mount),
+            CtlRep::Log(log) => self.log = Some(log),
+            CtlRep::Quota(quota) => self.quotas.push(quota),
+            CtlRep::Lock(lock) => self.locks.push(lock),
+            CtlRep::Difference(difference) => self.differing.push((difference, None)),
+            CtlRep::Path(path) => {
+                if let Some((_, last)) = self.differing.last_mut() {
+                    *last = Some(path);
+                }
+            }
+            CtlRep::Verified(verified) => self.verified = Some(verified),
+            CtlRep::Sync(sync) => self.syncs.push(sync),
+            CtlRep::Source(source) => self.sources.push(source),
+            CtlRep::Recovery(recovery) => self.recoveries.push(recovery),
+            CtlRep::ValidToken(token) => self.tokens.push(token),
+            CtlRep::Warning(text) => self.warnings.push(text),
+            CtlRep::Metric(line) => self.metrics.push(line),
+            CtlRep::Request(request) => self.requests.push(request),
+            CtlRep::Omitted(count) => self.omitted = count,
+            CtlRep::Node(node) => self.nodes.push(node),
+            CtlRep::Problem(problem) => self.problems.push(problem),
+            CtlRep::Hook(hook) => self.hooks.push(hook),
+            CtlRep::Snapshot(snapshot) => self.snapshots.push(snapshot),
+            CtlRep::Schedule(schedule) => self.schedules.push(schedule),
+            CtlRep::SnapshotTotals(totals) => self.snapshot_totals = Some(totals),
+            CtlRep::Token(token) => return Some(Reply::Token(token)),
+            CtlRep::Error(e) => return Some(Reply::Error(e)),
+            // Only dfsctl lock gets these, and it reads them itself.
+            CtlRep::Locked(_) | CtlRep::LockLost => return Some(Reply::Closed),
+            CtlRep::End => return Some(Reply::Records(Box::new(std::mem::take(self)))),
+            CtlRep::Result(result) => return Some(Reply::Result(result)),
+        }
+        None
+    }
 }

@@ -77,8 +77,8 @@ fn exit_if_stalled(summary: &CtlSummary, since: &mut Option<Instant>) {
     if alarm.starts_with(RESYNC_DISK_FULL) || since.is_some_and(|t| t.elapsed() > STALL_TIMEOUT) {
         show_progress("");
         fatalx!(
-            "node {node}: {alarm}: make room and the join continues, \
-             or stop dfsd and run dfsctl remove {node} on another node"
+            "node {node}: {alarm}: make room and the join continues; \
+             to give it up, stop dfsd and run dfsctl remove {node} on another node"
         );
     }
 }

@@ -18,6 +18,10 @@
 //! | module           | job                                           |
 //! | ---------------- | --------------------------------------------- |
 //! | `parser`         | the command tables, abbreviations and help    |
+//! | `flags`, `usage` | the options -h and -y; the text for -h        |
+//! | `confirm`        | the question before something is destroyed    |
+//! | `impact`         | what a control request would destroy          |
+//! | `audit`          | having raftd log the file and backup commands |
 //! | `client`         | one request and its reply                     |
 //! | `output`, `json` | replies as tables, and as JSON                |
 //! | `files`          | get, put, ls, rm and txn                      |
@@ -29,25 +33,33 @@
 
 #![forbid(unsafe_code)]
 
+mod audit;
 mod backup;
 mod client;
 mod confirm;
 mod files;
+mod flags;
 mod health;
+mod impact;
 mod join;
 mod json;
 mod lock;
 mod output;
 mod parser;
 mod restart;
+mod usage;
 mod watchdog;
 
 use backup::Target;
 use client::{restrict, Records, Reply};
 use common::conf::DEFAULTS;
+use common::ctl::audit::Audited;
 use common::ctl::{CtlReq, CtlResult, CtlVerified};
 use common::getopt::getopt;
+use common::sys::privilege::is_root;
 use common::{fatal, fatalx, log};
+use files::report::{Failure, Outcome};
+use flags::Flags;
 use output::{print, show_progress};
 use parser::Command;
 use std::ffi::{OsStr, OsString};
@@ -57,7 +69,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use watchdog::Watchdog;
 
-const USAGE: &str = "usage: dfsctl [-hjV] [-D directory | -s socket] command [argument ...]";
+const USAGE: &str = "usage: dfsctl [-hjVy] [-D directory | -s socket] command [argument ...]";
 
 const RECOVER_WARNING: &str = "
 Use this only if a majority of the nodes is permanently lost.  This node becomes
@@ -76,9 +88,10 @@ fn main() -> ExitCode {
     log::log_init("dfsctl", true, false);
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     let (mut socket, mut directory, mut as_json) = (None, None, false);
-    let Some(args) = getopt(args.clone(), "D:hjs:V") else {
-        if args.iter().any(|arg| arg == "--help") {
-            return help();
+    let mut flags = Flags::default();
+    let Some(args) = getopt(args.clone(), "D:hjs:Vy") else {
+        if let Some(topic) = args.split(|arg| arg == "--help").nth(1) {
+            return help(topic);
         }
         eprintln!("{USAGE}");
         return usage_status(args.iter().any(parser::is_health));
@@ -86,9 +99,10 @@ fn main() -> ExitCode {
     for (option, value) in args.options {
         match option {
             'D' => directory = Some(PathBuf::from(value)),
-            'h' => return help(),
+            'h' => return help(&args.operands),
             'j' => as_json = true,
             'V' => return succeed(concat!("dfsctl ", env!("CARGO_PKG_VERSION"))),
+            'y' => flags.is_confirmed = true,
             _ => socket = Some(PathBuf::from(value)),
         }
     }
@@ -100,29 +114,43 @@ fn main() -> ExitCode {
         return usage_error(&USAGE);
     }
     let socket = socket.unwrap_or_else(|| DEFAULTS.socket.into());
-    let command = match parser::parse(&args.operands) {
+    let command = match parser::parse(&args.operands, &mut flags) {
         Ok(command) => command,
         Err(invalid) => return usage_error(&invalid),
     };
+    if !flags.is_confirmed && !matches!(command, Command::Lock(_)) {
+        confirm::enable();
+    }
     // The backup commands restrict themselves: no promise allows chroot(2) or a set-ID mode.
-    if !matches!(command, Command::Backup(..)) {
+    if !matches!(command, Command::Backup(..)) && directory.is_none() {
         // rpath: resolving relative paths.  unix: the control socket.
         // proc, exec: the command of dfsctl lock.  getpw, sendfd: the file commands.
         restrict("stdio rpath getpw unix sendfd proc exec");
     }
-    let req = match command {
-        Command::Help => return help(),
-        Command::Backup(command, words) => {
-            let target = directory.map_or(Target::Socket(socket), Target::Directory);
-            return backup::main(command, words, &target);
+    let req = match (command, directory) {
+        (Command::Help(topic), _) => return help(&topic),
+        (Command::Backup(command, words), Some(directory)) => {
+            return exit_status(backup::main(command, &words, &Target::Directory(directory)));
         }
-        _ if directory.is_some() => return usage_error(&"-D: this command needs a running dfsd"),
-        Command::Request(CtlReq::ShowHealth) => return health::main(&socket, as_json),
-        Command::Request(CtlReq::Restart) => return restart::main(&socket),
-        Command::Request(req) => req,
-        Command::Lock(words) => return lock::main(words, &socket),
-        Command::Files(command, words) => return files::main(command, words, &socket, as_json),
-        Command::Recover => confirm_recovery(&socket),
+        (Command::Request(req @ CtlReq::ShowSnapshots), Some(directory)) => {
+            let records = backup::read_snapshots(&directory);
+            return exit_status(records.map(|records| show(&req, &records, as_json)));
+        }
+        (_, Some(_)) => return usage_error(&"-D: this command needs a running dfsd"),
+        (Command::Backup(command, words), _) => {
+            let run = || backup::main(command, &words, &Target::Socket(socket.clone()));
+            let name = command.audited().filter(|_| !flags.is_dry_run);
+            return run_logged(name, &words, &socket, run);
+        }
+        (Command::Files(command, words), _) => {
+            let run = || files::main(command, &words, &socket, as_json);
+            return run_logged(command.audited(), &words, &socket, run);
+        }
+        (Command::Request(CtlReq::ShowHealth), _) => return health::main(&socket, as_json),
+        (Command::Request(CtlReq::Restart), _) => return restart::main(&socket),
+        (Command::Request(req), _) => req,
+        (Command::Lock(words), _) => return lock::main(&words, &socket),
+        (Command::Recover, _) => confirm_recovery(&socket),
     };
     if as_json && req == CtlReq::ShowMetrics {
         fatalx!("show metrics: has no JSON form: omit -j");
@@ -141,9 +169,39 @@ fn usage_status(is_health: bool) -> ExitCode {
     ExitCode::from(if is_health { health::UNKNOWN } else { 1 })
 }
 
-fn help() -> ExitCode {
-    let footer = "Commands may be abbreviated.  See dfsctl(8).";
-    succeed(&format!("{USAGE}\n\n{}\n{footer}", parser::help()))
+fn exit_status(outcome: Outcome) -> ExitCode {
+    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+}
+
+/// Runs a file or backup command, and has raftd log it if it has a `name`.
+fn run_logged(
+    name: Option<Audited>,
+    words: &[OsString],
+    socket: &Path,
+    run: impl FnOnce() -> Outcome,
+) -> ExitCode {
+    let entry = name.and_then(|name| audit::Entry::begin(socket, name, words));
+    let outcome = run();
+    if let Some(entry) = entry {
+        entry.end(&outcome);
+    }
+    exit_status(outcome)
+}
+
+/// Describes the command that `topic` names, or else lists all commands.
+fn help(topic: &[OsString]) -> ExitCode {
+    if let Some(text) = parser::describe(topic) {
+        return succeed(&format!("{text}\nSee dfsctl(8)."));
+    }
+    let footer = "Commands may be abbreviated.  For one command, use -h after it.  See dfsctl(8).";
+    succeed(&format!("{USAGE}\n\n{}\n{footer}", parser::list_commands()))
+}
+
+fn show(req: &CtlReq, records: &Records, as_json: bool) {
+    print(&match as_json {
+        true => json::format(req, records),
+        false => output::columns(req, records),
+    });
 }
 
 fn succeed(line: &str) -> ExitCode {
@@ -177,12 +235,20 @@ fn confirm_recovery(socket: &Path) -> CtlReq {
 fn run(req: &CtlReq, socket: &Path, as_json: bool, command: &str) -> ExitCode {
     let name = socket.display();
     restrict("stdio unix");
+    // raftd refuses any change by another user.
+    let notice = is_root().then(|| impact::describe(req, socket)).flatten();
+    if let Some(Err(failure)) = notice.as_deref().map(confirm::destroy) {
+        return failure.report();
+    }
     let watchdog = Watchdog::for_request(req, socket);
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
     // raftd restarts after init and join, so these two must be able to connect again.
     let reconnects = matches!(req, CtlReq::Join { .. } | CtlReq::Init { .. });
     if !reconnects {
         restrict("stdio");
+    }
+    if !req.is_show() {
+        audit::claim_login(&mut connection);
     }
     let progress = |verified: &CtlVerified| show_progress(&output::compared(verified));
     let reply = client::request(&mut connection, req, progress);
@@ -199,10 +265,7 @@ fn run(req: &CtlReq, socket: &Path, as_json: bool, command: &str) -> ExitCode {
             if records.verified.is_some() {
                 show_progress("");
             }
-            print(&match as_json {
-                true => json::format(req, &records),
-                false => output::columns(req, &records),
-            });
+            show(req, &records, as_json);
             ExitCode::from(u8::from(!is_healthy(req, &records)))
         }
     }

@@ -428,6 +428,11 @@ pub fn size(bytes: u64) -> String {
     format!("{rest:.decimals$}{suffix}")
 }
 
+/// Formats a number with its noun, such as "1 file" or "2 files".
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// Formats seconds as 02:14:07, 1d03h22m or 01w2d03h.
 pub fn duration(seconds: u64) -> String {
     let (sec, min, hour) = (seconds % 60, seconds / 60 % 60, seconds / 3600 % 24);

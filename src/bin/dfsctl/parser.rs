@@ -14,7 +14,8 @@
 
 //! The commands of dfsctl(8): their tables, their help, and the parsing of their arguments.
 
-use crate::{backup, files};
+use crate::flags::{Flags, Tail};
+use crate::{backup, files, usage};
 use common::conf::DEFAULTS;
 use common::ctl::snapshot::Period;
 use common::ctl::{CtlPath, CtlReq, MemberRole};
@@ -38,15 +39,16 @@ const NAME_RULE: &str =
     "invalid name: use up to 63 letters, digits and ._-+:@, beginning with a letter or digit";
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Command<'a> {
+pub enum Command {
     Request(CtlReq),
-    Help,
+    /// With the words that name the command to describe.
+    Help(Vec<OsString>),
     /// With the arguments, which lock.rs parses.
-    Lock(&'a [OsString]),
+    Lock(Vec<OsString>),
     /// With the arguments, which files/mod.rs parses.
-    Files(files::Command, &'a [OsString]),
+    Files(files::Command, Vec<OsString>),
     /// With the arguments, which the modules of backup/ parse.
-    Backup(backup::Command, &'a [OsString]),
+    Backup(backup::Command, Vec<OsString>),
     Recover,
 }
 
@@ -88,6 +90,14 @@ impl Keyword {
     fn word(&self) -> &'static str {
         self.synopsis.split(' ').next().unwrap_or_default()
     }
+
+    fn tail(&self) -> Tail {
+        match self.action {
+            Lock => Tail::Program,
+            Files(files::Command::Put) | Backup(backup::Command::Mirror) => Tail::LocalFile,
+            _ => Tail::Words,
+        }
+    }
 }
 
 #[rustfmt::skip]
@@ -106,7 +116,7 @@ const MAIN: Table = &[
     &[
         keyword("address node address [port]", "change the address of a node", Parse(address)),
         keyword("demote node", "make a voter a learner", Parse(|w| set_voter(w, false))),
-        keyword("init name [address]", "create a cluster on this node", Parse(init)),
+        keyword(INIT, "create a cluster on this node", Parse(init)),
         keyword(JOIN, "join (-l: learner, -w: witness)", Parse(join)),
         keyword("leave", "remove this node from the cluster", Send(CtlReq::Leave)),
         keyword("promote node", "make a learner a voter", Parse(|w| set_voter(w, true))),
@@ -115,7 +125,7 @@ const MAIN: Table = &[
             Parse(|w| node(w).map(CtlReq::Remove))),
         keyword("replace node", "readmit a peer that lost its disk",
             Parse(|w| node(w).map(CtlReq::Replace))),
-        keyword("token [node]", "print a join token (replacing node)",
+        keyword("token [node]", "print a join token (removing node)",
             Parse(|w| optional_node(w).map(CtlReq::CreateToken))),
         keyword("transfer [node]", "move leadership to another node",
             Parse(|w| optional_node(w).map(CtlReq::Transfer))),
@@ -125,7 +135,7 @@ const MAIN: Table = &[
         keyword(backup::EXPORT, "write a pax archive to stdout", Backup(backup::Command::Export)),
         keyword(files::GET, "copy a file to stdout", Files(files::Command::Get)),
         keyword("health", "list the problems of the cluster", Send(CtlReq::ShowHealth)),
-        keyword("help", "show this list", Help),
+        keyword("help [command]", "show this list, or a command's usage", Help),
         keyword(backup::IMPORT, "read a pax archive from stdin", Backup(backup::Command::Import)),
         keyword(files::LS, "list files (-l: with versions)", Files(files::Command::Ls)),
         keyword(backup::MIRROR, "update a copy in a local directory",
@@ -141,6 +151,7 @@ const MAIN: Table = &[
     &[],
 ];
 
+const INIT: &str = "init name [address]";
 const JOIN: &str = "join [-f] [-l | -w] token";
 const EVERY: &str = "every period keep number [grace period | never]";
 const QUOTA: &str = "quota [-d] [-b bytes] [-i inodes] [path]";
@@ -203,22 +214,37 @@ fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
     table.iter().copied().flatten()
 }
 
-/// An entry for each command, in alphabetical order.
-pub fn help() -> String {
-    let line = |synopsis: &str, about| match synopsis.len() {
-        ..=40 => format!("  {synopsis:<40}  {about}\n"),
-        _ => format!("  {synopsis}\n{:44}{about}\n", ""),
+/// An entry for each command of `table`, in alphabetical order.  `prefix` leads to that table.
+fn list(prefix: &str, table: Table) -> String {
+    let entry = |k: &Keyword| match (&k.action, format!("{prefix}{}", k.synopsis)) {
+        (Next(next), word) => list(&format!("{word} "), next),
+        (_, synopsis) if synopsis.len() <= 40 => format!("  {synopsis:<40}  {}\n", k.about),
+        (_, synopsis) => format!("  {synopsis}\n{:44}{}\n", "", k.about),
     };
-    let mut lines = Vec::new();
-    for first in keywords(MAIN) {
-        let second = |k: &Keyword| line(&format!("{} {}", first.synopsis, k.synopsis), k.about);
-        match first.action {
-            Next(table) => lines.extend(keywords(table).map(second)),
-            _ => lines.push(line(first.synopsis, first.about)),
-        }
+    let mut entries = Vec::from_iter(keywords(table).map(entry));
+    entries.sort();
+    entries.concat()
+}
+
+pub fn list_commands() -> String {
+    list("", MAIN)
+}
+
+/// The usage of the command with which `words` begin.  None if there is no such command.
+pub fn describe(words: &[OsString]) -> Option<String> {
+    let (mut table, mut prefix, mut text) = (MAIN, String::new(), None);
+    for word in words {
+        let keyword = match_keyword(&word.to_string_lossy(), table).ok()?;
+        let Next(next) = keyword.action else {
+            let details = usage::details(&format!("{prefix}{}", keyword.word()))?;
+            let synopsis = keyword.synopsis;
+            return Some(format!("usage: dfsctl {prefix}{synopsis}\n{details}"));
+        };
+        (table, prefix) = (next, format!("{prefix}{} ", keyword.word()));
+        let commands = list(&prefix, table);
+        text = Some(format!("usage: dfsctl {prefix}command ...\n\n{commands}"));
     }
-    lines.sort();
-    lines.concat()
+    text
 }
 
 /// A usage error, with the keywords that are valid at its position.
@@ -268,24 +294,36 @@ pub fn is_health(word: &OsString) -> bool {
     match_keyword(&word.to_string_lossy(), MAIN).is_ok_and(|k| k.word() == "health")
 }
 
-pub fn parse(mut words: &[OsString]) -> Result<Command<'_>, Invalid> {
-    let mut table = MAIN;
-    loop {
-        let Some(word) = words.split_off_first().filter(|word| !word.is_empty()) else {
-            return Err(invalid("missing argument:".into(), table));
+/// Parses a command.  Its common options are added to `flags`.
+pub fn parse(mut words: &[OsString], flags: &mut Flags) -> Result<Command, Invalid> {
+    let (mut table, mut name) = (MAIN, Vec::new());
+    let keyword = loop {
+        let word = words.split_off_first().filter(|word| !word.is_empty());
+        let word = match word {
+            Some(word) if flags.take(word) => continue,
+            Some(word) => word,
+            None if flags.wants_help => return Ok(Command::Help(name)),
+            None => return Err(invalid("missing argument:".into(), table)),
         };
+        name.push(word.clone());
         let keyword = match_keyword(&word.to_string_lossy(), table)?;
-        match (&keyword.action, words) {
-            (Next(next), _) => table = next,
-            (Parse(parse), _) => return parse(words).map(Command::Request),
-            (Help, _) => return Ok(Command::Help),
-            (Lock, _) => return Ok(Command::Lock(words)),
-            (Files(command), _) => return Ok(Command::Files(*command, words)),
-            (Backup(command), _) => return Ok(Command::Backup(*command, words)),
-            (Send(req), []) => return Ok(Command::Request(req.clone())),
-            (Recover, []) => return Ok(Command::Recover),
-            (Send(_) | Recover, [word, ..]) => return Err(superfluous(word)),
+        match keyword.action {
+            Next(next) => table = next,
+            _ => break keyword,
         }
+    };
+    let words = flags.strip(keyword.synopsis, keyword.tail(), words);
+    match (&keyword.action, words.first()) {
+        (Help, Some(_)) => Ok(Command::Help(words)),
+        _ if flags.wants_help => Ok(Command::Help(name)),
+        (Help | Next(_), _) => Ok(Command::Help(words)),
+        (Parse(parse), _) => parse(&words).map(Command::Request),
+        (Lock, _) => Ok(Command::Lock(words)),
+        (Files(command), _) => Ok(Command::Files(*command, words)),
+        (Backup(command), _) => Ok(Command::Backup(*command, words)),
+        (Send(req), None) => Ok(Command::Request(req.clone())),
+        (Recover, None) => Ok(Command::Recover),
+        (Send(_) | Recover, Some(word)) => Err(superfluous(word)),
     }
 }
 
@@ -344,8 +382,16 @@ fn address(words: &[OsString]) -> Result<CtlReq, Invalid> {
 }
 
 fn init(words: &[OsString]) -> Result<CtlReq, Invalid> {
-    let (cluster, addr) = match words {
+    let usage = || invalid(format!("usage: dfsctl {INIT}"), &[]);
+    let args = getopt(words.to_vec(), "").ok_or_else(usage)?;
+    let (cluster, addr) = match args.operands.as_slice() {
         [] => return Err(missing("name of the cluster")),
+        [word] if ip(word).is_ok() => {
+            return Err(bad(
+                word,
+                "is an address: put the name of the cluster before it",
+            ));
+        }
         [cluster] => (cluster, None),
         [cluster, addr] => (cluster, Some(ip(addr)?)),
         [_, _, word, ..] => return Err(superfluous(word)),
@@ -532,6 +578,34 @@ mod tests {
         for table in [MAIN, LOG, SHOW, SNAPSHOT] {
             for word in keywords(table).map(Keyword::word) {
                 assert_eq!(meaning(word, table), Some(word));
+            }
+        }
+    }
+
+    /// Fails for a new command or option that usage.rs lacks.
+    #[test]
+    fn every_command_and_option_is_described() {
+        for (prefix, table) in [
+            ("", MAIN),
+            ("log", LOG),
+            ("show", SHOW),
+            ("snapshot", SNAPSHOT),
+        ] {
+            for keyword in keywords(table) {
+                let name = format!("{prefix} {}", keyword.word());
+                let words = Vec::from_iter(name.split_whitespace().map(OsString::from));
+                let text = describe(&words).expect(&name);
+                let groups = keyword.synopsis.split([' ', '[', ']']);
+                for letter in groups
+                    .filter_map(|w| w.strip_prefix('-'))
+                    .flat_map(str::chars)
+                {
+                    assert!(
+                        text.contains(&format!("\n  -{letter} ")),
+                        "{name} -{letter}"
+                    );
+                }
+                assert!(text.lines().all(|line| line.len() <= 80), "{text}");
             }
         }
     }

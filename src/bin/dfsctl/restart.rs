@@ -77,6 +77,10 @@ fn request(socket: &Path) -> Connection {
     let send = |version| {
         let stream = UnixStream::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
         let mut connection = Connection::with_version(stream.into(), CTL_FRAME_MAX, version);
+        // Only the encoding of Restart is the same in all versions.
+        if version == IMSG_VERSION {
+            crate::audit::claim_login(&mut connection);
+        }
         let reply = client::request(&mut connection, &CtlReq::Restart, |_| ());
         (connection, reply)
     };
@@ -111,7 +115,9 @@ fn reconnect(socket: &Path) -> Option<Connection> {
 
 /// Whether no mount is starting; None if the restart is not complete.  Exits if it has failed.
 fn is_caught_up(socket: &Path) -> Option<bool> {
-    match client::request(&mut reconnect(socket)?, &CtlReq::RestartResult, |_| ()) {
+    let mut connection = reconnect(socket)?;
+    crate::audit::claim_login(&mut connection);
+    match client::request(&mut connection, &CtlReq::RestartResult, |_| ()) {
         Ok(Reply::Error(e)) => fatalx!("restart: {e}"),
         Ok(Reply::Records(records)) => {
             let mut states = records.mounts.iter().map(|m| m.state);

@@ -37,12 +37,16 @@ mod restore;
 mod tree;
 mod writer;
 
+use crate::client::{restrict, Records};
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
+use common::ctl::audit::Audited;
+use common::ctl::CtlRep;
+use common::msg::FsOp;
+use common::snapshot::{decode, BackupOp};
 use common::sys::privilege::is_root;
 use std::ffi::OsString;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::path::{Path, PathBuf};
 
 pub const DIFF: &str = "snapshot diff old [new] [path]";
 pub const EXPORT: &str = "export [-kS] [-f snapshot] [-i base] [path]";
@@ -57,6 +61,19 @@ pub enum Command {
     Import,
     Mirror,
     Restore,
+}
+
+impl Command {
+    /// Its name in the log of administrative commands, unless it only lists.
+    pub fn audited(self) -> Option<Audited> {
+        match self {
+            Command::Diff => None,
+            Command::Export => Some(Audited::Export),
+            Command::Import => Some(Audited::Import),
+            Command::Mirror => Some(Audited::Mirror),
+            Command::Restore => Some(Audited::Restore),
+        }
+    }
 }
 
 /// Where the file system is.
@@ -78,13 +95,27 @@ impl Target {
     }
 }
 
-pub fn main(command: Command, words: &[OsString], target: &Target) -> ExitCode {
-    let outcome = match command {
+pub fn main(command: Command, words: &[OsString], target: &Target) -> Outcome {
+    match command {
         Command::Diff => diff::main(words, target),
         Command::Export => export::main(words, target),
         Command::Import => import::main(words, target),
         Command::Mirror => mirror::main(words, target),
         Command::Restore => restore::main(words, target),
-    };
-    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+    }
+}
+
+/// The records of dfsctl show snapshots, from the data directory of a stopped node.
+pub fn read_snapshots(directory: &Path) -> Outcome<Records> {
+    // The list is needed most when there is damage, to choose what to export.
+    let mut session = offline::open(directory, true, true)?;
+    restrict("stdio");
+    let id = session.send(FsOp::Backup(BackupOp::ShowSnapshots), Vec::new())?;
+    let answer = session.wait(id)?;
+    answer.reply()?;
+    let mut records = Records::default();
+    for record in decode::<Vec<CtlRep>>(answer.data()).map_err(Failure::error)? {
+        records.add(record);
+    }
+    Ok(records)
 }

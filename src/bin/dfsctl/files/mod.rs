@@ -36,6 +36,7 @@ pub mod session;
 pub use ls::escape;
 
 use crate::client::restrict;
+use common::ctl::audit::Audited;
 use common::getopt::getopt;
 use common::log_warn;
 use common::sys::privilege::is_root;
@@ -46,7 +47,6 @@ use session::Session;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::Path;
-use std::process::ExitCode;
 
 pub const GET: &str = "get [-v] path";
 pub const LS: &str = "ls [-lR] [path]";
@@ -63,17 +63,28 @@ pub enum Command {
     Txn,
 }
 
-pub fn main(command: Command, words: &[OsString], socket: &Path, as_json: bool) -> ExitCode {
+impl Command {
+    /// Its name in the log of administrative commands, unless it only reads.
+    pub fn audited(self) -> Option<Audited> {
+        match self {
+            Command::Get | Command::Ls => None,
+            Command::Put => Some(Audited::Put),
+            Command::Rm => Some(Audited::Rm),
+            Command::Txn => Some(Audited::Txn),
+        }
+    }
+}
+
+pub fn main(command: Command, words: &[OsString], socket: &Path, as_json: bool) -> Outcome {
     // getpw: the names of owners.  sendfd: the socket for raftd.
     restrict("stdio rpath getpw unix sendfd");
-    let outcome = match command {
+    match command {
         Command::Get => get(words, socket),
         Command::Ls => ls(words, socket, as_json),
         Command::Put => put(words, socket),
         Command::Rm => rm(words, socket),
         Command::Txn => txn(words, socket),
-    };
-    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+    }
 }
 
 /// Connects to raftd, and then keeps only the pledge(2) promises `promises`.
@@ -171,5 +182,6 @@ fn txn(words: &[OsString], socket: &Path) -> Outcome {
         _ => return Err(Failure::Usage(TXN)),
     };
     let plan = script::read(&source)?;
+    crate::audit::note(&plan.summary());
     commit::commit(&mut attach(socket, "stdio rpath")?, &plan).map(drop)
 }

@@ -75,6 +75,17 @@ impl Plan {
             steps: vec![Item { line, path, what }],
         }
     }
+
+    /// The steps in one line, such as "mkdir /a, put /a/x".
+    pub fn summary(&self) -> String {
+        let steps = self.steps.iter().map(|Item { path, what, .. }| match what {
+            Action::Put(..) => format!("put {path}"),
+            Action::Mkdir(_) => format!("mkdir {path}"),
+            Action::Remove => format!("rm {path}"),
+            Action::Rename { to, .. } => format!("rename {path} {to}"),
+        });
+        Vec::from_iter(steps).join(", ")
+    }
 }
 
 impl<T> fmt::Display for Item<T> {

@@ -1,0 +1,152 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The options that every command has: -h, --help and -y.  They are taken out of the arguments
+//! before the command parses them.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Flags {
+    pub wants_help: bool,
+    /// -y: do not ask.
+    pub is_confirmed: bool,
+    /// The command has its option -n, and so changes nothing.  That option is left in place.
+    pub is_dry_run: bool,
+}
+
+/// What may follow the first operand of a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Tail {
+    /// Nothing that could be "-y".
+    Words,
+    /// The name of a local file.
+    LocalFile,
+    /// Another program, with its own options.
+    Program,
+}
+
+pub fn is_help(word: &OsStr) -> bool {
+    word == "-h" || word == "--help"
+}
+
+/// Whether `synopsis` shows the option with a value, as in `[-w seconds]`.
+fn takes_value(synopsis: &str, letter: u8) -> bool {
+    let after = synopsis.split_once(&format!("[-{} ", char::from(letter)));
+    after.is_some_and(|(_, after)| !after.starts_with('|'))
+}
+
+impl Flags {
+    /// Takes `word` if it is one of these options and nothing else.
+    pub fn take(&mut self, word: &OsStr) -> bool {
+        self.wants_help |= is_help(word);
+        self.is_confirmed |= word == "-y";
+        is_help(word) || word == "-y"
+    }
+
+    /// Takes these options out of the arguments of the command `synopsis`, and returns the rest.
+    pub fn strip(&mut self, synopsis: &str, tail: Tail, words: &[OsString]) -> Vec<OsString> {
+        let (mut words, mut kept) = (words.iter(), Vec::new());
+        let (mut operands, mut is_value) = (0, false);
+        for word in words.by_ref() {
+            let is_option = operands == 0 && matches!(word.as_bytes(), [b'-', _, ..]);
+            if is_help(word) {
+                self.wants_help = true;
+            } else if std::mem::take(&mut is_value) {
+                kept.push(word.clone());
+            } else if word == "--" || (operands == 1 && tail == Tail::Program) {
+                kept.push(word.clone());
+                break;
+            } else if word == "-y" && (is_option || tail == Tail::Words) {
+                self.is_confirmed = true;
+            } else if is_option {
+                let rest;
+                (rest, is_value) = self.strip_group(synopsis, word.as_bytes());
+                kept.extend((rest != "-").then_some(rest));
+            } else {
+                operands += 1;
+                kept.push(word.clone());
+            }
+        }
+        kept.extend(words.cloned());
+        kept
+    }
+
+    /// Removes y from a group of options such as -dy.  Also returns whether its value follows.
+    fn strip_group(&mut self, synopsis: &str, mut group: &[u8]) -> (OsString, bool) {
+        let (mut kept, mut is_value_next) = (Vec::new(), false);
+        // An unknown long option is left for the command to refuse.
+        let is_long = group.starts_with(b"--");
+        while let Some(&letter) = group.split_off_first() {
+            if letter == b'y' && !is_long {
+                self.is_confirmed = true;
+                continue;
+            }
+            self.is_dry_run |= letter == b'n';
+            kept.push(letter);
+            if takes_value(synopsis, letter) {
+                kept.extend(group);
+                is_value_next = group.is_empty();
+                break;
+            }
+        }
+        (OsString::from_vec(kept), is_value_next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The letters of the flags that are found, a colon, and the remaining words.
+    fn strip(tail: Tail, line: &str) -> String {
+        let words: Vec<_> = line.split(' ').map(OsString::from).collect();
+        let mut flags = Flags::default();
+        let kept = flags.strip("x [-dn] [-l | -w] [-o owner] path", tail, &words);
+        let found = [
+            (flags.wants_help, "h"),
+            (flags.is_dry_run, "n"),
+            (flags.is_confirmed, "y"),
+        ];
+        let found: String = found.iter().filter(|f| f.0).map(|f| f.1).collect();
+        format!("{found}:{}", kept.join(OsStr::new(" ")).display())
+    }
+
+    #[test]
+    fn only_options_are_taken() {
+        use Tail::{LocalFile, Program, Words};
+        for (tail, line, want) in [
+            (Words, "-y a", "y:a"),
+            (Words, "-yy -dyn a", "ny:-dn a"),
+            (Words, "-l -y a", "y:-l a"),
+            (Words, "a b -y", "y:a b"),
+            (Words, "-o -y a", ":-o -y a"),
+            (Words, "-yo -y a", "y:-o -y a"),
+            (Words, "-otony -y a", "y:-otony a"),
+            (Words, "-- -y -h", ":-- -y -h"),
+            (Words, "-o -- -y", "y:-o --"),
+            (Words, "--yes a", ":--yes a"),
+            (Words, "a -n", ":a -n"),
+            (Words, "a b --help", "h:a b"),
+            (LocalFile, "-y a -y", "y:a -y"),
+            (LocalFile, "a -h", "h:a"),
+            (Program, "-o 1 -y a rm -y -h", "y:-o 1 a rm -y -h"),
+            (Program, "a -y --help", ":a -y --help"),
+            (Program, "a --help", "h:a"),
+        ] {
+            assert_eq!(strip(tail, line), want, "{line}");
+        }
+    }
+}
