@@ -19,6 +19,7 @@ import io
 import json
 import os
 import pty
+import re
 import shlex
 import shutil
 import subprocess
@@ -30,6 +31,7 @@ import trees
 from files import attempt, command, does, listing, local, refuses, used
 from lockers import shown
 from nodes import CLUSTER, A, B, check, eventually, get, put, same, there
+from tars import member, tar
 
 os.umask(0o022)
 MIB, SNAP = 1 << 20, f"{CLUSTER}/snap"
@@ -51,16 +53,6 @@ def drop_snapshots():
         check(name.startswith("before-"), name)
         does(2, "snapshot", "drop", name)
     eventually(lambda: not snapshots())
-
-def member(name, kind=tarfile.REGTYPE, data=b"", format=tarfile.PAX_FORMAT, **fields):
-    info = tarfile.TarInfo(name)
-    info.type, info.size = kind, len(data)
-    for key, value in fields.items():
-        setattr(info, key, value)
-    return info.tobuf(format) + data + bytes(-len(data) % 512)
-
-def tar(*members):
-    return b"".join(members) + bytes(1024)
 
 def xattrs(count, size):
     return {f"SCHILY.xattr.user.{n}": "x" * size for n in range(count)}
@@ -145,25 +137,50 @@ rejects("is not an increment", full, "-i", "/")
 rejects("is an increment", first, "/new")
 rejects("cut short", first[:offsets(first)[-1]], "-i", "/")
 rejects("wrong checksum", first.replace(b"below", b"Below"), "-i", "/")
-does(2, "import", "-i", "/", data=first)
+done = attempt(2, "import", "-i", "/", data=gzip.compress(first, 1))
+check(done.returncode == 0 and b"/: the increment removes 15 paths" in done.stderr, done)
 equal(f"{SNAP}/s1", B)
 rejects("differs from snapshot s0", first, "-i", "/")
 does(2, "import", "-i", "/", data=second)
 equal(f"{SNAP}/s2", B)
 same(quotas(2), quotas(1))
 
-print("an increment that exceeds a quota can be undone")
+print("an increment that exceeds a quota is refused, or can be undone if that is lowered meanwhile")
 does(1, "quota", "-d", "/t/empty")
 does(1, "snapshot", "take", "s3")
 put(f"{A}/t/empty/large", os.urandom(2 * MIB))
 does(2, "import", "/q/it's", data=does(1, "export", "-f", "s3", "/t/empty"))
 does(2, "quota", "-b", "6M", "/q")
-done = attempt(2, "import", "-i", "/q/it's", data=does(1, "export", "-i", "s3", "/t/empty"))
-check(done.returncode == 3 and b"quota exceeded: applied in part" in done.stderr, done)
-does(2, *shlex.split(done.stderr.decode().split("undo it with: dfsctl ")[1]))
+increment = does(1, "export", "-i", "s3", "/t/empty")
+rejects("/q: quota exceeded: the increment needs 2.0M (2097152 bytes), but", increment, "-i", "/q/it's")
+does(2, "quota", "-b", "0", "/q")
+with subprocess.Popen(command(2, "import", "-i", "/q/it's"), stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+    process.stdin.write(increment[:2 * MIB])
+    does(2, "quota", "-b", "6M", "/q")
+    stderr = process.communicate(increment[2 * MIB:])[1]
+check(process.returncode == 3 and b"quota exceeded: applied in part" in stderr, stderr)
+does(2, *shlex.split(stderr.decode().split("undo it with: dfsctl ")[1]))
 equal(f"{SNAP}/s3/t/empty", f"{B}/q/it's")
 does(2, "quota", "-b", "0", "/q")
 refuses(2, "quotas cannot nest", 2, "import", "/q/n", data=does(1, "export", "-f", "s0", "/t/quiet"))
+drop_snapshots()
+
+print("an increment of another cluster")
+for node, top in ((1, A), (2, B)):
+    os.mkdir(f"{top}/twin")
+    does(node, "snapshot", "take", "before-twin")
+    os.mkdir(f"{top}/twin/from{node}")
+twins = {node: does(node, "export", "-i", "before-twin", "/twin") for node in (1, 2)}
+ids = {node: re.search(rb"identity +(\w+)", does(node, "import", "-n", data=twins[node]))[1].decode() for node in (1, 2)}
+for name in ("copy1", "copy2"):
+    does(2, "import", f"/{name}", data=does(2, "export", "-f", "before-twin", "/twin"))
+rejects(f"from cluster {ids[2]}, but the increment is from cluster {ids[1]}", twins[1], "-i", "/copy1")
+does(2, "import", "-fi", "/copy1", data=twins[1])
+# That has made cluster 1 the origin.  The increments of this very cluster are accepted too.
+does(2, "snapshot", "take", "before-own")
+does(2, "import", "-i", "/copy1", data=does(2, "export", "-i", "before-own", "/copy1"))
+does(2, "import", "-i", "/copy2", data=twins[2])
+same([os.listdir(f"{B}/{name}") for name in ("copy1", "copy2")], [["from1"], ["from2"]])
 drop_snapshots()
 
 print("archives of other programs")
@@ -240,45 +257,45 @@ before = state()
 for message, archive in (
     ("the input is empty", b""),
     ("not in tar format", b"text" * 999),
-    ("pipe it through gzip -d", gzip.compress(own)),
+    ("gzip: cut short", gzip.compress(own)[:-1]),
     *(("cut short", own[:at]) for at in (*offsets(own)[1:], 700, offsets(own)[-1] + 1024)),
     ("its last member is missing", tar(own[:offsets(own)[-1]])),
     ("wrong checksum", own.replace(b"below", b"Below")),
     ("wrong checksum", own[:offsets(own)[-2]] + own[offsets(own)[-1]:]),
     ("appended after export", tar(own[:offsets(own)[-1] + 1024], good)),
     ("cut short", good),
-    ("cut short", good + bytes(512)),
+    ("cut short", good + bytes(511)),
     ("data after its end", tar(good) + tar(good)),
     ("header at byte 1024: only zeros", tar(good, bytes(512), good)),
     ("header at byte 1024: damaged", tar(good, good.replace(b"good", b"Good"))),
     ("with .. is not allowed", tar(good, member("d/../../x"))),
-    ("absolute name", tar(good, member(f"{B}/in/x"))),
     ("NUL byte", tar(member("x", pax_headers={"path": "a\0b"}))),
     ("name too long", tar(member("x" * 256))),
     ("\\x1b: leads through a symbolic link", tar(out, member("out/\x1b"))),
     ("d/good/x: not a directory", tar(good, member("d/good/x"))),
     ("must be a directory", tar(member(".", SYMTYPE, linkname=B))),
-    ("/another: an absolute name", tar(member("x", LNKTYPE, linkname=f"{B}/another"))),
+    ("/another: not an earlier member", tar(member("x", LNKTYPE, linkname=f"{B}/another"))),
     ("with .. is not allowed", tar(member("x", LNKTYPE, linkname="../../another"))),
     ("leads through a symbolic link", tar(out, member("x", LNKTYPE, linkname="out/f"))),
     ("not an earlier member", tar(member("x", LNKTYPE, linkname="d/good"), good)),
     ("is a directory", tar(good, member("x", LNKTYPE, linkname="d"))),
-    ("longer than 4194304 bytes", tar(good, huge)),
-    ("path longer than 65536 bytes", tar(member("d/" * 40000))),
-    ("longer than 8388608 bytes", tar(member("x", data=b"1" * 9 * MIB, pax_headers=sparse))),
+    ("longer than 12582912 bytes", tar(good, huge)),
+    ("path longer than 4194304 bytes", tar(member("d" * 5 * MIB))),
+    ("path deeper than 131072 levels", tar(member("d/" * 140000))),
+    ("invalid sparse map", tar(member("x", data=b"1" * 9 * MIB, pax_headers=sparse))),
     ("too many sparse entries", tar(member("x", data=b"999999\n", pax_headers=sparse))),
     ("invalid sparse map", tar(member("x", data=b"1\n8999\n2\n".ljust(514, b"\0"), pax_headers=sparse))),
     ("file too large", tar(member("x", size=1 << 62))),
     ("invalid size", tar(member("x", pax_headers={"size": "-1"}))),
-    ("out of range", tar(member("x", uid=1 << 32))),
     ("member type M", tar(member("x", b"M"))),
     ("x: name too long", tar(member("x", SYMTYPE, linkname="x" * 5000))),
     ("a value of more than", tar(member("x", pax_headers=xattrs(1, 3 * MIB)))),
     ("names of more than", tar(member("x", pax_headers=xattrs(9000, 1)))),
     ("a total of more than", tar(member("x", pax_headers=xattrs(20, 60000)))),
-    ("no such user", tar(member("x", pax_headers={"SCHILY.acl.access": "user:no one:r--"}))),
+    ("damaged pax header", tar(member("x", tarfile.XHDTYPE, b"x path=y\n"), good)),
 ):
     rejects(message, archive, before=before)
+    refuses(1, message, 2, "import", "-n", data=archive)
 master, slave = pty.openpty()
 done = subprocess.run(command(2, "import", "/in/new"), stdin=slave, capture_output=True, check=False)
 check(done.returncode == 1 and b"is a terminal" in done.stderr, done)
@@ -325,7 +342,7 @@ same(state(), before)
 eventually(is_clean)
 with open(local("increment", increment), "rb") as file, \
      subprocess.Popen(command(2, "import", "-i", "/w"), stdin=file, stderr=subprocess.PIPE) as process:
-    name = process.stderr.readline().split()[1]
+    name = next(line for line in process.stderr if line.startswith(b"snapshot ")).split()[1]
     eventually(lambda: there(f"{B}/w/0"))
     process.kill()
 eventually(is_clean)

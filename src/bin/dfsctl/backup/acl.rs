@@ -14,10 +14,9 @@
 
 //! POSIX ACLs as text, and as the extended attribute of Linux that common/src/acl.rs describes.
 
-use crate::files::escape;
-use crate::files::report::{Failure, Outcome};
 use common::acl::{self, AclEntry, GROUP, GROUP_OBJ, MASK, OTHER, UNDEFINED_ID, USER, USER_OBJ};
 use common::sys::privilege;
+use common::xattr::ACL_SIZE_MAX;
 
 /// The word of each tag, and whether its entries name a user or group.
 const TAGS: [(u16, &str, bool); 6] = [
@@ -43,56 +42,75 @@ pub fn to_text(bytes: &[u8]) -> Option<String> {
     Some(entries?.join(","))
 }
 
-/// Parses the text that dfsctl, GNU tar, bsdtar or star has written.  raftd checks that the entries
-/// form a valid ACL.
-pub fn from_text(text: &[u8]) -> Outcome<Vec<u8>> {
+/// Parses the text that dfsctl, GNU tar, bsdtar or star has written.  None if it is malformed or
+/// too long, or names an unknown user or group.  The entries need not form a valid ACL.
+pub fn from_text(text: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(text);
     let lines = text.lines().filter_map(|line| line.split('#').next());
-    let mut entries = Vec::new();
-    for entry in lines.flat_map(|line| line.split(',')).map(str::trim) {
-        if !entry.is_empty() {
-            let object = || format!("ACL entry \"{:.80}\"", escape(entry.as_bytes()));
-            entries.push(parse_entry(entry).map_err(|why| Failure::error(why).at(object()))?);
-        }
+    let entries = lines.flat_map(|line| line.split(',')).map(str::trim);
+    let entries = entries.filter(|entry| !entry.is_empty());
+    entries
+        .clone()
+        .nth(ACL_SIZE_MAX / 8)
+        .is_none()
+        .then_some(())?;
+    let mut entries: Vec<AclEntry> = entries.map(parse_entry).collect::<Option<_>>()?;
+    let has = |tags: &[u16]| entries.iter().any(|entry| tags.contains(&entry.tag));
+    // bsdtar may leave out the mask.  This is the one that setfacl(1) would add.
+    if has(&[USER, GROUP]) && !has(&[MASK]) {
+        let masked = entries
+            .iter()
+            .filter(|e| !matches!(e.tag, USER_OBJ | OTHER));
+        entries.push(AclEntry {
+            tag: MASK,
+            perm: masked.fold(0, |all, entry| all | entry.perm),
+            id: UNDEFINED_ID,
+        });
     }
     entries.sort_by_key(|entry| entry.tag);
-    Ok(acl::encode(&entries))
+    Some(acl::encode(&entries))
+}
+
+/// Whether raftd accepts the ACL.
+pub fn is_valid(bytes: &[u8]) -> bool {
+    bytes.len() <= ACL_SIZE_MAX && acl::decode(bytes).is_some_and(|entries| are_valid(&entries))
+}
+
+fn are_valid(entries: &[AclEntry]) -> bool {
+    let is_named = |tag| matches!(tag, USER | GROUP);
+    let is_right = |e: &AclEntry| e.perm <= 7 && is_named(e.tag) != (e.id == UNDEFINED_ID);
+    let tags = || entries.iter().map(|entry| entry.tag);
+    let has_valid_tags = match Vec::from_iter(tags().filter(|tag| !is_named(*tag)))[..] {
+        [USER_OBJ, GROUP_OBJ, MASK, OTHER] => true,
+        [USER_OBJ, GROUP_OBJ, OTHER] => !tags().any(is_named),
+        _ => false,
+    };
+    has_valid_tags && tags().is_sorted() && entries.iter().all(is_right)
 }
 
 /// Parses `word:name:permissions`, which `:id` may follow.
-fn parse_entry(entry: &str) -> Result<AclEntry, &'static str> {
-    const INVALID: &str = "invalid";
+fn parse_entry(entry: &str) -> Option<AclEntry> {
     let (word, name, letters, number) = match entry.splitn(5, ':').collect::<Vec<_>>()[..] {
         [word, letters] => (word, "", letters, ""),
         [word, name, letters] => (word, name, letters, name),
         [word, name, letters, number] => (word, name, letters, number),
-        _ => return Err(INVALID),
+        _ => return None,
     };
     let is_word = |known: &str| word == known || word.len() == 1 && known.starts_with(word);
     let mut tags = TAGS.iter();
     let tag = tags.find(|(_, known, is_named)| is_word(known) && *is_named != name.is_empty());
-    let (tag, ..) = *tag.ok_or(INVALID)?;
+    let (tag, ..) = *tag?;
     let mut perm = 0;
     for letter in letters.chars().filter(|letter| *letter != '-') {
-        let permission = PERMISSIONS.iter().find(|known| known.0 == letter);
-        perm |= permission.ok_or(INVALID)?.1;
+        perm |= PERMISSIONS.iter().find(|known| known.0 == letter)?.1;
     }
     let id = match (tag, number.parse()) {
         (USER | GROUP, Ok(id)) => id,
-        (USER, _) => {
-            privilege::user(name)
-                .ok()
-                .flatten()
-                .ok_or("no such user")?
-                .uid
-        }
-        (GROUP, _) => privilege::group(name)
-            .ok()
-            .flatten()
-            .ok_or("no such group")?,
+        (USER, _) => privilege::user(name).ok()??.uid,
+        (GROUP, _) => privilege::group(name).ok()??,
         _ => UNDEFINED_ID,
     };
-    Ok(AclEntry { tag, perm, id })
+    Some(AclEntry { tag, perm, id })
 }
 
 #[cfg(test)]
@@ -106,9 +124,11 @@ mod tests {
             ours,
             "user::rw-\nuser:root:r--\t#effective:r--\ngroup::r-x\ngroup:77:-w-\nmask::rwx\nother::---\n",
             "u::rw,g::rx,other:---,user:somebody:r--:0,group:staff:-w-:77,mask::rwx",
+            "user::rw-,group::r-x,other::---,user:0:r--,group:77:-w-",
         ] {
             let acl = from_text(text.as_bytes()).unwrap();
             assert_eq!(to_text(&acl).as_deref(), Some(ours), "{text}");
+            assert!(is_valid(&acl), "{text}");
         }
         for bad in [
             "user",
@@ -117,7 +137,15 @@ mod tests {
             "mask:1:r",
             "user:no one:r",
         ] {
-            assert!(from_text(bad.as_bytes()).is_err(), "{bad}");
+            assert!(from_text(bad.as_bytes()).is_none(), "{bad}");
+        }
+        for bad in [
+            "",
+            "u::r,g::r",
+            "u::r,u::r,g::r,o::r",
+            "u::r,u:4294967295:r,g::r,o::r",
+        ] {
+            assert!(!is_valid(&from_text(bad.as_bytes()).unwrap()), "{bad}");
         }
         assert_eq!(to_text(b"\x02\0\0\0\x01"), None);
     }

@@ -58,6 +58,11 @@ pub const END: &[u8] = b"end";
 /// The largest `begin` member, in bytes.
 pub const BEGIN_MAX: usize = 8 << 20;
 
+/// The most bytes and components of a path.  Each member repeats the names of all directories above
+/// it, so an archive that reaches either limit has more than 16 GiB of names.
+pub const PATH_MAX: usize = 4 << 20;
+pub const DEPTH_MAX: usize = 1 << 17;
+
 pub const S_IFIFO: u32 = 0o010000;
 pub const S_IFCHR: u32 = 0o020000;
 pub const S_IFBLK: u32 = 0o060000;
@@ -66,6 +71,7 @@ pub const S_IFSOCK: u32 = 0o140000;
 const MAGIC: &str = "dfsd-archive";
 const VERSION: &str = "1";
 const XATTR_KEY: &str = "SCHILY.xattr.";
+const BASE64_XATTR_KEY: &str = "LIBARCHIVE.xattr.";
 const ACL_KEYS: [(&[u8], &str); 2] = [
     (ACL_ACCESS, "SCHILY.acl.access"),
     (ACL_DEFAULT, "SCHILY.acl.default"),
@@ -120,6 +126,21 @@ pub struct End {
 /// Identifies a tree by the attributes that an import reproduces.  It detects mistakes, not forgery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint(u64);
+
+/// Fails if import would refuse a member name, such as `./a/b/`, for its size.
+pub fn check_path(name: &[u8]) -> Outcome {
+    if name.len() > PATH_MAX {
+        return Err(Failure::Error(format!("path longer than {PATH_MAX} bytes")));
+    }
+    let names = name.split(|byte| *byte == b'/');
+    let mut names = names.filter(|name| !matches!(*name, b"" | b"."));
+    match name.len() > DEPTH_MAX && names.nth(DEPTH_MAX).is_some() {
+        true => Err(Failure::Error(format!(
+            "path deeper than {DEPTH_MAX} levels"
+        ))),
+        false => Ok(()),
+    }
+}
 
 /// The `number`th choice for the directory of dfsd's own members.
 pub fn own_directory_name(number: u64) -> String {
@@ -290,16 +311,44 @@ pub fn xattr_record(name: &[u8], value: &[u8]) -> (String, Vec<u8>) {
     }
 }
 
-/// The extended attribute that a pax record holds, if it holds one.
+/// The extended attribute that a pax record holds, if it holds one other than an ACL as text.
 pub fn record_xattr(key: &[u8], value: &[u8]) -> Outcome<Option<Xattr>> {
-    if let Some(name) = key.strip_prefix(XATTR_KEY.as_bytes()) {
-        return Ok(Some((unquote(name), value.into())));
+    if let Some(name) = key.strip_prefix(BASE64_XATTR_KEY.as_bytes()) {
+        let invalid = || Failure::Error(format!("invalid {:.300} in a pax header", escape(key)));
+        return Ok(Some((
+            unquote(name),
+            from_base64(value).ok_or_else(invalid)?,
+        )));
     }
-    match ACL_KEYS.iter().find(|(_, acl)| acl.as_bytes() == key) {
-        // GNU tar writes an empty record for a directory without a default ACL.
-        Some((name, _)) if !value.is_empty() => Ok(Some((name.to_vec(), acl::from_text(value)?))),
-        _ => Ok(None),
+    let name = key.strip_prefix(XATTR_KEY.as_bytes());
+    Ok(name.map(|name| (unquote(name), value.into())))
+}
+
+/// The name of the ACL whose text a pax record with this key holds.
+pub fn record_acl(key: &[u8]) -> Option<&'static [u8]> {
+    let found = ACL_KEYS.iter().find(|(_, acl)| acl.as_bytes() == key);
+    found.map(|(name, _)| *name)
+}
+
+/// The padding is optional.
+fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
+    let (mut bytes, mut bits, mut count) = (Vec::new(), 0_u32, 0);
+    for byte in text.iter().filter(|byte| !b"=\r\n".contains(byte)) {
+        let digit = match byte {
+            b'A'..=b'Z' => byte - b'A',
+            b'a'..=b'z' => byte - b'a' + 26,
+            b'0'..=b'9' => byte - b'0' + 52,
+            b'+' => 62,
+            b'/' => 63,
+            _ => return None,
+        };
+        (bits, count) = (bits << 6 | u32::from(digit), count + 6);
+        if count >= 8 {
+            count -= 8;
+            bytes.push((bits >> count) as u8);
+        }
     }
+    (count < 6).then_some(bytes)
 }
 
 /// Turns any bytes into one line of UTF-8.
@@ -416,6 +465,14 @@ mod tests {
     }
 
     #[test]
+    fn path_limits() {
+        let deep = |levels| format!("./{}", "d/".repeat(levels));
+        assert_eq!(check_path(deep(DEPTH_MAX).as_bytes()), Ok(()));
+        assert!(check_path(deep(DEPTH_MAX + 1).as_bytes()).is_err());
+        assert!(check_path(&vec![b'x'; PATH_MAX + 1]).is_err());
+    }
+
+    #[test]
     fn times() {
         for (sec, nsec, text) in [
             (5, 0, "5"),
@@ -438,6 +495,10 @@ mod tests {
         assert_eq!(key, "SCHILY.xattr.user.a%3D%2541%FF");
         let xattr = (b"user.a=%41\xff".to_vec(), vec![0]);
         assert_eq!(record_xattr(key.as_bytes(), &value), Ok(Some(xattr)));
+        let xattr = (b"user.a=".to_vec(), b"\0\xfb\xff!".to_vec());
+        let key = b"LIBARCHIVE.xattr.user.a%3D";
+        assert_eq!(record_xattr(key, b"APv/IQ"), Ok(Some(xattr)));
+        assert!(record_xattr(key, b"APv/I").is_err());
         assert_eq!(unquote(b"%4%zz%"), b"%4%zz%");
         assert_eq!(join_device(0xabc, 0x12345), Some(0x123a_bc45));
         assert_eq!(split_device(0x123a_bc45), (0xabc, 0x12345));

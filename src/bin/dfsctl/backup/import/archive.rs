@@ -15,13 +15,13 @@
 //! Separates the tree in an archive from the members that export adds, and checks those.
 
 use super::input::{refused, Input};
-use super::member::{label, names, Member};
+use super::member::Member;
+use super::path::{label, names};
 use super::tar::Tar;
-use crate::backup::format::{own_directory, Begin, End, BEGIN, BEGIN_MAX, END, REMOVED};
+use crate::backup::format::{
+    own_directory, Base, Begin, End, BEGIN, BEGIN_MAX, END, PATH_MAX, REMOVED,
+};
 use crate::files::report::Outcome;
-
-/// The longest path in the list of removed names.
-const REMOVED_PATH_MAX: usize = 64 << 10;
 
 pub struct Archive<'a> {
     tar: Tar<'a>,
@@ -34,14 +34,15 @@ pub struct Archive<'a> {
     /// The number of members read, and the CRC of all bytes before the last one.
     members: u64,
     crc: u32,
-    /// The losses that an export with -k has recorded; known once `next` has returned None.
-    pub lost: u64,
+    /// The losses that the export has recorded.
+    lost: u64,
 }
 
 impl<'a> Archive<'a> {
-    pub fn open(input: Input<'a>) -> Outcome<Archive<'a>> {
+    /// `is_forced` accepts an archive without an end marker.
+    pub fn open(input: Input<'a>, is_forced: bool) -> Outcome<Archive<'a>> {
         let mut archive = Archive {
-            tar: Tar::new(input)?,
+            tar: Tar::new(input, is_forced)?,
             begin: None,
             own: None,
             pending: None,
@@ -56,7 +57,34 @@ impl<'a> Archive<'a> {
             Some(BEGIN) => archive.begin = Some(Begin::decode(&archive.text()?)?),
             _ => (archive.own, archive.pending) = (None, first),
         }
+        for quota in archive.begin.iter().flat_map(|begin| &begin.quotas) {
+            names(&quota.path)
+                .map_err(|f| f.at(format_args!("quota of {}", label(&quota.path))))?;
+        }
+        archive.tar.has_strict_end = archive.own.is_some();
         Ok(archive)
+    }
+
+    pub fn is_increment(&self) -> bool {
+        self.begin.as_ref().is_some_and(|b| b.base.is_some())
+    }
+
+    /// Fails unless the archive is an increment, and returns its base.
+    pub fn base(&self) -> Outcome<(&Begin, &Base)> {
+        let begin = self.begin.as_ref();
+        let found = begin.and_then(|begin| Some((begin, begin.base.as_ref()?)));
+        found.ok_or_else(|| refused("is not an increment: import it without -i"))
+    }
+
+    pub fn compression(&self) -> Option<&'static str> {
+        self.tar.input.compression
+    }
+
+    /// What cannot be restored, one sentence each.  Call it once `next` has returned None.
+    pub fn omissions(&self) -> Vec<String> {
+        let lost = format!("the export had met damage (losses: {})", self.lost);
+        let all = self.tar.omissions.sentences();
+        all.chain((self.lost > 0).then_some(lost)).collect()
     }
 
     /// Calls `remove` with each path that an increment removes.  Call it before `next`.
@@ -69,7 +97,7 @@ impl<'a> Archive<'a> {
         while let Some((_, data)) = self.tar.data()? {
             for piece in data.split_inclusive(|&byte| byte == 0) {
                 path.extend_from_slice(piece);
-                if path.len() > REMOVED_PATH_MAX + 1 {
+                if path.len() > PATH_MAX + 1 {
                     return Err(refused("a removed path is too long"));
                 }
                 if path.pop_if(|byte| *byte == 0).is_none() {

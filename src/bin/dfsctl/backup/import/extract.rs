@@ -16,48 +16,35 @@
 //! one replaces an earlier one of the same name.
 
 use super::archive::Archive;
-use super::member::{label, names, Content, Member};
-use super::paths::{Entry, Paths, Type};
-use super::{Omissions, TEMPORARY};
+use super::member::{Content, Member};
+use super::path::{label, names};
+use super::resolver::{Entry, Resolver, Type, IS_DIRECTORY, NOT_EARLIER};
+use super::TEMPORARY;
 use crate::backup::writer::{Handle, Kind, Metadata};
 use crate::files::report::Outcome;
-use common::xattr::namespace;
 use std::rc::Rc;
 
 #[derive(Default)]
 pub struct Extracted {
     /// The metadata of the top directory, if the archive has it.
     pub top: Option<Metadata>,
-    pub omissions: Omissions,
     members: u64,
 }
 
 /// Returns when everything is committed and the archive has proved complete.
-pub fn extract(archive: &mut Archive<'_>, paths: &mut Paths<'_>) -> Outcome<Extracted> {
-    let (mut extracted, mut skipped) = (Extracted::default(), 0);
-    while let Some(mut member) = archive.next()? {
-        let xattrs = &mut member.metadata.xattrs;
-        skipped += xattrs
-            .extract_if(.., |(n, _)| namespace(n).is_err())
-            .count();
+pub fn extract(archive: &mut Archive<'_>, paths: &mut Resolver<'_>) -> Outcome<Extracted> {
+    let mut extracted = Extracted::default();
+    while let Some(member) = archive.next()? {
         extracted.members += 1;
         paths.trim()?;
         add(archive, paths, &member, &mut extracted)?;
-    }
-    if skipped > 0 {
-        let text = format!("extended attributes with unsupported names were left out ({skipped})");
-        extracted.omissions.push(text);
-    }
-    if archive.lost > 0 {
-        let text = format!("the export had met damage (losses: {})", archive.lost);
-        extracted.omissions.push(text);
     }
     paths.commit().map(|()| extracted)
 }
 
 fn add(
     archive: &mut Archive<'_>,
-    paths: &mut Paths<'_>,
+    paths: &mut Resolver<'_>,
     member: &Member,
     extracted: &mut Extracted,
 ) -> Outcome {
@@ -118,7 +105,7 @@ fn add(
 
 fn create(
     archive: &mut Archive<'_>,
-    paths: &mut Paths<'_>,
+    paths: &mut Resolver<'_>,
     member: &Member,
     kind: &Kind,
     (dir, name): (&Handle, &[u8]),
@@ -131,18 +118,15 @@ fn create(
         }
     }
     paths.writer.set_metadata(&handle, &member.metadata, size)?;
-    Ok(match kind {
-        Kind::Symlink(_) => (handle, Type::Symlink),
-        _ => (handle, Type::Other),
-    })
+    Ok((handle, Type::of(kind)))
 }
 
-fn link_target(paths: &mut Paths<'_>, target: &[u8], link: &str) -> Outcome<Rc<Entry>> {
+fn link_target(paths: &mut Resolver<'_>, target: &[u8], link: &str) -> Outcome<Rc<Entry>> {
     let label = format!("{link}: hard link to {}", label(target));
     paths.writer.set_label(label);
     match paths.resolve(&names(target)?)? {
-        Some(file) if file.kind == Type::Dir => Err(paths.writer.failure("is a directory")),
+        Some(file) if file.kind == Type::Dir => Err(paths.writer.failure(IS_DIRECTORY)),
         Some(file) => Ok(file),
-        None => Err(paths.writer.failure("not an earlier member")),
+        None => Err(paths.writer.failure(NOT_EARLIER)),
     }
 }

@@ -17,22 +17,26 @@
 
 use super::archive::Archive;
 use super::extract::{extract, Extracted};
-use super::input::{read_stdin, refused, Input};
-use super::paths::Paths;
+use super::input::refused;
+use super::resolver::Resolver;
 use super::staging::{self, Staging};
-use super::{quota, Omissions};
+use super::{origin, quota};
 use crate::backup::writer::{Entries, Handle, Writer};
 use crate::files::plan::UserPath;
-use crate::files::report::{Failure, Outcome, Progress};
+use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
 use common::fs::{check_name, FsError, InodeNo};
 use common::log_warnx;
 use common::transaction::TreePath;
 
-pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Outcome<Omissions> {
-    let input = Input::new(Box::new(read_stdin), Progress::new(path, None));
-    let mut archive = Archive::open(input)?;
-    if archive.begin.as_ref().is_some_and(|b| b.base.is_some()) {
+/// Returns what could not be restored.
+pub fn import(
+    session: &mut Session,
+    writer: &mut Writer,
+    path: &UserPath,
+    mut archive: Archive<'_>,
+) -> Outcome<Vec<String>> {
+    if archive.is_increment() {
         return Err(refused("is an increment: apply it with import -i"));
     }
     let full = session.tree_path(path);
@@ -46,7 +50,10 @@ pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Ou
 
     let staging = Staging::open(writer, parent, staging_name)?;
     let built = build(writer, &staging, &mut archive, name);
-    let quotas = archive.begin.take().map(|b| b.quotas).unwrap_or_default();
+    let (begin, mut omissions) = (
+        archive.begin.take().unwrap_or_default(),
+        archive.omissions(),
+    );
     // This erases the progress line.
     drop(archive);
     if built.is_err() {
@@ -56,7 +63,7 @@ pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Ou
     let of_root = built.as_ref().ok().filter(|_| name.is_empty());
     let closed = staging.close(writer, of_root.and_then(|(_, it)| it.top.as_ref()));
     let left = || format!("{} is left in its directory", staging.name);
-    let (top, Extracted { mut omissions, .. }) = built.inspect_err(|_| {
+    let (top, _) = built.inspect_err(|_| {
         if closed.is_err() {
             log_warnx!(
                 "dfsctl: {path}: {}: the next import to it removes that",
@@ -65,7 +72,8 @@ pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Ou
         }
     })?;
     omissions.extend(closed.is_err().then(left));
-    let refused = quota::set(writer, top, &quotas);
+    omissions.extend(origin::record(writer, top, &begin));
+    let refused = quota::set(writer, top, &begin.quotas);
     omissions.extend(
         refused.unwrap_or_else(|f| vec![format!("quotas are not set: {}", super::text(f))]),
     );
@@ -98,7 +106,7 @@ fn build(
     name: &[u8],
 ) -> Outcome<(InodeNo, Extracted)> {
     let (label, tree): (_, Handle) = (writer.label(), staging.create_tree(writer)?);
-    let extracted = extract(archive, &mut Paths::new(writer, tree.clone(), None))?;
+    let extracted = extract(archive, &mut Resolver::new(writer, tree.clone(), None))?;
     writer.set_label(label);
     if !name.is_empty() {
         staging.move_tree(writer, name)?;

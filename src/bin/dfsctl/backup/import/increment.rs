@@ -19,20 +19,23 @@
 //! renamed into a directory with a quota.
 
 use super::archive::Archive;
+use super::compression::Decompressor;
 use super::extract::extract;
-use super::input::{read_stdin, refused, Input};
-use super::member::{label, names};
-use super::paths::Paths;
-use super::{quota, text, Omissions, TEMPORARY};
+use super::impact::Impact;
+use super::input::Input;
+use super::path::{label, names};
+use super::resolver::Resolver;
+use super::{origin, quota, text, TEMPORARY};
 use crate::backup::diff::{self, fingerprint};
-use crate::backup::format::{Base, Quota};
+use crate::backup::format::{Base, Begin, Quota};
 use crate::backup::restore::{take_before, undo_command};
 use crate::backup::tree::Tree;
 use crate::backup::writer::{Handle, Writer};
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::{unexpected_reply, Session};
-use common::fs::{Attr, FsError, IO_MAX};
+use common::ctl::CtlQuota;
+use common::fs::{Attr, FsError, InodeNo, IO_MAX};
 use common::msg::{FsOp, FsRep};
 use common::transaction::TreePath;
 
@@ -40,33 +43,52 @@ use common::transaction::TreePath;
 struct Staged {
     file: Attr,
     size: u64,
+    begin: Begin,
     base: Base,
-    quotas: Vec<Quota>,
+    is_forced: bool,
 }
 
-pub fn import(session: &mut Session, writer: &mut Writer, path: &UserPath) -> Outcome<Omissions> {
+/// `quotas` are those of the file system.  Returns what could not be restored.
+pub fn import(
+    session: &mut Session,
+    writer: &mut Writer,
+    path: &UserPath,
+    quotas: &[CtlQuota],
+    is_forced: bool,
+) -> Outcome<Vec<String>> {
     let full = session.tree_path(path);
-    if !Tree::live().get(session, &full)?.attr.is_dir() {
+    let checked = Tree::live().get(session, &full)?.attr;
+    if !checked.is_dir() {
         return Err(writer.failure(FsError::NotDir));
     }
-    let staged = stage(writer, path)?;
+    let (staged, impact) = stage(session, writer, path, checked.ino, is_forced)?;
     let top = Tree::live().get(session, &full)?;
+    if top.attr.ino != checked.ino {
+        return Err(writer.failure("was replaced meanwhile: try again"));
+    }
     if fingerprint(session, top.clone())? != staged.base.fingerprint {
         let base = &staged.base.snapshot;
         let why = format_args!("differs from snapshot {base}, the base of this increment");
         return Err(writer.failure(why));
     }
-    if let FsRep::Statfs(room) = call(writer, FsOp::Statfs)? {
-        if room.bytes_free < staged.file.blocks * 512 {
-            return Err(writer.failure("no space left: an increment needs twice its size"));
-        }
+    // The quota of the top may be the administrator's own, or the global one.
+    let has_top = staged.begin.quotas.iter().any(|q| q.path.is_empty());
+    let stays = |quota: &&CtlQuota| {
+        let (dir, mut names) = (TreePath(quota.path.clone().into()), full.names());
+        let is_above = dir.names().all(|name| names.next() == Some(name));
+        is_above && !(has_top && names.next().is_none())
+    };
+    for quota in quotas.iter().filter(stays) {
+        impact.check_quota(quota, staged.file.blocks * 512)?;
+    }
+    impact.check_space(session)?;
+    if let Some(what) = impact.destruction() {
+        crate::confirm::destroy(&what)?;
     }
 
     let snapshot = take_before(session, "import")?;
     let old_top = snapshot.get(session, &full)?;
     let mut old_quotas = diff::quotas(session, &snapshot, &old_top)?;
-    // The quota of the top may be the administrator's own, or the global one.
-    let has_top = staged.quotas.iter().any(|quota| quota.path.is_empty());
     old_quotas.retain(|quota| has_top || !quota.path.is_empty());
     eprintln!("snapshot {} has the previous state", snapshot.name);
     apply(session, writer, &staged, &top.attr, &old_quotas).map_err(|failure| {
@@ -84,38 +106,47 @@ fn call(writer: &mut Writer, op: FsOp) -> Outcome<FsRep> {
     writer.call(op)?.map_err(|e| writer.failure(e))
 }
 
-/// Copies stdin to a staged file, and checks all of it meanwhile.
-fn stage(writer: &mut Writer, path: &UserPath) -> Outcome<Staged> {
+/// Decompresses stdin into a staged file, and checks all of it meanwhile.
+fn stage(
+    session: &mut Session,
+    writer: &mut Writer,
+    path: &UserPath,
+    top: InodeNo,
+    is_forced: bool,
+) -> Outcome<(Staged, Impact)> {
     // In the root, it counts against no directory's quota.
     let place = TreePath(format!("/{TEMPORARY}").into());
     let FsRep::Attr(Attr { ino, .. }) = call(writer, FsOp::Stage { path: place })? else {
         return Err(unexpected_reply());
     };
     let (handle, mut size) = (Handle::from(ino), 0);
+    let mut stdin = Decompressor::open(Box::new(std::io::stdin()))?;
     let copy = |buffer: &mut Vec<u8>| {
-        let (start, len) = (buffer.len(), read_stdin(buffer)?);
+        let (start, len) = (buffer.len(), stdin.read(buffer)?);
         writer.write(&handle, size, buffer.get(start..).unwrap_or_default())?;
         size += len as u64;
         Ok(len)
     };
-    let mut archive = Archive::open(Input::new(Box::new(copy), Progress::new(path, None)))?;
-    let begin = archive.begin.take();
-    let Some((base, quotas)) = begin.and_then(|begin| Some((begin.base?, begin.quotas))) else {
-        return Err(refused("is not an increment: import it without -i"));
-    };
-    archive.removals(|_| Ok(()))?;
-    while archive.next()?.is_some() {}
+    let input = Input::new(Box::new(copy), Progress::new(path, None));
+    let mut archive = Archive::open(input, is_forced)?;
+    let (begin, base) = archive.base().map(|it| (it.0.clone(), it.1.clone()))?;
+    if !is_forced {
+        origin::check(session, top, &begin).map_err(|failure| failure.at(path))?;
+    }
+    let impact = Impact::of(&mut archive, session, top, path.to_string())?;
     drop(archive);
     writer.flush()?;
     let FsRep::Attr(file) = call(writer, FsOp::Getattr { ino })? else {
         return Err(unexpected_reply());
     };
-    Ok(Staged {
+    let staged = Staged {
         file,
         size,
+        begin,
         base,
-        quotas,
-    })
+        is_forced,
+    };
+    Ok((staged, impact))
 }
 
 fn apply(
@@ -124,7 +155,7 @@ fn apply(
     staged: &Staged,
     top: &Attr,
     old_quotas: &[Quota],
-) -> Outcome<Omissions> {
+) -> Outcome<Vec<String>> {
     // Replaced files are freed too late for a tree that is close to its quota.
     let lift = |quota: &Quota| Quota {
         path: quota.path.clone(),
@@ -151,15 +182,17 @@ fn apply(
         Ok(len as usize)
     };
     let progress = Progress::new(writer.label(), Some(staged.size));
-    let mut archive = Archive::open(Input::new(Box::new(read), progress))?;
-    let mut paths = Paths::new(writer, top.ino.into(), Some(top));
+    let mut archive = Archive::open(Input::new(Box::new(read), progress), staged.is_forced)?;
+    let mut paths = Resolver::new(writer, top.ino.into(), Some(top));
     archive.removals(|path| {
         paths.trim()?;
         paths.writer.set_label(label(path));
         paths.remove(&names(path)?)
     })?;
     paths.commit()?;
-    let mut omissions = extract(&mut archive, &mut paths)?.omissions;
-    omissions.extend(quota::set(writer, top.ino, &staged.quotas)?);
+    extract(&mut archive, &mut paths)?;
+    let mut omissions = archive.omissions();
+    omissions.extend(origin::record(writer, top.ino, &staged.begin));
+    omissions.extend(quota::set(writer, top.ino, &staged.begin.quotas)?);
     writer.publish().map(|()| omissions)
 }

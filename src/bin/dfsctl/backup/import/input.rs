@@ -14,9 +14,11 @@
 
 //! The bytes of an archive: a buffer that knows its position and the CRC of what was consumed.
 
+use super::header::BLOCK;
 use crate::files::report::{Failure, Outcome, Progress};
-use common::fs::IO_MAX;
-use std::io::{self, Read};
+
+/// The most bytes that may follow the end of an archive, and zeros that may follow a stream.
+pub const PADDING_MAX: u64 = 64 << 20;
 
 /// Appends the next bytes of the archive, at most `IO_MAX`, and returns their number; 0 at its end.
 pub type Source<'a> = Box<dyn FnMut(&mut Vec<u8>) -> Outcome<usize> + 'a>;
@@ -29,13 +31,9 @@ pub struct Input<'a> {
     /// The number and the CRC of all consumed bytes.
     pub position: u64,
     pub crc: u32,
+    /// The program that has compressed the archive.
+    pub compression: Option<&'static str>,
     progress: Progress,
-}
-
-pub fn read_stdin(buffer: &mut Vec<u8>) -> Outcome<usize> {
-    buffer.reserve(IO_MAX);
-    let read = io::stdin().take(IO_MAX as u64).read_to_end(buffer);
-    read.map_err(|e| Failure::error(e).at("stdin"))
 }
 
 impl<'a> Input<'a> {
@@ -46,35 +44,46 @@ impl<'a> Input<'a> {
             start: 0,
             position: 0,
             crc: 0,
+            compression: None,
             progress,
         }
     }
 
     /// The bytes that are read but not consumed.
-    pub fn buffered(&self) -> &[u8] {
+    fn buffered(&self) -> &[u8] {
         self.buffer.get(self.start..).unwrap_or_default()
     }
 
-    /// Reads more bytes; false at the end of the input.
-    pub fn read_more(&mut self) -> Outcome<bool> {
-        self.buffer.drain(..std::mem::take(&mut self.start));
-        self.progress.update(self.position);
-        Ok((self.source)(&mut self.buffer)? > 0)
-    }
-
-    /// Reads until `len` bytes are buffered.
-    pub fn require(&mut self, len: usize) -> Outcome {
+    /// The next `len` bytes, or fewer at the end of the input.  They are not consumed.
+    pub fn peek(&mut self, len: usize) -> Outcome<&[u8]> {
         while self.buffered().len() < len {
-            if !self.read_more()? {
-                let size = self.position + self.buffered().len() as u64;
-                return Err(refused(format_args!("cut short after {size} bytes")));
+            self.buffer.drain(..std::mem::take(&mut self.start));
+            self.progress.update(self.position);
+            if (self.source)(&mut self.buffer)? == 0 {
+                break;
             }
         }
-        Ok(())
+        Ok(self.buffered().get(..len).unwrap_or(self.buffered()))
+    }
+
+    /// The number of bytes up to the next block.
+    pub fn padding(&self) -> usize {
+        (self.position.next_multiple_of(BLOCK as u64) - self.position) as usize
+    }
+
+    /// The next line, without its newline.  None if it has `max` bytes or more.
+    pub fn line(&mut self, max: usize) -> Outcome<Option<&[u8]>> {
+        let newline = self.peek(max)?.iter().position(|byte| *byte == b'\n');
+        let line = self.consume(newline.map_or(max, |at| at + 1))?;
+        Ok(line.strip_suffix(b"\n"))
     }
 
     pub fn consume(&mut self, len: usize) -> Outcome<&[u8]> {
-        self.require(len)?;
+        let available = self.peek(len)?.len();
+        if available < len {
+            let size = self.position + available as u64;
+            return Err(refused(format_args!("cut short after {size} bytes")));
+        }
         let range = self.start..self.start + len;
         (self.start, self.position) = (range.end, self.position + len as u64);
         let bytes = self.buffer.get(range).unwrap_or_default();

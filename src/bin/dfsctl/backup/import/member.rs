@@ -14,18 +14,17 @@
 
 //! One member of an archive: its checked name, type and metadata.
 
-use crate::backup::format::{join_device, parse_time, record_xattr, S_IFBLK, S_IFCHR, S_IFIFO};
-use crate::backup::writer::{Kind, Metadata};
-use crate::files::escape;
+use super::attributes::metadata;
+use super::header::{string, unsigned, Header, BLOCK};
+use super::input::Input;
+use super::omissions::Omissions;
+use super::path::{label, names};
+use super::pax::{Records, MULTI_VOLUME};
+use super::sparse::Layout;
+use crate::backup::format::{join_device, S_IFBLK, S_IFCHR, S_IFIFO};
+use crate::backup::writer::{is_zero, Kind, Metadata};
 use crate::files::report::{Failure, Outcome};
-use common::fs::{check_name, FsError, Time, FILE_MAX};
-use common::xattr::{XATTRS_MAX, XATTR_LIST_MAX, XATTR_SIZE_MAX};
-use std::collections::BTreeMap;
-use tar_core::parse::ParsedEntry;
-use tar_core::{EntryType, PaxExtensions, SparseEntry, HEADER_SIZE};
-
-/// The most characters of a path that a message shows.
-const LABEL_MAX: usize = 1024;
+use common::fs::{FsError, SYMLINK_MAX};
 
 pub struct Member {
     /// As in the archive.  `names` accepts it.
@@ -43,223 +42,131 @@ pub enum Content {
     Link(Vec<u8>),
 }
 
-/// The records of global pax headers that apply to the following members.
+/// What the headers before that of a member say about it.
 #[derive(Default)]
-pub struct Defaults(BTreeMap<Vec<u8>, Vec<u8>>);
-
-/// The ranges of a sparse file that the archive holds, and its size.
-type Sparse = (Vec<SparseEntry>, u64);
-
-/// The components of a path in an archive; none for the top directory.
-pub fn names(path: &[u8]) -> Outcome<Vec<&[u8]>> {
-    if path.starts_with(b"/") {
-        return Err(Failure::error("an absolute name is not allowed"));
-    }
-    let names = path.split(|&byte| byte == b'/');
-    let check = |name| match check_name(name) {
-        Ok(()) => Ok(name),
-        Err(_) if name == b".." => Err(Failure::error("a name with .. is not allowed")),
-        Err(FsError::Invalid) => Err(Failure::error("a name with a NUL byte is not allowed")),
-        Err(e) => Err(Failure::error(e)),
-    };
-    let names = names.filter(|name| !matches!(*name, b"" | b"."));
-    names.map(check).collect()
+pub struct Extensions {
+    pub records: Records,
+    /// The path and the link target of GNU tar.
+    pub long_name: Option<Vec<u8>>,
+    pub long_link: Option<Vec<u8>>,
 }
 
-/// A path of the archive as a message shows it.
-pub fn label(path: &[u8]) -> String {
-    match path
-        .get(..LABEL_MAX)
-        .filter(|start| start.len() < path.len())
-    {
-        Some(start) => escape(start) + "...",
-        None => escape(path),
-    }
+/// Reads one member, up to its data.
+pub struct Reader<'r, 'a> {
+    pub input: &'r mut Input<'a>,
+    pub header: &'r Header,
+    pub extensions: Extensions,
+    pub omissions: &'r mut Omissions,
 }
 
-fn records(pax: &[u8]) -> Outcome<Vec<(&[u8], &[u8])>> {
-    let records = PaxExtensions::new(pax).map(|r| r.map(|r| (r.key_bytes(), r.value_bytes())));
-    let records: Result<_, _> = records.collect();
-    records.map_err(|_| Failure::error("damaged pax header"))
-}
-
-fn number(text: &[u8]) -> Option<u64> {
-    std::str::from_utf8(text).ok()?.parse().ok()
-}
-
-impl Defaults {
-    pub fn update(&mut self, pax: &[u8]) -> Outcome {
-        for (key, value) in records(pax)? {
-            match key {
-                b"uid" | b"gid" | b"atime" | b"mtime" => {
-                    self.0.insert(key.into(), value.into());
-                }
-                b"size" | b"path" | b"linkpath" => {
-                    let text = format!("{} in a global pax header is not supported", label(key));
-                    return Err(Failure::error(text));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Member {
-    /// Also returns the ranges of the file whose bytes follow in the archive.
-    pub fn parse(
-        entry: &ParsedEntry<'_>,
-        sparse: Option<Sparse>,
-        defaults: &Defaults,
-    ) -> Outcome<(Member, Vec<SparseEntry>)> {
-        let parse = || {
-            let content = content(entry)?;
-            if names(&entry.path)?.is_empty() && content != Content::New(Kind::Dir) {
-                return Err(Failure::error("the top of an archive must be a directory"));
-            }
-            let records = records(entry.pax.unwrap_or_default())?;
-            let (ranges, size) = layout(entry, sparse, &records)?;
-            let defaults = defaults.0.iter().map(|(k, v)| (k.as_slice(), v.as_slice()));
-            let member = Member {
-                path: entry.path.to_vec(),
-                content,
-                metadata: metadata(entry, defaults.chain(records))?,
-                size,
-            };
-            Ok((member, ranges))
+impl Reader<'_, '_> {
+    /// Also returns the ranges whose bytes follow in the archive.
+    pub fn read(mut self) -> Outcome<(Member, Layout)> {
+        let records = &self.extensions.records;
+        let in_record = records.get("GNU.sparse.name").or(records.get("path"));
+        let path = in_record.or(self.extensions.long_name.as_deref());
+        let path = path.map_or_else(|| self.header.path(), Vec::from);
+        let (content, metadata, layout) = self.describe(&path).map_err(|f| f.at(label(&path)))?;
+        let is_file = content == Content::New(Kind::File);
+        let member = Member {
+            path,
+            content,
+            metadata,
+            size: if is_file { layout.size } else { 0 },
         };
-        parse().map_err(|failure| failure.at(label(&entry.path)))
+        Ok((member, layout))
     }
-}
 
-fn content(entry: &ParsedEntry<'_>) -> Outcome<Content> {
-    let target = || {
-        let target = entry.link_target.as_deref().map(Vec::from);
-        target.ok_or_else(|| Failure::error("a link without a target"))
-    };
-    let device = |kind| {
-        let numbers = entry.dev_major.zip(entry.dev_minor);
+    fn describe(&mut self, path: &[u8]) -> Outcome<(Content, Metadata, Layout)> {
+        let content = self.content(path)?;
+        if names(path)?.is_empty() && content != Content::New(Kind::Dir) {
+            return Err(Failure::error("the top of an archive must be a directory"));
+        }
+        let layout = self.layout(path, &content)?;
+        let Content::New(kind) = &content else {
+            return Ok((content, Metadata::default(), layout));
+        };
+        let omit = &mut |what| self.omissions.add(what, path);
+        let metadata = metadata(self.header, &self.extensions.records, kind, omit)?;
+        Ok((content, metadata, layout))
+    }
+
+    fn content(&mut self, path: &[u8]) -> Outcome<Content> {
+        Ok(Content::New(match self.header.type_flag() {
+            // The oldest format has no type for directories.
+            b'0' | 0 | b'7' if path.ends_with(b"/") => Kind::Dir,
+            b'0' | 0 | b'7' | b'S' => Kind::File,
+            b'1' => {
+                let target = self.target()?;
+                let link = || format!("hard link to {}", label(target));
+                names(target).map_err(|failure| failure.at(link()))?;
+                return Ok(Content::Link(target.into()));
+            }
+            b'2' => match self.target()? {
+                long if long.len() > SYMLINK_MAX => Err(Failure::error(FsError::NameTooLong))?,
+                bad if bad.contains(&0) => Err(Failure::error("a link target with a NUL byte"))?,
+                target => Kind::Symlink(target.into()),
+            },
+            b'3' => self.device(S_IFCHR)?,
+            b'4' => self.device(S_IFBLK)?,
+            // D is a directory in a listed-incremental archive of GNU tar.
+            b'5' | b'D' => Kind::Dir,
+            b'6' => Kind::Special {
+                kind: S_IFIFO,
+                rdev: 0,
+            },
+            b'M' => return Err(Failure::error(format!("member type M {MULTI_VOLUME}"))),
+            // As POSIX requires.
+            _ => {
+                let what = "members of unknown types became regular files";
+                self.omissions.add(what, path);
+                Kind::File
+            }
+        }))
+    }
+
+    fn target(&self) -> Outcome<&[u8]> {
+        let long = self.extensions.records.get("linkpath");
+        let long = long.or(self.extensions.long_link.as_deref());
+        match long.unwrap_or(string(&self.header.fields().linkname)) {
+            [] => Err(Failure::error("a link without a target")),
+            target => Ok(target),
+        }
+    }
+
+    fn device(&self, kind: u32) -> Outcome<Kind> {
+        let (records, fields) = (&self.extensions.records, self.header.fields());
+        let major = records.number("SCHILY.devmajor")?;
+        let minor = records.number("SCHILY.devminor")?;
+        let fit = |long: Option<u64>, field: &[u8]| long.or(unsigned(field))?.try_into().ok();
+        let numbers = fit(major, &fields.dev_major).zip(fit(minor, &fields.dev_minor));
         let rdev = numbers.and_then(|(major, minor)| join_device(major, minor));
         let rdev = rdev.ok_or_else(|| Failure::error("invalid device number"))?;
         Ok(Kind::Special { kind, rdev })
-    };
-    Ok(Content::New(match entry.entry_type {
-        // The oldest format has no type for directories.
-        EntryType::Regular if entry.path.ends_with(b"/") => Kind::Dir,
-        EntryType::Regular | EntryType::Continuous | EntryType::GnuSparse => Kind::File,
-        // D is a directory in a listed-incremental archive of GNU tar.
-        EntryType::Directory | EntryType::Other(b'D') => Kind::Dir,
-        EntryType::Symlink => Kind::Symlink(target()?),
-        EntryType::Char => device(S_IFCHR)?,
-        EntryType::Block => device(S_IFBLK)?,
-        EntryType::Fifo => Kind::Special {
-            kind: S_IFIFO,
-            rdev: 0,
-        },
-        EntryType::Link => {
-            let target = target()?;
-            names(&target).map_err(|f| f.at(format_args!("hard link to {}", label(&target))))?;
-            return Ok(Content::Link(target));
-        }
-        other => {
-            let kind = escape(&[other.to_byte()]);
-            return Err(Failure::error(format!(
-                "member type {kind} is not supported"
-            )));
-        }
-    }))
-}
-
-/// Checks the size or the sparse map.  Types that have no data ignore the size in their header.
-fn layout(
-    entry: &ParsedEntry<'_>,
-    sparse: Option<Sparse>,
-    records: &[(&[u8], &[u8])],
-) -> Outcome<Sparse> {
-    use EntryType::{Block, Char, Directory, Fifo, Link, Symlink};
-    let has = |wanted: &[u8]| records.iter().any(|(key, _)| *key == wanted);
-    let is_sparse = records.iter().any(|(k, _)| k.starts_with(b"GNU.sparse."));
-    let (offset, length) = (0, entry.size);
-    let (ranges, size) = match (entry.entry_type, sparse) {
-        (Block | Char | Directory | Fifo | Symlink, _) => return Ok((Vec::new(), 0)),
-        // Only in a pax archive can a hard link repeat the data.
-        (Link, _) if entry.pax.is_none() => return Ok((Vec::new(), 0)),
-        (_, Some(sparse)) => sparse,
-        (_, None) if is_sparse => return Err(Failure::error("unknown sparse format")),
-        (_, None) => (vec![SparseEntry { offset, length }], length),
-    };
-    if size > FILE_MAX {
-        return Err(Failure::error(FsError::TooBig));
     }
-    let add = |(end, stored): (u64, u64), range: &SparseEntry| {
-        let new_end = range.offset.checked_add(range.length)?;
-        (end <= range.offset && new_end <= size).then(|| (new_end, stored + range.length))
-    };
-    let stored = ranges.iter().try_fold((0, 0), add).map(|sums| sums.1);
-    // tar-core does not subtract the blocks of the map from the size in a pax record.
-    let includes_map = has(b"GNU.sparse.major") && has(b"size");
-    match stored.and_then(|stored| entry.size.checked_sub(stored)) {
-        Some(0) => Ok((ranges, size)),
-        Some(map) if includes_map && map % HEADER_SIZE as u64 == 0 => Ok((ranges, size)),
-        _ => Err(Failure::error("invalid sparse map")),
-    }
-}
 
-fn metadata<'r>(
-    entry: &ParsedEntry<'_>,
-    records: impl Iterator<Item = (&'r [u8], &'r [u8])>,
-) -> Outcome<Metadata> {
-    let (mut uid, mut gid, mut atime) = (entry.uid, entry.gid, None);
-    // GNU tar's negative times come out of tar-core in two's complement.
-    let (sec, nsec) = (entry.mtime as i64, 0);
-    let (mut mtime, mut xattrs) = (Time { sec, nsec }, BTreeMap::new());
-    for (key, value) in records {
-        let invalid = || Failure::error(format!("invalid {} in a pax header", label(key)));
-        match key {
-            b"uid" | b"gid" | b"atime" | b"mtime" if value.is_empty() => {}
-            b"uid" => uid = number(value).ok_or_else(invalid)?,
-            b"gid" => gid = number(value).ok_or_else(invalid)?,
-            b"atime" => atime = Some(parse_time(value).ok_or_else(invalid)?),
-            b"mtime" => mtime = parse_time(value).ok_or_else(invalid)?,
-            b"size" | b"GNU.sparse.size" | b"GNU.sparse.realsize" => {
-                number(value).ok_or_else(invalid)?;
+    /// Types that have no data ignore the size in their header.
+    fn layout(&mut self, path: &[u8], content: &Content) -> Outcome<Layout> {
+        let records = &self.extensions.records;
+        let stored = records.number("size")?;
+        let stored = stored.or(unsigned(&self.header.fields().size));
+        let stored = stored.ok_or_else(|| Failure::error("invalid size"))?;
+        let has_data = match content {
+            Content::New(kind) => *kind == Kind::File || self.header.type_flag() == b'D',
+            // pax can repeat the data of the file, but older programs repeat only its size.
+            Content::Link(_) => {
+                let next = self.input.peek(BLOCK)?;
+                let is_data = !is_zero(next) && Header::parse(next).is_none();
+                stored > 0 && (is_data || is_zero(next) && records.get("size").is_some())
             }
-            _ => xattrs.extend(record_xattr(key, value)?),
+        };
+        if has_data && matches!(content, Content::Link(_)) {
+            let what = "the data that hard links repeat was not compared";
+            self.omissions.add(what, path);
         }
-    }
-    check_xattrs(&xattrs)?;
-    // The largest number means "no change" to chown(2), and Linux cannot show it.
-    let id = |id| {
-        let valid = u32::try_from(id).ok().filter(|&id| id != u32::MAX);
-        valid.ok_or_else(|| Failure::error(format!("owner or group {id} is out of range")))
-    };
-    Ok(Metadata {
-        mode: entry.mode & 0o7777,
-        uid: id(uid)?,
-        gid: id(gid)?,
-        atime: atime.unwrap_or(mtime),
-        mtime,
-        xattrs: xattrs.into_iter().collect(),
-    })
-}
-
-/// Applies the limits of raftd, which would refuse the attributes slowly, one by one.
-fn check_xattrs(xattrs: &BTreeMap<Vec<u8>, Vec<u8>>) -> Outcome {
-    let names: usize = xattrs.keys().map(Vec::len).sum();
-    let values = || xattrs.values().map(Vec::len);
-    let sizes = [
-        ("a value", values().max().unwrap_or(0), XATTR_SIZE_MAX),
-        ("names", names + xattrs.len(), XATTR_LIST_MAX),
-        (
-            "a total",
-            names + values().sum::<usize>(),
-            XATTRS_MAX as usize,
-        ),
-    ];
-    match sizes.iter().find(|(_, size, limit)| size > limit) {
-        Some((what, _, limit)) => Err(Failure::Error(format!(
-            "extended attributes with {what} of more than {limit} bytes"
-        ))),
-        None => Ok(()),
+        match has_data {
+            true => Layout::read(self.input, self.header, records, stored),
+            false => Ok(Layout::default()),
+        }
     }
 }

@@ -14,81 +14,140 @@
 
 //! dfsctl import: creates a tree from an archive, or applies an increment to it.
 //!
-//! | module      | job                                                          |
-//! | ----------- | ------------------------------------------------------------ |
-//! | `full`      | a full import, which is complete or leaves nothing           |
-//! | `staging`   | the directory in which it builds the tree                    |
-//! | `increment` | import -i                                                    |
-//! | `quota`     | restoring quotas                                             |
-//! | `extract`   | creating and replacing the members                           |
-//! | `paths`     | resolving their paths; the metadata of directories           |
-//! | `archive`   | the members that export adds; the checksum                   |
-//! | `tar`       | headers, padding and limits                                  |
-//! | `member`    | checking one member                                          |
-//! | `input`     | buffering                                                    |
+//! | module               | job                                                   |
+//! | -------------------- | ----------------------------------------------------- |
+//! | `full`               | a full import, which is complete or leaves nothing    |
+//! | `staging`            | the directory in which it builds the tree             |
+//! | `increment`          | import -i                                             |
+//! | `impact`             | what an increment destroys, and the space it needs    |
+//! | `verify`             | import -n                                             |
+//! | `origin`, `quota`    | the cluster that a tree came from; its quotas         |
+//! | `extract`            | creating and replacing the members                    |
+//! | `resolver`           | resolving their paths; the metadata of directories    |
+//! | `archive`            | the members that export adds; the checksum            |
+//! | `tar`                | the sequence of headers, and the end                  |
+//! | `member`             | the name and type of one member                       |
+//! | `attributes`         | its metadata                                          |
+//! | `sparse`             | the ranges of its data                                |
+//! | `header`, `pax`      | the fields of headers; the records of extended ones   |
+//! | `path`, `omissions`  | checking paths; what cannot be restored               |
+//! | `compression`        | gzip, bzip2, xz, zstd and lzma                        |
+//! | `input`              | buffering                                             |
 
 mod archive;
+mod attributes;
+mod compression;
 mod extract;
 mod full;
+mod header;
+mod impact;
 mod increment;
 mod input;
 mod member;
-mod paths;
+mod omissions;
+mod origin;
+mod path;
+mod pax;
 mod quota;
+mod resolver;
+mod sparse;
 mod staging;
 mod tar;
+mod verify;
 
 use super::writer::Writer;
 use super::{Target, IMPORT};
 use crate::client::restrict;
 use crate::files::plan::UserPath;
-use crate::files::report::{Failure, Outcome};
+use crate::files::report::{Failure, Outcome, Progress};
+use archive::Archive;
 use common::getopt::getopt;
-use common::log_warn;
-use common::sys::privilege::{become_user, user};
+use common::sys::privilege::{become_user, is_root, user};
+use common::{log_warn, log_warnx};
+use compression::{Decompressor, Format};
+use input::Input;
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::io::{self, IsTerminal};
 
 /// The start of every temporary name.
 const TEMPORARY: &str = ".dfsd-import.";
 
-/// What a successful import could not restore, one sentence each.
-type Omissions = Vec<String>;
-
 pub fn main(words: &[OsString], target: &Target) -> Outcome {
-    let args = getopt(words.to_vec(), "i").ok_or(Failure::Usage(IMPORT))?;
-    let [path] = args.operands.as_slice() else {
-        return Err(Failure::Usage(IMPORT));
+    let args = getopt(words.to_vec(), "fin").ok_or(Failure::Usage(IMPORT))?;
+    let has = |letter| args.options.iter().any(|(option, _)| *option == letter);
+    let (is_forced, is_increment) = (has('f'), has('i'));
+    let path = match args.operands.as_slice() {
+        [] if has('n') => None,
+        [path] => Some(UserPath::from_os(path)?),
+        _ => return Err(Failure::Usage(IMPORT)),
     };
-    let path = UserPath::from_os(path)?;
     if io::stdin().is_terminal() {
         return Err(Failure::error(
             "stdin: is a terminal: redirect it from an archive",
         ));
     }
-    let (mut session, mut writer) = (target.attach()?, Writer::new(target.attach()?));
-    drop_privileges();
-    writer.set_label(&path);
-    let omissions = match args.options.is_empty() {
-        true => full::import(&mut session, &mut writer, &path)?,
-        false => increment::import(&mut session, &mut writer, &path)?,
+    if let Some(path) = path.as_ref().filter(|_| has('n')) {
+        log_warnx!("dfsctl: {path}: not checked: -n reads only the archive");
+    }
+    let Some(path) = path.filter(|_| !has('n')) else {
+        drop_privileges("stdio getpw");
+        let archive = open_stdin("stdin", is_forced)?;
+        if is_increment {
+            archive.base()?;
+        }
+        return report("archive: can be imported", verify::verify(archive)?);
     };
+    let (mut session, mut writer) = (target.attach()?, Writer::new(target.attach()?));
+    writer.set_label(&path);
+    let omissions = match target {
+        Target::Socket(socket) if is_increment => {
+            let quotas = quota::list(socket).unwrap_or_else(|failure| {
+                log_warnx!("dfsctl: warning: quotas not checked: {}", text(failure));
+                Vec::new()
+            });
+            // tty: the confirmation.
+            drop_privileges("stdio getpw tty");
+            increment::import(&mut session, &mut writer, &path, &quotas, is_forced)?
+        }
+        _ => {
+            drop_privileges("stdio getpw");
+            let archive = open_stdin(&path, is_forced)?;
+            full::import(&mut session, &mut writer, &path, archive)?
+        }
+    };
+    report(format_args!("{path}: imported"), omissions)
+}
+
+/// The progress line begins with `label`.
+fn open_stdin(label: impl Display, is_forced: bool) -> Outcome<Archive<'static>> {
+    let mut stdin = Decompressor::open(Box::new(io::stdin()))?;
+    let compression = stdin.format.map(Format::name);
+    let read = move |buffer: &mut Vec<u8>| stdin.read(buffer);
+    let mut input = Input::new(Box::new(read), Progress::new(label, None));
+    input.compression = compression;
+    Archive::open(input, is_forced)
+}
+
+/// `omissions` is what could not be restored, one sentence each.
+fn report(success: impl Display, omissions: Vec<String>) -> Outcome {
     match omissions.is_empty() {
         true => Ok(()),
         false => Err(Failure::Condition(format!(
-            "{path}: imported, but {}",
+            "{success}, but {}",
             omissions.join("; ")
         ))),
     }
 }
 
 /// Leaves the parser only the open sockets, and the names of users and groups for ACLs.
-fn drop_privileges() {
+fn drop_privileges(promises: &str) {
+    let become_nobody = || user("nobody")?.map_or(Ok(()), become_user);
     // A container may have no other user to become.
-    if let Err(e) = user("nobody").and_then(|nobody| nobody.map_or(Ok(()), become_user)) {
+    if let Some(Err(e)) = is_root().then(become_nobody) {
         log_warn!(e, "dfsctl: warning: cannot become nobody");
     }
-    restrict("stdio getpw");
+    restrict(promises);
 }
 
 /// The message of a failure, to make it part of another.

@@ -12,30 +12,34 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Sets the quotas of an archive, once its files exist: a tree may be over its quota.
+//! Lists quotas, and sets those of an archive once its files exist: a tree may be over its quota.
 
-use super::member::{label, names};
-use super::Omissions;
+use super::path::{label, names};
 use crate::backup::format::Quota;
 use crate::backup::writer::Writer;
-use crate::files::report::Outcome;
+use crate::client::{self, Reply};
+use crate::files::report::{Failure, Outcome};
+use crate::files::session::unexpected_reply;
+use crate::watchdog::Watchdog;
+use common::ctl::{CtlQuota, CtlReq};
 use common::fs::{FsError, InodeNo};
 use common::msg::{FsOp, FsRep};
+use std::path::Path;
+
+/// The names in one request.  A whole path may not fit into a message.
+const WALK_NAMES: usize = 64;
 
 /// Sets `quotas` below `top`.  Limits of 0 remove a quota.  Returns those that raftd has refused.
-pub fn set(writer: &mut Writer, top: InodeNo, quotas: &[Quota]) -> Outcome<Omissions> {
+pub fn set(writer: &mut Writer, top: InodeNo, quotas: &[Quota]) -> Outcome<Vec<String>> {
     let mut omissions = Vec::new();
     // The top comes last.  If it had the global quota, it cannot have one beside those below it.
     let (of_top, below): (Vec<_>, Vec<_>) = quotas.iter().partition(|q| q.path.is_empty());
     for quota in below.into_iter().chain(of_top) {
         let names = names(&quota.path).map_err(|f| f.at(label(&quota.path)))?;
-        let names = names.into_iter().map(Vec::from).collect();
-        let result = match writer.call(FsOp::Walk { dir: top, names })? {
-            Ok(FsRep::Attr(attr)) => {
-                let (ino, bytes, inodes) = (attr.ino, quota.bytes, quota.inodes);
-                writer.call(FsOp::SetQuota { ino, bytes, inodes })?
-            }
-            other => other,
+        let (bytes, inodes) = (quota.bytes, quota.inodes);
+        let result = match walk(writer, top, &names)? {
+            Ok(ino) => writer.call(FsOp::SetQuota { ino, bytes, inodes })?,
+            Err(e) => Err(e),
         };
         let reason = match result {
             Ok(_) => continue,
@@ -46,4 +50,34 @@ pub fn set(writer: &mut Writer, top: InodeNo, quotas: &[Quota]) -> Outcome<Omiss
         omissions.push(format!("the quota of ./{path} is not set: {reason}"));
     }
     Ok(omissions)
+}
+
+fn walk(
+    writer: &mut Writer,
+    mut dir: InodeNo,
+    path: &[&[u8]],
+) -> Outcome<Result<InodeNo, FsError>> {
+    for part in path.chunks(WALK_NAMES) {
+        let names = part.iter().map(|name| name.to_vec()).collect();
+        match writer.call(FsOp::Walk { dir, names })? {
+            Ok(FsRep::Attr(attr)) => dir = attr.ino,
+            Ok(_) => return Err(unexpected_reply()),
+            Err(e) => return Ok(Err(e)),
+        }
+    }
+    Ok(Ok(dir))
+}
+
+/// The quotas of the live tree, with their usage.
+pub fn list(socket: &Path) -> Outcome<Vec<CtlQuota>> {
+    let req = CtlReq::ShowQuota(None);
+    let _watchdog = Watchdog::for_request(&req, socket);
+    let connection = client::connect(socket).map_err(|e| Failure::error(e).at(socket.display()));
+    match client::request(&mut connection?, &req, |_| ()) {
+        Ok(Reply::Records(records)) => Ok(records.quotas),
+        Ok(Reply::Result(result)) => Err(Failure::error(result)),
+        Ok(Reply::Error(text)) => Err(Failure::Error(text)),
+        Ok(_) => Err(unexpected_reply()),
+        Err(e) => Err(Failure::error(e).at(socket.display())),
+    }
 }

@@ -12,201 +12,253 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads the members of a tar archive, in any of the formats that tar-core knows.
+//! Reads the members of a tar archive: v7, ustar, pax, and the formats of GNU tar and Solaris.
+//!
+//! | type    | header that is not a member                  |
+//! | ------- | -------------------------------------------- |
+//! | `x` `X` | pax records for the next member              |
+//! | `g`     | pax records for all following members        |
+//! | `L` `K` | the path; the link target of the next member |
+//! | `A`     | a Solaris ACL of the next member             |
+//! | `V`     | a volume label                               |
 
-use super::input::{refused, Input};
-use super::member::{Defaults, Member};
+use super::attributes::FOREIGN_ACL;
+use super::compression::compressor;
+use super::header::{string, unsigned, Header, BLOCK};
+use super::input::{refused, Input, PADDING_MAX};
+use super::member::{Extensions, Member, Reader};
+use super::omissions::Omissions;
+use super::pax::Records;
+use crate::backup::format::PATH_MAX;
 use crate::backup::writer::is_zero;
-use crate::files::reader::RANGES_MAX;
-use crate::files::report::Outcome;
+use crate::files::report::{Failure, Outcome};
 use common::fs::IO_MAX;
 use std::collections::VecDeque;
-use tar_core::parse::{Limits, ParseError, ParseEvent, Parser};
-use tar_core::{EntryType, Header, PaxExtensions, SparseEntry, HEADER_SIZE};
+use std::ops::Range;
 
-/// The most bytes of one member's extended headers, and of all its headers with its sparse map.
-const EXTENDED_MAX: u32 = 4 << 20;
-const HEADERS_MAX: usize = 8 << 20;
-const PATH_MAX: u32 = 64 << 10;
-/// The most zeros that may fill the last record.
-const PADDING_MAX: u64 = 64 << 20;
-
-/// The first bytes of compressed files, each with the program that decompresses them.
-const COMPRESSED: [(&[u8], &str); 6] = [
-    (b"\x1f\x8b", "gzip"),
-    (b"\x1f\x9d", "compress"),
-    (b"BZh", "bzip2"),
-    (b"\xfd7zXZ", "xz"),
-    (b"\x28\xb5\x2f\xfd", "zstd"),
-    (b"\x04\x22\x4d\x18", "lz4"),
-];
+/// The most bytes of one member's extended headers: two paths, and attributes in two encodings.
+const EXTENDED_MAX: u64 = 2 * PATH_MAX as u64 + (4 << 20);
+/// The default size of a record, and the largest one whose rest may be undefined without a warning.
+const RECORD: u64 = 20 * BLOCK as u64;
+const RECORD_MAX: u64 = 64 << 10;
 
 pub struct Tar<'a> {
     pub input: Input<'a>,
-    parser: Parser,
-    defaults: Defaults,
+    /// The archive must end with two or more blocks of zeros, as export writes it.
+    pub has_strict_end: bool,
+    /// An archive without an end marker is accepted, as an omission.
+    pub is_forced: bool,
+    pub omissions: Omissions,
+    has_ended: bool,
+    defaults: Records,
     /// The parts of the current member that are still to be read.
-    ranges: VecDeque<SparseEntry>,
+    ranges: VecDeque<Range<u64>>,
+    /// The position and the CRC of the headers in the last two records.
+    recent: VecDeque<(u64, u32)>,
+}
+
+fn damaged(position: u64, text: impl std::fmt::Display) -> Failure {
+    Failure::error(text).at(format_args!("archive: header at byte {position}"))
 }
 
 impl<'a> Tar<'a> {
-    pub fn new(mut input: Input<'a>) -> Outcome<Tar<'a>> {
-        while input.buffered().len() < HEADER_SIZE && input.read_more()? {}
-        check_start(input.buffered())?;
-        let mut parser = Parser::new(Limits {
-            max_metadata_size: EXTENDED_MAX,
-            max_path_len: Some(PATH_MAX),
-            max_sparse_entries: RANGES_MAX + 1,
-            ..Limits::default()
-        });
-        // tar-core takes a time before 1970 for an error.  `Member` checks the values instead.
-        parser.set_ignore_pax_errors(true);
+    pub fn new(mut input: Input<'a>, is_forced: bool) -> Outcome<Tar<'a>> {
+        check_start(input.peek(BLOCK)?)?;
         Ok(Tar {
             input,
-            parser,
-            defaults: Defaults::default(),
+            has_strict_end: false,
+            is_forced,
+            omissions: Omissions::default(),
+            has_ended: false,
+            defaults: Records::default(),
             ranges: VecDeque::new(),
+            recent: VecDeque::new(),
         })
     }
 
     /// Skips the rest of the current member, and returns the next.  `crc` is set to the CRC of all
-    /// bytes before its headers.
+    /// bytes before its headers.  Returns None only after the end of the input.
     pub fn next(&mut self, crc: &mut u32) -> Outcome<Option<Member>> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        while self.data()?.is_some() {}
+        self.skip_padding()?;
+        *crc = self.input.crc;
+        let mut extensions = Extensions {
+            records: self.defaults.clone(),
+            ..Extensions::default()
+        };
+        // The bytes of the extended headers so far, if one of them awaits its member.
+        let (mut extended, mut has_acl) = (None, false);
         loop {
-            while self.data()?.is_some() {}
-            let position = self.input.position.next_multiple_of(HEADER_SIZE as u64);
-            self.input
-                .consume((position - self.input.position) as usize)?;
-            *crc = self.input.crc;
-            let damaged = |text: &dyn std::fmt::Display| {
-                refused(format_args!("header at byte {position}: {text}"))
+            let position = self.input.position;
+            let Some(header) = self.header()? else {
+                return match extended {
+                    Some(_) => Err(refused("cut short after an extended header")),
+                    None => self.check_end().map(|()| None),
+                };
             };
-            let (bytes, patched) = (
-                self.input.buffered(),
-                with_sparse_size(self.input.buffered()),
-            );
-            let event = self.parser.parse(patched.as_deref().unwrap_or(bytes));
-            let (consumed, entry, sparse) = match event.map_err(|e| damaged(&explain(e)))? {
-                ParseEvent::NeedData { .. } if bytes.len() >= HEADERS_MAX => {
-                    return Err(damaged(&format_args!("longer than {HEADERS_MAX} bytes")));
+            let flag = header.type_flag();
+            if !b"xXgLKAV".contains(&flag) {
+                let reader = Reader {
+                    input: &mut self.input,
+                    header: &header,
+                    extensions,
+                    omissions: &mut self.omissions,
+                };
+                let (member, layout) = reader.read()?;
+                if has_acl {
+                    self.omissions.add(FOREIGN_ACL, &member.path);
                 }
-                // In a sparse map, the number that tar-core asks for may be buffered already.
-                ParseEvent::NeedData { .. } => {
-                    self.input.require(bytes.len() + 1)?;
-                    continue;
-                }
-                ParseEvent::End { .. } => return self.check_padding().map(|()| None),
-                // tar-core would skip it, and with it a member whose header was wiped.
-                _ if bytes.get(..HEADER_SIZE).is_some_and(is_zero) => {
-                    return Err(damaged(&"only zeros"));
-                }
-                ParseEvent::GlobalExtensions { consumed, pax_data } => {
-                    self.defaults
-                        .update(pax_data)
-                        .map_err(|f| f.at("archive"))?;
-                    self.input.consume(consumed)?;
-                    continue;
-                }
-                ParseEvent::Entry { consumed, entry } => (consumed, entry, None),
-                ParseEvent::SparseEntry {
-                    consumed,
-                    entry,
-                    sparse_map,
-                    real_size,
-                } => (consumed, entry, Some((sparse_map, real_size))),
-            };
-            let is_label = entry.entry_type == EntryType::Other(b'V');
-            let parsed = (!is_label).then(|| Member::parse(&entry, sparse, &self.defaults));
-            self.input.consume(consumed)?;
-            if let Some((member, ranges)) = parsed.transpose()? {
-                self.ranges = ranges.into_iter().filter(|r| r.length > 0).collect();
+                self.ranges = layout.ranges;
                 return Ok(Some(member));
             }
+            let size =
+                unsigned(&header.fields().size).ok_or_else(|| damaged(position, "damaged"))?;
+            let total = size.saturating_add(extended.unwrap_or(0));
+            if total > EXTENDED_MAX {
+                let text = format_args!("longer than {EXTENDED_MAX} bytes");
+                return Err(damaged(position, text));
+            }
+            let data = self.input.consume(size as usize)?.to_vec();
+            self.skip_padding()?;
+            if !b"gV".contains(&flag) {
+                extended = Some(total);
+            }
+            has_acl |= flag == b'A';
+            let added = self.extend(&mut extensions, flag, data, extended.is_some());
+            added.map_err(|failure| damaged(position, super::text(failure)))?;
         }
+    }
+
+    fn extend(&mut self, to: &mut Extensions, flag: u8, data: Vec<u8>, is_begun: bool) -> Outcome {
+        match flag {
+            b'x' | b'X' => to.records.append(data)?,
+            b'L' => to.long_name = Some(string(&data).into()),
+            b'K' => to.long_link = Some(string(&data).into()),
+            b'g' => {
+                let mut global = Records::default();
+                global.append(data)?;
+                self.defaults.append_global(&global)?;
+                if !is_begun {
+                    to.records = self.defaults.clone();
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// The next bytes of the current member, with their offset in the file.
     pub fn data(&mut self) -> Outcome<Option<(u64, &[u8])>> {
-        let Some(SparseEntry { offset, length }) = self.ranges.pop_front() else {
+        let Some(Range { start, end }) = self.ranges.pop_front() else {
             return Ok(None);
         };
-        let len = length.min(IO_MAX as u64);
-        if len < length {
-            let (offset, length) = (offset + len, length - len);
-            self.ranges.push_front(SparseEntry { offset, length });
+        let len = (end - start).min(IO_MAX as u64);
+        if start + len < end {
+            self.ranges.push_front(start + len..end);
         }
-        Ok(Some((offset, self.input.consume(len as usize)?)))
+        Ok(Some((start, self.input.consume(len as usize)?)))
     }
 
-    /// Reads to the end of the input.  Zeroed headers must not pass for the end of the archive.
-    fn check_padding(&mut self) -> Outcome {
-        let end = self.input.position;
-        loop {
-            let len = self.input.buffered().len();
-            if !is_zero(self.input.consume(len)?) || self.input.position - end > PADDING_MAX {
-                let text =
-                    format_args!("data after its end at byte {end}: damaged or concatenated");
-                return Err(refused(text));
-            }
-            if !self.input.read_more()? {
-                return Ok(());
-            }
+    /// The input may end here, which `check_end` then finds.
+    fn skip_padding(&mut self) -> Outcome {
+        let len = self.input.peek(self.input.padding())?.len();
+        self.input.consume(len).map(drop)
+    }
+
+    /// Reads a header.  None at a block of zeros, or at the end of the input.
+    fn header(&mut self) -> Outcome<Option<Header>> {
+        let position = self.input.position;
+        if is_zero(self.input.peek(BLOCK)?) {
+            return Ok(None);
         }
+        let block = self.input.consume(BLOCK)?;
+        self.recent.retain(|(at, _)| at + 2 * RECORD > position);
+        self.recent.push_back((position, crc32c::crc32c(block)));
+        let header = Header::parse(block).ok_or_else(|| damaged(position, "damaged"))?;
+        Ok(Some(header))
+    }
+
+    /// Reads the end marker and all that follows it.
+    fn check_end(&mut self) -> Outcome {
+        let position = self.input.position;
+        self.has_ended = true;
+        let is_last = self.input.peek(2 * BLOCK + 1)?.len() <= 2 * BLOCK;
+        let marker = self.input.peek(2 * BLOCK)?;
+        let (len, second) = (marker.len(), marker.get(BLOCK..).unwrap_or_default());
+        // Some programs clear only the first block.
+        let is_unclean = is_last && !self.has_strict_end && Header::parse(second).is_none();
+        // Stopping here, as tar does, would lose all members after a wiped header.
+        if !is_zero(second) && !is_unclean {
+            return Err(damaged(position, "only zeros"));
+        }
+        self.input.consume(len)?;
+        // One block of zeros shows that the writer has finished.
+        if len == 2 * BLOCK || len >= BLOCK && !self.has_strict_end {
+            return self.check_rest(position);
+        }
+        // A whole compressed stream was not cut short later, but its writer may have failed.
+        let is_whole_stream = self.input.compression.is_some() && !self.has_strict_end;
+        if !is_whole_stream && !self.is_forced {
+            let size = self.input.position;
+            return Err(refused(format_args!(
+                "cut short after {size} bytes: no end marker: -f accepts the members so far"
+            )));
+        }
+        let doubt = "the archive has no end marker, so members may be missing";
+        self.omissions.general.push(doubt.into());
+        Ok(())
+    }
+
+    /// POSIX leaves the rest of the last record undefined.  But another header or end marker there
+    /// suggests that archives were concatenated, or that wiped blocks have passed for the end.
+    fn check_rest(&mut self, end: u64) -> Outcome {
+        let start = self.input.position;
+        // The position after the last block that is not all zeros.
+        let mut data_end = None;
+        let mut is_wrong = false;
+        while !is_wrong {
+            let (position, len) = (self.input.position, self.input.peek(BLOCK)?.len());
+            let block = self.input.consume(len)?;
+            if block.is_empty() {
+                break;
+            } else if !is_zero(block) {
+                // Old programs leave the previous record in their buffer.
+                let stale = (position.wrapping_sub(RECORD), crc32c::crc32c(block));
+                let is_member = Header::parse(block).is_some() && !self.recent.contains(&stale);
+                is_wrong = is_member || self.has_strict_end;
+                data_end = Some(position + len as u64);
+            }
+            is_wrong |= position - start > PADDING_MAX;
+        }
+        let (size, rest) = (self.input.position, self.input.position - start);
+        let has_second_marker = data_end.is_some_and(|end| size - end >= 2 * BLOCK as u64);
+        if is_wrong || has_second_marker && rest >= RECORD {
+            let text = format_args!("data after its end at byte {end}: damaged or concatenated");
+            return Err(refused(text));
+        }
+        let fills_record = rest < RECORD_MAX && size.is_multiple_of(BLOCK as u64);
+        if has_second_marker || data_end.is_some() && !fills_record {
+            let doubt = format!("{rest} bytes after the end of the archive were ignored");
+            self.omissions.general.push(doubt);
+        }
+        Ok(())
     }
 }
 
-/// Fails unless `bytes` can begin an archive.
-fn check_start(bytes: &[u8]) -> Outcome {
-    let is_valid = |header: &Header| header.is_empty() || header.verify_checksum().is_ok();
-    let compressed = COMPRESSED
-        .iter()
-        .find(|(magic, _)| bytes.starts_with(magic));
-    let text = match (header_at(bytes, 0).map(is_valid), compressed) {
-        (Some(true), _) => return Ok(()),
-        (_, Some((_, program))) => format!("compressed: pipe it through {program} -d"),
-        (Some(false), _) => "not in tar format".into(),
-        (None, _) if bytes.is_empty() => "the input is empty".into(),
-        (None, _) => "cut short, or not in tar format".into(),
-    };
-    Err(refused(text))
-}
-
-fn header_at(bytes: &[u8], at: usize) -> Option<&Header> {
-    Some(Header::from_bytes(bytes.get(at..)?.first_chunk()?))
-}
-
-/// tar-core subtracts a sparse map of format 1.0 from the size in the ustar header, which is 0 if a
-/// pax record has the size, as from 8 GiB on.  For such a member, returns a copy of `bytes` with the
-/// largest size in that header.  The pax record still overrides it.
-fn with_sparse_size(bytes: &[u8]) -> Option<Vec<u8>> {
-    let extended = header_at(bytes, 0).filter(|h| h.entry_type() == EntryType::XHeader)?;
-    let len = u32::try_from(extended.entry_size().ok()?).ok()? as usize;
-    let records = bytes.get(HEADER_SIZE..)?.get(..len)?;
-    let has = |key: &[u8]| {
-        let mut records = PaxExtensions::new(records).map_while(Result::ok);
-        records.any(|record| record.key_bytes() == key)
-    };
-    (has(b"GNU.sparse.major") && has(b"size")).then_some(())?;
-    let at = HEADER_SIZE + len.next_multiple_of(HEADER_SIZE);
-    let mut header = *header_at(bytes, at).filter(|h| h.verify_checksum().is_ok())?;
-    header.set_size_small(u32::MAX);
-    header.set_checksum();
-    Some(
-        [
-            bytes.get(..at)?,
-            header.as_bytes(),
-            bytes.get(at + HEADER_SIZE..)?,
-        ]
-        .concat(),
-    )
-}
-
-fn explain(error: ParseError) -> String {
-    match error {
-        ParseError::Header(_) => "damaged".into(),
-        ParseError::MetadataTooLarge { limit, .. } => format!("longer than {limit} bytes"),
-        ParseError::PathTooLong { limit, .. } => format!("path longer than {limit} bytes"),
-        // The text may quote a line of the archive.
-        other => other.to_string().chars().take(100).collect(),
+/// Fails unless `start` can begin an archive.
+fn check_start(start: &[u8]) -> Outcome {
+    let is_whole = start.len() == BLOCK;
+    if is_whole && (is_zero(start) || Header::parse(start).is_some()) {
+        return Ok(());
     }
+    Err(refused(match compressor(start) {
+        // A pipe would hide a failure of the program.
+        Some(program) => format!("compressed with {program}: decompress it to a file first"),
+        None if is_whole => "not in tar format".into(),
+        None if start.is_empty() => "the input is empty".into(),
+        None => "cut short, or not in tar format".into(),
+    }))
 }

@@ -16,10 +16,12 @@
 //! the metadata of directories after their entries.
 //!
 //! Recent names are cached with their handles.  The cache is emptied only after a flush, so raftd
-//! is right about every other name.  A Bloom filter of the created paths saves most lookups.
+//! is right about every other name.  The directories above the last member stay in it, however
+//! many they are.  A Bloom filter of the created paths saves most lookups.
 
+use super::path::Chain;
 use crate::backup::writer::{Handle, Kind, Metadata, Writer};
-use crate::files::report::Outcome;
+use crate::files::report::{Failure, Outcome};
 use common::fs::{Attr, FsError, Time};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -41,6 +43,28 @@ pub enum Type {
     Other,
 }
 
+/// Why a hard link cannot have its target.
+pub const IS_DIRECTORY: &str = "is a directory";
+pub const NOT_EARLIER: &str = "not an earlier member";
+
+impl Type {
+    pub fn of(kind: &Kind) -> Type {
+        match kind {
+            Kind::Dir => Type::Dir,
+            Kind::Symlink(_) => Type::Symlink,
+            _ => Type::Other,
+        }
+    }
+
+    pub fn check_directory(self) -> Outcome {
+        match self {
+            Type::Dir => Ok(()),
+            Type::Symlink => Err(Failure::error("leads through a symbolic link")),
+            Type::Other => Err(Failure::error(FsError::NotDir)),
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct Entry {
     pub handle: Handle,
@@ -57,11 +81,14 @@ pub struct Entry {
     metadata: RefCell<Option<Box<(Metadata, String)>>>,
 }
 
-pub struct Paths<'w> {
+pub struct Resolver<'w> {
     pub writer: &'w mut Writer,
     top: Rc<Entry>,
     /// By the ID of the directory and the name.
     cache: HashMap<(u64, Vec<u8>), Rc<Entry>>,
+    /// The directories of the last call of `directory`, and of `parent`.
+    created: Chain<Rc<Entry>>,
+    resolved: Chain<Rc<Entry>>,
     bytes: usize,
     last_id: u64,
     filter: Vec<u64>,
@@ -86,52 +113,69 @@ fn filter_bits(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     bits.map(|bit| ((bit / 64) as usize % FILTER_WORDS, 1 << (bit % 64)))
 }
 
-impl<'w> Paths<'w> {
+impl<'w> Resolver<'w> {
     /// For the directory `top`, which is new and empty unless it has `existing` attributes.
-    pub fn new(writer: &'w mut Writer, top: Handle, existing: Option<&Attr>) -> Paths<'w> {
+    pub fn new(writer: &'w mut Writer, top: Handle, existing: Option<&Attr>) -> Resolver<'w> {
         let top = Entry {
             handle: top,
             is_filtered: existing.is_none(),
             times: Cell::new(existing.map(|a| (a.atime, a.mtime)).unwrap_or_default()),
             ..Entry::default()
         };
-        let mut paths = Paths {
+        let mut this = Resolver {
             writer,
             top: Rc::new(top),
             cache: HashMap::new(),
+            created: Chain::default(),
+            resolved: Chain::default(),
             bytes: 0,
             last_id: 0,
             filter: vec![0; FILTER_WORDS],
             hasher: RandomState::new(),
         };
         if existing.is_none() {
-            paths.defer_metadata(&paths.top.clone(), implied_metadata(), ".");
+            this.defer_metadata(&this.top.clone(), implied_metadata(), ".");
         }
-        paths
+        this
     }
 
     /// The entry with this path, if it exists.
     pub fn resolve(&mut self, names: &[&[u8]]) -> Outcome<Option<Rc<Entry>>> {
-        let mut entry = self.top.clone();
-        for name in names {
-            self.check_directory(&entry)?;
-            match self.find(&entry, name)? {
-                Some(found) => entry = found,
-                None => return Ok(None),
-            }
+        let Some((name, parents)) = names.split_last() else {
+            return Ok(Some(self.top.clone()));
+        };
+        match self.parent(parents)? {
+            Some(dir) => self.find(&dir, name),
+            None => Ok(None),
         }
-        Ok(Some(entry))
+    }
+
+    /// The directory with this path, if it exists.
+    fn parent(&mut self, names: &[&[u8]]) -> Outcome<Option<Rc<Entry>>> {
+        let missing = self.resolved.rewind(names);
+        let mut dir = self.resolved.last().unwrap_or(&self.top).clone();
+        for name in missing {
+            let Some(found) = self.find(&dir, name)? else {
+                return Ok(None);
+            };
+            dir = found;
+            self.check_directory(&dir)?;
+            self.resolved.push(name, dir.clone());
+        }
+        Ok(Some(dir))
     }
 
     /// The directory with this path.  Missing directories are created.
     pub fn directory(&mut self, names: &[&[u8]]) -> Outcome<Rc<Entry>> {
-        let mut dir = self.top.clone();
-        for name in names {
+        let missing = self.created.rewind(names);
+        let mut dir = self.created.last().unwrap_or(&self.top).clone();
+        for name in missing {
             dir = match self.find(&dir, name)? {
                 Some(found) => found,
                 None => self.create_directory(&dir, name)?,
             };
             self.check_directory(&dir)?;
+            self.created.push(name, dir.clone());
         }
         Ok(dir)
     }
@@ -144,11 +188,8 @@ impl<'w> Paths<'w> {
     }
 
     fn check_directory(&self, entry: &Entry) -> Outcome {
-        match entry.kind {
-            Type::Dir => Ok(()),
-            Type::Symlink => Err(self.writer.failure("leads through a symbolic link")),
-            Type::Other => Err(self.writer.failure(FsError::NotDir)),
-        }
+        let checked = entry.kind.check_directory();
+        checked.map_err(|failure| failure.at(self.writer.label()))
     }
 
     /// Whether unfinished steps may involve this name.
@@ -211,16 +252,15 @@ impl<'w> Paths<'w> {
         entry
     }
 
-    /// Removes a path, if it exists, with everything below it.  None of that may be cached, and
-    /// the path must not be used again before `commit`.
+    /// Removes a path, if it exists, with everything below it.  None of that may have
+    /// unfinished steps, and the path must not be used again before `commit`.
     pub fn remove(&mut self, names: &[&[u8]]) -> Outcome {
         let Some((name, parents)) = names.split_last() else {
             return Ok(());
         };
-        let Some(dir) = self.resolve(parents)? else {
+        let Some(dir) = self.parent(parents)? else {
             return Ok(());
         };
-        self.check_directory(&dir)?;
         let Some(attr) = self.writer.lookup(&dir.handle, name)? else {
             return Ok(());
         };
@@ -259,6 +299,13 @@ impl<'w> Paths<'w> {
             } else if is_changed {
                 self.writer.set_label("directory");
                 self.writer.set_times(&entry.handle, atime, mtime)?;
+            }
+        }
+        for chain in [&self.created, &self.resolved] {
+            let mut parent = self.top.id;
+            for (name, dir) in &chain.0 {
+                self.cache.insert((parent, name.clone()), dir.clone());
+                parent = dir.id;
             }
         }
         self.writer.set_label(label);
