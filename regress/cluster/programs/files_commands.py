@@ -93,7 +93,7 @@ one, big = local("one", b"1"), local("big file", os.urandom(3 * MIB))
 does(2, "txn", data=txn("if /ssl absent", "mkdir /ssl mode 750", f"put /ssl/key from {one} mode 600",
                         f'put "/ssl/a b" from "{big}"', "mkdir /next", "mkdir /live"))
 does(2, "txn", local("script", txn(f"put /next/index from {one}", "rename /f /ssl/f", "if /f exists")))
-does(2, "txn", data=txn("rename /next /live exchange", "rm /ssl/f"))
+does(2, "txn", data=txn("rename /next /live exchange", "rm /ssl/f").replace(b"\n", b"\r\n"))
 same(does(3, "ls", "/ssl"), b"a b\nkey\n")
 same(does(3, "ls", "-R", "/live"), b"/live/index\n")
 check(get(f"{C}/ssl/a b") == get(big))
@@ -122,7 +122,7 @@ for status, message, script in [
     (1, "last line must be commit", b""),
     (1, "line 2: missing closing quote", f'{good}\nput "/ssl'.encode()),
     (1, "line 3: statement after commit", txn(good) + b"rm /ssl/key\n"),
-    (1, "line 1: carriage return", txn(good).replace(b"\n", b"\r\n")),
+    (1, "line 1: carriage return", txn(f"{good}\rrm /live")),
     (1, "line 1: not valid UTF-8", b"rm /\xff\ncommit\n"),
     (1, "longer than 1 MiB", b"#" * MIB + b"\n" + txn(good)),
     (1, "more than 1024 statements", txn(*(f"rm /many/{n}" for n in range(1024)), good)),

@@ -23,6 +23,8 @@
 //!   commit
 //! ```
 //!
+//! Lines end with LF, with CRLF or, throughout the script, with CR.
+//!
 //! Blanks separate words.  A word in double quotes may contain blanks, `\"` and `\\`.  A word that
 //! begins with `#` starts a comment.  The final `commit` shows that the script was not cut off.
 
@@ -56,7 +58,12 @@ pub fn read(source: &Source) -> Outcome<Plan> {
 
 pub fn parse(script: &[u8]) -> Outcome<Plan> {
     let (mut plan, mut is_complete) = (Plan::default(), false);
-    for (number, line) in (1..).zip(script.split(|byte| *byte == b'\n')) {
+    let line_end = match script.contains(&b'\n') {
+        true => b'\n',
+        false => b'\r',
+    };
+    for (number, line) in (1..).zip(script.split(|byte| *byte == line_end)) {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
         let added = words(line).and_then(|words| {
             match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
                 [] => {}
@@ -139,9 +146,7 @@ fn syntax_error(words: &[&str]) -> Failure {
 
 fn words(line: &[u8]) -> Outcome<Vec<String>> {
     if line.contains(&b'\r') {
-        return Err(Failure::error(
-            "carriage return: lines must end with LF, not CRLF",
-        ));
+        return Err(Failure::error("carriage return within the line"));
     }
     let mut rest = str::from_utf8(line).map_err(|_| Failure::error("not valid UTF-8"))?;
     let mut words = Vec::new();
@@ -207,6 +212,20 @@ mod tests {
             plan.conditions[0].what,
             Expect::Version("7.1".parse().unwrap())
         );
+    }
+
+    #[test]
+    fn line_ends() {
+        let plan = |script: &str| parse(script.as_bytes()).map(|p| (p.conditions, p.steps));
+        let want = plan(SCRIPT).unwrap();
+        for end in ["\r\n", "\r"] {
+            let script = SCRIPT.replace('\n', end);
+            assert_eq!(plan(&script).as_ref(), Ok(&want));
+            assert_eq!(plan(&(script + end)).as_ref(), Ok(&want));
+        }
+        assert_eq!(plan(&SCRIPT.replacen('\n', "\r\n", 2)), Ok(want));
+        // An editor may show the statement after the carriage return as a line of its own.
+        assert!(plan("# why\rif /a absent\nrm /a\ncommit\n").is_err());
     }
 
     #[test]
