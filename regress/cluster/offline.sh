@@ -16,6 +16,7 @@
 # offline.sh: dfsctl -D export gives the same archive as a running node, after a clean stop
 # and after kill -9, and changes nothing.  It refuses what it cannot export, stops at damage,
 # and with -k goes on and names the losses.  It reads the directories of earlier releases.
+# dfsctl -D snapshot diff lists the same as a running node.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -69,6 +70,9 @@ echo rotten-record >"$top/small" || fail "write"
 echo 1 >"$top/last" || fail "write"
 online old -S -f old
 online live -S
+dfsctl 1 snapshot take later || fail "take"
+dfsctl 3 snapshot diff old >"$CLUSTER/changes" || fail "diff"
+grep -qx "+ /last" "$CLUSTER/changes" || fail "diff: $(cat "$CLUSTER/changes")"
 must_within "$LIMIT" is_applied 1
 ctl stop 3 || fail "stop"
 
@@ -79,7 +83,11 @@ offline 0 -S -f old
 cmp "$out" "$CLUSTER/old.tar" || fail "the snapshot differs"
 offline 1 -f other
 said "other: no such snapshot"
-for words in "import /new" "snapshot diff old" status; do
+for new in later ""; do
+	"$BIN/dfsctl" -D "$db" snapshot diff old ${new:+"$new"} >"$out" || fail "diff old $new"
+	diff "$CLUSTER/changes" "$out" || fail "diff old $new: not as on a running node"
+done
+for words in "import /new" status; do
 	# shellcheck disable=SC2086
 	"$BIN/dfsctl" -D "$db" $words </dev/null 2>"$says" && fail "-D $words"
 	said "needs a running dfsd"

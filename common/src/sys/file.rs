@@ -16,8 +16,10 @@
 //! guarantees and error numbers that differ between systems.
 
 use nix::errno::Errno;
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::fs::FileTypeExt;
 
 /// Whether memory maps are coherent with read(2) and write(2).  OpenBSD has no unified buffer
 /// cache, so there a file must be accessed in only one of the two ways at a time.
@@ -98,6 +100,48 @@ pub fn syncfs(fd: impl AsFd) -> Option<io::Result<()>> {
 #[cfg(not(target_os = "linux"))]
 pub fn syncfs(_fd: impl AsFd) -> Option<io::Result<()>> {
     None
+}
+
+/// Closes `file` and reports the result.  NFS and FUSE may report a failed write only here.
+pub fn close(file: File) -> io::Result<()> {
+    Ok(nix::unistd::close(file)?)
+}
+
+/// Standard output without a buffer, for data that must be stored when the program succeeds.
+pub struct Stdout(File);
+
+impl Stdout {
+    pub fn open() -> io::Result<Stdout> {
+        Ok(Stdout(io::stdout().as_fd().try_clone_to_owned()?.into()))
+    }
+
+    /// Syncs a regular file or a block device, and closes standard output.  The program must open
+    /// nothing afterwards.
+    pub fn finish(self) -> io::Result<()> {
+        let kind = self.0.metadata()?.file_type();
+        if kind.is_file() || kind.is_block_device() {
+            match nix::unistd::fsync(&self.0) {
+                // The file system has no means to sync.
+                Err(Errno::EINVAL | Errno::ENOSYS | Errno::EOPNOTSUPP) => {}
+                synced => synced?,
+            }
+        }
+        close(self.0)?;
+        // A tape drive writes its last blocks only when the last descriptor is closed.
+        // SAFETY: no object owns this descriptor, and std ignores writes to a closed stdout.
+        Errno::result(unsafe { libc::close(libc::STDOUT_FILENO) })?;
+        Ok(())
+    }
+}
+
+impl io::Write for Stdout {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.0.write(data)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Punches a hole without changing the file size.  Returns None if that is unsupported.

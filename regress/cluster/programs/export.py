@@ -14,6 +14,7 @@
 
 """export.py: the checks of export.sh, run by nodes.py."""
 
+import contextlib
 import io
 import json
 import os
@@ -28,7 +29,7 @@ import tempfile
 import trees
 from files import attempt, command, does, refuses
 from lockers import ctl
-from nodes import CLUSTER, A, check, eventually, put, same
+from nodes import CLUSTER, A, check, eventually, get, put, same
 
 MIB = 1 << 20
 GNU_TAR = ["tar", "--acls", "--xattrs", "--xattrs-include=*", "-xpf", "-"]
@@ -156,6 +157,29 @@ for out, message in ((os.open("/dev/full", os.O_WRONLY), b"No space"), (pty.open
     done = subprocess.run(command(1, "export", "/t/empty"), stdout=out, stderr=subprocess.PIPE,
                           check=False)
     check(done.returncode == 1 and message in done.stderr, done)
+
+# Output that fails only after write(2) has returned: a disk whose own storage is full.
+def run(*words):
+    return subprocess.check_output(words, text=True).strip()
+
+THIN = f"{CLUSTER}/thin"
+os.mkdir(THIN)
+with contextlib.ExitStack() as cleanup:
+    run("mount", "-t", "tmpfs", "-o", "size=64k", "tmpfs", THIN)
+    cleanup.callback(run, "umount", "-l", THIN)
+    put(f"{THIN}/image", b"")
+    os.truncate(f"{THIN}/image", 4 * MIB)
+    disk = run("losetup", "--find", "--show", f"{THIN}/image")
+    cleanup.callback(run, "losetup", "--detach", disk)
+    put(f"{THIN}/filler", bytes(64 << 10))
+    for words in (("export", "/t/data/70000"), ("get", "/t/data/70000"), ("snapshot", "diff", "one")):
+        with open(disk, "wb") as out:
+            done = subprocess.run(command(1, *words), stdout=out, stderr=subprocess.PIPE, check=False)
+        check(done.returncode == 1 and b"stdout: " in done.stderr, done)
+    os.unlink(f"{THIN}/filler")
+    with open(disk, "wb") as out:
+        subprocess.run(command(1, "get", "/t/data/4096"), stdout=out, check=True)
+        same(get(f"{THIN}/image")[:4096], get(f"{T}/data/4096"))
 
 # The progress line.
 terminal, line = pty.openpty()

@@ -12,13 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Writes the members of an archive to a file, in the format of format.rs.
+//! Writes the members of an archive to stdout, in the format of format.rs.
 
 use super::format::{self, End, END, S_IFBLK, S_IFCHR, S_IFIFO};
 use super::tree::Node;
 use crate::files::report::{Failure, Outcome};
 use common::fs::{Attr, Time, S_IFDIR, S_IFLNK, S_IFREG};
-use std::fs::File;
+use common::sys::file::Stdout;
 use std::io::Write;
 use std::ops::Range;
 use tar_core::builder::{HeaderBuilder, PaxBuilder, LINKNAME_MAX_LEN, NAME_MAX_LEN};
@@ -36,7 +36,7 @@ const PREFIX_MAX_LEN: usize = 155;
 const NOBODY: u64 = 65534;
 
 pub struct Archive {
-    out: File,
+    out: Stdout,
     buffer: Vec<u8>,
     /// The bytes so far, including those in `buffer`.
     len: u64,
@@ -60,7 +60,7 @@ pub enum Body<'a> {
 }
 
 impl Archive {
-    pub fn new(out: File, own_directory: String, time: Time) -> Archive {
+    pub fn new(out: Stdout, own_directory: String, time: Time) -> Archive {
         Archive {
             out,
             buffer: Vec::with_capacity(BUFFER_SIZE),
@@ -122,8 +122,14 @@ impl Archive {
         let (members, crc) = (self.members, self.crc);
         self.add_own(END, &End { members, crc, lost }.encode())?;
         self.pad()?;
-        self.write_zeros((self.len + 2 * BLOCK).next_multiple_of(RECORD) - self.len)?;
-        self.flush()
+        self.write_zeros((self.len + 2 * BLOCK).next_multiple_of(RECORD) - self.len)
+    }
+
+    /// Makes sure that all bytes so far are stored.
+    pub fn close(mut self) -> Outcome {
+        self.flush()?;
+        let stored = self.out.finish();
+        stored.map_err(|e| Failure::error(e).at("stdout"))
     }
 
     pub fn write(&mut self, data: &[u8]) -> Outcome {
@@ -148,7 +154,7 @@ impl Archive {
         Ok(())
     }
 
-    pub fn flush(&mut self) -> Outcome {
+    fn flush(&mut self) -> Outcome {
         let written = emit(&mut self.out, &mut self.crc, &self.buffer);
         self.buffer.clear();
         written
@@ -159,7 +165,7 @@ impl Archive {
     }
 }
 
-fn emit(out: &mut File, crc: &mut u32, data: &[u8]) -> Outcome {
+fn emit(out: &mut Stdout, crc: &mut u32, data: &[u8]) -> Outcome {
     *crc = crc32c::crc32c_append(*crc, data);
     let written = out.write_all(data);
     written.map_err(|e| Failure::error(e).at("stdout"))

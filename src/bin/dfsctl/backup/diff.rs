@@ -18,7 +18,7 @@
 
 use super::format::{Fingerprint, Quota};
 use super::tree::{self, Damage, Listing, Node, Tree};
-use super::{Target, DIFF};
+use super::{offline, status, Target, DIFF};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
@@ -28,6 +28,7 @@ use common::fs::FsError;
 use common::getopt::getopt;
 use common::msg::FsOp;
 use common::snapshot::{self, TreeQuota};
+use common::sys::file::Stdout;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
@@ -333,21 +334,29 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     if !matches!(names.len(), 1 | 2) || names.iter().any(is_path) {
         return Err(Failure::Usage(DIFF));
     }
-    let session = &mut target.attach()?;
-    restrict("stdio");
+    let session = &mut match target {
+        Target::Directory(dir) => offline::open(dir, false, true)?,
+        Target::Socket(_) => target.attach()?,
+    };
+    // unix: the status of the node, if a snapshot cannot be opened.
+    restrict("stdio unix");
     let top = session.tree_path(&path);
     let mut find = |name: Option<&OsString>| {
-        Tree::open(session, name.map(OsString::as_os_str))?.find(session, &top)
+        let tree = Tree::open(session, name.map(OsString::as_os_str));
+        let tree = tree.map_err(|failure| status::explain(failure, target))?;
+        tree.find(session, &top)
     };
     let (old, new) = (find(names.first())?, find(names.get(1))?);
+    restrict("stdio");
     if old.is_none() && new.is_none() {
         return Err(Failure::error(FsError::NotFound).at(&path));
     }
     let (mut walk, top) = (Walk::new(old, new, false), escape(&top.0));
-    let mut out = BufWriter::new(io::stdout().lock());
+    let at_stdout = |e| Failure::error(e).at("stdout");
+    let mut out = BufWriter::new(Stdout::open().map_err(at_stdout)?);
     let written = loop {
         let sign = match walk.next(session)? {
-            None => break out.flush(),
+            None => break out.flush().and_then(|()| out.into_parts().0.finish()),
             Some(Step::Unreadable(failure)) => return Err(failure),
             Some(Step::Leave(_)) => continue,
             Some(Step::Entry(pair)) => match pair.change() {
@@ -365,7 +374,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     };
     match written {
         // As with the other commands, a reader such as head(1) may stop early.
-        Err(e) if e.kind() != io::ErrorKind::BrokenPipe => Err(Failure::error(e).at("stdout")),
+        Err(e) if e.kind() != io::ErrorKind::BrokenPipe => Err(at_stdout(e)),
         _ => Ok(()),
     }
 }

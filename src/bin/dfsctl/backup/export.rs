@@ -18,7 +18,7 @@ use super::archive::{Archive, Body};
 use super::diff::{self, Change, Pair, Step, Walk};
 use super::format::{self, Base, Begin, Fingerprint, BEGIN, BEGIN_MAX, LOST, REMOVED, S_IFSOCK};
 use super::tree::{self, Node, Tree};
-use super::{offline, Target, EXPORT};
+use super::{offline, status, Target, EXPORT};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
@@ -28,12 +28,11 @@ use crate::files::session::Session;
 use crate::output::show_progress;
 use common::getopt::getopt;
 use common::log_warnx;
+use common::sys::file::{enlarge_pipe, Stdout};
 use common::transaction::TreePath;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ffi::OsString;
-use std::fs::File;
 use std::io::{self, IsTerminal};
-use std::os::fd::AsFd;
 
 /// The walk runs ahead of the output by this many members, or this many bytes of memory.
 const QUEUE_MEMBERS: usize = 256;
@@ -105,38 +104,35 @@ struct Export<'a> {
 
 pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let (options, path) = parse(words)?;
-    let stdout = io::stdout().as_fd().try_clone_to_owned();
-    let out = File::from(stdout.map_err(|e| Failure::error(e).at("stdout"))?);
-    if out.is_terminal() {
+    let out = Stdout::open().map_err(|e| Failure::error(e).at("stdout"))?;
+    if io::stdout().is_terminal() {
         return Err(Failure::error(
             "stdout: is a terminal: redirect the archive",
         ));
     }
-    common::sys::file::enlarge_pipe(&out, PIPE_BYTES);
+    enlarge_pipe(io::stdout(), PIPE_BYTES);
     common::sys::memory::keep_buffers();
     let is_for_snapshot = options.snapshot.is_some() || options.base.is_some();
     let session = &mut match target {
         Target::Directory(dir) => offline::open(dir, options.keeps_going, is_for_snapshot)?,
         Target::Socket(_) => target.attach()?,
     };
-    restrict("stdio");
+    // unix: the status of the node, if a snapshot cannot be opened.
+    restrict("stdio unix");
     let top = session.tree_path(&path);
     // The base comes first, so that a mistake in its name takes no snapshot.
     let base = options.base.as_deref();
-    let base = base
-        .map(|name| Tree::open(session, Some(name)))
-        .transpose()?;
-    let tree = Tree::open(session, options.snapshot.as_deref())?;
+    let mut open = |name| Tree::open(session, name).map_err(|f| status::explain(f, target));
+    let base = base.map(|name| open(Some(name))).transpose()?;
+    let tree = open(options.snapshot.as_deref())?;
+    restrict("stdio");
     let source = Source::find(session, &tree, base.as_ref(), &top)?;
     let own_directory = source.own_directory(session)?;
     let survey = source.survey(session)?;
     let begin = Begin {
         cluster: tree.cluster.clone(),
         id: tree.identity.map(|identity| identity.id),
-        origin: match tree.find(session, &top)? {
-            Some(top) => super::tree::origin(session, top.attr.ino)?,
-            None => None,
-        },
+        origin: tree::origin(session, source.new.attr.ino)?,
         snapshot: tree.name.clone(),
         index: tree.index,
         path: top.0,
@@ -161,11 +157,9 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
         lost_members: 0,
         losses: 0,
     };
-    if let Err(failure) = export.run(&tree, begin, survey.removed_size) {
-        // The members so far may still be of use.  The missing end member marks the failure.
-        let _ = export.archive.flush();
-        return Err(failure);
-    }
+    let written = export.run(&tree, begin, survey.removed_size);
+    // After a failure, which the missing end member marks, the members so far may still be of use.
+    written.and(export.archive.close())?;
     match export.losses {
         0 => Ok(()),
         count => Err(Failure::Condition(format!(
@@ -324,11 +318,6 @@ impl Export<'_> {
         let mut walk = self.source.walk(self.source.old.is_none());
         while let Some(step) = walk.next(self.session)? {
             self.select(&mut walk, step)?;
-            // Emptying half of the queue lets the reads of many files share one system call.
-            match self.queue.len() >= QUEUE_MEMBERS || self.weight >= QUEUE_BYTES {
-                true => self.drain(QUEUE_MEMBERS / 2, QUEUE_BYTES / 2)?,
-                false => self.drain(QUEUE_MEMBERS, QUEUE_BYTES)?,
-            }
             if self.lost_lines.len() >= LOST_MAX {
                 self.write_lost()?;
             }
@@ -418,7 +407,7 @@ impl Export<'_> {
         let first = self.first_link(&name, &node);
         let (data, mut reader) = (node.data.take(), None);
         let xattrs = node.xattrs.iter().map(|x| x.0.len() + x.1.len());
-        let mut weight = name.len() + xattrs.sum::<usize>();
+        let mut weight = name.len() + first.as_ref().map_or(0, Vec::len) + xattrs.sum::<usize>();
         if node.attr.is_file() && first.is_none() {
             let opened = Reader::new(self.session, &node.attr, data);
             let reader = reader.insert(opened.map_err(|f| f.at(escape(&name)))?);
@@ -433,7 +422,11 @@ impl Export<'_> {
             reader,
             weight,
         });
-        Ok(())
+        // Emptying half of the queue lets the reads of many files share one system call.
+        match self.queue.len() >= QUEUE_MEMBERS || self.weight >= QUEUE_BYTES {
+            true => self.drain(QUEUE_MEMBERS / 2, QUEUE_BYTES / 2),
+            false => self.drain(QUEUE_MEMBERS, QUEUE_BYTES),
+        }
     }
 
     /// The earlier member for the same inode, if there is one.

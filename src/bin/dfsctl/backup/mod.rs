@@ -23,6 +23,7 @@
 //! | `diff`              | walking one tree or two; snapshot diff                   |
 //! | `tree`              | reading names and attributes                             |
 //! | `writer`            | changing the live tree                                   |
+//! | `status`            | asking for the status of the node                        |
 //! | `offline`           | starting a raftd on the data directory of a stopped node |
 
 mod acl;
@@ -32,8 +33,9 @@ mod export;
 mod format;
 mod import;
 mod mirror;
-mod offline;
+pub(crate) mod offline;
 mod restore;
+mod status;
 mod tree;
 mod writer;
 

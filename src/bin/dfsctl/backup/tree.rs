@@ -19,7 +19,7 @@ use crate::files::escape;
 use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::{unexpected_reply, Session};
-use common::fs::{Attr, FsError, InodeNo, ReqId, Time, NAME_MAX, S_IFMT};
+use common::fs::{check_name, Attr, FsError, InodeNo, ReqId, Time, NAME_MAX, S_IFMT};
 use common::identity::{ClusterId, ClusterIdentity};
 use common::msg::{FsOp, FsRep};
 use common::snapshot::{
@@ -351,7 +351,13 @@ impl Listing {
         }
         self.next_page = TreePage::decode_next(answer.data()).map_err(|_| unexpected_reply())?;
         self.request_page(session)?;
-        let page: TreePage = snapshot::decode(answer.data()).map_err(|_| unexpected_reply())?;
+        let mut page: TreePage = snapshot::decode(answer.data()).map_err(|_| unexpected_reply())?;
+        // Callers build paths from the names, so an invalid one counts as damage.
+        for entry in &mut page.entries {
+            if check_name(&entry.name).is_err() {
+                entry.file = Err(FsError::Io);
+            }
+        }
         let files = page.entries.iter().flat_map(|entry| &entry.file);
         self.subdirs = (files.filter(|f| f.attr.is_dir()).map(|f| f.attr.ino)).collect();
         self.entries = page.entries.into();

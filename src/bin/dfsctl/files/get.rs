@@ -20,18 +20,17 @@ use super::report::{Failure, Outcome, Progress};
 use super::session::{unexpected_reply, Session};
 use common::fs::{Attr, FsError};
 use common::msg::{FsOp, FsRep, LookedUp};
+use common::sys::file::Stdout;
 use common::transaction::Version;
-use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::os::fd::AsFd;
 
 const CHANGED: &str = "written to through a mount during the read: try again";
 
 pub fn get(session: &mut Session, path: &UserPath) -> Outcome<Version> {
     let attr = open(session, path).map_err(|failure| failure.at(path))?;
-    let stdout = io::stdout().as_fd().try_clone_to_owned();
-    let mut out = File::from(stdout.map_err(|e| Failure::error(e).at("stdout"))?);
-    let mut progress = (!out.is_terminal()).then(|| Progress::new(path, Some(attr.size)));
+    let at_stdout = |e| Failure::error(e).at("stdout");
+    let mut out = Stdout::open().map_err(at_stdout)?;
+    let mut progress = (!io::stdout().is_terminal()).then(|| Progress::new(path, Some(attr.size)));
     let failed = |failure: Failure| match failure == Failure::error(SHORT) {
         true => Failure::error(CHANGED).at(path),
         false => failure.at(path),
@@ -42,15 +41,17 @@ pub fn get(session: &mut Session, path: &UserPath) -> Outcome<Version> {
             Ok(()) => written += data.len() as u64,
             // As with the other commands, a reader such as head(1) may stop early.
             Err(e) if e.kind() == io::ErrorKind::BrokenPipe => return Ok(Version::of(&attr)),
-            Err(e) => return Err(Failure::error(e).at("stdout")),
+            Err(e) => return Err(at_stdout(e)),
         }
         progress.iter_mut().for_each(|line| line.update(written));
     }
     match session.call(FsOp::Getattr { ino: attr.ino })? {
-        Ok(FsRep::Attr(now)) if now.data_version == attr.data_version => Ok(Version::of(&attr)),
-        Ok(_) => Err(Failure::error(CHANGED).at(path)),
-        Err(e) => Err(Failure::error(e).at(path)),
+        Ok(FsRep::Attr(now)) if now.data_version == attr.data_version => {}
+        Ok(_) => return Err(Failure::error(CHANGED).at(path)),
+        Err(e) => return Err(Failure::error(e).at(path)),
     }
+    out.finish().map_err(at_stdout)?;
+    Ok(Version::of(&attr))
 }
 
 /// Looks the file up and pins it, so that it stays readable if it is replaced or removed.
