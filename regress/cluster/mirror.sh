@@ -15,6 +15,7 @@
 
 # mirror.sh: dfsctl mirror copies every attribute, rewrites only what has changed, follows no
 # symbolic link, recovers from kill -9 and a full disk, and refuses what is not its own directory.
+# It moves renamed files, warns of set-ID files, and refuses a new or rolled-back cluster.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

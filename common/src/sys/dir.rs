@@ -129,6 +129,31 @@ impl Dir {
     }
 }
 
+impl Dir {
+    /// Whether its file system is mounted nosuid, and whether nodev.
+    #[cfg(target_os = "linux")]
+    pub fn nosuid_nodev(&self) -> io::Result<(bool, bool)> {
+        use nix::sys::statvfs::{fstatvfs, FsFlags};
+        let flags = fstatvfs(&self.0)?.flags();
+        let has = |flag| flags.contains(flag);
+        Ok((has(FsFlags::ST_NOSUID), has(FsFlags::ST_NODEV)))
+    }
+
+    /// statvfs(3) has no flag for nodev here.
+    #[cfg(not(target_os = "linux"))]
+    pub fn nosuid_nodev(&self) -> io::Result<(bool, bool)> {
+        const MNT_NOSUID: u32 = 0x08;
+        const MNT_NODEV: u32 = 0x10;
+        let mut found = std::mem::MaybeUninit::<libc::statfs>::zeroed();
+        // SAFETY: the kernel writes one statfs, for which zeros are valid too.
+        let flags = unsafe {
+            Errno::result(libc::fstatfs(self.0.as_raw_fd(), found.as_mut_ptr()))?;
+            found.assume_init().f_flags
+        };
+        Ok((flags & MNT_NOSUID != 0, flags & MNT_NODEV != 0))
+    }
+}
+
 /// Creates a device or a FIFO of the type in `mode`, without permissions.
 pub fn mknod(path: &CStr, mode: u32, rdev: u32) -> io::Result<()> {
     let kind = SFlag::from_bits_truncate((mode & S_IFMT) as _);

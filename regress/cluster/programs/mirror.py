@@ -14,16 +14,20 @@
 
 """mirror.py: the checks of mirror.sh, run by nodes.py."""
 
+import json
 import os
+import random
 import resource
 import shutil
 import signal
+import stat
 import subprocess
 import sys
 
 import trees
 from files import attempt, command, does, inodes, refuses
-from nodes import CLUSTER, A, check, get, put, same, there
+from lockers import ctl
+from nodes import CLUSTER, A, check, eventually, get, put, same, there
 
 SRC, M, OUTSIDE, MIB = f"{A}/t", f"{CLUSTER}/mirror", f"{CLUSTER}/outside", 1 << 20
 
@@ -150,6 +154,73 @@ before = inodes(f"{M}/many")
 mirror()
 check(before.items() <= inodes(f"{M}/many").items())
 
+# Renamed files keep their copies.  The descriptors keep the inode numbers from being reused.
+R, RM = f"{A}/r", f"{CLUSTER}/renamed"
+
+def copies():
+    """The inode of the copy of each regular file, by the inode of its source."""
+    return {ino: os.stat(f"{RM}/{name}").st_ino
+            for name, ino in inodes(R).items() if os.path.isfile(f"{R}/{name}")}
+
+def mirror_renames():
+    does(1, "mirror", "/r", RM)
+    equal(R, RM)
+    same(sorted(os.listdir(f"{RM}/.dfsd")), ["end", "source", "state"])
+
+def rename_or_link(rng, fresh):
+    names = sorted(inodes(R))
+    old, other = (f"{R}/{name}" for name in rng.sample(names, 2))
+    directory = rng.choice([R] + [f"{R}/{n}" for n in names if os.path.isdir(f"{R}/{n}")])
+    action = rng.choice(["rename", "rename", "swap", "link"])
+    if action == "link" and os.path.isfile(old):
+        os.link(old, f"{directory}/{fresh}")
+    elif action == "swap" and os.path.commonpath([old, other]) not in (old, other):
+        for source, target in ((old, f"{R}/spare"), (other, old), (f"{R}/spare", other)):
+            os.rename(source, target)
+    elif os.path.commonpath([old, directory]) != old:
+        os.rename(old, f"{directory}/{fresh}")
+
+for directory in ("a", "a/b", "c", "d"):
+    os.makedirs(f"{R}/{directory}")
+    for name in "123":
+        put(f"{R}/{directory}/{name}", os.urandom(5000))
+mirror_renames()
+first_copies, rng = copies(), random.Random(1)
+pinned = [os.open(f"{RM}/{name}", os.O_RDONLY) for name in inodes(R)]
+for run in range(12):
+    for step in range(4):
+        rename_or_link(rng, f"{rng.randrange(100)}.{run}.{step}")
+    mirror_renames()
+    same(copies(), first_copies, run)
+
+# A renamed file that has changed on either side is written again.
+os.mkdir(f"{R}/old")
+for name in ("source", "local", "mode"):
+    put(f"{R}/old/{name}", os.urandom(5000))
+mirror_renames()
+os.rename(f"{R}/old", f"{R}/new")
+overwrite(f"{R}/new/source")
+overwrite(f"{RM}/old/local")
+os.chmod(f"{R}/new/mode", 0o600)
+mirror_renames()
+
+# A run dies in its second pass, at the large file.  The next one finds what that has set aside, also
+# after further changes, and does not trust it.
+def limit_fatally():
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    resource.setrlimit(resource.RLIMIT_FSIZE, (MIB // 2, MIB // 2))
+os.rename(f"{R}/new", f"{R}/z")
+put(f"{R}/y", bytes(MIB))
+done = subprocess.run(command(1, "mirror", "/r", RM), preexec_fn=limit_fatally, check=False)
+same((done.returncode, there(f"{RM}/.dfsd/end")), (-signal.SIGXFSZ, False))
+overwrite(f"{RM}/.dfsd/moved/{os.stat(f'{R}/z/local').st_ino}")
+with open(f"{RM}/.dfsd/moved/{os.stat(f'{R}/z/mode').st_ino}", "rb") as kept:
+    os.unlink(f"{R}/z/source")
+    os.rename(f"{R}/z", f"{R}/new")
+    mirror_renames()
+    check(os.path.samestat(os.fstat(kept.fileno()), os.stat(f"{RM}/new/mode")))
+check(first_copies.items() <= copies().items())
+
 # Refusals change nothing.
 before = stamps()
 os.makedirs(f"{CLUSTER}/untarred/.dfsd", mode=0o700)
@@ -173,8 +244,8 @@ for message, *words in [
         ("usage", "/t")]:
     refuses(1, message, 1, "mirror", *words)
 check(all(there(f"{CLUSTER}/{name}") for name in ("untarred/f", "hidden/.dfsd/end", "copied/f")))
-name, _, identity = get(f"{M}/.dfsd/source").splitlines()
-put(f"{M}/.dfsd/source", b"\n".join([name, b"999999999", identity]), os.O_TRUNC)
+name, _, *rest = get(f"{M}/.dfsd/source").splitlines()
+put(f"{M}/.dfsd/source", b"\n".join([name, b"999999999", *rest]), os.O_TRUNC)
 refuses(1, "is newer than the cluster", 1, "mirror", "/t", M)
 same((changed_since(before), os.listdir(OUTSIDE), there(f"{A}/new")), (set(), ["f"], False))
 equal()
@@ -199,5 +270,90 @@ if sys.platform == "linux":
         os.rmdir(f"{DISK}/lost+found")
         does(1, "mirror", "/t/many", DISK)
         equal(f"{SRC}/many", DISK)
+
+        # The warning about set-ID files and devices that other users can reach.
+        os.makedirs(f"{A}/s/private", mode=0o700)
+        for name in ("private/program", "program"):
+            put(f"{A}/s/{name}", b"")
+            os.chmod(f"{A}/s/{name}", 0o4755)
+        os.mknod(f"{A}/s/device", stat.S_IFCHR | 0o666, os.makedev(1, 3))
+        for directory in (CLUSTER, M, DISK, f"{A}/s"):
+            os.chmod(directory, 0o755)
+        for options, mode, warning in (
+                ("suid,dev", 0o755, b"/s/device: other users can reach set-ID files or devices, 2 in"),
+                ("suid,nodev", 0o755, b"/s/program: other users can reach set-ID files or devices, 1"),
+                ("nosuid,nodev", 0o755, None), ("suid,dev", 0o700, None)):
+            subprocess.run(["mount", "-o", f"remount,{options}", DISK], check=True)
+            os.chmod(DISK, mode)
+            done = attempt(1, "mirror", "/s", f"{DISK}/s")
+            check(done.returncode == 0 and (warning in done.stderr if warning else not done.stderr), done)
     finally:
         subprocess.run(["umount", DISK], check=True)
+
+# The mirror may be the last copy.  A cluster that has not had its files is refused, whatever its index.
+def source_lines(mirror):
+    return get(f"{mirror}/.dfsd/source").splitlines()
+
+def as_last_release(mirror, index):
+    name, _, local = source_lines(mirror)[:3]
+    put(f"{mirror}/.dfsd/source", b"%s\n%d\n%s\n" % (name, index, local), os.O_TRUNC)
+
+def is_refused(message, mirror):
+    def everything():
+        return {name: (ino, os.lstat(f"{mirror}/{name}").st_ctime_ns) for name, ino in inodes(mirror).items()}
+    before = everything()
+    while json.loads(does(1, "-j", "status"))["applied"] <= int(source_lines(mirror)[1]):
+        does(1, "put", "/busy")
+    refuses(1, message, 1, "mirror", "/k", mirror)
+    same(everything(), before)
+    check(there(f"{mirror}/.dfsd/end"))
+
+def start():
+    ctl("start", 1)
+    ctl("wait", 1)
+
+def new_cluster():
+    ctl("stop", 1)
+    shutil.rmtree(DB)
+    start()
+    does(1, "txn", data=b"mkdir /k\ncommit\n")
+
+DB, OLDER, NEWER = f"{CLUSTER}/n1/db", f"{CLUSTER}/older", f"{CLUSTER}/newer"
+new_cluster()
+does(1, "put", "/k/old")
+does(1, "mirror", "/k", OLDER)
+with_identity = source_lines(OLDER)[2:]
+check(with_identity[-1].startswith(b"id "), with_identity)
+as_last_release(OLDER, 1)
+does(1, "mirror", "/k", OLDER)
+same(source_lines(OLDER)[2:], with_identity)
+
+# The node loses a file with the end of its log, and is salvaged.
+ctl("stop", 1)
+subprocess.run(["cp", "-a", DB, f"{DB}.saved"], check=True)
+start()
+does(1, "put", "/k/lost")
+does(1, "mirror", "/k", NEWER)
+ctl("stop", 1)
+shutil.rmtree(DB)
+os.rename(f"{DB}.saved", DB)
+cluster_name = source_lines(NEWER)[0].decode().split(":")[0]
+subprocess.run([f"{os.environ['BIN']}/dfsd", "-f", f"{CLUSTER}/n1/conf", "-S", cluster_name],
+               stdout=subprocess.DEVNULL, check=True)
+start()
+eventually(lambda: json.loads(does(1, "-j", "show", "recoveries"))["recoveries"])
+is_refused("has lost in a recovery", NEWER)
+for _ in range(2):
+    does(1, "mirror", "/k", OLDER)
+
+new_cluster()
+is_refused("another cluster of this name", NEWER)
+as_last_release(NEWER, int(source_lines(NEWER)[1]))
+is_refused("another cluster of this name", NEWER)
+as_last_release(NEWER, 1)
+is_refused("has no file in common", NEWER)
+does(1, "put", "/k/old")
+is_refused("has no file in common", NEWER)
+put(f"{NEWER}/.dfsd/source", b"", os.O_TRUNC)
+does(1, "mirror", "/k", NEWER)
+same(sorted(os.listdir(NEWER)), [".dfsd", "old"])

@@ -14,13 +14,16 @@
 
 //! dfsctl mirror: makes a local directory equal to a directory of a snapshot.
 //!
-//! | module   | job                                                          |
-//! | -------- | ------------------------------------------------------------ |
-//! | `own`    | claiming and locking the directory; the completion marker    |
-//! | `prune`  | first pass: removing what the snapshot does not have         |
-//! | `update` | second pass: writing what differs                            |
-//! | `state`  | the list of files that the last complete run has left        |
-//! | `cursor` | the current local directory of a pass, and its sorted names  |
+//! | module     | job                                                          |
+//! | ---------- | ------------------------------------------------------------ |
+//! | `own`      | claiming and locking the directory; the completion marker    |
+//! | `source`   | refusing a cluster that the mirror was not made from         |
+//! | `moves`    | finding renamed files, and keeping their copies for `update` |
+//! | `prune`    | first pass: removing what the snapshot does not have         |
+//! | `update`   | second pass: writing what differs                            |
+//! | `exposure` | the warning about set-ID files and devices                   |
+//! | `state`    | the list of files that the last complete run has left        |
+//! | `cursor`   | the current local directory of a pass, and its sorted names  |
 //!
 //! Removals come first, so that their space is free for the rest.  Both passes look at the local
 //! tree itself, so they also repair what an interrupted run or another program has left.
@@ -30,27 +33,28 @@
 //! It makes no pledge(2), under which chmod(2) would drop the set-ID and sticky bits.
 
 mod cursor;
+mod exposure;
+mod moves;
 mod own;
 mod prune;
+mod source;
 mod state;
 mod update;
 
 use super::tree::Tree;
-use super::{Target, MIRROR};
-use crate::client::{self, Reply};
+use super::{status, Target, MIRROR};
 use crate::files::escape;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};
-use crate::files::session::unexpected_reply;
-use crate::watchdog::Watchdog;
-use common::ctl::{CtlReq, CtlSummary};
 use common::fs::FsError;
 use common::getopt::getopt;
-use own::{Mirror, Source};
+use moves::Moves;
+use own::Claim;
+use source::Source;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let args = getopt(words.to_vec(), "f:").ok_or(Failure::Usage(MIRROR))?;
@@ -64,35 +68,25 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let mut session = target.attach()?;
     let path = session.tree_path(&path);
     let name = args.options.last().map(|(_, name)| name.as_os_str());
-    let tree = Tree::open(&mut session, name)?;
+    let tree = Tree::open(&mut session, name).map_err(|f| status::explain(f, target))?;
     let root = tree.get(&mut session, &path)?;
     if !root.attr.is_dir() {
         return Err(Failure::error(FsError::NotDir).at(escape(&path.0)));
     }
-    let summary = summary(socket)?;
-    let source = Source {
-        name: format!("{}:{}", tree.cluster, escape(&path.0)),
-        applied: summary.applied,
-    };
+    let source = Source::new(socket, &tree, &path)?;
 
     let at_top = |e| directory.failure(b"", e);
-    let mirror = Mirror::begin(&directory.0, &source).map_err(at_top)?;
-    prune::prune(&mut session, &root, &mirror, &directory)?;
-    let omitted = update::update(&mut session, &root, &mirror, &directory)?;
+    let claim = Claim::new(&directory.0).map_err(at_top)?;
+    let origin = source.admit(&mut session, &root, &claim);
+    let origin = origin.map_err(|failure| failure.at(directory.of(b"")))?;
+    let mirror = claim.begin(&origin).map_err(at_top)?;
+    let mut moves = Moves::find(&mut session, &root, &mirror, &directory)?;
+    prune::prune(&mut session, &root, &mirror, &mut moves, &directory)?;
+    let omitted = update::update(&mut session, &root, &mirror, moves, &directory)?;
     mirror.finish(&tree).map_err(at_top)?;
     match omitted {
         0 => Ok(()),
         _ => Err(Failure::Condition("complete except for the above".into()).at(directory.of(b""))),
-    }
-}
-
-fn summary(socket: &Path) -> Outcome<CtlSummary> {
-    let req = CtlReq::ShowSummary;
-    let _watchdog = Watchdog::for_request(&req, socket);
-    let mut connection = client::connect(socket).map_err(Failure::error)?;
-    match client::request(&mut connection, &req, |_| ()).map_err(Failure::error)? {
-        Reply::Records(records) => records.summary.ok_or_else(unexpected_reply),
-        _ => Err(unexpected_reply()),
     }
 }
 

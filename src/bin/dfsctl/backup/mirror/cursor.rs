@@ -22,6 +22,8 @@ use std::io;
 
 /// The most names of one directory that are in memory.  A larger directory is read repeatedly.
 const BATCH: usize = 50_000;
+/// Only the innermost directories keep their names in memory.  The others read them again.
+const LEVELS_KEPT: usize = 8;
 
 pub struct Cursor {
     pub dir: Dir,
@@ -68,7 +70,7 @@ impl Cursor {
 pub struct Names {
     /// The next names, in reverse order.
     batch: Vec<Vec<u8>>,
-    /// The greatest name of the latest batch.
+    /// The name that was returned last.
     after: Vec<u8>,
     is_last_batch: bool,
 }
@@ -80,7 +82,18 @@ impl Names {
             self.read(dir)?;
         }
         let is_due = |name: &mut Vec<u8>| limit.is_none_or(|limit| name.as_slice() <= limit);
-        Ok(self.batch.pop_if(is_due))
+        let name = self.batch.pop_if(is_due);
+        name.iter().for_each(|name| self.after.clone_from(name));
+        Ok(name)
+    }
+
+    /// Adds a subdirectory to the directories `levels`, which are listed from the top.
+    pub fn push(levels: &mut Vec<Names>) {
+        levels.push(Names::default());
+        if let Some(outer) = levels.iter_mut().nth_back(LEVELS_KEPT) {
+            outer.is_last_batch &= outer.batch.is_empty();
+            outer.batch = Vec::new();
+        }
     }
 
     fn read(&mut self, dir: &Dir) -> io::Result<()> {
@@ -95,7 +108,6 @@ impl Names {
             }
         })?;
         self.is_last_batch = least.len() < BATCH;
-        self.after = least.peek().cloned().unwrap_or_default();
         self.batch = least.into_sorted_vec();
         self.batch.reverse();
         Ok(())

@@ -14,17 +14,19 @@
 
 //! The directory of a mirror, and the subdirectory `.dfsd` in which the mirror keeps its own files.
 
+use super::exposure::admits_others;
 use crate::backup::tree::Tree;
 use common::ctl::snapshot::Utc;
 use common::sys::dir::{confine, Dir, Inode};
-use common::sys::file::syncfs;
+use common::sys::file::{close, syncfs};
 use common::sys::mount::{mounts, FSTYPE};
 use common::xattr::ACL_DEFAULT;
 use std::ffi::{CStr, OsStr};
+use std::fmt::Display;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 pub const OWN: &[u8] = b".dfsd";
@@ -32,52 +34,90 @@ pub const OWN: &[u8] = b".dfsd";
 pub const LOST_FOUND: &[u8] = b"lost+found";
 /// The file that is being prepared.
 pub const NEW: &CStr = c"new";
-/// Three lines: `Source::name`, `Source::applied` and the `identity` of the directory.  An empty
-/// file accepts any.
-const SOURCE: &str = "source";
+/// See source.rs.
+pub const SOURCE: &str = "source";
 const SOURCE_MAX: u64 = 64 << 10;
 /// The completion marker.
 const END: &str = "end";
 
-/// A locked mirror, to which the process is confined.  `.dfsd` is the working directory.
+/// A locked directory that is empty or a mirror, and to which the process is confined.
+pub struct Claim {
+    pub top: Dir,
+    pub own: Dir,
+    place: Place,
+}
+
+/// What cannot be seen from inside the confinement.
+#[derive(Clone, Copy)]
+pub struct Place {
+    /// Whether users other than root can pass all directories above the mirror.
+    pub is_reachable: bool,
+    /// syncfs(2) succeeds on FUSE, but does not reach the server.
+    is_fuse: bool,
+}
+
+/// A mirror that is being updated.  `.dfsd` is the working directory.
 pub struct Mirror {
     pub top: Dir,
-    own: Dir,
+    pub own: Dir,
+    pub place: Place,
     /// Whether one call can sync the entire local file system.
     has_syncfs: bool,
 }
 
-pub struct Source {
-    /// The name of the cluster and the path, in one line.
-    pub name: String,
-    /// The log index of the node.  It tells a cluster from a new, empty one of the same name.
-    pub applied: u64,
-}
-
-impl Mirror {
-    /// Checks that `path` is empty or a mirror of `source`, and removes its completion marker.
-    pub fn begin(path: &Path, source: &Source) -> io::Result<Mirror> {
-        let top = confine(&locate(path)?)?;
+impl Claim {
+    /// Changes nothing in an existing mirror.
+    pub fn new(path: &Path) -> io::Result<Claim> {
+        let (path, place) = locate(path)?;
+        let top = confine(&path)?;
         if !top.try_lock()? {
             return Err(io::Error::other("another dfsctl mirror is running there"));
         }
-        let own = claim(&top, source)?;
+        let own = open_own(&top)?;
+        Ok(Claim { top, own, place })
+    }
+
+    /// The contents of `.dfsd/source` and the second in which it was written, if it exists.
+    pub fn source(&self) -> io::Result<Option<(String, i64)>> {
+        let Some(attr) = self.own.stat(SOURCE.as_bytes())? else {
+            return Ok(None);
+        };
+        let (file, mut text) = (self.own.open_file(SOURCE.as_bytes())?, Vec::new());
+        file.take(SOURCE_MAX).read_to_end(&mut text)?;
+        Ok(Some((
+            String::from_utf8_lossy(&text).into(),
+            attr.mtime.sec,
+        )))
+    }
+
+    /// Tells a mirror from a copy of it, which may be in use for something else.  Device numbers are
+    /// left out, because a reboot can change them.
+    pub fn inodes(&self) -> io::Result<String> {
+        let ino = |dir: &Dir| Inode::Open(&dir.0).stat().map(|attr| attr.ino.0);
+        Ok(format!("{} {}", ino(&self.top)?, ino(&self.own)?))
+    }
+
+    /// Removes the completion marker, and replaces `.dfsd/source`.
+    pub fn begin(self, source: &impl Display) -> io::Result<Mirror> {
+        let Claim { top, own, place } = self;
         own.make_current()?;
         Inode::Open(&own.0).set_xattr(ACL_DEFAULT, None)?;
         remove_if_present(END.as_ref())?;
         remove_if_present(new_path())?;
-        let has_syncfs = syncfs(&top.0).transpose()?.is_some();
+        let has_syncfs = !place.is_fuse && syncfs(&top.0).transpose()?.is_some();
         let mirror = Mirror {
             top,
             own,
+            place,
             has_syncfs,
         };
-        let (Source { name, applied }, identity) = (source, identity(&mirror.top, &mirror.own)?);
-        mirror.put(SOURCE, &format!("{name}\n{applied}\n{identity}\n"))?;
+        mirror.put(SOURCE, &source.to_string())?;
         mirror.top.0.sync_all()?;
         Ok(mirror)
     }
+}
 
+impl Mirror {
     /// Syncs a file or directory, unless `sync_all` will.
     pub fn sync(&self, file: &File) -> io::Result<()> {
         match self.has_syncfs {
@@ -104,6 +144,7 @@ impl Mirror {
         let mut file = File::create_new(new_path())?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
+        close(file)?;
         fs::rename(new_path(), name)?;
         self.own.0.sync_all()
     }
@@ -128,7 +169,7 @@ pub fn remove_if_present(path: &Path) -> io::Result<()> {
 }
 
 /// Resolves `path`, checks it against the mount table, and creates the directory if it is missing.
-fn locate(path: &Path) -> io::Result<PathBuf> {
+fn locate(path: &Path) -> io::Result<(PathBuf, Place)> {
     let path = match (path.canonicalize(), path.parent(), path.file_name()) {
         (Err(e), Some(parent), Some(name)) if e.kind() == io::ErrorKind::NotFound => {
             Path::new(".").join(parent).canonicalize()?.join(name)
@@ -153,11 +194,19 @@ fn locate(path: &Path) -> io::Result<PathBuf> {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
         Err(e) => return Err(e),
     }
-    Ok(path)
+    let mut place = Place {
+        is_reachable: true,
+        is_fuse: nearest.is_some_and(|mount| mount.fstype.starts_with("fuse")),
+    };
+    for above in path.ancestors().skip(1) {
+        let found = above.metadata()?;
+        place.is_reachable &= admits_others(found.uid(), found.mode());
+    }
+    Ok((path, place))
 }
 
 /// Opens `.dfsd`, or creates it in an empty directory.
-fn claim(top: &Dir, source: &Source) -> io::Result<Dir> {
+fn open_own(top: &Dir) -> io::Result<Dir> {
     let foreign = || io::Error::other("is not empty and not a mirror: choose an empty directory");
     match top.stat(OWN)? {
         None if is_unused(top)? => top.mkdir(OWN)?,
@@ -170,10 +219,6 @@ fn claim(top: &Dir, source: &Source) -> io::Result<Dir> {
         return Err(foreign());
     }
     if own.stat(SOURCE.as_bytes())?.is_some() {
-        let mut text = String::new();
-        let file = own.open_file(SOURCE.as_bytes())?;
-        file.take(SOURCE_MAX).read_to_string(&mut text)?;
-        check_source(&text, source, &identity(top, &own)?)?;
         return Ok(own);
     }
     // A first run may have been killed while it wrote that file.
@@ -182,15 +227,8 @@ fn claim(top: &Dir, source: &Source) -> io::Result<Dir> {
     is_new.then_some(own).ok_or_else(foreign)
 }
 
-/// Tells a mirror from a copy of it, which may be in use for something else.  Device numbers are
-/// left out, because a reboot can change them.
-fn identity(top: &Dir, own: &Dir) -> io::Result<String> {
-    let ino = |dir: &Dir| Inode::Open(&dir.0).stat().map(|attr| attr.ino.0);
-    Ok(format!("{} {}", ino(top)?, ino(own)?))
-}
-
 /// Whether the directory has nothing but `.dfsd` and an empty lost+found.
-fn is_unused(top: &Dir) -> io::Result<bool> {
+pub fn is_unused(top: &Dir) -> io::Result<bool> {
     let mut is_unused = true;
     top.for_each_name(|name| is_unused &= name == OWN || (name == LOST_FOUND && is_spare(top)))?;
     Ok(is_unused)
@@ -201,17 +239,4 @@ pub fn is_spare(top: &Dir) -> bool {
     let (dir, mut is_empty) = (top.open_dir(LOST_FOUND), true);
     let listed = dir.and_then(|dir| dir.for_each_name(|_| is_empty = false));
     listed.is_ok() && is_empty
-}
-
-fn check_source(text: &str, source: &Source, identity: &str) -> io::Result<()> {
-    let mut lines = text.lines();
-    let (name, applied) = (lines.next(), lines.next().and_then(|n| n.parse().ok()));
-    let problem = match name {
-        Some(name) if name != source.name => format!("is a mirror of {name}, not {}", source.name),
-        Some(_) if lines.next() != Some(identity) => "is a copy of a mirror".into(),
-        _ if applied > Some(source.applied) => "is newer than the cluster".into(),
-        _ => return Ok(()),
-    };
-    let text = format!("{problem}: to overwrite it, empty its file .dfsd/{SOURCE}");
-    Err(io::Error::other(text))
 }

@@ -12,9 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Removes each local name that the snapshot lacks, or has with another file type.
+//! Removes each local name that the snapshot lacks, or has with another file type, and sets the
+//! copies of renamed files aside.
 
 use super::cursor::{Cursor, Names};
+use super::moves::Moves;
 use super::own::{is_spare, Mirror, LOST_FOUND, OWN};
 use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
@@ -24,16 +26,27 @@ use crate::files::session::Session;
 use common::fs::S_IFMT;
 use std::io;
 
-struct Prune {
+struct Prune<'a> {
+    moves: &'a mut Moves,
     cursor: Cursor,
     /// The remaining local names of each directory from the top to the cursor.
     levels: Vec<Names>,
 }
 
-pub fn prune(session: &mut Session, root: &Node, mirror: &Mirror, label: &Label) -> Outcome {
+pub fn prune(
+    session: &mut Session,
+    root: &Node,
+    mirror: &Mirror,
+    moves: &mut Moves,
+    label: &Label,
+) -> Outcome {
     let cursor = Cursor::new(&mirror.top).map_err(|e| label.failure(b"", e))?;
     let levels = vec![Names::default()];
-    let mut prune = Prune { cursor, levels };
+    let mut prune = Prune {
+        moves,
+        cursor,
+        levels,
+    };
     let mut walk = Walk::new(None, Some(root.clone()), false);
     while let Some(step) = walk.next(session)? {
         let done = match step {
@@ -49,7 +62,7 @@ pub fn prune(session: &mut Session, root: &Node, mirror: &Mirror, label: &Label)
     Ok(())
 }
 
-impl Prune {
+impl Prune<'_> {
     fn entry(&mut self, walk: &mut Walk, node: &Node) -> io::Result<()> {
         let name = walk.name();
         let local = match self.remove_before(Some(name))? && walk.path() != OWN {
@@ -59,10 +72,14 @@ impl Prune {
         match local {
             Some(local) if local.mode & S_IFMT != node.kind() => self.remove(name.into())?,
             Some(local) if local.is_dir() => {
-                self.levels.push(Names::default());
+                Names::push(&mut self.levels);
                 return self.cursor.descend(name);
             }
-            _ => {}
+            Some(local) => {
+                let dir = &self.cursor.dir;
+                self.moves.set_aside(dir, name, &local, Some(node))?;
+            }
+            None => {}
         }
         walk.skip();
         Ok(())
@@ -94,20 +111,25 @@ impl Prune {
 
     /// Removes a file, or a directory with all that is below it.
     fn remove(&mut self, name: Vec<u8>) -> io::Result<()> {
-        let (cursor, mut entered, mut next) = (&mut self.cursor, Vec::new(), Some(name));
+        let (cursor, mut next) = (&mut self.cursor, Some(name));
+        let (mut entered, mut levels) = (Vec::new(), Vec::new());
         loop {
             if let Some(name) = next {
-                if cursor.dir.stat(&name)?.is_some_and(|attr| attr.is_dir()) {
-                    cursor.descend(&name)?;
-                    entered.push((name, Names::default()));
-                } else {
-                    cursor.dir.unlink(&name)?;
+                match cursor.dir.stat(&name)? {
+                    Some(local) if local.is_dir() => {
+                        cursor.descend(&name)?;
+                        entered.push(name);
+                        Names::push(&mut levels);
+                    }
+                    Some(local) if self.moves.set_aside(&cursor.dir, &name, &local, None)? => {}
+                    _ => cursor.dir.unlink(&name)?,
                 }
-            } else if let Some((name, _)) = entered.pop() {
+            } else if let Some(name) = entered.pop() {
+                levels.pop();
                 cursor.ascend()?;
                 cursor.dir.rmdir(&name)?;
             }
-            let Some((_, names)) = entered.last_mut() else {
+            let Some(names) = levels.last_mut() else {
                 return Ok(());
             };
             next = names.next(&cursor.dir, None)?;

@@ -15,21 +15,39 @@
 //! `.dfsd/state`: for each file of the last complete run, its path and a stamp of the source and
 //! the local inode.  The records are in the order of the walk, so they are read as a stream.
 //!
+//! | bytes  | contents of a record, little-endian |
+//! | ------ | ----------------------------------- |
+//! | 8      | the length of the path              |
+//! | 7 x 8  | the fields of `Stamp`               |
+//! | length | the path                            |
+//!
 //! A file whose stamp is unchanged is known to be equal.  Any other file is compared, so a missing
 //! or damaged state costs only time.
 
 use crate::backup::tree::Node;
-use common::fs::Attr;
+use common::fs::{Attr, InodeNo};
+use common::sys::dir::Dir;
+use common::sys::file::close;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 
 const STATE: &str = "state";
 const STATE_NEW: &str = "state.new";
-/// A longer path in a record means damage.
+/// The old state may be damaged, so no more of a path is kept in memory.
 const PATH_MAX: u64 = 16 << 20;
 
-/// Begins with the local and the source inode number.
-type Stamp = [u64; 7];
+/// Times are only tested for equality, so clocks need not agree.  The stamp of a copy that lacks
+/// an attribute has only the inode numbers.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Stamp {
+    pub local_ino: InodeNo,
+    pub source_ino: u64,
+    local_ctime: u64,
+    local_owner: u64,
+    local_mode_nsec: u64,
+    source_version: u64,
+    source_ctime: u64,
+}
 
 /// What the last run tells about a local file and its source.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,36 +63,94 @@ struct Record {
     stamp: Stamp,
 }
 
-pub struct State {
-    old: Option<BufReader<File>>,
-    /// The first record of `old` that the walk has not passed.
+/// The state of the last run.
+pub struct Records {
+    file: Option<BufReader<File>>,
+    /// The first record that has not been passed.
     next: Option<Record>,
-    new: BufWriter<File>,
-    /// The length of `new`, in bytes.
+}
+
+/// The state of this run.
+pub struct NewState {
+    file: BufWriter<File>,
+    /// In bytes.
     len: u64,
 }
 
-/// Times are only tested for equality, so clocks need not agree.
-fn stamp(node: &Node, local: &Attr) -> Stamp {
-    let ctime = |attr: &Attr| (attr.ctime.sec as u64) << 30 | u64::from(attr.ctime.nsec);
-    [
-        local.ino.0,
-        node.ino(),
-        // A new link changes the ctime, and only regular files can be compared instead.
-        if local.is_file() { ctime(local) } else { 0 },
-        u64::from(local.uid) << 32 | u64::from(local.gid),
-        u64::from(local.mode) << 32 | u64::from(local.mtime.nsec),
-        node.attr.data_version,
-        ctime(&node.attr),
-    ]
+fn ctime(attr: &Attr) -> u64 {
+    (attr.ctime.sec as u64) << 30 | u64::from(attr.ctime.nsec)
+}
+
+impl Stamp {
+    fn new(node: &Node, local: &Attr) -> Stamp {
+        Stamp {
+            local_ino: local.ino,
+            source_ino: node.ino(),
+            // A new link changes the ctime, and only regular files can be compared instead.
+            local_ctime: if local.is_file() { ctime(local) } else { 0 },
+            local_owner: u64::from(local.uid) << 32 | u64::from(local.gid),
+            local_mode_nsec: u64::from(local.mode) << 32 | u64::from(local.mtime.nsec),
+            source_version: node.attr.data_version,
+            source_ctime: ctime(&node.attr),
+        }
+    }
+
+    /// The inode number and the ctime of the source.
+    pub fn source_key(self) -> (u64, u64) {
+        (self.source_ino, self.source_ctime)
+    }
+
+    pub fn key_of(node: &Node) -> (u64, u64) {
+        (node.ino(), ctime(&node.attr))
+    }
+
+    /// Whether the copy may have this version of the source's data.
+    pub fn may_have_version(self, version: u64) -> bool {
+        self.source_version == version || self.source_ctime == 0
+    }
+
+    /// The stamp after the mirror itself has changed the names of the copy, and so its ctime.
+    pub fn relinked(mut self, before: &Attr, after: &Attr) -> Stamp {
+        if self.local_ctime == ctime(before) && before.mtime == after.mtime {
+            self.local_ctime = ctime(after);
+        }
+        self
+    }
+}
+
+impl History {
+    pub fn of(old: Option<Stamp>, node: &Node, local: &Attr) -> History {
+        match old {
+            Some(old) if old == Stamp::new(node, local) => History::Unchanged,
+            Some(old) if (old.local_ino, old.source_ino) == (local.ino, node.ino()) => {
+                History::Related
+            }
+            _ => History::Unknown,
+        }
+    }
 }
 
 impl Record {
-    fn read(from: &mut impl Read) -> io::Result<Record> {
+    /// Cuts the path off after `path_max` bytes.
+    fn read(from: &mut impl Read, path_max: u64) -> io::Result<Record> {
         let mut numbers = [[0; 8]; 8];
         from.read_exact(numbers.as_flattened_mut())?;
-        let ([len, stamp @ ..], mut path) = (numbers.map(u64::from_le_bytes), Vec::new());
-        from.take(len.min(PATH_MAX)).read_to_end(&mut path)?;
+        let [len, local_ino, source_ino, local_ctime, rest @ ..] = numbers.map(u64::from_le_bytes);
+        let [local_owner, local_mode_nsec, source_version, source_ctime] = rest;
+        let (mut whole, mut path) = (from.take(len), Vec::new());
+        (&mut whole).take(path_max).read_to_end(&mut path)?;
+        if path.len() as u64 + io::copy(&mut whole, &mut io::sink())? != len {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let stamp = Stamp {
+            local_ino: InodeNo(local_ino),
+            source_ino,
+            local_ctime,
+            local_owner,
+            local_mode_nsec,
+            source_version,
+            source_ctime,
+        };
         Ok(Record { path, stamp })
     }
 
@@ -84,68 +160,85 @@ impl Record {
     }
 }
 
-impl State {
-    pub fn open() -> io::Result<State> {
-        let new = BufWriter::new(File::create(STATE_NEW)?);
-        let mut state = State {
-            old: File::open(STATE).ok().map(BufReader::new),
-            next: None,
-            new,
-            len: 0,
-        };
-        state.advance();
-        Ok(state)
+impl Records {
+    pub fn open(own: &Dir) -> Records {
+        let file = own.open_file(STATE.as_bytes()).ok().map(BufReader::new);
+        let mut records = Records { file, next: None };
+        records.next();
+        records
     }
 
     pub fn is_first_run(&self) -> bool {
-        self.old.is_none()
+        self.file.is_none()
     }
 
-    fn advance(&mut self) {
-        self.next = self.old.as_mut().and_then(|old| Record::read(old).ok());
+    /// The stamp of `path`.  Paths must come in the order of the walk.
+    pub fn at(&mut self, path: &[u8]) -> Option<Stamp> {
+        while self.next.as_ref()?.is_before(path) {
+            self.next();
+        }
+        let found = self.next.as_ref().filter(|next| next.path == path);
+        found.map(|record| record.stamp)
     }
+}
 
-    /// Paths must come in the order of the walk.
-    pub fn history(&mut self, path: &[u8], node: &Node, local: &Attr) -> History {
-        while self.next.as_ref().is_some_and(|next| next.is_before(path)) {
-            self.advance();
-        }
-        let stamp = stamp(node, local);
-        match self.next.as_ref().filter(|next| next.path == path) {
-            Some(next) if next.stamp == stamp => History::Unchanged,
-            Some(next) if next.stamp[..2] == stamp[..2] => History::Related,
-            _ => History::Unknown,
-        }
+impl Iterator for Records {
+    type Item = Stamp;
+
+    fn next(&mut self) -> Option<Stamp> {
+        let following = Record::read(self.file.as_mut()?, PATH_MAX).ok();
+        std::mem::replace(&mut self.next, following).map(|record| record.stamp)
+    }
+}
+
+impl NewState {
+    pub fn create() -> io::Result<NewState> {
+        let file = BufWriter::new(File::create(STATE_NEW)?);
+        Ok(NewState { file, len: 0 })
     }
 
     /// Records that `local` is equal to `node`, unless it is not `exact`.  Returns the position of
     /// the record.
     pub fn add(&mut self, path: &[u8], node: &Node, local: &Attr, exact: bool) -> io::Result<u64> {
-        let (position, mut stamp) = (self.len, stamp(node, local));
-        if !exact {
-            stamp[2..].fill(0);
-        }
-        for number in [path.len() as u64].iter().chain(&stamp) {
-            self.new.write_all(&number.to_le_bytes())?;
-        }
-        self.new.write_all(path)?;
-        self.len += (size_of::<u64>() + size_of::<Stamp>() + path.len()) as u64;
+        let stamp = match exact {
+            true => Stamp::new(node, local),
+            false => Stamp {
+                local_ino: local.ino,
+                source_ino: node.ino(),
+                ..Stamp::default()
+            },
+        };
+        let numbers = [
+            path.len() as u64,
+            stamp.local_ino.0,
+            stamp.source_ino,
+            stamp.local_ctime,
+            stamp.local_owner,
+            stamp.local_mode_nsec,
+            stamp.source_version,
+            stamp.source_ctime,
+        ];
+        let (position, numbers) = (self.len, numbers.map(u64::to_le_bytes));
+        self.file.write_all(numbers.as_flattened())?;
+        self.file.write_all(path)?;
+        self.len += (size_of_val(&numbers) + path.len()) as u64;
         Ok(position)
     }
 
     /// The path and the local inode number of a record that `add` has written.
-    pub fn added(&mut self, position: u64) -> io::Result<(Vec<u8>, u64)> {
-        self.new.flush()?;
+    pub fn added(&mut self, position: u64) -> io::Result<(Vec<u8>, InodeNo)> {
+        self.file.flush()?;
         let mut file = File::open(STATE_NEW)?;
         file.seek(SeekFrom::Start(position))?;
-        let Record { path, stamp } = Record::read(&mut file)?;
-        Ok((path, stamp[0]))
+        let Record { path, stamp } = Record::read(&mut file, u64::MAX)?;
+        Ok((path, stamp.local_ino))
     }
 
     /// Replaces the old state.  The files must be on the disk.
-    pub fn commit(mut self) -> io::Result<()> {
-        self.new.flush()?;
-        self.new.get_ref().sync_all()?;
+    pub fn commit(self) -> io::Result<()> {
+        let file = self.file.into_inner()?;
+        file.sync_all()?;
+        close(file)?;
         fs::rename(STATE_NEW, STATE)
     }
 }

@@ -15,8 +15,10 @@
 //! Creates or replaces each local file that differs from the snapshot, and sets its attributes.
 
 use super::cursor::{moved, Cursor};
+use super::exposure::Exposure;
+use super::moves::{Held, Moves};
 use super::own::{new_path, remove_if_present, Mirror, NEW, OWN};
-use super::state::{History, State};
+use super::state::{History, NewState, Records};
 use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::format::S_IFSOCK;
@@ -30,7 +32,7 @@ use common::fs::{Attr, InodeNo, IO_MAX, S_IFMT};
 use common::log::reason;
 use common::log_warnx;
 use common::sys::dir::{mknod, Inode};
-use common::sys::file::next_data;
+use common::sys::file::{close, next_data};
 use common::xattr::CAPABILITY;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -46,7 +48,10 @@ struct Update<'a> {
     label: &'a Label,
     walk: Walk,
     cursor: Cursor,
-    state: State,
+    records: Records,
+    state: NewState,
+    moves: Moves,
+    exposure: Exposure,
     /// For each source inode with several names, the position of its first name in the new state.
     first_names: BTreeMap<u64, u64>,
     /// The local inodes with several names that already stand for a source inode.
@@ -63,6 +68,9 @@ enum Error {
     Source(Failure),
 }
 
+/// The final attributes of a local file, or None if it must be replaced.
+type Kept = Result<Option<Attr>, Error>;
+
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Error {
         Error::Local(error)
@@ -76,16 +84,25 @@ impl From<Failure> for Error {
 }
 
 /// Returns the number of omissions, each of which has been reported.  The result is on the disk.
-pub fn update(session: &mut Session, root: &Node, mirror: &Mirror, label: &Label) -> Outcome<u64> {
+pub fn update(
+    session: &mut Session,
+    root: &Node,
+    mirror: &Mirror,
+    moves: Moves,
+    label: &Label,
+) -> Outcome<u64> {
     let at_top = |e| label.failure(b"", e);
-    let state = State::open().map_err(at_top)?;
+    let records = Records::open(&mirror.own);
     let mut update = Update {
         session,
         mirror,
         label,
-        walk: Walk::new(None, Some(root.clone()), state.is_first_run()),
+        walk: Walk::new(None, Some(root.clone()), records.is_first_run()),
         cursor: Cursor::new(&mirror.top).map_err(at_top)?,
-        state,
+        records,
+        state: NewState::create().map_err(at_top)?,
+        moves,
+        exposure: Exposure::new(mirror).map_err(at_top)?,
         first_names: BTreeMap::new(),
         taken: BTreeSet::new(),
         progress: Progress::new(label.of(b""), None),
@@ -105,6 +122,8 @@ pub fn update(session: &mut Session, root: &Node, mirror: &Mirror, label: &Label
             Error::Source(failure) => failure.at(format_args!("reading {}", escape(path))),
         })?;
     }
+    update.exposure.warn(label);
+    update.moves.finish().map_err(at_top)?;
     mirror.sync_all().map_err(at_top)?;
     update.state.commit().map_err(at_top)?;
     Ok(update.omitted)
@@ -118,12 +137,16 @@ impl Update<'_> {
     }
 
     fn entry(&mut self, node: &Node) -> Result<(), Error> {
-        if self.walk.path().is_empty() || node.kind() == S_IFSOCK {
+        if node.kind() == S_IFSOCK {
             return Ok(());
         }
         if self.walk.path() == OWN {
             self.omit("not copied: the mirror needs this name");
             self.walk.skip();
+            return Ok(());
+        }
+        self.exposure.visit(self.walk.path(), node);
+        if self.walk.path().is_empty() {
             return Ok(());
         }
         let name = self.walk.name().to_vec();
@@ -152,9 +175,9 @@ impl Update<'_> {
             return Ok(self.link(first, local)?);
         }
         let omitted = self.omitted;
-        let kept = match local {
-            Some(local) => self.keep(node, local)?,
-            None => None,
+        let kept = match self.moves.take(node)? {
+            Some(held) => self.move_back(node, &held, local)?,
+            None => self.keep_in_place(node, local)?,
         };
         let local = match kept {
             Some(local) => local,
@@ -173,6 +196,7 @@ impl Update<'_> {
 
     /// A directory gets its attributes last, since its entries change its time.
     fn leave(&mut self, node: &Node) -> Result<(), Error> {
+        self.exposure.leave(node);
         let dir = self.cursor.dir.0.try_clone()?;
         self.set_attributes(Inode::Open(&dir), node)?;
         self.mirror.sync(&dir)?;
@@ -182,32 +206,63 @@ impl Update<'_> {
     /// Makes the current name a link to the file at the position `first` of the state.
     fn link(&mut self, first: u64, local: Option<Attr>) -> io::Result<()> {
         let (path, ino) = self.state.added(first)?;
-        if local.is_some_and(|local| local.ino.0 == ino) {
+        if local.is_some_and(|local| local.ino == ino) {
             return Ok(());
         }
         let mut names = path.split(|byte| *byte == b'/');
         let (name, mut cursor) = (names.next_back(), Cursor::new(&self.mirror.top)?);
         names.try_for_each(|name| cursor.descend(name))?;
         cursor.dir.link_out(name.unwrap_or_default(), NEW)?;
-        if Inode::Named(NEW).stat()?.ino.0 != ino {
+        if Inode::Named(NEW).stat()?.ino != ino {
             return Err(moved());
         }
         self.cursor.dir.move_in(NEW, self.walk.name())
     }
 
-    /// Keeps the local file if it has the data of `node`, and returns its final attributes.
-    fn keep(&mut self, node: &Node, local: Attr) -> Result<Option<Attr>, Error> {
+    /// Gives the current name to a copy that was set aside.  If that is of no use, removes it and
+    /// tries the file that has the name.
+    fn move_back(&mut self, node: &Node, held: &Held, local: Option<Attr>) -> Kept {
+        let history = History::of(held.stamp, node, &held.attr);
+        let open = |update: &Self| update.moves.dir.open_file(&held.name);
+        // rename(2) does nothing if both names are of one file.
+        let is_in_place = local.is_some_and(|local| local.ino == held.attr.ino);
+        if is_in_place || self.keep(node, &held.attr, history, open)?.is_none() {
+            self.moves.dir.unlink(&held.name)?;
+            let local = self.cursor.dir.stat(self.walk.name())?;
+            return self.keep_in_place(node, local);
+        }
+        let file = open(self)?;
+        self.cursor.dir.move_in(&held.path, self.walk.name())?;
+        Ok(Some(Inode::Open(&file).stat()?))
+    }
+
+    fn keep_in_place(&mut self, node: &Node, local: Option<Attr>) -> Kept {
+        let Some(local) = local else {
+            return Ok(None);
+        };
+        let history = History::of(self.records.at(self.walk.path()), node, &local);
+        let open = |update: &Self| update.cursor.dir.open_file(update.walk.name());
+        self.keep(node, &local, history, open)
+    }
+
+    /// Keeps a local file if it has the data of `node`, and updates its attributes.
+    fn keep(
+        &mut self,
+        node: &Node,
+        local: &Attr,
+        history: History,
+        open: impl FnOnce(&Self) -> io::Result<File>,
+    ) -> Kept {
         if self.taken.contains(&local.ino) {
             return Ok(None);
         }
-        let history = self.state.history(self.walk.path(), node, &local);
         if history == History::Unchanged {
-            return Ok(Some(local));
+            return Ok(Some(local.clone()));
         }
         if !local.is_file() || !node.attr.is_file() || local.size != node.attr.size {
             return Ok(None);
         }
-        let file = self.cursor.dir.open_file(self.walk.name())?;
+        let file = open(self)?;
         let (inode, opened) = (Inode::Open(&file), Inode::Open(&file).stat()?);
         if opened.ino != local.ino {
             return Err(moved().into());
@@ -252,6 +307,8 @@ impl Update<'_> {
                 data_runs(offset, data).try_for_each(|(at, run)| file.write_all_at(run, at))?;
                 self.count(data.len());
             }
+            // Each close reports failed writes.  The file is still needed after the rename.
+            close(file.try_clone()?)?;
             self.set_attributes(Inode::Open(&file), node)?;
             self.mirror.sync(&file)?;
             self.cursor.dir.move_in(NEW, self.walk.name())?;
