@@ -14,11 +14,12 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # restore.sh: dfsctl snapshot restore brings back every attribute, leaves unchanged files alone,
-# can be undone as it says, and can be repeated after kill -9 or a full quota.
+# can be undone as it says, and can be repeated after kill -9.  It fits into a tight quota or does
+# not start, and says what it destroys.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-cluster_up 2
+cluster_up 3
 mount_more 1 "$CLUSTER/snap" "snapshots yes"
 mount_more 2 "$CLUSTER/web" 'subtree "/web"'
 

@@ -14,15 +14,19 @@
 
 """restore.py: the checks of restore.sh, run by nodes.py."""
 
+import contextlib
+import fcntl
 import json
 import os
 import shlex
 import shutil
 import subprocess
+import sys
 
 import trees
 from files import attempt, command, does, inodes, refuses, used
-from nodes import CLUSTER, A, check, eventually, get, nowhere, put, same, there
+from lockers import ctl
+from nodes import CLUSTER, A, B, check, eventually, get, nowhere, put, same, there
 
 SNAP, WEB, MIB = f"{CLUSTER}/snap", f"{CLUSTER}/web", 1 << 20
 
@@ -39,6 +43,29 @@ def restore(*words):
 
 def preview(*words):
     return does(1, "snapshot", "restore", "-n", *words).decode().splitlines()
+
+def says(*words):
+    """Restores, and returns the text on stderr."""
+    done = attempt(1, "snapshot", "restore", *words)
+    same(done.returncode, 0, done)
+    return done.stderr.decode()
+
+def snapshot_names(is_wanted=lambda _: True):
+    listed = json.loads(does(1, "-j", "show", "snapshots"))["snapshots"]
+    return {snapshot["name"] for snapshot in listed if is_wanted(snapshot)}
+
+def refused(message, *words):
+    """The restore fails with this message, changes nothing and takes no snapshot."""
+    before = does(1, "-j", "ls", "-R", words[-1]), snapshot_names()
+    done = attempt(1, "snapshot", "restore", *words)
+    check(done.returncode == 1 and message.encode() in done.stderr, done)
+    same(bool(done.stdout), "-n" in words, done)
+    same(does(1, "-j", "ls", "-R", words[-1]), before[0])
+    check(snapshot_names() <= before[1])
+
+def usage(path):
+    quota = json.loads(does(1, "-j", "quota", path))["quotas"][0]
+    return quota["used_bytes"], quota["used_inodes"]
 
 def equal(snapshot, path, to=None):
     same(trees.differences(f"{SNAP}/{snapshot}{path}", A + (to or path)), [])
@@ -149,19 +176,125 @@ restore("web", "/web")
 eventually(lambda: there(f"{WEB}/it's here/sub/f"))
 put(f"{WEB}/new", b"new")
 
-# A full quota leaves the old file, and no temporary one.
+# What a restore destroys, and slips.
+os.makedirs(f"{A}/slip/www")
+for name in ("www/index", "www/same", "mail"):
+    put(f"{A}/slip/{name}", b"x" * 1024)
+take("slip")
+same(says("slip", "/slip"), "")
+put(f"{A}/slip/www/index", b"y" * 2048)
+check("/slip/www: restoring it from snapshot slip removes 0 files (0B) and replaces 1 file (2.0K)"
+      in says("slip", "/slip/www"))
+check("/slip: replacing all of it by /slip/www of snapshot slip removes 4 files (3.0K)"
+      in says("slip", "/slip/www", f"{A}/slip/"))
+for option in (["-n"], []):
+    check("/slip/tmp/x/rescue: this path is in the cluster's file system"
+          in says(*option, "slip", "/slip/www", "/slip/tmp/x/rescue"))
+
+# Locks of another node are named, up to a limit, if their files are replaced or removed.
+if sys.platform == "linux":
+    restore("slip", "/slip")
+    with contextlib.ExitStack() as stack:
+        for name in ["www/index", "www/same", *(f"www/z{number}" for number in range(22))]:
+            put(f"{B}/slip/{name}", b"" if name == "www/same" else b"locked")
+            fcntl.flock(stack.enter_context(open(f"{B}/slip/{name}")), fcntl.LOCK_EX)
+        for option in (["-n"], []):
+            text = says(*option, "slip", "/slip")
+            check(f"/slip/www/index: locked by process {os.getpid()} on node 2" in text, text)
+            check("/same" not in text and "3 more files are locked" in text, text)
+            same(text.count("locked by"), 20)
+
+# Under a tight quota, replaced and removed files make room.  Zeros and holes need none.
+os.mkdir(f"{A}/q")
+does(1, "quota", "-b", "8M", "/q")
+put(f"{A}/q/box", os.urandom(2 * MIB))
+put(f"{A}/q/inline", b"inline")
+os.link(f"{A}/q/box", f"{A}/q/link")
+put(f"{A}/q/zeros", bytes(2 * MIB))
+os.truncate(f"{A}/q/zeros", 1 << 30)
+take("q")
+NEED = 2 * MIB + 4096
+def damage():
+    for name in os.listdir(f"{A}/q"):
+        os.unlink(f"{A}/q/{name}")
+    eventually(lambda: usage("/q") == (0, 1))
+    put(f"{A}/q/box", os.urandom(MIB))
+    put(f"{A}/q/other", os.urandom(MIB))
+    does(1, "ls", "/q")
+def is_restored():
+    names = ("box", "inline", "link")
+    return (all(get(f"{A}/q/{name}") == get(f"{SNAP}/q/q/{name}") for name in names)
+            and sorted(os.listdir(f"{A}/q")) == [*names, "zeros"])
+damage()
+does(1, "quota", "-b", str(NEED - 4096), "/q")
+refused("/q: quota exceeded: the restore needs", "q", "/q")
+refused(f"({NEED - 4096} bytes) are free", "-n", "q", "/q")
+does(1, "quota", "-b", str(NEED), "-i", "3", "/q")
+refused("/q: quota exceeded: the restore needs up to 3 inodes, but 2 inodes are free", "q", "/q")
+does(1, "quota", "-i", "4", "/q")
+undo = restore("q", "/q")
+check(is_restored())
+restore(*undo)
+same(sorted(os.listdir(f"{A}/q")), ["box", "other"])
+
+# The global quota counts as well.
+does(1, "quota", "-b", "8M", "-i", "100", "/q")
+damage()
+total = used(1)[0]
+does(1, "quota", "-b", str(total - MIB), "/")
+refused("dfsctl: /: quota exceeded", "q", "/q")
+does(1, "quota", "-b", str(total + 4096), "/")
+restore("q", "/q")
+check(is_restored())
+does(1, "quota", "-b", "1T", "/")
+
+# While a node is down, removed files keep their quota.
+damage()
+does(1, "quota", "-b", "3M", "/q")
+ctl("stop", 3)
+eventually(lambda: b" down" in attempt(1, "show", "peers").stdout)
+refused("removed files count while node 3 is down", "q", "/q")
+ctl("start", 3)
+ctl("wait", 3)
+does(1, "quota", "-b", "8M", "/q")
+
+# A file that has lost one of its names needs no copy.
+os.mkdir(f"{A}/q/links")
+os.link(f"{A}/q/box", f"{A}/q/links/box")
+take("links")
+os.unlink(f"{A}/q/box")
+does(1, "quota", "-b", "1M", "/q")
+restore("links", "/q")
+equal("links", "/q")
+
+# A quota that shrinks during the restore leaves the old file and no temporary one.  The source
+# is held until the restore is repeated.
 put(f"{A}/web/big", os.urandom(3 * MIB))
 take("big")
 put(f"{A}/web/big", b"changed")
-changed = get(f"{A}/web/big")
-does(1, "quota", "-b", "4M", "/web")
-done = attempt(1, "snapshot", "restore", "big", "/web")
-check(done.returncode == 1 and b"/web/big: quota exceeded" in done.stderr, done)
+changed, known = get(f"{A}/web/big"), snapshot_names()
+# A full pipe stops dfsctl at the undo command.
+pipe, pipe_input = os.pipe()
+os.set_blocking(pipe_input, False)
+with contextlib.suppress(BlockingIOError):
+    while True:
+        os.write(pipe_input, b"\n")
+os.set_blocking(pipe_input, True)
+with subprocess.Popen(command(1, "snapshot", "restore", "big", "/web"), stdout=pipe_input,
+                      stderr=subprocess.PIPE) as stopped, open(pipe, "rb") as output:
+    os.close(pipe_input)
+    eventually(lambda: snapshot_names() != known)
+    does(1, "quota", "-b", "4M", "/web")
+    output.read()
+    text = stopped.stderr.read()
+check(stopped.returncode == 1 and b"/web/big: quota exceeded" in text, text)
+check(b"keep the snapshots big and before-restore-" in text and b"raise the quota" in text, text)
 eventually(lambda: not leftovers(f"{A}/web"))
 check(get(f"{A}/web/big") == changed)
-does(1, "quota", "-b", "8M", "/web")
+same(snapshot_names(lambda s: s["held"]), {"big"})
 restore("big", "/web")
 equal("big", "/web")
+same(snapshot_names(lambda s: s["held"]), set())
 
 # kill -9: what has its name is complete, and stays.
 os.mkdir(f"{A}/many")
@@ -197,3 +330,10 @@ for message, *words in [
         ("usage", "d")]:
     refuses(1, message, 1, "snapshot", "restore", *words)
 same(set(os.listdir(SNAP)), snapshots)
+
+# A restore and its undo work with the most snapshots that a user may take.
+number = 0
+while not attempt(1, "snapshot", "take", f"s{number}").returncode:
+    number += 1
+check(len(snapshot_names()) >= 256)
+restore(*restore("many", "/many/00"))

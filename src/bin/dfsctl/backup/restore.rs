@@ -17,14 +17,25 @@
 //! | module    | job                                                        |
 //! | --------- | ---------------------------------------------------------- |
 //! | `decide`  | which live files can stay                                  |
+//! | `plan`    | what the restore will allocate, free and destroy           |
+//! | `cost`    | the space that each change takes                           |
+//! | `space`   | whether the plan fits, and in which order                  |
+//! | `status`  | the usage of quotas, locks, and nodes that are down        |
+//! | `notice`  | what the user is told before the first change              |
 //! | `execute` | the changes to the live tree                               |
 //!
-//! It first takes a snapshot of its own, and works off the difference between the two with ordinary
-//! operations.  Restoring that snapshot therefore undoes it, and no state is left to recover after
-//! an interruption: the next run sees a smaller difference.
+//! A restore that does not fit is refused.  Otherwise it takes a snapshot of its own, and works off
+//! the difference between the two with ordinary operations.  Restoring that snapshot therefore
+//! undoes it, and after an interruption the next run sees a smaller difference.  raftd holds the
+//! source until a restore of the destination has succeeded.
 
+mod cost;
 mod decide;
 mod execute;
+mod notice;
+mod plan;
+mod space;
+mod status;
 
 use super::diff::{Pair, Step, Walk};
 use super::tree::{Node, Tree};
@@ -37,11 +48,19 @@ use crate::files::session::Session;
 use common::ctl::snapshot::Utc;
 use common::fs::FsError;
 use common::getopt::getopt;
+use common::log_warnx;
+use common::msg::FsOp;
+use common::snapshot::BackupOp;
 use common::transaction::TreePath;
 use decide::{Decider, Verdict};
+use plan::{Plan, Planner};
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
-use std::time::SystemTime;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+/// If the user takes longer to confirm, the space is checked again.
+const CHECK_VALID: Duration = Duration::from_secs(1);
 
 /// What to restore, and where.
 struct Job {
@@ -71,7 +90,11 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let (from, typed) = (UserPath::from_os(from)?, UserPath::from_os(to)?);
     restrict("stdio unix sendfd");
     let (mut session, for_writing) = (target.attach()?, target.attach()?);
-    restrict("stdio");
+    let Target::Socket(socket) = target else {
+        return Err(Failure::Usage(RESTORE));
+    };
+    // unix: `status` asks the control socket, until the first change.
+    restrict("stdio unix");
 
     let (from, to) = (session.tree_path(&from), session.tree_path(&typed));
     let snapshot = Tree::open(&mut session, Some(name))?;
@@ -88,14 +111,48 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     };
     // A mistake is found before it costs a snapshot.
     let place = job.place(&mut session, &Tree::live())?;
+    let mut decider = Decider::default();
     if has('n') {
-        return job.list(&mut session, place);
+        job.list(&mut session, &mut decider, &place)?;
     }
+    let mut plan = job.plan(&mut session, socket, &mut decider, &place)?;
+    let mut order = space::check(&mut session, socket, &job, &mut plan)?;
+    notice::warn(&job, &place, &plan);
+    if has('n') {
+        return Ok(());
+    }
+    let checked = Instant::now();
+    notice::confirm(&job, &plan)?;
+    if checked.elapsed() > CHECK_VALID {
+        order = space::check(&mut session, socket, &job, &mut plan)?;
+    }
+    drop(plan);
+    restrict("stdio");
+
     let before = take_before(&mut session, "restore")?;
     let place = job.place(&mut session, &before)?;
     let undo = job.undo_command(&session, &before, &place, &typed);
     writeln!(io::stdout(), "to undo: {undo}").map_err(stdout_error)?;
-    execute::execute(&mut session, for_writing, &job, &before, place)
+    let (source, to) = (job.snapshot.index, job.to.clone());
+    set_hold(&mut session, BackupOp::BeginRestore { source, to })
+        .map_err(|failure| failure.at(format_args!("{}: hold", job.snapshot.name)))?;
+    let how = (decider, order);
+    execute::execute(&mut session, for_writing, &job, &before, place, how)
+        .map_err(|failure| notice::incomplete(failure, &job, &before))?;
+    let to = job.to.clone();
+    if set_hold(&mut session, BackupOp::EndRestore { to }).is_err() {
+        let name = &job.snapshot.name;
+        log_warnx!("dfsctl: {name}: restored, but may still be held: see dfsctl health");
+    }
+    Ok(())
+}
+
+/// A cluster with a node of the last release has no holds.
+fn set_hold(session: &mut Session, op: BackupOp) -> Outcome {
+    match session.call(FsOp::Backup(op))? {
+        Ok(_) | Err(FsError::Unsupported) => Ok(()),
+        Err(e) => Err(Failure::error(e)),
+    }
 }
 
 fn stdout_error(error: io::Error) -> Failure {
@@ -157,6 +214,40 @@ impl Job {
         }
     }
 
+    /// The attributes of a missing parent: those in the snapshot, if that has the directory.
+    fn parent_model(&self, session: &mut Session, path: &TreePath) -> Node {
+        let model = self.snapshot.find(session, path);
+        let model = model.ok().flatten().filter(|node| node.attr.is_dir());
+        model.unwrap_or_else(|| {
+            let mut plain = Node::default();
+            (plain.attr.mode, plain.attr.mtime) = (0o755, self.snapshot.time);
+            plain
+        })
+    }
+
+    /// Whether a name of `node` may be restored as a link to its original inode.
+    fn may_relink(&self, node: &Node) -> bool {
+        node.attr.nlink > 1 && self.from == self.to
+    }
+
+    /// Plans against the live tree, so that a refusal leaves no trace.  Programs can make that walk
+    /// fail by removing files, and then a temporary snapshot stands in.
+    fn plan(
+        &self,
+        session: &mut Session,
+        socket: &Path,
+        decider: &mut Decider,
+        place: &Place,
+    ) -> Outcome<Plan> {
+        let (quotas, locks) = (status::quotas(socket)?, status::locks(socket)?);
+        let planned = Planner::new(session, self, decider, quotas.clone(), &locks).run(place);
+        planned.or_else(|failure| {
+            let stable = Tree::open(session, None).map_err(|_| failure)?;
+            let place = self.place(session, &stable)?;
+            Planner::new(session, self, decider, quotas, &locks).run(&place)
+        })
+    }
+
     fn undo_command(
         &self,
         session: &Session,
@@ -176,14 +267,13 @@ impl Job {
     }
 
     /// Prints what `execute` would change, in the format of snapshot diff.
-    fn list(&self, session: &mut Session, place: Place) -> Outcome {
+    fn list(&self, session: &mut Session, decider: &mut Decider, place: &Place) -> Outcome {
         let mut out = BufWriter::new(io::stdout().lock());
         let mut print = |sign, path: &[u8]| writeln!(out, "{sign} {}", escape(path));
-        for count in self.missing_parents(&place) {
+        for count in self.missing_parents(place) {
             print('+', &prefix(&self.to, count).0).map_err(stdout_error)?;
         }
-        let mut walk = Walk::new(place.found, self.source.clone(), false);
-        let mut decider = Decider::default();
+        let mut walk = Walk::new(place.found.clone(), self.source.clone(), false);
         while let Some(step) = walk.next(session)? {
             let sign = match step {
                 Step::Entry(Pair { new: None, .. }) => '-',

@@ -23,6 +23,7 @@ use crate::files::reader::Reader;
 use crate::files::report::Outcome;
 use crate::files::session::Session;
 use common::fs::BLOCK;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,9 +41,17 @@ pub struct Decider {
     links: BTreeMap<u64, u64>,
     /// The live inodes that stand for a file of the snapshot, and might be chosen for another.
     taken: BTreeSet<u64>,
+    /// The result of each comparison, by live inode, its data version, and inode of the snapshot.
+    compared: BTreeMap<(u64, u64, u64), bool>,
 }
 
 impl Decider {
+    /// Prepares for another walk, which need not compare the same files again.
+    pub fn restart(&mut self) {
+        self.links.clear();
+        self.taken.clear();
+    }
+
     /// `old` is the live file and `new` that of the snapshot.  They have the same type.
     pub fn decide(&mut self, session: &mut Session, old: &Node, new: &Node) -> Outcome<Verdict> {
         let key = |node: &Node| {
@@ -69,7 +78,8 @@ impl Decider {
         let (is_same, is_shared) = (old.ino() == new.ino(), old.attr.nlink > 1);
         // Adjusting an unrelated inode would also change the files under its other names.
         let may_stay = (is_same && old.attr.data_version == new.attr.data_version)
-            || ((verdict == Verdict::Keep || !is_shared) && has_same_data(session, old, new)?);
+            || ((verdict == Verdict::Keep || !is_shared)
+                && self.has_same_data(session, old, new)?);
         if !may_stay {
             return Ok(Verdict::Replace);
         }
@@ -97,17 +107,26 @@ impl Decider {
     pub fn take(&mut self, live: u64) {
         self.taken.insert(live);
     }
+
+    /// A file with another size or time is taken to differ, without reading it.
+    fn has_same_data(&mut self, session: &mut Session, old: &Node, new: &Node) -> Outcome<bool> {
+        let key = |node: &Node| (node.attr.size, node.attr.mtime, node.attr.rdev);
+        if key(old) != key(new) || old.target != new.target {
+            return Ok(false);
+        }
+        if !new.attr.is_file() {
+            return Ok(true);
+        }
+        let files = (old.ino(), old.attr.data_version, new.ino());
+        Ok(match self.compared.entry(files) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => *unknown.insert(compare(session, old, new)?),
+        })
+    }
 }
 
-/// A file with another size or time is taken to differ, without reading it.
-fn has_same_data(session: &mut Session, old: &Node, new: &Node) -> Outcome<bool> {
-    let key = |node: &Node| (node.attr.size, node.attr.mtime, node.attr.rdev);
-    if key(old) != key(new) || old.target != new.target {
-        return Ok(false);
-    }
-    if !new.attr.is_file() {
-        return Ok(true);
-    }
+/// Whether two files of the same size have the same data.
+fn compare(session: &mut Session, old: &Node, new: &Node) -> Outcome<bool> {
     let (mut old, mut new) = (Blocks::new(session, old)?, Blocks::new(session, new)?);
     loop {
         let block = old.next(session)?;

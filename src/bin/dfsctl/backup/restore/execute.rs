@@ -16,6 +16,7 @@
 //! second, which writes.  Existing directories are kept, since mounts and programs may be in them.
 
 use super::decide::{Decider, Verdict};
+use super::space::Order;
 use super::{join, prefix, Job, Place};
 use crate::backup::diff::{quotas, Pair, Step, Walk};
 use crate::backup::tree::{Node, Tree};
@@ -29,9 +30,14 @@ use common::msg::{FsOp, FsRep};
 use common::transaction::TreePath;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 /// The most temporary names between two waits for the writer.
 const BATCH: usize = 2048;
+/// Nodes release a removed file within a moment, unless a program has it open.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The limits of bytes and inodes, by absolute path.
 type Quotas = HashMap<Vec<u8>, (u64, u64)>;
@@ -41,9 +47,12 @@ struct Restore<'a> {
     writer: Writer,
     job: &'a Job,
     decider: Decider,
+    order: Order,
     /// The quotas in the snapshot, and those that were set before the restore.
     quotas: Quotas,
     live_quotas: Quotas,
+    /// The directories that are to get their quotas, each with its path in the snapshot and live.
+    recreated: Vec<(Handle, Vec<u8>, Vec<u8>)>,
     /// The temporary names that may still exist, each with its directory.
     temporary: Vec<(Handle, Vec<u8>)>,
     /// The copies of files with several names that `decider` does not know yet, by source inode.
@@ -65,35 +74,31 @@ pub fn execute(
     job: &Job,
     before: &Tree,
     place: Place,
+    (mut decider, order): (Decider, Order),
 ) -> Outcome {
+    decider.restart();
     let mut restore = Restore {
         quotas: quotas_of(session, &job.snapshot)?,
         live_quotas: quotas_of(session, before)?,
         session,
         writer: Writer::new(for_writing),
         job,
-        decider: Decider::default(),
+        decider,
+        order,
+        recreated: Vec::new(),
         temporary: Vec::new(),
         copies: HashMap::new(),
         progress: Progress::new(escape(&job.to.0), None),
         bytes: 0,
     };
-    restore.run(&place).map_err(|failure| {
+    restore.run(&place).inspect_err(|_| {
         // If this fails too, the next run removes the temporary files.
         let _ = restore.clean_up();
-        match failure {
-            Failure::Error(text) | Failure::Condition(text) | Failure::Unknown(text) => {
-                Failure::Error(format!(
-                    "{text}: the restore is incomplete: repeat or undo it"
-                ))
-            }
-            usage => usage,
-        }
     })
 }
 
 /// The quotas of directories.  That of the entire file system is never restored.
-fn quotas_of(session: &mut Session, tree: &Tree) -> Outcome<Quotas> {
+pub fn quotas_of(session: &mut Session, tree: &Tree) -> Outcome<Quotas> {
     let top = TreePath("/".into());
     let root = tree.get(session, &top)?;
     let all = quotas(session, tree, &root)?.into_iter();
@@ -129,6 +134,10 @@ impl Restore<'_> {
             self.remove_extra(&parent, place)?;
         }
         self.write_missing(parent, place)?;
+        // Last, since a quota may be below the usage, and hard links cannot cross its boundary.
+        for (dir, from, to) in std::mem::take(&mut self.recreated) {
+            self.set_quota(&dir, &from, &to)?;
+        }
         self.writer.publish()
     }
 
@@ -146,13 +155,7 @@ impl Restore<'_> {
     fn create_parent(&mut self, dir: &Handle, path: &TreePath) -> Outcome<Handle> {
         let name = path.names().last().unwrap_or_default();
         self.writer.set_label(escape(&path.0));
-        let model = self.job.snapshot.find(self.session, path);
-        let model = model.ok().flatten().filter(|node| node.attr.is_dir());
-        let model = model.unwrap_or_else(|| {
-            let mut plain = Node::default();
-            (plain.attr.mode, plain.attr.mtime) = (0o755, self.job.snapshot.time);
-            plain
-        });
+        let model = self.job.parent_model(self.session, path);
         // A repeated restore leaves existing parents alone, so this one must appear complete.
         let temporary = self.temporary_name(dir, name, &model, true)?;
         let new = self.writer.create(dir, &temporary, Kind::Dir)?;
@@ -171,7 +174,7 @@ impl Restore<'_> {
             match step {
                 Step::Entry(Pair { old, new }) => match (old, new, dirs.last()) {
                     (Some(old), Some(_), _) if old.attr.is_dir() => dirs.push(live(&old)),
-                    (Some(old), None, Some(dir)) => {
+                    (Some(old), new, Some(dir)) if new.is_none() || self.is_early(&old) => {
                         let (name, is_dir) = (self.name(&walk), old.attr.is_dir());
                         self.writer.remove(dir, &name, InodeNo(old.ino()), is_dir)?;
                         walk.skip();
@@ -183,6 +186,38 @@ impl Restore<'_> {
             }
         }
         self.flush()
+    }
+
+    fn is_early(&self, old: &Node) -> bool {
+        self.order.early.contains(&old.ino())
+    }
+
+    /// Waits until the removed files whose quota `new` needs are freed.  If some are not, the
+    /// restore may fit all the same.
+    fn wait_for_quota(&mut self, new: &Node) -> Outcome {
+        let Some(mut inodes) = self.order.waits.remove(&new.attr.ino) else {
+            return Ok(());
+        };
+        self.flush()?;
+        let mut deadline = Instant::now() + RELEASE_TIMEOUT;
+        while let Some(&last) = inodes.last() {
+            match self.writer.call(FsOp::Getattr { ino: InodeNo(last) })? {
+                Ok(FsRep::Attr(attr)) if attr.nlink == 0 => sleep(POLL_INTERVAL),
+                _ => {
+                    inodes.pop();
+                    deadline = Instant::now() + RELEASE_TIMEOUT;
+                }
+            }
+            if Instant::now() > deadline {
+                let to = escape(&self.job.to.0);
+                log_warnx!(
+                    "dfsctl: {to}: removed files still count against the quota: stop the programs \
+                     that have them open, and start the nodes that are down"
+                );
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn write_missing(&mut self, dir: Handle, place: &Place) -> Outcome {
@@ -218,6 +253,9 @@ impl Restore<'_> {
         pair: &Pair,
     ) -> Outcome<Option<Handle>> {
         let name = self.name(walk);
+        if let Some(new) = &pair.new {
+            self.wait_for_quota(new)?;
+        }
         let (new, verdict) = match (&pair.old, &pair.new) {
             (_, None) => {
                 level.is_touched = true;
@@ -229,7 +267,9 @@ impl Restore<'_> {
                 level.is_touched = true;
                 return self.writer.create(&level.dir, &name, Kind::Dir).map(Some);
             }
-            (Some(old), Some(new)) if !self.copies.contains_key(&new.ino()) => {
+            (Some(old), Some(new))
+                if !self.copies.contains_key(&new.ino()) && !self.is_early(old) =>
+            {
                 (new, self.decider.decide(self.session, old, new)?)
             }
             (_, Some(new)) => (new, Verdict::Replace),
@@ -251,8 +291,7 @@ impl Restore<'_> {
         Ok(None)
     }
 
-    /// A directory gets its attributes last, since its entries change its time.  So does its
-    /// quota, which may have been set below the usage.
+    /// A directory gets its attributes last, since its entries change its time.
     fn leave(&mut self, level: &Level, walk: &Walk, old: Option<&Node>, new: &Node) -> Outcome {
         self.name(walk);
         let is_equal = match old {
@@ -267,10 +306,10 @@ impl Restore<'_> {
         let is_recreated = old.is_none_or(|old| {
             old.ino() != new.ino() && to != b"/" && !self.live_quotas.contains_key(&to)
         });
-        match is_recreated {
-            true => self.set_quota(&level.dir, &from, &to),
-            false => Ok(()),
+        if is_recreated && self.quotas.contains_key(&from) {
+            self.recreated.push((level.dir.clone(), from, to));
         }
+        Ok(())
     }
 
     /// Gives `dir`, at the path `to`, the quota that the snapshot has at `from`, if any.
@@ -356,7 +395,7 @@ impl Restore<'_> {
     /// Returns whether it has done so.
     fn relink(&mut self, dir: &Handle, name: &[u8], node: &Node) -> Outcome<bool> {
         let ino = InodeNo(node.ino());
-        if node.attr.nlink < 2 || self.job.from != self.job.to || self.decider.is_taken(ino.0) {
+        if !self.job.may_relink(node) || self.decider.is_taken(ino.0) {
             return Ok(false);
         }
         let Ok(FsRep::Attr(attr)) = self.session.call(FsOp::Getattr { ino })? else {

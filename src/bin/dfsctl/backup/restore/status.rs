@@ -1,0 +1,65 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The state of the cluster that only the control socket tells: quotas, locks, peers and log.
+
+use crate::client::{self, Records, Reply};
+use crate::files::report::{Failure, Outcome};
+use crate::files::session::unexpected_reply;
+use crate::watchdog::Watchdog;
+use common::ctl::{CtlLock, CtlLog, CtlQuota, CtlReq, PeerState};
+use common::fs::NodeId;
+use std::collections::HashMap;
+use std::path::Path;
+
+/// After so many seconds raftd presumes a node dead, and releases the files that it may have open.
+const DEAD_AFTER: u64 = 9 * 60;
+
+/// All quotas with their usage.  The first is that of the entire file system.
+pub fn quotas(socket: &Path) -> Outcome<Vec<CtlQuota>> {
+    Ok(show(socket, &CtlReq::ShowQuota(None))?.quotas)
+}
+
+/// One held lock of each locked inode.
+pub fn locks(socket: &Path) -> Outcome<HashMap<u64, CtlLock>> {
+    let locks = show(socket, &CtlReq::ShowLocks)?.locks.into_iter();
+    Ok((locks.filter(|l| l.held).map(|l| (l.ino.0, l))).collect())
+}
+
+/// A node that is down, and that therefore keeps every removed file from being freed.
+pub fn absent_node(socket: &Path) -> Outcome<Option<NodeId>> {
+    let mut peers = show(socket, &CtlReq::ShowPeers)?.peers.into_iter();
+    let absent = peers.find(|p| p.state == PeerState::Down && p.since < DEAD_AFTER);
+    Ok(absent.map(|peer| peer.id))
+}
+
+/// The log of this node, which is about as large as those of the others.
+pub fn log(socket: &Path) -> Outcome<CtlLog> {
+    let log = show(socket, &CtlReq::ShowLog)?.log;
+    log.ok_or_else(unexpected_reply)
+}
+
+/// Connects anew, since raftd closes an idle connection.
+fn show(socket: &Path, req: &CtlReq) -> Outcome<Box<Records>> {
+    let _watchdog = Watchdog::for_request(req, socket);
+    let reply = client::connect(socket)
+        .map_err(Failure::error)
+        .and_then(|mut c| client::request(&mut c, req, |_| ()).map_err(Failure::error));
+    match reply.map_err(|failure| failure.at(socket.display()))? {
+        Reply::Records(records) => Ok(records),
+        Reply::Result(result) => Err(Failure::error(result)),
+        Reply::Error(text) => Err(Failure::Error(text)),
+        _ => Err(unexpected_reply()),
+    }
+}
