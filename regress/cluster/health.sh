@@ -135,4 +135,4 @@ all_well 3
 
 { ctl stop 3 && dfsctl 1 remove 3 && ctl start 3; } || fail "remove"
 reports 3 2 "critical: node 3: removed from the cluster: .* join again$"
-reports 1 1 "warning: cluster: no redundancy: both voters, node 1, 2, are needed: add a voter"
+reports 1 1 "warning: cluster: no redundancy: both voters, node 1, 2, are needed: join a third voter"

@@ -25,7 +25,7 @@ grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 ctl start 1 2 3 || fail "start"
 reports 1 2 "critical: this node: in no cluster: use dfsctl init or dfsctl join$"
 dfsctl 1 init prod || fail "init"
-reports 1 0 "notice: cluster: no redundancy: node 1 is the only voter: add two voters"
+reports 1 0 "notice: cluster: no redundancy: node 1 is the only voter: join two more machines"
 
 random_file "$CLUSTER/data" 16384
 put "$CLUSTER/data" "$(mnt 1)/data" || fail "write"
@@ -35,7 +35,7 @@ joiner=$!
 reports 1 1 "warning: node 2: resync: copying.*: wait; see dfsctl show sync$"
 ctl heal || fail "heal"
 wait $joiner || fail "join"
-reports 2 1 "warning: cluster: no redundancy: both voters, node 1, 2, are needed: add a voter"
+reports 2 1 "warning: cluster: no redundancy: both voters, node 1, 2, are needed: join a third voter"
 
 { ctl stop 3 && sed -i '/^mount/,$d' "$(ctl conf 3)" && ctl start 3; } || fail "start"
 dfsctl 3 join -w "$(dfsctl 1 token)" || fail "join"
