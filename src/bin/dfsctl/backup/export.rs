@@ -41,6 +41,8 @@ const QUEUE_BYTES: usize = 4 << 20;
 const PIPE_BYTES: i32 = 256 << 10;
 /// The size at which the list of losses is written out as a member, in bytes.
 const LOST_MAX: usize = 1 << 20;
+/// The bytes of an overlong path that the list of losses shows.
+const PATH_SHOWN: usize = 512;
 /// The longest run of zeros between two updates of the progress line, in bytes.
 const ZEROS_MAX: u64 = 1 << 20;
 
@@ -258,6 +260,10 @@ impl Source {
                 Step::Unreadable(failure) => return Err(failure),
             };
             let path = self.path(&walk);
+            if check_path(path, pair.is_dir()).is_err() {
+                walk.skip();
+                continue;
+            }
             if let Some(old) = &pair.old {
                 survey.base.add(path, &old.attr, &old.target, &old.xattrs);
             }
@@ -292,6 +298,11 @@ fn member_name(path: &[u8], is_dir: bool) -> Vec<u8> {
     [b"./", path, slash.as_bytes()].concat()
 }
 
+/// Fails if import would refuse the path.  The archive then ignores it, with all that is below it.
+fn check_path(path: &[u8], is_dir: bool) -> Outcome {
+    format::check_path(&member_name(path, is_dir))
+}
+
 fn warn(text: &str) {
     show_progress("");
     log_warnx!("dfsctl: {text}");
@@ -307,6 +318,7 @@ impl Export<'_> {
             Err(Failure::Error(text)) if self.options.keeps_going => self.record_loss(&text),
             Err(failure) => return Err(failure),
         }
+        begin.quotas.retain(|q| check_path(&q.path, true).is_ok());
         let begin = begin.encode();
         if begin.len() > BEGIN_MAX {
             return Err(Failure::error("too many quotas: export a smaller tree"));
@@ -333,6 +345,9 @@ impl Export<'_> {
         let (mut walk, end) = (self.source.walk(false), self.archive.bytes() + size);
         while self.archive.bytes() < end {
             match walk.next(self.session)? {
+                Some(Step::Entry(pair)) if check_path(walk.path(), pair.is_dir()).is_err() => {
+                    walk.skip();
+                }
                 Some(Step::Entry(pair)) if pair.old.is_some() && pair.new.is_some() => {}
                 Some(Step::Entry(pair)) => {
                     if is_listed_as_removed(&pair) {
@@ -355,7 +370,18 @@ impl Export<'_> {
     fn select(&mut self, walk: &mut Walk, step: Step) -> Outcome {
         let path = self.source.path(walk);
         let (change, new) = match step {
-            Step::Entry(pair) => (pair.change(), pair.new),
+            Step::Entry(pair) => match check_path(path, pair.is_dir()) {
+                Ok(()) => (pair.change(), pair.new),
+                Err(Failure::Error(why)) => {
+                    if pair.new.is_some() {
+                        let start = escape(path.get(..PATH_SHOWN).unwrap_or(path));
+                        self.record_loss(&format!("./{start}...: not exported: {why}"));
+                    }
+                    walk.skip();
+                    return Ok(());
+                }
+                Err(failure) => return Err(failure),
+            },
             Step::Leave(_) => {
                 self.parents.pop();
                 return Ok(());
