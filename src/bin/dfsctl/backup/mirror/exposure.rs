@@ -15,7 +15,7 @@
 //! Warns if other users can reach set-ID files or devices in the mirror.  The mounts of dfsd are
 //! nosuid and nodev, so the mirror would let root on any peer gain root on this machine.
 
-use super::own::Mirror;
+use super::own::{admits_others, Mirror};
 use super::Label;
 use crate::backup::format::{S_IFBLK, S_IFCHR};
 use crate::backup::tree::Node;
@@ -34,11 +34,6 @@ pub struct Exposure {
     barriers: usize,
     count: u64,
     first_path: Vec<u8>,
-}
-
-/// Whether any user but root can pass a directory.  The group bits also limit its ACL.
-pub fn admits_others(uid: u32, mode: u32) -> bool {
-    uid != 0 || mode & 0o011 != 0
 }
 
 impl Exposure {

@@ -14,7 +14,6 @@
 
 //! The directory of a mirror, and the subdirectory `.dfsd` in which the mirror keeps its own files.
 
-use super::exposure::admits_others;
 use crate::backup::tree::Tree;
 use common::ctl::snapshot::Utc;
 use common::sys::dir::{confine, Dir, Inode};
@@ -166,6 +165,11 @@ pub fn remove_if_present(path: &Path) -> io::Result<()> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
+}
+
+/// Whether any user but root can pass a directory.  The group bits also limit its ACL.
+pub fn admits_others(uid: u32, mode: u32) -> bool {
+    uid != 0 || mode & 0o011 != 0
 }
 
 /// Resolves `path`, checks it against the mount table, and creates the directory if it is missing.
