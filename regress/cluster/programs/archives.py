@@ -138,6 +138,18 @@ for omission, first, expected in (
     found = os.lstat(f"{T}/f")
     same(((found.st_mode, found.st_uid), get(f"{T}/g")), (expected or (found.st_mode, 0), b"2"), omission)
 
+print("random headers")
+sparse = {"GNU.sparse.major": "1", "GNU.sparse.minor": "0", "GNU.sparse.realsize": "9000"}
+SAMPLES = (F, solaris, member("y" * 200, format=GNU_FORMAT), member("l", LNKTYPE, linkname="g"),
+           member("s", data=b"1\n8192\n1\n".ljust(513, b"\0"), pax_headers=sparse))
+for _ in range(int(os.environ.get("ROUNDS", "100"))):
+    sample = rng.choice(SAMPLES)
+    for _ in range(rng.randint(1, 3)):
+        offset = rng.choice([0, 100, 108, 124, 134, 136, 156, 156, 157, 257, 345, 386, 482, rng.randrange(len(sample) - 12)])
+        sample = patched(sample, offset, bytes(rng.choices(b"\0\x80\xff 0123579/.\nSDLKgx", k=rng.choice([1, 1, 12]))))
+    done = attempt(1, "import", "-n", data=tar(G, sample, F))
+    check(done.returncode in (0, 1, 2) and done.stderr.count(b"\n") == (done.returncode > 0), (sample, done))
+
 print("import -n needs neither a cluster nor root")
 does(1, "snapshot", "take", "old")
 os.unlink(f"{T}/f")

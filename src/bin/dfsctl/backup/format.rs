@@ -443,6 +443,8 @@ mod tests {
         };
         let begin = Begin {
             cluster: "test".into(),
+            id: Some(ClusterId([1, 2])),
+            origin: Some(ClusterId([3, 4])),
             snapshot: "new".into(),
             index: 7,
             path: b"/a b".into(),

@@ -31,6 +31,7 @@ use crate::backup::format::{Base, Begin, Quota};
 use crate::backup::restore::{take_before, undo_command};
 use crate::backup::tree::Tree;
 use crate::backup::writer::{Handle, Writer};
+use crate::confirm;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::{unexpected_reply, Session};
@@ -62,15 +63,18 @@ pub fn import(
         return Err(writer.failure(FsError::NotDir));
     }
     let (staged, impact) = stage(session, writer, path, checked.ino, is_forced)?;
-    let top = Tree::live().get(session, &full)?;
-    if top.attr.ino != checked.ino {
-        return Err(writer.failure("was replaced meanwhile: try again"));
-    }
-    if fingerprint(session, top.clone())? != staged.base.fingerprint {
-        let base = &staged.base.snapshot;
-        let why = format_args!("differs from snapshot {base}, the base of this increment");
-        return Err(writer.failure(why));
-    }
+    let check_base = |session: &mut Session| {
+        let (top, base) = (Tree::live().get(session, &full)?, &staged.base);
+        let attr = top.attr.clone();
+        match attr.ino == checked.ino && fingerprint(session, top)? == base.fingerprint {
+            true => Ok(attr),
+            false => Err(Failure::Error(format!(
+                "{path}: differs from snapshot {}, the base of this increment",
+                base.snapshot
+            ))),
+        }
+    };
+    let mut top = check_base(session)?;
     // The quota of the top may be the administrator's own, or the global one.
     let has_top = staged.begin.quotas.iter().any(|q| q.path.is_empty());
     let stays = |quota: &&CtlQuota| {
@@ -83,7 +87,12 @@ pub fn import(
     }
     impact.check_space(session)?;
     if let Some(what) = impact.destruction() {
-        crate::confirm::destroy(&what)?;
+        let is_asked = confirm::will_ask();
+        confirm::destroy(&what)?;
+        // The answer may have taken any time.
+        if is_asked {
+            top = check_base(session)?;
+        }
     }
 
     let snapshot = take_before(session, "import")?;
@@ -91,9 +100,9 @@ pub fn import(
     let mut old_quotas = diff::quotas(session, &snapshot, &old_top)?;
     old_quotas.retain(|quota| has_top || !quota.path.is_empty());
     eprintln!("snapshot {} has the previous state", snapshot.name);
-    apply(session, writer, &staged, &top.attr, &old_quotas).map_err(|failure| {
+    apply(session, writer, &staged, &top, &old_quotas).map_err(|failure| {
         writer.abandon();
-        let _ = quota::set(writer, top.attr.ino, &old_quotas);
+        let _ = quota::set(writer, top.ino, &old_quotas);
         Failure::Unknown(format!(
             "{}: applied in part: undo it with: {}",
             text(failure),

@@ -91,7 +91,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
         log_warnx!("dfsctl: {path}: not checked: -n reads only the archive");
     }
     let Some(path) = path.filter(|_| !has('n')) else {
-        drop_privileges("stdio getpw");
+        drop_privileges();
         let archive = open_stdin("stdin", is_forced)?;
         if is_increment {
             archive.base()?;
@@ -106,12 +106,11 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
                 log_warnx!("dfsctl: warning: quotas not checked: {}", text(failure));
                 Vec::new()
             });
-            // tty: the confirmation.
-            drop_privileges("stdio getpw tty");
+            drop_privileges();
             increment::import(&mut session, &mut writer, &path, &quotas, is_forced)?
         }
         _ => {
-            drop_privileges("stdio getpw");
+            drop_privileges();
             let archive = open_stdin(&path, is_forced)?;
             full::import(&mut session, &mut writer, &path, archive)?
         }
@@ -141,13 +140,13 @@ fn report(success: impl Display, omissions: Vec<String>) -> Outcome {
 }
 
 /// Leaves the parser only the open sockets, and the names of users and groups for ACLs.
-fn drop_privileges(promises: &str) {
+fn drop_privileges() {
     let become_nobody = || user("nobody")?.map_or(Ok(()), become_user);
     // A container may have no other user to become.
     if let Some(Err(e)) = is_root().then(become_nobody) {
         log_warn!(e, "dfsctl: warning: cannot become nobody");
     }
-    restrict(promises);
+    restrict("stdio getpw");
 }
 
 /// The message of a failure, to make it part of another.
