@@ -20,10 +20,10 @@ mod built;
 
 use std::process::Command;
 
-const LIBRARIES: [&str; 6] = [
+/// miniz_oxide, which flate2 uses, is also part of the standard library.
+const LIBRARIES: [&str; 5] = [
     "tar_core",
     "flate2",
-    "miniz_oxide",
     "libbz2_rs_sys",
     "lzma_rust2",
     "ruzstd",
