@@ -127,7 +127,7 @@ pub struct Attr {
     pub data_version: u64,
     /// Whether the inode has extended attributes.
     pub xattrs: bool,
-    /// Tells the inode from one that has had its number in another cluster or before a recovery.
+    /// Differs from that of any inode with this number in another cluster, or before a recovery.
     pub generation: u32,
 }
 

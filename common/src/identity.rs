@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The identity of a cluster, which tells it from any other of the same name.
+//! The identity of a cluster, which distinguishes it from any other of the same name.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -108,6 +108,7 @@ kept two
 
 # A lost overwrite does.  Its copy is not taken for a later one.
 take three
+dfsctl 1 snapshot hold three || fail "hold"
 lose_log overwrite appended lost-overwrite
 run_salvage -s || fail "dry run"
 reported "snapshot three: removed"

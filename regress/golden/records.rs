@@ -636,7 +636,7 @@ fn holds(log: &mut Log) {
     log.leader(Op::SetGrace { period, grace });
     let scheduled = SnapshotKind::Scheduled { period };
     let kinds = [scheduled, scheduled, SnapshotKind::Undo];
-    let [id, ..] = kinds.map(|kind| {
+    let [id, source, _] = kinds.map(|kind| {
         let (name, pin) = (format!("s{}", log.index), None);
         log.leader(Op::TakeSnapshot { name, kind, pin })
     });
@@ -657,6 +657,8 @@ fn holds(log: &mut Log) {
     log.leader(Op::AnnounceDrops(vec![id]));
     log.leader(Op::DropEarly(vec![id]));
     log.leader(Op::DismissDrops);
+    log.by(s, Op::BeginRestore { source, to: to() });
+    log.by(s, Op::DropRestoreSource { id: source });
 }
 
 fn script(log: &mut Log) {

@@ -341,10 +341,10 @@ fn a_failed_truncation_frees_the_copies_that_no_change_has_needed() {
     m.take();
     copy(&mut m);
     assert_eq!(m.kept().files, 82 + 80);
-    while snapshot::has_early_copies(&m.t.meta.read(), ino).unwrap() {
+    while snapshot::has_advance_copies(&m.t.meta.read(), ino).unwrap() {
         m.run(Op::FreeCopies { ino }, b"").unwrap();
     }
-    // One for each write, and the second early copy of extent 5, which has changed in between.
+    // One for each write, and the second advance copy of extent 5, which has changed in between.
     assert_eq!(m.kept().files, 3 + 1);
     m.compare();
     m.run(setattr(ino, size(0)), b"").unwrap();
@@ -376,8 +376,9 @@ fn a_hold_lasts_until_it_is_released_or_its_restores_end() {
 
     let hold = |is_held| Op::HoldSnapshot { id, is_held };
     assert!(is_held(&mut t, hold(true)) && is_held(&mut t, end("/")));
+    assert_eq!(t.op(Op::DropRestoreSource { id }), Err(FsError::Busy));
     assert!(is_held(&mut t, begin(path("/"))) && !is_held(&mut t, hold(false)));
-    t.op(Op::DropSnapshot { id }).unwrap();
+    assert!(is_held(&mut t, begin(path("/"))) && !is_held(&mut t, Op::DropRestoreSource { id }));
     assert_eq!(t.op(hold(true)), Err(FsError::NotFound));
 }
 

@@ -331,7 +331,13 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
         21 => Op::UpdateAtime {
             inodes: inodes.iter().map(|(ino, i)| (*ino, i.ctime)).collect(),
         },
-        40 | 41 => Op::FreeCopies { ino },
+        40 | 41 => {
+            let files = snapshot::advance_copies(&m.t.meta.read()).unwrap();
+            let files = Vec::from_iter(files.iter().map(|(ino, _)| *ino).chain([ino]));
+            Op::FreeCopies {
+                ino: pick(rng, &files),
+            }
+        }
         22 | 42 => Op::CopyExtents {
             ino,
             start: offset(rng),

@@ -175,13 +175,6 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
         commit(consensus, Op::SetClusterVersion(version)).await?;
         log_info!("cluster version: raised to {version}");
     }
-    if lacks_identity(consensus) {
-        // Delegations can delay this, and the members must not wait for it.
-        let op = new_identity().map_err(|e| e.to_string())?;
-        if let Err(e) = commit(consensus, op).await {
-            log_debug!("cluster identity: {e}");
-        }
-    }
     if let Some(lost) = consensus.store.lost_peers() {
         return commit_recovery(consensus, &lost).await;
     }
@@ -212,7 +205,15 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
             done = converge(consensus, node, member.role).await.and(done);
         }
     }
-    done
+    // Last, because it waits for all delegations.
+    set_identity(consensus).await.and(done)
+}
+
+async fn set_identity(consensus: &Consensus) -> Result<(), String> {
+    match lacks_identity(consensus) {
+        true => commit(consensus, new_identity().map_err(|e| e.to_string())?).await,
+        false => Ok(()),
+    }
 }
 
 /// After dfsctl recover has made this node the only member: commits a record of that and of the
@@ -225,6 +226,8 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
         lost: lost.iter().map(|(node, store)| (*node, store.0)).collect(),
     };
     commit(consensus, op).await?;
+    // The delegations of the lost nodes may have prevented this so far.
+    let identified = set_identity(consensus).await;
     // Until a checkpoint covers that entry, only the recovery marker lists the lost nodes.
     let (store, mut checkpoints) = (&consensus.store, consensus.store.checkpoints());
     let applied = store.visible_index();
@@ -232,7 +235,8 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
         store.trigger_checkpoint();
         checkpoints.changed().await.map_err(|e| e.to_string())?;
     }
-    block_in_place(|| store.end_recovery()).map_err(|e| e.to_string())
+    block_in_place(|| store.end_recovery()).map_err(|e| e.to_string())?;
+    identified
 }
 
 /// On the leader: takes one step to give `node` in the Raft membership the `role` that the member

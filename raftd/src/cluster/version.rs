@@ -27,9 +27,9 @@
 use super::membership::{POLL_INTERVAL, TIMEOUT};
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::random::random_u64;
-use crate::fs::identity;
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
+use crate::fs::{identity, revoked};
 use crate::peer::handshake::VERSIONS;
 use crate::peer::wire::{PeerMsg, Proposal};
 use crate::raft::submit::submit;
@@ -48,7 +48,7 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// Task: raises the cluster version to the lowest one of this release, and then ends.
 pub async fn raise_to_lowest(consensus: Consensus) {
-    let is_raised = || consensus.peers.me.has_needed_version();
+    let is_raised = || consensus.peers.me.may_propose();
     let (mut blocked_since, mut warned_of, mut has_proposed) = (None, None, false);
     while !is_raised() {
         let mut pause = POLL_INTERVAL;
@@ -137,11 +137,12 @@ pub(super) fn new_identity() -> io::Result<Op> {
     Ok(Op::SetClusterId(ClusterId([random_u64()?, random_u64()?])))
 }
 
-/// Whether the cluster can have an identity, and has none.
+/// Whether the cluster has no identity, and can get one now.
 pub(super) fn lacks_identity(consensus: &Consensus) -> bool {
-    let store = &consensus.store;
-    store.cluster_version() >= identity::SINCE
-        && matches!(identity::get(&store.meta().read()), Ok(None))
+    let v = &consensus.store.meta().read();
+    consensus.store.cluster_version() >= identity::SINCE
+        && matches!(identity::get(v), Ok(None))
+        && revoked::all(v).is_ok_and(|all| all.is_empty())
 }
 
 /// The highest protocol version that all members except `without` support.  None unless that is

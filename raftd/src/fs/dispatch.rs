@@ -209,6 +209,7 @@ impl Execution<'_, '_> {
             Op::HoldSnapshot { id, is_held } => done(self.hold_snapshot(*id, *is_held)),
             Op::BeginRestore { source, to } => done(self.begin_restore(*source, to)),
             Op::EndRestore { to } => done(self.end_restore(to)),
+            Op::DropRestoreSource { id } => done(self.drop_restore_source(*id)),
             Op::SetGrace { period, grace } => done(self.set_grace(*period, *grace)),
             Op::AnnounceDrops(ids) => done(self.announce_drops(ids)),
             Op::DropEarly(ids) => done(self.drop_early(ids)),

@@ -26,9 +26,9 @@ use crate::meta::{MetaResult, View};
 use common::fs::{FsError, InodeNo, SessionId, Time};
 use common::identity::{ClusterId, ClusterIdentity};
 
-/// The cluster version that has identities, and holds and grace times for snapshots.
+/// The cluster version that has identities and origins.
 pub const SINCE: u16 = 17;
-/// The origins of only so many directories are known.  The oldest is forgotten first.
+/// The origins of only this many directories are known.  The oldest is forgotten first.
 const ORIGINS_MAX: usize = 256;
 
 pub fn get(v: &View<'_>) -> MetaResult<Option<ClusterIdentity>> {

@@ -388,6 +388,10 @@ pub enum Op {
     FreeCopies {
         ino: InodeNo,
     },
+    /// Like `DropSnapshot`, but also if unfinished restores hold the snapshot.
+    DropRestoreSource {
+        id: u64,
+    },
 }
 
 impl Op {
@@ -480,7 +484,7 @@ impl Op {
             Op::SetClusterId(_) | Op::SetOrigin { .. } | Op::FreeCopies { .. } => vec![],
             Op::HoldSnapshot { .. } | Op::BeginRestore { .. } | Op::EndRestore { .. } => vec![],
             Op::SetGrace { .. } | Op::AnnounceDrops(_) | Op::DropEarly(_) => vec![],
-            Op::DismissDrops => vec![],
+            Op::DismissDrops | Op::DropRestoreSource { .. } => vec![],
             // These name paths; see `footprint`.
             Op::Stage { .. } | Op::Transaction(_) => vec![],
             // Quotas and trimming change no attribute that a user relies on.

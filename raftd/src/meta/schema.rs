@@ -82,8 +82,8 @@ pub const GRACES: &[u8] = b"G";
 pub const HOLDS: u8 = b'D';
 /// The `EarlyDrops`, if there are any.
 pub const EARLY_DROPS: &[u8] = b"W";
-/// `ino:8`: the `EarlyCopies` of a file.
-pub const EARLY_COPIES: u8 = b'C';
+/// `ino:8`: the `AdvanceCopies` of a file.
+pub const ADVANCE_COPIES: u8 = b'C';
 
 // Space accounting.
 

@@ -16,7 +16,7 @@
 //!
 //! A copy needs space and three flushes.  So a write that needs one is not acknowledged before it
 //! is applied, and the copies of a long truncation or fallocate are made first, a few per entry.
-//! If it fails, they are freed again (fs/snapshot/early_copy.rs).
+//! If it fails, they are freed again (fs/snapshot/advance.rs).
 
 use super::speculate::MutationRequest;
 use super::{Client, FsResult, Mounts};
@@ -116,10 +116,13 @@ impl Client {
         let Some((ino, bytes)) = cleared_by(&request.op) else {
             return Ok(());
         };
+        let deadline = request.deadline;
         let copied = self.copy_in_steps(request, ino, bytes).await;
+        // Without a step of its own, any copies are those of another request.
+        let has_filled = copied == Err(FsError::NoSpace) && request.deadline != deadline;
         // In other cases, and if this fails too, the leader frees them later (space/gc.rs).
-        let has_copies = || snapshot::has_early_copies(&self.mounts.store.meta().read(), ino);
-        while copied == Err(FsError::NoSpace) && has_copies().unwrap_or(false) {
+        let has_copies = || snapshot::has_advance_copies(&self.mounts.store.meta().read(), ino);
+        while has_filled && has_copies().unwrap_or(false) {
             let freed = self.step(Op::FreeCopies { ino }, request.deadline).await;
             if freed.1.is_err() {
                 break;

@@ -141,7 +141,7 @@ impl Node {
         // Metadata that cannot be read raises an alarm.
         let (mut file_system, mut snapshots) = (Vec::new(), None);
         if self.is_in_service() {
-            file_system = self.overdue_schedules();
+            file_system = self.snapshot_problems();
             let meta = self.consensus.store.meta().read();
             file_system.extend(free_space::file_system_problems(&meta).unwrap_or_default());
             snapshots = snapshot::totals(&meta).ok();

@@ -18,7 +18,6 @@ use super::status::{QUOTA_TIMEOUT, SHOW_TIMEOUT};
 use super::Node;
 use crate::env::clock::now;
 use crate::env::task::spawn;
-use crate::fs::identity::SINCE;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::fs::superblock;
@@ -63,18 +62,16 @@ impl Node {
     /// Only an administrator's hold prevents this.  That of an unfinished restore ends.
     pub(super) async fn drop_snapshot(&self, name: &str) -> Result<(), String> {
         let (id, state, is_held) = self.find_snapshot(name).await?;
-        let done = async {
-            match state {
-                SnapshotState::Held => return Err(FsError::NoPermission),
-                SnapshotState::Ready if is_held => self.commit_hold(id, false).await?,
-                _ => {}
+        let op = match state {
+            SnapshotState::Held => {
+                return Err("snapshot is held: see dfsctl snapshot release".into())
             }
-            let op = Op::DropSnapshot { id };
-            self.consensus.commit(op, QUOTA_TIMEOUT).await
+            _ if is_held => Op::DropRestoreSource { id },
+            _ => Op::DropSnapshot { id },
         };
-        done.await.map_err(|e| match e {
+        let done = self.consensus.commit(op, QUOTA_TIMEOUT).await;
+        done.map_err(|e| match e {
             FsError::NotFound => NO_SNAPSHOT.into(),
-            FsError::NoPermission => "snapshot is held: see dfsctl snapshot release".into(),
             FsError::Busy => "snapshot in use: end the command that reads it".into(),
             e => explain(e),
         })
@@ -83,16 +80,13 @@ impl Node {
     pub(super) async fn hold_snapshot(&self, name: &str, is_held: bool) -> Result<(), String> {
         let (id, ..) = self.find_snapshot(name).await?;
         self.check_upgraded()?;
-        self.commit_hold(id, is_held).await.map_err(|e| match e {
+        let op = Op::HoldSnapshot { id, is_held };
+        let done = self.consensus.commit(op, QUOTA_TIMEOUT).await;
+        done.map_err(|e| match e {
             FsError::NotFound => NO_SNAPSHOT.into(),
             FsError::Invalid => "snapshot is temporary: it ends with its command".into(),
             e => explain(e),
         })
-    }
-
-    async fn commit_hold(&self, id: u64, is_held: bool) -> Result<(), FsError> {
-        let op = Op::HoldSnapshot { id, is_held };
-        self.consensus.commit(op, QUOTA_TIMEOUT).await
     }
 
     /// The ID and the state of a snapshot, and whether it has any hold.
@@ -109,7 +103,7 @@ impl Node {
     }
 
     fn check_upgraded(&self) -> Result<(), String> {
-        match self.consensus.store.cluster_version() >= SINCE {
+        match self.consensus.store.cluster_version() >= snapshot::HOLDS_SINCE {
             true => Ok(()),
             false => Err("not supported until all nodes are upgraded".into()),
         }
@@ -157,9 +151,9 @@ impl Node {
     }
 
     /// The problems of the cluster that concern snapshots.
-    pub(super) fn overdue_schedules(&self) -> Vec<CtlProblem> {
+    pub(super) fn snapshot_problems(&self) -> Vec<CtlProblem> {
         let v = &self.consensus.store.meta().read();
-        let mut all = self.late_schedules();
+        let mut all = self.overdue_schedules();
         all.extend(unfinished_restores(v).unwrap_or_default());
         all
     }
@@ -174,7 +168,7 @@ impl Node {
     }
 
     /// A problem for each schedule that is overdue.
-    fn late_schedules(&self) -> Vec<CtlProblem> {
+    fn overdue_schedules(&self) -> Vec<CtlProblem> {
         let status = self.schedules.lock();
         let problems = status.overdue().map(|(period, delay)| {
             let delay = delay.as_secs();

@@ -202,7 +202,7 @@ impl Node {
             // A directory that was removed meanwhile has no path.
             if let Some(path) = path::of_directory(meta, quota.root) {
                 records.push(CtlQuota {
-                    path: String::from_utf8_lossy(&path).into_owned(),
+                    path: shown_path(&path),
                     used_bytes: quota.used_blocks.saturating_mul(BLOCK),
                     limit_bytes: quota.limit.bytes,
                     used_inodes: quota.used_inodes,

@@ -183,7 +183,7 @@ impl LocalNode {
 
     /// Whether the cluster version lets this node propose.  A forced recovery needs the newest, which
     /// a sole member can reach at once: new files must not get the handles of lost ones.
-    pub fn has_needed_version(&self) -> bool {
+    pub fn may_propose(&self) -> bool {
         let version = self.store.cluster_version();
         version >= *VERSIONS.end()
             || version >= *VERSIONS.start() && self.store.lost_peers().is_none()

@@ -46,7 +46,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The least time between two recounts, each of which blocks all other operations.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
 /// Copies that were made for a truncation are freed when it has taken no step for this long.
-const EARLY_COPY_TIME: Duration = Duration::from_secs(30);
+const ADVANCE_COPY_TIME: Duration = Duration::from_secs(30);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Task: on the leader, commits the steps of background cleanup (`due_ops`) and the operations of
@@ -95,20 +95,20 @@ pub async fn run(consensus: Consensus, mut scheduler: Scheduler) {
     }
 }
 
-/// For each file with early copies: its last step, and when this node first saw that step.
+/// For each file with advance copies: its last step, and when this node first saw that step.
 #[derive(Default)]
 struct Copying(BTreeMap<InodeNo, (u64, Instant)>);
 
 impl Copying {
     fn next_op(&mut self, v: &View<'_>) -> Result<Option<Op>, MetaError> {
         let before = std::mem::take(&mut self.0);
-        for (ino, copies) in snapshot::early_copies(v)? {
+        for (ino, copies) in snapshot::advance_copies(v)? {
             let known = before.get(&ino).filter(|(at, _)| *at == copies.last_step);
             let since = known.map_or_else(Instant::now, |(_, since)| *since);
             self.0.insert(ino, (copies.last_step, since));
         }
         let mut all = self.0.iter();
-        let idle = all.find(|(_, (_, since))| since.elapsed() >= EARLY_COPY_TIME);
+        let idle = all.find(|(_, (_, since))| since.elapsed() >= ADVANCE_COPY_TIME);
         Ok(idle.map(|(ino, _)| Op::FreeCopies { ino: *ino }))
     }
 }

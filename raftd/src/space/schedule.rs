@@ -22,7 +22,6 @@
 use super::shortage::Shortage;
 use crate::env::clock::{unix_time, Instant};
 use crate::env::task::block_in_place;
-use crate::fs::identity::SINCE;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::fs::superblock::{self, Superblock};
@@ -37,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A schedule is overdue when it has been due for its period and this long.
-const GRACE: Duration = Duration::from_secs(10);
+const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 
 /// What the scheduler has to tell the administrator.
 #[derive(Clone, Default)]
@@ -57,7 +56,7 @@ impl ScheduleStatus {
     pub fn overdue(&self) -> impl Iterator<Item = (Period, Duration)> + '_ {
         let delays = self.due.iter().map(|(period, at)| (*period, at.elapsed()));
         let is_late = |(period, delay): &(Period, Duration)| {
-            delay.saturating_sub(GRACE).as_secs() >= period.0
+            delay.saturating_sub(OVERDUE_AFTER).as_secs() >= period.0
         };
         delays.filter(is_late).filter(|_| !self.is_blocked)
     }
@@ -125,7 +124,8 @@ impl Scheduler {
             let op = self.plan(&meta.read(), now, leads)?.filter(|_| may_act);
             // Retention comes first: it may free enough.  An older version cannot announce a drop.
             let is_retention = matches!(op, Some(Op::DropSnapshot { .. }));
-            if !may_act || is_retention || consensus.store.cluster_version() < SINCE {
+            if !may_act || is_retention || consensus.store.cluster_version() < snapshot::HOLDS_SINCE
+            {
                 return Ok(op);
             }
             MetaResult::Ok(self.shortage.next_op(meta)?.or(op))
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn overdue_after_a_whole_period() {
-        let since = Instant::now().checked_sub(GRACE + Duration::from_secs(2));
+        let since = Instant::now().checked_sub(OVERDUE_AFTER + Duration::from_secs(2));
         let due = [1, 3600].map(|period| (Period(period), since.unwrap()));
         let status = ScheduleStatus {
             due: due.into(),

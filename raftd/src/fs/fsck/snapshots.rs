@@ -24,8 +24,8 @@ use crate::fs::snapshot::{self, is_copy, Snapshot, Tree, COPY_BIT};
 use crate::fs::{inode, orphan, superblock, DataOp, Effects, OpError};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
-    BY_COOKIE, BY_NAME, EXTENT, HOLDS, INODE, ORPHAN, QUOTA, SESSION, SNAPSHOT, SNAPSHOT_QUOTAS,
-    SUPERBLOCK, TRIM, VERSION, VERSIONS_OF, XATTR,
+    key, BY_COOKIE, BY_NAME, EXTENT, HOLDS, INODE, ORPHAN, QUOTA, SESSION, SNAPSHOT,
+    SNAPSHOT_QUOTAS, SUPERBLOCK, TRIM, VERSION, VERSIONS_OF, XATTR,
 };
 use crate::meta::{number, Meta, MetaResult, View};
 use common::fs::InodeNo;
@@ -90,6 +90,7 @@ pub fn end_sessions(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
 /// no longer needed.  The caller must shorten the remaining hidden files to their inodes.
 pub fn remove(meta: &Meta, ids: &BTreeSet<u64>) -> MetaResult<Vec<InodeNo>> {
     for id in ids {
+        meta.write().delete(&key(HOLDS, *id))?;
         execute(&mut meta.write(), |exec| match exec.drop_snapshot(*id) {
             Err(OpError::Meta(e)) => Err(e),
             // It is dropped already.

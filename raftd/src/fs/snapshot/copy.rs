@@ -18,7 +18,7 @@
 //! a huge sparse file stays cheap.
 
 use super::version;
-use super::{referenced, Snapshot};
+use super::{referenced, Overwrite, Snapshot};
 use crate::fs::execution::Execution;
 use crate::fs::extent::{self, Bitmap, EXTENT_BYTES};
 use crate::fs::inode::{self, inode_key, Contents, Inode};
@@ -41,21 +41,14 @@ pub fn is_copy(ino: InodeNo) -> bool {
     ino.0 & COPY_BIT != 0
 }
 
-/// A change to a byte range of a file.
-pub(in crate::fs) enum Overwrite {
-    Write(Range<u64>),
-    /// Zeroes the range or cuts it off.
-    Clear(Range<u64>),
-}
-
 /// The versions of extents that an operation needs, computed before it changes anything.
 #[derive(Default)]
 pub(in crate::fs) struct Copies {
     ino: InodeNo,
     snapshot: u64,
     extents: Vec<OldExtent>,
-    /// The numbers of all extents that the operation changes.
-    changed: Range<u64>,
+    /// None if they are made in advance.
+    change: Option<Overwrite>,
 }
 
 impl Copies {
@@ -146,12 +139,11 @@ fn plan(
     change: Overwrite,
     max: usize,
 ) -> MetaResult<Copies> {
-    let (Overwrite::Write(bytes) | Overwrite::Clear(bytes)) = &change;
     let mut copies = Copies {
         ino,
         snapshot: newest.id,
         extents: Vec::new(),
-        changed: bytes.start / EXTENT_BYTES..bytes.end.div_ceil(EXTENT_BYTES),
+        change: Some(change.clone()),
     };
     let (Contents::Backing { size, .. }, false) = (&inode.contents, newest.unborn.contains(ino))
     else {
@@ -233,8 +225,8 @@ impl Execution<'_, '_> {
 
     /// Saves the planned versions, and queues their copies before all other changes to the file.
     pub(in crate::fs) fn make_copies(&mut self, copies: Copies) -> MetaResult<()> {
-        if !copies.changed.is_empty() {
-            self.note_change(copies.ino, copies.changed)?;
+        if let Some(change) = &copies.change {
+            self.note_change(copies.ino, change)?;
         }
         let mut ops = Vec::new();
         for old in copies.extents {
@@ -264,10 +256,10 @@ impl Execution<'_, '_> {
         let inode = inode::load(self.tx, ino)?;
         let copies = self.plan_at_most((ino, &inode), Overwrite::Clear(bytes), 0, STEP)?;
         if !copies.extents.is_empty() {
-            self.note_early_copies(ino, InodeNo(COPY_BIT | self.sup.snapshots.copies))?;
+            self.note_advance_copies(ino, InodeNo(COPY_BIT | self.sup.snapshots.copies))?;
         }
-        let changed = Range::default();
-        Ok(self.make_copies(Copies { changed, ..copies })?)
+        let change = None;
+        Ok(self.make_copies(Copies { change, ..copies })?)
     }
 
     /// Deletes a copy whose version is gone.

@@ -14,7 +14,7 @@
 
 //! Holds, which keep a snapshot from being dropped.  Unlike a pin, a hold outlasts its command.
 
-use super::{get, list};
+use super::{get, is_pinned, list};
 use crate::fs::execution::Execution;
 use crate::fs::OpResult;
 use crate::meta::schema::{key, HOLDS};
@@ -75,6 +75,15 @@ impl Execution<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    pub(in crate::fs) fn drop_restore_source(&mut self, id: u64) -> OpResult<()> {
+        let snapshot = get(self.tx, id)?.ok_or(FsError::NotFound)?;
+        if self.holds_to_change(id)?.is_manual || is_pinned(self.tx, &snapshot)? {
+            return Err(FsError::Busy.into());
+        }
+        self.put_holds(id, &Holds::default())?;
+        self.drop_snapshot(id)
     }
 
     /// Fails with `Invalid` for a temporary snapshot, which must end with its command.

@@ -44,13 +44,13 @@
 //! | `tree` | the files of one snapshot |
 //! | `manage` | take, drop, pin, schedules |
 //! | `hold`, `early_drop` | keeping snapshots from being dropped; dropping them for lack of space |
-//! | `early_copy` | freeing the copies of a truncation that has failed |
+//! | `advance` | freeing the copies of a truncation that has failed |
 //! | `preserve`, `copy` | saving versions of records; of extents |
 //! | `kept`, `purge` | hidden inodes and space accounting; freeing dropped snapshots |
 //! | `forecast` | how much space dropping would free |
 
+mod advance;
 mod copy;
-mod early_copy;
 mod early_drop;
 mod forecast;
 mod hold;
@@ -61,9 +61,8 @@ mod purge;
 mod tree;
 mod version;
 
-pub(super) use copy::Overwrite;
+pub use advance::{advance_copies, has_advance_copies, AdvanceCopies};
 pub use copy::{fits_copies, is_copy, next_to_copy, COPY_BIT};
-pub use early_copy::{early_copies, has_early_copies, EarlyCopies};
 pub use early_drop::{early_drops, grace, graces_of_droppable, EarlyDrops};
 pub use forecast::{freed_by, kept_by};
 pub use hold::{holds, Holds};
@@ -77,7 +76,10 @@ use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{InodeNo, SessionId, Time};
 use common::snapshot::{Schedule, SnapshotKind, TreeQuota};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
+/// The cluster version that has holds, grace times, undo snapshots and `Op::FreeCopies`.
+pub const HOLDS_SINCE: u16 = 17;
 /// On a full disk, the most bytes of versions that a temporary snapshot may keep without a
 /// `removal_reserve`.  They come out of the reserve of each node.
 const UNRESERVED_MAX: u64 = 8 << 20;
@@ -105,6 +107,14 @@ pub struct Snapshot {
     pub kept: Kept,
     /// The inode numbers that were not assigned yet.
     pub unborn: InodeSet,
+}
+
+/// A change to a byte range of a file.
+#[derive(Clone)]
+pub(super) enum Overwrite {
+    Write(Range<u64>),
+    /// Zeroes the range or cuts it off.
+    Clear(Range<u64>),
 }
 
 /// All snapshots, oldest first, including those that are dropped but not yet purged.

@@ -33,7 +33,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// A hold records at most so many bytes of a path.
+/// A hold records at most this many bytes of a path.
 const HOLD_PATH_MAX: usize = 4096;
 
 fn bounded(mut path: TreePath) -> TreePath {
@@ -58,7 +58,7 @@ impl Client {
                 snapshot
             }
             OpenSnapshot::New(name) => {
-                let kind = match self.mounts.store.cluster_version() >= identity::SINCE {
+                let kind = match self.mounts.store.cluster_version() >= snapshot::HOLDS_SINCE {
                     true => SnapshotKind::Undo,
                     false => SnapshotKind::Named,
                 };

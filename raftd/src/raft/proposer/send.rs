@@ -78,7 +78,7 @@ impl Proposer {
             };
             // Any operation may need this version, so none gets a route before it is applied
             // (cluster/version.rs).  Without a route, `send_now` submits nothing either.
-            let leader = leader.filter(|_| self.leases.peers.me.has_needed_version());
+            let leader = leader.filter(|_| self.leases.peers.me.may_propose());
             stall.probe_if_due(&mut self.window.lock(), Instant::now());
             route = self.update_route(route, leader, term);
             match self.send(&mut route, &mut session_asked).await {

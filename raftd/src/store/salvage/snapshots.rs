@@ -108,8 +108,10 @@ impl Salvage<'_> {
         }
         for entry in self.log.from(next) {
             if let EntryPayload::Normal(cmd) = &entry.payload {
-                if let Op::DropSnapshot { id } = cmd.op {
-                    ids.insert(id);
+                match &cmd.op {
+                    Op::DropSnapshot { id } | Op::DropRestoreSource { id } => ids.extend([id]),
+                    Op::DropEarly(dropped) => ids.extend(dropped),
+                    _ => {}
                 }
             }
         }

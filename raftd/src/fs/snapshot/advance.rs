@@ -18,28 +18,26 @@
 //! first `Op::CopyExtents` on, a record notes which extents of the file change.  The versions of the
 //! others can be deleted, and the snapshots then read the live file again.
 
-use super::version;
+use super::{version, Overwrite};
 use crate::fs::execution::Execution;
-use crate::fs::extent;
-use crate::fs::identity::SINCE;
-use crate::fs::inode;
+use crate::fs::extent::{self, EXTENT_BYTES};
 use crate::fs::member::cluster_version;
-use crate::meta::schema::{key, key2, EARLY_COPIES, EXTENT};
+use crate::meta::schema::{key, key2, ADVANCE_COPIES, EXTENT};
 use crate::meta::{MetaResult, View};
 use common::fs::InodeNo;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The most ranges in `EarlyCopies::changed`.  Beyond that, the closest two are joined.
+/// The most ranges in `AdvanceCopies::changed`.  Beyond that, the closest two are joined.
 const RANGES_MAX: usize = 32;
 /// The most extents that one `Op::FreeCopies` examines.
 const STEP: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EarlyCopies {
-    /// The inode of the first early copy.  Later ones have higher numbers.
+pub struct AdvanceCopies {
+    /// The inode of the first advance copy.  Later ones have higher numbers.
     first: InodeNo,
-    /// The index of the last `Op::CopyExtents`.
+    /// The index of the last entry that has copied or cleared a part of the file.
     pub last_step: u64,
     /// The numbers of the extents that have changed since the first, in order.
     changed: Vec<Range<u64>>,
@@ -47,8 +45,11 @@ pub struct EarlyCopies {
     next: u64,
 }
 
-impl EarlyCopies {
+impl AdvanceCopies {
     fn note_change(&mut self, extents: Range<u64>) {
+        if extents.is_empty() {
+            return;
+        }
         let touches = |r: &mut Range<u64>| r.start <= extents.end && extents.start <= r.end;
         let join = |a: Range<u64>, b: Range<u64>| a.start.min(b.start)..a.end.max(b.end);
         let touched = self.changed.extract_if(.., touches);
@@ -65,57 +66,57 @@ impl EarlyCopies {
     }
 }
 
-/// The files that have early copies, or have had them recently.
-pub fn early_copies(v: &View<'_>) -> MetaResult<Vec<(InodeNo, EarlyCopies)>> {
-    v.load_range(&[], &[EARLY_COPIES], InodeNo, "early copies")?
+/// The files that have advance copies, or have had them recently.
+pub fn advance_copies(v: &View<'_>) -> MetaResult<Vec<(InodeNo, AdvanceCopies)>> {
+    v.load_range(&[], &[ADVANCE_COPIES], InodeNo, "advance copies")?
         .collect()
 }
 
-pub fn has_early_copies(v: &View<'_>, ino: InodeNo) -> MetaResult<bool> {
+pub fn has_advance_copies(v: &View<'_>, ino: InodeNo) -> MetaResult<bool> {
     Ok(load(v, ino)?.is_some())
 }
 
-fn load(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<EarlyCopies>> {
-    v.load(&key(EARLY_COPIES, ino.0), "early copies")
+fn load(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<AdvanceCopies>> {
+    v.load(&key(ADVANCE_COPIES, ino.0), "advance copies")
 }
 
 impl Execution<'_, '_> {
     /// To be called before each step makes its copies, the first of which gets the inode `next`.
-    pub(super) fn note_early_copies(&mut self, ino: InodeNo, next: InodeNo) -> MetaResult<()> {
-        if cluster_version(self.tx)? < SINCE {
+    pub(super) fn note_advance_copies(&mut self, ino: InodeNo, next: InodeNo) -> MetaResult<()> {
+        if cluster_version(self.tx)? < super::HOLDS_SINCE {
             return Ok(());
         }
         let old = load(self.tx, ino)?;
         let (first, changed) = old.map_or((next, Vec::new()), |old| (old.first, old.changed));
-        let record = EarlyCopies {
+        let record = AdvanceCopies {
             first,
             last_step: self.index,
             changed,
             next: 0,
         };
-        self.put_early_copies(ino, &record)
+        self.put_advance_copies(ino, &record)
     }
 
     /// To be called for each change to the data of a file while a snapshot exists.
-    pub(super) fn note_change(&mut self, ino: InodeNo, extents: Range<u64>) -> MetaResult<()> {
+    pub(super) fn note_change(&mut self, ino: InodeNo, change: &Overwrite) -> MetaResult<()> {
         let Some(mut record) = load(self.tx, ino)? else {
             return Ok(());
         };
-        record.note_change(extents);
-        self.put_early_copies(ino, &record)
+        let (Overwrite::Write(bytes) | Overwrite::Clear(bytes)) = change;
+        record.note_change(bytes.start / EXTENT_BYTES..bytes.end.div_ceil(EXTENT_BYTES));
+        // A long fallocate is applied in parts, and the later ones still need their copies.
+        if let Overwrite::Clear(_) = change {
+            record.last_step = self.index;
+        }
+        self.put_advance_copies(ino, &record)
     }
 
     pub(in crate::fs) fn free_copies(&mut self, ino: InodeNo) -> MetaResult<()> {
         let Some(mut record) = load(self.tx, ino)? else {
             return Ok(());
         };
-        let mut extents = Vec::new();
-        // A deleted file has been cut to what its snapshots need besides the copies.
-        if inode::get(self.tx, ino)?.is_some_and(|inode| !inode.is_hidden()) {
-            for item in extent::records(self.tx, ino, record.next)?.take(STEP) {
-                extents.push(item?.0);
-            }
-        }
+        let extents = extent::records(self.tx, ino, record.next)?.take(STEP);
+        let extents: Vec<u64> = extents.map(|item| Ok(item?.0)).collect::<MetaResult<_>>()?;
         for number in &extents {
             if !record.changed.iter().any(|range| range.contains(number)) {
                 self.free_extent(&key2(EXTENT, ino.0, *number), record.first)?;
@@ -123,9 +124,9 @@ impl Execution<'_, '_> {
         }
         match extents.get(STEP - 1) {
             Some(last) => record.next = last + 1,
-            None => return self.tx.delete(&key(EARLY_COPIES, ino.0)),
+            None => return self.tx.delete(&key(ADVANCE_COPIES, ino.0)),
         }
-        self.put_early_copies(ino, &record)
+        self.put_advance_copies(ino, &record)
     }
 
     /// Deletes the versions of an extent whose copies are numbered `first` or higher.
@@ -143,9 +144,9 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    fn put_early_copies(&mut self, ino: InodeNo, record: &EarlyCopies) -> MetaResult<()> {
+    fn put_advance_copies(&mut self, ino: InodeNo, record: &AdvanceCopies) -> MetaResult<()> {
         self.tx
-            .save(&key(EARLY_COPIES, ino.0), record, "early copies")
+            .save(&key(ADVANCE_COPIES, ino.0), record, "advance copies")
     }
 }
 
@@ -155,7 +156,7 @@ mod tests {
 
     #[test]
     fn no_change_is_forgotten() {
-        let mut record = EarlyCopies {
+        let mut record = AdvanceCopies {
             first: InodeNo(0),
             last_step: 0,
             changed: Vec::new(),
