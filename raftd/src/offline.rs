@@ -24,7 +24,7 @@ use crate::env::clock::unix_time;
 use crate::fs::{identity, snapshot};
 use crate::meta::Meta;
 use crate::mount::snapshot::{answer, ReadError, Source};
-use crate::node::snapshot::records;
+use crate::space::listing::records;
 use crate::store::fs_error;
 use crate::store::salvage::offline::OfflineStore;
 use bytes::Bytes;

@@ -811,7 +811,7 @@ fn quota_options() {
     assert_eq!(
         all,
         "dfsctl: quota -i 1 /a: not found\n\
-         dfsctl: quota -i 1 /a: quotas cannot be nested: remove the one above or below first\n\
+         dfsctl: quota -i 1 /a: quotas cannot be nested: dfsctl quota shows the one above or below\n\
          dfsctl: quota -i 1 /a: has no quota\n"
     );
 }

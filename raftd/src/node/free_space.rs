@@ -72,7 +72,7 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
     let problem = |severity, left: String, is_quota, option, part: fn(Capacity) -> u64| {
         if is_quota {
             let text = format!("file system: {left}, limited by the quota on /");
-            let remedy = format!("delete files, or dfsctl quota {option} ... /");
+            let remedy = format!("raise it with dfsctl quota {option} ... /, or delete files");
             return CtlProblem::new(severity, "space", text, remedy);
         }
         let nodes: Vec<_> = capacity::bytes(v).map(|(node, _)| node).collect();
@@ -83,7 +83,7 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
             Some(_) => "delete files and drop snapshots",
             None => "delete files",
         };
-        let remedy = format!("{free}, or enlarge that disk; {}", see("Disk full"));
+        let remedy = format!("enlarge that disk, or {free}; {}", see("Disk full"));
         CtlProblem {
             node: nodes.into_iter().find(|node| reported(*node) == limit),
             ..CtlProblem::new(severity, "space", text, remedy)

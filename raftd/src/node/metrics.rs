@@ -18,13 +18,14 @@
 //! apply or the disk, so it is collected on another thread, and omitted if it is late.
 
 use super::prometheus::Exposition;
-use super::{snapshot, Node};
+use super::Node;
 use crate::env::clock::{timeout_at, unix_time, Instant};
 use crate::env::task::spawn_blocking;
 use crate::fs::{dirent, path, quota, superblock};
 use crate::metrics::*;
 use crate::mount::MountStats;
 use crate::peer::handshake::VERSIONS;
+use crate::space::listing;
 use common::ctl::{CtlMount, MountState, PeerState};
 use common::fs::{InodeNo, BLOCK};
 use common::histogram::RequestClass;
@@ -184,7 +185,7 @@ impl Node {
             .set_known(statfs.as_ref().map(|statfs| statfs.inodes));
         out.gauge("dfsd_free_inodes", "Free inodes.")
             .set_known(statfs.as_ref().map(|statfs| statfs.inodes_free));
-        let snapshots = snapshot::totals(&meta.read()).ok();
+        let snapshots = listing::totals(&meta.read()).ok();
         out.gauge("dfsd_snapshots", "Named and scheduled snapshots.")
             .set_known(snapshots.map(|totals| totals.count));
         out.gauge("dfsd_snapshot_age_seconds", "The age of the newest one.")

@@ -23,7 +23,7 @@
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
 //! | `lock_client` | serves dfsctl lock |
-//! | `snapshot` | the snapshot commands, and the figures of snapshots |
+//! | `snapshot` | the snapshot commands, and the problems of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
 //! | `survey` | the reports of all members, and the problems of the cluster |
@@ -43,7 +43,7 @@ pub mod parent;
 mod prometheus;
 mod report;
 mod rpc;
-pub mod snapshot;
+mod snapshot;
 mod start;
 mod status;
 mod survey;

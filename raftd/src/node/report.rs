@@ -23,12 +23,13 @@
 //! - Together with the write probe, the fused of each mount is asked for an answer.
 
 use super::alarm::STALLED;
-use super::{free_space, snapshot, Node};
+use super::{free_space, Node};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{spawn, spawn_blocking};
 use crate::fs::op::Op;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::proposer::NO_DEADLINE;
+use crate::space::listing;
 use crate::util::Mutex;
 use common::conf::MountId;
 use common::ctl::health::Severity::{Critical, Warning};
@@ -144,7 +145,7 @@ impl Node {
             file_system = self.snapshot_problems();
             let meta = self.consensus.store.meta().read();
             file_system.extend(free_space::file_system_problems(&meta).unwrap_or_default());
-            snapshots = snapshot::totals(&meta).ok();
+            snapshots = listing::totals(&meta).ok();
         }
         Inspection {
             report: NodeReport {

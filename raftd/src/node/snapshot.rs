@@ -12,22 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The snapshot commands of dfsctl, and what health and the metrics say about snapshots.
+//! The snapshot commands of dfsctl, and what health says about snapshots.
 
 use super::status::{QUOTA_TIMEOUT, SHOW_TIMEOUT};
 use super::Node;
-use crate::env::clock::now;
 use crate::env::task::spawn;
 use crate::fs::op::Op;
-use crate::fs::snapshot::{self, Snapshot};
-use crate::fs::superblock;
+use crate::fs::snapshot;
 use crate::meta::{MetaResult, View};
+use crate::space::listing::{describe, records};
 use crate::space::shortage::CAUSE;
 use crate::store::fs_error;
 use common::ctl::health::{CtlProblem, Severity};
-use common::ctl::snapshot::{
-    CtlSchedule, CtlSnapshot, CtlSnapshotTotals, Period, SnapshotState, Utc,
-};
+use common::ctl::snapshot::{Period, SnapshotState, Utc};
 use common::ctl::CtlRep;
 use common::fs::{FsError, Time};
 use common::snapshot::{Grace, Schedule, SnapshotKind, SCHEDULES_MAX, SNAPSHOTS_MAX};
@@ -231,55 +228,4 @@ pub(super) fn shortage_alarms(v: &View<'_>) -> MetaResult<Vec<(String, &'static 
         alarms.push((format!("{subject}: dropped: {CAUSE}"), remedy));
     }
     Ok(alarms)
-}
-
-/// The records of dfsctl show snapshots.
-pub fn records(v: &View<'_>) -> MetaResult<Vec<CtlRep>> {
-    let mut records = Vec::new();
-    for snapshot in snapshot::list(v)? {
-        records.push(CtlRep::Snapshot(describe(v, snapshot)?));
-    }
-    for Schedule { period, keep } in snapshot::schedules(v)? {
-        let grace = snapshot::grace(v, period)?;
-        records.push(CtlRep::Schedule(CtlSchedule {
-            period,
-            keep,
-            grace,
-        }));
-    }
-    records.push(CtlRep::SnapshotTotals(totals(v)?));
-    Ok(records)
-}
-
-fn describe(v: &View<'_>, snapshot: Snapshot) -> MetaResult<CtlSnapshot> {
-    let holds = snapshot::holds(v, snapshot.id)?;
-    Ok(CtlSnapshot {
-        state: match snapshot.kind {
-            _ if snapshot.is_dropped => SnapshotState::Dropping,
-            SnapshotKind::Temporary => SnapshotState::Temporary,
-            _ if holds.as_ref().is_some_and(|holds| holds.is_manual) => SnapshotState::Held,
-            _ if snapshot::is_pinned(v, &snapshot)? => SnapshotState::InUse,
-            _ => SnapshotState::Ready,
-        },
-        is_held: holds.is_some(),
-        name: snapshot.name,
-        time: snapshot.time.sec,
-        index: snapshot.id,
-        kept_bytes: snapshot.kept.size(),
-        period: match snapshot.kind {
-            SnapshotKind::Scheduled { period } => Some(period),
-            _ => None,
-        },
-    })
-}
-
-pub fn totals(v: &View<'_>) -> MetaResult<CtlSnapshotTotals> {
-    let mut lasting = snapshot::list(v)?;
-    lasting.retain(|s| !s.is_dropped && s.kind != SnapshotKind::Temporary);
-    let age = |s: &Snapshot| now().sec.saturating_sub(s.time.sec).max(0) as u64;
-    Ok(CtlSnapshotTotals {
-        count: lasting.len() as u64,
-        age: lasting.last().map(age),
-        kept_bytes: superblock::load(v)?.snapshots.kept.size(),
-    })
 }

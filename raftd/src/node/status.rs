@@ -15,7 +15,7 @@
 //! The records of dfsctl show.
 
 use super::Node;
-use crate::env::clock::Instant;
+use crate::env::clock::{now, Instant};
 use crate::fs::member::{self, ForcedRecovery};
 use crate::fs::{inode, lock, path, quota, session, superblock, OpResult};
 use crate::meta::View;
@@ -23,6 +23,7 @@ use crate::peer::handshake::VERSIONS;
 use crate::peer::wire::PeerMsg;
 use crate::store::fs_error;
 use crate::store::types::TypeConfig;
+use common::ctl::audit::shorten;
 use common::ctl::{
     CtlLock, CtlLog, CtlPeer, CtlQuota, CtlRecovery, CtlSummary, CtlSync, MemberRole, PeerState,
     Role,
@@ -39,6 +40,8 @@ use std::time::Duration;
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 pub const QUOTA_TIMEOUT: Duration = Duration::from_secs(10);
 pub const NO_CLUSTER: &str = "in no cluster: use dfsctl init or dfsctl join";
+/// A longer path of a quota is shortened, so that its record fits a frame.
+const QUOTA_PATH_MAX: usize = 13_000;
 
 impl Node {
     /// The first line of dfsctl status.  `current` says whether a read barrier succeeds now; `age`
@@ -177,7 +180,21 @@ impl Node {
             index: r.last,
             lost: r.lost,
         };
-        all.into_iter().map(show).collect()
+        let mut all = Vec::from_iter(all.into_iter().map(show));
+        // A mirror must learn of a recovery even before its record is committed.
+        if let Some(lost) = self.consensus.store.lost_peers() {
+            let members = self.consensus.metrics().membership_config;
+            let index = members.log_id().map_or(0, |id| id.index);
+            if all.iter().all(|recovery| recovery.index != index) {
+                all.push(CtlRecovery {
+                    time: now().sec,
+                    node: self.consensus.id(),
+                    index,
+                    lost: lost.into_iter().map(|(node, _)| node).collect(),
+                });
+            }
+        }
+        all
     }
 
     /// The quota that applies to `path`.  Without a path: the global quota, then all others.
@@ -202,7 +219,7 @@ impl Node {
             // A directory that was removed meanwhile has no path.
             if let Some(path) = path::of_directory(meta, quota.root) {
                 records.push(CtlQuota {
-                    path: shown_path(&path),
+                    path: shorten(&String::from_utf8_lossy(&path), QUOTA_PATH_MAX),
                     used_bytes: quota.used_blocks.saturating_mul(BLOCK),
                     limit_bytes: quota.limit.bytes,
                     used_inodes: quota.used_inodes,

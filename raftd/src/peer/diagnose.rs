@@ -98,7 +98,7 @@ impl Peers {
             (None, state) => {
                 let cause = state.map_or_else(|e| reason(&e), |()| "no answer".into());
                 let remedy = format!(
-                    "start dfsd on it, or repair the network; if it is lost, dfsctl remove {id}"
+                    "start dfsd on it, or repair the network; if it is lost for good, dfsctl remove {id}"
                 );
                 ("down", format!("down: {addr}: {cause}"), remedy)
             }
@@ -117,6 +117,10 @@ impl Peers {
             true => format!("stop node {node}, then dfsctl replace {node} on another node"),
             false => format!("stop node {node}, then dfsctl token {node} on another node"),
         };
+        let changed = |node| {
+            let replace = replace(node);
+            format!("check that its data disk is mounted; if the data is lost, {replace}")
+        };
         match refusal {
             Refusal::Versions { .. } => UPGRADE.into(),
             Refusal::ClusterName => "correct the cluster name in its dfsd.conf".into(),
@@ -125,8 +129,8 @@ impl Peers {
             Refusal::Removed | Refusal::OwnClone => {
                 format!("stop node {me}, empty its data directory and join again")
             }
-            Refusal::OwnStoreChanged => replace(me),
-            Refusal::PeerStoreChanged | Refusal::KeyChanged => replace(id),
+            Refusal::OwnStoreChanged => changed(me),
+            Refusal::PeerStoreChanged | Refusal::KeyChanged => changed(id),
             Refusal::PeerClone => "stop the copy, and empty its data directory".into(),
             Refusal::LostState => "wait; that needs a quorum of the other nodes".into(),
             Refusal::Retired => "stop it, empty its data directory and start it again".into(),

@@ -241,9 +241,7 @@ impl fmt::Display for Denied {
             Denied::Used => "token: used before: make a new one with dfsctl token",
             Denied::Expired => "token: has expired: make a new one with dfsctl token",
             Denied::HasLeft => "a member has or had this data directory: stop dfsd and empty it",
-            Denied::OldVersion => {
-                "a member is down or has an older version: start, upgrade or remove it"
-            }
+            Denied::OldVersion => "a member is down or has an older version: start or upgrade it",
             Denied::Full => "cluster: has seven voters already: join as a learner, with -l",
             Denied::NoQuorum => "cluster: no quorum, or timed out: try again",
             Denied::Failed => "join failed: see the log of the node that made the token",

@@ -19,11 +19,13 @@
 //! | `capacity` | reports this node's disk through the log, so that all decide ENOSPC alike |
 //! | `compaction` | frees the log that no checkpoint and no peer needs |
 //! | `gc` | frees deleted file data and orphans in small steps |
+//! | `listing` | the snapshots and their space, for dfsctl |
 //! | `schedule` | takes scheduled snapshots, and drops those that are no longer retained |
-//! | `shortage` | chooses a scheduled snapshot to drop when space is short |
+//! | `shortage` | chooses the scheduled snapshots to drop when space is short |
 
 pub mod capacity;
 pub mod compaction;
 pub mod gc;
+pub mod listing;
 pub mod schedule;
 pub mod shortage;

@@ -142,6 +142,17 @@ declined(1, f"quota -d {A}/q", "quota of /q .* of 1.0M")
 same(shell.run(line(1, "quota -d /q/below"))[0], 1)
 succeeds(line(1, "quota -yd /q"))
 
+print("mirrors")
+put(f"{A}/q/below/mirrored", bytes(2048))
+mirror = f"mirror /q {CLUSTER}/mirror"
+succeeds(line(1, mirror))
+os.unlink(f"{A}/q/below/mirrored")
+os.rmdir(f"{A}/q/below")
+declined(1, mirror, r"removes or moves 1 files \(2.0K\)")
+check(there(f"{CLUSTER}/mirror/below/mirrored") and there(f"{CLUSTER}/mirror/.dfsd/end"))
+succeeds(line(1, mirror), "y\n")
+check(not there(f"{CLUSTER}/mirror/below"))
+
 print("schedules")
 succeeds(line(1, "snapshot every 1s keep 200"))
 def has_scheduled():

@@ -133,7 +133,8 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let survey = source.survey(session)?;
     let begin = Begin {
         cluster: tree.cluster.clone(),
-        id: tree.identity.map(|identity| identity.id),
+        // A snapshot from before the identity keeps giving the same archive.
+        id: (tree.identity.filter(|it| it.index <= tree.index)).map(|it| it.id),
         origin: tree::origin(session, source.new.attr.ino)?,
         snapshot: tree.name.clone(),
         index: tree.index,

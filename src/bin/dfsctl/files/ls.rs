@@ -20,6 +20,7 @@ use super::session::Session;
 use crate::json::object;
 use common::fs::{Attr, Cookie, FsError, InodeNo, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
 use common::msg::{FsOp, FsRep};
+use common::sys::file::Stdout;
 use common::text::is_unprintable;
 use common::transaction::Version;
 use std::io::{self, BufWriter, Write};
@@ -52,7 +53,8 @@ pub fn ls(session: &mut Session, path: &UserPath, format: Format, recurses: bool
         Format::Json => ("{\"entries\":[", ",", "]}\n"),
         _ => ("", "", ""),
     };
-    let (mut out, mut before) = (BufWriter::new(io::stdout().lock()), "");
+    let out = Stdout::open().map_err(|e| Failure::error(e).at("stdout"))?;
+    let (mut out, mut before) = (BufWriter::new(out), "");
     let mut written = out.write_all(head.as_bytes());
     while let Some((name, attr)) = stack.pop().filter(|_| written.is_ok()) {
         if recurses && attr.is_dir() {
@@ -65,6 +67,7 @@ pub fn ls(session: &mut Session, path: &UserPath, format: Format, recurses: bool
     match written
         .and_then(|()| write!(out, "{tail}"))
         .and_then(|()| out.flush())
+        .and_then(|()| out.into_parts().0.finish())
     {
         Err(e) if e.kind() != io::ErrorKind::BrokenPipe => Err(Failure::error(e).at("stdout")),
         _ => Ok(()),

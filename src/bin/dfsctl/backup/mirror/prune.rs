@@ -17,35 +17,39 @@
 
 use super::cursor::{Cursor, Names};
 use super::moves::Moves;
-use super::own::{is_spare, Mirror, LOST_FOUND, OWN};
+use super::own::{is_spare, LOST_FOUND, OWN};
 use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::Node;
 use crate::files::report::Outcome;
 use crate::files::session::Session;
 use common::fs::S_IFMT;
+use common::sys::dir::Dir;
 use std::io;
 
 struct Prune<'a> {
-    moves: &'a mut Moves,
+    /// None if the files are only counted.
+    moves: Option<&'a mut Moves>,
     cursor: Cursor,
     /// The remaining local names of each directory from the top to the cursor.
     levels: Vec<Names>,
+    /// The number of files that were counted, and their size.
+    counted: (u64, u64),
 }
 
+/// Without `moves`, changes nothing, and returns the number and the size of the files that would go.
 pub fn prune(
     session: &mut Session,
     root: &Node,
-    mirror: &Mirror,
-    moves: &mut Moves,
+    top: &Dir,
+    moves: Option<&mut Moves>,
     label: &Label,
-) -> Outcome {
-    let cursor = Cursor::new(&mirror.top).map_err(|e| label.failure(b"", e))?;
-    let levels = vec![Names::default()];
+) -> Outcome<(u64, u64)> {
     let mut prune = Prune {
         moves,
-        cursor,
-        levels,
+        cursor: Cursor::new(top).map_err(|e| label.failure(b"", e))?,
+        levels: vec![Names::default()],
+        counted: (0, 0),
     };
     let mut walk = Walk::new(None, Some(root.clone()), false);
     while let Some(step) = walk.next(session)? {
@@ -59,7 +63,7 @@ pub fn prune(
         };
         done.map_err(|e| label.failure(walk.path(), e))?;
     }
-    Ok(())
+    Ok(prune.counted)
 }
 
 impl Prune<'_> {
@@ -76,8 +80,9 @@ impl Prune<'_> {
                 return self.cursor.descend(name);
             }
             Some(local) => {
-                let dir = &self.cursor.dir;
-                self.moves.set_aside(dir, name, &local, Some(node))?;
+                if let Some(moves) = &mut self.moves {
+                    moves.set_aside(&self.cursor.dir, name, &local, Some(node))?;
+                }
             }
             None => {}
         }
@@ -115,19 +120,29 @@ impl Prune<'_> {
         let (mut entered, mut levels) = (Vec::new(), Vec::new());
         loop {
             if let Some(name) = next {
-                match cursor.dir.stat(&name)? {
-                    Some(local) if local.is_dir() => {
+                match (cursor.dir.stat(&name)?, &mut self.moves) {
+                    (Some(local), _) if local.is_dir() => {
                         cursor.descend(&name)?;
                         entered.push(name);
                         Names::push(&mut levels);
                     }
-                    Some(local) if self.moves.set_aside(&cursor.dir, &name, &local, None)? => {}
-                    _ => cursor.dir.unlink(&name)?,
+                    (Some(local), None) => {
+                        let (files, bytes) = self.counted;
+                        self.counted = (files + 1, bytes.saturating_add(local.size));
+                    }
+                    (Some(local), Some(moves)) => {
+                        if !moves.set_aside(&cursor.dir, &name, &local, None)? {
+                            cursor.dir.unlink(&name)?;
+                        }
+                    }
+                    (None, _) => {}
                 }
             } else if let Some(name) = entered.pop() {
                 levels.pop();
                 cursor.ascend()?;
-                cursor.dir.rmdir(&name)?;
+                if self.moves.is_some() {
+                    cursor.dir.rmdir(&name)?;
+                }
             }
             let Some(names) = levels.last_mut() else {
                 return Ok(());
