@@ -17,15 +17,18 @@
 //! A Show request, which any user may send, is answered with records and then End.  All other
 //! requests need root, and are answered with Result or Error unless stated otherwise.
 
+mod attach;
 pub mod audit;
 pub mod health;
 pub mod hook;
+pub mod lock;
 pub mod member;
 mod requests;
 pub mod snapshot;
 
+pub use self::attach::{CtlAttach, Restriction};
 pub use self::requests::{CtlRequest, Wait};
-use crate::conf::{Mount, MountId};
+use crate::conf::MountId;
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::message;
 use crate::lock::{LockKind, LockRange};
@@ -65,14 +68,9 @@ pub enum CtlReq {
         inodes: Option<u64>,
     },
     DropQuota(CtlPath),
-    /// Takes an exclusive lock on the whole file, held until the client disconnects.  Answered with
-    /// Locked or Result, and later with LockLost if the lock expires.
-    Lock {
-        path: CtlPath,
-        /// The client's process ID, for display only.
-        pid: u32,
-        wait: bool,
-    },
+    /// A request of dfsctl lock.  Only further ones can follow on the connection.  An older dfsctl
+    /// sends it, so its encoding and its replies never change.
+    Lock(lock::LockReq),
     /// Makes the waiting lock request with this number fail.
     CancelLock(u64),
     /// Transfers leadership to this node, or to any eligible one.
@@ -134,7 +132,7 @@ pub enum CtlReq {
     ShowSnapshots,
     TakeSnapshot(String),
     DropSnapshot(String),
-    /// Adds or changes the schedule with this period.  To keep 0 snapshots ends it.  Without a
+    /// Adds or changes the schedule with this period.  A `keep` of 0 ends it.  Without a
     /// grace time, the previous one stays.
     SetSchedule(Schedule, Option<Grace>),
     /// Runs the installed programs under the same mounts.  After Ok the connection stays open until
@@ -218,67 +216,6 @@ impl CtlReq {
     }
 }
 
-/// A request to attach a mount, with the restrictions that the client expects.  They are only
-/// checked against dfsd.conf: one applied at run time would be lost when fused is replaced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CtlAttach {
-    pub mount: MountId,
-    pub read_only: bool,
-    pub nosuid: bool,
-    pub nodev: bool,
-    pub noexec: bool,
-    pub noatime: bool,
-    pub grpid: bool,
-}
-
-impl CtlAttach {
-    /// A request that expects no restrictions.
-    pub fn as_is(mount: MountId) -> CtlAttach {
-        CtlAttach {
-            mount,
-            ..CtlAttach::default()
-        }
-    }
-
-    /// Returns the first expected restriction that `conf` does not have.
-    pub fn unmet(&self, conf: &Mount) -> Option<Restriction> {
-        [
-            (self.read_only, conf.read_only, Restriction::ReadOnly),
-            (self.nosuid, conf.nosuid, Restriction::Nosuid),
-            (self.nodev, conf.nodev, Restriction::Nodev),
-            (self.noexec, conf.noexec, Restriction::Noexec),
-            (self.noatime, conf.noatime, Restriction::Noatime),
-            (self.grpid, conf.grpid, Restriction::Grpid),
-        ]
-        .into_iter()
-        .find_map(|(want, has, option)| (want && !has).then_some(option))
-    }
-}
-
-/// A mount option that mount_dfs(8) can require.  It prints as in dfsd.conf.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Restriction {
-    ReadOnly,
-    Nosuid,
-    Nodev,
-    Noexec,
-    Noatime,
-    Grpid,
-}
-
-impl fmt::Display for Restriction {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Restriction::ReadOnly => "read only",
-            Restriction::Nosuid => "nosuid",
-            Restriction::Nodev => "nodev",
-            Restriction::Noexec => "noexec",
-            Restriction::Noatime => "noatime",
-            Restriction::Grpid => "grpid",
-        })
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CtlRep {
     Summary(CtlSummary),
@@ -286,8 +223,7 @@ pub enum CtlRep {
     Mount(CtlMount),
     Log(CtlLog),
     Lock(CtlLock),
-    /// The lock is granted, with this fencing token.
-    Locked(u64),
+    Locked(lock::LockRep),
     LockLost,
     /// No more records.
     End,
@@ -598,7 +534,7 @@ impl fmt::Display for CtlResult {
             }
             CtlResult::Refused(e) => return e.fmt(f),
             CtlResult::NestedQuota => {
-                "quotas cannot be nested: remove the one above or below first"
+                "quotas cannot be nested: dfsctl quota shows the one above or below"
             }
             CtlResult::NoQuota => "has no quota",
             CtlResult::Lock(error) => return write!(f, "{error}"),
@@ -612,7 +548,7 @@ impl fmt::Display for CtlResult {
                 "this node has never connected to it: run the command on another node"
             }
             CtlResult::NotInConf => {
-                "not a peer in dfsd.conf: use dfsctl token with its number, then join"
+                "not a peer in dfsd.conf: if its data is lost for good, see dfsctl help token"
             }
             CtlResult::NodeIsUp => {
                 "the node is up: only a node that has lost its data can be replaced"
@@ -635,7 +571,7 @@ message!(CtlReq, 7, {
     CtlReq::ShowMounts => "IMSG_CTL_SHOW_MOUNT",
     CtlReq::ShowLog => "IMSG_CTL_SHOW_LOG",
     CtlReq::ShowLocks => "IMSG_CTL_SHOW_LOCK",
-    CtlReq::Lock { .. } => "IMSG_CTL_LOCK",
+    CtlReq::Lock(..) => "IMSG_CTL_LOCK",
     CtlReq::CancelLock(..) => "IMSG_CTL_LOCK_CANCEL",
     CtlReq::Transfer(..) => "IMSG_CTL_TRANSFER",
     CtlReq::Verify => "IMSG_CTL_VERIFY",

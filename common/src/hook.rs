@@ -37,6 +37,8 @@ pub const DELAY_RANGE: RangeInclusive<u64> = 0..=3600;
 pub const TIMEOUT_RANGE: RangeInclusive<u64> = 1..=86400;
 pub const DEFAULT_DELAY: Duration = Duration::from_secs(1);
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a command may go on when its hook stops, and the time from SIGTERM to SIGKILL.
+pub const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// A `hook` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,6 +156,12 @@ pub enum RaftdToHook {
     Run(HookVars),
     /// The lock is lost: terminate the command, if it still runs.
     Cancel,
+    /// When a command under a lock must get SIGTERM and SIGKILL, on the boot clock.  It precedes
+    /// Run, and is repeated while the command runs.
+    Deadline {
+        terminate_at: Duration,
+        kill_at: Duration,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -177,6 +185,7 @@ impl Message for HookToParent {
 message!(RaftdToHook, 22, {
     RaftdToHook::Run(..) => "IMSG_HOOK_RUN",
     RaftdToHook::Cancel => "IMSG_HOOK_CANCEL",
+    RaftdToHook::Deadline { .. } => "IMSG_HOOK_DEADLINE",
 });
 
 message!(HookToRaftd, 23, {

@@ -13,8 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# lockcmd.sh: dfsctl lock on several nodes, in all the ways in which it ends;
-# and mounts whose locks are local.
+# lockcmd.sh: dfsctl lock on several nodes, and mounts whose locks are local.
+# lockonce.sh has the restarts.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3
@@ -173,14 +173,6 @@ if grep -q '^net=netns' "$CLUSTER/cluster"; then
 	must_within "$LIMIT" works
 fi
 
-# raftd is gone, and so is the lock.
-holder 1 /d/f
-must_within "$LIMIT" holds 1
-ctl kill -r 1 || fail "kill raftd"
-must_within "$LIMIT" ended 1 $EX_SOFTWARE
-must_within "$LIMIT" is_there "$CLUSTER/term.1"
-ctl wait 1 || fail "not current"
-exits 0 2 lock -w 30 /d/f true
 # shellcheck disable=SC2086
 wait $JOBS
 

@@ -21,11 +21,13 @@
 #[path = "../built.rs"]
 mod built;
 mod health;
+mod lock;
 mod restart;
 
 use common::conf::MountId;
 use common::ctl::audit::AuditReq;
 use common::ctl::hook::{CtlHook, HookState};
+use common::ctl::lock::{LockAction, LockReq};
 use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals, SnapshotState};
 use common::ctl::{
     CtlAttach, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRep, CtlReq,
@@ -642,69 +644,6 @@ fn commands_may_be_abbreviated() {
     }
 }
 
-/// The requests and exit codes of dfsctl lock.
-#[test]
-fn lock_runs_a_command() {
-    let socket = Socket::new("lock");
-    let mounts: Vec<CtlRep> = mounts().into_iter().chain([CtlRep::End]).collect();
-    let run = |args: &[&str], answers: &[CtlRep]| {
-        let args: Vec<&str> = ["lock"].iter().chain(args).copied().collect();
-        let mut client = dfsctl(&socket.0, &args);
-        client.stdin(std::process::Stdio::null());
-        socket.serve(&mut client, &[&mounts, answers])
-    };
-    let held = [CtlRep::Locked(48001)];
-    let lost = [CtlRep::Locked(48001), CtlRep::LockLost];
-    let error = |e| [CtlRep::Result(CtlResult::Lock(e))];
-    let command = [
-        "/mnt/home/x/../a",
-        "sh",
-        "-c",
-        "echo $DFSD_LOCK_FENCE; exit 7",
-    ];
-    let (asked, out) = run(&command, &held);
-    assert_eq!(asked.first(), Some(&CtlReq::ShowMounts));
-    match asked.get(1) {
-        Some(CtlReq::Lock { path, wait, .. }) => {
-            assert_eq!((&**path, *wait), (Path::new("/mnt/home/a"), true))
-        }
-        other => panic!("{other:?}"),
-    }
-    assert_eq!(
-        (out.status.code(), text(&out.stdout)),
-        (Some(7), "48001\n".into())
-    );
-    let (asked, out) = run(&["-w", "0", "/x", "true"], &held);
-    assert!(matches!(
-        asked.get(1),
-        Some(CtlReq::Lock { wait: false, .. })
-    ));
-    assert_eq!(out.status.code(), Some(0));
-    // The command's children are terminated too.  Some shells report that on stderr.
-    let (_, out) = run(&["/x", "sh", "-c", "sleep 600; true"], &lost);
-    assert_eq!(out.status.code(), Some(70));
-    assert_eq!(
-        text(&out.stderr).lines().next(),
-        Some("dfsctl: /x: lock lost")
-    );
-    let (_, out) = run(&["/x", "/nonexistent/command"], &held);
-    assert_eq!(out.status.code(), Some(71));
-    for (answer, code) in [
-        (error(FsError::WouldBlock), 75),
-        (error(FsError::NotFound), 66),
-        (error(FsError::Io), 69),
-        (error(FsError::NoLocks), 69),
-        ([CtlRep::Result(CtlResult::Permission)], 77),
-    ] {
-        let (_, out) = run(&["/x", "touch", "/nonexistent/file"], &answer);
-        assert_eq!(out.status.code(), Some(code), "{answer:?}");
-        assert!(text(&out.stderr).starts_with("dfsctl: /x: "));
-    }
-    // raftd does not answer.
-    let (_, out) = run(&["-w", "1", "/x", "true"], &[]);
-    assert_eq!(out.status.code(), Some(75));
-}
-
 #[test]
 fn errors() {
     let nowhere = Path::new("/nonexistent/dfsd.sock");
@@ -832,8 +771,16 @@ fn arguments_need_not_be_utf8() {
 
     let mut lock = dfsctl(&socket.0, &["lock"]);
     lock.arg(path).arg("echo").arg(path);
-    let (asked, out) = socket.serve(&mut lock, &[&[CtlRep::End], &[CtlRep::Locked(1)]]);
-    assert!(matches!(&asked[1], CtlReq::Lock { path: sent, .. } if sent.as_os_str() == path));
+    let answers = [
+        [CtlRep::End],
+        [lock::GRANTED],
+        [lock::VALID],
+        [lock::RELEASED],
+    ];
+    let (asked, out) = socket.serve(&mut lock, &answers.each_ref().map(|a| &a[..]));
+    assert!(
+        matches!(&asked[1], CtlReq::Lock(LockReq { action: LockAction::Acquire { path: sent, .. }, .. }) if sent.as_os_str() == path)
+    );
     assert_eq!(out.stdout, b"/caf\xe9\n");
 }
 

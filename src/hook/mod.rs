@@ -24,11 +24,12 @@ mod output;
 use command::{Job, Shell};
 use common::hook::{
     HookEvent, HookResult, HookToParent, HookToRaftd, HookVars, ParentToHook, RaftdToHook,
+    STOP_GRACE,
 };
 use common::imsg::{ImsgError, Imsgbuf, Message, ReadStatus};
 use common::msg::PARENT_FRAME_MAX;
 use common::sys::pledge::pledge;
-use common::sys::poll::{PollFd, PollFlags};
+use common::sys::poll::{boottime, PollFd, PollFlags};
 use common::sys::signal::Signal::{SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use common::sys::signal::Signals;
 use common::{fatal, fatalx, log, log_debug, log_info, log_warn, log_warnx, proc};
@@ -39,8 +40,8 @@ use std::time::{Duration, Instant};
 /// The first argument with which the parent executes dfsd as a hook process.
 pub const FLAG: &str = "--hook";
 
-/// How long a command may go on when its hook stops, and the time from SIGTERM to SIGKILL.
-const GRACE: Duration = Duration::from_secs(2);
+/// How often the boot clock is read under a lock: a timeout does not count a suspend.
+const CLOCK_POLL: Duration = Duration::from_millis(250);
 /// The time limit of the run that reports the end of raftd.
 const LAST_RUN_LIMIT: Duration = Duration::from_secs(5);
 /// A hook process exits within this time: it covers the above for a run and for the last run.
@@ -64,6 +65,8 @@ struct HookProcess {
     raftd: Imsgbuf<HookToRaftd, RaftdToHook>,
     requested: Option<HookVars>,
     is_cancelled: bool,
+    /// When a command under a lock must get SIGTERM and SIGKILL, on the boot clock.
+    lock_deadline: Option<(Duration, Duration)>,
     end: Option<End>,
 }
 
@@ -103,6 +106,7 @@ pub fn main() -> ! {
         raftd: Imsgbuf::new(raftd, PARENT_FRAME_MAX),
         requested: None,
         is_cancelled: false,
+        lock_deadline: None,
         end: None,
     };
     process.serve(event, command.timeout);
@@ -184,6 +188,12 @@ impl HookProcess {
                     (self.requested, self.is_cancelled) = (Some(vars), false);
                 }
                 Ok(Some(RaftdToHook::Cancel)) => self.is_cancelled = true,
+                Ok(Some(RaftdToHook::Deadline {
+                    terminate_at,
+                    kill_at,
+                })) => {
+                    self.lock_deadline = Some((terminate_at, kill_at));
+                }
                 Err(_) => self.end = Some(End::Stopped),
             }
         }
@@ -204,8 +214,29 @@ impl HookProcess {
         result.unwrap_or(HookResult::Error)
     }
 
-    /// Waits for the command, and terminates it if it is late or cancelled.  When the hook stops, a
-    /// command gets a moment to finish, unless it depends on a lock.
+    /// The time left until the lock's deadlines for SIGTERM and for SIGKILL.
+    fn lock_left(&self) -> (Duration, Duration) {
+        let Some((terminate_at, kill_at)) = self.lock_deadline else {
+            return (Duration::MAX, Duration::MAX);
+        };
+        let now = boottime().unwrap_or(Duration::MAX);
+        (
+            terminate_at.saturating_sub(now),
+            kill_at.saturating_sub(now),
+        )
+    }
+
+    /// Waits for the command or its output until `deadline`, or until `lock_left` has passed.
+    fn wait_for(&mut self, job: &mut Job, mut deadline: Instant, lock_left: Duration) {
+        if self.lock_deadline.is_some() {
+            deadline = deadline.min(Instant::now() + lock_left.min(CLOCK_POLL));
+        }
+        self.wait(job.output.fd(), Some(deadline));
+        job.output.read();
+    }
+
+    /// Waits for the command, and terminates it if it is late or cancelled, or its lock is not
+    /// renewed.  When the hook stops, a command gets a moment to finish, unless it has a lock.
     fn supervise(
         &mut self,
         mut job: Job,
@@ -215,15 +246,15 @@ impl HookProcess {
         let (mut deadline, mut result) = (Instant::now() + timeout, HookResult::TimedOut);
         let is_last_run = self.end.is_some();
         while !self.is_cancelled && Instant::now() < deadline {
-            self.wait(job.output.fd(), Some(deadline));
-            job.output.read();
+            self.wait_for(&mut job, deadline, self.lock_left().0);
             if let Some(result) = job.result()? {
                 job.release();
                 return Ok(result);
             }
+            self.is_cancelled |= self.lock_left().0.is_zero();
             if self.end.is_some() && !is_last_run {
                 result = HookResult::Cancelled;
-                deadline = deadline.min(Instant::now() + GRACE);
+                deadline = deadline.min(Instant::now() + STOP_GRACE);
                 self.is_cancelled |= has_lock;
             }
         }
@@ -232,10 +263,12 @@ impl HookProcess {
         }
         job.signal(SIGTERM);
         // The shell may exit long before its children, which keep the output open.
-        let deadline = Instant::now() + GRACE;
+        let deadline = Instant::now() + STOP_GRACE;
         while (job.result()?.is_none() || job.output.fd().is_some()) && Instant::now() < deadline {
-            self.wait(job.output.fd(), Some(deadline));
-            job.output.read();
+            match self.lock_left().1 {
+                Duration::ZERO => break,
+                left => self.wait_for(&mut job, deadline, left),
+            }
         }
         job.signal(SIGKILL);
         Ok(result)

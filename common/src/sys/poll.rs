@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! poll(2), for event loops with few descriptors.
+//! poll(2), for event loops with few descriptors, and a clock for their deadlines.
 
 use nix::poll::PollTimeout;
+use nix::time::{clock_gettime, ClockId};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
@@ -49,4 +50,9 @@ pub fn wait(fd: BorrowedFd<'_>, events: PollFlags, timeout: Option<Duration>) ->
             return Ok(false);
         }
     }
+}
+
+/// Monotonic time since boot.  Unlike `Instant` and timeouts on Linux, it counts a suspend.
+pub fn boottime() -> io::Result<Duration> {
+    Ok(clock_gettime(ClockId::CLOCK_BOOTTIME)?.into())
 }

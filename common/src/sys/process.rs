@@ -14,6 +14,8 @@
 
 //! fork(2) and exec(2), and the descriptors that a child or the next parent inherits.
 
+pub mod job;
+
 use super::syslog::{self, NewChild};
 use nix::errno::Errno;
 use nix::fcntl::{fcntl, FcntlArg, FdFlag, OFlag};

@@ -29,18 +29,24 @@ use super::effects::{Change, Reply};
 use super::error::OpResult;
 use super::execution::Execution;
 use super::op::LockRequest;
-use super::{inode, session};
+use super::session::SessionRecord;
+use super::{inode, member, session};
 use crate::meta::schema::{key, FENCED, LOCKS, LOCK_COUNT, LOCK_MOUNT, LOCK_WAITER};
 use crate::meta::{number, MetaResult, View};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// Most locks on one inode, held or awaited.
 pub const INODE_MAX: usize = 1024;
 /// Most locks in the file system, held or awaited.
 pub const LOCKS_MAX: u64 = 1 << 16;
+/// The first cluster version in which the locks of commands pass to a node's next session.
+const COMMAND_LOCKS_SINCE: u16 = 17;
+/// Set in `LockOwner::mount` for a client that is not a mount.
+pub const LOCAL_IDS: u64 = 1 << 63;
 
 /// The kernel's lock owner, made unique across the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -62,6 +68,11 @@ pub struct Lock {
 }
 
 impl Lock {
+    /// Whether this is the lock of dfsctl lock or of a hook, whose command can outlive dfsd.
+    pub fn is_for_command(&self) -> bool {
+        self.owner.mount & LOCAL_IDS != 0 && self.range == LockRange::WHOLE_AND_FLOCK
+    }
+
     fn conflicts(&self, other: &Lock) -> bool {
         self.owner != other.owner
             && self.range.overlaps(&other.range)
@@ -210,6 +221,12 @@ pub fn held_by(v: &View<'_>, session: SessionId) -> MetaResult<Vec<(InodeNo, Loc
     Ok(all.into_iter().collect())
 }
 
+/// Whether a new session with `lease` takes over the locks of commands from the session `old`.
+/// With another lease, they could expire before the time that a command was promised.
+pub fn keeps_command_locks(v: &View<'_>, old: &SessionRecord, lease: Duration) -> MetaResult<bool> {
+    Ok(old.lease == lease && member::cluster_version(v)? >= COMMAND_LOCKS_SINCE)
+}
+
 /// Whether the session has lost locks and not yet confirmed it.
 pub fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.first_number(&[], &key(FENCED, session.0))?.is_some())
@@ -336,6 +353,30 @@ impl Execution<'_, '_> {
             locks.held.retain(other);
             locks.waiting.retain(other);
             self.grant(&mut locks);
+            self.put_locks(ino, &before, &locks)?;
+        }
+        Ok(())
+    }
+
+    /// Moves the locks and waiting requests of commands to the session that this entry starts with
+    /// `lease`, if it keeps them.
+    pub(super) fn pass_command_locks(
+        &mut self,
+        from: SessionId,
+        old: &SessionRecord,
+        lease: Duration,
+    ) -> MetaResult<()> {
+        if !keeps_command_locks(self.tx, old, lease)? {
+            return Ok(());
+        }
+        for ino in inodes(self.tx, from, None)? {
+            let before = get(self.tx, ino)?;
+            let mut locks = before.clone();
+            for lock in locks.held.iter_mut().chain(&mut locks.waiting) {
+                if lock.owner.session == from && lock.is_for_command() {
+                    lock.owner.session = SessionId(self.index);
+                }
+            }
             self.put_locks(ino, &before, &locks)?;
         }
         Ok(())

@@ -163,6 +163,11 @@ impl Execution<'_, '_> {
         if all.iter().any(|(_, s)| s.node == node && s.nonce >= nonce) {
             return Ok(());
         }
+        for (id, old) in all {
+            if old.node == node {
+                self.pass_command_locks(id, &old, lease)?;
+            }
+        }
         self.end_sessions(node, release_now)?;
         let session = SessionRecord {
             node,

@@ -18,7 +18,7 @@
 //! dfsctl(8), the end of the mount or the expiry of the session's lease.
 
 use super::{Client, FsResult, Mounts};
-use crate::env::clock::Instant;
+use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
 use crate::session::locks::OnLoss;
@@ -28,6 +28,10 @@ use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::MutexGuard;
+
+/// How long a command waits for a mount that reconnects, and how often it checks.
+const RESUME_LIMIT: Duration = Duration::from_secs(5);
+const RESUME_POLL: Duration = Duration::from_millis(20);
 
 /// The callback that tells a client that a lock owner has lost its locks on an inode.  It returns
 /// whether the message was sent, so that an acknowledgement will follow.
@@ -45,6 +49,17 @@ pub(super) fn lost(client: Weak<Client>) -> OnLoss {
 }
 
 impl Mounts {
+    /// Waits until every mount shows what was written before the grant of a lock at `index`.
+    pub async fn show_grant(&self, index: u64) {
+        let _ = self.applied.clone().wait_for(|at| *at >= index).await;
+        // After a restart, a mount drops its caches only when it has resumed.
+        let since = Instant::now();
+        while !self.knows_open_files() && since.elapsed() < RESUME_LIMIT {
+            sleep(RESUME_POLL).await;
+        }
+        self.fence().await;
+    }
+
     /// Task: tells each fused of the renewals of the lease, which it must watch if raftd dies.
     pub(super) async fn announce_lease(self: Arc<Self>) {
         loop {

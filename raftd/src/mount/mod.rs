@@ -80,6 +80,7 @@ use crate::fs::{dirent, OpError};
 use crate::meta::View;
 use crate::raft::proposer::{ClientId, Proposer};
 use crate::raft::read_index::ReadIndex;
+use crate::session::commands::CommandLocks;
 use crate::session::delegation::Delegations;
 use crate::session::locks::Locks;
 use crate::session::staleness::{Staleness, Uncertain};
@@ -121,6 +122,7 @@ pub struct Mounts {
     pub store: Arc<Store>,
     pub proposer: Arc<Proposer>,
     pub locks: Arc<Locks>,
+    pub commands: Arc<CommandLocks>,
     pub read_barrier: ReadIndex,
     pub delegations: Arc<Delegations>,
     pub dirty: DirtyReads,
@@ -242,6 +244,7 @@ impl Mounts {
         Arc::new(Mounts {
             store: locks.store.clone(),
             proposer: locks.proposer.clone(),
+            commands: CommandLocks::new(locks.clone()),
             locks,
             read_barrier,
             delegations,
@@ -270,6 +273,7 @@ impl Mounts {
     pub fn start(self: &Arc<Self>) {
         spawn(self.clone().watch_quorum());
         spawn(self.clone().announce_lease());
+        spawn(self.commands.clone().expire());
         spawn(self.clone().watch_age());
         spawn(self.clone().watch_space());
         spawn(self.clone().release_orphans());

@@ -13,13 +13,15 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Opens this node's session, or resumes that of the previous raftd and releases what ended with
-//! that process: its delegation, and the locks, pins and staged files of its clients.
+//! that process: its delegation, and the locks, pins and staged files of its clients.  The locks
+//! of commands stay (session/commands.rs).
 
 use super::Mounts;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
-use crate::fs::{orphan, session};
+use crate::fs::{lock, orphan, session};
+use crate::meta::MetaResult;
 use crate::raft::proposer::journal::SavedSession;
 use crate::raft::proposer::NO_DEADLINE;
 use common::fs::SessionId;
@@ -33,27 +35,66 @@ const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 impl Mounts {
     /// Task: starts the proposer.  Sets `settled` once nothing of the previous raftd is pending.
     pub async fn start_session(self: Arc<Self>, settled: watch::Sender<bool>) {
-        let resumed = match self.proposer.journal().saved_session() {
-            Some(saved) => self.try_resume(saved).await.then_some(saved.id),
-            None => None,
-        };
+        let saved = self.proposer.journal().saved_session();
+        self.catch_up().await;
+        let resumed = saved.filter(|saved| self.try_resume(*saved));
+        if resumed.is_none() {
+            self.end_commands().await;
+        }
         spawn(self.proposer.clone().run());
-        if let Some(session) = resumed {
-            self.release_inherited(session).await;
+        if let Some(saved) = resumed {
+            self.release_inherited(saved.id).await;
         }
         self.inherit_losses();
+        if resumed.is_none() {
+            self.commands.inherit(self.wait_session().await).await;
+        }
         settled.send_replace(true);
     }
 
-    async fn try_resume(&self, saved: SavedSession) -> bool {
-        while self
-            .read_barrier
-            .wait(Instant::now() + BARRIER_TIMEOUT)
-            .await
-            .is_err()
-        {
+    /// Waits until this node has applied all that was committed before its start.
+    async fn catch_up(&self) {
+        loop {
+            let deadline = Instant::now() + BARRIER_TIMEOUT;
+            if let Ok(index) = self.read_barrier.index(deadline).await {
+                let _ = self.applied.clone().wait_for(|at| *at >= index).await;
+                return;
+            }
             sleep(BARRIER_PAUSE).await;
         }
+    }
+
+    /// Ends the commands whose locks the start of a new session would release.
+    async fn end_commands(&self) {
+        let (node, lease) = (self.read_barrier.peers().me.node, self.locks.lease.length());
+        let find = || -> MetaResult<_> {
+            let meta = self.store.meta().read();
+            for (id, old) in session::sessions(&meta)? {
+                if old.node == node && !lock::keeps_command_locks(&meta, &old, lease)? {
+                    return Ok(Some((id, old)));
+                }
+            }
+            Ok(None)
+        };
+        if let Some((id, old)) = find().unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
+            self.commands.end_all(id, &old).await;
+        }
+    }
+
+    async fn wait_session(&self) -> SessionId {
+        let mut applied = self.applied.clone();
+        loop {
+            if let Some(session) = self.proposer.session() {
+                return session;
+            }
+            if applied.changed().await.is_err() {
+                // raftd is exiting.
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    fn try_resume(&self, saved: SavedSession) -> bool {
         let record = session::session(&self.store.meta().read(), saved.id);
         self.proposer.resume_session(
             saved,
@@ -67,7 +108,7 @@ impl Mounts {
             .proposer
             .commit(Op::ReleaseDelegation { session }, NO_DEADLINE)
             .await;
-        self.locks.inherit(session).await;
+        self.commands.inherit(session).await;
         let orphans = orphan::list(&self.store.meta().read());
         for (ino, holders) in orphans.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
             if holders.contains(&session) {

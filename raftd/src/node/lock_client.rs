@@ -12,79 +12,121 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Serves dfsctl lock on its connection to the control socket.
+//! Serves dfsctl lock on its connection to the control socket (common/src/ctl/lock.rs).
 
 use super::control::{Control, CtlClient, Served};
 use super::status::SHOW_TIMEOUT;
 use super::Node;
-use crate::fs::op::LockRequest;
+use crate::env::clock::timeout;
+use crate::session::commands::{self, Claim};
+use common::ctl::lock::{LockAction, LockRep, LockReq};
 use common::ctl::{CtlRep, CtlReq, CtlResult};
 use common::fs::{FsError, ReqId};
-use common::lock::{LockKind, LockRange};
-use tokio::sync::mpsc::{self, UnboundedReceiver};
+use std::path::Path;
+use tokio::sync::oneshot;
 
 impl Control {
-    /// Serves dfsctl lock: an exclusive lock on the whole file, held or awaited until the client
-    /// disconnects.  The client is sent the lock's fencing number, and is told if the lock is lost.
-    pub(super) async fn serve_lock(&self, mut client: CtlClient, req: CtlReq) -> Served {
-        let CtlReq::Lock { path, pid, wait } = req else {
-            return Ok(());
-        };
+    /// Answers `first`, and each further lock request, until the client disconnects.
+    pub(super) async fn serve_lock(&self, mut client: CtlClient, first: CtlReq) -> Served {
         let Ok(_lock_slot) = self.lock_slots.clone().try_acquire_owned() else {
-            let full = CtlResult::Lock(FsError::NoLocks);
-            return client.send(vec![CtlRep::Result(full)]).await;
+            return client.send(vec![refusal(FsError::NoLocks)]).await;
         };
-        let (mounts, locks) = (&self.local.mounts, &self.local.mounts.locks);
-        let (tx, mut events) = mpsc::unbounded_channel();
-        let lost = tx.clone();
-        let locker = locks.register(Box::new(move |_, _| {
-            let _ = lost.send(CtlRep::LockLost);
-            false
-        }));
-        let report = |result: Result<u64, FsError>| match result {
-            Ok(fence) => CtlRep::Locked(fence),
-            Err(e) => CtlRep::Result(CtlResult::Lock(e)),
-        };
-        let answer = tx.clone();
-        let done = Box::new(move |_, result| drop(answer.send(report(result))));
-        let request = LockRequest {
-            owner: 0,
-            pid,
-            range: LockRange::WHOLE_AND_FLOCK,
-            kind: LockKind::Exclusive,
-        };
-        let caller = (locker, ReqId(0));
-        match self.local.resolve_current(&path, SHOW_TIMEOUT).await {
-            Ok(ino) => mounts.lock(caller, ino, request, wait, done).await,
-            Err(e) => done(0, Err(e)),
+        let (node, claim) = (&self.local, None);
+        let (mut lock, mut next) = (LockClient { node, claim }, Some(first));
+        while let Some(CtlReq::Lock(req)) = next {
+            let reply = tokio::select! {
+                biased;
+                reply = lock.answer(req) => reply,
+                // The client has closed the connection, or sent more.
+                next = client.next() => return next.map(drop),
+            };
+            client.send(vec![reply]).await?;
+            next = client.next().await?;
         }
-        let served = client.serve_events(&self.local, &mut events).await;
-        locks.unregister(locker);
-        served
+        Ok(())
     }
 }
 
-impl CtlClient {
-    /// Forwards the events of dfsctl lock until the lock fails or is lost, or the client closes.
-    async fn serve_events(
-        &mut self,
-        node: &Node,
-        events: &mut UnboundedReceiver<CtlRep>,
-    ) -> Served {
-        loop {
-            let rep = tokio::select! {
-                rep = events.recv() => rep,
-                next = self.next() => return next.map(drop),
-            };
-            let Some(rep) = rep else {
-                return Ok(());
-            };
-            if !matches!(rep, CtlRep::Locked(_)) {
-                return self.send(vec![rep]).await;
+fn refusal(error: FsError) -> CtlRep {
+    CtlRep::Result(CtlResult::Lock(error))
+}
+
+struct LockClient<'a> {
+    node: &'a Node,
+    claim: Option<Claim<'a>>,
+}
+
+impl LockClient<'_> {
+    async fn answer(&mut self, LockReq { key, action }: LockReq) -> CtlRep {
+        let commands = &self.node.mounts.commands;
+        match action {
+            LockAction::Acquire { path, pid, wait } => self
+                .acquire(key, &path, pid, wait)
+                .await
+                .unwrap_or_else(|e| {
+                    self.claim = None;
+                    refusal(e)
+                }),
+            LockAction::Renew { ino } => {
+                commands.wait_known().await;
+                self.claim = commands.claim(key);
+                let grace = commands.grace();
+                let valid = |left| CtlRep::Locked(LockRep::Valid { left, grace });
+                commands.renew(key, ino).map_or(CtlRep::LockLost, valid)
             }
-            // The command must see everything that the previous holder of the lock wrote.
-            node.mounts.fence().await;
-            self.send(vec![rep]).await?;
+            LockAction::Release => {
+                commands.wait_known().await;
+                commands.release(key);
+                CtlRep::Locked(LockRep::Released)
+            }
+        }
+    }
+
+    /// Waits for the lock, in the place that the key has in the queue of the previous raftd if any.
+    async fn acquire(
+        &mut self,
+        key: u64,
+        path: &Path,
+        pid: u32,
+        wait: bool,
+    ) -> Result<CtlRep, FsError> {
+        let (mounts, commands) = (&self.node.mounts, &self.node.mounts.commands);
+        let mut recovered = mounts.recovered.clone();
+        let is_ready = async { drop(recovered.wait_for(|is| *is).await) };
+        timeout(SHOW_TIMEOUT, is_ready)
+            .await
+            .or(Err(FsError::NoQuorum))?;
+        let (tx, ended) = oneshot::channel();
+        let done = Box::new(move |index, result| {
+            let _ = tx.send((index, result));
+        });
+        let ino = match commands.claim(key) {
+            Some(claim) => {
+                let claim = self.claim.insert(claim);
+                let Some(ino) = claim.inherited else {
+                    return Ok(CtlRep::LockLost);
+                };
+                commands.resume_wait(claim, ino, done);
+                ino
+            }
+            None => {
+                let ino = self.node.resolve_current(path, SHOW_TIMEOUT).await?;
+                let caller = (self.claim.insert(commands.register(key)).locker, ReqId(0));
+                let request = commands::request(key, pid);
+                mounts.lock(caller, ino, request, wait, done).await;
+                ino
+            }
+        };
+        match ended.await.or(Err(FsError::Io))? {
+            (_, Ok(fence)) => {
+                mounts.show_grant(fence).await;
+                Ok(CtlRep::Locked(LockRep::Granted { fence, ino }))
+            }
+            // Otherwise this is dfsctl cancel: a log entry that came while the lease was valid.
+            (index, Err(FsError::Io)) if index == 0 || !mounts.locks.lease.is_valid() => {
+                Ok(CtlRep::LockLost)
+            }
+            (_, Err(e)) => Err(e),
         }
     }
 }

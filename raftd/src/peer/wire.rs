@@ -31,7 +31,8 @@
 //!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
 //!          tokens, transactions, AwaitUnlocks, groups of operations, certificates,
 //!          read leases that a follower's own operations do not revoke, Commit
-//!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots
+//!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
+//!          the locks of commands pass to a node's next session
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.

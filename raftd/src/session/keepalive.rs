@@ -15,7 +15,9 @@
 //! Renews this node's leases, and tracks quorum and recovery.
 
 use super::delegation::Delegations;
-use super::lease::{Lease, SentAt, DELEGATION_LEASE, PROBE_GAP, PROBE_INTERVAL, PROBE_TIMEOUT};
+use super::lease::{
+    grace, Lease, SentAt, DELEGATION_LEASE, PROBE_GAP, PROBE_INTERVAL, PROBE_TIMEOUT,
+};
 use super::staleness::Staleness;
 use crate::env::clock::{boottime, tick, Instant};
 use crate::fs::capacity;
@@ -46,9 +48,12 @@ const ELECTION_GRACE: Duration = Duration::from_secs(8);
 
 // A delegation is renewed before half of its lease has passed.
 const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < DELEGATION_LEASE.as_millis());
-// Locks survive a change of leader: the old leader's lease, an election timeout of at most the same
-// length, a failed probe and a successful one.
-const _: () = assert!(2 * (LEASE.as_millis() + PROBE_GAP.as_millis()) < LOCK_LEASE_MIN.as_millis());
+// Locks and their commands survive a change of leader: the old leader's lease, an election timeout
+// of at most the same length, a failed probe and a successful one.
+const _: () = assert!(
+    2 * (LEASE.as_millis() + PROBE_GAP.as_millis()) + grace(LOCK_LEASE_MIN).as_millis()
+        < LOCK_LEASE_MIN.as_millis()
+);
 // A change of leader does not end the allowance for a slow apply.
 const _: () = assert!(2 * (LEASE.as_millis() + PROBE_GAP.as_millis()) < ELECTION_GRACE.as_millis());
 // That allowance does not delay the detection of a real loss of the quorum.

@@ -39,6 +39,11 @@ pub(super) fn now() -> Duration {
     boottime().unwrap_or(Duration::MAX)
 }
 
+/// How long before the end of a lease of this `length` a command under a lock gets SIGTERM.
+pub const fn grace(length: Duration) -> Duration {
+    Duration::from_millis(length.as_millis() as u64 / 4)
+}
+
 pub struct Lease {
     length: Duration,
     until: AtomicU64,
@@ -77,6 +82,10 @@ impl Lease {
     /// Waits for a renewal since the last call.  Only one task may call it.
     pub async fn renewed(&self) {
         self.renewed.notified().await;
+    }
+
+    pub fn length(&self) -> Duration {
+        self.length
     }
 
     /// The end of the lease, in milliseconds on the boot clock.

@@ -29,7 +29,7 @@
 use super::lease::Lease;
 use crate::env::clock::tick;
 use crate::env::task::spawn;
-use crate::fs::lock::{self, Lock, LockOwner};
+use crate::fs::lock::{self, Lock, LockOwner, LOCAL_IDS};
 use crate::fs::op::{LockRequest, Op};
 use crate::fs::{Change, Outcome, Reply};
 use crate::raft::proposer::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
@@ -47,13 +47,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the lease is checked.
-const TICK: Duration = Duration::from_millis(100);
+pub(super) const TICK: Duration = Duration::from_millis(100);
 
 // An expired lease is noticed within the leader's margin, which is at least a tenth of the lease.
 const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
-
-/// Set in the ID of each client that ends with this process.  Other IDs are keys of mounts.
-const LOCAL_IDS: u64 = 1 << 63;
 
 /// Called with the log index of the result, and the lock's fencing number or an error.
 pub type LockDone = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;
@@ -166,10 +163,7 @@ impl Locks {
         mount: u64,
         is_claimed: impl Fn(InodeNo, u64) -> bool,
     ) -> HashSet<(InodeNo, u64)> {
-        let is_resetting = {
-            let table = self.table.lock();
-            table.lost || table.resets > 0
-        };
+        let is_resetting = self.is_resetting();
         let mut all = self
             .proposer
             .session()
@@ -196,8 +190,41 @@ impl Locks {
         kept
     }
 
+    /// Whether a ResetLocks is about to release every lock of this session.
+    pub(super) fn is_resetting(&self) -> bool {
+        let table = self.table.lock();
+        table.lost || table.resets > 0
+    }
+
+    /// Calls `done` with the result of the request for a lock on `ino` that client `mount` sent to
+    /// the previous raftd.  The request keeps its place in the queue.
+    pub(super) fn resume_wait(&self, mount: u64, ino: InodeNo, done: LockDone) {
+        let find = || {
+            let mut all = self.of_session(self.proposer.session()?).into_iter();
+            let found = all.find(|(at, lock, _)| (*at, lock.owner.mount) == (ino, mount));
+            found.map(|(_, lock, is_held)| (lock.index, is_held))
+        };
+        let Some((ticket, _)) = find() else {
+            return done(0, Err(FsError::Io));
+        };
+        let id = {
+            let mut table = self.table.lock();
+            let id = table.add(mount, ReqId(0), done);
+            table.tickets.insert(ticket, id);
+            id
+        };
+        // Look again, because the wait may have ended before its ticket was known.
+        let (index, result) = match find().filter(|_| !self.is_resetting()) {
+            Some((_, false)) => return,
+            Some((fence, true)) => (fence, Ok(fence)),
+            None => (0, Err(FsError::Io)),
+        };
+        self.table.lock().tickets.remove(&ticket);
+        self.finish(id, index, result);
+    }
+
     /// The session's locks, each with its inode and whether it is held rather than awaited.
-    fn of_session(&self, session: SessionId) -> Vec<(InodeNo, Lock, bool)> {
+    pub(super) fn of_session(&self, session: SessionId) -> Vec<(InodeNo, Lock, bool)> {
         let all = lock::list(&self.store.meta().read())
             .unwrap_or_else(|e| self.store.exit_on_error(e, "store"));
         let mut found = Vec::new();
@@ -277,15 +304,7 @@ impl Locks {
             return done(0, Err(FsError::Io));
         };
         entry.used.store(true, Ordering::Relaxed);
-        table.last += 1;
-        let id = table.last;
-        let waiter = LockWaiter {
-            mount,
-            req,
-            cancelled: false,
-            done,
-        };
-        table.requests.insert(id, waiter);
+        let id = table.add(mount, req, done);
         let locks = self.clone();
         let resolved = move |index, outcome| locks.resolved(id, index, outcome);
         let op = Op::Lock {
@@ -523,6 +542,19 @@ impl Locks {
 }
 
 impl LockTable {
+    /// Records a request, and returns its key in `requests`.
+    fn add(&mut self, mount: u64, req: ReqId, done: LockDone) -> u64 {
+        self.last += 1;
+        let waiter = LockWaiter {
+            mount,
+            req,
+            cancelled: false,
+            done,
+        };
+        self.requests.insert(self.last, waiter);
+        self.last
+    }
+
     fn drain(&mut self, which: impl Fn(&LockWaiter) -> bool) -> Vec<LockWaiter> {
         let gone = self.requests.extract_if(|_, waiter| which(waiter));
         let gone = gone.map(|(_, waiter)| waiter).collect();

@@ -21,10 +21,12 @@
 //! lease, keepalive  the holder's side of the leases, and the task that renews them
 //! expiry            the leader's side: takes away what an unresponsive node holds
 //! locks             this node's lock requests
+//! commands          keeps the lock of a command until that has ended
 //! delegation        acquires, returns and recalls write delegations
 //! staleness         how old the local state may be, for `dirty` mounts
 //! ```
 
+pub mod commands;
 pub mod delegation;
 pub mod expiry;
 pub mod keepalive;

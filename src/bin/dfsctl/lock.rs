@@ -13,51 +13,50 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! dfsctl lock: runs a command while raftd holds a cluster-wide lock on a file for it.
-//! The lock is released when the connection closes.
+//!
+//! The command has ended before anyone else gets the lock.  dfsctl may be stopped or killed at any
+//! time, so a second process, the guard, holds the lock.
+//!
+//! ```text
+//! dfsctl ---- guard ---- raftd
+//!   |           |
+//! command    sentinel
+//! ```
+//!
+//! | module     | job                                                        |
+//! | ---------- | ---------------------------------------------------------- |
+//! | `command`  | in dfsctl: starts the command and forwards signals         |
+//! | `terminal` | in dfsctl: the command's process group, and job control    |
+//! | `guard`    | in the guard: ends the command before the lock ends        |
+//! | `link`     | in the guard: acquires and renews the lock across restarts |
+//! | `channel`  | what the two processes tell each other                     |
+//! | `exit`     | the exit codes                                             |
 
-use crate::client::{self, restrict, Connection, Reply};
+mod channel;
+mod command;
+mod exit;
+mod guard;
+mod link;
+mod terminal;
+
+use crate::client::{self, restrict, Reply};
 use crate::parser::normalize;
-use common::ctl::{CtlMount, CtlRep, CtlReq, CtlResult};
-use common::fs::FsError;
+use command::Runner;
+use common::ctl::lock::LockAction;
+use common::ctl::{CtlMount, CtlReq, CtlResult};
 use common::getopt::getopt;
-use common::imsg::{ImsgError, ReadStatus};
-use common::log::reason;
-use common::proc::{self, Pid};
-use common::sys::poll::{self, PollFd, PollFlags};
-use common::sys::signal::Signal::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGTERM};
-use common::sys::signal::{Signal, Signals};
-use common::{log_warn, log_warnx};
+use common::log_warnx;
+use common::sys::process::job;
+use common::sys::signal::{self, Signal};
+use exit::{fail, refusal, Failure, EX_NOINPUT, EX_OSERR, EX_UNAVAILABLE, EX_USAGE};
+use guard::Guard;
+use link::Link;
 use std::ffi::OsString;
-use std::fmt::Display;
-use std::io::IsTerminal;
-use std::os::fd::AsFd;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, ExitStatus};
-use std::time::{Duration, Instant};
-
-/// Exit codes, from sysexits(3).
-const EX_USAGE: u8 = 64;
-const EX_NOINPUT: u8 = 66;
-const EX_UNAVAILABLE: u8 = 69;
-const EX_SOFTWARE: u8 = 70;
-const EX_OSERR: u8 = 71;
-const EX_TEMPFAIL: u8 = 75;
-const EX_NOPERM: u8 = 77;
-
-/// With -w 0, no reply within this time is taken to mean that there is no quorum.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The environment variable that passes the fencing token to the command.
-const FENCE: &str = "DFSD_LOCK_FENCE";
-
-/// An exit code and its error message.
-type Failure = (u8, String);
-
-/// Returns a function that turns an error into the exit code `code` and a message about `object`.
-fn fail<E: Display>(code: u8, object: impl Display) -> impl FnOnce(E) -> Failure {
-    move |e| (code, format!("{object}: {}", reason(&e)))
-}
+use std::process::ExitCode;
+use std::time::Duration;
+use terminal::Group;
 
 /// dfsctl lock [-w seconds] path command [argument ...]
 #[derive(Debug, PartialEq, Eq)]
@@ -110,166 +109,45 @@ fn target(typed: PathBuf, resolved: Option<PathBuf>, mounts: &[CtlMount]) -> Pat
     resolved.filter(is_below).unwrap_or(typed)
 }
 
-/// The exit code for a lock that was not granted.
-fn exit_code(result: CtlResult) -> u8 {
-    match result {
-        CtlResult::Permission => EX_NOPERM,
-        CtlResult::Lock(FsError::WouldBlock) => EX_TEMPFAIL,
-        CtlResult::Lock(FsError::NotFound | FsError::NotDir | FsError::NameTooLong) => EX_NOINPUT,
-        _ => EX_UNAVAILABLE,
-    }
-}
-
 impl Lock {
-    /// Acquires the lock and runs the command.  Returns the command's exit status.
+    /// Acquires the lock and runs the command.  Returns twice, in the guard and then in dfsctl,
+    /// each time with the exit code.
     fn run(&self, socket: &Path) -> Result<u8, Failure> {
-        let (name, socket_name) = (self.path.display(), socket.display());
+        let (name, socket_name) = (self.path.display().to_string(), socket.display());
         let mut connection = client::connect(socket)
             .map_err(fail(EX_UNAVAILABLE, format!("connect: {socket_name}")))?;
         let path = normalize(&self.path).map_err(fail(EX_NOINPUT, &name))?;
         let resolved = resolve(&path);
-        restrict("stdio proc exec");
-        let fence = self
-            .acquire(&mut connection, path, resolved)
-            .map_err(fail(EX_UNAVAILABLE, socket_name))?
-            .map_err(|result| fail(exit_code(result), &name)(result))?;
-        let signals = [SIGCHLD, SIGHUP, SIGINT, SIGTERM];
-        let mut signals = Signals::new(&signals).map_err(fail(EX_OSERR, "signals"))?;
-        let program = self.command.first().cloned().unwrap_or_default();
-        let mut running =
-            Running::start(&self.command, fence).map_err(fail(EX_OSERR, program.display()))?;
-        running.wait(&mut signals, &mut connection, &self.path)
-    }
-
-    /// Waits up to the -w limit for the lock.  Returns the fencing token, or the refusal.
-    fn acquire(
-        &self,
-        connection: &mut Connection,
-        typed: PathBuf,
-        resolved: Option<PathBuf>,
-    ) -> Result<Result<u64, CtlResult>, ImsgError> {
-        let mounts = match client::request(connection, &CtlReq::ShowMounts, |_| ())? {
+        restrict("stdio unix proc exec tty");
+        let reply = client::request(&mut connection, &CtlReq::ShowMounts, |_| ());
+        let mounts = match reply.map_err(fail(EX_UNAVAILABLE, socket_name))? {
             Reply::Records(records) => records.mounts,
-            Reply::Result(result) => return Ok(Err(result)),
-            _ => return Ok(Err(CtlResult::Failed)),
+            Reply::Result(result) => return Err(refusal(name, result)),
+            _ => return Err(refusal(name, CtlResult::Failed)),
         };
-        let path = target(typed, resolved, &mounts).into();
-        let pid = std::process::id();
-        let wait = self.wait != Some(Duration::ZERO);
-        connection.compose(&CtlReq::Lock { path, pid, wait }, 0, None, &[])?;
-        connection.flush_blocking()?;
-        let (limit, timeout_error) = match wait {
-            true => (self.wait, FsError::WouldBlock),
-            false => (Some(REPLY_TIMEOUT), FsError::NoQuorum),
+        let request = LockAction::Acquire {
+            path: target(path, resolved, &mounts).into(),
+            pid: std::process::id(),
+            wait: self.wait != Some(Duration::ZERO),
         };
-        let until = limit.map(|limit| Instant::now() + limit);
-        loop {
-            if let Some(imsg) = connection.get()? {
-                return Ok(match imsg.msg {
-                    CtlRep::Locked(fence) => Ok(fence),
-                    CtlRep::Result(result) => Err(result),
-                    _ => Err(CtlResult::Failed),
-                });
+        let link = Link::new(socket.into(), connection);
+        let group = Group::choose().map_err(fail(EX_OSERR, "terminal"))?;
+        let (to_guard, to_dfsctl) = UnixStream::pair().map_err(fail(EX_OSERR, "socketpair"))?;
+        // If the caller ignores SIGCHLD, the guard's exit status would be discarded.
+        signal::default(Signal::SIGCHLD).map_err(fail(EX_OSERR, "signals"))?;
+        match job::fork_session().map_err(fail(EX_OSERR, "fork"))? {
+            Some(guard) => {
+                drop((link, to_dfsctl));
+                restrict("stdio proc exec tty");
+                Runner::new(group, guard, to_guard).run(&name, &self.command)
             }
-            let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-            if !connection.wait_readable(left)? {
-                return Ok(Err(CtlResult::Lock(timeout_error)));
-            }
-            if connection.read()? == ReadStatus::Closed {
-                return Ok(Err(CtlResult::Failed));
-            }
-        }
-    }
-}
-
-/// The command while it runs.
-struct Running {
-    child: Child,
-    /// The command has its own process group, so that signals reach its children too.  Not
-    /// at a terminal, where it would be a background job and stop when it reads.
-    has_own_group: bool,
-    lock_lost: bool,
-}
-
-impl Running {
-    /// Spawns the command with the lock's fencing token in its environment.
-    fn start(words: &[OsString], fence: u64) -> std::io::Result<Running> {
-        let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
-        let has_own_group = !(stdin.is_terminal() || stdout.is_terminal() || stderr.is_terminal());
-        let (name, args) = words.split_first().ok_or(std::io::ErrorKind::NotFound)?;
-        let mut command = Command::new(name);
-        command.args(args).env(FENCE, fence.to_string());
-        if has_own_group {
-            command.process_group(0);
-        }
-        Ok(Running {
-            child: command.spawn()?,
-            has_own_group,
-            lock_lost: false,
-        })
-    }
-
-    fn signal(&self, signal: Signal) {
-        let pid = self.child.id() as i32;
-        let to = if self.has_own_group { -pid } else { pid };
-        // SIGCONT lets a stopped process act on the signal.  The process may have exited.
-        for signal in [signal, SIGCONT] {
-            let _ = proc::kill(Pid::from_raw(to), signal);
-        }
-    }
-
-    /// Waits for the command, forwarding signals.  Terminates it if the lock is lost.
-    fn wait(
-        &mut self,
-        signals: &mut Signals,
-        connection: &mut Connection,
-        path: &Path,
-    ) -> Result<u8, Failure> {
-        loop {
-            if let Some(status) = self.child.try_wait().map_err(fail(EX_OSERR, "wait"))? {
-                return Ok(self.exit_code(status));
-            }
-            if !self.lock_lost && is_lost(connection) {
-                self.lock_lost = true;
-                log_warnx!("dfsctl: {}: lock lost", path.display());
-                self.signal(SIGTERM);
-            }
-            let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
-            if !self.lock_lost {
-                fds.push(PollFd::new(connection.as_fd(), PollFlags::POLLIN));
-            }
-            if let Err(e) = poll::poll(&mut fds, None) {
-                log_warn!(e, "dfsctl: poll");
-            }
-            drop(fds);
-            for signal in signals.take() {
-                match signal {
-                    SIGCHLD => {}
-                    // The terminal has already sent it to the command.
-                    SIGINT if !self.has_own_group => {}
-                    signal => self.signal(signal),
-                }
+            None => {
+                drop(to_guard);
+                restrict("stdio unix proc exec");
+                Guard::run(name, (link, request), to_dfsctl, group.is_own(), self.wait)
             }
         }
     }
-
-    fn exit_code(&self, status: ExitStatus) -> u8 {
-        if self.lock_lost {
-            return EX_SOFTWARE;
-        }
-        let code = status.code().or(status.signal().map(|signal| 128 + signal));
-        code.map_or(EX_SOFTWARE, |code| code as u8)
-    }
-}
-
-/// Once the lock is granted, any further message from raftd, or a disconnect, means loss.
-fn is_lost(connection: &mut Connection) -> bool {
-    let has_message = |connection: &mut Connection| !matches!(connection.get(), Ok(None));
-    has_message(connection)
-        || match connection.read() {
-            Ok(ReadStatus::Closed) | Err(_) => true,
-            Ok(_) => has_message(connection),
-        }
 }
 
 #[cfg(test)]

@@ -124,8 +124,8 @@ fn main() -> ExitCode {
     // The backup commands restrict themselves: no promise allows chroot(2) or a set-ID mode.
     if !matches!(command, Command::Backup(..)) && directory.is_none() {
         // rpath: resolving relative paths.  unix: the control socket.
-        // proc, exec: the command of dfsctl lock.  getpw, sendfd: the file commands.
-        restrict("stdio rpath getpw unix sendfd proc exec");
+        // proc, exec, tty: the command of dfsctl lock.  getpw, sendfd: the file commands.
+        restrict("stdio rpath getpw unix sendfd proc exec tty");
     }
     let req = match (command, directory) {
         (Command::Help(topic), _) => return help(&topic),

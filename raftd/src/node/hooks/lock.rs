@@ -17,11 +17,11 @@
 use super::Hook;
 use crate::env::clock::tick;
 use crate::env::task::spawn_blocking;
-use crate::fs::op::LockRequest;
 use crate::node::Node;
+use crate::session::{commands, lease};
 use common::ctl::hook::HookState;
 use common::fs::{InodeNo, ReqId};
-use common::lock::{LockKind, LockRange};
+use common::hook::RaftdToHook;
 use common::log_warnx;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,6 +30,9 @@ use tokio::sync::{oneshot, Notify};
 
 /// How often the path of the lock is resolved, on a tick at which the node wakes anyway.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The command is killed this long before the lease ends, which can release the lock at once.
+const KILL_MARGIN: Duration = Duration::from_millis(250);
 
 /// A held or requested lock.  Dropping it releases the lock.
 pub struct HookLock<'a> {
@@ -77,12 +80,7 @@ impl<'a> HookLock<'a> {
             expired,
             fence: 0,
         };
-        let request = LockRequest {
-            owner: 0,
-            pid,
-            range: LockRange::WHOLE_AND_FLOCK,
-            kind: LockKind::Exclusive,
-        };
+        let request = commands::request(commands::HOOK_OWNER, pid);
         let (tx, granted) = oneshot::channel();
         let done = Box::new(move |_, result| {
             let _ = tx.send(result);
@@ -108,6 +106,16 @@ impl<'a> HookLock<'a> {
 
     fn has_lease(&self) -> bool {
         self.node.mounts.locks.lease.is_valid()
+    }
+
+    /// The message by which the hook process ends the command in time, even if raftd hangs.
+    pub fn deadline(&self) -> RaftdToHook {
+        let lease = &self.node.mounts.locks.lease;
+        let until = Duration::from_millis(lease.until());
+        RaftdToHook::Deadline {
+            terminate_at: until.saturating_sub(lease::grace(lease.length())),
+            kill_at: until.saturating_sub(KILL_MARGIN),
+        }
     }
 
     /// Returns when the lock is lost.  The end of the lease is noticed even if the metadata stalls.

@@ -16,7 +16,7 @@
 
 use super::lock::HookLock;
 use super::{follow, Hook};
-use crate::env::clock::{sleep_until, timeout_at, Instant};
+use crate::env::clock::{sleep_until, tick, timeout_at, Instant};
 use crate::env::net::{read_ready, readiness};
 use crate::node::Node;
 use crate::util::invalid;
@@ -45,6 +45,8 @@ const FLUSH_LIMIT: Duration = Duration::from_secs(1);
 /// A hook is stuck if its run has not ended this long after its timeout or cancellation.  That
 /// includes the time from SIGTERM to SIGKILL.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
+/// How often a command under a lock gets a new deadline.
+const RENEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An error means that the hook process is gone or misbehaves.
 type Served<T> = Result<T, ImsgError>;
@@ -55,12 +57,30 @@ struct Channel {
 }
 
 impl Channel {
-    /// Never blocks: at most two small messages are unread at any time.
+    /// Never blocks.  Only deadlines can fill the socket, and `renew` then sends the rest.
     fn send(&mut self, msg: &RaftdToHook) -> Served<()> {
         self.imsgbuf.compose(msg, 0, None, &[])?;
+        Ok(self.imsgbuf.write().map(drop)?)
+    }
+
+    /// Sends the deadline of `lock`, unless the process is stopped and has not read earlier ones.
+    fn renew(&mut self, lock: &HookLock<'_>) -> Served<()> {
         match self.imsgbuf.write()? {
-            true => Ok(()),
-            false => Err(invalid("does not read").into()),
+            true => self.send(&lock.deadline()),
+            false => Ok(()),
+        }
+    }
+
+    /// Like `result`, and meanwhile renews the deadline of a command under `lock`.
+    async fn result_under(&mut self, lock: Option<&HookLock<'_>>) -> Served<HookResult> {
+        let Some(lock) = lock else {
+            return self.result().await;
+        };
+        loop {
+            tokio::select! {
+                result = self.result() => return result,
+                () = tick(RENEW_INTERVAL) => self.renew(lock)?,
+            }
         }
     }
 
@@ -176,15 +196,20 @@ impl<'a> Runner<'a> {
 
     /// Waits for the end of a run that is terminated at `deadline`.  A stuck run keeps its lock,
     /// because the command may still be running.
-    async fn wait_result(&mut self, deadline: Instant) -> Served<HookResult> {
-        if let Ok(result) = timeout_at(deadline + STUCK_AFTER, self.channel.result()).await {
+    async fn wait_result(
+        &mut self,
+        deadline: Instant,
+        lock: Option<&HookLock<'_>>,
+    ) -> Served<HookResult> {
+        let result = self.channel.result_under(lock);
+        if let Ok(result) = timeout_at(deadline + STUCK_AFTER, result).await {
             return result;
         }
         if self.hook.set_state(HookState::Stuck) != HookState::Stuck {
             let name = &self.hook.rule.name;
             log_warnx!("hook {name}: stuck: kill its command, or continue its hook process");
         }
-        self.channel.result().await
+        self.channel.result_under(lock).await
     }
 
     /// Runs the hook for the present state and for each later one.  Returns when `lock` is lost and
@@ -220,13 +245,17 @@ impl<'a> Runner<'a> {
             hook.may_lack_mount.store(true, Ordering::SeqCst);
             let lacked_mount = follow::lacks_mount(node);
             hook.set_state(HookState::Running);
+            if let Some(lock) = lock {
+                self.channel.send(&lock.deadline())?;
+            }
             self.channel.send(&RaftdToHook::Run(vars))?;
             let deadline = Instant::now() + hook.timeout;
             let result = tokio::select! {
-                result = self.wait_result(deadline) => result?,
+                result = self.wait_result(deadline, lock) => result?,
                 () = &mut lost => {
                     self.channel.send(&RaftdToHook::Cancel)?;
-                    hook.record(self.wait_result(deadline.min(Instant::now())).await?);
+                    let deadline = deadline.min(Instant::now());
+                    hook.record(self.wait_result(deadline, lock).await?);
                     return Ok(());
                 }
             };

@@ -28,9 +28,14 @@ impl Control {
         let socket = host.control().or(Err(Error::NotExecuted))?;
         let mut channel = Imsgbuf::new(socket, CTL_FRAME_MAX);
         channel.allow_fdpass();
-        channel.compose(request, 0, fd, &[]).expect("compose");
-        channel.flush_blocking().or(Err(Error::NotExecuted))?;
-        Ok(Control(channel))
+        let mut control = Control(channel);
+        control.send_more(request, fd)?;
+        Ok(control)
+    }
+
+    pub fn send_more(&mut self, request: &CtlReq, fd: Option<OwnedFd>) -> Result {
+        self.0.compose(request, 0, fd, &[]).expect("compose");
+        self.0.flush_blocking().or(Err(Error::NotExecuted))
     }
 
     /// The next reply; None if raftd is silent for `limit`, and an error if it has disconnected.

@@ -27,19 +27,18 @@ use crate::client::control::Control;
 use crate::client::{Error, Result};
 use crate::random::{chance, millis};
 use crate::report::count;
+use common::ctl::lock::{LockAction, LockRep, LockReq};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{FsError, InodeNo};
 use common::lock::LockKind;
 use common::msg::{FsOp, FsRep};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub const PATH: &str = "/lock";
 /// A holder checks its lock this many times.
 const CHECKS: u32 = 8;
 const WAIT_TICK: Duration = Duration::from_millis(500);
-/// No lease expires during a silence this short.
-const SHORT_SILENCE: Duration = Duration::from_secs(4);
 
 impl Caller<'_> {
     /// Competes for the lock in a random way, and holds it for `time`.
@@ -177,27 +176,33 @@ impl Caller<'_> {
         reply.ok().map(|_| size + 1)
     }
 
-    /// dfsctl is not told of the lease, so the caller's mount shows whether it may have expired.
+    /// Locks like dfsctl, and holds the lock while raftd promises that it lasts.
     fn lock_by_dfsctl(&self, wait: Option<Duration>, time: Duration) -> Result {
-        let (mount, start) = (&self.client, now());
-        let request = CtlReq::Lock {
+        let mount = &self.client;
+        let action = LockAction::Acquire {
             path: PATH.into(),
             pid: 1,
             wait: wait.is_some(),
         };
+        let key = crate::random::next();
+        let request = CtlReq::Lock(LockReq { key, action });
         let mut control = Control::send(&mount.host, &request, None)?;
         let limit = wait.unwrap_or(mount.conf.timeout);
         let reply = self.wait_for(limit, |tick| control.receive(tick).transpose());
-        if let Some(CtlRep::Locked(token)) = reply.transpose()? {
+        if let Some(CtlRep::Locked(LockRep::Granted { fence: token, ino })) = reply.transpose()? {
             count("op: dfsctl lock");
+            let mut ask = |action| {
+                control.send_more(&CtlReq::Lock(LockReq { key, action }), None)?;
+                control.receive(WAIT_TICK)
+            };
             self.hold((LockKind::Exclusive, Some(token)), time, || {
-                let has_lease =
-                    mount.has_lease() && mount.longest_silence(start.time) < SHORT_SILENCE;
-                match control.receive(Duration::ZERO)? {
-                    Some(_) => Err(Error::NotExecuted),
-                    None => Ok(has_lease),
+                let sent = Instant::now();
+                match ask(LockAction::Renew { ino })? {
+                    Some(CtlRep::Locked(LockRep::Valid { left, .. })) => Ok(sent.elapsed() < left),
+                    _ => Err(Error::NotExecuted),
                 }
             });
+            ask(LockAction::Release)?;
         }
         Ok(())
     }

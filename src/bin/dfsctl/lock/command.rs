@@ -1,0 +1,169 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The work of the original dfsctl process: starts the command, forwards signals, and waits for it.
+
+use super::channel::{receive, Processes, Rest};
+use super::exit::{fail, Failure, EX_OSERR, EX_SOFTWARE};
+use super::guard::STOP_LIMIT;
+use super::terminal::Group;
+use common::proc::{self, Pid};
+use common::sys::poll::{self, PollFlags};
+use common::sys::process::job;
+use common::sys::signal::Signal::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGTERM};
+use common::sys::signal::{Signal, Signals};
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::net::Shutdown;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, ExitStatus};
+use std::time::{Duration, Instant};
+
+/// The environment variable that passes the fencing token to the command.
+const FENCE: &str = "DFSD_LOCK_FENCE";
+/// How often a job checks for the terminal: a shell brings it to the foreground without a signal.
+const TERMINAL_POLL: Duration = Duration::from_millis(200);
+
+pub struct Runner {
+    group: Group,
+    guard: Pid,
+    guard_status: Option<ExitStatus>,
+    socket: UnixStream,
+    /// The last signal for the command, and when it came.
+    signalled: Option<(Signal, Instant)>,
+}
+
+impl Runner {
+    pub fn new(group: Group, guard: Pid, socket: UnixStream) -> Runner {
+        Runner {
+            group,
+            guard,
+            guard_status: None,
+            socket,
+            signalled: None,
+        }
+    }
+
+    /// Runs the command once the guard has the lock on `name`.  Returns after the release.
+    pub fn run(mut self, name: &str, words: &[OsString]) -> Result<u8, Failure> {
+        // Until the lock is granted, signals have their default action.
+        let fence = receive(&self.socket).map(u64::from_ne_bytes);
+        let signals = Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]);
+        let mut signals = signals.map_err(fail(EX_OSERR, "signals"))?;
+        let result = fence.map(|fence| self.run_command(words, fence, &mut signals));
+        let _ = self.socket.shutdown(Shutdown::Write);
+        while !self.has_guard_ended().map_err(fail(EX_OSERR, "wait"))? {
+            wait(&mut signals, None).map_err(fail(EX_OSERR, "poll"))?;
+        }
+        match (self.guard_status.and_then(|status| status.code()), result) {
+            (Some(0), Some(result)) => result,
+            // The guard has printed the reason.
+            (Some(code @ 1..), _) => Ok(code as u8),
+            _ => Err((EX_SOFTWARE, format!("{name}: lock lost: guard was killed"))),
+        }
+    }
+
+    fn run_command(
+        &mut self,
+        words: &[OsString],
+        fence: u64,
+        signals: &mut Signals,
+    ) -> Result<u8, Failure> {
+        let program = words.first().cloned().unwrap_or_default();
+        let started = self.start(words, fence);
+        let pid = started.map_err(fail(EX_OSERR, program.display()))?;
+        let status = self.supervise(pid, signals);
+        if let Some(terminal) = self.group.terminal() {
+            terminal.take_from(pid);
+        }
+        let status = status.map_err(fail(EX_OSERR, "wait"))?;
+        // After a loss of the lock, the guard may be gone.
+        let _ = self.socket.write_all(&[self.rest(status) as u8]);
+        let code = status.code().or(status.signal().map(|signal| 128 + signal));
+        Ok(code.map_or(EX_SOFTWARE, |code| code as u8))
+    }
+
+    fn start(&self, words: &[OsString], fence: u64) -> io::Result<Pid> {
+        let (name, args) = words.split_first().ok_or(io::ErrorKind::NotFound)?;
+        let mut command = Command::new(name);
+        command.args(args).env(FENCE, fence.to_string());
+        if self.group.is_own() {
+            command.process_group(0);
+        }
+        let terminal = self.group.terminal().and_then(|it| it.for_command());
+        job::spawn_supervised(command, self.socket.try_clone()?, terminal)
+    }
+
+    /// Waits for the end of the command's first process, `pid`.
+    fn supervise(&mut self, pid: Pid, signals: &mut Signals) -> io::Result<ExitStatus> {
+        let processes = Processes::new(pid, self.group.is_own());
+        loop {
+            // The sentinel does this too, unless it was killed with the guard.
+            if self.has_guard_ended()? {
+                processes.signal(SIGKILL);
+            }
+            let status = job::try_wait(pid)?;
+            let stop = status.and_then(|status| status.stopped_signal());
+            match (status, stop, self.group.terminal()) {
+                (Some(status), None, _) => return Ok(status),
+                (_, Some(signal), Some(terminal)) => terminal.follow_stop(pid, signal),
+                (_, None, Some(terminal)) => terminal.pass_to(pid),
+                (_, _, None) => {}
+            }
+            for signal in wait(signals, self.group.terminal().map(|_| TERMINAL_POLL))? {
+                if signal == SIGCHLD {
+                    continue;
+                }
+                self.signalled = Some((signal, Instant::now()));
+                // In a shared group, the terminal has already sent SIGINT to the command.
+                if signal != SIGINT || self.group.is_own() {
+                    processes.signal(signal);
+                }
+            }
+        }
+    }
+
+    /// Also continues a stopped guard, which could not end the command in time.
+    fn has_guard_ended(&mut self) -> io::Result<bool> {
+        if self.guard_status.is_none() {
+            match job::try_wait(self.guard)? {
+                Some(status) if status.stopped_signal().is_some() => {
+                    proc::kill(self.guard, SIGCONT)?
+                }
+                status => self.guard_status = status,
+            }
+        }
+        Ok(self.guard_status.is_some())
+    }
+
+    /// A shell that a signal ends does not wait for its children, which still do the command's work.
+    fn rest(&self, status: ExitStatus) -> Rest {
+        match self.signalled {
+            _ if !self.group.is_own() => Rest::Leave,
+            Some((SIGTERM, _)) => Rest::Await,
+            // SIGHUP may have been a request to reload.
+            Some((signal, at)) if signal != SIGHUP || at.elapsed() < STOP_LIMIT => Rest::Terminate,
+            _ if status.signal().is_some() => Rest::Terminate,
+            _ => Rest::Leave,
+        }
+    }
+}
+
+/// Waits up to `limit` for signals.
+fn wait(signals: &mut Signals, limit: Option<Duration>) -> io::Result<Vec<Signal>> {
+    poll::wait(signals.as_fd(), PollFlags::POLLIN, limit)?;
+    Ok(signals.take())
+}

@@ -1,0 +1,215 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The guard's side of the protocol with raftd (common/src/ctl/lock.rs).  Every call here may block
+//! for ever, so it has its own thread.  A request is repeated until some raftd answers it.
+
+use crate::client::Connection;
+use common::ctl::lock::{LockAction, LockRep, LockReq, FIRST_VERSION};
+use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
+use common::fs::{FsError, InodeNo};
+use common::imsg::{ImsgError, IMSG_VERSION};
+use common::log_warnx;
+use common::sys::poll::boottime;
+use common::sys::random::random_u64;
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::thread::sleep;
+use std::time::Duration;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// After this many failed attempts in a row, dfsd is not just restarting.
+const WARN_AFTER: u32 = 150;
+/// The lock is renewed this many times within the grace time.
+const RENEWALS: u32 = 10;
+
+/// How long the lock is certain to last, on the boot clock.
+#[derive(Clone, Copy, Default)]
+pub struct Deadline {
+    pub terminate_at: Duration,
+    pub kill_at: Duration,
+}
+
+pub enum LinkEvent {
+    /// The command may start, with this fencing token.
+    Granted(u64, Deadline),
+    Refused(CtlResult),
+    Renewed(Deadline),
+    /// There will be no further renewal.
+    Lost,
+    Released,
+}
+
+pub struct Link {
+    socket: PathBuf,
+    connection: Option<Connection>,
+    /// The protocol version of the last raftd.
+    version: u32,
+    key: u64,
+    /// A wait has been interrupted, so the lack of a quorum no longer ends it.
+    is_resumed: bool,
+}
+
+/// The running raftd is of a release that frees the lock when it starts.
+struct Downgraded;
+
+/// The boot clock, which keeps running during a suspend.  If it fails, every deadline has passed.
+pub fn now() -> Duration {
+    boottime().unwrap_or(Duration::MAX)
+}
+
+impl Link {
+    pub fn new(socket: PathBuf, connection: Connection) -> Link {
+        Link {
+            socket,
+            connection: Some(connection),
+            version: IMSG_VERSION,
+            key: 0,
+            is_resumed: false,
+        }
+    }
+
+    /// Acquires the lock with `request`, and renews it until the sender of `release` is dropped.
+    pub fn run(mut self, request: &LockAction, release: &Receiver<()>, report: impl Fn(LinkEvent)) {
+        let (fence, ino, mut deadline) = match self.acquire(request) {
+            Ok(granted) => granted,
+            Err(result) => return report(LinkEvent::Refused(result)),
+        };
+        report(LinkEvent::Granted(fence, deadline));
+        let pause = deadline.kill_at.saturating_sub(deadline.terminate_at) / RENEWALS;
+        while release.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            match self.renew(ino) {
+                Ok(Some(renewed)) => deadline = renewed,
+                Ok(None) => {
+                    report(LinkEvent::Lost);
+                    let _ = release.recv();
+                    break;
+                }
+                Err(Downgraded) => {
+                    report(LinkEvent::Renewed(Deadline::default()));
+                    return report(LinkEvent::Released);
+                }
+            }
+            report(LinkEvent::Renewed(deadline));
+        }
+        let _ = self.call(&LockAction::Release);
+        report(LinkEvent::Released);
+    }
+
+    /// Returns the fencing token, the inode, and a deadline that leaves time to run the command.
+    fn acquire(&mut self, request: &LockAction) -> Result<(u64, InodeNo, Deadline), CtlResult> {
+        let failed = |Downgraded| CtlResult::Failed;
+        loop {
+            self.key = random_u64().or(Err(CtlResult::Failed))?;
+            if let Some((fence, ino)) = self.wait_for_grant(request)? {
+                while let Some(deadline) = self.renew(ino).map_err(failed)? {
+                    if now() < deadline.terminate_at {
+                        return Ok((fence, ino, deadline));
+                    }
+                    sleep(RETRY_PAUSE);
+                }
+            }
+            self.call(&LockAction::Release).map_err(failed)?;
+            (self.connection, self.is_resumed) = (None, true);
+            sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Returns the fencing token and the inode; None if the request is lost with the node's lease.
+    fn wait_for_grant(
+        &mut self,
+        request: &LockAction,
+    ) -> Result<Option<(u64, InodeNo)>, CtlResult> {
+        use FsError::{NoLocks, NoQuorum, TimedOut};
+        loop {
+            match self.call(request).or(Err(CtlResult::Failed))?.0 {
+                CtlRep::Locked(LockRep::Granted { fence, ino }) => return Ok(Some((fence, ino))),
+                CtlRep::LockLost => return Ok(None),
+                CtlRep::Result(CtlResult::Lock(NoLocks | NoQuorum | TimedOut))
+                    if self.is_resumed => {}
+                CtlRep::Result(result) => return Err(result),
+                _ => return Err(CtlResult::Failed),
+            }
+            self.connection = None;
+            sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Returns the new deadline; None if the lock is lost.
+    fn renew(&mut self, ino: InodeNo) -> Result<Option<Deadline>, Downgraded> {
+        loop {
+            match self.call(&LockAction::Renew { ino })? {
+                (CtlRep::Locked(LockRep::Valid { left, grace }), sent) => {
+                    let kill_at = sent.saturating_add(left);
+                    return Ok(Some(Deadline {
+                        terminate_at: kill_at.saturating_sub(grace),
+                        kill_at,
+                    }));
+                }
+                (CtlRep::LockLost, _) => return Ok(None),
+                // raftd has no slot for this connection.
+                _ => self.connection = None,
+            }
+            sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Returns the reply, and a time before the request was sent.
+    fn call(&mut self, action: &LockAction) -> Result<(CtlRep, Duration), Downgraded> {
+        let mut failures = 0u32;
+        loop {
+            let sent = now();
+            match self.exchange(action.clone()) {
+                Ok(reply) => return Ok((reply, sent)),
+                Err(ImsgError::Version { theirs, .. }) if theirs < FIRST_VERSION => {
+                    return Err(Downgraded)
+                }
+                Err(ImsgError::Version { theirs, .. }) => self.version = theirs,
+                Err(_) => {}
+            }
+            (self.connection, self.is_resumed) = (None, true);
+            failures = failures.saturating_add(1);
+            if failures == WARN_AFTER {
+                log_warnx!(
+                    "dfsctl: {}: no connection: waiting for dfsd",
+                    self.socket.display()
+                );
+            }
+            sleep(RETRY_PAUSE);
+        }
+    }
+
+    fn exchange(&mut self, action: LockAction) -> Result<CtlRep, ImsgError> {
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            none => {
+                let stream = UnixStream::connect(&self.socket)?.into();
+                none.insert(Connection::with_version(
+                    stream,
+                    CTL_FRAME_MAX,
+                    self.version,
+                ))
+            }
+        };
+        let key = self.key;
+        connection.compose(&CtlReq::Lock(LockReq { key, action }), 0, None, &[])?;
+        connection.flush_blocking()?;
+        let reply = connection.recv_blocking()?;
+        Ok(reply
+            .ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?
+            .msg)
+    }
+}
