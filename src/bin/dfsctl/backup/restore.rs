@@ -37,7 +37,7 @@ mod plan;
 mod space;
 mod status;
 
-use super::diff::{Pair, Step, Walk};
+use super::diff::{quotas, Pair, Step, Walk};
 use super::tree::{Node, Tree};
 use super::{Target, RESTORE};
 use crate::client::restrict;
@@ -54,6 +54,7 @@ use common::snapshot::BackupOp;
 use common::transaction::TreePath;
 use decide::{Decider, Verdict};
 use plan::{Plan, Planner};
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -61,6 +62,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// If the user takes longer to confirm, the space is checked again.
 const CHECK_VALID: Duration = Duration::from_secs(1);
+
+/// The limits of bytes and inodes, by absolute path.
+type Quotas = HashMap<Vec<u8>, (u64, u64)>;
 
 /// What to restore, and where.
 struct Job {
@@ -172,6 +176,17 @@ fn join(path: &TreePath, below: &[u8]) -> Vec<u8> {
         (b"/", _) => [b"/", below].concat(),
         (path, _) => [path, b"/", below].concat(),
     }
+}
+
+/// The quotas of directories.  That of the entire file system is never restored.
+fn quotas_of(session: &mut Session, tree: &Tree) -> Outcome<Quotas> {
+    let top = TreePath("/".into());
+    let root = tree.get(session, &top)?;
+    let all = quotas(session, tree, &root)?.into_iter();
+    let all = all.filter(|quota| !quota.path.is_empty());
+    Ok(all
+        .map(|quota| (join(&top, &quota.path), (quota.bytes, quota.inodes)))
+        .collect())
 }
 
 impl Job {

@@ -17,8 +17,8 @@
 
 use super::decide::{Decider, Verdict};
 use super::space::Order;
-use super::{join, prefix, Job, Place};
-use crate::backup::diff::{quotas, Pair, Step, Walk};
+use super::{join, prefix, quotas_of, Job, Place, Quotas};
+use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::{Node, Tree};
 use crate::backup::writer::{Handle, Kind, Metadata, Writer};
 use crate::files::escape;
@@ -38,9 +38,6 @@ const BATCH: usize = 2048;
 /// Nodes release a removed file within a moment, unless a program has it open.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The limits of bytes and inodes, by absolute path.
-type Quotas = HashMap<Vec<u8>, (u64, u64)>;
 
 struct Restore<'a> {
     session: &'a mut Session,
@@ -95,17 +92,6 @@ pub fn execute(
         // If this fails too, the next run removes the temporary files.
         let _ = restore.clean_up();
     })
-}
-
-/// The quotas of directories.  That of the entire file system is never restored.
-pub fn quotas_of(session: &mut Session, tree: &Tree) -> Outcome<Quotas> {
-    let top = TreePath("/".into());
-    let root = tree.get(session, &top)?;
-    let all = quotas(session, tree, &root)?.into_iter();
-    let all = all.filter(|quota| !quota.path.is_empty());
-    Ok(all
-        .map(|quota| (join(&top, &quota.path), (quota.bytes, quota.inodes)))
-        .collect())
 }
 
 /// The live inode that a node of the snapshot before-restore shows.

@@ -15,8 +15,7 @@
 //! Predicts what `execute` will allocate, free and destroy.  It changes nothing.
 
 use super::decide::{Decider, Verdict};
-use super::execute::quotas_of;
-use super::{cost, join, prefix, Job, Place};
+use super::{cost, join, prefix, quotas_of, Job, Place};
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::Node;
 use crate::files::escape;
