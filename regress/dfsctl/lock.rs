@@ -146,3 +146,19 @@ fn a_downgrade_ends_the_command() {
     let (_, out) = lock("lock-downgrade", &ENDLESS, connections);
     assert!(has_lost(&out), "{out:?}");
 }
+
+/// A new raftd can answer before it has a lease.
+#[test]
+fn a_shorter_promise_does_not_replace_a_longer_one() {
+    let (left, grace) = (Duration::ZERO, Duration::from_secs(1));
+    let none = CtlRep::Locked(LockRep::Valid { left, grace });
+    let replies = [
+        vec![GRANTED, valid(1)],
+        vec![none; 3],
+        vec![CtlRep::LockLost, RELEASED],
+    ];
+    let (asked, out) = lock("shorter", &ENDLESS, vec![(IMSG_VERSION, replies.concat())]);
+    assert!(has_lost(&out), "{out:?}");
+    let actions: Vec<_> = asked.into_iter().map(|req| req.action).collect();
+    assert_eq!(actions[1..6], vec![LockAction::Renew { ino: INO }; 5]);
+}

@@ -23,7 +23,18 @@ import subprocess
 
 from files import attempt, does
 from lockers import BIN, ctl
-from nodes import AT_FDCWD, CLUSTER, A, B, check, eventually, everywhere, libc, put, same
+from nodes import (
+    AT_FDCWD,
+    CLUSTER,
+    A,
+    B,
+    check,
+    eventually,
+    everywhere,
+    libc,
+    put,
+    same,
+)
 
 DB = f"{CLUSTER}/n1/db"
 

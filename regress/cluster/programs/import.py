@@ -161,6 +161,12 @@ with subprocess.Popen(command(2, "import", "-i", "/q/it's"), stdin=subprocess.PI
 check(process.returncode == 3 and b"quota exceeded: applied in part" in stderr, stderr)
 does(2, *shlex.split(stderr.decode().split("undo it with: dfsctl ")[1]))
 equal(f"{SNAP}/s3/t/empty", f"{B}/q/it's")
+# A small file counts as a block.
+os.unlink(f"{A}/t/empty/large")
+for n in range(8):
+    put(f"{A}/t/empty/{n}", b"small")
+does(2, "quota", "-b", "4K", "/q")
+rejects("the increment needs 32K", does(1, "export", "-i", "s3", "/t/empty"), "-i", "/q/it's")
 does(2, "quota", "-b", "0", "/q")
 refuses(2, "quotas cannot nest", 2, "import", "/q/n", data=does(1, "export", "-f", "s0", "/t/quiet"))
 drop_snapshots()

@@ -79,7 +79,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
 
     let at_top = |e| directory.failure(b"", e);
     let claim = Claim::new(&directory.0).map_err(at_top)?;
-    let origin = source.admit(&mut session, &root, &claim);
+    let origin = source.admit(&mut session, &root, &claim, &directory);
     let origin = origin.map_err(|failure| failure.at(directory.of(b"")))?;
     // In a script, removals are the routine, and not worth another pass.
     if confirm::will_ask() {

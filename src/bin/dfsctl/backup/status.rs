@@ -23,11 +23,16 @@ use crate::watchdog::Watchdog;
 use common::ctl::{CtlReq, CtlSummary};
 use std::path::Path;
 
+/// Connects anew, since raftd closes an idle connection.
 pub fn show(socket: &Path, req: &CtlReq) -> Outcome<Box<Records>> {
     let _watchdog = Watchdog::for_request(req, socket);
-    let mut connection = client::connect(socket).map_err(Failure::error)?;
-    match client::request(&mut connection, req, |_| ()).map_err(Failure::error)? {
+    let reply = client::connect(socket)
+        .map_err(Failure::error)
+        .and_then(|mut c| client::request(&mut c, req, |_| ()).map_err(Failure::error));
+    match reply.map_err(|failure| failure.at(socket.display()))? {
         Reply::Records(records) => Ok(records),
+        Reply::Result(result) => Err(Failure::error(result)),
+        Reply::Error(text) => Err(Failure::Error(text)),
         _ => Err(unexpected_reply()),
     }
 }

@@ -157,6 +157,8 @@ impl Runner {
             // SIGHUP may have been a request to reload.
             Some((signal, at)) if signal != SIGHUP || at.elapsed() < STOP_LIMIT => Rest::Terminate,
             _ if status.signal().is_some() => Rest::Terminate,
+            // The terminal signals a job without dfsctl, and a shell then exits with such a code.
+            _ if self.group.terminal().is_some() && status.code() > Some(128) => Rest::Terminate,
             _ => Rest::Leave,
         }
     }

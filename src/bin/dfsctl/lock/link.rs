@@ -92,7 +92,9 @@ impl Link {
         let pause = deadline.kill_at.saturating_sub(deadline.terminate_at) / RENEWALS;
         while release.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
             match self.renew(ino) {
-                Ok(Some(renewed)) => deadline = renewed,
+                Ok(Some(renewed)) if renewed.kill_at > deadline.kill_at => deadline = renewed,
+                // A new raftd may have no lease yet.  The earlier promise still holds.
+                Ok(Some(_)) => {}
                 Ok(None) => {
                     report(LinkEvent::Lost);
                     let _ = release.recv();

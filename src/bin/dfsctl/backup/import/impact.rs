@@ -43,6 +43,7 @@ pub struct Impact {
     replaced: Count,
     /// All that is created.  The snapshot keeps what is removed, so this must be free on disk.
     new_bytes: u64,
+    new_inodes: u64,
     /// The growth within a quota.
     bytes: Growth,
     inodes: Growth,
@@ -83,6 +84,7 @@ impl Impact {
             removed: Count::default(),
             replaced: Count::default(),
             new_bytes: 0,
+            new_inodes: 0,
             bytes: Growth::default(),
             inodes: Growth::default(),
         };
@@ -158,9 +160,12 @@ impl Impact {
         }
         if matches!(member.content, Content::New(_)) {
             self.inodes.add(1);
-            // A small file is stored in its inode, free of charge.
+            self.new_inodes += 1;
             if member.size > INLINE_MAX as u64 {
                 self.add_data(session, archive)?;
+            } else if member.size > 0 {
+                // A small file is stored in its inode, but a quota counts a block.
+                self.bytes.add(BLOCK);
             }
         }
         if let Some(old) = old {
@@ -199,8 +204,8 @@ impl Impact {
                 "an increment needs twice its size: its files need at least {need}, but {free} \
                  are free beside its copy"
             )
-        } else if self.inodes.peak > free.inodes_free.into() {
-            let (need, free) = (self.inodes.peak, free.inodes_free);
+        } else if self.new_inodes > free.inodes_free {
+            let (need, free) = (self.new_inodes, free.inodes_free);
             format!("the increment needs {need} inodes, but {free} are free")
         } else {
             return Ok(());

@@ -21,7 +21,7 @@ use super::archive::Archive;
 use super::member::{Content, Member};
 use super::path::{label, names, Chain};
 use super::resolver::{Type, IS_DIRECTORY, NOT_EARLIER};
-use crate::backup::format::Begin;
+use crate::backup::format::{Begin, DEPTH_MAX};
 use crate::backup::writer::Kind;
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
@@ -33,6 +33,9 @@ use std::io::{self, Write};
 /// The number of an inode in the model.
 type Id = u32;
 const TOP: Id = 0;
+/// The most directories that an archive may leave out, beyond `IMPLIED_EACH` for each member.
+const IMPLIED_MAX: usize = 2 * DEPTH_MAX;
+const IMPLIED_EACH: usize = 16;
 
 /// The names, types and link counts that the members so far would leave.
 pub struct Model {
@@ -41,6 +44,7 @@ pub struct Model {
     entries: HashMap<(Id, [u32; 2]), Id>,
     hasher: RandomState,
     chain: Chain<Id>,
+    members: usize,
 }
 
 impl Model {
@@ -50,6 +54,7 @@ impl Model {
             entries: HashMap::new(),
             hasher: RandomState::new(),
             chain: Chain::default(),
+            members: 0,
         }
     }
 
@@ -63,6 +68,10 @@ impl Model {
         let Some((name, parents)) = names.split_last() else {
             return Ok(());
         };
+        self.members += 1;
+        if self.inodes.len() > IMPLIED_MAX + self.members.saturating_mul(IMPLIED_EACH + 1) {
+            return Err(Failure::error("too many directories that are not members"));
+        }
         let missing = self.chain.rewind(parents);
         let mut dir = self.chain.last().copied().unwrap_or(TOP);
         for name in missing {

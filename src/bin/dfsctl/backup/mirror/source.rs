@@ -26,7 +26,9 @@
 //! Earlier releases wrote only the first three lines.  An empty file accepts any source.
 
 use super::own::{is_unused, Claim, SOURCE};
+use super::prune::prune;
 use super::state::{Records, Stamp};
+use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::status;
 use crate::backup::tree::{Node, Tree};
@@ -84,7 +86,13 @@ impl Source {
     }
 
     /// Fails unless the mirror may be updated from `root`.  Returns the origin that it then has.
-    pub fn admit(&self, session: &mut Session, root: &Node, claim: &Claim) -> Outcome<Origin> {
+    pub fn admit(
+        &self,
+        session: &mut Session,
+        root: &Node,
+        claim: &Claim,
+        label: &Label,
+    ) -> Outcome<Origin> {
         let mut new = self.origin(claim.inodes().map_err(Failure::error)?);
         let found = claim.source().map_err(Failure::error)?;
         let Some((text, written)) = found.filter(|(text, _)| !text.trim().is_empty()) else {
@@ -100,7 +108,7 @@ impl Source {
             return Err(refusal("is a copy of a mirror"));
         }
         self.check_history(&old, written).map_err(refusal)?;
-        if old.id.is_none() && !has_common_past(session, root, claim)? {
+        if old.id.is_none() && !has_common_past(session, root, claim, label)? {
             return Err(refusal(
                 "has no file in common with the cluster, which may be a new one of this name",
             ));
@@ -155,7 +163,12 @@ fn refusal(problem: &str) -> Failure {
 
 /// Stands in for the identity: whether `root` has a file with the inode number and the ctime that
 /// it had at the last run, which no import reproduces, or else still has every name.
-fn has_common_past(session: &mut Session, root: &Node, claim: &Claim) -> Outcome<bool> {
+fn has_common_past(
+    session: &mut Session,
+    root: &Node,
+    claim: &Claim,
+    label: &Label,
+) -> Outcome<bool> {
     let stamps = || Records::open(&claim.own);
     let sample: HashSet<_> = stamps().take(SAMPLE_MAX).map(Stamp::source_key).collect();
     let (mut records, mut names_kept, mut is_empty) = (stamps(), 0, true);
@@ -174,10 +187,11 @@ fn has_common_past(session: &mut Session, root: &Node, claim: &Claim) -> Outcome
             _ => {}
         }
     }
-    match is_empty {
-        // The state may be missing.
-        true => is_unused(&claim.top).map_err(Failure::error),
-        false => Ok(names_kept == stamps().count()),
+    match stamps().count() {
+        _ if is_empty => is_unused(&claim.top).map_err(Failure::error),
+        // The state is missing, as after an interrupted first run.
+        0 => Ok(prune(session, root, &claim.top, None, label)?.0 == 0),
+        count => Ok(names_kept == count),
     }
 }
 

@@ -14,11 +14,10 @@
 
 //! The state of the cluster that only the control socket tells: quotas, locks, peers and log.
 
-use crate::client::{self, Records, Reply};
-use crate::files::report::{Failure, Outcome};
+use crate::backup::status::show;
+use crate::files::report::Outcome;
 use crate::files::session::unexpected_reply;
-use crate::watchdog::Watchdog;
-use common::ctl::{CtlLock, CtlLog, CtlQuota, CtlReq, PeerState};
+use common::ctl::{CtlLock, CtlLog, CtlQuota, CtlReq, MemberRole, PeerState};
 use common::fs::NodeId;
 use std::collections::HashMap;
 use std::path::Path;
@@ -39,7 +38,9 @@ pub fn locks(socket: &Path) -> Outcome<HashMap<u64, CtlLock>> {
 
 /// A node that is down, and that therefore keeps every removed file from being freed.
 pub fn absent_node(socket: &Path) -> Outcome<Option<NodeId>> {
-    let mut peers = show(socket, &CtlReq::ShowPeers)?.peers.into_iter();
+    let peers = show(socket, &CtlReq::ShowPeers)?.peers.into_iter();
+    // A witness has no session, and so no open files.
+    let mut peers = peers.filter(|p| p.member != Some(MemberRole::Witness));
     let absent = peers.find(|p| p.state == PeerState::Down && p.since < DEAD_AFTER);
     Ok(absent.map(|peer| peer.id))
 }
@@ -48,18 +49,4 @@ pub fn absent_node(socket: &Path) -> Outcome<Option<NodeId>> {
 pub fn log(socket: &Path) -> Outcome<CtlLog> {
     let log = show(socket, &CtlReq::ShowLog)?.log;
     log.ok_or_else(unexpected_reply)
-}
-
-/// Connects anew, since raftd closes an idle connection.
-fn show(socket: &Path, req: &CtlReq) -> Outcome<Box<Records>> {
-    let _watchdog = Watchdog::for_request(req, socket);
-    let reply = client::connect(socket)
-        .map_err(Failure::error)
-        .and_then(|mut c| client::request(&mut c, req, |_| ()).map_err(Failure::error));
-    match reply.map_err(|failure| failure.at(socket.display()))? {
-        Reply::Records(records) => Ok(records),
-        Reply::Result(result) => Err(Failure::error(result)),
-        Reply::Error(text) => Err(Failure::Error(text)),
-        _ => Err(unexpected_reply()),
-    }
 }
