@@ -36,7 +36,7 @@ use std::path::Path;
 
 /// The descriptor limit that is requested.  The result is divided into `PARTS`: one each for peers,
 /// control clients of root, of other users, lock clients and file clients; two for backing files;
-/// the rest for the log, the mounts and passed descriptors.
+/// the rest for the log, the mounts, passed descriptors and the audit connections of file clients.
 const NOFILE: u64 = 4096;
 const PARTS: u64 = 9;
 const PART_MAX: u64 = 128;

@@ -83,4 +83,4 @@ is_roomy() { [ "$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')" -gt 1000 ]; }
 must_within "$LIMIT" is_roomy
 free=$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')
 fallocate -l $((free - 100))M "$(mnt 1)/large" || fail "fallocate"
-reports 2 1 "warning: node 3: file system: .* MB free .*, limited by the disk of this node: delete"
+reports 2 1 "warning: node 3: file system: .* MB free .*, limited by the disk of this node: enlarge"
