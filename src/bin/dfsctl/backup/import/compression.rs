@@ -210,7 +210,7 @@ impl Decompressor {
             }
             let Some(format) = format else {
                 let last = self.format.map_or("", Format::name);
-                let text = format_args!("{last}: data after its end at byte {position}");
+                let text = format!("{last}: data after its end at byte {position}");
                 return Err(refused(text));
             };
             self.format = Some(format);

@@ -118,7 +118,7 @@ impl<'a> Tar<'a> {
                 unsigned(&header.fields().size).ok_or_else(|| damaged(position, "damaged"))?;
             let total = size.saturating_add(extended.unwrap_or(0));
             if total > EXTENDED_MAX {
-                let text = format_args!("longer than {EXTENDED_MAX} bytes");
+                let text = format!("longer than {EXTENDED_MAX} bytes");
                 return Err(damaged(position, text));
             }
             let data = self.input.consume(size as usize)?.to_vec();
@@ -236,7 +236,7 @@ impl<'a> Tar<'a> {
         let (size, rest) = (self.input.position, self.input.position - start);
         let has_second_marker = data_end.is_some_and(|end| size - end >= 2 * BLOCK as u64);
         if is_wrong || has_second_marker && rest >= RECORD {
-            let text = format_args!("data after its end at byte {end}: damaged or concatenated");
+            let text = format!("data after its end at byte {end}: damaged or concatenated");
             return Err(refused(text));
         }
         let fills_record = rest < RECORD_MAX && size.is_multiple_of(BLOCK as u64);
