@@ -180,6 +180,8 @@ twins = {node: does(node, "export", "-i", "before-twin", "/twin") for node in (1
 ids = {node: re.search(rb"identity +(\w+)", does(node, "import", "-n", data=twins[node]))[1].decode() for node in (1, 2)}
 for name in ("copy1", "copy2"):
     does(2, "import", f"/{name}", data=does(2, "export", "-f", "before-twin", "/twin"))
+# The temporary snapshot of an export is dropped after the command has exited.
+eventually(lambda: snapshots() == ["before-twin"])
 rejects(f"from cluster {ids[2]}, but the increment is from cluster {ids[1]}", twins[1], "-i", "/copy1")
 does(2, "import", "-fi", "/copy1", data=twins[1])
 # That has made cluster 1 the origin.  The increments of this very cluster are accepted too.
