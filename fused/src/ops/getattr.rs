@@ -113,6 +113,10 @@ impl Ops {
                     let getattr = Getattr { ino, thread, began };
                     return ops.reply_when_pinned(state, getattr, out, reply);
                 }
+                Ok(out) if is_resent => {
+                    state.appends.note_possible_size(ino, thread, out.attr.size);
+                    Ok(out)
+                }
                 Ok(out) => {
                     state.appends.note_size(ino, thread, out.attr.size);
                     Ok(out)

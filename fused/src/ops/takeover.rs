@@ -68,7 +68,7 @@ impl Ops {
             Fact::Appending { ino } => state.appends.restore(ino, true),
             Fact::EndOfFile { ino, thread, size } => {
                 state.appends.restore(ino, false);
-                state.appends.note_size(ino, thread, size);
+                state.appends.note_possible_size(ino, thread, size);
             }
         })?;
         for (ino, owner, fh) in lockers {

@@ -41,11 +41,17 @@ pub enum Placement {
 }
 
 struct End {
-    size: u64,
+    /// Several only after a takeover, when it is unknown which reply the kernel has accepted.
+    sizes: Vec<(u64, Saved)>,
     sent_at: Instant,
     /// It was the first since the thread's LOOKUP, and so may have answered the check of open(2).
     follows_lookup: bool,
-    _saved: Saved,
+}
+
+impl End {
+    fn has(&self, size: u64) -> bool {
+        self.sizes.iter().any(|(sent, _)| *sent == size)
+    }
 }
 
 #[derive(Default)]
@@ -114,12 +120,25 @@ impl Appends {
             file.ends.remove(&oldest);
         }
         let end = End {
-            size,
+            sizes: vec![(size, Fact::EndOfFile { ino, thread, size }.save())],
             sent_at: Instant::now(),
             follows_lookup: file.finders.remove(&thread),
-            _saved: Fact::EndOfFile { ino, thread, size }.save(),
         };
         file.ends.insert(thread, end);
+    }
+
+    /// Like `note_size`, but keeps the earlier size too.  The predecessor may have answered a
+    /// resent GETATTR just before it died, and the kernel then rejects the second reply.
+    pub fn note_possible_size(&mut self, ino: InodeNo, thread: u32, size: u64) {
+        let file = self.0.get_mut(&ino);
+        match file.and_then(|file| file.ends.get_mut(&thread)) {
+            None => self.note_size(ino, thread, size),
+            Some(end) if end.has(size) => {}
+            Some(end) => {
+                let saved = Fact::EndOfFile { ino, thread, size }.save();
+                end.sizes.push((size, saved));
+            }
+        }
     }
 
     pub fn note_truncation(&mut self, ino: InodeNo, thread: u32) {
@@ -137,7 +156,7 @@ impl Appends {
         let Some(file) = self.0.get_mut(&ino) else {
             return Placement::AtOffset;
         };
-        let end = file.ends.remove(&thread).filter(|end| end.size == offset);
+        let end = file.ends.remove(&thread).filter(|end| end.has(offset));
         file.ends.clear();
         let Some(End { follows_lookup, .. }) = end else {
             return Placement::AtOffset;
@@ -175,6 +194,20 @@ mod tests {
         assert_eq!(appends.place(INO, 2, 20, 5), AtOffset, "a write since");
         appends.note_size(INO, 1, 30);
         assert_eq!(appends.place(INO, 1, 29, 5), AtOffset);
+    }
+
+    #[test]
+    fn an_append_may_follow_either_reply_to_a_resent_getattr() {
+        let mut appends = Appends::default();
+        appends.restore(INO, true);
+        for (offset, placement) in [(4, AtEnd), (8, AtEnd), (6, AtOffset)] {
+            appends.note_possible_size(INO, 1, 4);
+            appends.note_possible_size(INO, 1, 8);
+            assert_eq!(appends.place(INO, 1, offset, 5), placement);
+        }
+        appends.note_possible_size(INO, 1, 4);
+        appends.note_size(INO, 1, 8);
+        assert_eq!(appends.place(INO, 1, 4, 5), AtOffset, "a later GETATTR");
     }
 
     #[test]
