@@ -73,6 +73,8 @@ def rejects(message, archive, *words, before=None):
     """The import fails, and changes nothing."""
     before = before or state()
     refuses(1, message, 2, "import", *(words or ["/in/new"]), data=archive)
+    # The temporary snapshot of a refused increment is dropped after the command has exited.
+    eventually(lambda: snapshots() == before[1], message)
     same(state(), before, message)
 
 def start(path, archive):
