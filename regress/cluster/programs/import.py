@@ -46,7 +46,11 @@ def quotas(node):
     return {q["path"]: (q["limit_bytes"], q["limit_inodes"]) for q in found}
 
 def snapshots():
-    return [s["name"] for s in json.loads(does(2, "-j", "show", "snapshots"))["snapshots"]]
+    def names():
+        return [s["name"] for s in json.loads(does(2, "-j", "show", "snapshots"))["snapshots"]]
+    # The temporary snapshot of a command is dropped after that has exited.
+    eventually(lambda: not any(name.startswith("tmp-") for name in names()))
+    return names()
 
 def drop_snapshots():
     for name in snapshots():
@@ -73,8 +77,6 @@ def rejects(message, archive, *words, before=None):
     """The import fails, and changes nothing."""
     before = before or state()
     refuses(1, message, 2, "import", *(words or ["/in/new"]), data=archive)
-    # The temporary snapshot of a refused increment is dropped after the command has exited.
-    eventually(lambda: snapshots() == before[1], message)
     same(state(), before, message)
 
 def start(path, archive):
@@ -182,8 +184,6 @@ twins = {node: does(node, "export", "-i", "before-twin", "/twin") for node in (1
 ids = {node: re.search(rb"identity +(\w+)", does(node, "import", "-n", data=twins[node]))[1].decode() for node in (1, 2)}
 for name in ("copy1", "copy2"):
     does(2, "import", f"/{name}", data=does(2, "export", "-f", "before-twin", "/twin"))
-# The temporary snapshot of an export is dropped after the command has exited.
-eventually(lambda: snapshots() == ["before-twin"])
 rejects(f"from cluster {ids[2]}, but the increment is from cluster {ids[1]}", twins[1], "-i", "/copy1")
 does(2, "import", "-fi", "/copy1", data=twins[1])
 # That has made cluster 1 the origin.  The increments of this very cluster are accepted too.
