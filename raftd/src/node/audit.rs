@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The log of administrative commands: who has asked for what, and with which result.
+//! The audit log: each administrative command, with its user and its result.
 //!
 //! ```text
 //! audit: uid 0 (root), claimed login "anna": snapshot drop old: ok

@@ -23,7 +23,7 @@ use crate::watchdog::Watchdog;
 use common::ctl::{CtlReq, CtlSummary};
 use std::path::Path;
 
-/// Connects anew, since raftd closes an idle connection.
+/// Opens a new connection, because raftd closes an idle connection.
 pub fn show(socket: &Path, req: &CtlReq) -> Outcome<Box<Records>> {
     let _watchdog = Watchdog::for_request(req, socket);
     let reply = client::connect(socket)

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The guard's side of the protocol with raftd (common/src/ctl/lock.rs).  Every call here may block
-//! for ever, so it has its own thread.  A request is repeated until some raftd answers it.
+//! indefinitely, so it runs in its own thread.  A request is retried until raftd replies.
 
 use crate::client::Connection;
 use common::ctl::lock::{LockAction, LockRep, LockReq, FIRST_VERSION};

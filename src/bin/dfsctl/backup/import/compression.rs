@@ -41,7 +41,7 @@ use std::rc::Rc;
 
 /// The largest window or dictionary.  It is also the default limit of zstd(1).
 const WINDOW_MAX: u32 = 128 << 20;
-/// The same limit for the LZMA decoders, which count their tables too, in KiB.
+/// The memory limit of the LZMA decoders in KiB: `WINDOW_MAX` plus 8 MiB for their tables.
 const LZMA_MEMORY_MAX: u32 = (WINDOW_MAX >> 10) + (8 << 10);
 /// The compressed bytes that are read at a time.
 const READ_SIZE: u64 = 128 << 10;

@@ -45,7 +45,7 @@ pub fn absent_node(socket: &Path) -> Outcome<Option<NodeId>> {
     Ok(absent.map(|peer| peer.id))
 }
 
-/// The log of this node, which is about as large as those of the others.
+/// The status of this node's Raft log.  Its size is an estimate for the other nodes.
 pub fn log(socket: &Path) -> Outcome<CtlLog> {
     let log = show(socket, &CtlReq::ShowLog)?.log;
     log.ok_or_else(unexpected_reply)
