@@ -43,7 +43,7 @@ pub fn start(point: &Path) -> io::Result<OwnedFd> {
     let theirs = UnixStream::from(theirs);
     theirs.set_nonblocking(false)?;
     // Only execve(2) ends the parent's unveil(2), under which each openat(2) would walk up ".." to
-    // the root, through directories that are not pinned.  pledge(2) allows no more than it did.
+    // the root, through directories that are not open.  pledge(2) allows no more than it did.
     let missing = || io::Error::other("dfsd not found: start it by its full path");
     let program = LOSES_PARENTS.then(|| crate::libexec::dfsd().ok_or_else(missing));
     let program = program.transpose()?;

@@ -76,7 +76,7 @@ fn scratch(conf: &Conf) -> PathBuf {
     path.into()
 }
 
-/// Creates the memory for raftd's journal or for the mirror of a mount.
+/// Creates the memory for raftd's journal or for the saved state of a mount.
 pub fn shared_memory(conf: &Conf) -> Result<OwnedFd, String> {
     shared::create(&scratch(conf)).map_err(|e| format!("shared memory: {}", reason(&e)))
 }

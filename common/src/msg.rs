@@ -117,8 +117,8 @@ pub enum FusedToRaftd {
     RevokeAck { ino: InodeNo },
     /// Answers LockLost: no write made under the lost locks is still in flight.
     LockLostAck { ino: InodeNo, owner: u64 },
-    /// Answers Fence: the kernel has processed all invalidations sent before it.
-    Fenced { number: u64 },
+    /// Answers AwaitInvalidations: the kernel has processed all invalidations sent before it.
+    Invalidated { number: u64 },
     /// Stops the Lock request `id` from waiting.  That request still gets its Rep.
     CancelLock { id: ReqId, ino: InodeNo },
     /// Answers GetLatencies.
@@ -549,8 +549,8 @@ pub enum RaftdToFused {
     Orphan { ino: InodeNo },
     /// Invalidates all cached state.
     InvalAll { index: u64 },
-    /// Asks for Fenced once the kernel has processed all earlier invalidations.
-    Fence { number: u64 },
+    /// Asks for Invalidated once the kernel has processed all earlier invalidations.
+    AwaitInvalidations { number: u64 },
     /// The inode's data is now in this backing file, which is open read-only.  [fd]
     Backing { ino: InodeNo },
     /// Never sent; it keeps the positions of later variants.
@@ -638,7 +638,7 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::ReqByPath { .. } => "IMSG_FS_REQ_BY_PATH",
     FusedToRaftd::RevokeAck { .. } => "IMSG_FS_REVOKE_ACK",
     FusedToRaftd::LockLostAck { .. } => "IMSG_FS_LOCK_LOST_ACK",
-    FusedToRaftd::Fenced { .. } => "IMSG_FS_FENCED",
+    FusedToRaftd::Invalidated { .. } => "IMSG_FS_INVALIDATED",
     FusedToRaftd::CancelLock { .. } => "IMSG_FS_LOCK_CANCEL",
     FusedToRaftd::Latencies(..) => "IMSG_LATENCIES",
     FusedToRaftd::DiskReads(..) => "IMSG_DISK_READS",
@@ -658,7 +658,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Rep { .. } => "IMSG_FS_REP",
     RaftdToFused::InvalInode { .. } => "IMSG_FS_INVAL",
     RaftdToFused::InvalEntry { .. } => "IMSG_FS_INVAL_ENTRY",
-    RaftdToFused::Fence { .. } => "IMSG_FS_FENCE",
+    RaftdToFused::AwaitInvalidations { .. } => "IMSG_FS_AWAIT_INVALIDATIONS",
     RaftdToFused::InvalOwner { .. } => "IMSG_FS_INVAL_OWNER",
     RaftdToFused::Orphan { .. } => "IMSG_FS_ORPHAN",
     RaftdToFused::InvalAll { .. } => "IMSG_FS_INVAL_ALL",

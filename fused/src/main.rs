@@ -30,7 +30,7 @@
 //!
 //! # The path of a write
 //!
-//! `kernel::requests` decodes the WRITE.  `ops::write` records it in `state::pending` and sends it
+//! `kernel::requests` decodes the WRITE.  `ops::data::write` records it in `state::pending` and sends it
 //! to raftd.  The kernel gets its reply early: at once for a small write, on raftd's `Accepted` for
 //! a large one.  raftd appends the write to the Raft log, applies it once a majority has it on
 //! disk, and responds.  `ops::dispatch` receives the response, ends the pending write and resumes
@@ -44,7 +44,7 @@
 //!    wait for a lock is unbounded (`ops::inflight`).  Signals end both (`ops::interrupt`).
 //! 2. A read waits for the earlier pending writes that it overlaps (`state::pending`).
 //! 3. A synchronous write is acknowledged only after it is applied.  If any other write fails
-//!    later, the next write, fsync or close on its handle reports the error (`ops::write`).
+//!    later, the next write, fsync or close on its handle reports the error (`ops::data::write`).
 //! 4. A response older than the last invalidation of its inode or name is not cached, and neither
 //!    is anything on a `strict` mount (`ops::coherence`).
 //! 5. A lookup is counted before the kernel gets the reply, and an invalidation of a counted inode
@@ -52,14 +52,14 @@
 //! 6. Only the two notifier threads send invalidations, because the kernel can block one until a
 //!    request is answered (`kernel::raw`).
 //! 7. OPEN replies after the invalidations of its inode have reached the kernel.  It fails with
-//!    ESTALE if the kernel may have followed a stale dentry (`ops::open`).
+//!    ESTALE if the kernel may have followed a stale dentry (`ops::data::open`).
 //! 8. No mutation is sent from a read-only mount or without a quorum (`ops::request`).
-//! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::read`).
+//! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::data::read`).
 //! 10. A request is kept until raftd responds, and repeated after a reconnect (`raftd::ledger`).
-//!     A mutation is held until raftd has resumed, and dropped if it times out (`ops::outage`).
-//! 11. What the kernel holds is in the mirror before it gets the reply (`state::mirror`).
-//! 12. On OpenBSD, LOOKUP needs a read barrier or a lease (`ops::resolve`).  The first GETATTR of a
-//!     vnode never fails, and that of a directory succeeds only if ".." is safe (`ops::getattr`).
+//!     A mutation is held until raftd has resumed, and dropped if it times out (`ops::takeover::outage`).
+//! 11. What the kernel holds is in the saved state before it gets the reply (`state::saved`).
+//! 12. On OpenBSD, LOOKUP needs a read barrier or a lease (`ops::names::resolve`).  The first GETATTR of a
+//!     vnode never fails, and that of a directory succeeds only if ".." is safe (`ops::attrs::getattr`).
 //!
 //! # Glossary
 //!
@@ -91,10 +91,10 @@ mod raftd;
 mod state;
 mod util;
 
+use crate::ops::names::open_parents::OpenParents;
 use crate::ops::Ops;
 use crate::parent::{Order, ParentReader, ParentSender};
-use crate::state::dotdot::ParentPins;
-use crate::state::mirror;
+use crate::state::saved;
 use crate::util::{linger, spawn};
 use common::imsg::Imsgbuf;
 use common::log::{exit, use_timer_thread};
@@ -190,8 +190,8 @@ fn main() {
     let (setup, parent) = (parent::receive(&mut orders), ParentSender::new(parent));
     let point = setup.mount.point.display().to_string();
     setproctitle(&point);
-    let inheritance = setup.mirror.and_then(|(object, is_successor)| {
-        mirror::open(object, is_successor).unwrap_or_else(|e| refuse_takeover(&point, &e))
+    let inheritance = setup.saved_state.and_then(|(object, is_successor)| {
+        saved::open(object, is_successor).unwrap_or_else(|e| refuse_takeover(&point, &e))
     });
     let replay = inheritance
         .as_ref()
@@ -210,8 +210,8 @@ fn main() {
 
     let backing_max = nofile.saturating_sub(NOFILE_OWN) as usize;
     let readers = kernel::reader_count(&setup.device);
-    let parent_pins = ParentPins::new(setup.lookups.map(File::from));
-    let ops = Ops::new(setup.mount, backing_max, readers, processes, parent_pins);
+    let open_parents = OpenParents::new(setup.lookups.map(File::from));
+    let ops = Ops::new(setup.mount, backing_max, readers, processes, open_parents);
     let take_over = |facts| ops.take_over(facts, !kernel::is_openbsd(readers));
     if let Some(Err(e)) = inheritance.as_ref().map(take_over) {
         refuse_takeover(&point, &e);

@@ -52,8 +52,8 @@ pub struct Setup {
     pub device: OwnedFd,
     /// The socket to the lookup process.
     pub lookups: Option<OwnedFd>,
-    /// The memory for the mirror, and whether a predecessor has used it.
-    pub mirror: Option<(OwnedFd, bool)>,
+    /// The memory for the saved state, and whether a predecessor has used it.
+    pub saved_state: Option<(OwnedFd, bool)>,
 }
 
 /// What the parent asks for later.
@@ -64,7 +64,7 @@ pub enum Order {
 
 pub fn receive(parent: &mut ParentReader) -> Setup {
     let (mut mount, mut control, mut bulk, mut device) = (None, None, None, None);
-    let (mut lookups, mut mirror) = (None, None);
+    let (mut lookups, mut saved_state) = (None, None);
     loop {
         let mut imsg = received(parent.recv_blocking()).unwrap_or_else(|| exit_lost_parent());
         match imsg.msg {
@@ -75,8 +75,8 @@ pub fn receive(parent: &mut ParentReader) -> Setup {
             },
             ParentToFused::FuseFd => device = Some(received(imsg.take_fd())),
             ParentToFused::LookupFd => lookups = Some(received(imsg.take_fd())),
-            ParentToFused::MirrorFd { is_successor } => {
-                mirror = Some((received(imsg.take_fd()), is_successor));
+            ParentToFused::SavedStateFd { is_successor } => {
+                saved_state = Some((received(imsg.take_fd()), is_successor));
             }
             ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToFused::Startup => break,
@@ -89,7 +89,7 @@ pub fn receive(parent: &mut ParentReader) -> Setup {
             sockets: [control, bulk],
             device,
             lookups,
-            mirror,
+            saved_state,
         },
         _ => fatalx!("dfsd: startup message before all descriptors: exiting"),
     }

@@ -88,7 +88,7 @@ fn a_file_outlasts_its_removal_during_the_open() {
         let file = m.open_while("d/f", READ, || {
             drop(lease);
             replace(&m, b"new");
-            m.raftd.fence();
+            m.raftd.await_invalidations();
         });
         assert_eq!(m.fstat(&file.unwrap()).unwrap().ino, ino);
         wait_until("it is deleted", || m.raftd.pins(ino).is_none());
@@ -140,7 +140,7 @@ fn stat_works_without_a_quorum() {
     m.raftd.quorum(false);
     assert_eq!(m.stat("f").unwrap().size, 4);
     assert_eq!(fails(m.open("f", READ, 0)), Errno::EIO);
-    m.raftd.fence();
+    m.raftd.await_invalidations();
     m.raftd.set_mode(Mode::Silent);
     assert_eq!(m.stat("f").unwrap().size, 4);
     m.raftd.respond_late();
@@ -149,7 +149,7 @@ fn stat_works_without_a_quorum() {
     let opened = m.open_while("f", WRITE | OFlag::O_TRUNC, || {
         m.raftd.rename("f", "rotated");
         m.raftd.quorum(true);
-        m.raftd.fence();
+        m.raftd.await_invalidations();
     });
     assert_eq!(fails(opened), Errno::EIO);
     assert_eq!(m.get("rotated").unwrap(), b"text");

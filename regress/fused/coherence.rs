@@ -290,13 +290,13 @@ fn paths_resolve_to_the_current_inode() {
             make_tree("new", b"old");
             m.raftd.rename("cur", &format!("{old}.new"));
             m.raftd.rename("new", "cur");
-            m.raftd.fence();
+            m.raftd.await_invalidations();
         }
     }
 }
 
 #[test]
-fn no_stale_cache_after_a_fence() {
+fn no_stale_cache_after_invalidations() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -308,7 +308,7 @@ fn no_stale_cache_after_a_fence() {
         assert!(f.exists() && g.exists());
         m.raftd.chmod("f", mode);
         m.raftd.rename("g", "h");
-        m.raftd.fence();
+        m.raftd.await_invalidations();
         assert_eq!(fs::metadata(&f).unwrap().mode() & 0o777, mode);
         assert!(!g.exists());
         m.raftd.rename("h", "g");

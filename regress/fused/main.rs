@@ -98,7 +98,7 @@ pub struct OpenBsd {
     simulated: Simulated,
     /// The lookup process's end of its socket to fused.
     lookups: UnixStream,
-    /// The device, mirror and options for a successor, if `Options::is_supervised`.
+    /// The device, saved state and options for a successor, if `Options::is_supervised`.
     session: Option<(OwnedFd, OwnedFd, Options)>,
 }
 
@@ -112,7 +112,7 @@ pub struct Fused {
 
 #[derive(Clone, Copy)]
 pub struct Options {
-    /// Like dfsd, the test keeps the device open, and gives fused a mirror.
+    /// Like dfsd, the test keeps the device open, and gives fused memory for its saved state.
     pub is_supervised: bool,
     pub timeout: Duration,
     pub read_only: bool,
@@ -214,10 +214,12 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
     let init = device.init();
     let (dir, (paths, lookups)) = (directory(), socketpair().unwrap());
     let session = options.is_supervised.then(|| {
-        let mirror = common::sys::shared::create(&dir.join("mirror")).unwrap();
-        (theirs.try_clone().unwrap(), mirror, options)
+        let saved_state = common::sys::shared::create(&dir.join("saved_state")).unwrap();
+        (theirs.try_clone().unwrap(), saved_state, options)
     });
-    let first = (session.as_ref()).map_or(Session::None, |(_, mirror, _)| Session::First(mirror));
+    let first = (session.as_ref()).map_or(Session::None, |(_, saved_state, _)| {
+        Session::First(saved_state)
+    });
     let (mut fused, raftd) = Fused::start(dir, theirs, Some(lookups), first, options);
     fused.wait_ready();
     Device::check_init(init);
@@ -231,7 +233,7 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
     })
 }
 
-/// The mirror of a new fused, and for a successor the raftd of its predecessor.
+/// The saved state of a new fused, and for a successor the raftd of its predecessor.
 enum Session<'a> {
     None,
     First(&'a OwnedFd),
@@ -299,11 +301,11 @@ impl Fused {
         if let Some(lookups) = lookups {
             send(ParentToFused::LookupFd, Some(lookups));
         }
-        if let Session::First(mirror) | Session::Successor(mirror, _) = session {
+        if let Session::First(saved_state) | Session::Successor(saved_state, _) = session {
             let is_successor = matches!(session, Session::Successor(..));
             send(
-                ParentToFused::MirrorFd { is_successor },
-                mirror.try_clone().ok(),
+                ParentToFused::SavedStateFd { is_successor },
+                saved_state.try_clone().ok(),
             );
         }
         send(ParentToFused::Startup, None);
@@ -388,8 +390,8 @@ impl OpenBsd {
         let _ = self.fused.child.kill();
         self.fused.child.wait().unwrap();
         self.device.allow_repeated_reply();
-        let (device, mirror, options) = self.session.as_ref().unwrap();
-        let session = Session::Successor(mirror, self.raftd.clone());
+        let (device, saved_state, options) = self.session.as_ref().unwrap();
+        let session = Session::Successor(saved_state, self.raftd.clone());
         let (device, (paths, lookups)) = (device.try_clone().unwrap(), socketpair().unwrap());
         let dir = std::mem::take(&mut self.fused.dir);
         self.fused = Fused::start(dir, device, Some(lookups), session, *options).0;

@@ -368,7 +368,7 @@ fn a_new_vnode_has_attributes() {
         let (gone, late) = (look("gone\0"), look("late\0"));
         m.raftd.unlink("gone");
         m.raftd.chmod("late", 0o600);
-        m.raftd.fence();
+        m.raftd.await_invalidations();
         wait_until("its pin ends", || m.raftd.pins(gone).is_none());
         assert_eq!(m.getattr(gone).unwrap().size, 4);
         assert_eq!(m.getattr(gone), Err(Errno::ESTALE));
@@ -404,7 +404,7 @@ fn no_vnode_is_created_during_exit() {
         let new = u64_at(&look(b"new\0").unwrap(), 0);
         assert!(look(b"known\0").is_ok());
         m.raftd.chmod("new", 0o600);
-        m.raftd.fence();
+        m.raftd.await_invalidations();
         if raftd_exits {
             m.raftd.hang_up();
         }

@@ -631,7 +631,7 @@ fn reads_are_reported_once_for_atime() {
     assert_eq!(told(), before + 1);
     // Without a quorum the access time cannot be updated.
     m.raftd.quorum(false);
-    m.raftd.fence();
+    m.raftd.await_invalidations();
     assert_eq!(fs::read(m.path("f")).unwrap(), [3; 5000]);
     assert_eq!(told(), before + 1);
 }

@@ -86,7 +86,7 @@ struct State {
     index: u64,
     /// The number of lost names reported to fused.
     moved: u64,
-    fenced: u64,
+    invalidated: u64,
     is_resumed: bool,
     /// The credentials and operation of the last SETATTR or WRITE.
     last_change: Option<(Cred, FsOp)>,
@@ -195,7 +195,7 @@ impl MockRaftd {
             cookie: 2,
             index: 1,
             moved: 0,
-            fenced: 0,
+            invalidated: 0,
             is_resumed: false,
             last_change: None,
             mode: Mode::Apply,
@@ -276,7 +276,7 @@ impl MockRaftd {
                 FusedToRaftd::ReqByPath { id, cred, op, .. } => self.request(id, cred, op, data),
                 FusedToRaftd::RevokeAck { .. } => panic!("nothing was revoked"),
                 FusedToRaftd::LockLostAck { .. } => self.state().lock_acks += 1,
-                FusedToRaftd::Fenced { number } => self.state().fenced = number,
+                FusedToRaftd::Invalidated { number } => self.state().invalidated = number,
                 // Lock requests never block in the mock.
                 FusedToRaftd::CancelLock { .. } => {}
                 FusedToRaftd::Latencies(_) => {}
@@ -549,7 +549,7 @@ impl MockRaftd {
     pub fn lose(&self, path: &str) {
         let ino = self.attr(path).ino;
         self.send(&RaftdToFused::Lost { ino }, None, &[]);
-        self.fence();
+        self.await_invalidations();
     }
 
     /// Sends a read lease for all but the `except` paths.  Dropping the result revokes it.
@@ -560,7 +560,7 @@ impl MockRaftd {
         let except = except.map(|ino| ino..ino + 1).collect();
         let (pipe, writer) = common::sys::socket::pipe().unwrap();
         self.send(&RaftdToFused::ReadLease { until, except }, Some(pipe), &[]);
-        self.fence();
+        self.await_invalidations();
         writer
     }
 
@@ -810,10 +810,10 @@ impl MockRaftd {
     }
 
     /// Waits until fused and its kernel have processed all invalidations sent so far.
-    pub fn fence(&self) {
-        let number = self.state().fenced + 1;
-        self.send(&RaftdToFused::Fence { number }, None, &[]);
-        self.wait_state("the fence", |s| s.fenced >= number);
+    pub fn await_invalidations(&self) {
+        let number = self.state().invalidated + 1;
+        self.send(&RaftdToFused::AwaitInvalidations { number }, None, &[]);
+        self.wait_state("the invalidations", |s| s.invalidated >= number);
     }
 
     pub fn inval_all(&self) {

@@ -86,7 +86,7 @@ fn changes_outdate_a_cached_open(c: &impl Client) {
     assert_eq!(opens_for(c, "f", b"one"), 1);
     assert_eq!(opens_for(c, "other", b"same"), 1);
     c.raftd().write("f", 0, b"two!");
-    c.raftd().fence();
+    c.raftd().await_invalidations();
     assert_eq!(opens_for(c, "f", b"two!"), 1, "remote write");
     let f = c.open("f", OFlag::O_WRONLY, 0).unwrap();
     assert_eq!(c.write(&f, b"three"), Ok(5));
@@ -94,7 +94,7 @@ fn changes_outdate_a_cached_open(c: &impl Client) {
     assert_eq!(opens_for(c, "f", b"three"), 1, "local write");
     assert_eq!(opens_for(c, "other", b"same"), 0);
     c.raftd().inval_all();
-    c.raftd().fence();
+    c.raftd().await_invalidations();
     assert_eq!(opens_for(c, "other", b"same"), 1);
 }
 
@@ -107,7 +107,7 @@ fn a_shared_pin_lasts_until_the_last_close(c: &impl Client) {
     assert_eq!(opens_for(c, "closed", b"data"), 1);
     let kept = c.open("kept", OFlag::O_RDONLY, 0).unwrap();
     c.raftd().unlink("kept");
-    c.raftd().fence();
+    c.raftd().await_invalidations();
     c.unlink("closed").unwrap();
     c.raftd().wait_releases(before + 1);
     assert_eq!(c.fstat(&kept).unwrap().nlink, 0);

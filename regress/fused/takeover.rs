@@ -93,7 +93,7 @@ fn an_inherited_getattr_waits_for_its_pin() {
     m.raftd.mkdir("d");
     let (kernel, dir) = (m.simulated.clone(), m.open("d", READ, 0).unwrap());
     m.raftd.chmod("d", 0o700);
-    m.raftd.fence();
+    m.raftd.await_invalidations();
     crate::wait_until("the root is reclaimed", || {
         m.reclaim();
         !m.has_vnode(1)

@@ -37,7 +37,7 @@ const START_LIMIT: Duration = Duration::from_secs(15);
 /// How often each fused is checked for an exit that wait(2) has not reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A mount is given up when this many successors in a row crash within `CRASH_WINDOW` of their
-/// start: the cause may be in the mirror, or a request that the kernel sends to each of them.
+/// start: the cause may be in the saved state, or a request that the kernel sends to each of them.
 const CRASHES_MAX: u32 = 3;
 const CRASH_WINDOW: Duration = Duration::from_secs(10);
 
@@ -120,8 +120,11 @@ impl Parent {
         let channels = connect(&mut fused, session.key)?;
         let lookups = lookup::start(&m.point).map_err(|e| format!("fork: {}", reason(&e)))?;
         fused.send(ParentToFused::LookupFd, Some(lookups));
-        let mirror = super::dup(&session.mirror)?;
-        fused.send(ParentToFused::MirrorFd { is_successor }, Some(mirror));
+        let saved_state = super::dup(&session.saved_state)?;
+        fused.send(
+            ParentToFused::SavedStateFd { is_successor },
+            Some(saved_state),
+        );
         self.pending_channels.insert(m.id, channels);
         Ok(fused)
     }

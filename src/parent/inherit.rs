@@ -32,7 +32,7 @@
 //! | DFSD_RESTART_n | `point`              | the mount point                                      |
 //! |                | `status`             | paused, lost, dismissed or detached                  |
 //! |                | `key`                | if paused: its `MountKey`                            |
-//! |                | `device`, `mirror`   | if paused: their descriptors                         |
+//! |                | `device`, `mirror`   | if paused: descriptors of the device and saved state |
 //! |                | `covered`            | protected or writable                                |
 //! |                | `dead_below`         | the number of dead mounts underneath                 |
 //! |                | `subtree`            | as in the old configuration                          |
@@ -217,7 +217,7 @@ impl InheritedMount {
                 "paused key={} device={} mirror={}",
                 session.key.0,
                 session.device.as_raw_fd(),
-                session.mirror.as_raw_fd()
+                session.saved_state.as_raw_fd()
             ),
             Status::Lost => "lost".into(),
             Status::Dismissed => "dismissed".into(),
@@ -242,7 +242,7 @@ impl InheritedMount {
             "paused" => Status::Paused(Session {
                 key: MountKey(fields.parse("key")?),
                 device: fields.fd("device")?,
-                mirror: fields.fd("mirror")?,
+                saved_state: fields.fd("mirror")?,
                 crashes: 0,
             }),
             "lost" => Status::Lost,
@@ -304,7 +304,7 @@ impl Inherited {
         for (n, m) in self.mounts.iter().enumerate() {
             variables.push((format!("{VARIABLE}_{n}"), m.encode()));
             if let Status::Paused(session) = &m.status {
-                fds.extend([session.device.as_fd(), session.mirror.as_fd()]);
+                fds.extend([session.device.as_fd(), session.saved_state.as_fd()]);
             }
         }
         (variables, fds)

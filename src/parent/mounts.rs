@@ -94,7 +94,7 @@ impl Parent {
         let session = Session {
             key: self.next_key,
             device,
-            mirror: setup::shared_memory(&self.conf)?,
+            saved_state: setup::shared_memory(&self.conf)?,
             crashes: 0,
         };
         self.next_key = MountKey(session.key.0 + 1);

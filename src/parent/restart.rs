@@ -196,7 +196,7 @@ impl Parent {
                 State::Paused(session) => Status::Paused(Session {
                     key: session.key,
                     device: dup(&session.device)?,
-                    mirror: dup(&session.mirror)?,
+                    saved_state: dup(&session.saved_state)?,
                     crashes: 0,
                 }),
                 _ if slot.is_dismissed => Status::Dismissed,

@@ -90,7 +90,7 @@ pub enum State {
 pub struct Session {
     pub key: MountKey,
     pub device: OwnedFd,
-    pub mirror: OwnedFd,
+    pub saved_state: OwnedFd,
     /// The number of consecutive successors that have crashed soon after their start.
     pub crashes: u32,
 }

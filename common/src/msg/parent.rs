@@ -108,9 +108,9 @@ pub enum ParentToFused {
     FuseFd,
     /// The socket to the mount's lookup process.  [fd]
     LookupFd,
-    /// The memory in which fused mirrors its state.  A successor finds its predecessor's there, and
+    /// The memory in which fused saves its state.  A successor finds its predecessor's there, and
     /// exits without Ready if it cannot take over.  [fd]
-    MirrorFd {
+    SavedStateFd {
         is_successor: bool,
     },
     /// Asks fused to finish its requests, send HandedOver and exit.  A device reader stops only
@@ -170,12 +170,12 @@ message!(ParentToFused, 3, {
     ParentToFused::SocketIpc { .. } => "IMSG_SOCKET_IPC",
     ParentToFused::FuseFd => "IMSG_FUSE_FD",
     ParentToFused::LookupFd => "IMSG_LOOKUP_FD",
-    ParentToFused::MirrorFd { .. } => "IMSG_MIRROR_FD",
+    ParentToFused::SavedStateFd { .. } => "IMSG_SAVED_STATE_FD",
     ParentToFused::HandOver => "IMSG_HAND_OVER",
     ParentToFused::Startup => "IMSG_STARTUP",
     ParentToFused::LogVerbose(..) => "IMSG_LOG_VERBOSE",
 }, fd: ParentToFused::SocketIpc { .. } | ParentToFused::FuseFd | ParentToFused::LookupFd
-   | ParentToFused::MirrorFd { .. });
+   | ParentToFused::SavedStateFd { .. });
 
 message!(FusedToParent, 4, {
     FusedToParent::Ready => "IMSG_READY",

@@ -47,7 +47,7 @@ pub fn detaches_dead() -> bool {
 }
 
 /// Whether the kernel may evict the ancestors of a directory in use, so that the lookup process is
-/// needed.  See fused/src/state/dotdot.rs.
+/// needed.  See fused/src/ops/names/open_parents.rs.
 pub const LOSES_PARENTS: bool = cfg!(target_os = "openbsd");
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -19,14 +19,14 @@
 //! two requests; it stops after a STATFS, which the parent keeps causing.
 //!
 //! After a crash the successor has the kernel send the unanswered requests again, which Linux can
-//! since 6.9.  Before that it refuses to take over.  On OpenBSD they are in the mirror (relay.rs).
+//! since 6.9.  Before that it refuses to take over.  On OpenBSD they are in the saved state (relay.rs).
 
 use super::raw::resend;
 use super::relay;
 use super::serial::unanswered;
 use crate::ops::Ops;
 use crate::state::handle::Unapplied;
-use crate::state::mirror::{self, Fact, Inheritance, Init};
+use crate::state::saved::{self, Fact, Inheritance, Init};
 use crate::util::{lock, wait};
 use common::fs::IO_MAX;
 use fuser::{InitFlags, KernelConfig, Request, Version};
@@ -104,7 +104,7 @@ pub(super) fn stop_if_asked() {
     readers.stopped -= 1;
 }
 
-/// Returns once the readers have stopped for good, and the mirror is final.
+/// Returns once the readers have stopped for good, and the saved state is final.
 pub fn hand_over(ops: &Ops) {
     let (began, mut pause) = (Instant::now(), PAUSE_MIN);
     let leaves_locks = INIT.get().is_some_and(can_resend);
@@ -123,7 +123,7 @@ pub fn hand_over(ops: &Ops) {
                 if others + relay::unanswered() == 0 && !Unapplied::exists() && !ops.has_preopened()
                 {
                     if locks == 0 || leaves_locks {
-                        return mirror::finish();
+                        return saved::finish();
                     }
                     // Only lock waits are left, and their holders' unlocks may be unread.  So
                     // let the readers run soon, and do not lengthen the next pause.

@@ -29,7 +29,7 @@ use self::notify::start_notifying;
 pub use self::relay::Sockets;
 use self::requests::Device;
 use crate::ops::Ops;
-use crate::state::mirror::{self, Inheritance};
+use crate::state::saved::{self, Inheritance};
 use crate::state::CacheMode;
 use crate::util::MUST_LINGER;
 use common::fs::{IO_MAX, S_IFMT};
@@ -100,7 +100,7 @@ pub fn open(
     relay::flush();
     let session = session?;
     if teardown.is_none() {
-        mirror::begin(false);
+        saved::begin(false);
     }
     if let Some(resender) = resender {
         fuse_dup(raw.as_fd(), session.as_fd())?;

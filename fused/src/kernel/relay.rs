@@ -18,17 +18,17 @@
 //! reply from any holder of the device.  fuser reads into a buffer of its own, so it gets a socket:
 //!
 //! ```text
-//! device --read--> inbox in the mirror --> Fact::Request --> socket --> fuser
+//! device --read--> inbox in the saved state --> Fact::Request --> socket --> fuser
 //! device <--write------ `flush`, which then drops that fact <-- socket <--+
 //! ```
 //!
-//! So each unanswered request is in the mirror, wherever this process dies.  A successor passes
+//! So each unanswered request is in the saved state, wherever this process dies.  A successor passes
 //! those to fuser first, in their order, as if Linux had sent them again.  Of a long request only
 //! the beginning is kept, so it fails with EIO, as does a WRITE, which may have been an append.  The
 //! last reply may already have been written; the kernel rejects the second one.
 
 use crate::ops::Ops;
-use crate::state::mirror::{self, Fact, Inheritance, Saved, REQUEST_MAX};
+use crate::state::saved::{self, Fact, Inheritance, Saved, REQUEST_MAX};
 use crate::util::{lock, spawn};
 use common::fatal;
 use common::fs::{InodeNo, IO_MAX};
@@ -99,7 +99,7 @@ fn inherited_requests(inheritance: &Inheritance) -> io::Result<Vec<Vec<u8>>> {
             saved.insert(number, bytes.to_vec());
         }
     })?;
-    Ok(saved.into_values().chain(mirror::inbox_request()).collect())
+    Ok(saved.into_values().chain(saved::inbox_request()).collect())
 }
 
 /// The relay's and fuser's ends of their socket.
@@ -137,7 +137,7 @@ pub fn start(
         unanswered: Mutex::default(),
         reply: Mutex::new(vec![0; MESSAGE_MAX]),
     });
-    let mut numbers = mirror::first_unique()..;
+    let mut numbers = saved::first_unique()..;
     // A predecessor may have saved a request twice.
     resent.retain(|request| relay.save(numbers.next().unwrap_or(0), request, true));
     // The kernel discards the error if it was writing back a mapping.
@@ -147,8 +147,8 @@ pub fn start(
     {
         ops.note_lost_write(InodeNo(u64::from_ne_bytes(field(write, INODE_AT))));
     }
-    mirror::clear_inbox();
-    mirror::begin(true);
+    saved::clear_inbox();
+    saved::begin(true);
     let (running, ended) = mpsc::channel();
     let (passed_on, requests) = mpsc::sync_channel(1);
     // No callback flushes fuser's own reply to a request that it cannot parse.
@@ -174,7 +174,7 @@ pub fn start(
 }
 
 impl Relay {
-    /// Enters a request in the mirror.  False if it is there already.
+    /// Enters a request in the saved state.  False if it is there already.
     fn save(&self, number: u64, request: &[u8], is_resent: bool) -> bool {
         let bytes = request.get(..REQUEST_MAX).unwrap_or(request);
         let dir_size = u32::from_ne_bytes(field(request, READDIR_SIZE_AT));
@@ -213,7 +213,7 @@ impl Relay {
     ) -> io::Result<()> {
         let (mut buffer, mut is_destroyed) = (vec![0; MESSAGE_MAX], false);
         for number in numbers {
-            let len = match read_into(self.device.as_fd(), mirror::inbox(), &mut buffer) {
+            let len = match read_into(self.device.as_fd(), saved::inbox(), &mut buffer) {
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
                 Ok(0) | Err(_) if is_destroyed => break,
                 Err(e) if e.raw_os_error() == Some(libc::ENODEV) => {
@@ -223,12 +223,12 @@ impl Relay {
                 read => read?,
             };
             if is_destroyed {
-                mirror::clear_inbox();
+                saved::clear_inbox();
                 continue;
             }
             let request = buffer.get(..len).unwrap_or_default();
             self.save(number, request, false);
-            mirror::clear_inbox();
+            saved::clear_inbox();
             self.pass_on(request)?;
             let _ = passed_on.try_send(());
             match opcode_of(request) {

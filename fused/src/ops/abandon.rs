@@ -15,10 +15,10 @@
 //! Cleans up after a request that a signal has ended (interrupt.rs), once its operation completes.
 //! The kernel has not seen the result, so it will release nothing, and its caches may be stale.
 
+use super::data::open::OpenOut;
 use super::interrupt::{Call, CallKind};
-use super::lookup::EntryOut;
-use super::open::OpenOut;
-use super::readdir::ReaddirOut;
+use super::names::lookup::EntryOut;
+use super::names::readdir::ReaddirOut;
 use super::{AttrOut, Dentry, Ops, Reply};
 use crate::util::lock;
 use common::fs::{Fh, FsError, InodeNo, Statfs, Time};

@@ -36,7 +36,7 @@
 //! itself, along with readahead data, and an invalidation drops them at once.
 
 use super::inflight::changed_names;
-use super::lookup::is_dot;
+use super::names::lookup::is_dot;
 use super::{AttrOut, Dentry, State};
 use crate::state::attr_readers::ANY_THREAD;
 use crate::state::{CacheMode, TTL};
@@ -135,15 +135,15 @@ impl State {
         let stale = self.changes.name_changed_since(parent, name, index);
         let is_cacheable = !stale && self.may_cache_names(parent) && !is_dot(name);
         if self.cache_mode == CacheMode::Fused && is_cacheable {
-            self.name_cache.put(parent, name, ino);
+            self.names.name_cache.put(parent, name, ino);
         }
     }
 
     /// Updates fused's caches after this mount has changed `ino` at log `index`; raftd sends no
     /// invalidation for that.  `attr` has the new attributes, if known.  Linux caches by itself.
     pub(super) fn local_inode_change(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
-        self.dir_cache.forget(ino);
-        self.open_cache.invalidate(ino);
+        self.attrs.dir_cache.forget(ino);
+        self.data.open_cache.invalidate(ino);
         if self.cache_mode == CacheMode::Kernel {
             return;
         }
@@ -169,9 +169,9 @@ impl State {
             op,
             FsOp::Create { .. } | FsOp::Mkdir { .. } | FsOp::Symlink { .. }
         ) {
-            self.open_cache.invalidate_all(index);
+            self.data.open_cache.invalidate_all(index);
         }
-        self.dir_cache.update(op, dirs, index);
+        self.attrs.dir_cache.update(op, dirs, index);
     }
 
     /// Drops the cached names and attributes that `op` has made stale.
@@ -184,7 +184,7 @@ impl State {
             self.local_inode_change(parent, None, index);
             let next = self.inflight.next_id();
             self.changes.record_name(parent, name, index, next);
-            match self.name_cache.take(parent, name) {
+            match self.names.name_cache.take(parent, name) {
                 Some(Some(before)) if removes => self.local_inode_change(before, None, index),
                 // The name was not cached, so any inode may be the one that lost a link.
                 None if removes => {

@@ -15,7 +15,7 @@
 //! The IDs, groups and privileges of a caller, where the kernel does not send them.
 //!
 //! Once a session allows idmapped mounts, Linux sends IDs only as the owner of a new inode, and on
-//! all mounts of the session.  A few decisions need the caller's (`kill_priv`, ops/xattr.rs),
+//! all mounts of the session.  A few decisions need the caller's (`kill_priv`, attrs/xattr.rs),
 //! and dfsctl shows who waits.  So they are read from /proc, and idmapped mounts are allowed only
 //! if that shows every thread.
 

@@ -16,7 +16,7 @@
 
 use super::inflight::{changed_inode, changed_names};
 use super::request::unexpected_response;
-use super::{AttrOut, Completion, Ops, Response, Slot};
+use super::{AttrOut, Completion, Ops, Response, Ticket};
 use crate::raftd::Reader;
 use crate::state::backing::Backing;
 use crate::state::{latency, CacheMode};
@@ -63,8 +63,8 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             lost,
             index,
         } => ops.inval_entry(parent, &name, lost, index),
-        RaftdToFused::LowSpace(low_space) => lock(&ops.state).low_space = low_space,
-        RaftdToFused::HasSnapshots(has_any) => lock(&ops.state).has_snapshots = has_any,
+        RaftdToFused::LowSpace(low_space) => lock(&ops.state).data.low_space = low_space,
+        RaftdToFused::HasSnapshots(has_any) => lock(&ops.state).data.has_snapshots = has_any,
         RaftdToFused::Progress { id } => lock(&ops.state).inflight.postpone(id, ops.deadline()),
         RaftdToFused::Orphan { ino } => ops.on_orphan(ino),
         RaftdToFused::InvalOwner { ino } => ops.inval_owner(ino),
@@ -75,7 +75,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::ReadLease { until, except } => {
             lock(&ops.state).set_read_lease(until, except, fd);
         }
-        RaftdToFused::Fence { number } => ops.fence(number),
+        RaftdToFused::AwaitInvalidations { number } => ops.await_invalidations(number),
         RaftdToFused::Backing { ino } => {
             // The descriptor is missing if fused is at its limit.  Reads then go through raftd.
             if let Some(fd) = fd {
@@ -151,7 +151,7 @@ impl Ops {
             // Unlocks wait for the last of the inode's timed-out mutations.
             let ino = op.as_ref().and_then(changed_inode);
             let ino = ino.filter(|ino| !state.inflight.has_late(*ino));
-            let ready = ino.and_then(|ino| state.late_waiters.remove(&ino));
+            let ready = ino.and_then(|ino| state.locks.late_waiters.remove(&ino));
             drop(state);
             if let Some(op) = op {
                 self.on_late_response(op, result);
@@ -162,7 +162,7 @@ impl Ops {
         drop(state);
         let deadline = request.deadline;
         let response = Response {
-            slot: Slot { id, deadline },
+            ticket: Ticket { id, deadline },
             index,
             result,
             dirs,

@@ -85,7 +85,7 @@ impl Ops {
     /// that fails too gets ENOENT, as does OpenBSD at once.
     pub(super) fn errno_for_dirs(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
         let mut state = lock(&self.state);
-        let is_retry = dirs.iter().all(|dir| state.estale.trusts(pid, *dir));
+        let is_retry = dirs.iter().all(|dir| state.names.estale.trusts(pid, *dir));
         let e = match e {
             FsError::Stale if is_retry || state.cache_mode == CacheMode::Fused => FsError::NotFound,
             e => e,

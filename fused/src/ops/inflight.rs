@@ -15,7 +15,7 @@
 //! The table of requests that await a response from raftd, and of deferred replies.
 
 use super::Completion;
-use crate::state::mirror;
+use crate::state::saved;
 use common::fs::{InodeNo, ReqId};
 use common::msg::FsOp;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -74,7 +74,7 @@ pub struct Inflight {
 impl Inflight {
     pub fn next_id(&self) -> ReqId {
         // raftd's journal may still have the IDs of a predecessor.
-        ReqId(mirror::first_unique() + self.last + 1)
+        ReqId(saved::first_unique() + self.last + 1)
     }
 
     /// The lowest ID in flight, or the next ID if there is none.

@@ -15,7 +15,7 @@
 //! Applies invalidations to the kernel's cache or fused's own, and defers replies until the kernel
 //! has received them.  `data` is the offset from which file data is stale, if any is.
 
-use super::{OnResume, Ops, Slot, State};
+use super::{OnResume, Ops, State, Ticket};
 use crate::state::kernel_cache::SETTLE_TIME;
 use crate::state::{CacheMode, SHORT_TTL};
 use crate::util::lock;
@@ -37,8 +37,8 @@ impl Ops {
             inode.has_xattrs = None;
             inode.reset_atime();
         }
-        state.dir_cache.forget(ino);
-        state.open_cache.invalidate(ino);
+        state.attrs.dir_cache.forget(ino);
+        state.data.open_cache.invalidate(ino);
         if state.cache_mode == CacheMode::Fused {
             // fused's own cache may hold an inode that the kernel has forgotten.
             return state.inodes.clear_cache(ino, data.is_some());
@@ -51,7 +51,7 @@ impl Ops {
         let is_cached = cache.remote_change(data);
         if cache.take_new(Instant::now()) {
             let again = Instant::now() + SETTLE_TIME;
-            self.defer_reply(&mut state, Slot::until(again), move |ops, _| {
+            self.defer_reply(&mut state, Ticket::until(again), move |ops, _| {
                 ops.invalidate_pages(&mut lock(&ops.state), ino, 0);
             });
         }
@@ -70,14 +70,14 @@ impl Ops {
         let known = state.inodes.is_known(parent);
         let next = state.prune_changes();
         state.changes.record_name(parent, name, index, next);
-        state.dir_cache.forget(parent);
+        state.attrs.dir_cache.forget(parent);
         if let Some(ino) = lost {
-            state.dir_cache.forget(ino);
-            state.open_cache.invalidate(ino);
-            state.lost_name_count += 1;
+            state.attrs.dir_cache.forget(ino);
+            state.data.open_cache.invalidate(ino);
+            state.names.lost_name_count += 1;
         }
         if state.cache_mode == CacheMode::Fused {
-            let dir = lost.filter(|ino| state.parent_pins.tree.contains(*ino));
+            let dir = lost.filter(|ino| state.names.open_parents.tree.contains(*ino));
             drop(state);
             if let Some(dir) = dir {
                 self.find_new_ancestors(dir, Vec::new());
@@ -86,13 +86,14 @@ impl Ops {
         }
         let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
         if let Some(ino) = lost {
-            state.stale_dentries.record(ino, (parent, name));
+            state.names.stale_dentries.record(ino, (parent, name));
             if state
+                .names
                 .dentries
                 .get(parent, name)
                 .is_some_and(|d| d.index < index)
             {
-                state.dentries.set_stale(parent, name, ino, true);
+                state.names.dentries.set_stale(parent, name, ino, true);
             }
             // Nothing shows which paths have led through a symbolic link.
             if state
@@ -100,7 +101,7 @@ impl Ops {
                 .get(ino)
                 .is_some_and(|inode| inode.is_symlink())
             {
-                state.stale_dentries.record_link(ino);
+                state.names.stale_dentries.record_link(ino);
             }
         }
         if known {
@@ -111,7 +112,7 @@ impl Ops {
     /// Handles a remote chown.  Linux checks against its cached owner until it fetches a new one.
     pub fn inval_owner(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        state.dir_cache.forget(ino);
+        state.attrs.dir_cache.forget(ino);
         if let Some(inode) = state.inodes.get(ino) {
             inode.set_owner_changed();
         }
@@ -134,25 +135,25 @@ impl Ops {
         let mut state = lock(&self.state);
         state.changes.record_all(index);
         state.inodes.invalidate_all_checksums();
-        state.dir_cache.clear();
-        state.open_cache.invalidate_all(index);
+        state.attrs.dir_cache.clear();
+        state.data.open_cache.invalidate_all(index);
         if state.cache_mode == CacheMode::Fused {
-            state.name_cache.clear();
+            state.names.name_cache.clear();
             state.inodes.clear_all_caches(true);
             return;
         }
-        state.stale_dentries.record_all();
+        state.names.stale_dentries.record_all();
         let (known, listed) = state.inodes.invalidate_all();
         drop(state);
         self.invalidations.push_all(&known, &listed);
     }
 
-    /// Acknowledges raftd's fence `number` once all earlier invalidations have reached the kernel,
+    /// Acknowledges `AwaitInvalidations` once all earlier invalidations have reached the kernel,
     /// so that raftd knows that nothing older is cached.  After a timeout it sends nothing.
-    pub fn fence(&self, number: u64) {
-        self.after_all_invalidated(Slot::until(self.deadline()), move |ops, done| {
+    pub fn await_invalidations(&self, number: u64) {
+        self.after_all_invalidated(Ticket::until(self.deadline()), move |ops, done| {
             if done.is_ok() {
-                ops.control.send(&FusedToRaftd::Fenced { number });
+                ops.control.send(&FusedToRaftd::Invalidated { number });
             }
         });
     }
@@ -161,7 +162,7 @@ impl Ops {
     pub(super) fn invalidate_inode(&self, ino: InodeNo, data: Option<u64>) {
         let mut state = lock(&self.state);
         state.inodes.invalidate_checksums(ino, data);
-        state.open_cache.invalidate(ino);
+        state.data.open_cache.invalidate(ino);
         self.drop_cached_inode(&mut state, ino, data);
     }
 
@@ -183,14 +184,17 @@ impl Ops {
         let mut state = lock(&self.state);
         match state.cache_mode {
             CacheMode::Fused => {
-                let cached = state.name_cache.take(parent, name).flatten();
+                let cached = state.names.name_cache.take(parent, name).flatten();
                 let both = [cached, lost].into_iter().flatten();
                 both.for_each(|ino| state.inodes.clear_cache(ino, false));
                 state.inodes.clear_cache(parent, false);
             }
             CacheMode::Kernel => {
-                if let Some(dentry) = state.dentries.get(parent, name) {
-                    state.dentries.set_stale(parent, name, dentry.ino, true);
+                if let Some(dentry) = state.names.dentries.get(parent, name) {
+                    state
+                        .names
+                        .dentries
+                        .set_stale(parent, name, dentry.ino, true);
                 }
                 self.invalidations.push_entry(parent, name, lost);
             }
@@ -198,19 +202,19 @@ impl Ops {
     }
 
     /// Calls `then` once the queued invalidations of `ino` have reached the kernel.
-    pub(super) fn after_inode_notified(&self, ino: InodeNo, slot: Slot, then: impl OnResume) {
+    pub(super) fn after_inode_notified(&self, ino: InodeNo, ticket: Ticket, then: impl OnResume) {
         if !self.invalidations.is_queued(ino) {
             return then(self, Ok(()));
         }
-        let id = self.defer_reply(&mut lock(&self.state), slot, then);
+        let id = self.defer_reply(&mut lock(&self.state), ticket, then);
         if !self.invalidations.defer_for_inode(ino, id) {
             self.resume_reply(id);
         }
     }
 
     /// Calls `then` once all dentry and inode invalidations queued so far have reached the kernel.
-    pub(super) fn after_queues_notified(&self, slot: Slot, then: impl OnResume) {
-        let id = self.defer_reply(&mut lock(&self.state), slot, then);
+    pub(super) fn after_queues_notified(&self, ticket: Ticket, then: impl OnResume) {
+        let id = self.defer_reply(&mut lock(&self.state), ticket, then);
         if !self.invalidations.defer_for_all(id) {
             self.resume_reply(id);
         }
@@ -238,7 +242,7 @@ impl Ops {
         let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);
         let listed = listed.is_some_and(std::mem::take);
         if listed {
-            state.dir_streams.note_forget(dir);
+            state.names.dir_streams.note_forget(dir);
         }
         listed
     }
@@ -246,7 +250,7 @@ impl Ops {
     /// Resumes the replies that waited for the stale dentries of `lost` to be dropped.
     pub fn names_dropped(&self, lost: &[InodeNo]) {
         let (mut state, now) = (lock(&self.state), Instant::now());
-        let notified = |ino: &InodeNo| state.stale_dentries.notified(Some(*ino), now);
+        let notified = |ino: &InodeNo| state.names.stale_dentries.notified(Some(*ino), now);
         let deferred = lost.iter().flat_map(notified).collect();
         drop(state);
         self.resume_replies(deferred);
@@ -260,7 +264,7 @@ impl Ops {
             SHORT_TTL
         };
         let (mut state, at) = (lock(&self.state), Instant::now() + delay);
-        let notified = |_| state.stale_dentries.notified(None, at);
+        let notified = |_| state.names.stale_dentries.notified(None, at);
         let deferred = (0..times).flat_map(notified).collect();
         drop(state);
         self.resume_replies(deferred);

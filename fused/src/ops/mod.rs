@@ -21,79 +21,46 @@
 //! bookkeeping, never during a write to the kernel or to raftd.
 
 pub mod abandon;
-mod attrs;
+pub mod attrs;
 mod coherence;
 mod cred;
-mod dentries;
+pub mod data;
 mod dispatch;
-mod dotdot;
 mod errno;
-mod exec;
-mod existing;
-mod follow;
-mod getattr;
-mod groups;
 mod inflight;
 pub mod interrupt;
 mod invalidate;
 pub mod locks;
-pub mod lookup;
-mod lookup_process;
-mod namespace;
-pub mod open;
-mod outage;
-mod read;
-mod read_lease;
-pub mod readdir;
-mod reconnect;
+pub mod names;
 mod request;
-mod resolve;
-mod retry;
-mod revalidate;
-mod size;
-mod sparse;
-mod stale_lookup;
-mod takeover;
-mod unlock;
-pub mod write;
-mod xattr;
+pub mod takeover;
 
-use self::attrs::PendingSetattr;
+use self::attrs::setattr::PendingSetattr;
+use self::attrs::Attrs;
+use self::data::open_cache::OpenCache;
+use self::data::read::BackingRead;
+use self::data::read_queue::ReadQueue;
+use self::data::write::PendingWrite;
+use self::data::Data;
 use self::inflight::Inflight;
 use self::interrupt::Calls;
-use self::locks::LockWaiter;
-use self::outage::Outage;
-use self::read::BackingRead;
-use self::write::PendingWrite;
+use self::locks::Locks;
+use self::names::open_parents::OpenParents;
+use self::names::Names;
+use self::takeover::Takeover;
 use crate::raftd::{free_spare_buffers, RaftdChannel};
-use crate::state::appends::Appends;
 use crate::state::changes::RecentChanges;
-use crate::state::dentries::Dentries;
-use crate::state::dir_cache::DirCache;
-use crate::state::dotdot::ParentPins;
-use crate::state::estale::EstaleRetries;
 use crate::state::handle::Handles;
 use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
-use crate::state::kernel_cache::ThreadTable;
-use crate::state::lock_owners::LockOwners;
-use crate::state::lookup_pins::LookupPins;
-use crate::state::lookup_process::LookupProcess;
-use crate::state::mirror::Saved;
-use crate::state::name_cache::NameCache;
-use crate::state::open_cache::OpenCache;
 use crate::state::read_lease::ReadLease;
-use crate::state::read_queue::ReadQueue;
-use crate::state::readdir::DirStreams;
-use crate::state::stale_dentries::StaleDentries;
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::conf::Mount;
-use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId, Statfs};
+use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId};
 use common::msg::FsRep;
 use common::sys::pending::Processes;
 use nix::errno::Errno;
-use std::collections::{BTreeMap, HashMap};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -126,22 +93,22 @@ impl AttrOut {
 
 /// The key and deadline of an in-flight entry.  A deferred reply reuses those of its request.
 #[derive(Clone, Copy)]
-struct Slot {
+struct Ticket {
     id: ReqId,
     deadline: Instant,
 }
 
-impl Slot {
-    /// A slot without a request; `defer_reply` allocates its ID.
-    fn until(deadline: Instant) -> Slot {
+impl Ticket {
+    /// A ticket without a request; `defer_reply` allocates its ID.
+    fn until(deadline: Instant) -> Ticket {
         let id = ReqId(0);
-        Slot { id, deadline }
+        Ticket { id, deadline }
     }
 }
 
 /// raftd's response to a request, or an error such as a timeout.  It is valid as of `index`.
 pub struct Response<'a> {
-    slot: Slot,
+    ticket: Ticket,
     index: u64,
     result: Result<FsRep, FsError>,
     /// The new attributes of the directories that the operation changed.
@@ -152,9 +119,9 @@ pub struct Response<'a> {
 
 impl Response<'_> {
     /// A response that does not come from raftd: a cached result, a refusal or a timeout.
-    fn local(slot: Slot, index: u64, result: Result<FsRep, FsError>) -> Self {
+    fn local(ticket: Ticket, index: u64, result: Result<FsRep, FsError>) -> Self {
         Response {
-            slot,
+            ticket,
             index,
             result,
             dirs: Vec::new(),
@@ -212,67 +179,19 @@ struct State {
     cache_mode: CacheMode,
     /// The `strict` mount option: nothing is cached.
     strict: bool,
-    /// The kernel cannot map a file that is open for direct I/O: Linux before 6.6.
-    cannot_map_direct: bool,
     /// The `snapshots` mount option.
     shows_snapshots: bool,
-    /// The snapshot that each slot in the inode numbers means.
-    snapshot_slots: HashMap<u16, (u64, Saved)>,
+    names: Names,
+    attrs: Attrs,
+    data: Data,
+    locks: Locks,
+    takeover: Takeover,
     inodes: Inodes<Wake>,
     handles: Handles,
-    dir_streams: DirStreams,
-    dir_cache: DirCache,
-    /// The index of this mount's last SETATTR, which may have truncated a file.
-    resized_index: u64,
     inflight: Inflight,
     changes: RecentChanges,
-    dentries: Dentries,
-    lookup_process: LookupProcess,
-    stale_dentries: StaleDentries,
-    /// How many remote removals of a name raftd has reported.
-    lost_name_count: u64,
-    /// Callbacks that wait for an inode's timed-out mutations, which may still be applied.
-    late_waiters: HashMap<InodeNo, Vec<Wake>>,
-    estale: EstaleRetries,
-    threads: ThreadTable,
-    /// Inodes whose page invalidation is postponed (size.rs), and the replies that wait for it.
-    stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
-    name_cache: NameCache,
     read_lease: Option<ReadLease>,
-    open_cache: OpenCache,
-    /// The reads for the next `LeaseUse`, and the `unpinned_opens` of the last on this connection.
-    leased_reads: u32,
-    reported_unpinned: Option<i64>,
     quorum: bool,
-    /// The mount has had an earlier connection to raftd, and may have missed invalidations.
-    has_reconnected: bool,
-    outage: Option<Outage>,
-    /// The end of the lease on the locks, on the boot clock.  None once an outage has outlasted it.
-    lease: Option<(Duration, Saved)>,
-    /// The inode and owner of each LockLost that is not acknowledged yet.
-    lost_locks: Vec<(InodeNo, u64)>,
-    /// Space or a quota is nearly used up, so a write waits for raftd before it is acknowledged.
-    low_space: bool,
-    /// A snapshot exists, so an overwrite waits for raftd too: it may need space for a copy.
-    has_snapshots: bool,
-    statfs: Option<Statfs>,
-    /// The total `control_cost` of the pending writes on the control channel.
-    control_bytes: u64,
-    /// The last append that was corked (write.rs).  It may have been sent since.
-    last_corked: Option<ReqId>,
-    root_attr: Option<Attr>,
-    lock_owners: LockOwners<Wake>,
-    /// The blocking lock requests, by the kernel's request ID.
-    lock_waiters: HashMap<u64, LockWaiter>,
-    /// The deferred answers to `AwaitUnlocks` that wait for a RELEASE of the inode.
-    release_waiters: HashMap<InodeNo, Vec<ReqId>>,
-    parent_pins: ParentPins,
-    lookup_pins: LookupPins,
-    /// The threads that have lately resolved a name without a quorum, and until when that counts.
-    unverified: HashMap<u32, Instant>,
-    appends: Appends,
-    /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and its timer's ID.
-    preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
 }
 
 pub struct Ops {
@@ -284,8 +203,8 @@ pub struct Ops {
     outage_changed: Condvar,
     /// Signalled when `State::uses_read_lease` becomes true.
     read_lease_used: Condvar,
-    /// Signalled when `ParentPins::is_busy` may have become true.
-    parent_pins_used: Condvar,
+    /// Signalled when `OpenParents::is_busy` may have become true.
+    open_parents_used: Condvar,
     /// The kernel's requests that a signal can end.
     calls: Arc<Calls>,
     /// Access to /proc, where it exists.
@@ -311,7 +230,7 @@ impl Ops {
         backing_max: usize,
         device_readers: usize,
         processes: Option<Processes>,
-        parent_pins: ParentPins,
+        open_parents: OpenParents,
     ) -> Arc<Ops> {
         let [control, bulk] = RaftdChannel::pair();
         // Each entry of the open cache may keep a backing file open.
@@ -323,15 +242,21 @@ impl Ops {
                 strict: mount.strict,
                 shows_snapshots: mount.snapshots.is_some(),
                 inodes: Inodes::new(backing_max - cached_max),
-                open_cache: OpenCache::new(cached_max),
+                data: Data {
+                    open_cache: OpenCache::new(cached_max),
+                    ..Data::default()
+                },
                 quorum: true,
-                parent_pins,
+                names: Names {
+                    open_parents,
+                    ..Names::default()
+                },
                 ..State::default()
             }),
             timer: Condvar::new(),
             outage_changed: Condvar::new(),
             read_lease_used: Condvar::new(),
-            parent_pins_used: Condvar::new(),
+            open_parents_used: Condvar::new(),
             calls: Arc::default(),
             processes,
             recent_creds: Mutex::default(),
@@ -361,9 +286,9 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Starts the threads of this module, except those that `connect` starts.
 pub fn start(ops: &Arc<Ops>) {
-    read::start(ops);
-    read_lease::start(ops);
-    outage::start(ops);
+    data::read::start(ops);
+    data::read_lease::start(ops);
+    takeover::outage::start(ops);
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
     interrupt::start(ops);

@@ -15,8 +15,8 @@
 //! Sends requests to raftd, defers replies, and enforces the deadlines of both.
 
 use super::inflight::InflightRequest;
-use super::outage::Outage;
-use super::{Completion, OnResponse, OnResume, Ops, Response, Slot, State};
+use super::takeover::outage::Outage;
+use super::{Completion, OnResponse, OnResume, Ops, Response, State, Ticket};
 use crate::util::{lock, wait, wait_timeout};
 use common::conf::Mount;
 use common::fatalx;
@@ -48,7 +48,7 @@ impl State {
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
         match op.is_mutation() {
             true if mount.read_only || !self.quorum => Some(FsError::ReadOnly),
-            true if self.outage.as_ref().is_some_and(Outage::is_full) => Some(FsError::Io),
+            true if self.takeover.outage.as_ref().is_some_and(Outage::is_full) => Some(FsError::Io),
             _ => None,
         }
     }
@@ -75,7 +75,7 @@ impl Ops {
         let mut state = lock(&self.state);
         if let Some(e) = state.local_refusal(&self.mount, &op) {
             drop(state);
-            return then(self, Response::local(Slot::until(end), 0, Err(e)));
+            return then(self, Response::local(Ticket::until(end), 0, Err(e)));
         }
         let then = Completion::Callback(Box::new(then));
         let id = self.register(&mut state, end, &op, then);
@@ -107,7 +107,7 @@ impl Ops {
         );
         debug_assert!(state.local_refusal(&self.mount, op).is_none());
         let has_effect = op.is_mutation() || takes_reference;
-        if let Some(outage) = state.outage.as_mut().filter(|_| has_effect) {
+        if let Some(outage) = state.takeover.outage.as_mut().filter(|_| has_effect) {
             outage.count(op);
         }
         let request = InflightRequest {
@@ -139,7 +139,7 @@ impl Ops {
     /// Makes all requests time out by `deadline`, except the waits for locks.
     pub fn limit_requests(&self, deadline: Instant) {
         let mut state = lock(&self.state);
-        let waits: HashSet<_> = state.lock_waiters.values().map(|w| w.request).collect();
+        let waits: HashSet<_> = state.locks.waiters.values().map(|w| w.request).collect();
         let later = state.inflight.iter().filter(|(_, r)| r.deadline > deadline);
         let ids = later.map(|(id, _)| id);
         for id in Vec::from_iter(ids.filter(|id| !waits.contains(id))) {
@@ -149,15 +149,20 @@ impl Ops {
 
     /// Drops one of this mount's references to `ino` in raftd, which sends no response.
     pub(super) fn release_inode(&self, ino: InodeNo) {
-        if !lock(&self.state).open_cache.unshare(ino) {
+        if !lock(&self.state).data.open_cache.unshare(ino) {
             self.send_oneway(FsOp::Release { ino });
         }
     }
 
     /// Stores `then` until `resume_reply` is called with the returned ID, or until the deadline of
-    /// `slot`, when it gets EIO; so this also serves as a timer.
-    pub(super) fn defer_reply(&self, state: &mut State, slot: Slot, then: impl OnResume) -> ReqId {
-        let Slot { id, deadline } = slot;
+    /// `ticket`, when it gets EIO; so this also serves as a timer.
+    pub(super) fn defer_reply(
+        &self,
+        state: &mut State,
+        ticket: Ticket,
+        then: impl OnResume,
+    ) -> ReqId {
+        let Ticket { id, deadline } = ticket;
         let request = InflightRequest {
             deadline,
             completion: Completion::Deferred(Box::new(then)),
@@ -191,7 +196,7 @@ impl Ops {
             if let Some((id, request)) = state.inflight.expire(now) {
                 drop(state);
                 let deadline = request.deadline;
-                let response = Response::local(Slot { id, deadline }, 0, Err(FsError::TimedOut));
+                let response = Response::local(Ticket { id, deadline }, 0, Err(FsError::TimedOut));
                 self.complete(request.completion, response);
                 state = lock(&self.state);
                 continue;

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The append that a channel holds back, so that further ones can join it (ops/write.rs).
+//! The append that a channel holds back, so that further ones can join it (data/write.rs).
 
 use super::{RaftdChannel, SMALL_PAYLOAD_MAX};
 use crate::util::lock;

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The permission check of open(2), for the one case in which Linux leaves it out (ops/existing.rs).
+//! The permission check of open(2), for the one case in which Linux leaves it out (names/existing.rs).
 
 use common::fs::Attr;
 

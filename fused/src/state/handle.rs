@@ -14,7 +14,7 @@
 
 //! Open file handles, and the write errors that they have yet to report.
 
-use super::mirror::{self, Fact, Saved, SavedHandle};
+use super::saved::{self, Fact, Saved, SavedHandle};
 use common::fs::{Fh, FsError, InodeNo};
 use nix::errno::Errno;
 use std::collections::{BTreeMap, HashMap};
@@ -166,12 +166,12 @@ pub struct Handles {
 impl Handles {
     pub fn open(&mut self, handle: Handle) -> Fh {
         self.last += 1;
-        let fh = Fh(mirror::first_unique() + self.last);
+        let fh = Fh(saved::first_unique() + self.last);
         self.table.insert(fh, handle);
         fh
     }
 
-    /// Enters `fh` in the mirror, before the kernel gets it in the reply to request `opener`.
+    /// Enters `fh` in the saved state, before the kernel gets it in the reply to request `opener`.
     pub fn publish(&mut self, fh: Fh, opener: u64) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.opener = Some(opener);

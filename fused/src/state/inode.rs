@@ -19,9 +19,9 @@ mod saved;
 
 use super::backing::Backing;
 use super::kernel_cache::KernelCache;
-use super::mirror::Saved;
 use super::pending::Pending;
 use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
+use super::saved::Saved;
 use common::fs::{
     atime_due, Attr, Fh, InodeNo, ReqId, Time, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
 };
@@ -51,7 +51,7 @@ pub struct Active<W> {
     pub created_by: Option<Fh>,
     pub backing: Option<Arc<Backing>>,
     /// The key in `Inodes::clock`, if there is a backing file.
-    clock_slot: u64,
+    clock_key: u64,
     /// The backing file was used since the last eviction pass.
     referenced: bool,
     pub pending: Pending<W>,
@@ -66,7 +66,7 @@ impl<W> Default for Active<W> {
             opens: 0,
             created_by: None,
             backing: None,
-            clock_slot: 0,
+            clock_key: 0,
             referenced: false,
             pending: Pending::default(),
             control_writes: 0,
@@ -336,7 +336,7 @@ pub struct Inodes<W> {
     instantiations: u64,
     /// The inodes with an open backing file, in the order of second-chance (clock) eviction.
     clock: BTreeMap<u64, InodeNo>,
-    last_slot: u64,
+    last_key: u64,
     backing_max: usize,
     /// The inodes with readahead data, oldest first.
     readahead_order: VecDeque<InodeNo>,
@@ -360,7 +360,7 @@ impl<W> Inodes<W> {
             prune_due: 0,
             instantiations: 0,
             clock: BTreeMap::new(),
-            last_slot: 0,
+            last_key: 0,
             backing_max,
             readahead_order: VecDeque::new(),
         }
@@ -571,7 +571,7 @@ impl<W> Inodes<W> {
             if active.opens == 0 {
                 active.readahead.clear();
                 if active.backing.take().is_some() {
-                    self.clock.remove(&active.clock_slot);
+                    self.clock.remove(&active.clock_key);
                 }
             }
             if active.opens == 0 && !active.pending.has_any() {
@@ -599,11 +599,11 @@ impl<W> Inodes<W> {
     }
 
     fn append_to_clock(&mut self, ino: InodeNo) {
-        self.last_slot += 1;
-        let slot = self.last_slot;
+        self.last_key += 1;
+        let key = self.last_key;
         if let Some(active) = self.if_active(ino) {
-            active.clock_slot = slot;
-            self.clock.insert(slot, ino);
+            active.clock_key = key;
+            self.clock.insert(key, ino);
         }
     }
 

@@ -88,16 +88,19 @@ struct InodeQueue {
     /// Replies that wait until their inode has left the queue.
     deferred: HashMap<InodeNo, Vec<ReqId>>,
     /// Replies that wait for everything that was queued before them.
-    fences: Fences,
+    waiters: Waiters,
 }
 
 /// Deferred replies, each with the value of `Coalescing::taken` that it waits for.
-type Fences = VecDeque<(u64, ReqId)>;
+type Waiters = VecDeque<(u64, ReqId)>;
 
 /// Removes and returns the replies that may resume now that `taken` entries have left the queue.
-fn passed(fences: &mut Fences, taken: u64) -> Vec<ReqId> {
-    let ready = fences.iter().take_while(|(last, _)| *last <= taken).count();
-    fences.drain(..ready).map(|(_, id)| id).collect()
+fn passed(waiters: &mut Waiters, taken: u64) -> Vec<ReqId> {
+    let ready = waiters
+        .iter()
+        .take_while(|(last, _)| *last <= taken)
+        .count();
+    waiters.drain(..ready).map(|(_, id)| id).collect()
 }
 
 impl InodeQueue {
@@ -124,7 +127,7 @@ struct EntryQueue {
     prune: usize,
     /// The notifier is sending an invalidation now.
     active: bool,
-    fences: Fences,
+    waiters: Waiters,
 }
 
 /// A task for the notifier of names.
@@ -215,7 +218,7 @@ impl Invalidations {
         let mut entries = lock(&self.entries);
         if entries.active || entries.expire_all.is_some() || entries.queue.len() > 0 {
             let last = entries.queue.last();
-            entries.fences.push_back((last, id));
+            entries.waiters.push_back((last, id));
             return true;
         }
         drop(entries);
@@ -228,7 +231,7 @@ impl Invalidations {
         let queued = inodes.active.is_some() || inodes.queue.len() > 0;
         if queued {
             let last = inodes.queue.last();
-            inodes.fences.push_back((last, id));
+            inodes.waiters.push_back((last, id));
         }
         queued
     }
@@ -243,7 +246,7 @@ impl Invalidations {
             return Vec::new();
         }
         let taken = entries.queue.taken;
-        let passed = passed(&mut entries.fences, taken);
+        let passed = passed(&mut entries.waiters, taken);
         drop(entries);
         let ready = |id: &ReqId| !self.defer_for_inodes(*id);
         passed.into_iter().filter(ready).collect()
@@ -276,7 +279,7 @@ impl Invalidations {
             inodes.retries = 0;
         }
         let taken = inodes.queue.taken;
-        let mut ready = passed(&mut inodes.fences, taken);
+        let mut ready = passed(&mut inodes.waiters, taken);
         if !inodes.is_queued(ino) {
             ready.extend(inodes.deferred.remove(&ino).unwrap_or_default());
         }

@@ -16,32 +16,18 @@
 //! backing files, the socket to the lookup process and the read lease's pipe.
 
 pub mod access;
-pub mod appends;
 pub mod attr_readers;
 pub mod backing;
 pub mod changes;
-pub mod dentries;
-pub mod dir_cache;
-pub mod dir_tree;
-pub mod dotdot;
-pub mod estale;
 pub mod handle;
 pub mod inode;
 pub mod invalidate;
 pub mod kernel_cache;
 pub mod latency;
-pub mod lock_owners;
-pub mod lookup_pins;
-pub mod lookup_process;
-pub mod mirror;
-pub mod name_cache;
-pub mod open_cache;
 pub mod pending;
 pub mod read_lease;
-pub mod read_queue;
 pub mod readahead;
-pub mod readdir;
-pub mod stale_dentries;
+pub mod saved;
 
 use std::time::Duration;
 

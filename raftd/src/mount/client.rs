@@ -113,8 +113,9 @@ impl Client {
                 log_warnx!("dispatch_fused: unexpected IMSG_FS_REVOKE_ACK for {ino}");
             }
             FusedToRaftd::LockLostAck { ino, owner } => self.lock_lost_ack(ino, owner),
-            FusedToRaftd::Fenced { number } => {
-                self.fenced.send_modify(|last| *last = number.max(*last));
+            FusedToRaftd::Invalidated { number } => {
+                self.invalidated
+                    .send_modify(|last| *last = number.max(*last));
             }
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
             FusedToRaftd::Unlocked { number } => self.mounts.unlocked(number),

@@ -15,8 +15,8 @@
 //! dfsctl as a client, for its file and backup commands.
 //!
 //! It sends the requests of fused, so read barriers, checksums, repair and open files need no
-//! second implementation.  It has no kernel and caches nothing, so it gets no invalidations or
-//! fences, and no other client ever waits for it.  Only root can attach one.
+//! second implementation.  It has no kernel and caches nothing, so it gets no invalidations,
+//! and no other client ever waits for it.  Only root can attach one.
 //!
 //! Its mutations are applied in the order in which it sends them.  Its Fsync is an empty mutation,
 //! and is answered once the mounts of this node show all earlier ones.
@@ -90,9 +90,9 @@ impl Client {
     }
 
     /// Replies to a committed transaction or Fsync once the mounts of this node show it.
-    pub(super) fn reply_after_fence(self: Arc<Self>, id: ReqId, index: u64) {
+    pub(super) fn reply_after_invalidations(self: Arc<Self>, id: ReqId, index: u64) {
         spawn(async move {
-            self.mounts.fence().await;
+            self.mounts.await_invalidations().await;
             self.reply(id, index, Ok(FsRep::Done));
         });
     }

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Keeps the caches of fused and the kernel current: invalidations, fences and quorum changes.
+//! Keeps the caches of fused and the kernel current: invalidations and quorum changes.
 
 use super::{Client, Mounts};
 use crate::env::clock::{tick, timeout_at, Instant};
@@ -32,8 +32,8 @@ use std::time::Duration;
 
 /// How often `maxage` is checked.
 const AGE_INTERVAL: Duration = Duration::from_millis(200);
-/// A mount that has not acknowledged a fence in this time is hung.
-const FENCE_MAX: Duration = Duration::from_secs(5);
+/// A mount that has not confirmed its invalidations in this time is hung.
+const INVALIDATION_MAX: Duration = Duration::from_secs(5);
 
 impl Mounts {
     /// Handles the changes of one applied entry: invalidates caches and releases
@@ -74,17 +74,17 @@ impl Mounts {
     }
 
     /// Waits until every mount has processed the invalidations sent so far, by sending each a
-    /// numbered marker to echo.  A hung mount is logged and skipped after `FENCE_MAX`.
-    pub async fn fence(&self) {
-        let number = self.last_fence.fetch_add(1, Ordering::Relaxed) + 1;
-        let until = Instant::now() + FENCE_MAX;
+    /// numbered marker to echo.  A hung mount is logged and skipped after `INVALIDATION_MAX`.
+    pub async fn await_invalidations(&self) {
+        let number = self.last_marker.fetch_add(1, Ordering::Relaxed) + 1;
+        let until = Instant::now() + INVALIDATION_MAX;
         let all = self.kernels();
         for client in &all {
-            client.push(&RaftdToFused::Fence { number });
+            client.push(&RaftdToFused::AwaitInvalidations { number });
         }
         for client in &all {
-            let mut fenced = client.fenced.subscribe();
-            let passed = fenced.wait_for(|last| *last >= number);
+            let mut invalidated = client.invalidated.subscribe();
+            let passed = invalidated.wait_for(|last| *last >= number);
             let in_time = timeout_at(until, passed).await;
             if in_time.is_err() && !self.is_detached(client) {
                 let point = client.conf.point.display();

@@ -57,7 +57,7 @@ impl Mounts {
         while !self.knows_open_files() && since.elapsed() < RESUME_LIMIT {
             sleep(RESUME_POLL).await;
         }
-        self.fence().await;
+        self.await_invalidations().await;
     }
 
     /// Task: tells each fused of the renewals of the lease, which it must watch if raftd dies.

@@ -37,7 +37,7 @@
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
 //! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
-//! | `invalidate`, `known` | cache invalidation and fences; the inodes that need them |
+//! | `invalidate`, `known` | cache invalidation; the inodes that need them |
 //! | `lock`, `closed_locks` | file locks; waiting for those of closed files to be released |
 //! | `atime`, `low_space` | access times; writes when space is low |
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
@@ -137,7 +137,7 @@ pub struct Mounts {
     table: RwLock<BTreeMap<MountId, Arc<Client>>>,
     live: Mutex<LiveMounts>,
     next_client_id: AtomicU64,
-    last_fence: AtomicU64,
+    last_marker: AtomicU64,
     pending: Mutex<HashMap<InodeNo, PendingMutations>>,
     orphans: Mutex<Orphans>,
     orphaned: Notify,
@@ -199,8 +199,8 @@ pub struct Client {
     subtree_files: SubtreeFiles,
     /// The number of pushed invalidations by which a name lost its inode.
     moved: AtomicU64,
-    /// The last fence that the client has acknowledged.
-    fenced: watch::Sender<u64>,
+    /// The last `AwaitInvalidations` that the client has acknowledged.
+    invalidated: watch::Sender<u64>,
     /// This dfsctl has proposed to pin a snapshot.
     has_pins: AtomicBool,
     /// The ID of the snapshot that each slot in this client's inode numbers means.
@@ -256,7 +256,7 @@ impl Mounts {
             table: RwLock::new(BTreeMap::new()),
             live: Mutex::default(),
             next_client_id: AtomicU64::new(first),
-            last_fence: AtomicU64::new(first),
+            last_marker: AtomicU64::new(first),
             pending: Mutex::new(HashMap::new()),
             orphans: Mutex::default(),
             orphaned: Notify::new(),
@@ -365,7 +365,7 @@ impl Mounts {
             known: Mutex::new(known),
             subtree_files: SubtreeFiles::default(),
             moved: AtomicU64::new(0),
-            fenced: watch::Sender::new(0),
+            invalidated: watch::Sender::new(0),
             has_pins: AtomicBool::new(false),
             snapshot_slots: Mutex::default(),
             drain_failed_at: Mutex::default(),

@@ -299,7 +299,7 @@ impl Client {
         let (id, op, deadline) = (request.id, request.op, request.deadline);
         self.set_step(id, Wait::Commit);
         let rest = Remainder::of(&op);
-        let (dirs, is_fenced) = (op.dirs(), matches!(op, Op::Transaction(_) | Op::Nop));
+        let (dirs, awaits_mounts) = (op.dirs(), matches!(op, Op::Transaction(_) | Op::Nop));
         let creates = op.entry().filter(|_| self.conf.ahead && op.creates());
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
         let done = move |index, outcome| {
@@ -312,8 +312,8 @@ impl Client {
                 spawn(client.finish(id, rest, deadline, (index, outcome)));
                 return;
             }
-            if is_fenced && outcome == Ok(Reply::Done) {
-                return client.reply_after_fence(id, index);
+            if awaits_mounts && outcome == Ok(Reply::Done) {
+                return client.reply_after_invalidations(id, index);
             }
             drop(mutation.paced);
             let answer = client.to_reply(outcome, request.opens);

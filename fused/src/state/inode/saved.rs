@@ -12,10 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The inodes in the mirror, and what a new connection to raftd needs of them.
+//! The inodes in the saved state, and what a new connection to raftd needs of them.
 
 use super::{Inode, Inodes};
-use crate::state::mirror::{Fact, Saved, SavedInode};
+use crate::state::saved::{Fact, Saved, SavedInode};
 use common::fs::InodeNo;
 
 /// How often, after each lookup, an invalidation is retried for an inherited inode.

@@ -308,7 +308,7 @@ async fn wait_due(
         // The walk can see an entry before its invalidations have been sent.
         let seen = node.consensus.store.visible_index();
         let _ = node.mounts.applied.clone().wait_for(|i| *i >= seen).await;
-        node.mounts.fence().await;
+        node.mounts.await_invalidations().await;
     }
     state
 }

@@ -329,7 +329,9 @@ impl Protocol {
                 self.send_deferred();
             }
             RaftdToFused::Orphan { ino } => self.send_release(ino),
-            RaftdToFused::Fence { number } => self.notify(FusedToRaftd::Fenced { number }),
+            RaftdToFused::AwaitInvalidations { number } => {
+                self.notify(FusedToRaftd::Invalidated { number })
+            }
             RaftdToFused::AwaitUnlocks { number, .. } => {
                 self.notify(FusedToRaftd::Unlocked { number });
             }

@@ -1,0 +1,247 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! GETATTR and STATX.
+
+use crate::ops::errno::errno;
+use crate::ops::names::dir_tree::Vnode;
+use crate::ops::names::open_parents::Getattr;
+use crate::ops::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
+use crate::ops::{AttrOut, Caller, Ops, Reply, Response, State, Ticket};
+use crate::state::{CacheMode, SHORT_TTL, TTL};
+use crate::util::lock;
+use common::fs::{Attr, FsError, InodeNo, Time, S_IFDIR, S_IFREG};
+use common::log_warnx;
+use common::msg::{FsOp, FsRep};
+use nix::errno::Errno;
+use std::time::{Duration, Instant};
+
+/// How long the first GETATTR of an OpenBSD vnode waits for raftd, if older attributes exist.
+const FIRST_GETATTR_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Attributes that stand in for raftd's, and how long to wait for those.
+type Fallback = Option<(Attr, Duration)>;
+
+impl State {
+    /// Records a GETATTR on OpenBSD, and returns a fallback if it may be the first of its vnode.
+    ///
+    /// That request must never fail: the kernel would leave the vnode locked, and path lookups
+    /// would hang one after another.  The fallback is what LOOKUP returned, or else the attributes
+    /// of a removed inode.  An inherited request may be the first, or a program may be waiting for
+    /// its result, so it gets the fallback only after `resent_timeout`.
+    fn first_getattr_fallback(
+        &mut self,
+        ino: InodeNo,
+        resent_timeout: Option<Duration>,
+    ) -> Fallback {
+        let mut inode = self.inodes.get(ino).filter(|_| ino != InodeNo::ROOT);
+        let is_first = inode.as_mut().is_none_or(|i| i.take_first_getattr());
+        if ino == InodeNo::ROOT || !(is_first || resent_timeout.is_some()) {
+            return None;
+        }
+        let mut removed = removed_dir_attr(ino);
+        match inode.map(|inode| (inode.last_attr().cloned(), inode.is_dir())) {
+            Some((Some(recorded), _)) => return Some((recorded, FIRST_GETATTR_TIMEOUT)),
+            Some((None, false)) => removed.mode = S_IFREG,
+            _ => (),
+        }
+        Some((removed, resent_timeout.unwrap_or(FALLBACK_TIMEOUT)))
+    }
+
+    /// The attributes last sent for directory `ino`, or else those of a removed directory.
+    pub(in crate::ops) fn last_dir_attr(&mut self, ino: InodeNo) -> Attr {
+        let recorded = self.inodes.get(ino).and_then(|inode| inode.last_attr());
+        recorded.cloned().unwrap_or_else(|| removed_dir_attr(ino))
+    }
+}
+
+fn removed_dir_attr(ino: InodeNo) -> Attr {
+    Attr {
+        ino,
+        mode: S_IFDIR,
+        ..Attr::default()
+    }
+}
+
+impl Ops {
+    /// Handles GETATTR.  `is_resent`: the predecessor has left it unanswered.
+    pub fn getattr(&self, caller: Caller, ino: InodeNo, is_resent: bool, reply: Reply<AttrOut>) {
+        let (thread, began) = (caller.pid, Instant::now());
+        let mut state = lock(&self.state);
+        if state.cache_mode == CacheMode::Kernel {
+            drop(state);
+            return self.fetch_attr(caller, ino, None, |_, out| reply(out));
+        }
+        let tree = &mut state.names.open_parents.tree;
+        let vnode = tree.note_getattr(ino, thread, began);
+        let is_dir = tree.contains(ino);
+        let needs_parent = is_dir && vnode == Vnode::Existing;
+        let fallback = state.first_getattr_fallback(ino, is_resent.then_some(self.mount.timeout));
+        if vnode == Vnode::Untyped {
+            state.names.open_parents.has_locked_vnode = true;
+            let point = self.mount.point.display();
+            log_warnx!("mount {point}: inode {ino}: the kernel has locked it for good");
+        }
+        if state.names.open_parents.is_lookup_thread(thread) {
+            // That process must not wait for itself, and must work without raftd.
+            let attr = state.last_dir_attr(ino);
+            drop(state);
+            return reply(Ok(AttrOut::uncached(attr)));
+        }
+        let is_pinned = state.names.lookup_pins.begin_request(ino);
+        let is_live_dir = is_dir && !state.shows_snapshots;
+        drop(state);
+
+        self.fetch_attr(caller, ino, fallback, move |ops, out| {
+            let mut state = lock(&ops.state);
+            if is_pinned {
+                state.names.lookup_pins.end_request(ino);
+            }
+            let out = match out {
+                Ok(out) if needs_parent => {
+                    let getattr = Getattr { ino, thread, began };
+                    return ops.reply_when_parent_open(state, getattr, out, reply);
+                }
+                Ok(out) if is_resent => {
+                    state
+                        .data
+                        .appends
+                        .note_possible_size(ino, thread, out.attr.size);
+                    Ok(out)
+                }
+                Ok(out) => {
+                    state.data.appends.note_size(ino, thread, out.attr.size);
+                    Ok(out)
+                }
+                // The path leads through a removed directory.
+                Err(Errno::ESTALE) if is_live_dir => Err(Errno::ENOENT),
+                Err(e) => Err(e),
+            };
+            drop(state);
+            reply(out);
+        });
+    }
+
+    /// Gets the attributes of `ino` from fused's caches or from raftd.  If raftd fails or is slow,
+    /// uses `fallback`, or the last known attributes of the root, which every path walk needs (not
+    /// on a `strict` mount).
+    fn fetch_attr(
+        &self,
+        Caller { cred, pid }: Caller,
+        ino: InodeNo,
+        fallback: Fallback,
+        reply: impl FnOnce(&Ops, Result<AttrOut, Errno>) + Send + 'static,
+    ) {
+        let is_root = ino == InodeNo::ROOT;
+        let mut state = lock(&self.state);
+        if let Some(attr) = state.cached_attr(ino) {
+            drop(state);
+            return reply(self, Ok(AttrOut::uncached(attr)));
+        }
+        let cached = is_root && state.attrs.root_attr.is_some() && !state.strict;
+        let recorded = state.attrs.dir_cache.get(ino).filter(|_| !state.strict);
+        drop(state);
+        let deadline = match &fallback {
+            Some((_, timeout)) => Instant::now() + *timeout,
+            None => self.fallback_deadline(cached),
+        };
+        // Attributes from the directory cache may predate an acknowledged change.
+        let ttl_max = if recorded.is_some() { SHORT_TTL } else { TTL };
+        let then = move |ops: &Ops, response: Response<'_>| {
+            let mut state = lock(&ops.state);
+            let out = response.result.map(attr_of).map(|attr| {
+                let mut out = ops.attr_out_of_getattr(&mut state, pid, attr, response.index);
+                out.ttl = out.ttl.min(ttl_max);
+                state.mask_zero_nlink(out)
+            });
+            state.note_attr_reply(pid, ino, response.index);
+            let out = match (out, is_root) {
+                (Ok(out), false) => Ok(out),
+                (Err(e), false) => fallback.map(|(attr, _)| AttrOut::uncached(attr)).ok_or(e),
+                (Ok(out), true) => {
+                    state.attrs.root_attr = Some(out.attr.clone());
+                    Ok(out)
+                }
+                (Err(e), true) if state.strict => Err(e),
+                // The mounted subtree does not exist.
+                (Err(FsError::NotFound), true) => {
+                    state.attrs.root_attr = None;
+                    Err(FsError::NotFound)
+                }
+                (Err(e), true) => state
+                    .attrs
+                    .root_attr
+                    .clone()
+                    .map(AttrOut::uncached)
+                    .ok_or(e),
+            };
+            let strict = state.strict;
+            drop(state);
+            let out = out.map_err(|e| ops.errno_noting_retry(pid, ino, e));
+            // The kernel may still cache older attributes and serve the next stat(2) from them, so
+            // wait for queued invalidations.  Wait only briefly: this reply is correct either way.
+            if strict {
+                return reply(ops, out);
+            }
+            let mut ticket = response.ticket;
+            ticket.deadline = ticket.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
+            ops.after_inode_notified(ino, ticket, |ops, _| reply(ops, out));
+        };
+        let Some((attr, index)) = recorded else {
+            return self.request_until(deadline, cred, FsOp::Getattr { ino }, then);
+        };
+        let result = Ok(FsRep::Attr(attr));
+        then(
+            self,
+            Response::local(Ticket::until(deadline), index, result),
+        );
+    }
+
+    /// Prepares `attr`, valid as of log `index`, for the GETATTR of thread `pid`.  If Linux may
+    /// cache older attributes, queues an invalidation, for which the reply must wait.
+    fn attr_out_of_getattr(&self, state: &mut State, pid: u32, attr: Attr, index: u64) -> AttrOut {
+        let (ino, now) = (attr.ino, Instant::now());
+        let has_ttls = state.cache_mode == CacheMode::Kernel && !state.strict;
+        if let Some(cache) = state.inodes.kernel_cache(ino).filter(|_| has_ttls) {
+            cache.readers().note_getattr(pid, &attr, now);
+            if cache.must_invalidate(pid, &attr) {
+                cache.readers().suspend_ttl(now);
+                self.drop_cached_inode(state, ino, None);
+            }
+        }
+        let out = state.attr_out(attr, index);
+        state.note_ttl(pid, &out);
+        out
+    }
+
+    /// A GETATTR with the birth time.  Linux sends it only if a program asks for that time.
+    pub fn statx(&self, caller: Caller, ino: InodeNo, reply: Reply<(AttrOut, Option<Time>)>) {
+        // The root's attributes must be available without raftd.
+        let is_root = ino == InodeNo::ROOT;
+        let (deadline, op) = (self.fallback_deadline(is_root), FsOp::BirthTime { ino });
+        self.request_until(deadline, caller.cred, op, move |ops, response| {
+            let birth = match response.result {
+                Ok(FsRep::BirthTime(birth)) => birth,
+                Ok(_) => unexpected_response(),
+                Err(e @ (FsError::TimedOut | FsError::NoQuorum)) if !is_root => {
+                    return reply(Err(errno(e)));
+                }
+                // A snapshot has no birth times.  Any other error, GETATTR gets too.
+                Err(_) => None,
+            };
+            let reply = move |out: Result<_, _>| reply(out.map(|out| (out, birth)));
+            ops.getattr(caller, ino, false, Box::new(reply));
+        });
+    }
+}

@@ -1,0 +1,302 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Extended attributes.
+//!
+//! Linux reads one before the first write to a file (capabilities), and two before a user other
+//! than the owner accesses it (ACLs).  Most files have none, as a flag in their attributes says;
+//! fused then replies without asking raftd.
+
+use crate::ops::errno::errno;
+use crate::ops::names::revalidate::Resolution;
+use crate::ops::request::unexpected_response;
+use crate::ops::{Caller, Completion, DataReply, Ops, Reply, Response, State};
+use crate::state::attr_readers::ANY_THREAD;
+use crate::util::lock;
+use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
+use common::msg::{FsOp, FsRep};
+use common::xattr::{namespace, Namespace, XattrMode, ACL_ACCESS, XATTR_SIZE_MAX};
+use nix::errno::Errno;
+use std::time::Instant;
+
+const XATTR_CREATE: i32 = 1;
+const XATTR_REPLACE: i32 = 2;
+
+/// Parses the flags of setxattr(2).
+fn how(flags: i32) -> Option<XattrMode> {
+    match flags {
+        0 => Some(XattrMode::Any),
+        XATTR_CREATE => Some(XattrMode::Create),
+        XATTR_REPLACE => Some(XattrMode::Replace),
+        _ => None,
+    }
+}
+
+/// Returns `data`, or ERANGE if it exceeds `size`.  A `size` of 0 asks for the length only.
+fn fit(data: &[u8], size: u32) -> Result<&[u8], Errno> {
+    match size == 0 || data.len() <= size as usize {
+        true => Ok(data),
+        false => Err(errno(FsError::Range)),
+    }
+}
+
+/// Filters a NUL-separated list of attribute names: only root sees the `trusted` namespace.
+fn visible_names(list: &[u8], cred: Cred) -> Vec<u8> {
+    let names = list.split_inclusive(|&b| b == 0);
+    let hidden = |name: &[u8]| {
+        let name = name.strip_suffix(b"\0").unwrap_or(name);
+        cred.uid != 0 && namespace(name) == Ok(Namespace::Trusted)
+    };
+    let visible = names.filter(|name| !hidden(name));
+    visible.flatten().copied().collect()
+}
+
+impl State {
+    /// Marks it as unknown whether `ino` has extended attributes.
+    pub(in crate::ops) fn forget_xattrs(&mut self, ino: InodeNo) {
+        if let Some(inode) = self.inodes.get(ino) {
+            inode.has_xattrs = None;
+        }
+    }
+
+    /// Updates the caches after this mount has changed an extended attribute at log `index`.
+    /// Returns whether that cleared a set-ID bit that the kernel still caches.
+    fn xattr_changed(&mut self, attr: &Attr, index: u64) -> bool {
+        let stale = self.changes.inode_changed_since(attr.ino, index);
+        let suid_cleared = self.inodes.get(attr.ino).is_some_and(|inode| {
+            inode.has_xattrs = (!stale && inode.is_newest(index)).then_some(attr.xattrs);
+            inode.record_unsent(attr, index)
+        });
+        self.local_inode_change(attr.ino, Some(attr), index);
+        suid_cleared
+    }
+}
+
+impl Ops {
+    /// Whether `ino` is known to have no extended attributes.  Always false on a `strict` mount.
+    fn has_no_xattrs(&self, ino: InodeNo) -> bool {
+        let mut state = lock(&self.state);
+        let inode = state.inodes.get(ino);
+        inode.is_some_and(|inode| inode.has_xattrs == Some(false)) && !self.mount.strict
+    }
+
+    pub fn getxattr(&self, caller: Caller, ino: InodeNo, name: &[u8], size: u32, reply: DataReply) {
+        if let Err(e) = namespace(name) {
+            return reply(Err(errno(e)));
+        }
+        if self.has_no_xattrs(ino) {
+            return reply(Err(errno(FsError::NoAttr)));
+        }
+        let (Caller { cred, pid }, name) = (caller, name.to_vec());
+        let op = FsOp::Getxattr { ino, name };
+        self.request(cred, op, move |ops, response| match response.result {
+            Ok(FsRep::Data { .. }) => reply(fit(response.data, size)),
+            Ok(_) => unexpected_response(),
+            Err(e) => reply(Err(ops.errno_noting_retry(pid, ino, e))),
+        });
+    }
+
+    pub fn listxattr(&self, caller: Caller, ino: InodeNo, size: u32, reply: DataReply) {
+        if self.has_no_xattrs(ino) {
+            return reply(Ok(&[]));
+        }
+        let (Caller { cred, pid }, op) = (caller, FsOp::Listxattr { ino });
+        self.request(cred, op, move |ops, response| match response.result {
+            Ok(FsRep::Data { .. }) => reply(fit(&visible_names(response.data, cred), size)),
+            Ok(_) => unexpected_response(),
+            Err(e) => reply(Err(ops.errno_noting_retry(pid, ino, e))),
+        });
+    }
+
+    /// Handles SETXATTR.  `flags` are those of setxattr(2).  `position` is for macOS and must be 0.
+    /// raftd is told the `owner` against which the kernel checked permission, as it may be stale.
+    #[allow(clippy::too_many_arguments)]
+    pub fn setxattr(
+        &self,
+        caller: Caller,
+        ino: InodeNo,
+        name: &[u8],
+        value: &[u8],
+        flags: i32,
+        position: u32,
+        reply: Reply<()>,
+    ) {
+        let Some(how) = how(flags).filter(|_| position == 0) else {
+            return reply(Err(Errno::EINVAL));
+        };
+        if value.len() > XATTR_SIZE_MAX {
+            return reply(Err(errno(FsError::TooLong)));
+        }
+        let mut state = lock(&self.state);
+        let owner = state.kernel_uid(ino);
+        let group = state.inodes.get(ino).and_then(|inode| inode.group);
+        drop(state);
+        let op = FsOp::Setxattr {
+            ino,
+            name: name.to_vec(),
+            len: value.len() as u32,
+            how,
+            owner,
+        };
+        match name == ACL_ACCESS && caller.cred.uid != 0 {
+            true => self.set_access_acl(caller, group, op, value, reply),
+            false => self.change_xattr(caller, op, value, |_, done| reply(done.map(drop))),
+        }
+    }
+
+    /// Sets an access ACL, which clears the set-group-ID bit unless the caller is in the file's
+    /// `group`.  A log entry carries one group ID, so the file's is sent if the caller has it.
+    /// raftd does not clear a directory's bit; a SETATTR follows for that, and the gap is harmless.
+    fn set_access_acl(
+        &self,
+        mut caller: Caller,
+        group: Option<u32>,
+        op: FsOp,
+        value: &[u8],
+        reply: Reply<()>,
+    ) {
+        if let Some(group) = group.filter(|group| self.is_in_group(caller, *group) == Some(true)) {
+            caller.cred.gid = group;
+        }
+        self.change_xattr(caller, op, value, move |ops, done| match done {
+            Ok(attr)
+                if attr.is_dir()
+                    && attr.mode & S_ISGID != 0
+                    && ops.is_in_group(caller, attr.gid) == Some(false) =>
+            {
+                let set = SetAttr {
+                    mode: Some(attr.mode & !S_IFMT & !S_ISGID),
+                    ..SetAttr::default()
+                };
+                let reply = Box::new(|done: Result<_, _>| reply(done.map(drop)));
+                ops.setattr(caller, attr.ino, None, set, reply);
+            }
+            done => reply(done.map(drop)),
+        });
+    }
+
+    pub fn removexattr(&self, caller: Caller, ino: InodeNo, name: &[u8], reply: Reply<()>) {
+        let op = FsOp::Removexattr {
+            ino,
+            name: name.to_vec(),
+            owner: lock(&self.state).kernel_uid(ino),
+        };
+        self.change_xattr(caller, op, &[], |_, done| reply(done.map(drop)));
+    }
+
+    /// Sends `op`, a SETXATTR or REMOVEXATTR, unless `check_path` finds that the kernel may have
+    /// followed a stale dentry.  Passes the new attributes to `then`.
+    fn change_xattr(
+        &self,
+        caller: Caller,
+        op: FsOp,
+        value: &[u8],
+        then: impl FnOnce(&Ops, Result<Attr, Errno>) + Send + 'static,
+    ) {
+        let (ino, name) = match &op {
+            FsOp::Setxattr { ino, name, .. } | FsOp::Removexattr { ino, name, .. } => (*ino, name),
+            _ => return then(self, Err(errno(FsError::Unsupported))),
+        };
+        if let Err(e) = namespace(name) {
+            return then(self, Err(errno(e)));
+        }
+        let value = value.to_vec();
+        self.check_path(caller.pid, ino, move |ops, checked| match checked {
+            Ok(resolution) => ops.send_xattr(caller, (ino, resolution), op, &value, then),
+            Err(e) => then(ops, Err(ops.errno_noting_retry(caller.pid, ino, e))),
+        });
+    }
+
+    /// Sends a checked change of an attribute of `ino`, and updates the caches.
+    fn send_xattr(
+        &self,
+        Caller { cred, pid }: Caller,
+        (ino, resolution): (InodeNo, Resolution),
+        op: FsOp,
+        value: &[u8],
+        then: impl FnOnce(&Ops, Result<Attr, Errno>) + Send + 'static,
+    ) {
+        let sets_mode = matches!(&op, FsOp::Setxattr { name, .. } | FsOp::Removexattr { name, .. } if name == ACL_ACCESS);
+        let mut state = lock(&self.state);
+        if let Some(e) = state.local_refusal(&self.mount, &op) {
+            drop(state);
+            return then(self, Err(errno(e)));
+        }
+        state.forget_xattrs(ino);
+        let then = Completion::Callback(Box::new(move |ops: &Ops, response: Response| {
+            let attr = match response.result {
+                Ok(FsRep::Attr(attr)) => attr,
+                Ok(_) => unexpected_response(),
+                Err(e) => return then(ops, Err(ops.errno_noting_retry(pid, ino, e))),
+            };
+            let mut state = lock(&ops.state);
+            let suid_cleared = state.xattr_changed(&attr, response.index);
+            state.end_retry(pid);
+            // Linux learns the new mode from its next GETATTR.  If that had to invalidate the old
+            // attributes, Linux would discard the reply and check permissions against the old mode.
+            let cache = state.inodes.kernel_cache(ino).filter(|_| sets_mode);
+            let has_old_mode = cache.is_some_and(|cache| {
+                cache.readers().suspend_ttl(Instant::now());
+                cache.must_invalidate(ANY_THREAD, &attr)
+            });
+            drop(state);
+            if suid_cleared || has_old_mode {
+                ops.invalidate_inode(ino, None);
+            }
+            match has_old_mode {
+                true => {
+                    ops.after_inode_notified(ino, response.ticket, |ops, _| then(ops, Ok(attr)))
+                }
+                false => then(ops, Ok(attr)),
+            }
+        }));
+        let id = self.register(&mut state, self.deadline(), &op, then);
+        let req = state.request_message(resolution, id, cred, op);
+        drop(state);
+        self.control.send_with(&req, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_must_fit_the_buffer() {
+        assert_eq!(fit(b"abc", 0), Ok(&b"abc"[..]));
+        assert_eq!(fit(b"abc", 3), Ok(&b"abc"[..]));
+        assert_eq!(fit(b"abc", 2), Err(Errno::ERANGE));
+        assert_eq!(fit(b"", 0), Ok(&b""[..]));
+    }
+
+    #[test]
+    fn only_root_sees_trusted_names() {
+        let list = b"user.a\0trusted.b\0security.c\0";
+        let cred = |uid| Cred { uid, gid: 0 };
+        assert_eq!(visible_names(list, cred(0)), list);
+        assert_eq!(visible_names(list, cred(1)), b"user.a\0security.c\0");
+        assert_eq!(visible_names(b"trusted.b\0", cred(1)), b"");
+        assert_eq!(visible_names(b"", cred(1)), b"");
+    }
+
+    #[test]
+    fn flags() {
+        assert_eq!(how(0), Some(XattrMode::Any));
+        assert_eq!(how(1), Some(XattrMode::Create));
+        assert_eq!(how(2), Some(XattrMode::Replace));
+        for other in [3, 4, -1, i32::MAX] {
+            assert_eq!(how(other), None);
+        }
+    }
+}

@@ -1,0 +1,299 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! OPEN and RELEASE.
+
+use super::open_cache::OpenedFile;
+use crate::ops::request::attr_of;
+use crate::ops::{Caller, Locked, Ops, Reply, Response, State, Ticket};
+use crate::state::backing::Backing;
+use crate::state::handle::Handle;
+use crate::state::CacheMode;
+use crate::util::lock;
+use common::fs::{Attr, Fh, FsError, InodeNo};
+use common::msg::{FsOp, FsRep, LookedUp};
+use common::sys::file::O_DIRECT;
+use nix::errno::Errno;
+use std::time::{Duration, Instant};
+
+/// How long a file that MKNOD has opened waits for OpenBSD's OPEN before it is closed again.
+const PREOPEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reply to OPEN.
+#[derive(Clone, Copy)]
+pub struct OpenOut {
+    pub fh: Fh,
+    /// The kernel's cached pages are still valid.
+    pub keep_cache: bool,
+    /// I/O bypasses the page cache.
+    pub direct: bool,
+    /// The kernel need not send FLUSH at close.
+    pub no_flush: bool,
+}
+
+/// An OPEN request of thread `pid`.
+struct OpenCall {
+    pid: u32,
+    began: Instant,
+    ino: InodeNo,
+    flags: i32,
+    reply: Reply<OpenOut>,
+}
+
+impl State {
+    pub(in crate::ops) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
+        let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
+        let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
+        // Use direct I/O where a stale file size in the kernel would do harm: for appends, after a
+        // remote change, and with O_DIRECT, where Linux truncates to that size if a write fails.
+        let inode = self.inodes.get_or_new(ino);
+        let uncacheable = inode.kernel_cache.is_uncacheable();
+        // Where that would prevent a mapping, the size is pushed to the kernel instead.  That
+        // cannot keep an append whole, because the page cache splits it.
+        let may_map = self.data.cannot_map_direct && flags & libc::O_ACCMODE != libc::O_WRONLY;
+        let appends = flags & libc::O_APPEND != 0 && (write || !may_map);
+        let direct = self.strict || appends || (!may_map && (flags & O_DIRECT != 0 || uncacheable));
+        inode.active().opens += 1;
+        let fh = self.handles.open(Handle::new(ino, write, sync, direct));
+        OpenOut {
+            fh,
+            keep_cache: false,
+            direct,
+            no_flush: !write,
+        }
+    }
+
+    /// Records an OPEN on OpenBSD, whose writes will not repeat its flags.
+    fn note_append_flag(&mut self, pid: u32, ino: InodeNo, flags: i32) {
+        if flags & libc::O_ACCMODE != libc::O_RDONLY {
+            self.data
+                .appends
+                .note_open(ino, pid, flags & libc::O_APPEND != 0);
+        }
+    }
+
+    /// Records the data version of a file being opened.  Returns whether the kernel may keep its
+    /// page cache: the version is unchanged, and no page invalidation is being delayed.
+    pub(in crate::ops) fn may_keep_cache(&mut self, attr: &Attr) -> bool {
+        let version = Some(attr.data_version);
+        let inode = self.inodes.get_or_new(attr.ino);
+        let is_same = std::mem::replace(&mut inode.version, version) == version;
+        is_same && !inode.kernel_cache.has_stale_pages()
+    }
+}
+
+impl Ops {
+    /// Records during INIT that the kernel lacks FUSE_DIRECT_IO_ALLOW_MMAP.
+    pub fn set_cannot_map_direct(&self) {
+        lock(&self.state).data.cannot_map_direct = true;
+    }
+
+    /// Handles OPEN.  raftd opens an unlinked file if a lookup has pinned it: on Linux during this
+    /// thread's retry after ESTALE, on OpenBSD always.  An open by file handle looks up no name.
+    pub fn open(&self, caller: Caller, ino: InodeNo, flags: i32, reply: Reply<OpenOut>) {
+        let Caller { cred, pid } = caller;
+        let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
+        if write && self.mount.read_only {
+            return reply(Err(Errno::EROFS));
+        }
+        if let Some(opened) = self.take_preopened(pid, ino, flags) {
+            return reply(Ok(opened));
+        }
+        let (mut state, began) = (lock(&self.state), Instant::now());
+        let call = OpenCall {
+            pid,
+            began,
+            ino,
+            flags,
+            reply,
+        };
+        if let Some(file) = (!write)
+            .then(|| self.open_cached(&mut state, ino))
+            .flatten()
+        {
+            return self.finish_open(state, call, file, Ticket::until(self.deadline()));
+        }
+        // raftd lets a pinned file be opened after its unlink.  The open cache's pin is not an open
+        // file, so fused must refuse that open itself.
+        let looked_up = match state.names.lookup_pins.begin_request(ino) {
+            true => LookedUp::Current,
+            false if state.names.estale.has_pinned(pid, ino) => LookedUp::Pinned,
+            false => LookedUp::Unpinned,
+        };
+        let needs_name = looked_up == LookedUp::Unpinned && !state.may_be_open(ino);
+        drop(state);
+        let op = FsOp::Open {
+            ino,
+            write,
+            looked_up,
+        };
+        self.request(cred, op, move |ops, response| {
+            if looked_up == LookedUp::Current {
+                lock(&ops.state).names.lookup_pins.end_request(ino);
+            }
+            ops.on_opened(call, needs_name, response);
+        });
+    }
+
+    /// Keeps `fh` for the OPEN that OpenBSD sends after MKNOD.  A timer closes it if none comes.
+    pub(in crate::ops) fn keep_preopened(&self, pid: u32, ino: InodeNo, fh: Fh) {
+        let mut state = lock(&self.state);
+        let until = Instant::now() + PREOPEN_TIMEOUT;
+        let id = self.defer_reply(&mut state, Ticket::until(until), move |ops, _| {
+            lock(&ops.state).data.preopened.remove(&ino);
+            ops.release(fh);
+        });
+        state.data.preopened.insert(ino, (pid, fh, id));
+    }
+
+    /// Serves the OPEN that follows MKNOD on OpenBSD without asking raftd, if thread `pid` has just
+    /// created `ino`.  A handle with the real `flags` replaces the one kept from the creation.
+    fn take_preopened(&self, pid: u32, ino: InodeNo, flags: i32) -> Option<OpenOut> {
+        let mut state = lock(&self.state);
+        let (creator, preopened, id) = *state.data.preopened.get(&ino)?;
+        if creator != pid || state.inflight.remove(id).is_none() {
+            return None;
+        }
+        state.data.preopened.remove(&ino);
+        let mut opened = state.open_handle(ino, flags);
+        opened.no_flush = false;
+        state.note_append_flag(pid, ino, flags);
+        state.handles.close(preopened);
+        // OpenBSD sends no FLUSH for a read-only handle, so its close could not wait for a SETATTR.
+        let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
+        if writes {
+            state.handles.set_creator(opened.fh, pid);
+        }
+        let active = state.inodes.activate(ino);
+        active.opens -= 1;
+        active.created_by = writes.then_some(opened.fh);
+        Some(opened)
+    }
+
+    /// Handles raftd's response to OPEN.  With `needs_name`, an unlinked file gives ESTALE.
+    fn on_opened(&self, call: OpenCall, needs_name: bool, response: Response<'_>) {
+        let (pid, ino, index) = (call.pid, call.ino, response.index);
+        let (attr, sums) = match response.result {
+            Ok(FsRep::Opened { attr, sums }) => (attr, sums),
+            Ok(rep) => (attr_of(rep), Vec::new()),
+            Err(FsError::Busy) => return (call.reply)(Err(Errno::ETXTBSY)),
+            Err(e) => return (call.reply)(Err(self.errno_noting_retry(pid, ino, e))),
+        };
+        if needs_name && attr.nlink == 0 {
+            self.release_inode(ino);
+            return (call.reply)(Err(self.errno_noting_retry(pid, ino, FsError::Stale)));
+        }
+        let mut state = lock(&self.state);
+        let is_stale =
+            state.changes.inode_changed_since(ino, index) || index < state.data.resized_index;
+        let first = (!is_stale).then_some((attr.size, sums));
+        let backing = response.fd.map(|fd| Backing::new(fd, first));
+        let file = OpenedFile {
+            attr,
+            index,
+            backing,
+        };
+        if call.flags & libc::O_ACCMODE == libc::O_RDONLY && !is_stale {
+            self.cache_open(&mut state, &file);
+        }
+        self.finish_open(state, call, file, response.ticket);
+    }
+
+    /// Completes the OPEN of a pinned file.  Fails with ESTALE if the kernel may have followed a
+    /// stale dentry.  Otherwise creates the handle, and replies once the kernel's cached
+    /// attributes, pages and size can be trusted.
+    fn finish_open(&self, mut state: Locked, call: OpenCall, file: OpenedFile, ticket: Ticket) {
+        let OpenCall {
+            pid,
+            began,
+            ino,
+            flags,
+            reply,
+        } = call;
+        let (attr, index) = (file.attr, file.index);
+        // OpenBSD does not implement FIFOs and devices on FUSE.  It would send their reads and
+        // writes here, and the data would be lost.
+        if state.cache_mode == CacheMode::Fused && !attr.is_file() && !attr.is_dir() {
+            drop(state);
+            self.release_inode(ino);
+            return reply(Err(Errno::EOPNOTSUPP));
+        }
+        if let Some(suspect) = state.suspect(pid, ino, began) {
+            self.after_stale_dentry(state, suspect, ticket, move |ops| {
+                reply(Err(ops.errno_noting_retry(pid, ino, FsError::Moved)));
+            });
+            return self.release_inode(ino);
+        }
+        state.end_retry(pid);
+        let pins = state.names.estale.take_released();
+        let keep_cache = state.may_keep_cache(&attr) && state.cache_mode == CacheMode::Kernel;
+        let mut opened = state.open_handle(ino, flags);
+        // With cluster-wide locks, any close may have to unlock.
+        opened.no_flush &= self.mount.local_lock;
+        if let Some(backing) = file.backing {
+            state.inodes.set_backing(ino, backing);
+        }
+        let suid_cleared = state.inodes.get_or_new(ino).record_unsent(&attr, index);
+        opened.keep_cache = keep_cache && !state.must_see_reads(&self.mount, ino, flags);
+        if state.cache_mode == CacheMode::Fused {
+            state.attr_out(attr, index);
+            state.note_append_flag(pid, ino, flags);
+        }
+        if suid_cleared {
+            self.drop_cached_inode(&mut state, ino, None);
+        }
+        let then = move |ops: &Ops, done: Result<(), Errno>| {
+            if let Err(e) = done {
+                ops.release(opened.fh);
+                return reply(Err(e));
+            }
+            ops.protect_program((ino, opened.fh), flags, move || reply(Ok(opened)));
+        };
+        // Other handles may be filling the page cache.  The resulting invalidations can make Linux
+        // discard the size that it fetches, so `sync_size` pushes it.
+        let active = state.inodes.if_active(ino);
+        let is_shared = active.is_some_and(|active| active.opens > 1);
+        let needs_size = is_shared || (state.data.cannot_map_direct && !opened.direct);
+        drop(state);
+        // The handle has its own pin, and raftd would count these as open files too.
+        pins.into_iter().for_each(|ino| self.release_inode(ino));
+        match needs_size {
+            true => self.sync_size(pid, ino, ticket, then),
+            false => self.begin_size_check(pid, ino, ticket, then),
+        }
+    }
+
+    /// Closes `fh`: releases its locks and raftd's reference to the inode.
+    pub fn release(&self, fh: Fh) {
+        let mut state = lock(&self.state);
+        let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) else {
+            return;
+        };
+        if state.locks.owners.has_handle(fh) {
+            self.unlock_handle(state, ino, fh);
+            state = lock(&self.state);
+        }
+        if state.handles.close(fh).is_some() {
+            if let Some(active) = state.inodes.if_active(ino) {
+                active.opens = active.opens.saturating_sub(1);
+                if active.opens == 0 {
+                    state.data.appends.note_release(ino);
+                }
+            }
+            state.inodes.drop_if_unused(ino);
+            drop(state);
+            self.release_inode(ino);
+        }
+    }
+}

@@ -1,0 +1,337 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! READ.  Data comes from the readahead buffer, from the backing file, or else from raftd.  A pool
+//! of threads reads backing files, so that the device readers never wait for a disk.
+//!
+//! Access times work as with `relatime`: a read is reported to raftd only if, by the last known
+//! attributes, it is the first since a change or for a day.
+
+use super::read_queue::THREADS;
+use crate::ops::errno::errno;
+use crate::ops::request::unexpected_response;
+use crate::ops::{DataReply, FilePos, Ops, State, Wake, TRIM_INTERVAL};
+use crate::state::backing::{Backing, Checksums, Verdict};
+use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
+use crate::state::CacheMode;
+use crate::util::{lock, spawn};
+use common::checksum::decode;
+use common::conf::Mount;
+use common::fs::{Cred, InodeNo, BLOCK, IO_MAX};
+use common::msg::{DiskRead, FsOp, FsRep, FusedToRaftd, CHECKSUM_WINDOW, DISK_READ_INTERVAL};
+use nix::errno::Errno;
+use std::sync::Arc;
+
+pub struct BackingRead {
+    pub cred: Cred,
+    pub ino: InodeNo,
+    pub offset: u64,
+    /// The number of bytes that the kernel asked for.
+    pub size: u32,
+    /// If set, `READAHEAD_SIZE` bytes are read to fill the readahead buffer.
+    pub fill: Option<FillId>,
+    pub backing: Arc<Backing>,
+    /// The kernel keeps the reply in the mount's page cache.
+    pub buffered: bool,
+    /// The inode had pending mutations when the read began.
+    pub had_pending: bool,
+    /// This is the second attempt, after a short read.
+    pub is_retry: bool,
+    /// Checksums that were fetched for this read.
+    pub checksums: Option<Checksums>,
+    pub reply: DataReply,
+}
+
+/// Starts the threads that read backing files.  Each reuses one buffer, and frees it when idle.
+pub fn start(ops: &Arc<Ops>) {
+    let watcher = ops.clone();
+    spawn("slow reads", move || watcher.report_slow_reads());
+    for thread in 0..THREADS {
+        let ops = ops.clone();
+        spawn("reader", move || {
+            let mut buf = Vec::new();
+            loop {
+                let Some(read) = ops.reads.next(thread, TRIM_INTERVAL) else {
+                    buf = Vec::new();
+                    continue;
+                };
+                let size = match read.fill {
+                    Some(_) => READAHEAD_SIZE as usize,
+                    None => (read.size as usize).min(IO_MAX),
+                };
+                // Checksums cover whole blocks, so round the range outward.
+                let lead = (read.offset % BLOCK) as usize;
+                let size = (lead + size).next_multiple_of(BLOCK as usize);
+                if buf.len() < size {
+                    buf.resize(size, 0);
+                }
+                ops.read_backing(read, buf.get_mut(..size).unwrap_or(&mut []));
+            }
+        });
+    }
+}
+
+fn prefix(data: &[u8], want: u32) -> &[u8] {
+    data.get(..want as usize).unwrap_or(data)
+}
+
+impl State {
+    fn tracks_atime(&self, mount: &Mount) -> bool {
+        !mount.noatime && !mount.read_only && self.quorum
+    }
+
+    /// Whether this read must be reported to raftd to update the access time.
+    pub(in crate::ops) fn take_atime_due(&mut self, mount: &Mount, ino: InodeNo) -> bool {
+        self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.take_atime_due())
+    }
+
+    /// Whether an open with `flags` must drop the page cache, so that fused sees the next read and
+    /// can update the access time.
+    pub(in crate::ops) fn must_see_reads(
+        &mut self,
+        mount: &Mount,
+        ino: InodeNo,
+        flags: i32,
+    ) -> bool {
+        let reads = flags & libc::O_ACCMODE != libc::O_WRONLY;
+        reads && self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.is_atime_due())
+    }
+}
+
+impl Ops {
+    fn queue_read(&self, read: BackingRead) {
+        let (ino, uid) = (read.ino, read.cred.uid);
+        self.reads
+            .push(read, |number| DiskRead { number, ino, uid });
+    }
+
+    /// The thread that tells raftd which reads of backing files take long, since raftd does not see
+    /// them.  It wakes only while there are reads.
+    fn report_slow_reads(&self) {
+        let mut reported = Vec::new();
+        loop {
+            self.reads.wait_busy();
+            std::thread::sleep(DISK_READ_INTERVAL);
+            let slow = self.reads.sample();
+            if slow != reported {
+                self.control.send(&FusedToRaftd::DiskReads(slow.clone()));
+                reported = slow;
+            }
+        }
+    }
+
+    /// Handles READ, after the earlier writes that overlap it.  `buffered` is false for direct I/O.
+    pub fn read(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
+        let FilePos { ino, fh, offset } = at;
+        let size = size.min(IO_MAX as u32);
+        let range = offset..offset.saturating_add(u64::from(size));
+        let mut state = lock(&self.state);
+        if state.handles.has_lost_lock(fh) {
+            drop(state);
+            return reply(Err(Errno::EIO));
+        }
+        let resume: Wake = Box::new(move |ops| ops.read_now(cred, at, size, buffered, reply));
+        let accessed = state.take_atime_due(&self.mount, ino);
+        if let Some(inode) = state.inodes.get(ino).filter(|_| buffered) {
+            inode.kernel_cache.add_pages(range.end);
+        }
+        // The backing file does not have the data of pending writes yet.
+        let resume = state.inodes.wait_pending(ino, Some(range), resume);
+        drop(state);
+        if accessed {
+            self.send_oneway(FsOp::Accessed { ino });
+        }
+        self.run_or_expedite(ino, resume);
+    }
+
+    /// Serves a READ from the first source that has it: readahead buffer, backing file, raftd.
+    fn read_now(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
+        let FilePos { ino, offset, .. } = at;
+        let mut state = lock(&self.state);
+        let data = state.data.open_cache.data(ino);
+        if let Some(data) = data.filter(|_| !state.inodes.has_pending(ino)) {
+            drop(state);
+            let rest = usize::try_from(offset)
+                .ok()
+                .and_then(|from| data.get(from..));
+            return reply(Ok(prefix(rest.unwrap_or(&[]), size)));
+        }
+        // Only OpenBSD has readahead, and not on a `strict` mount.
+        let plan = match state.cache_mode {
+            CacheMode::Fused if !state.strict => state.inodes.plan_read(ino, offset, size),
+            _ => ReadPlan::Bypass,
+        };
+        let fill = match plan {
+            ReadPlan::Bypass => None,
+            ReadPlan::Fill(fill_id) => Some(fill_id),
+            ReadPlan::Hit(bytes, range) => {
+                drop(state);
+                return reply(Ok(bytes.get(range).unwrap_or(&[])));
+            }
+        };
+        let backing = state.inodes.backing(ino);
+        let had_pending = state.inodes.has_pending(ino);
+        drop(state);
+        if let Some(backing) = backing {
+            return self.queue_read(BackingRead {
+                cred,
+                ino,
+                offset,
+                size,
+                fill,
+                backing,
+                buffered,
+                had_pending,
+                is_retry: false,
+                checksums: None,
+                reply,
+            });
+        }
+        self.read_via_raftd(cred, ino, offset, size, fill, reply);
+    }
+
+    /// Asks raftd for `want` bytes.  With `fill` it asks for more, and stores them for readahead.
+    fn read_via_raftd(
+        &self,
+        cred: Cred,
+        ino: InodeNo,
+        offset: u64,
+        want: u32,
+        fill: Option<FillId>,
+        reply: DataReply,
+    ) {
+        let size = if fill.is_some() { READAHEAD_SIZE } else { want };
+        let op = FsOp::Read { ino, offset, size };
+        self.request(cred, op, move |ops, response| {
+            if offset == 0 && response.result.is_ok() {
+                ops.cache_small_file(ino, response.data, response.index);
+            }
+            if let Some(fill_id) = fill {
+                let data = response.result.is_ok().then_some(response.data);
+                ops.finish_readahead(ino, fill_id, offset, data.map(|d| (d, response.index)));
+            }
+            match response.result {
+                Ok(FsRep::Data { .. }) => reply(Ok(prefix(response.data, want))),
+                Ok(_) => unexpected_response(),
+                Err(e) => reply(Err(errno(e))),
+            }
+        });
+    }
+
+    /// Stores readahead data, given with its log index.  Clears the cache if it is None or stale.
+    fn finish_readahead(&self, ino: InodeNo, fill: FillId, at: u64, data: Option<(&[u8], u64)>) {
+        let mut state = lock(&self.state);
+        match data {
+            Some((data, index)) if !state.changes.inode_changed_since(ino, index) => {
+                state.inodes.fill_readahead(ino, fill, at, data);
+            }
+            _ => state.inodes.clear_cache(ino, true),
+        }
+    }
+
+    /// Serves a READ from the backing file, in a pool thread: reads whole blocks into `buf` and
+    /// verifies their checksums.  Data that cannot be read or verified is requested from raftd.
+    pub fn read_backing(&self, mut read: BackingRead, buf: &mut [u8]) {
+        let lead = read.offset % BLOCK;
+        let begin = read.offset - lead;
+        if read.checksums.is_none() && !read.backing.has_checksums(begin, buf.len()) {
+            return self.fetch_checksums(read);
+        }
+        // Do not cache a large file twice, in the mount and in the backing file.  After a smaller
+        // read, however, the next one may need the same pages.
+        let uncached = read.buffered && read.size as usize == IO_MAX;
+        let n = match read.backing.read(buf, begin, uncached) {
+            Ok(n) => n,
+            Err(e) => {
+                // raftd can fetch the data from another node.
+                let point = self.mount.point.display();
+                common::log_warn!(
+                    e,
+                    "mount {point}: backing file unreadable: reading through raftd"
+                );
+                return self.fall_back_to_raftd(read);
+            }
+        };
+        let mut data = buf.get(..n).unwrap_or(&[]);
+        let verdict = match &read.checksums {
+            Some(checksums) => {
+                // Checksums fetched for this read come with a size that is newer than the READ.
+                data = checksums.clamp(begin, data);
+                checksums.verify(begin, data, buf.len())
+            }
+            None => read.backing.verify(begin, data, buf.len()),
+        };
+        match verdict {
+            Verdict::Valid => {}
+            Verdict::Unknown if read.checksums.is_none() => return self.fetch_checksums(read),
+            Verdict::Unknown | Verdict::Mismatch => return self.fall_back_to_raftd(read),
+        }
+        let data = data.get(lead as usize..).unwrap_or(&[]);
+        // Anything beyond this was read only to verify the last block.
+        let limit = read.fill.map_or(read.size, |_| READAHEAD_SIZE);
+        let data = prefix(data, limit);
+        if let Some(fill_id) = read.fill {
+            // There is no index.  If the inode has changed, its invalidation will discard the data.
+            self.finish_readahead(read.ino, fill_id, read.offset, Some((data, u64::MAX)));
+        }
+        let wanted = prefix(data, read.size);
+        if wanted.len() == read.size as usize {
+            return (read.reply)(Ok(wanted));
+        }
+        // The kernel takes a short read for the end of the file.  If a pending mutation may have
+        // extended the file, wait for it and retry once.  Otherwise the end is real: the backing
+        // file is never shorter than a size that raftd has reported.
+        let mut state = lock(&self.state);
+        let ino = read.ino;
+        let active = state.inodes.if_active(ino);
+        if read.is_retry || !active.is_some_and(|a| read.had_pending || a.pending.has_any()) {
+            drop(state);
+            return (read.reply)(Ok(wanted));
+        }
+        (read.is_retry, read.checksums, read.fill) = (true, None, None);
+        let resume: Wake = Box::new(|ops| ops.queue_read(read));
+        let waits = state.inodes.wait_pending(ino, None, resume);
+        drop(state);
+        self.run_or_expedite(ino, waits);
+    }
+
+    /// Passes a read that could not be verified to raftd, which can repair corrupt blocks.
+    fn fall_back_to_raftd(&self, read: BackingRead) {
+        let (cred, ino, offset) = (read.cred, read.ino, read.offset);
+        self.read_via_raftd(cred, ino, offset, read.size, read.fill, read.reply);
+    }
+
+    /// Fetches and caches the checksums around `read`, and queues it again; or else asks raftd.
+    fn fetch_checksums(&self, mut read: BackingRead) {
+        let window = read.offset / BLOCK / CHECKSUM_WINDOW;
+        let block = window * CHECKSUM_WINDOW;
+        // A read may extend into the next window.
+        let count = CHECKSUM_WINDOW + IO_MAX as u64 / BLOCK + 1;
+        let changes = read.backing.changes();
+        let op = FsOp::Checksums {
+            ino: read.ino,
+            block,
+            count: count as u32,
+        };
+        self.request(read.cred, op, move |ops, response| {
+            if response.result.is_err() {
+                return ops.fall_back_to_raftd(read);
+            }
+            let sums = Checksums::new(block, count, decode(response.data));
+            read.backing.cache_checksums(window, sums.clone(), changes);
+            read.checksums = Some(sums);
+            ops.queue_read(read);
+        });
+    }
+}

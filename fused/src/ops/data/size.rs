@@ -1,0 +1,293 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Makes sure that Linux has the current file size after an open or a lock, and postpones page
+//! invalidations that would interfere.  state/kernel_cache.rs explains these *size checks*.
+
+use crate::ops::errno::errno;
+use crate::ops::request::unexpected_response;
+use crate::ops::{Locked, OnResume, Ops, Response, State, Ticket};
+use crate::state::invalidate::{InodeInval, NO_NAME};
+use crate::util::lock;
+use common::fs::{Cred, InodeNo};
+use common::msg::{FsOp, FsRep};
+use nix::errno::Errno;
+use std::time::Instant;
+
+/// The size and the last byte of a file, from the response to `LastByte`.
+fn eof_of(response: &Response) -> Result<(u64, u8), Errno> {
+    match response.result {
+        Ok(FsRep::LastByte { size, last }) => Ok((size, last)),
+        Ok(_) => unexpected_response(),
+        Err(e) => Err(errno(e)),
+    }
+}
+
+impl State {
+    /// Records that thread `pid` is sent the attributes of `ino` as of log `index`.  This matters
+    /// only while a remote change has suspended caching of the inode: caching resumes once the
+    /// kernel has accepted attributes that miss no known or pending change (`last`).
+    pub(in crate::ops) fn note_attr_reply(&mut self, pid: u32, ino: InodeNo, index: u64) {
+        let stale = self.changes.inode_changed_since(ino, index);
+        let inode = self.inodes.get(ino);
+        if let Some(inode) = inode.filter(|inode| inode.kernel_cache.is_uncacheable()) {
+            let last = !stale && !inode.has_pending() && inode.is_newest(index);
+            let (cache, now) = (&inode.kernel_cache, Instant::now());
+            self.data
+                .threads
+                .note_attr_reply(pid, ino, cache, last, now);
+        }
+    }
+}
+
+impl Ops {
+    /// Records a synchronous request of thread `pid`, which proves that the kernel has processed
+    /// its last reply.  If that had current attributes, caching resumes and its size check ends.
+    pub fn note_request(&self, pid: u32) {
+        let mut state = lock(&self.state);
+        if let Some((ino, round)) = state.data.threads.take_confirmed(pid) {
+            if let Some(inode) = state.inodes.get(ino) {
+                inode.kernel_cache.confirm(round);
+            }
+        }
+        if let Some(ino) = state.data.threads.take_finished_check(pid) {
+            self.size_checked(state, ino);
+        }
+    }
+
+    /// Ends thread `pid`'s size check of `ino`, because it now writes, unlocks or closes the file.
+    pub fn end_size_check(&self, pid: u32, ino: InodeNo) {
+        let mut state = lock(&self.state);
+        if state.data.threads.end_size_check(pid, ino) {
+            self.size_checked(state, ino);
+        }
+    }
+
+    /// Counts a size check of `ino` as ended.  After the last, sends the postponed invalidation.
+    fn size_checked(&self, mut state: Locked, ino: InodeNo) {
+        let inode = state.inodes.get(ino);
+        if inode.is_some_and(|inode| inode.kernel_cache.end_size_check()) {
+            drop(state);
+            self.drop_stale_pages(ino);
+        }
+    }
+
+    /// Records that the kernel has processed an invalidation of `ino`.  If no other is queued,
+    /// notes the logical time: Linux accepts attributes only for requests sent after it.
+    pub fn notified(&self, ino: InodeNo) {
+        let mut state = lock(&self.state);
+        let now = state.data.threads.tick();
+        let cache = state.inodes.kernel_cache(ino);
+        if let Some(cache) = cache.filter(|_| !self.invalidations.is_queued(ino)) {
+            cache.notified(now);
+        }
+    }
+
+    /// Invalidates the pages of `ino` from offset `from`, or postpones that during a size check.
+    pub(in crate::ops) fn invalidate_pages(&self, state: &mut State, ino: InodeNo, from: u64) {
+        let now = Instant::now();
+        let inode = state.inodes.get(ino);
+        match inode.and_then(|inode| inode.kernel_cache.postpone_drop(from, now)) {
+            Some(Some(until)) => {
+                state.data.stale_page_waiters.entry(ino).or_default();
+                self.defer_reply(state, Ticket::until(until), move |ops, _| {
+                    ops.drop_stale_pages(ino);
+                });
+            }
+            Some(None) => (),
+            None => self.drop_cached_inode(state, ino, Some(from)),
+        }
+    }
+
+    /// Queues the postponed page invalidation of `ino` if it is due, and resumes its waiters.
+    fn drop_stale_pages(&self, ino: InodeNo) {
+        let mut state = lock(&self.state);
+        // If the kernel has forgotten the inode, it has no pages to drop.
+        let cache = state.inodes.kernel_cache(ino);
+        if let Some(cache) = cache.filter(|cache| cache.has_stale_pages()) {
+            let Some(from) = cache.take_stale_pages(Instant::now()) else {
+                return;
+            };
+            self.drop_cached_inode(&mut state, ino, Some(from));
+        }
+        let deferred = state
+            .data
+            .stale_page_waiters
+            .remove(&ino)
+            .unwrap_or_default();
+        drop(state);
+        self.resume_replies(deferred);
+    }
+
+    /// Calls `then` once all invalidations of `ino`, even a postponed one, have reached the kernel.
+    fn after_stale_pages(&self, ino: InodeNo, ticket: Ticket, then: impl OnResume) {
+        let mut state = lock(&self.state);
+        if !state.data.stale_page_waiters.contains_key(&ino) {
+            drop(state);
+            return self.after_inode_notified(ino, ticket, then);
+        }
+        let id = self.defer_reply(&mut state, ticket, move |ops, done| match done {
+            Ok(()) => ops.after_inode_notified(ino, ticket, then),
+            Err(e) => then(ops, Err(e)),
+        });
+        state
+            .data
+            .stale_page_waiters
+            .entry(ino)
+            .or_default()
+            .push(id);
+    }
+
+    /// Calls `then` once the kernel has dropped all inodes, pages and names that are stale now.
+    pub(in crate::ops) fn after_all_invalidated(&self, ticket: Ticket, then: impl OnResume) {
+        let stale = Vec::from_iter(lock(&self.state).data.stale_page_waiters.keys().copied());
+        self.after_stale_pages_of(stale, ticket, Box::new(then));
+    }
+
+    /// Waits for the postponed page invalidation of each `stale` inode, then for both queues.
+    fn after_stale_pages_of(
+        &self,
+        mut stale: Vec<InodeNo>,
+        ticket: Ticket,
+        then: Box<dyn OnResume>,
+    ) {
+        let Some(ino) = stale.pop() else {
+            return self.after_queues_notified(ticket, then);
+        };
+        self.after_stale_pages(ino, ticket, move |ops, done| match done {
+            Ok(()) => ops.after_stale_pages_of(stale, ticket, then),
+            Err(e) => then(ops, Err(e)),
+        });
+    }
+
+    /// Calls `then` once the kernel's size of `ino`, which thread `pid` has opened or locked, is at
+    /// least the real size, because buffered reads stop there.  The kernel refreshes the size
+    /// itself, but discards the reply if another program writes meanwhile.
+    ///
+    /// Only a remote change can leave the kernel's size too small, and the inode is `uncacheable`
+    /// from then until the kernel has accepted newer attributes.  The size may be too small already
+    /// (`grown`: the real one exceeds `min_size`, a lower bound on the kernel's), or become so when
+    /// the kernel applies the outdated reply to a recent local mutation (not `settled`).
+    ///
+    /// | `uncacheable` | `grown` | `settled` | Action |
+    /// | --- | --- | --- | --- |
+    /// | no | any | any | none: the kernel knows of every change |
+    /// | yes | no | yes | none: its size is large enough, and stays so |
+    /// | yes | no | no | wait until it has applied the replies |
+    /// | yes | yes | any | wait likewise, so that no reply undoes the push; push the size |
+    ///
+    /// Replies that are sent later have the new size (`record_eof`).  An inode that is forgotten
+    /// meanwhile has no cached size, and takes the second row.  Unless it fails, every case ends in
+    /// `begin_size_check`, which deals with a size that is too large.
+    pub(in crate::ops) fn sync_size(
+        &self,
+        pid: u32,
+        ino: InodeNo,
+        ticket: Ticket,
+        then: impl OnResume,
+    ) {
+        let mut state = lock(&self.state);
+        let inode = state.inodes.get(ino);
+        let uncacheable = inode.is_some_and(|inode| inode.kernel_cache.is_uncacheable());
+        drop(state);
+        if !uncacheable {
+            return self.begin_size_check(pid, ino, ticket, then);
+        }
+        let (cred, op) = (Cred::default(), FsOp::LastByte { ino });
+        self.request_until(ticket.deadline, cred, op, move |ops, response| {
+            let size = match eof_of(&response) {
+                Ok((size, _)) => size,
+                Err(e) => return then(ops, Err(e)),
+            };
+            let mut state = lock(&ops.state);
+            let inode = state.inodes.get(ino);
+            let (min_size, settled) = inode.map_or((u64::MAX, true), |inode| {
+                inode.kernel_cache.record_eof(response.index, size);
+                let settled = inode.kernel_cache.is_settled(Instant::now());
+                (inode.kernel_cache.min_size, settled)
+            });
+            let grown = size > min_size;
+            match (grown, settled) {
+                (false, true) => {
+                    drop(state);
+                    return ops.begin_size_check(pid, ino, ticket, then);
+                }
+                (false, false) => {}
+                // Write back a dirty mapping of the last page before the end of the file moves.
+                (true, _) => {
+                    ops.drop_cached_inode(&mut state, ino, Some(min_size.saturating_sub(1)));
+                }
+            }
+            drop(state);
+            // A running SETATTR holds the inode lock until the kernel has applied its reply, which
+            // may have an outdated size.  Invalidating a name below the inode waits for that lock.
+            ops.invalidations.push_entry(ino, NO_NAME, None);
+            ops.after_queues_notified(ticket, move |ops, done| match done {
+                Ok(()) if grown => ops.push_eof(pid, ino, ticket, then),
+                Ok(()) => ops.begin_size_check(pid, ino, ticket, then),
+                Err(e) => then(ops, Err(e)),
+            });
+        });
+    }
+
+    /// Raises the kernel's file size to the current one, by fetching the last byte from raftd and
+    /// queuing a FUSE_NOTIFY_STORE of it, which follows an invalidation of the attributes.
+    /// `begin_size_check` calls `then` once the kernel has processed both.
+    fn push_eof(&self, pid: u32, ino: InodeNo, ticket: Ticket, then: impl OnResume) {
+        let (cred, op) = (Cred::default(), FsOp::LastByte { ino });
+        self.request_until(ticket.deadline, cred, op, move |ops, response| {
+            let (size, last) = match eof_of(&response) {
+                Ok(eof) => eof,
+                Err(e) => return then(ops, Err(e)),
+            };
+            let mut state = lock(&ops.state);
+            if let Some(inode) = state.inodes.get(ino) {
+                inode.kernel_cache.begin_notify(None);
+                inode.kernel_cache.raise_min_size(size);
+            }
+            let (data, eof) = (None, Some((size, last)));
+            ops.invalidations.push_inval(ino, InodeInval { data, eof });
+            drop(state);
+            ops.begin_size_check(pid, ino, ticket, then);
+        });
+    }
+
+    /// Records that a short read tells the kernel that the file ends at `end`.
+    pub fn note_short_read(&self, ino: InodeNo, end: u64) {
+        if let Some(inode) = lock(&self.state).inodes.get(ino) {
+            inode.kernel_cache.lower_min_size(end);
+        }
+    }
+
+    /// Calls `then` once the queued invalidations of `ino` have reached the kernel.  If the inode
+    /// is uncacheable, also begins a size check for thread `pid`, which has opened or locked the
+    /// file.  The thread's previous check ends.
+    pub(in crate::ops) fn begin_size_check(
+        &self,
+        pid: u32,
+        ino: InodeNo,
+        ticket: Ticket,
+        then: impl OnResume,
+    ) {
+        let mut state = lock(&self.state);
+        let State { data, inodes, .. } = &mut *state;
+        let cache = inodes.kernel_cache(ino).filter(|c| c.is_uncacheable());
+        let before = cache.and_then(|c| data.threads.begin_size_check(pid, ino, c, Instant::now()));
+        match before {
+            Some(before) => self.size_checked(state, before),
+            None => drop(state),
+        }
+        self.after_inode_notified(ino, ticket, then);
+    }
+}

@@ -1,0 +1,530 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! WRITE, FLUSH and FSYNC, and waiting for pending mutations.
+//!
+//! ```text
+//! WRITE --> pending --Accepted--> acknowledged --response--> applied
+//!              |                       |
+//!              +-- error or timeout:   +-- error or timeout: stored in the handle
+//!                  returned                for the next write, fsync or close
+//! ```
+//!
+//! A small write does not wait for `Accepted`.  It uses the control channel, like every request
+//! that could depend on it, and raftd keeps the order within a channel.  For that reason a large
+//! write also uses the control channel while its inode has pending writes there.
+//!
+//! With `async append`, small appends are joined, since each would cost every node a write.
+//! An append is corked, that is held back, while an earlier write to its file is pending.  Further
+//! appends through the same handle extend it.  It is sent when a write completes, or before any
+//! other message on the control channel, so nothing that depends on it can overtake it.
+
+use super::appends::Placement;
+use crate::ops::errno::errno;
+use crate::ops::request::unexpected_response;
+use crate::ops::{Caller, Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
+use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
+use crate::state::handle::{Report, Rollback, Unapplied};
+use crate::state::CacheMode;
+use crate::util::lock;
+use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
+use common::log_warnx;
+use common::msg::{FsOp, FsRep, FusedToRaftd};
+use common::sys::file::O_DIRECT;
+use nix::errno::Errno;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+/// Small writes are acknowledged at once while the pending ones cost at most this many bytes.
+const UNAPPLIED_MAX: u64 = 1 << 20;
+
+pub struct WriteIn<'a> {
+    pub at: FilePos,
+    pub data: &'a [u8],
+    /// The open flags, of which O_APPEND, O_SYNC, O_DSYNC and O_DIRECT matter.
+    pub flags: i32,
+    /// Writeback of a mapping, for which the kernel only guesses the handle and the caller.
+    pub mapped: bool,
+    pub kill_priv: KillPriv,
+    /// It may not be an append at all, so it fails unless it lands at its offset.
+    pub is_ambiguous: bool,
+}
+
+/// A WRITE in flight.  `reply` is None once the kernel has been answered.
+pub struct PendingWrite {
+    ino: InodeNo,
+    pub(in crate::ops) fh: Option<Fh>,
+    offset: u64,
+    pub(in crate::ops) len: u32,
+    append: bool,
+    is_ambiguous: bool,
+    direct: bool,
+    pub(in crate::ops) sync: bool,
+    /// It was sent on the control channel.
+    on_control: bool,
+    reply: Option<Reply<u32>>,
+    unapplied: Option<Unapplied>,
+}
+
+impl PendingWrite {
+    /// Takes the reply, to send it before the write is applied.
+    pub(in crate::ops) fn acknowledge(&mut self) -> Option<Reply<u32>> {
+        self.unapplied
+            .get_or_insert_with(|| Unapplied::new(self.ino, self.fh));
+        self.reply.take()
+    }
+
+    /// The inode, and the end of the written range as the kernel sees it.
+    pub(in crate::ops) fn inode_and_end(&self) -> (InodeNo, u64) {
+        (self.ino, self.offset.saturating_add(u64::from(self.len)))
+    }
+}
+
+/// What a write counts toward `UNAPPLIED_MAX`: its length, and raftd's overhead for each write.
+fn control_cost(len: u32) -> u64 {
+    u64::from(len) + 1024
+}
+
+/// Replies with the write error in `failed`, or else with `result`.
+fn reply_or_report(failed: Option<Report>, result: Result<(), FsError>, reply: Reply<()>) {
+    let result = failed.as_ref().map_or(result, |report| Err(report.error));
+    reply(result.map_err(errno));
+}
+
+impl State {
+    /// Whether the reply must wait until the write is applied.  Besides O_SYNC, this holds for
+    /// writeback of a mapping, where no program waits and the kernel passes an error on to msync(2)
+    /// and fsync(2), and for a file with no open handle that could report an error later.
+    fn is_sync(&self, write: &WriteIn<'_>) -> bool {
+        let requested = write.flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
+        let handle = self.handles.get(write.at.fh);
+        match handle.filter(|handle| handle.ino == write.at.ino) {
+            Some(handle) => requested || write.mapped || handle.sync,
+            None => requested || write.mapped || !self.handles.has_writer(write.at.ino),
+        }
+    }
+
+    /// Whether the dirty pages of `ino` may have been written under a lock that is lost.  A new
+    /// lock is reported only after those pages are dropped.
+    fn is_fenced(&self, ino: InodeNo) -> bool {
+        self.handles.has_writer_with_lost_lock(ino) && !self.locks.owners.is_locked(ino)
+    }
+
+    /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
+    /// descriptor sends FLUSH, also in a child process that would ignore the error.
+    fn close_error(&mut self, fh: Fh) -> Option<Report> {
+        match self.cache_mode {
+            CacheMode::Kernel => self.handles.error(fh).map(Report::from),
+            CacheMode::Fused => self.handles.take_error(fh),
+        }
+    }
+}
+
+impl Ops {
+    /// Adds the flags that OpenBSD omits to a WRITE of thread `pid`.  Does nothing on Linux.
+    pub fn recognize_append(&self, pid: u32, write: &mut WriteIn<'_>) {
+        let (FilePos { ino, offset, .. }, len) = (write.at, write.data.len());
+        match lock(&self.state).data.appends.place(ino, pid, offset, len) {
+            Placement::AtOffset => (),
+            Placement::AtEnd => write.flags |= libc::O_APPEND,
+            Placement::Ambiguous => {
+                write.flags |= libc::O_APPEND | libc::O_SYNC;
+                write.is_ambiguous = true;
+            }
+        }
+    }
+
+    /// Handles WRITE: waits if too much data is queued for raftd, then sends it.  Fails instead if
+    /// an earlier, acknowledged write on the handle has failed, or the mount cannot be written.
+    pub fn write(&self, cred: Cred, write: WriteIn<'_>, reply: Reply<u32>) {
+        let deadline = self.deadline();
+        let FilePos { ino, fh, offset } = write.at;
+        let end = offset.saturating_add(write.data.len() as u64);
+        if end > FILE_MAX {
+            return reply(Err(Errno::EFBIG));
+        }
+        if write.data.len() > IO_MAX {
+            return reply(Err(Errno::EINVAL));
+        }
+        if !self.throttle_write(deadline) {
+            return self.fail_write(&write, FsError::Io, reply);
+        }
+        let mut state = self.throttle_held(lock(&self.state));
+        let append = write.flags & libc::O_APPEND != 0 && !write.mapped;
+        // Cached pages are dropped only when an append is applied, so one that has any must wait.
+        let cache = state.inodes.kernel_cache(ino);
+        let has_pages = cache.is_some_and(|cache| cache.has_pages(offset));
+        let outdates_pages = append && self.mount.async_append && has_pages;
+        let op = FsOp::Write {
+            ino,
+            offset,
+            len: write.data.len() as u32,
+            append,
+            kill_priv: write.kill_priv,
+            sync: state.is_sync(&write) || outdates_pages,
+        };
+        let (len, is_o_direct) = (write.data.len(), write.flags & O_DIRECT != 0);
+        let failed = match write.mapped {
+            // Writeback uses an arbitrary writable handle, whose errors are not its own.
+            true => state.is_fenced(ino).then(|| FsError::Io.into()),
+            false => state.handles.write_error(fh, offset, len, is_o_direct),
+        };
+        let error = failed.as_ref().map(|report| report.error);
+        if let Some(e) = error.or_else(|| state.local_refusal(&self.mount, &op)) {
+            drop(state);
+            return self.fail_write(&write, e, reply);
+        }
+        self.send_write(state, cred, (op, write), deadline, reply);
+    }
+
+    /// Fails a write that was never sent.  If it came from a mapping, also drops the pages, so that
+    /// the rejected data is neither read nor written back later.
+    fn fail_write(&self, write: &WriteIn<'_>, e: FsError, reply: Reply<u32>) {
+        if write.mapped {
+            let ino = write.at.ino;
+            if let Some(inode) = lock(&self.state).inodes.get(ino) {
+                inode.version = None;
+            }
+            self.invalidate_inode(ino, Some(0));
+        }
+        reply(Err(errno(e)));
+    }
+
+    /// Sends a write to raftd, and records it as pending.  It uses the control channel if the inode
+    /// has writes pending there, or if it is small and would not overtake a timed-out (`late`)
+    /// write on the bulk channel.  On the control channel it is acknowledged at once, unless it is
+    /// synchronous, appends without `async append`, may need a copy for a snapshot, or space is low
+    /// or the backlog full.
+    fn send_write(
+        &self,
+        mut state: Locked,
+        cred: Cred,
+        (op, write): (FsOp, WriteIn<'_>),
+        deadline: Instant,
+        reply: Reply<u32>,
+    ) {
+        let FilePos { ino, fh, offset } = write.at;
+        let FsOp::Write {
+            len, append, sync, ..
+        } = op
+        else {
+            unexpected_response();
+        };
+        let direct = !write.mapped && state.handles.get(fh).is_some_and(|h| h.direct);
+        let late = state.inflight.has_late(ino);
+        let active = state.inodes.activate(ino);
+        let (follows, is_small) = (
+            active.control_writes > 0,
+            write.data.len() <= SMALL_PAYLOAD_MAX,
+        );
+        let on_control = follows || (is_small && !late);
+        // An overwrite may need a copy for a snapshot, and so fail for lack of space.
+        let may_copy = state.data.has_snapshots && !append && offset < state.kernel_size(ino);
+        let ack_early = on_control
+            && !sync
+            && (!append || self.mount.async_append)
+            && !state.data.low_space
+            && !may_copy
+            && state.data.control_bytes <= UNAPPLIED_MAX;
+        let may_cork = append && ack_early && follows && is_small && !late;
+        if may_cork && self.extend_corked(&mut state, fh, &op, write.data) {
+            drop(state);
+            return reply(Ok(len));
+        }
+        state.inodes.activate(ino).control_writes += u32::from(on_control);
+        state.data.control_bytes += if on_control { control_cost(len) } else { 0 };
+        let mut pending = PendingWrite {
+            ino,
+            fh: (!write.mapped).then_some(fh),
+            offset,
+            len,
+            append,
+            is_ambiguous: write.is_ambiguous,
+            direct,
+            sync,
+            on_control,
+            reply: Some(reply),
+            unapplied: None,
+        };
+        let now = ack_early.then(|| pending.acknowledge()).flatten();
+        let (_, end) = pending.inode_and_end();
+        let then = Completion::Write(Box::new(pending));
+        let id = self.register(&mut state, deadline, &op, then);
+        let range = match append {
+            // After a remote truncation, it lands below the offset that the kernel expects.
+            true if self.mount.async_append => 0..u64::MAX,
+            true => offset..u64::MAX,
+            false => offset..end,
+        };
+        let inode = state.inodes.get_or_new(ino);
+        inode.begin_mutation(id, range, true);
+        if !direct {
+            inode.kernel_cache.add_pages(end);
+        }
+        if ack_early {
+            inode.grow(end);
+        }
+        let request = FusedToRaftd::Req { id, cred, op };
+        // Under the lock, so that the earlier write cannot complete first, and miss this one.
+        let is_corked = may_cork && self.control.cork(&request, write.data);
+        if is_corked {
+            state.data.last_corked = Some(id);
+        }
+        drop(state);
+        let channel = match on_control {
+            true => &self.control,
+            false => &self.bulk,
+        };
+        if !is_corked {
+            channel.send_with(&request, write.data);
+        }
+        if let Some(reply) = now {
+            reply(Ok(len));
+        }
+    }
+
+    /// Records the truncation with which Linux may undo a failed WRITE that would have extended the
+    /// file.  SETATTR skips it: the size can be stale, and other nodes' data would be lost.
+    pub fn expect_rollback(&self, at: FilePos, len: u64, flags: i32, pid: u32, error: Errno) {
+        let mut state = lock(&self.state);
+        let kernel_size = state.kernel_size(at.ino);
+        let size = match flags & libc::O_APPEND {
+            0 => kernel_size,
+            _ => at.offset,
+        };
+        if at.offset.saturating_add(len) > size {
+            let is_o_direct = flags & O_DIRECT != 0;
+            let is_guess = state.inodes.get(at.ino).is_some_and(|i| i.is_size_unknown);
+            let size = (!is_guess || flags & libc::O_APPEND != 0).then_some(size);
+            let mut rollback = Rollback::new(at.fh, pid, size, error);
+            rollback.kernel_size = (!is_guess).then_some(kernel_size);
+            state.handles.expect_rollback(at.fh, rollback, is_o_direct);
+        }
+    }
+
+    /// The channel for a mutation of `ino`.  A write that has timed out may still be queued on the
+    /// bulk channel, and later mutations must not overtake it.
+    pub(in crate::ops) fn channel_for(&self, state: &State, ino: InodeNo) -> &RaftdChannel {
+        match state.inflight.has_late(ino) {
+            true => &self.bulk,
+            false => &self.control,
+        }
+    }
+
+    /// Blocks while too much data is queued for raftd, and returns false at `deadline`.  The last
+    /// free device reader never blocks, so that other requests are still served.
+    fn throttle_write(&self, deadline: Instant) -> bool {
+        if self.bulk.has_capacity() {
+            return true;
+        }
+        let parked = self.blocked_readers.fetch_add(1, Ordering::Relaxed) + 1;
+        let has_capacity = parked >= self.device_readers || self.bulk.wait_capacity(deadline);
+        self.blocked_readers.fetch_sub(1, Ordering::Relaxed);
+        has_capacity
+    }
+
+    /// Handles raftd's final response to a WRITE, or its timeout: updates the caches, wakes the
+    /// requests that waited, and replies unless the kernel was answered early.  Invalidates pages
+    /// that a direct write bypassed, or if an append landed at another offset than the kernel's.
+    pub(in crate::ops) fn finish_write(&self, write: PendingWrite, response: Response<'_>) {
+        debug_assert!(!write.sync || write.reply.is_some(), "acked early");
+        let (ino, end) = write.inode_and_end();
+        let mut state = lock(&self.state);
+        let mut ready = Vec::new();
+        if let Some(active) = state.inodes.if_active(ino) {
+            active.control_writes -= u32::from(write.on_control);
+            ready = active.pending.end(response.ticket.id);
+        }
+        if write.on_control {
+            state.data.control_bytes -= control_cost(write.len);
+        }
+        let (offset, attr) = match response.result {
+            Ok(FsRep::Written { offset, attr }) => (offset, attr),
+            Ok(_) => unexpected_response(),
+            Err(e) => return self.fail_mutation(state, ino, write.fh, e, write.reply, ready),
+        };
+        let inode = state.inodes.get_or_new(ino);
+        let suid_cleared = inode.record_write(&attr, response.index, end);
+        // A direct write bypasses the pages that other handles have cached, which are now stale.
+        let from = offset.min(write.offset);
+        let has_pages = write.direct && inode.kernel_cache.has_pages(from);
+        state.inodes.drop_if_unused(ino);
+        state.local_inode_change(ino, Some(&attr), response.index);
+        let stale_pages = has_pages || (write.append && offset != write.offset);
+        if stale_pages {
+            self.drop_cached_inode(&mut state, ino, Some(from));
+        }
+        drop(state);
+        ready.into_iter().for_each(|wake| wake(self));
+        if suid_cleared {
+            self.invalidate_inode(ino, None);
+        }
+        let Some(reply) = write.reply else {
+            return;
+        };
+        if write.is_ambiguous && offset != write.offset {
+            let point = self.mount.point.display();
+            log_warnx!(
+                "mount {point}: inode {ino}: write has met a remote append: stored after it"
+            );
+            return reply(Err(Errno::EIO));
+        }
+        let len = write.len;
+        match stale_pages && write.direct {
+            // A buffered write locks its pages until the reply, so it cannot await invalidation.
+            false => reply(Ok(len)),
+            true => self.after_inode_notified(ino, response.ticket, move |_, _| reply(Ok(len))),
+        }
+    }
+
+    /// Handles a failed mutation of `ino`: invalidates the inode, runs the `ready` waiters, and
+    /// sends the error to `reply`.  If the kernel was answered early, the handle stores it.
+    pub(in crate::ops) fn fail_mutation<T>(
+        &self,
+        mut state: Locked,
+        ino: InodeNo,
+        fh: Option<Fh>,
+        error: FsError,
+        reply: Option<Reply<T>>,
+        ready: Vec<Wake>,
+    ) {
+        if reply.is_none() {
+            state.handles.fail(ino, fh, error);
+        }
+        if let Some(inode) = state.inodes.get(ino) {
+            inode.version = None;
+        }
+        state.inodes.drop_if_unused(ino);
+        drop(state);
+        self.invalidate_inode(ino, Some(0));
+        ready.into_iter().for_each(|wake| wake(self));
+        if let Some(reply) = reply {
+            reply(Err(errno(error)));
+        }
+    }
+
+    /// Calls `wake` once the inode's pending mutations that overlap `range` (None: all) are done.
+    pub(in crate::ops) fn after_pending(
+        &self,
+        ino: InodeNo,
+        range: Option<Range<u64>>,
+        wake: Wake,
+    ) {
+        let waits = lock(&self.state).inodes.wait_pending(ino, range, wake);
+        self.run_or_expedite(ino, waits);
+    }
+
+    /// Takes the result of `wait_pending`.  Runs the callback if it need not wait, and otherwise
+    /// asks raftd to commit the inode's pending mutations without further delay.
+    pub(in crate::ops) fn run_or_expedite(&self, ino: InodeNo, waits: Result<(), Wake>) {
+        match waits {
+            Err(wake) => wake(self),
+            Ok(()) => self.request(Cred::default(), FsOp::WaitPending { ino }, |_, _| ()),
+        }
+    }
+
+    /// Handles FLUSH, which every close(2) sends: releases the locks of `owner` and reports write
+    /// errors.  It waits until the inode's pending mutations are applied, unless the handle cannot
+    /// have made any, `async close` is set, or raftd answers `Speculative`: it holds a write
+    /// delegation, so other nodes will wait for those mutations before they read.
+    pub fn flush(&self, caller: Caller, ino: InodeNo, fh: Fh, owner: u64, reply: Reply<()>) {
+        self.end_size_check(caller.pid, ino);
+        let mut state = lock(&self.state);
+        let pending = state.inodes.has_pending(ino);
+        let locked = state.locks.owners.has(ino, owner);
+        let waits_at_close = state.handles.get(fh).is_none_or(|h| h.waits_at_close);
+        state.handles.clear_creator(fh);
+        state.locks.owners.flushed(ino, fh);
+        if locked {
+            return self.unlock_owner(state, ino, owner, move |ops, _| {
+                ops.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
+            });
+        }
+        drop(state);
+        if !waits_at_close || self.mount.async_close {
+            let failed = lock(&self.state).close_error(fh);
+            return reply_or_report(failed, Ok(()), reply);
+        }
+        if !pending {
+            return self.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
+        }
+        // Without this request raftd may delay the pending writes.
+        self.request(caller.cred, FsOp::Close { ino }, move |ops, response| {
+            if matches!(response.result, Ok(FsRep::Speculative)) {
+                let failed = lock(&ops.state).close_error(fh);
+                return reply_or_report(failed, Ok(()), reply);
+            }
+            let result = response.result.map(drop);
+            ops.reply_after_pending(ino, fh, State::close_error, result, reply);
+        });
+    }
+
+    /// Once the inode's pending mutations are complete, replies with the write error that `error`
+    /// finds in the handle, or else with `result`.
+    fn reply_after_pending(
+        &self,
+        ino: InodeNo,
+        fh: Fh,
+        error: fn(&mut State, Fh) -> Option<Report>,
+        result: Result<(), FsError>,
+        reply: Reply<()>,
+    ) {
+        let done: Wake = Box::new(move |ops| {
+            let failed = error(&mut lock(&ops.state), fh);
+            reply_or_report(failed, result, reply);
+        });
+        let waits = lock(&self.state).inodes.wait_pending(ino, None, done);
+        if let Err(done) = waits {
+            done(self);
+        }
+    }
+
+    /// Handles FSYNC: waits until the file's changes are committed, and reports write errors.
+    pub fn fsync(&self, cred: Cred, ino: InodeNo, fh: Fh, reply: Reply<()>) {
+        self.request(cred, FsOp::Fsync { ino }, move |ops, response| {
+            let take_error = |state: &mut State, fh| state.handles.take_error(fh);
+            ops.reply_after_pending(ino, fh, take_error, response.result.map(drop), reply);
+        });
+    }
+
+    /// Handles FSYNCDIR.  It matters only with `ahead yes`, which acknowledges uncommitted changes.
+    pub fn fsyncdir(&self, cred: Cred, ino: InodeNo, reply: Reply<()>) {
+        self.request(cred, FsOp::Fsync { ino }, |_, response| {
+            reply(response.result.map(drop).map_err(errno));
+        });
+    }
+
+    /// Adds the append `op` through `fh` to the corked one.  False if it does not continue that.
+    fn extend_corked(&self, state: &mut State, fh: Fh, op: &FsOp, data: &[u8]) -> bool {
+        let Some(id) = state.data.last_corked else {
+            return false;
+        };
+        let completion = state
+            .inflight
+            .get(id)
+            .map(|request| &mut request.completion);
+        let Some(Completion::Write(write)) = completion else {
+            return false;
+        };
+        if write.fh != Some(fh) || !self.control.extend_corked(id, op, data) {
+            return false;
+        }
+        write.len += data.len() as u32;
+        let (ino, end) = write.inode_and_end();
+        state.data.control_bytes += data.len() as u64;
+        state.inodes.get_or_new(ino).grow(end);
+        true
+    }
+}

@@ -1,0 +1,280 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Cluster-wide file locks: requests, and their loss.  unlock.rs releases them.
+//!
+//! A flock(2) lock is a lock on `LockRange::FLOCK`, which no fcntl(2) lock can overlap.  Its owner
+//! is the handle, since the kernel gives open file description locks the same owner ID.
+//!
+//! A mount does not keep a released lock for reuse.  If its node then failed, the leader could not
+//! know that the lock was free, and would have to refuse it until the lock lease had expired.
+
+use super::exec::EXEC_OWNER;
+use super::owners::Serial;
+use crate::ops::errno::errno;
+use crate::ops::interrupt::{Call, CallKind, Tracked};
+use crate::ops::request::unexpected_response;
+use crate::ops::{Caller, Completion, Ops, Reply, Response, State};
+use crate::util::lock;
+use common::fs::{Cred, Fh, FsError, InodeNo, ReqId};
+use common::lock::{LockInfo, LockKind, LockRange};
+use common::msg::{FsOp, FsRep, FusedToRaftd};
+use nix::errno::Errno;
+use std::time::{Duration, Instant};
+
+/// The timeout of a blocking lock request.
+const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
+
+/// The arguments of GETLK and SETLK.
+#[derive(Clone, Copy)]
+pub struct LockIn {
+    pub ino: InodeNo,
+    pub fh: Fh,
+    pub owner: u64,
+    pub pid: u32,
+    pub range: LockRange,
+    pub kind: LockKind,
+}
+
+/// A blocking lock request that raftd has not answered.
+pub struct LockWaiter {
+    pub(in crate::ops) request: ReqId,
+    ino: InodeNo,
+    began: Instant,
+    interrupted: bool,
+}
+
+/// A SETLK or SETLKW, which may take several requests to raftd.
+struct LockCall {
+    id: u64,
+    caller: Caller,
+    lock_in: LockIn,
+    wait: bool,
+    /// It asks to make a flock(2) lock exclusive, and has not given up the shared lock yet.
+    is_upgrade: bool,
+    serial: Serial,
+    reply: Tracked<Reply<()>>,
+}
+
+impl State {
+    /// Makes the handles of an owner fail from now on.  Call it before the locks leave the saved state.
+    pub(in crate::ops) fn fail_lock_handles(&mut self, ino: InodeNo, owner: u64) {
+        // A running program loses only its protection.
+        let handles = self.locks.owners.handles_of(ino, owner);
+        for fh in handles.filter(|_| owner != EXEC_OWNER) {
+            self.handles.set_lost_lock(fh);
+        }
+    }
+}
+
+impl Ops {
+    /// Whether locks are cluster-wide, so that the kernel must send lock requests.
+    pub fn shares_locks(&self) -> bool {
+        !self.mount.local_lock
+    }
+
+    /// Handles the SETLK with the kernel's ID `id`, or SETLKW if `wait` is set.
+    pub fn lock(&self, id: u64, caller: Caller, lock_in: LockIn, wait: bool, reply: Reply<()>) {
+        let LockIn { ino, fh, owner, .. } = lock_in;
+        let mut state = lock(&self.state);
+        if state.handles.has_lost_lock(fh) {
+            drop(state);
+            return reply(Err(Errno::EIO));
+        }
+        let is_upgrade = (lock_in.range, lock_in.kind) == (LockRange::FLOCK, LockKind::Exclusive)
+            && state.locks.owners.may_hold(ino, owner);
+        // Register the owner before sending, so that any close from now on unlocks.
+        let serial = state.locks.owners.begin_request(ino, owner, fh);
+        drop(state);
+        let kind = match wait {
+            true => CallKind::LockWait,
+            false => CallKind::Read,
+        };
+        let pid = caller.pid;
+        let call = LockCall {
+            id,
+            caller,
+            lock_in,
+            wait,
+            is_upgrade,
+            serial,
+            reply: self.track(Call { id, pid }, kind, reply),
+        };
+        // An earlier unlock by the same owner must not release this lock.
+        let send = Box::new(|ops: &Ops| ops.send_lock(call));
+        self.after_unlocks(ino, Some(owner), serial, send);
+    }
+
+    fn send_lock(&self, call: LockCall) {
+        let (LockIn { ino, owner, .. }, cred) = (call.lock_in, call.caller.cred);
+        let (call_id, wait) = (call.id, call.wait && !call.is_upgrade);
+        let op = FsOp::Lock {
+            ino,
+            owner,
+            pid: call.lock_in.pid,
+            range: call.lock_in.range,
+            kind: call.lock_in.kind,
+            wait,
+        };
+        let deadline = match wait {
+            true => Instant::now() + NO_TIMEOUT,
+            false => self.deadline(),
+        };
+        let then = Completion::Callback(Box::new(|ops, response| ops.finish_lock(call, response)));
+        let mut state = lock(&self.state);
+        let id = self.register(&mut state, deadline, &op, then);
+        if wait {
+            let waiter = LockWaiter {
+                request: id,
+                ino,
+                began: Instant::now(),
+                interrupted: false,
+            };
+            state.locks.waiters.insert(call_id, waiter);
+        }
+        drop(state);
+        self.control.send(&FusedToRaftd::Req { id, cred, op });
+    }
+
+    /// Handles raftd's response to a lock request.  Success is reported only once the kernel's
+    /// caches show the previous holder's writes.
+    fn finish_lock(&self, call: LockCall, response: Response<'_>) {
+        let (LockIn { ino, fh, owner, .. }, pid) = (call.lock_in, call.caller.pid);
+        let mut state = lock(&self.state);
+        let waiter = state.locks.waiters.remove(&call.id);
+        if response.result.is_ok() {
+            state.locks.owners.granted(ino, owner, fh);
+            state.locks.owners.add_range(ino, owner, call.lock_in.range);
+        }
+        drop(state);
+        match response.result {
+            Ok(_) => {}
+            Err(FsError::WouldBlock) if call.is_upgrade => return self.upgrade_by_unlock(call),
+            Err(_) if waiter.is_some_and(|waiter| waiter.interrupted) => {
+                return self.end_lock(call, Err(Errno::EINTR));
+            }
+            Err(e) => return self.end_lock(call, Err(errno(e))),
+        }
+        // This node has applied all that the previous holder wrote, to any file.  The kernel must
+        // drop what it cached before that, and learn the size of this file.
+        let mut ticket = response.ticket;
+        ticket.deadline = self.deadline();
+        self.after_all_invalidated(ticket, move |ops, done| match done {
+            Ok(()) => ops.sync_size(pid, ino, ticket, |ops, done| ops.end_lock(call, done)),
+            Err(e) => ops.end_lock(call, Err(e)),
+        });
+    }
+
+    /// Continues a flock(2) upgrade that has met a conflict.  Like Linux, it gives up the shared
+    /// lock first, so that two holders who both upgrade do not deadlock.
+    fn upgrade_by_unlock(&self, mut call: LockCall) {
+        let LockIn { ino, owner, .. } = call.lock_in;
+        call.is_upgrade = false;
+        let state = lock(&self.state);
+        if call.reply.is_abandoned() {
+            drop(state);
+            self.end_lock(call, Err(Errno::EINTR));
+        } else if state.locks.owners.is_sole_request(ino, owner, call.serial) {
+            self.unlock_owner(state, ino, owner, |ops, _| ops.send_lock(call));
+        } else {
+            // The unlock could release what another thread has just been granted.
+            drop(state);
+            self.send_lock(call);
+        }
+    }
+
+    /// Replies to a lock call.  A grant that cannot be reported is undone, unless the owner has
+    /// other locks on the file, which the grant may have replaced.
+    fn end_lock(&self, call: LockCall, result: Result<(), Errno>) {
+        let (LockIn { ino, owner, .. }, reply) = (call.lock_in, call.reply.take());
+        let mut state = lock(&self.state);
+        let result = match state.handles.has_lost_lock(call.lock_in.fh) {
+            true => Err(Errno::EIO),
+            false => result,
+        };
+        let is_reported = reply.is_some() && result.is_ok();
+        match state.locks.owners.end_request(ino, owner, is_reported) {
+            true => self.unlock_owner(state, ino, owner, |_, _| ()),
+            false => drop(state),
+        }
+        if let Some(reply) = reply {
+            reply(result);
+        }
+    }
+
+    /// Asks raftd to cancel the wait of the SETLKW `call`.  That has no effect until the request is
+    /// queued in the log, so that a lock that is free is granted in spite of a signal.
+    pub(in crate::ops) fn cancel_lock_wait(&self, call: u64) {
+        let mut state = lock(&self.state);
+        let Some(waiter) = state.locks.waiters.get_mut(&call) else {
+            return;
+        };
+        let (id, ino) = (waiter.request, waiter.ino);
+        if !std::mem::replace(&mut waiter.interrupted, true) {
+            // Give the request a deadline: without a quorum the cancellation cannot complete.
+            self.set_deadline(&mut state, id, self.deadline());
+        }
+        drop(state);
+        self.control.send(&FusedToRaftd::CancelLock { id, ino });
+    }
+
+    /// Fails the waits for a lock that have lasted for `limit`.
+    pub(in crate::ops) fn limit_lock_waits(&self, state: &mut State, limit: Duration) {
+        let waiters = state.locks.waiters.values();
+        let due = waiters.filter(|waiter| waiter.began.elapsed() >= limit);
+        for id in Vec::from_iter(due.map(|waiter| waiter.request)) {
+            self.set_deadline(state, id, Instant::now());
+        }
+    }
+
+    pub fn test_lock(&self, cred: Cred, lock_in: LockIn, reply: Reply<Option<LockInfo>>) {
+        let op = FsOp::TestLock {
+            ino: lock_in.ino,
+            owner: lock_in.owner,
+            range: lock_in.range,
+            kind: lock_in.kind,
+        };
+        self.request(cred, op, |_, response| match response.result {
+            Ok(FsRep::Lock(found)) => reply(Ok(found)),
+            Ok(_) => unexpected_response(),
+            Err(e) => reply(Err(errno(e))),
+        });
+    }
+
+    /// Handles a lock granted after its request timed out: unlocks it, unless a close will.
+    pub(in crate::ops) fn on_late_lock(&self, ino: InodeNo, owner: u64) {
+        let mut state = lock(&self.state);
+        if !state.locks.owners.adopt(ino, owner) {
+            self.unlock_owner(state, ino, owner, |_, _| ());
+        }
+    }
+
+    /// Handles the expiry of an owner's locks.  Its handles fail with EIO from now on, and raftd
+    /// gets an acknowledgement when no write made under the locks is in flight.
+    pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
+        let mut state = lock(&self.state);
+        state.fail_lock_handles(ino, owner);
+        state.locks.owners.take(ino, owner);
+        state.locks.lost.push((ino, owner));
+        drop(state);
+        self.invalidate_inode(ino, Some(0));
+        self.after_writes(ino, move |ops| {
+            lock(&ops.state)
+                .locks
+                .lost
+                .retain(|lost| *lost != (ino, owner));
+            ops.control.send(&FusedToRaftd::LockLostAck { ino, owner });
+        });
+    }
+}

@@ -1,0 +1,427 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The lock owners of a mount: which have requested locks, so that other closes need no unlock;
+//! through which handles, so that those can fail if a lock is lost; and the unlocks in flight.
+
+use crate::state::saved::{Fact, Saved};
+use common::fs::{Fh, InodeNo};
+use common::lock::LockRange;
+use common::msg::Claim;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+/// Orders the requests, unlocks and closes that `LockOwners` has recorded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Serial(u64);
+
+/// What is known about one owner's locks on one inode.
+#[derive(Default)]
+struct OwnerLocks {
+    handles: BTreeMap<Fh, Saved>,
+    /// The ranges that were granted and that it has not begun to unlock, whatever their kind.
+    ranges: Vec<(LockRange, Saved)>,
+    /// A lock was granted and may still be held.
+    may_hold: bool,
+    /// The program was told of such a grant.
+    is_reported: bool,
+    /// The number of lock requests in flight, and the last one that began.
+    inflight: u32,
+    last_request: Serial,
+}
+
+/// How far an unlock has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum UnlockStage {
+    /// It waits for the writes that were made under the lock.
+    Waiting,
+    /// It was sent while those were pending.
+    BehindWrites,
+    /// It was sent after they had completed.
+    Sent,
+}
+
+/// An unlock that is not applied yet, and the callbacks that wait for it.
+struct Unlock<W> {
+    serial: Serial,
+    owner: u64,
+    stage: UnlockStage,
+    waiters: Vec<W>,
+}
+
+pub struct LockOwners<W> {
+    table: HashMap<(InodeNo, u64), OwnerLocks>,
+    /// The owners that have used each handle.
+    handles: HashMap<Fh, BTreeSet<u64>>,
+    unlocks: HashMap<InodeNo, Vec<Unlock<W>>>,
+    /// The handles with locks that have had a FLUSH, so that their RELEASE may be on its way.
+    closing: HashMap<InodeNo, HashMap<Fh, Serial>>,
+    last: Serial,
+}
+
+impl<W> Default for LockOwners<W> {
+    fn default() -> Self {
+        LockOwners {
+            table: HashMap::new(),
+            handles: HashMap::new(),
+            unlocks: HashMap::new(),
+            closing: HashMap::new(),
+            last: Serial::default(),
+        }
+    }
+}
+
+impl<W> LockOwners<W> {
+    pub fn next_serial(&mut self) -> Serial {
+        self.last.0 += 1;
+        self.last
+    }
+
+    fn entry(&mut self, ino: InodeNo, owner: u64, fh: Fh) -> &mut OwnerLocks {
+        self.handles.entry(fh).or_default().insert(owner);
+        let owned = self.table.entry((ino, owner)).or_default();
+        let save = || Fact::LockHandle { ino, owner, fh }.save();
+        owned.handles.entry(fh).or_insert_with(save);
+        owned
+    }
+
+    /// Records that the owner relies on a lock of `range`.
+    pub fn add_range(&mut self, ino: InodeNo, owner: u64, range: LockRange) {
+        let Some(owned) = self.table.get_mut(&(ino, owner)) else {
+            return;
+        };
+        let joined: Vec<_> = owned
+            .ranges
+            .extract_if(.., |(r, _)| r.touches(&range))
+            .collect();
+        let join = |all: LockRange, (r, _): &(LockRange, _)| {
+            LockRange::new(all.start.min(r.start), all.end.max(r.end))
+        };
+        let range = joined.iter().fold(range, join);
+        owned
+            .ranges
+            .push((range, Fact::LockRange { ino, owner, range }.save()));
+        owned.is_reported |= owned.inflight == 0;
+    }
+
+    pub fn remove_range(&mut self, ino: InodeNo, owner: u64, range: LockRange) {
+        let Some(owned) = self.table.get_mut(&(ino, owner)) else {
+            return;
+        };
+        let cut: Vec<_> = owned
+            .ranges
+            .extract_if(.., |(r, _)| r.overlaps(&range))
+            .collect();
+        for range in cut.iter().flat_map(|(r, _)| r.without(&range)).flatten() {
+            owned
+                .ranges
+                .push((range, Fact::LockRange { ino, owner, range }.save()));
+        }
+    }
+
+    /// The owners to claim on a new connection.  Pending writes need their lock until its unlock.
+    pub fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
+        let unlocking = self.unlocks.iter().flat_map(|(&ino, unlocks)| {
+            unlocks.iter().map(move |&Unlock { owner, stage, .. }| {
+                let holds = stage == UnlockStage::Waiting;
+                match stage {
+                    UnlockStage::BehindWrites => Claim::Unlocking { ino, owner },
+                    _ => Claim::Lock { ino, owner, holds },
+                }
+            })
+        });
+        let holding = self.table.iter().map(|(&(ino, owner), owned)| {
+            let holds = !owned.ranges.is_empty();
+            Claim::Lock { ino, owner, holds }
+        });
+        holding.chain(unlocking)
+    }
+
+    /// Records a lock request in flight, so that a close of `fh` knows to unlock for `owner`.
+    pub fn begin_request(&mut self, ino: InodeNo, owner: u64, fh: Fh) -> Serial {
+        let serial = self.next_serial();
+        let owned = self.entry(ino, owner, fh);
+        owned.inflight += 1;
+        owned.last_request = serial;
+        serial
+    }
+
+    /// Records a grant.  `fh` is registered again, since a close may have removed it meanwhile.
+    pub fn granted(&mut self, ino: InodeNo, owner: u64, fh: Fh) {
+        self.entry(ino, owner, fh).may_hold = true;
+    }
+
+    /// Ends a request, whose grant `is_reported` to the program or not.  Returns true if the owner
+    /// must be unlocked now, because it holds only locks of which the program does not know.
+    pub fn end_request(&mut self, ino: InodeNo, owner: u64, is_reported: bool) -> bool {
+        let Some(owned) = self.table.get_mut(&(ino, owner)) else {
+            return false;
+        };
+        owned.inflight = owned.inflight.saturating_sub(1);
+        owned.is_reported |= is_reported && owned.may_hold;
+        if owned.inflight > 0 || owned.is_reported {
+            return false;
+        }
+        let must_unlock = owned.may_hold;
+        self.take(ino, owner);
+        must_unlock
+    }
+
+    /// Makes close release a lock granted after its timeout.  False if the owner has no entry.
+    pub fn adopt(&mut self, ino: InodeNo, owner: u64) -> bool {
+        let owned = self.table.get_mut(&(ino, owner));
+        owned.map(|owned| owned.may_hold = true).is_some()
+    }
+
+    /// Whether the owner holds or has requested a lock on `ino`.
+    pub fn has(&self, ino: InodeNo, owner: u64) -> bool {
+        self.table.contains_key(&(ino, owner))
+    }
+
+    /// Whether a program has been told that it holds a lock on `ino`.
+    pub fn is_locked(&self, ino: InodeNo) -> bool {
+        let mut table = self.table.iter();
+        table.any(|((of, _), owned)| *of == ino && owned.is_reported && !owned.ranges.is_empty())
+    }
+
+    /// The inodes and owners that rely on a lock.
+    pub fn holders(&self) -> Vec<(InodeNo, u64)> {
+        let holding = self.table.iter().filter(|(_, o)| !o.ranges.is_empty());
+        holding.map(|(key, _)| *key).collect()
+    }
+
+    /// The handles through which the owner has requested locks on `ino`.
+    pub fn handles_of(&self, ino: InodeNo, owner: u64) -> impl Iterator<Item = Fh> + '_ {
+        let owned = self.table.get(&(ino, owner)).into_iter();
+        owned.flat_map(|owned| owned.handles.keys().copied())
+    }
+
+    pub fn has_handle(&self, fh: Fh) -> bool {
+        self.handles.contains_key(&fh)
+    }
+
+    pub fn may_hold(&self, ino: InodeNo, owner: u64) -> bool {
+        self.table.get(&(ino, owner)).is_some_and(|o| o.may_hold)
+    }
+
+    /// Whether the owner has made no request after `request`, and has no other in flight.
+    pub fn is_sole_request(&self, ino: InodeNo, owner: u64, request: Serial) -> bool {
+        let owned = self.table.get(&(ino, owner));
+        owned.is_some_and(|owned| owned.inflight == 1 && owned.last_request == request)
+    }
+
+    /// Forgets the owner's locks on `ino`.  Requests in flight keep its entry.
+    pub fn take(&mut self, ino: InodeNo, owner: u64) {
+        let Some(owned) = self.table.get_mut(&(ino, owner)) else {
+            return;
+        };
+        (owned.may_hold, owned.is_reported) = (false, false);
+        owned.ranges.clear();
+        let handles: BTreeSet<Fh> = std::mem::take(&mut owned.handles).into_keys().collect();
+        if owned.inflight == 0 {
+            self.table.remove(&(ino, owner));
+        }
+        for fh in &handles {
+            if let Some(owners) = self.handles.get_mut(fh) {
+                owners.remove(&owner);
+                if owners.is_empty() {
+                    self.handles.remove(fh);
+                    self.retain_closing(ino, |closing, _| closing != *fh);
+                }
+            }
+        }
+    }
+
+    /// Records that `fh` is released.  Returns the owners with no handle left, to be unlocked.
+    pub fn released(&mut self, ino: InodeNo, fh: Fh) -> Vec<u64> {
+        self.retain_closing(ino, |closing, _| closing != fh);
+        let owners = self.handles.remove(&fh).unwrap_or_default();
+        let is_last = |owner: &u64| {
+            let owned = self.table.get_mut(&(ino, *owner));
+            owned.is_some_and(|owned| {
+                owned.handles.remove(&fh).is_some() && owned.handles.is_empty()
+            })
+        };
+        owners.into_iter().filter(is_last).collect()
+    }
+
+    /// Records a FLUSH of `fh`, if locks depend on that handle.
+    pub fn flushed(&mut self, ino: InodeNo, fh: Fh) {
+        if self.has_handle(fh) {
+            let serial = self.next_serial();
+            self.closing.entry(ino).or_default().insert(fh, serial);
+        }
+    }
+
+    /// Whether the RELEASE of a handle with locks on `ino` may be on its way.
+    pub fn is_closing(&self, ino: InodeNo) -> bool {
+        self.closing.contains_key(&ino)
+    }
+
+    /// Records that the closes of `ino` up to `last` have left their handles open.
+    pub fn stays_open(&mut self, ino: InodeNo, last: Serial) {
+        self.retain_closing(ino, |_, serial| serial > last);
+    }
+
+    fn retain_closing(&mut self, ino: InodeNo, keep: impl Fn(Fh, Serial) -> bool) {
+        if let Some(closing) = self.closing.get_mut(&ino) {
+            closing.retain(|fh, serial| keep(*fh, *serial));
+            if closing.is_empty() {
+                self.closing.remove(&ino);
+            }
+        }
+    }
+
+    pub fn begin_unlock(&mut self, ino: InodeNo, owner: u64) -> Serial {
+        let (serial, waiters) = (self.next_serial(), Vec::new());
+        self.unlocks.entry(ino).or_default().push(Unlock {
+            serial,
+            owner,
+            stage: UnlockStage::Waiting,
+            waiters,
+        });
+        serial
+    }
+
+    /// The number of the owner's unlocks of `ino` that are not applied yet.
+    pub fn count_unlocks(&self, ino: InodeNo, owner: u64) -> usize {
+        let unlocks = self.unlocks.get(&ino).into_iter().flatten();
+        unlocks.filter(|unlock| unlock.owner == owner).count()
+    }
+
+    pub fn set_unlock_stage(&mut self, ino: InodeNo, serial: Serial, stage: UnlockStage) {
+        let unlocks = self.unlocks.get_mut(&ino).into_iter().flatten();
+        unlocks
+            .filter(|u| u.serial == serial)
+            .for_each(|u| u.stage = stage);
+    }
+
+    /// Ends an unlock, and returns its waiters.
+    pub fn end_unlock(&mut self, ino: InodeNo, serial: Serial) -> Vec<W> {
+        let Some(unlocks) = self.unlocks.get_mut(&ino) else {
+            return Vec::new();
+        };
+        let at = unlocks.iter().position(|unlock| unlock.serial == serial);
+        let waiters = at.map(|at| unlocks.remove(at).waiters);
+        if unlocks.is_empty() {
+            self.unlocks.remove(&ino);
+        }
+        waiters.unwrap_or_default()
+    }
+
+    /// The waiters of one unlock of `ino` that began up to `last`, by `owner` or (None) by anyone.
+    pub fn unlock_waiters(
+        &mut self,
+        ino: InodeNo,
+        owner: Option<u64>,
+        last: Serial,
+    ) -> Option<&mut Vec<W>> {
+        let mut unlocks = self.unlocks.get_mut(&ino)?.iter_mut();
+        let found = unlocks.find(|u| u.serial <= last && owner.is_none_or(|o| o == u.owner));
+        found.map(|unlock| &mut unlock.waiters)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INO: InodeNo = InodeNo(2);
+    const A: Fh = Fh(1);
+    const B: Fh = Fh(2);
+
+    fn lock(owners: &mut LockOwners<u32>, owner: u64, fh: Fh, is_reported: bool) -> bool {
+        owners.begin_request(INO, owner, fh);
+        owners.granted(INO, owner, fh);
+        owners.end_request(INO, owner, is_reported)
+    }
+
+    #[test]
+    fn owners_to_unlock_at_close() {
+        let mut owners = LockOwners::default();
+        owners.begin_request(INO, 7, A);
+        assert!(owners.has(INO, 7), "it may be held before it is answered");
+        assert!(!owners.end_request(INO, 7, false));
+        assert!(!owners.has(INO, 7) && !owners.adopt(INO, 7));
+
+        assert!(!lock(&mut owners, 7, A, true) && !lock(&mut owners, 7, B, true));
+        assert!(owners.released(INO, A).is_empty(), "B is open");
+        assert!(owners.released(INO, A).is_empty());
+        assert_eq!(owners.released(INO, B), [7]);
+
+        owners.begin_request(INO, 7, A);
+        assert_eq!(Vec::from_iter(owners.handles_of(INO, 7)), [A]);
+        owners.take(INO, 7);
+        assert!(owners.has(INO, 7), "a request is in flight");
+        assert!(!owners.end_request(INO, 7, false));
+        assert!(owners.table.is_empty() && owners.handles.is_empty());
+    }
+
+    #[test]
+    fn unreported_grants_are_undone_unless_the_program_needs_a_lock() {
+        let mut owners = LockOwners::default();
+        assert!(lock(&mut owners, 7, A, false));
+
+        // An interrupted call is restarted, and both requests are granted.
+        for is_reported in [false, true] {
+            let restarted = owners.begin_request(INO, 7, A);
+            assert!(!lock(&mut owners, 7, A, false));
+            assert!(!owners.is_sole_request(INO, 7, restarted));
+            owners.granted(INO, 7, A);
+            assert_eq!(owners.end_request(INO, 7, is_reported), !is_reported);
+        }
+        assert!(!lock(&mut owners, 7, A, false) && owners.may_hold(INO, 7));
+    }
+
+    #[test]
+    fn a_lock_is_claimed_until_its_unlock_is_sent() {
+        let mut owners = LockOwners::default();
+        let holds = |owners: &LockOwners<u32>| {
+            owners
+                .claims()
+                .any(|claim| matches!(claim, Claim::Lock { holds: true, .. }))
+        };
+        lock(&mut owners, 7, A, true);
+        owners.add_range(INO, 7, LockRange::new(0, 9));
+        owners.remove_range(INO, 7, LockRange::new(0, 4));
+        assert!(holds(&owners));
+        owners.remove_range(INO, 7, LockRange::new(5, 9));
+        assert!(!holds(&owners));
+        owners.take(INO, 7);
+        let unlock = owners.begin_unlock(INO, 7);
+        assert!(holds(&owners));
+        owners.set_unlock_stage(INO, unlock, UnlockStage::Sent);
+        assert!(!holds(&owners));
+    }
+
+    #[test]
+    fn closes_and_unlocks_to_wait_for() {
+        let mut owners = LockOwners::default();
+        lock(&mut owners, 7, A, true);
+        owners.flushed(INO, B);
+        assert!(!owners.is_closing(INO));
+        let before = owners.next_serial();
+        owners.flushed(INO, A);
+        owners.stays_open(INO, before);
+        assert!(owners.is_closing(INO));
+        assert_eq!(owners.released(INO, A), [7]);
+        assert!(!owners.is_closing(INO));
+
+        let unlock = owners.begin_unlock(INO, 7);
+        assert!(owners.unlock_waiters(INO, None, before).is_none());
+        assert!(owners.unlock_waiters(INO, Some(8), unlock).is_none());
+        owners.unlock_waiters(INO, Some(7), unlock).unwrap().push(1);
+        assert_eq!(owners.end_unlock(INO, unlock), [1]);
+        assert!(owners.unlocks.is_empty());
+    }
+}

@@ -1,0 +1,261 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Releases file locks: on request, and when their file is closed.
+//!
+//! The kernel does not unlock at close.  It names the owner of fcntl(2) locks in FLUSH; flock(2)
+//! and open file description locks end with RELEASE.  close(2) does not wait for RELEASE, and a
+//! FLUSH does not say whether one will follow.  So before raftd reports a conflict with a lock, it
+//! asks the holder's fused to finish the closes in progress (`AwaitUnlocks`).
+
+use super::exec::EXEC_OWNER;
+use super::owners::{Serial, UnlockStage};
+use crate::ops::errno::errno;
+use crate::ops::{Locked, OnResponse, Ops, Reply, Response, State, Ticket, Wake};
+use crate::util::lock;
+use common::fs::{Cred, Fh, InodeNo};
+use common::lock::LockRange;
+use common::log_warnx;
+use common::msg::{FsOp, FusedToRaftd};
+use std::time::{Duration, Instant};
+
+/// How long a RELEASE that the kernel has queued may take to arrive.  A FLUSH without one in this
+/// time has closed one of several descriptors.
+const RELEASE_DELAY_MAX: Duration = Duration::from_millis(200);
+
+/// An unlock that is recorded as in flight, but not sent yet.
+struct Unlock {
+    ino: InodeNo,
+    owner: u64,
+    range: LockRange,
+    serial: Serial,
+    /// False at a RELEASE, for which no program waits.
+    awaited: bool,
+}
+
+impl Unlock {
+    fn begin(state: &mut Locked, ino: InodeNo, owner: u64, range: LockRange) -> Unlock {
+        state.locks.owners.remove_range(ino, owner, range);
+        Unlock {
+            ino,
+            owner,
+            range,
+            serial: state.locks.owners.begin_unlock(ino, owner),
+            awaited: true,
+        }
+    }
+}
+
+impl State {
+    /// Whether a RELEASE that ends a lock on `ino` may be on its way.  The end of a program sends
+    /// no FLUSH before it.
+    fn expects_release(&self, ino: InodeNo) -> bool {
+        self.locks.owners.is_closing(ino) || self.locks.owners.has(ino, EXEC_OWNER)
+    }
+
+    /// Whether `ino` has pending mutations, all of which are writes on the control channel.
+    fn has_only_control_writes(&mut self, ino: InodeNo) -> bool {
+        let active = self.inodes.if_active(ino);
+        let counts = active.map(|active| (active.control_writes as usize, active.pending.count()));
+        let are_all = counts.is_some_and(|(writes, all)| writes > 0 && writes == all);
+        are_all && self.takeover.outage.is_none() && !self.inflight.has_late(ino)
+    }
+}
+
+impl Ops {
+    /// Handles a SETLK that unlocks `range`.
+    pub fn unlock(&self, pid: u32, ino: InodeNo, owner: u64, range: LockRange, reply: Reply<()>) {
+        self.end_size_check(pid, ino);
+        let mut state = lock(&self.state);
+        if !state.locks.owners.has(ino, owner) {
+            drop(state);
+            return reply(Ok(()));
+        }
+        let unlock = Unlock::begin(&mut state, ino, owner, range);
+        drop(state);
+        self.send_unlock(unlock, move |ops, response| {
+            let whole = range.start == 0 && range.end >= LockRange::WHOLE.end;
+            if whole && response.result.is_ok() {
+                lock(&ops.state).locks.owners.take(ino, owner);
+            }
+            reply(response.result.map(drop).map_err(errno));
+        });
+    }
+
+    /// Releases all of an owner's locks on `ino`, then calls `then`.
+    pub(in crate::ops) fn unlock_owner(
+        &self,
+        mut state: Locked,
+        ino: InodeNo,
+        owner: u64,
+        then: impl OnResponse,
+    ) {
+        state.locks.owners.take(ino, owner);
+        let unlock = Unlock::begin(&mut state, ino, owner, LockRange::ALL);
+        drop(state);
+        self.send_unlock(unlock, then);
+    }
+
+    /// Releases the locks that end with the RELEASE of `fh`.
+    pub(in crate::ops) fn unlock_handle(&self, mut state: Locked, ino: InodeNo, fh: Fh) {
+        let mut unlocks = Vec::new();
+        for owner in state.locks.owners.released(ino, fh) {
+            state.locks.owners.take(ino, owner);
+            unlocks.push(Unlock::begin(&mut state, ino, owner, LockRange::ALL));
+        }
+        let waiters = match state.expects_release(ino) {
+            true => None,
+            false => state.locks.release_waiters.remove(&ino),
+        };
+        drop(state);
+        for mut unlock in unlocks {
+            unlock.awaited = false;
+            self.send_unlock(unlock, |_, _| ());
+        }
+        self.resume_replies(waiters.unwrap_or_default());
+    }
+
+    /// Gives up all locks and waits, because the lease has ended during an outage.  The locks stay
+    /// claimed until their writes are done, so raftd either still has them or refuses those writes.
+    pub(in crate::ops) fn expire_locks(&self, mut state: Locked) {
+        let mut unlocks = Vec::new();
+        for (ino, owner) in state.locks.owners.holders() {
+            state.fail_lock_handles(ino, owner);
+            state.locks.owners.take(ino, owner);
+            unlocks.push(Unlock::begin(&mut state, ino, owner, LockRange::ALL));
+        }
+        self.limit_lock_waits(&mut state, Duration::ZERO);
+        drop(state);
+        if !unlocks.is_empty() {
+            log_warnx!("lock lease: expired: {} locks lost", unlocks.len());
+        }
+        for unlock in unlocks {
+            self.invalidate_inode(unlock.ino, Some(0));
+            self.send_unlock(unlock, |_, _| ());
+        }
+    }
+
+    /// Unlocks after the inode's pending mutations, so that the next holder sees them.  If all are
+    /// writes on the control channel, the unlock is sent at once and raftd keeps the order.
+    fn send_unlock(&self, unlock: Unlock, then: impl OnResponse) {
+        let Unlock {
+            ino,
+            owner,
+            range,
+            serial,
+            awaited,
+        } = unlock;
+        let then = move |ops: &Ops, response: Response<'_>| {
+            let waiters = lock(&ops.state).locks.owners.end_unlock(ino, serial);
+            then(ops, response);
+            waiters.into_iter().for_each(|wake| wake(ops));
+        };
+        let send = move |ops: &Ops, stage| {
+            lock(&ops.state)
+                .locks
+                .owners
+                .set_unlock_stage(ino, serial, stage);
+            let op = FsOp::Unlock {
+                ino,
+                owner,
+                range,
+                awaited,
+            };
+            ops.request(Cred::default(), op, then);
+        };
+        let mut state = lock(&self.state);
+        // A `Claim::Unlocking` ends with the owner's first unlock, so there must be no other.
+        let may_follow =
+            state.has_only_control_writes(ino) && state.locks.owners.count_unlocks(ino, owner) == 1;
+        drop(state);
+        match may_follow {
+            true => send(self, UnlockStage::BehindWrites),
+            false => self.after_writes(ino, move |ops| send(ops, UnlockStage::Sent)),
+        }
+    }
+
+    /// Calls `then` once the unlocks of `ino` up to `last` are done: those of `owner`, or all.
+    pub(in crate::ops) fn after_unlocks(
+        &self,
+        ino: InodeNo,
+        owner: Option<u64>,
+        last: Serial,
+        then: Wake,
+    ) {
+        let mut state = lock(&self.state);
+        let Some(waiters) = state.locks.owners.unlock_waiters(ino, owner, last) else {
+            drop(state);
+            return then(self);
+        };
+        waiters.push(Box::new(move |ops| {
+            ops.after_unlocks(ino, owner, last, then)
+        }));
+    }
+
+    /// Handles `AwaitUnlocks`: answers once the locks on `ino` that have been closed are released.
+    pub(in crate::ops) fn await_unlocks(&self, ino: InodeNo, number: u64) {
+        let answer = move |ops: &Ops| {
+            let last = lock(&ops.state).locks.owners.next_serial();
+            let send = move |ops: &Ops| ops.control.send(&FusedToRaftd::Unlocked { number });
+            ops.after_unlocks(ino, None, last, Box::new(send));
+        };
+        let mut state = lock(&self.state);
+        if !state.expects_release(ino) {
+            drop(state);
+            return answer(self);
+        }
+        let last = state.locks.owners.next_serial();
+        let ticket = Ticket::until(Instant::now() + RELEASE_DELAY_MAX);
+        let id = self.defer_reply(&mut state, ticket, move |ops, released| {
+            if released.is_err() {
+                ops.end_release_wait(ino, last);
+            }
+            answer(ops);
+        });
+        state.locks.release_waiters.entry(ino).or_default().push(id);
+    }
+
+    /// Handles the timeout of a wait for RELEASE: the closes up to `last` have caused none.
+    fn end_release_wait(&self, ino: InodeNo, last: Serial) {
+        let mut state = lock(&self.state);
+        state.locks.owners.stays_open(ino, last);
+        let mut waiters = state.locks.release_waiters.remove(&ino).unwrap_or_default();
+        waiters.retain(|id| state.inflight.get(*id).is_some());
+        if !waiters.is_empty() {
+            state.locks.release_waiters.insert(ino, waiters);
+        }
+    }
+
+    /// Calls `then` once the inode's current mutations have completed, even those that time out.
+    pub(in crate::ops) fn after_writes(
+        &self,
+        ino: InodeNo,
+        then: impl FnOnce(&Ops) + Send + 'static,
+    ) {
+        let then: Wake = Box::new(then);
+        self.after_pending(ino, None, Box::new(move |ops| ops.after_late(ino, then)));
+    }
+
+    /// Calls `then` once raftd has responded to the inode's timed-out mutations.  Such a write may
+    /// still be on its way, and must not land after a write of the next lock holder.
+    fn after_late(&self, ino: InodeNo, then: Wake) {
+        let mut state = lock(&self.state);
+        if state.inflight.has_late(ino) {
+            state.locks.late_waiters.entry(ino).or_default().push(then);
+            return;
+        }
+        drop(state);
+        then(self);
+    }
+}

@@ -1,0 +1,127 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Keeps the table of the kernel's names (names/dentry_table.rs) current.
+
+use super::dentry_table::{CachedDentry, Name};
+use super::lookup::is_dot;
+use crate::ops::inflight::changed_names;
+use crate::ops::{Dentry, Ops, State};
+use crate::state::{CacheMode, SHORT_TTL, TTL};
+use crate::util::lock;
+use common::fs::{Attr, InodeNo};
+use common::msg::FsOp;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+impl Ops {
+    pub fn can_expire(&self) -> bool {
+        self.can_expire.load(Ordering::Relaxed)
+    }
+
+    /// Records that the kernel is sent the name `at` for `attr`, as of log `index`, and returns its
+    /// TTL: none if it has changed since, and a short one if fused cannot make it expire.
+    pub(in crate::ops) fn send_name(
+        &self,
+        state: &mut State,
+        at: Dentry,
+        attr: &Attr,
+        index: u64,
+    ) -> Duration {
+        let Dentry { parent, name } = at;
+        if state.cache_mode == CacheMode::Fused || is_dot(name) {
+            return Duration::ZERO;
+        }
+        let changed = state.changes.name_changed_since(parent, name, index);
+        let ttl = if changed
+            || !state.may_cache_names(parent)
+            || state.names.estale.forbids_caching(attr.ino)
+        {
+            Duration::ZERO
+        } else if self.can_expire() {
+            TTL
+        } else {
+            SHORT_TTL
+        };
+        let was_stale = |old: CachedDentry| old.is_stale && old.ino == attr.ino;
+        let dentry = CachedDentry {
+            ino: attr.ino,
+            index,
+            expires: Instant::now() + ttl,
+            is_stale: changed
+                && state
+                    .names
+                    .dentries
+                    .get(parent, name)
+                    .is_some_and(was_stale),
+        };
+        state
+            .names
+            .dentries
+            .record(parent, name, dentry, attr.is_dir());
+        ttl
+    }
+
+    /// Records this mount's UNLINK, RMDIR or RENAME at log `index`.  If the kernel moves a stale
+    /// dentry, the queued invalidation misses it, so its new name gets another.
+    pub(in crate::ops) fn note_removed_names(&self, op: &FsOp, index: u64) {
+        let mut state = lock(&self.state);
+        let names: Vec<Name> = changed_names(op)
+            .map(|(dir, name)| (dir, name.into()))
+            .collect();
+        match (op, &names[..]) {
+            (FsOp::Rename { exchange, .. }, [from, to]) => {
+                (state.names.dentries).rename(from.clone(), to.clone(), *exchange, index);
+            }
+            _ => names
+                .iter()
+                .for_each(|(dir, name)| state.names.dentries.remove(*dir, name, index)),
+        }
+        for (dir, name) in &names {
+            if state
+                .names
+                .dentries
+                .get(*dir, name)
+                .is_some_and(|d| d.is_stale)
+            {
+                self.invalidations.push_entry(*dir, name, None);
+            }
+        }
+    }
+
+    /// The inode that the kernel's stale `name` refers to.
+    pub fn stale_target(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
+        let dentry = lock(&self.state).names.dentries.get(parent, name);
+        dentry
+            .filter(|dentry| dentry.is_stale)
+            .map(|dentry| dentry.ino)
+    }
+
+    /// Whether the caller must now drop `name` from the kernel's cache: it is stale, or it is a
+    /// negative dentry that keeps a removed directory alive.
+    pub fn take_stale_name(&self, parent: InodeNo, name: &[u8]) -> bool {
+        let mut state = lock(&self.state);
+        state.names.dentries.take_stale(parent, name) || state.inodes.is_orphan(parent)
+    }
+
+    /// The inode that the kernel has found under `name`.
+    pub fn cached_target(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
+        let dentry = lock(&self.state).names.dentries.get(parent, name);
+        dentry.map(|dentry| dentry.ino)
+    }
+
+    pub fn expire_names(&self) -> Vec<Name> {
+        lock(&self.state).names.dentries.expire_all(Instant::now())
+    }
+}

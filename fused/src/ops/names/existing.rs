@@ -1,0 +1,215 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Opens the file that another node has created between a failed LOOKUP and its CREATE.
+//!
+//! Normally that CREATE gets ESTALE, and the kernel starts again and opens the file as usual.  But
+//! it does so only once.  If it already has, fused must reply with the existing file.  The kernel
+//! takes that file for a new one, so fused checks the permissions and truncates it.
+
+use super::lookup::EntryOut;
+use crate::ops::data::open::OpenOut;
+use crate::ops::errno::errno;
+use crate::ops::request::attr_of;
+use crate::ops::{Caller, Dentry, Ops, Response};
+use crate::state::access::is_permitted;
+use crate::util::lock;
+use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};
+use common::msg::{FsOp, LookedUp};
+use common::xattr::ACL_ACCESS;
+use nix::errno::Errno;
+use std::time::{Duration, Instant};
+
+const S_ISVTX: u32 = 0o1000;
+const READ: u32 = 4;
+const WRITE: u32 = 2;
+
+pub(in crate::ops) type OnCreated =
+    Box<dyn FnOnce(&Ops, Result<(EntryOut, OpenOut), Errno>) + Send>;
+
+/// A CREATE request.
+pub(in crate::ops) struct Create {
+    pub caller: Caller,
+    pub parent: InodeNo,
+    pub name: Vec<u8>,
+    pub mode: u32,
+    pub umask: u32,
+    pub flags: i32,
+    pub deadline: Instant,
+    pub then: OnCreated,
+}
+
+impl Create {
+    fn wanted(&self) -> u32 {
+        match self.flags & libc::O_ACCMODE {
+            libc::O_RDONLY if self.flags & libc::O_TRUNC == 0 => READ,
+            libc::O_WRONLY => WRITE,
+            _ => READ | WRITE,
+        }
+    }
+}
+
+impl Ops {
+    /// Handles a CREATE without O_EXCL that has found the name taken, or the directory removed.
+    /// Thread 0 may be retrying too.
+    pub(in crate::ops) fn lose_create(&self, create: Create) {
+        let (pid, parent) = (create.caller.pid, create.parent);
+        let is_retry = pid == 0 || lock(&self.state).names.estale.trusts(pid, parent);
+        match is_retry {
+            true => self.open_existing(create),
+            false => (create.then)(
+                self,
+                Err(self.errno_noting_retry(pid, parent, FsError::Stale)),
+            ),
+        }
+    }
+
+    /// Opens the existing file, or creates one after all if it has been removed again.
+    fn open_existing(&self, create: Create) {
+        let (parent, name) = (create.parent, create.name.clone());
+        let (deadline, cred) = (create.deadline, create.caller.cred);
+        let op = FsOp::LookupPin { parent, name };
+        self.request_until(deadline, cred, op, move |ops, response| {
+            let attr = match response.result {
+                Ok(rep) => attr_of(rep),
+                Err(FsError::NotFound) => return ops.send_create_file(create),
+                Err(e) => {
+                    let e = ops.errno_for_dirs(create.caller.pid, &[parent], e);
+                    return (create.then)(ops, Err(e));
+                }
+            };
+            // The reply to CREATE can only be a regular file.
+            match attr {
+                _ if attr.is_file() => ops.check_directory(create, attr),
+                _ if attr.is_dir() => ops.fail_existing(create, attr.ino, FsError::IsDir),
+                _ => ops.fail_existing(create, attr.ino, FsError::Stale),
+            }
+        });
+    }
+
+    /// Sends `op` for the pinned file `ino`.  Only a missing ACL is not a failure.
+    fn step(
+        &self,
+        create: Create,
+        ino: InodeNo,
+        op: FsOp,
+        next: impl FnOnce(&Ops, Create, Response<'_>) + Send + 'static,
+    ) {
+        let (deadline, cred) = (create.deadline, create.caller.cred);
+        self.request_until(deadline, cred, op, move |ops, response| {
+            match response.result {
+                Ok(_) | Err(FsError::NoAttr) => next(ops, create, response),
+                Err(e) => ops.fail_existing(create, ino, e),
+            }
+        });
+    }
+
+    /// Refuses another user's file in a shared sticky directory, as fs.protected_regular does.
+    fn check_directory(&self, create: Create, attr: Attr) {
+        let op = FsOp::Getattr { ino: create.parent };
+        self.step(create, attr.ino, op, move |ops, create, response| {
+            let is_foreign = |dir: Attr| {
+                let is_shared = dir.mode & S_ISVTX != 0 && dir.mode & 0o022 != 0;
+                is_shared && ![dir.uid, create.caller.cred.uid].contains(&attr.uid)
+            };
+            match response.result.map(attr_of).map_or(true, is_foreign) {
+                true => ops.fail_existing(create, attr.ino, FsError::NoPermission),
+                false => ops.check_permission(create, attr),
+            }
+        });
+    }
+
+    fn check_permission(&self, create: Create, attr: Attr) {
+        let (ino, name) = (attr.ino, ACL_ACCESS.to_vec());
+        let op = FsOp::Getxattr { ino, name };
+        self.step(create, ino, op, move |ops, create, response| {
+            let (caller, wanted) = (create.caller, create.wanted());
+            // On an idmapped mount, the groups in /proc are not translated as the caller's IDs are.
+            let is_mapped = ops.allows_idmap() && ops.current_cred(caller.pid) != caller.cred;
+            let is_member = |group| match is_mapped {
+                true => (group == caller.cred.gid).then_some(true),
+                false => ops.is_in_group(caller, group),
+            };
+            match is_permitted(&attr, response.data, caller.cred.uid, is_member, wanted) {
+                true if wanted & WRITE != 0 => ops.check_not_running(create, ino),
+                true => ops.truncate_existing(create, ino),
+                false => ops.fail_existing(create, ino, FsError::NoPermission),
+            }
+        });
+    }
+
+    /// Opens the file for a moment, which raftd refuses if another mount executes it.
+    fn check_not_running(&self, create: Create, ino: InodeNo) {
+        let (write, looked_up) = (true, LookedUp::Pinned);
+        let op = FsOp::Open {
+            ino,
+            write,
+            looked_up,
+        };
+        self.step(create, ino, op, move |ops, create, _| {
+            ops.release_inode(ino);
+            ops.truncate_existing(create, ino);
+        });
+    }
+
+    /// Truncates the file if the flags say so, and replies with its current attributes.
+    fn truncate_existing(&self, create: Create, ino: InodeNo) {
+        let (caller, truncates) = (create.caller, create.flags & libc::O_TRUNC != 0);
+        let op = match truncates {
+            false => FsOp::Getattr { ino },
+            true => FsOp::Setattr {
+                ino,
+                set: SetAttr {
+                    size: Some(0),
+                    mtime: Some(SetTime::Now),
+                    kill_priv: self.kill_priv(caller, ino, caller.cred.uid != 0),
+                    ..SetAttr::default()
+                },
+                early: false,
+                owner: None,
+            },
+        };
+        self.step(create, ino, op, move |ops, create, response| {
+            let attr = match response.result {
+                Ok(rep) => attr_of(rep),
+                Err(e) => return ops.fail_existing(create, ino, e),
+            };
+            if truncates {
+                lock(&ops.state).note_setattr(&attr, response.index);
+            }
+            let at = Dentry::new(create.parent, &create.name);
+            let mut entry = ops.entry_out(create.caller.pid, at, attr, response.index);
+            let mut state = lock(&ops.state);
+            // Linux accepts these attributes even if the inode was invalidated meanwhile.
+            entry.attr_ttl = Duration::ZERO;
+            (state.inodes.get_or_new(ino).kernel_cache).local_change(Instant::now());
+            state.end_retry(caller.pid);
+            // The pin of the lookup becomes that of the handle.
+            let mut opened = state.open_handle(ino, create.flags);
+            opened.no_flush = false;
+            drop(state);
+            (create.then)(ops, Ok((entry, opened)));
+        });
+    }
+
+    fn fail_existing(&self, create: Create, ino: InodeNo, e: FsError) {
+        self.release_inode(ino);
+        lock(&self.state).end_retry(create.caller.pid);
+        let error = match e {
+            FsError::Busy => Errno::ETXTBSY,
+            e => errno(e),
+        };
+        (create.then)(self, Err(error));
+    }
+}

@@ -1,0 +1,229 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Makes Linux follow a directory that another node has renamed, and fetch a new owner.
+//!
+//! No notification does either.  But a lookup of the new name makes the kernel move the dentry,
+//! along with the mounts and working directories below it, and a stat(2) makes it fetch the owner.
+//! dfsd's lookup process does both.  The notifier of names calls these functions, and they block
+//! it, so that `AwaitInvalidations` covers them and the old name is not dropped before.
+//!
+//! The kernel only tries the locks that a move needs (`__d_unalias`).  If a local program holds one,
+//! as during any rename between directories, the lookup fails with ESTALE after fused has replied.
+//! The table of dentries then has the new name, so only the lookup process can tell.
+
+use super::dentry_table::Name;
+use crate::ops::{Ops, Ticket};
+use crate::util::lock;
+use common::fs::{Cred, InodeNo};
+use common::lookup::{Call, Request};
+use common::msg::{FsOp, FsRep};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+/// How long one step may block the notifier.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The limit on the steps for one directory.  Each stale name on its new path takes one.
+const STEPS_MAX: usize = 8;
+/// The pause after a move that the kernel has refused.  The notifier does other work meanwhile.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The kernel has refused to move a dentry, because a local program holds a lock.
+pub struct Locked;
+
+/// Runs `start`, and waits for the value that it sends.
+fn wait_for<T>(start: impl FnOnce(Ticket, mpsc::Sender<T>)) -> Option<T> {
+    let (sender, receiver) = mpsc::channel();
+    start(Ticket::until(Instant::now() + STEP_TIMEOUT), sender);
+    receiver.recv().ok()
+}
+
+fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
+    match dir {
+        [] => name.to_vec(),
+        dir => [dir, b"/", name].concat(),
+    }
+}
+
+/// How far the kernel's cached names lead along a path.
+enum Walked {
+    To(InodeNo),
+    Uncached,
+    /// To a stale name for `ino`, in the directory whose path is `dir`.
+    Stale {
+        dir: Vec<u8>,
+        name: Name,
+        ino: InodeNo,
+    },
+}
+
+impl Ops {
+    /// Moves the dentry of `ino` to its current path, if it is a directory that still has one.
+    /// `drop_name` drops a name from the kernel's cache.
+    pub fn follow_rename(
+        &self,
+        ino: InodeNo,
+        drop_name: impl Fn(InodeNo, &[u8]),
+    ) -> Result<(), Locked> {
+        for _ in 0..STEPS_MAX {
+            let Some(path) = self.current_path(ino) else {
+                break;
+            };
+            if let Walked::Stale { dir, name, ino } = self.walk_cached(&path) {
+                self.vacate(&dir, name, ino, &drop_name)?;
+                continue;
+            }
+            // Even if the table has the path: the lookup that recorded it may have failed.
+            self.look_up(&path)?;
+            if matches!(self.walk_cached(&path), Walked::To(found) if found == ino) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues the invalidation of `name`, which `ino` has lost, again after `RETRY_DELAY`.
+    pub fn follow_later(&self, ino: InodeNo, parent: InodeNo, name: &[u8]) {
+        let mut state = lock(&self.state);
+        if !state.names.lookup_process.retries.insert(ino) {
+            return;
+        }
+        let (ticket, name) = (Ticket::until(Instant::now() + RETRY_DELAY), name.to_vec());
+        self.defer_reply(&mut state, ticket, move |ops, _| {
+            let mut state = lock(&ops.state);
+            state.names.lookup_process.retries.remove(&ino);
+            if state.inodes.is_known(ino) {
+                state.names.stale_dentries.record(ino, (parent, &name));
+                ops.invalidations.push_entry(parent, &name, Some(ino));
+            }
+        });
+    }
+
+    /// Frees the stale `name` of `ino`, in the directory at path `dir`.  A directory that still
+    /// exists, as after an exchange, first moves to a temporary name, and from there to its own.
+    fn vacate(
+        &self,
+        dir: &[u8],
+        name: Name,
+        ino: InodeNo,
+        drop_name: impl Fn(InodeNo, &[u8]),
+    ) -> Result<(), Locked> {
+        let (parent, name) = name;
+        match self.current_path(ino) {
+            Some(path) if path == join(dir, &name) => {
+                (lock(&self.state).names.dentries).set_stale(parent, &name, ino, false);
+                return Ok(());
+            }
+            Some(_) => {
+                let alias = format!(".dfsd-moving-{ino}").into_bytes();
+                lock(&self.state).names.lookup_process.alias = Some((alias.clone(), ino));
+                let moved = self.look_up(&join(dir, &alias));
+                lock(&self.state).names.lookup_process.alias = None;
+                self.invalidate_name(parent, &alias, None);
+                moved?;
+            }
+            None => (),
+        }
+        if self.take_stale_name(parent, &name) {
+            drop_name(parent, &name);
+        }
+        Ok(())
+    }
+
+    fn walk_cached(&self, path: &[u8]) -> Walked {
+        let state = lock(&self.state);
+        let (mut at, mut dir) = (InodeNo::ROOT, Vec::new());
+        for name in path.split(|byte| *byte == b'/') {
+            let Some(dentry) = state.names.dentries.get(at, name) else {
+                return Walked::Uncached;
+            };
+            if dentry.is_stale {
+                let (name, ino) = ((at, name.into()), dentry.ino);
+                return Walked::Stale { dir, name, ino };
+            }
+            (at, dir) = (dentry.ino, join(&dir, name));
+        }
+        Walked::To(at)
+    }
+
+    /// Asks raftd for the path of `ino`, if it is a directory that the kernel can be made to follow.
+    fn current_path(&self, ino: InodeNo) -> Option<Vec<u8>> {
+        let mut state = lock(&self.state);
+        let is_dir = state.inodes.get(ino).is_some_and(|inode| inode.is_dir());
+        if !is_dir || state.inodes.is_orphan(ino) || !state.names.lookup_process.takes_path() {
+            return None;
+        }
+        drop(state);
+        wait_for(|ticket, sender| {
+            let op = FsOp::DirPath { ino };
+            self.request_until(ticket.deadline, Cred::default(), op, move |_, response| {
+                if let Ok(FsRep::Target(path)) = response.result {
+                    let _ = sender.send(path);
+                }
+            });
+        })
+    }
+
+    fn look_up(&self, path: &[u8]) -> Result<(), Locked> {
+        let answer = wait_for(|ticket, sender| {
+            self.ask_lookup_process(Request::Path(path), ticket, move |_, call| {
+                let _ = sender.send(call);
+            });
+        });
+        match answer {
+            Some(Call::Stale) => Err(Locked),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes the kernel fetch the new owner of `ino`: chmod(2) and the like check against the cached
+    /// one even if the attributes are invalid.  An expired name is enough for calls that use one.
+    pub fn refresh_owner(&self, ino: InodeNo, expire_name: impl Fn(InodeNo, &[u8])) {
+        // The kernel discards attributes that an invalidation overtakes.
+        wait_for(|ticket, sender: mpsc::Sender<()>| {
+            self.after_inode_notified(ino, ticket, |_, _| drop(sender));
+        });
+        let mut state = lock(&self.state);
+        let names = Vec::from_iter(state.names.dentries.names(ino).cloned());
+        let is_dir = state.inodes.get(ino).is_some_and(|inode| inode.is_dir());
+        let needs_stat = is_dir || state.may_be_open(ino) || !self.can_expire();
+        drop(state);
+        if self.can_expire() {
+            names.iter().for_each(|(dir, name)| expire_name(*dir, name));
+        }
+        if needs_stat {
+            self.look_up_cached(ino);
+        }
+    }
+
+    /// Makes the kernel cache the name of `ino` again if it is a directory, for getcwd(3).
+    pub fn restore_dentry(&self, ino: InodeNo) {
+        if lock(&self.state)
+            .inodes
+            .get(ino)
+            .is_some_and(|i| i.is_dir())
+        {
+            self.look_up_cached(ino);
+        }
+    }
+
+    /// Looks `ino` up by the path at which the kernel has last found it.
+    fn look_up_cached(&self, ino: InodeNo) {
+        let upward = Vec::from_iter(lock(&self.state).names.dentries.upward(ino).cloned());
+        if upward.last().map_or(ino, |top| top.0) == InodeNo::ROOT {
+            let down = upward.iter().rev();
+            let _ = self.look_up(&down.fold(b".".to_vec(), |dir, (_, name)| join(&dir, name)));
+        }
+    }
+}

@@ -1,0 +1,130 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The inodes that recent lookups have pinned in raftd, on OpenBSD.
+//!
+//! That kernel does not retry a call after ESTALE, so an inode must outlast a remote removal from
+//! its LOOKUP to the end of the system call.  No request marks that end.  A pin therefore ages in
+//! sweeps, from the last request for its inode, and not while the call may be waiting for raftd.
+
+use crate::state::saved::{Fact, Saved};
+use common::fs::InodeNo;
+use std::collections::BTreeMap;
+
+/// A pin lasts for this many sweeps.  The space of a removed file is free only after that.
+const AGE_MAX: u32 = 10;
+/// While there are few pins, one that lets a lookup be served from the cache lasts longer.
+const CACHED_AGE_MAX: u32 = 100;
+const CACHED_MAX: usize = 8192;
+
+struct Pin {
+    age: u32,
+    /// The number of requests to raftd that it must outlast.
+    requests: u32,
+    _saved: Saved,
+}
+
+/// What a sweep needs to know of an inode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Use {
+    /// A call may be waiting for it.
+    Awaited,
+    Cached,
+    Unused,
+}
+
+#[derive(Default)]
+pub struct LookupPins(BTreeMap<InodeNo, Pin>);
+
+impl LookupPins {
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn inodes(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        self.0.keys().copied()
+    }
+
+    /// Takes over a pin.  False if the inode has one already, so that the new one must be released.
+    pub fn insert(&mut self, ino: InodeNo) -> bool {
+        if self.renew(ino) {
+            return false;
+        }
+        let pin = Pin {
+            age: 0,
+            requests: 0,
+            _saved: Fact::LookupPin { ino }.save(),
+        };
+        self.0.insert(ino, pin);
+        true
+    }
+
+    /// Returns whether `ino` is pinned.
+    pub fn renew(&mut self, ino: InodeNo) -> bool {
+        self.0.get_mut(&ino).map(|pin| pin.age = 0).is_some()
+    }
+
+    /// Keeps the pin of `ino` until `end_request`.  False if there is none.
+    pub fn begin_request(&mut self, ino: InodeNo) -> bool {
+        self.0.get_mut(&ino).map(|pin| pin.requests += 1).is_some()
+    }
+
+    pub fn end_request(&mut self, ino: InodeNo) {
+        if let Some(pin) = self.0.get_mut(&ino) {
+            (pin.age, pin.requests) = (0, pin.requests.saturating_sub(1));
+        }
+    }
+
+    /// Returns whether a pin has ended, and must be released.
+    pub fn remove(&mut self, ino: InodeNo) -> bool {
+        let is_idle = self.0.get(&ino).is_some_and(|pin| pin.requests == 0);
+        is_idle && self.0.remove(&ino).is_some()
+    }
+
+    /// Ages the pins.  Returns those that have ended, and must be released.
+    pub fn sweep(&mut self, mut use_of: impl FnMut(InodeNo) -> Use) -> Vec<InodeNo> {
+        let (mut ended, has_room) = (Vec::new(), self.0.len() <= CACHED_MAX);
+        self.0.retain(|ino, pin| {
+            let used = use_of(*ino);
+            pin.age = match used == Use::Awaited || pin.requests > 0 {
+                true => 0,
+                false => pin.age + 1,
+            };
+            let is_cached = used == Use::Cached && has_room && pin.age <= CACHED_AGE_MAX;
+            let is_kept = pin.age <= AGE_MAX || is_cached;
+            ended.extend((!is_kept).then_some(*ino));
+            is_kept
+        });
+        ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pin_does_not_age_while_a_call_waits() {
+        let (mut pins, ino) = (LookupPins::default(), InodeNo(2));
+        let lasts = |pins: &mut LookupPins, used| (0..1000).find(|_| pins.sweep(|_| used) == [ino]);
+        assert!(pins.insert(ino) && !pins.insert(ino));
+        assert_eq!(lasts(&mut pins, Use::Awaited), None);
+        assert!(pins.begin_request(ino) && !pins.remove(ino));
+        assert_eq!(lasts(&mut pins, Use::Unused), None);
+        pins.end_request(ino);
+        assert_eq!(lasts(&mut pins, Use::Unused), Some(AGE_MAX));
+        assert!(pins.insert(ino));
+        assert_eq!(lasts(&mut pins, Use::Cached), Some(CACHED_AGE_MAX));
+    }
+}

@@ -1,0 +1,319 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The operations that create files, and that add, remove and rename directory entries.
+
+use super::existing::Create;
+use super::lookup::EntryOut;
+use super::revalidate::Resolution;
+use crate::ops::data::open::OpenOut;
+use crate::ops::errno::errno;
+use crate::ops::inflight::changed_names;
+use crate::ops::request::attr_of;
+use crate::ops::{Caller, Dentry, Ops, Reply, Response};
+use crate::state::CacheMode;
+use crate::util::lock;
+use common::fs::{check_name, FsError, InodeNo, SYMLINK_MAX, S_IFMT, S_IFREG};
+use common::msg::FsOp;
+use nix::errno::Errno;
+use std::time::{Duration, Instant};
+
+const RENAME_NOREPLACE: u32 = 1;
+const RENAME_EXCHANGE: u32 = 2;
+const RENAME_WHITEOUT: u32 = 4;
+
+/// The mode of a new inode, with its file type, and the umask that raftd applies to it.
+type Mode = (u32, u32);
+
+impl Ops {
+    /// Sends `op`, a MKNOD, MKDIR, SYMLINK or LINK that creates `at`, and replies with the entry.
+    fn make_entry(&self, caller: Caller, at: Dentry, op: FsOp, reply: Reply<EntryOut>) {
+        if let Err(e) = check_name(at.name) {
+            return reply(Err(errno(e)));
+        }
+        let (parent, name, done, pid) = (at.parent, at.name.to_vec(), op.clone(), caller.pid);
+        let mut inodes = vec![parent];
+        if let FsOp::Link { ino, .. } = op {
+            inodes.push(ino);
+        }
+        self.send_create(caller, parent, op, move |ops, response| {
+            match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
+                Ok(entry) => {
+                    lock(&ops.state).end_retry(pid);
+                    reply(Ok(entry));
+                }
+                Err(e) => reply(Err(ops.errno_for_dirs(pid, &inodes, e))),
+            }
+        });
+    }
+
+    /// Updates the caches if `op` has created the name `at`, and builds the reply.
+    fn finish_entry(
+        &self,
+        pid: u32,
+        op: &FsOp,
+        at: Dentry,
+        response: Response,
+    ) -> Result<EntryOut, FsError> {
+        let (attr, index) = (attr_of(response.result?), response.index);
+        let mut state = lock(&self.state);
+        state.local_mutation(op, response.dirs, index);
+        let linked = matches!(op, FsOp::Link { .. });
+        let counted = state.cache_mode == CacheMode::Kernel || !linked;
+        drop(state);
+        let mut entry = self.entry_out(pid, at, attr, index);
+        if !counted {
+            // OpenBSD ignores the reply to LINK, so it does not count as a lookup.
+            self.forget(entry.attr.ino, 1);
+        }
+        if let Some(inode) = lock(&self.state).inodes.get(entry.attr.ino) {
+            match linked {
+                true => inode.kernel_cache.local_change(Instant::now()),
+                false => inode.kernel_cache.created(Instant::now()),
+            }
+        }
+        if linked {
+            // Linux accepts these attributes even if the inode was invalidated meanwhile.
+            entry.attr_ttl = Duration::ZERO;
+        }
+        Ok(entry)
+    }
+
+    pub fn mknod(&self, caller: Caller, at: Dentry, mode: Mode, rdev: u32, reply: Reply<EntryOut>) {
+        let (mode, umask) = mode;
+        // OpenBSD creates regular files with MKNOD and then sends OPEN.  Do both in one request.
+        if mode & S_IFMT == S_IFREG && lock(&self.state).cache_mode == CacheMode::Fused {
+            let (pid, flags) = (caller.pid, libc::O_RDWR | libc::O_EXCL);
+            let then = move |ops: &Ops, created: Result<(EntryOut, OpenOut), Errno>| {
+                reply(created.map(|(entry, opened)| {
+                    ops.keep_preopened(pid, entry.attr.ino, opened.fh);
+                    entry
+                }));
+            };
+            return self.create(caller, at, (mode, umask), flags, then);
+        }
+        let op = FsOp::Mknod {
+            parent: at.parent,
+            name: at.name.to_vec(),
+            mode,
+            umask,
+            rdev,
+        };
+        self.make_entry(caller, at, op, reply);
+    }
+
+    pub fn mkdir(&self, caller: Caller, at: Dentry, (mode, umask): Mode, reply: Reply<EntryOut>) {
+        let op = FsOp::Mkdir {
+            parent: at.parent,
+            name: at.name.to_vec(),
+            mode,
+            umask,
+        };
+        self.make_entry(caller, at, op, reply);
+    }
+
+    pub fn symlink(&self, caller: Caller, at: Dentry, target: &[u8], reply: Reply<EntryOut>) {
+        if target.len() > SYMLINK_MAX {
+            return reply(Err(Errno::ENAMETOOLONG));
+        }
+        let op = FsOp::Symlink {
+            parent: at.parent,
+            name: at.name.to_vec(),
+            target: target.to_vec(),
+        };
+        self.make_entry(caller, at, op, reply);
+    }
+
+    /// Fails with the unreported error of an acknowledged write: a program that publishes an open
+    /// file, as with O_TMPFILE, would otherwise learn only at close that it is incomplete.
+    pub fn link(&self, caller: Caller, ino: InodeNo, at: Dentry, reply: Reply<EntryOut>) {
+        let (parent, name) = (at.parent, at.name.to_vec());
+        let send = move |ops: &Ops| {
+            let failed = lock(&ops.state).handles.any_error(ino);
+            if let Some(e) = failed {
+                return reply(Err(errno(e)));
+            }
+            let at = Dentry::new(parent, &name);
+            let name = name.clone();
+            ops.make_entry(caller, at, FsOp::Link { ino, parent, name }, reply);
+        };
+        self.after_pending(ino, None, Box::new(send));
+    }
+
+    /// Creates and opens a regular file.  `then` gets its entry and handle once the inode's queued
+    /// invalidations have reached the kernel.  If those time out, the handle is closed.
+    pub fn create(
+        &self,
+        caller: Caller,
+        at: Dentry,
+        (mode, umask): Mode,
+        flags: i32,
+        then: impl FnOnce(&Ops, Result<(EntryOut, OpenOut), Errno>) + Send + 'static,
+    ) {
+        if let Err(e) = check_name(at.name) {
+            return then(self, Err(errno(e)));
+        }
+        self.send_create_file(Create {
+            caller,
+            parent: at.parent,
+            name: at.name.to_vec(),
+            mode,
+            umask,
+            flags,
+            deadline: self.deadline(),
+            then: Box::new(then),
+        });
+    }
+
+    pub(in crate::ops) fn send_create_file(&self, create: Create) {
+        let Create {
+            caller,
+            parent,
+            mode,
+            umask,
+            flags,
+            ..
+        } = create;
+        let (name, excl) = (create.name.clone(), flags & libc::O_EXCL != 0);
+        let op = FsOp::Create {
+            parent,
+            name: name.clone(),
+            mode,
+            umask,
+            excl,
+        };
+        let (done, pid) = (op.clone(), caller.pid);
+        self.send_create(caller, parent, op, move |ops, response| {
+            let ticket = response.ticket;
+            let entry = match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
+                Ok(entry) => entry,
+                Err(FsError::Stale) if !excl => return ops.lose_create(create),
+                Err(e) => return (create.then)(ops, Err(ops.errno_for_dirs(pid, &[parent], e))),
+            };
+            let ino = entry.attr.ino;
+            let mut state = lock(&ops.state);
+            state.end_retry(pid);
+            let keep_cache = state.may_keep_cache(&entry.attr);
+            let mut opened = state.open_handle(ino, flags);
+            (opened.keep_cache, opened.no_flush) = (keep_cache, false);
+            // The creator's SETATTRs are acknowledged early, so its close waits.
+            state.handles.set_creator(opened.fh, pid);
+            state.inodes.activate(ino).created_by = Some(opened.fh);
+            drop(state);
+            ops.after_inode_notified(ino, ticket, move |ops, done| {
+                if done.is_err() {
+                    ops.release(opened.fh);
+                    ops.forget(ino, 1);
+                    // The file exists, although the kernel gets an error.
+                    ops.invalidate_name(parent, &name, None);
+                    ops.invalidate_inode(parent, Some(0));
+                }
+                (create.then)(ops, done.map(|()| (entry, opened)));
+            });
+        });
+    }
+
+    pub fn unlink(&self, caller: Caller, at: Dentry, reply: Reply<()>) {
+        let (parent, name) = (at.parent, at.name.to_vec());
+        self.remove_entry(caller, FsOp::Unlink { parent, name }, reply);
+    }
+
+    pub fn rmdir(&self, caller: Caller, at: Dentry, reply: Reply<()>) {
+        let (parent, name) = (at.parent, at.name.to_vec());
+        self.remove_entry(caller, FsOp::Rmdir { parent, name }, reply);
+    }
+
+    /// Renames an entry.  `flags` are those of renameat2(2).
+    pub fn rename(&self, caller: Caller, from: Dentry, to: Dentry, flags: u32, reply: Reply<()>) {
+        if flags != RENAME_EXCHANGE && flags & !(RENAME_NOREPLACE | RENAME_WHITEOUT) != 0 {
+            return reply(Err(Errno::EINVAL));
+        }
+        let op = FsOp::Rename {
+            parent: from.parent,
+            name: from.name.to_vec(),
+            new_parent: to.parent,
+            new_name: to.name.to_vec(),
+            no_replace: flags & RENAME_NOREPLACE != 0,
+            exchange: flags & RENAME_EXCHANGE != 0,
+            whiteout: flags & RENAME_WHITEOUT != 0,
+        };
+        self.remove_entry(caller, op, reply);
+    }
+
+    /// Sends `op`, an UNLINK, RMDIR or RENAME, and updates the caches if it succeeds.
+    fn remove_entry(&self, caller: Caller, op: FsOp, reply: Reply<()>) {
+        if let Err(e) = changed_names(&op).try_for_each(|(_, name)| check_name(name)) {
+            return reply(Err(errno(e)));
+        }
+        let (done, pid) = (op.clone(), caller.pid);
+        let dirs: Vec<_> = changed_names(&op).map(|(parent, _)| parent).collect();
+        let inodes = (dirs.clone(), Resolution::Cached);
+        self.end_lookups(pid, &op);
+        let then = move |ops: &Ops, response: Response<'_>| {
+            if response.result.is_ok() {
+                ops.update_renamed_parent(&done);
+                ops.note_removed_names(&done, response.index);
+                let mut state = lock(&ops.state);
+                state.local_mutation(&done, response.dirs, response.index);
+                state.end_retry(pid);
+            }
+            let result = response.result.map(drop);
+            reply(result.map_err(|e| match (e, &done) {
+                // OpenBSD leaves the type check to the file system; its unlink(2) gives EPERM.
+                (FsError::IsDir, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
+                    Errno::EPERM
+                }
+                (e, _) => ops.errno_for_dirs(pid, &dirs, e),
+            }));
+        };
+        self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
+    }
+
+    /// Creates and opens a file without a name.  LINK can give it one.
+    pub fn tmpfile(
+        &self,
+        caller: Caller,
+        parent: InodeNo,
+        (mode, umask): (u32, u32),
+        flags: i32,
+        reply: Reply<(EntryOut, OpenOut)>,
+    ) {
+        let op = FsOp::Tmpfile {
+            parent,
+            mode,
+            umask,
+        };
+        self.send_create(caller, parent, op, move |ops, response| {
+            let attr = match response.result {
+                Ok(rep) => attr_of(rep),
+                Err(e) => return reply(Err(ops.errno_for_dirs(caller.pid, &[parent], e))),
+            };
+            let (ino, mut state) = (attr.ino, lock(&ops.state));
+            state.end_retry(caller.pid);
+            let out = state.attr_out_of_lookup(attr, response.index);
+            if let Some(cache) = state.inodes.kernel_cache(ino) {
+                cache.created(Instant::now());
+            }
+            state.may_keep_cache(&out.attr);
+            let opened = state.open_handle(ino, flags);
+            drop(state);
+            let entry = EntryOut {
+                attr: out.attr,
+                attr_ttl: out.ttl,
+                entry_ttl: Duration::ZERO,
+            };
+            reply(Ok((entry, opened)));
+        });
+    }
+}

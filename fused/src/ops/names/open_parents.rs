@@ -1,0 +1,379 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Keeps the parents of the directories in use open, to avoid a hang in OpenBSD's kernel.
+//!
+//! That kernel resolves ".." itself, by the inode number of the directory in which it found the
+//! child (dir_tree.rs).  If it has reclaimed that vnode meanwhile, it creates one without a type,
+//! returns EIO and leaves it locked, which soon hangs the machine.  But it first sends a GETATTR for
+//! the child, to check search permission.  That GETATTR succeeds only while the parent's vnode is
+//! in use, and otherwise waits, and fails at its deadline.  The vnode is in use if:
+//!
+//! - dfsd's lookup process has the parent open.  It opens the ancestors first, one at a time.
+//! - A thread has the parent locked and waits for the child, or has locked both, as unveil(2) does.
+//!   The lookup process then waits for the same GETATTR.  fused cannot see locks, so it concludes
+//!   this when both that process and the child's finder have been stuck for `STUCK_TIME`.
+//!
+//! The lookup process also opens a moved directory, since only a lookup tells the kernel its new
+//! parent, and at times the root, to find out whether that can still be locked.
+
+use super::dir_tree::{DirTree, Link};
+use common::fs::{InodeNo, ReqId};
+use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::fs::File;
+use std::io::Write as _;
+use std::time::{Duration, Instant};
+
+/// How often `advance` must be called while `is_busy`.
+pub const TICK: Duration = Duration::from_millis(25);
+const STUCK_TIME: Duration = Duration::from_millis(50);
+/// An unused directory is closed after this time, or the mount would stay busy.
+const IDLE: Duration = Duration::from_secs(1);
+/// For this long after its LOOKUP, a finder's own GETATTR may belong to the same system call.
+const CALL_TIME: Duration = Duration::from_secs(1);
+/// For this long after a takeover, a thread may be a finder that only the predecessor knew.
+const TAKEOVER_TIME: Duration = Duration::from_secs(2);
+/// The most directories that are opened for one job, before the next one has its turn.
+const STEPS_MAX: usize = 64;
+
+const _: () = assert!(GRACE.as_millis() <= IDLE.as_millis());
+
+/// A GETATTR whose reply is deferred.
+#[derive(Clone, Copy)]
+pub struct Getattr {
+    pub ino: InodeNo,
+    pub thread: u32,
+    pub began: Instant,
+}
+
+/// Work that needs the parents of a directory open.
+#[derive(Clone, Copy)]
+enum Job {
+    Reply(ReqId, Getattr),
+    /// Open the directory in its new parent.
+    Move(InodeNo),
+}
+
+impl Job {
+    fn ino(&self) -> InodeNo {
+        match self {
+            Job::Reply(_, getattr) => getattr.ino,
+            Job::Move(ino) => *ino,
+        }
+    }
+}
+
+struct OpenDir {
+    used_at: Instant,
+    /// A reply has relied on it.
+    is_relied_on: bool,
+}
+
+/// The unanswered request to the lookup process.
+#[derive(Clone, Copy)]
+struct Opening {
+    parent: InodeNo,
+    dir: InodeNo,
+    since: Instant,
+}
+
+#[derive(Default)]
+pub struct OpenParents {
+    /// The socket to the lookup process.  None on Linux.
+    lookups: Option<File>,
+    /// The thread ID of the lookup process, once it has looked up a name.
+    lookup_thread: Option<u32>,
+    pub tree: DirTree,
+    open: HashMap<InodeNo, OpenDir>,
+    opening: Option<Opening>,
+    jobs: VecDeque<Job>,
+    /// The directories to open next, from the last to the first.
+    steps: Vec<InodeNo>,
+    /// An open has failed, and the next one waits until then.
+    retry_at: Option<Instant>,
+    taken_over_at: Option<Instant>,
+    /// The kernel has created a vnode without a type.
+    pub has_locked_vnode: bool,
+}
+
+impl OpenParents {
+    /// `lookups` must be a non-blocking socket.
+    pub fn new(lookups: Option<File>) -> OpenParents {
+        OpenParents {
+            lookups,
+            ..OpenParents::default()
+        }
+    }
+
+    pub fn lookups(&self) -> Option<File> {
+        self.lookups.as_ref()?.try_clone().ok()
+    }
+
+    pub fn note_takeover(&mut self, now: Instant) {
+        self.taken_over_at = Some(now);
+    }
+
+    pub fn is_busy(&self) -> bool {
+        !self.jobs.is_empty() || !self.open.is_empty()
+    }
+
+    /// How long the lookup process has been opening its present directory.
+    pub fn blocked_for(&self, now: Instant) -> Duration {
+        self.opening.map_or(Duration::ZERO, |o| now - o.since)
+    }
+
+    pub fn is_lookup_thread(&self, thread: u32) -> bool {
+        self.lookup_thread == Some(thread)
+    }
+
+    /// The directory that the lookup process is opening, if it is `name` in `parent`.  Remembers
+    /// `thread` as that process.
+    pub fn resolve(&mut self, parent: InodeNo, name: &[u8], thread: u32) -> Option<InodeNo> {
+        let opening = self.opening.filter(|opening| opening.parent == parent)?;
+        (opening.dir != InodeNo::ROOT && name == name_of(opening.dir).as_bytes()).then(|| {
+            self.lookup_thread = Some(thread);
+            opening.dir
+        })
+    }
+
+    /// Whether `getattr` may succeed now.  If so, its reply must follow at once.
+    pub fn admit(&mut self, getattr: Getattr, now: Instant) -> bool {
+        let links = self.tree.links(getattr.ino);
+        let is_in_use = |link: &Link| {
+            self.open.contains_key(&link.parent) || self.is_locked(link, getattr, now)
+        };
+        if !links.iter().all(is_in_use) {
+            return false;
+        }
+        for link in links {
+            if let Some(dir) = self.open.get_mut(&link.parent) {
+                (dir.used_at, dir.is_relied_on) = (now, true);
+            }
+        }
+        true
+    }
+
+    /// Whether a finder has the parent locked until `getattr` is answered.
+    fn is_locked(&self, link: &Link, getattr: Getattr, now: Instant) -> bool {
+        let may_hold = link.finder.is_some_and(|finder| {
+            let is_own = finder.thread == getattr.thread && getattr.began < finder.at + CALL_TIME;
+            (is_own || !finder.has_arrived) && finder.at + STUCK_TIME <= now
+        });
+        let is_unknown = (self.taken_over_at).is_some_and(|at| getattr.began < at + TAKEOVER_TIME);
+        let is_blocked_above = |opening: Opening| {
+            let mut upward = self.tree.upward(link.parent);
+            opening.since + STUCK_TIME <= now
+                && upward.any(|at| at == opening.dir || at == opening.parent)
+        };
+        (may_hold || is_unknown)
+            && self.opening.is_some_and(is_blocked_above)
+            && self.tree.may_have_vnode(link.parent)
+    }
+
+    /// Queues the deferred reply `id`, until `advance` returns it.
+    pub fn defer(&mut self, id: ReqId, getattr: Getattr) {
+        self.jobs.push_back(Job::Reply(id, getattr));
+    }
+
+    /// Drops the replies for which `has_timed_out` is true.
+    pub fn cancel(&mut self, mut has_timed_out: impl FnMut(ReqId) -> bool) {
+        (self.jobs).retain(|job| !matches!(job, Job::Reply(id, _) if has_timed_out(*id)));
+    }
+
+    /// Has the kernel learn that `ino` has moved.  `ancestors` runs from a directory with a known
+    /// path down to the new parent.
+    pub fn moved(&mut self, ino: InodeNo, ancestors: &[InodeNo]) {
+        if !self.tree.contains(ino) {
+            return;
+        }
+        let children = ancestors.iter().skip(1).chain([&ino]);
+        for (parent, child) in ancestors.iter().zip(children) {
+            let is_queued = |job: &Job| matches!(job, Job::Move(ino) if ino == child);
+            if self.tree.set_parent(*child, *parent) && !self.jobs.iter().any(is_queued) {
+                self.jobs.push_back(Job::Move(*child));
+            }
+        }
+    }
+
+    /// Has the root opened, unless the lookup process is at work anyway.
+    pub fn probe(&mut self, now: Instant) {
+        if self.opening.is_none() {
+            self.send_open(InodeNo::ROOT, InodeNo::ROOT, now);
+        }
+    }
+
+    /// Records the answer of the lookup process.
+    pub fn opened(&mut self, is_open: bool, now: Instant) {
+        let Some(Opening { dir, .. }) = self.opening.take() else {
+            return;
+        };
+        if !is_open {
+            self.steps.clear();
+            self.retry_at = Some(now + TICK);
+        } else if !self.is_busy() {
+            self.send(Request::Close(dir));
+        } else {
+            let (used_at, is_relied_on) = (now, false);
+            self.open.entry(dir).or_insert(OpenDir {
+                used_at,
+                is_relied_on,
+            });
+        }
+    }
+
+    /// Gives the lookup process its next work, and returns the replies to send at once.
+    pub fn advance(&mut self, now: Instant) -> Vec<ReqId> {
+        let (mut ready, mut jobs) = (Vec::new(), std::mem::take(&mut self.jobs));
+        jobs.retain(|job| match *job {
+            Job::Reply(id, getattr) if self.admit(getattr, now) => {
+                ready.push(id);
+                false
+            }
+            Job::Reply(..) => true,
+            Job::Move(ino) => self.tree.may_have_vnode(ino) && self.tree.has_path(ino),
+        });
+        self.jobs = jobs;
+        // While that process is blocked, it could not open a directory again.
+        if self.opening.is_none() && self.retry_at.is_none_or(|at| at <= now) {
+            self.open_next(now);
+            if self.opening.is_none() {
+                self.close_idle(now);
+            }
+        }
+        ready
+    }
+
+    fn open_next(&mut self, now: Instant) {
+        for _ in 0..=self.jobs.len() {
+            if let Some(dir) = self.steps.pop() {
+                let parent = self.tree.parent(dir).unwrap_or(InodeNo::ROOT);
+                let is_reachable =
+                    dir == InodeNo::ROOT || (self.tree.contains(dir) && self.is_enterable(parent));
+                if is_reachable && self.make_room(parent, now) {
+                    return self.send_open(parent, dir, now);
+                }
+                self.steps.clear();
+            }
+            let Some(job) = self.jobs.pop_front() else {
+                return;
+            };
+            // A moved directory may be locked for a GETATTR, so all its parents are opened first.
+            let mut parents = self.tree.links(job.ino()).iter().map(|link| link.parent);
+            match parents.find(|parent| !self.is_enterable(*parent)) {
+                Some(parent) => {
+                    self.steps = self.steps_to(parent);
+                    self.jobs.push_back(job);
+                }
+                None => self.steps = vec![job.ino()],
+            }
+        }
+    }
+
+    /// Whether the lookup process can look up a name in `dir`.  It waits for the lock of `dir`,
+    /// which may be held for a GETATTR, so the parent of `dir` must be open too.
+    fn is_enterable(&self, dir: InodeNo) -> bool {
+        let is_open = |at: InodeNo| self.open.contains_key(&at);
+        is_open(dir) && self.tree.parent(dir).is_none_or(is_open)
+    }
+
+    /// The first directories to open on the way to `dir`, from the bottom up.
+    fn steps_to(&self, dir: InodeNo) -> Vec<InodeNo> {
+        let upward = self
+            .tree
+            .upward(dir)
+            .take_while(|at| !self.is_enterable(*at));
+        let mut steps = Vec::from_iter(upward.filter(|at| !self.open.contains_key(at)));
+        steps.split_off(steps.len().saturating_sub(STEPS_MAX))
+    }
+
+    /// At the limit, closes the directory that was used longest ago, unless entering `parent` needs
+    /// it.  False if callers may still need all of them.
+    fn make_room(&mut self, parent: InodeNo, now: Instant) -> bool {
+        if self.open.len() < OPEN_MAX {
+            return true;
+        }
+        let needed = [Some(InodeNo::ROOT), Some(parent), self.tree.parent(parent)];
+        let unused = self.open.iter().filter(|(ino, dir)| {
+            !needed.contains(&Some(**ino)) && (!dir.is_relied_on || dir.used_at + GRACE <= now)
+        });
+        let oldest = unused
+            .min_by_key(|(_, dir)| dir.used_at)
+            .map(|(ino, _)| *ino);
+        oldest.map(|ino| self.close(ino)).is_some()
+    }
+
+    /// Keeps the ancestors of the directories in use, or each step up would start from the root
+    /// again.  The root is closed last, because nothing shows when the kernel reclaims its vnode.
+    fn close_idle(&mut self, now: Instant) {
+        let mut needed = HashSet::new();
+        for (ino, _) in self.open.iter().filter(|(_, dir)| now < dir.used_at + IDLE) {
+            self.tree.upward(*ino).all(|at| needed.insert(at));
+        }
+        let is_last = self.open.len() == 1;
+        let idle = (self.open.keys())
+            .filter(|ino| !needed.contains(ino) && (is_last || **ino != InodeNo::ROOT));
+        for ino in Vec::from_iter(idle.copied()) {
+            self.close(ino);
+        }
+    }
+
+    fn close(&mut self, ino: InodeNo) {
+        self.open.remove(&ino);
+        self.send(Request::Close(ino));
+    }
+
+    fn send_open(&mut self, parent: InodeNo, dir: InodeNo, since: Instant) {
+        self.opening = Some(Opening { parent, dir, since });
+        self.send(Request::Open { parent, dir });
+    }
+
+    /// The socket holds all that can be unread.  If the process has died, its reader notices.
+    fn send(&self, request: Request) {
+        if let Some(mut lookups) = self.lookups.as_ref() {
+            let _ = lookups.write_all(&request.encode());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ancestors_stay_open_while_a_parent_is_in_use() {
+        let (mut parents, began) = (OpenParents::new(None), Instant::now());
+        for dir in 2..=5 {
+            parents.tree.found(InodeNo(dir), InodeNo(dir - 1), 7, began);
+        }
+        let getattr = |dir| Getattr {
+            ino: InodeNo(dir),
+            thread: 8,
+            began,
+        };
+        parents.defer(ReqId(1), getattr(5));
+        for _ in 1..=4 {
+            assert!(parents.advance(began).is_empty());
+            parents.opened(true, began);
+        }
+        assert_eq!(parents.advance(began), [ReqId(1)]);
+
+        let later = began + 2 * IDLE;
+        assert!(parents.admit(getattr(5), later));
+        parents.advance(later);
+        assert!(parents.admit(getattr(4), later));
+        parents.advance(later + IDLE);
+        assert!(!parents.admit(getattr(4), later + IDLE));
+    }
+}

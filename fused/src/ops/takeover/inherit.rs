@@ -1,0 +1,156 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Rebuilding the state from a predecessor's saved state.  What the kernel has cached is invalidated
+//! when raftd has resumed the connection.
+
+use crate::ops::Ops;
+use crate::state::handle::Rollback;
+use crate::state::saved::{Fact, Inheritance};
+use crate::state::TTL;
+use crate::util::lock;
+use common::fs::{Fh, FsError, InodeNo};
+use common::log_warnx;
+use nix::errno::Errno;
+use std::io;
+use std::time::Instant;
+
+impl Ops {
+    pub fn take_over(&self, inheritance: &Inheritance, kernel_caches: bool) -> io::Result<()> {
+        let (mut state, expires) = (lock(&self.state), Instant::now() + TTL);
+        state.takeover.has_reconnected = true;
+        state.names.open_parents.note_takeover(Instant::now());
+        let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
+        let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
+        inheritance.for_each(|fact| match fact {
+            Fact::Init(_) | Fact::Request { .. } => {}
+            Fact::Inode(saved) => state.inodes.restore(saved, 0),
+            Fact::Directory(saved, generation) => state.inodes.restore(saved, generation),
+            Fact::Name { parent, name, ino } => {
+                state
+                    .names
+                    .dentries
+                    .restore((parent, name.into()), ino, expires)
+            }
+            Fact::OldName { parent, name } => {
+                state.names.dentries.restore_old((parent, name.into()))
+            }
+            Fact::Handle(saved) => {
+                if saved.write && !kernel_caches {
+                    state.data.appends.restore(saved.ino, false);
+                }
+                state.handles.restore(saved);
+            }
+            Fact::DirHandle { fh, ino, opener } => {
+                state.names.dir_streams.insert(ino, fh);
+                state.names.dir_streams.publish(ino, fh, opener);
+            }
+            Fact::Unreported { fh, error } => unreported.push((fh, error)),
+            Fact::Unapplied { ino, fh } => unapplied.push((ino, fh)),
+            Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
+            Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
+            Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
+            Fact::Lease { until } => state.inherit_lease(until),
+            Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
+            Fact::Parent {
+                ino,
+                parent,
+                known,
+                new,
+            } => state
+                .names
+                .open_parents
+                .tree
+                .restore(ino, parent, known, !new),
+            Fact::LookupPin { ino } => drop(state.names.lookup_pins.insert(ino)),
+            Fact::Appending { ino } => state.data.appends.restore(ino, true),
+            Fact::EndOfFile { ino, thread, size } => {
+                state.data.appends.restore(ino, false);
+                state.data.appends.note_possible_size(ino, thread, size);
+            }
+        })?;
+        for (ino, owner, fh) in lockers {
+            // A program's file is locked before its handle is published.
+            if state.handles.get(fh).is_some() {
+                state.locks.owners.granted(ino, owner, fh);
+            }
+        }
+        for (fh, error) in unreported {
+            if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
+                state.handles.fail(ino, Some(fh), error);
+            }
+        }
+        for (fh, pid, size) in rollbacks {
+            let rollback = Rollback::new(fh, pid, size, Errno::EIO);
+            state.handles.expect_rollback(fh, rollback, true);
+        }
+        for (ino, owner, range) in ranges {
+            state.locks.owners.add_range(ino, owner, range);
+        }
+        for (ino, fh) in &unapplied {
+            state.handles.fail(*ino, *fh, FsError::Io);
+        }
+        if !unapplied.is_empty() {
+            let (point, count) = (self.mount.point.display(), unapplied.len());
+            log_warnx!("mount {point}: {count} acknowledged writes: possibly lost with fused");
+        }
+        let mut pinned: Vec<_> = state.handles.inodes().collect();
+        for ino in &pinned {
+            state.inodes.activate(*ino).opens += 1;
+        }
+        pinned.extend(state.inodes.orphans());
+        pinned.extend(state.names.lookup_pins.inodes());
+        drop(state);
+        pinned
+            .into_iter()
+            .for_each(|ino| self.control.ledger().pin(ino));
+        Ok(())
+    }
+
+    /// Call this before the kernel gets `fh` in the reply to its request `opener`.
+    pub fn publish_handle(&self, fh: Fh, opener: u64) {
+        lock(&self.state).handles.publish(fh, opener);
+    }
+
+    pub fn publish_dir_handle(&self, ino: InodeNo, fh: Fh, opener: u64) {
+        lock(&self.state).names.dir_streams.publish(ino, fh, opener);
+    }
+
+    /// Closes the handle that a predecessor has opened for request `opener` on `ino`.  The kernel
+    /// has sent that request again, so it never got the handle and will not release it.
+    pub fn undo_open(&self, ino: InodeNo, opener: u64) {
+        let mut state = lock(&self.state);
+        if let Some(fh) = state.names.dir_streams.opened_by(opener) {
+            state.names.dir_streams.close(ino, fh);
+        } else if let Some(fh) = state.handles.opened_by(opener) {
+            drop(state);
+            self.release(fh);
+        }
+    }
+
+    /// Has the next fsync(2) or close(2) of `ino` fail.
+    pub fn note_lost_write(&self, ino: InodeNo) {
+        lock(&self.state).handles.fail(ino, None, FsError::Io);
+    }
+
+    /// The handle that a predecessor has opened for request `opener`.
+    pub fn inherited_handle(&self, opener: u64) -> Option<Fh> {
+        lock(&self.state).handles.opened_by(opener)
+    }
+
+    /// Whether a handle exists that the kernel has yet to ask for, and would never close.
+    pub fn has_preopened(&self) -> bool {
+        !lock(&self.state).data.preopened.is_empty()
+    }
+}

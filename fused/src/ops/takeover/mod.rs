@@ -1,0 +1,32 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Keeps the mount across a restart of fused or raftd.
+
+pub mod inherit;
+pub mod outage;
+pub mod reconnect;
+
+use self::outage::Outage;
+use crate::state::saved::Saved;
+use std::collections::HashMap;
+
+#[derive(Default)]
+pub(super) struct Takeover {
+    /// The snapshot that each slot in the inode numbers means.
+    pub(super) snapshot_slots: HashMap<u16, (u64, Saved)>,
+    /// The mount has had an earlier connection to raftd, and may have missed invalidations.
+    pub(super) has_reconnected: bool,
+    pub(super) outage: Option<Outage>,
+}

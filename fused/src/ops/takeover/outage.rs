@@ -1,0 +1,162 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! An outage: the time from the start of fused, or from the end of a connection, until raftd sends
+//! Resumed.  fused holds mutations and lock requests meanwhile, so that it can drop those that time
+//! out.  It also watches the lease on the locks, which is otherwise raftd's job.
+
+use crate::ops::{Locked, Ops, State};
+use crate::state::saved::Fact;
+use crate::util::{boottime, lock, spawn, wait, wait_timeout};
+use common::conf::LOCK_LEASE_MIN;
+use common::fs::FsError;
+use common::msg::FsOp;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often timed-out requests are dropped, and the lease is checked.
+const TICK: Duration = Duration::from_millis(100);
+/// The cost of the held requests at which writes wait in the kernel, and at which mutations fail.
+/// The kernel sets no such limit: it sends a request for each thread, also for killed ones.
+const THROTTLE_COST: u64 = 64 << 20;
+const COST_MAX: u64 = 128 << 20;
+/// How long a successor that finds an expired lease waits for news of its renewal.
+const RENEWAL_WAIT: Duration = Duration::from_secs(1);
+
+// An expired lease is noticed within the leader's margin, which is at least a tenth of the lease.
+const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
+
+pub struct Outage {
+    began: Instant,
+    /// The total `cost` of the requests in flight.  Those that have ended count until the next tick.
+    cost: u64,
+}
+
+/// The memory that a held request takes, in bytes.
+fn cost(op: &FsOp) -> u64 {
+    4096 + match op {
+        FsOp::Write { len, .. } | FsOp::Setxattr { len, .. } => u64::from(*len),
+        _ => 0,
+    }
+}
+
+impl Outage {
+    pub(in crate::ops) fn count(&mut self, op: &FsOp) {
+        self.cost += cost(op);
+    }
+
+    pub(in crate::ops) fn is_full(&self) -> bool {
+        self.cost >= COST_MAX
+    }
+}
+
+impl State {
+    /// Records that the lease ends at `until` on the boot clock.
+    pub(in crate::ops) fn set_lease(&mut self, until: Duration) {
+        self.locks.lease = Some((until, Fact::Lease { until }.save()));
+    }
+
+    /// Adopts the predecessor's lease, which raftd may have renewed while no fused ran.
+    pub(in crate::ops) fn inherit_lease(&mut self, until: Duration) {
+        let now = boottime();
+        self.set_lease(if until > now {
+            until
+        } else {
+            now + RENEWAL_WAIT
+        });
+    }
+
+    fn recount_held(&mut self) {
+        if let Some(outage) = &mut self.takeover.outage {
+            let ops = self.inflight.iter().filter_map(|(_, r)| r.op.as_ref());
+            outage.cost = ops.map(cost).sum();
+        }
+    }
+}
+
+pub(in crate::ops) fn start(ops: &Arc<Ops>) {
+    ops.begin_outage();
+    let ops = ops.clone();
+    spawn("outage", move || loop {
+        std::thread::sleep(TICK);
+        let mut state = lock(&ops.state);
+        while state.takeover.outage.is_none() {
+            state = wait(&ops.outage_changed, state);
+        }
+        match state.locks.lease.take_if(|(until, _)| *until <= boottime()) {
+            // The saved state keeps the lease until the handles are marked.
+            Some(_expired) => ops.expire_locks(state),
+            None if state.locks.lease.is_none() => {
+                ops.limit_lock_waits(&mut state, ops.mount.timeout);
+                drop(state);
+            }
+            None => drop(state),
+        }
+        ops.cancel_timed_out(FsOp::is_held);
+        lock(&ops.state).recount_held();
+        ops.outage_changed.notify_all();
+    });
+}
+
+impl Ops {
+    pub(in crate::ops) fn begin_outage(&self) {
+        self.control.ledger().is_resumed = false;
+        let (mut state, began) = (lock(&self.state), Instant::now());
+        state
+            .takeover
+            .outage
+            .get_or_insert(Outage { began, cost: 0 });
+        state.recount_held();
+        self.outage_changed.notify_all();
+    }
+
+    pub(in crate::ops) fn end_outage(&self) {
+        lock(&self.state).takeover.outage = None;
+        self.control.send_held();
+        self.outage_changed.notify_all();
+    }
+
+    /// Blocks a device reader while too much is held, so that a restart of raftd fails no write.
+    /// That can delay all requests, so it ends when the outage is as old as the mount's timeout.
+    pub(in crate::ops) fn throttle_held<'a>(&self, mut state: Locked<'a>) -> Locked<'a> {
+        let must_wait = |outage: &Outage| {
+            outage.cost >= THROTTLE_COST && outage.began.elapsed() < self.mount.timeout
+        };
+        while state.takeover.outage.as_ref().is_some_and(must_wait) {
+            state = wait_timeout(&self.outage_changed, state, TICK);
+        }
+        state
+    }
+
+    /// Ends the timed-out requests that the present connection has not got, as told by `is_unsent`.
+    /// Later ones cannot overtake them: raftd resumes only once they are applied or cannot be.
+    pub(in crate::ops) fn cancel_timed_out(&self, is_unsent: fn(&FsOp) -> bool) {
+        // An unlock must take effect however late, because no close will repeat it.
+        let may_cancel = |op: &FsOp| is_unsent(op) && !matches!(op, FsOp::Unlock { .. });
+        let mut ids = self.control.ledger().unanswered(may_cancel);
+        let mut state = lock(&self.state);
+        ids.retain(|id| state.inflight.get(*id).is_none());
+        drop(state);
+        for id in ids {
+            let Some(request) = self.control.ledger().cancel(id) else {
+                continue;
+            };
+            self.on_response(id, 0, Err(FsError::Io), Vec::new(), (None, &[]));
+            // The previous raftd may have granted it.
+            if let (FsOp::Lock { ino, owner, .. }, Some(_)) = (request.op, request.sent) {
+                self.on_late_lock(ino, owner);
+            }
+        }
+    }
+}

@@ -1,0 +1,397 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The saved state: the part of the state that a successor needs to take over the mount.  It is in
+//! memory that the parent holds, and is updated before the kernel hears of a change, so it is valid
+//! wherever this process dies.  A fact stays in it while its `Saved` exists.
+//!
+//! | word | contents                                                                  |
+//! | ---- | ------------------------------------------------------------------------- |
+//! |    0 | `MAGIC`; 0 after a fact did not fit                                       |
+//! |    1 | the number of predecessors                                                |
+//! |    2 | 1 if the last one has finished its requests, 2 while it saves them        |
+//! |    3 | the end of the cells                                                      |
+//! |    4 | the cells                                                                 |
+//! |  -37 | the inbox: the start of the request being read, or 0                    |
+//!
+//! A cell is a header word and a `Fact` in postcard.  The header has the number of data words in
+//! its upper half, and the number of bytes in use, or 0 for a free cell, in its lower half.
+//!
+//! The next release reads this, so variants of `Fact` may only be appended.  So does the previous
+//! release, after a downgrade, and it gives up the mount at an unknown variant.  A fact that it can
+//! do without therefore follows `SKIPPED` in its cell.
+
+use crate::util::lock;
+use common::fs::{Fh, FsError, InodeNo};
+use common::lock::LockRange;
+use common::log_warnx;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
+
+const MAGIC: u64 = u64::from_be_bytes(*b"dfsmirr1");
+/// 1 GiB of address space, enough for ten million cached names.  Only the used part takes memory.
+const WORDS: usize = 1 << 27;
+/// Enough for a fact with the longest name.
+const FACT_WORDS: usize = 40;
+
+const MAGIC_AT: usize = 0;
+const GENERATION_AT: usize = 1;
+const FINISHED_AT: usize = 2;
+const END_AT: usize = 3;
+const CELLS_AT: usize = 4;
+const INBOX_AT: usize = WORDS - REQUEST_MAX / 8;
+
+/// How much of a request is saved, in bytes: enough for a LOOKUP of the longest name.
+pub const REQUEST_MAX: usize = 296;
+
+/// What the kernel sent in INIT.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Init {
+    pub major: u32,
+    pub minor: u32,
+    pub flags: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedInode {
+    pub ino: InodeNo,
+    pub nlookup: u64,
+    pub kind: u32,
+    pub owner: Option<(u32, u32)>,
+    pub owner_changed: bool,
+    pub orphan: bool,
+    pub has_vnode: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct SavedHandle {
+    pub fh: Fh,
+    pub ino: InodeNo,
+    pub write: bool,
+    pub sync: bool,
+    pub direct: bool,
+    pub error: Option<FsError>,
+    pub lost_lock: bool,
+    /// The kernel's ID of the request that opened it.
+    pub opener: u64,
+}
+
+/// A fact is replaced by saving the new one first, so a successor may find both.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Fact<'a> {
+    Init(Init),
+    Inode(SavedInode),
+    Name {
+        parent: InodeNo,
+        name: &'a [u8],
+        ino: InodeNo,
+    },
+    /// A name that was removed lately, which the kernel may not have been told yet.
+    OldName {
+        parent: InodeNo,
+        name: &'a [u8],
+    },
+    Handle(SavedHandle),
+    DirHandle {
+        fh: Fh,
+        ino: InodeNo,
+        opener: u64,
+    },
+    /// A change that was acknowledged on this handle and is not applied yet.
+    Unapplied {
+        ino: InodeNo,
+        fh: Option<Fh>,
+    },
+    /// The owner has requested a lock through this handle.
+    LockHandle {
+        ino: InodeNo,
+        owner: u64,
+        fh: Fh,
+    },
+    LockRange {
+        ino: InodeNo,
+        owner: u64,
+        range: LockRange,
+    },
+    SnapshotSlot {
+        slot: u16,
+        id: u64,
+    },
+    /// OpenBSD: where the kernel has found a directory (dir_tree.rs).
+    Parent {
+        ino: InodeNo,
+        parent: InodeNo,
+        known: bool,
+        new: bool,
+    },
+    /// A write error that is cleared in its handle, and whose reply is not written yet.
+    Unreported {
+        fh: Fh,
+        error: FsError,
+    },
+    /// The end of the lease on the locks, on the boot clock.
+    Lease {
+        until: Duration,
+    },
+    /// The kernel may try to undo a failed WRITE of this thread.
+    Rollback {
+        fh: Fh,
+        pid: u32,
+        size: Option<u64>,
+    },
+    /// OpenBSD: a system call may be about to open the inode (lookup_pins.rs).
+    LookupPin {
+        ino: InodeNo,
+    },
+    /// OpenBSD: the file was opened with O_APPEND (appends.rs).
+    Appending {
+        ino: InodeNo,
+    },
+    /// OpenBSD: the thread may be about to append at this size.
+    EndOfFile {
+        ino: InodeNo,
+        thread: u32,
+        size: u64,
+    },
+    /// OpenBSD: the start of an unanswered request (kernel/relay.rs).  The numbers ascend.
+    Request {
+        number: u64,
+        bytes: &'a [u8],
+    },
+    /// `Inode` with its generation.  The previous release cannot run in a cluster that has those.
+    Directory(SavedInode, u32),
+}
+
+/// A fact without effect, because no handle has that number.
+const SKIPPED: Fact = Fact::Unreported {
+    fh: Fh(0),
+    error: FsError::Io,
+};
+
+struct SavedState {
+    words: &'static [AtomicU64],
+    /// The free cells, by their number of data words.
+    free: Mutex<Vec<Vec<usize>>>,
+}
+
+static SAVED_STATE: OnceLock<SavedState> = OnceLock::new();
+
+/// The cell of a fact, which is freed when this is dropped.  0 if there is none.
+#[derive(Debug, Default)]
+pub struct Saved(usize);
+
+/// What the predecessor has left.  Drop it once its facts are saved again.
+pub struct Inheritance {
+    /// The predecessor has answered all that it had read, except lock requests.
+    pub is_finished: bool,
+    /// It has saved the requests that it has not answered.
+    pub has_requests: bool,
+    cells: Vec<Saved>,
+}
+
+/// Maps the saved state.  A successor gets its predecessor's facts, or an error if they are unusable.
+pub fn open(object: OwnedFd, is_successor: bool) -> io::Result<Option<Inheritance>> {
+    let words = common::sys::shared::map(object, WORDS)?;
+    let free = Mutex::new(vec![Vec::new(); FACT_WORDS + 1]);
+    let memory = SAVED_STATE.get_or_init(|| SavedState { words, free });
+    if !is_successor {
+        memory.set(END_AT, CELLS_AT as u64);
+        memory.set(MAGIC_AT, MAGIC);
+        return Ok(None);
+    }
+    let cells = memory.scan().filter(|_| memory.get(MAGIC_AT) == MAGIC);
+    let cells = cells.ok_or_else(|| io::Error::other("its state is incomplete"))?;
+    memory.set(GENERATION_AT, memory.get(GENERATION_AT).wrapping_add(1));
+    Ok(Some(Inheritance {
+        is_finished: memory.get(FINISHED_AT) == 1,
+        has_requests: memory.get(FINISHED_AT) == 2,
+        cells: cells.into_iter().map(Saved).collect(),
+    }))
+}
+
+/// The first of 2^44 numbers that no predecessor has used, for handles and requests.
+pub fn first_unique() -> u64 {
+    SAVED_STATE
+        .get()
+        .map_or(0, |memory| memory.get(GENERATION_AT) << 44)
+}
+
+/// Records that this process begins to read requests, and whether it saves them.
+pub fn begin(saves_requests: bool) {
+    let progress = if saves_requests { 2 } else { 0 };
+    SAVED_STATE.get().inspect(|m| m.set(FINISHED_AT, progress));
+}
+
+/// The words into which the device is read.
+pub fn inbox() -> &'static [AtomicU64] {
+    let words = SAVED_STATE
+        .get()
+        .and_then(|memory| memory.words.get(INBOX_AT..));
+    words.unwrap_or_default()
+}
+
+/// The start of the request that the predecessor has read and not saved.
+pub fn inbox_request() -> Option<Vec<u8>> {
+    let words = inbox().iter().map(|word| word.load(Ordering::Acquire));
+    let words = Vec::from_iter(words);
+    (*words.first()? != 0).then(|| words.into_iter().flat_map(u64::to_ne_bytes).collect())
+}
+
+pub fn clear_inbox() {
+    SAVED_STATE.get().inspect(|memory| memory.set(INBOX_AT, 0));
+}
+
+/// Records that it has finished them.  Any thread that would change the saved state now blocks.
+pub fn finish() {
+    if let Some(memory) = SAVED_STATE.get() {
+        std::mem::forget(lock(&memory.free));
+        memory.set(FINISHED_AT, 1);
+    }
+}
+
+impl Fact<'_> {
+    /// Returns the length.
+    fn encode(&self, buffer: &mut [u8]) -> postcard::Result<usize> {
+        let bytes = match self {
+            Fact::LookupPin { .. }
+            | Fact::Appending { .. }
+            | Fact::EndOfFile { .. }
+            | Fact::Request { .. } => postcard::to_slice(&(SKIPPED, self), buffer),
+            _ => postcard::to_slice(self, buffer),
+        };
+        bytes.map(|bytes| bytes.len())
+    }
+
+    fn decode(bytes: &[u8]) -> postcard::Result<Fact<'_>> {
+        match postcard::take_from_bytes(bytes)? {
+            (Fact::Unreported { fh: Fh(0), .. }, rest) => postcard::from_bytes(rest),
+            (fact, _) => Ok(fact),
+        }
+    }
+
+    pub fn save(&self) -> Saved {
+        let Some(memory) = SAVED_STATE.get() else {
+            return Saved::default();
+        };
+        let mut buffer = [0; FACT_WORDS * 8];
+        let len = self.encode(&mut buffer);
+        let cell = len.ok().and_then(|len| memory.put(&buffer, len));
+        if cell.is_none() && memory.get(MAGIC_AT) != 0 {
+            memory.set(MAGIC_AT, 0);
+            log_warnx!("state is too large to save: this mount cannot be taken over");
+        }
+        Saved(cell.unwrap_or(0))
+    }
+}
+
+impl Drop for Saved {
+    fn drop(&mut self) {
+        if let Some(memory) = SAVED_STATE.get().filter(|_| self.0 != 0) {
+            let (mut free, (size, _)) = (lock(&memory.free), memory.header(self.0));
+            memory.set(self.0, (size as u64) << 32);
+            free.get_mut(size)
+                .into_iter()
+                .for_each(|list| list.push(self.0));
+        }
+    }
+}
+
+impl Inheritance {
+    /// Passes each fact to `visit`.  Fails if a later release has saved an unknown one.
+    pub fn for_each(&self, mut visit: impl FnMut(Fact<'_>)) -> io::Result<()> {
+        let Some(memory) = SAVED_STATE.get() else {
+            return Ok(());
+        };
+        for Saved(cell) in &self.cells {
+            let data = cell + 1..=cell + memory.header(*cell).0;
+            let bytes: Vec<u8> = data.flat_map(|at| memory.get(at).to_le_bytes()).collect();
+            visit(
+                Fact::decode(&bytes)
+                    .map_err(|_| io::Error::other("its state is of a later version"))?,
+            );
+        }
+        Ok(())
+    }
+}
+
+impl SavedState {
+    fn get(&self, at: usize) -> u64 {
+        self.words
+            .get(at)
+            .map_or(0, |word| word.load(Ordering::Acquire))
+    }
+
+    /// The stores keep their order.
+    fn set(&self, at: usize, value: u64) {
+        if let Some(word) = self.words.get(at) {
+            word.store(value, Ordering::Release);
+        }
+    }
+
+    /// A cell's number of data words, and whether it is in use.
+    fn header(&self, cell: usize) -> (usize, bool) {
+        let header = self.get(cell);
+        ((header >> 32) as usize, header as u32 != 0)
+    }
+
+    /// Stores the first `len` bytes of `buffer` in a cell.
+    fn put(&self, buffer: &[u8], len: usize) -> Option<usize> {
+        let (mut free, size) = (lock(&self.free), len.div_ceil(8));
+        let header = (size as u64) << 32;
+        let cell = free.get_mut(size)?.pop().or_else(|| {
+            let cell = self.get(END_AT) as usize;
+            self.words.get(..INBOX_AT)?.get(cell + size)?;
+            self.set(cell, header);
+            self.set(END_AT, (cell + 1 + size) as u64);
+            Some(cell)
+        })?;
+        for (at, word) in (cell + 1..=cell + size).zip(buffer.as_chunks().0) {
+            self.set(at, u64::from_le_bytes(*word));
+        }
+        self.set(cell, header | len as u64);
+        Some(cell)
+    }
+
+    /// Fills the free lists, and returns the cells in use.
+    fn scan(&self) -> Option<Vec<usize>> {
+        let (mut free, mut used, mut cell) = (lock(&self.free), Vec::new(), CELLS_AT);
+        while cell < WORDS.min(self.get(END_AT) as usize) {
+            let (size, is_used) = self.header(cell);
+            let list = free.get_mut(size).filter(|_| size > 0)?;
+            if is_used { &mut used } else { list }.push(cell);
+            cell += 1 + size;
+        }
+        Some(used)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_previous_release_skips_the_longest_request() {
+        let (mut buffer, bytes) = ([0; FACT_WORDS * 8], &[7; REQUEST_MAX][..]);
+        let number = u64::MAX;
+        Fact::Request { number, bytes }.encode(&mut buffer).unwrap();
+        let first = postcard::from_bytes(&buffer);
+        assert!(matches!(first, Ok(Fact::Unreported { fh: Fh(0), .. })));
+        let decoded = Fact::decode(&buffer);
+        assert!(matches!(decoded, Ok(Fact::Request { bytes: found, .. }) if found == bytes));
+    }
+}
