@@ -104,15 +104,6 @@ pub const READ_LEASE: Duration = Duration::from_millis(200);
 pub enum FusedToRaftd {
     /// A request.  Every operation except Release and Accessed gets exactly one Rep.
     Req { id: ReqId, cred: Cred, op: FsOp },
-    /// Like Req, for a mutation of an inode that a program named by a path.  After a read barrier,
-    /// it fails with Moved if another mount has removed a name meanwhile: that is, if raftd has
-    /// sent more than `seen` InvalEntry messages with `lost` set.
-    ReqByPath {
-        id: ReqId,
-        cred: Cred,
-        op: FsOp,
-        seen: u64,
-    },
     /// Never sent; it keeps the positions of later variants.
     RevokeAck { ino: InodeNo },
     /// Answers LockLost: no write made under the lost locks is still in flight.
@@ -130,17 +121,16 @@ pub enum FusedToRaftd {
     /// Every connection begins, on the control channel, with any number of Claims, then a Retry for
     /// each unanswered request that `is_held` does not cover, then Resume.
     Claims(Vec<Claim>),
-    /// Repeats a Req, or with `seen` a ReqByPath, that was first sent at this time on the boot
-    /// clock.  A mutation that has been executed is only answered.
+    /// Repeats a Req that was first sent at this time on the boot clock.  A mutation that has been
+    /// executed is only answered.
     Retry {
         id: ReqId,
         cred: Cred,
         op: FsOp,
-        seen: Option<u64>,
         sent: Duration,
     },
-    /// `seen` is where the count of ReqByPath stands.  Answered with Resumed.
-    Resume { seen: u64 },
+    /// Answered with Resumed.
+    Resume,
     /// Answers Resumed, after a Retry for each held request in its order.
     Retried,
     /// Reports what fused has done under a ReadLease, at most ten times a second.
@@ -173,6 +163,16 @@ pub enum LookedUp {
     Current,
 }
 
+/// Until when, on the boot clock, a reply may be used from a cache.  No other mount gets the
+/// acknowledgement of a change that makes it wrong before then.  Zero means not at all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheGrant {
+    /// For the names that the result has found or created.
+    pub names: Duration,
+    /// For the mode, owner, group and ACL of the inodes in the result.
+    pub access: Duration,
+}
+
 /// An unfinished read of a backing file by fused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskRead {
@@ -190,9 +190,9 @@ pub enum FsOp {
         parent: InodeNo,
         name: Vec<u8>,
     },
-    /// Looks up a name other than "." and ".." after a read barrier, and pins the inode: it
-    /// survives being unlinked until a matching Release.
-    LookupPin {
+    /// Looks up a name other than "." and "..", under the cache lease or else after a read
+    /// barrier.  Fails as soon as the quorum is lost.
+    LookupLeased {
         parent: InodeNo,
         name: Vec<u8>,
     },
@@ -438,14 +438,18 @@ pub enum FsOp {
     DirPath {
         ino: InodeNo,
     },
-    /// Like LookupPin, for every name in a path: the barrier is only for the directory and the
-    /// inode, so that a read lease can replace it, and it fails as soon as the quorum is lost.
+    /// Looks up a name after a read barrier for the directory and the inode, and pins the inode:
+    /// it survives being unlinked until a matching Release.  Fails as soon as the quorum is lost.
     LookupCurrent {
         parent: InodeNo,
         name: Vec<u8>,
     },
     /// For dfsctl only.
     Backup(BackupOp),
+    /// Like Getattr, with permissions that are as current as a name from LookupLeased.
+    GetattrLeased {
+        ino: InodeNo,
+    },
 }
 
 impl FsOp {
@@ -476,10 +480,7 @@ impl FsOp {
         match (self, rep) {
             (FsOp::Open { ino, .. }, _) => Some(*ino),
             (
-                FsOp::LookupPin { .. }
-                | FsOp::LookupCurrent { .. }
-                | FsOp::Create { .. }
-                | FsOp::Tmpfile { .. },
+                FsOp::LookupCurrent { .. } | FsOp::Create { .. } | FsOp::Tmpfile { .. },
                 FsRep::Entry { attr, .. },
             ) => Some(attr.ino),
             _ => None,
@@ -492,7 +493,8 @@ impl FsOp {
             self,
             FsOp::Open { .. }
                 | FsOp::Lookup { .. }
-                | FsOp::LookupPin { .. }
+                | FsOp::LookupLeased { .. }
+                | FsOp::GetattrLeased { .. }
                 | FsOp::LookupCurrent { .. }
                 | FsOp::Walk { .. }
                 | FsOp::DirPath { .. }
@@ -525,6 +527,7 @@ pub enum RaftdToFused {
         result: Result<FsRep, FsError>,
         /// The new attributes of the directories whose entries the request changed.
         dirs: Vec<Attr>,
+        cache: CacheGrant,
     },
     /// Invalidates the inode's cached attributes, and its data from the offset `data` on.  `index`
     /// is the log entry that changed them.
@@ -533,8 +536,7 @@ pub enum RaftdToFused {
         data: Option<u64>,
         index: u64,
     },
-    /// Invalidates a cached directory entry.  `lost` is the inode that it named.  An OPEN of it
-    /// through the old entry must fail as stale, so that the kernel repeats the lookup.
+    /// Invalidates a cached directory entry.  `lost` is the inode that it named.
     InvalEntry {
         parent: InodeNo,
         name: Vec<u8>,
@@ -544,8 +546,8 @@ pub enum RaftdToFused {
     /// The inode has a new owner.  The kernel checks permissions against its cached owner until it
     /// fetches the attributes again, so fused must force that.
     InvalOwner { ino: InodeNo },
-    /// The directory was removed, but programs may still be in it or have it open.  raftd has
-    /// pinned it; fused sends Release when the kernel forgets it.
+    /// The inode was removed, but a system call may have found it before, or a program may be in
+    /// that directory.  raftd has pinned it, until fused sends Release.
     Orphan { ino: InodeNo },
     /// Invalidates all cached state.
     InvalAll { index: u64 },
@@ -571,7 +573,7 @@ pub enum RaftdToFused {
     Progress { id: ReqId },
     /// Asks for Unlocked once the locks on the inode whose files have been closed are released.
     AwaitUnlocks { ino: InodeNo, number: u64 },
-    /// raftd has caught up, and serves after Retried.  Like InvalAll, and counts as a lost name.
+    /// raftd has caught up, and serves after Retried.  Implies InvalAll.
     Resumed { index: u64 },
     /// In this mount's inode numbers, `slot` now means the snapshot with this ID.
     SnapshotSlot { slot: u16, id: u64 },
@@ -635,7 +637,6 @@ pub enum FsRep {
 
 message!(FusedToRaftd, 5, {
     FusedToRaftd::Req { .. } => "IMSG_FS_REQ",
-    FusedToRaftd::ReqByPath { .. } => "IMSG_FS_REQ_BY_PATH",
     FusedToRaftd::RevokeAck { .. } => "IMSG_FS_REVOKE_ACK",
     FusedToRaftd::LockLostAck { .. } => "IMSG_FS_LOCK_LOST_ACK",
     FusedToRaftd::Invalidated { .. } => "IMSG_FS_INVALIDATED",
@@ -645,13 +646,12 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Unlocked { .. } => "IMSG_FS_UNLOCKED",
     FusedToRaftd::Claims(..) => "IMSG_FS_CLAIMS",
     FusedToRaftd::Retry { .. } => "IMSG_FS_RETRY",
-    FusedToRaftd::Resume { .. } => "IMSG_FS_RESUME",
+    FusedToRaftd::Resume => "IMSG_FS_RESUME",
     FusedToRaftd::Retried => "IMSG_FS_RETRIED",
     FusedToRaftd::LeaseUse { .. } => "IMSG_FS_LEASE_USE",
     FusedToRaftd::Hang(..) => "IMSG_HANG",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
-   | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
-   | FusedToRaftd::ReqByPath { op: FsOp::Setxattr { len, .. }, .. } => *len as usize);
+   | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
 message!(RaftdToFused, 6, {
     RaftdToFused::Accepted { .. } => "IMSG_FS_ACCEPTED",

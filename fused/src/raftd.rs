@@ -78,7 +78,6 @@ pub fn connect(
     channels: [&RaftdChannel; 2],
     sockets: [OwnedFd; 2],
     mut claims: Vec<Claim>,
-    seen: u64,
 ) -> [Reader; 2] {
     let [(control_reader, mut control), (bulk_reader, bulk)] = sockets.map(split);
     let [mut to_control, mut to_bulk] = channels.map(|channel| lock(&channel.writer));
@@ -95,11 +94,7 @@ pub fn connect(
     for (retry, payload) in ledger.retries(false) {
         compose(&mut control, &retry, payload);
     }
-    compose(
-        &mut control,
-        &FusedToRaftd::Resume { seen },
-        Payload::new(&[]),
-    );
+    compose(&mut control, &FusedToRaftd::Resume, Payload::new(&[]));
     (*to_control, *to_bulk) = (Some(control), Some(bulk));
     for channel in channels {
         channel.queued.notify_one();

@@ -62,6 +62,7 @@ pub fn serve(store: &OfflineStore, socket: OwnedFd) -> io::Result<()> {
         };
         let (index, dirs) = (store.index, Vec::new());
         let reply = RaftdToFused::Rep {
+            cache: Default::default(),
             id,
             index,
             result,

@@ -50,6 +50,9 @@ pub fn detaches_dead() -> bool {
 /// needed.  See fused/src/ops/names/open_parents.rs.
 pub const LOSES_PARENTS: bool = cfg!(target_os = "openbsd");
 
+/// Whether the kernel caches the names and attributes of a FUSE mount.
+pub const CACHES_NAMES: bool = cfg!(target_os = "linux");
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MountFlags {
     pub read_only: bool,

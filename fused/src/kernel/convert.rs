@@ -170,8 +170,8 @@ pub(super) fn entry_reply(class: RequestClass, reply: ReplyEntry) -> Reply<Entry
         }
         let attr = file_attr(&entry.attr);
         reply.entry_with_ttls(
-            &entry.attr_ttl,
-            &entry.entry_ttl,
+            &entry.attr_ttl.left(),
+            &entry.entry_ttl.left(),
             &attr,
             generation(&entry.attr),
         );
@@ -179,7 +179,7 @@ pub(super) fn entry_reply(class: RequestClass, reply: ReplyEntry) -> Reply<Entry
 }
 
 pub(super) fn attr_reply(class: RequestClass, reply: ReplyAttr) -> Reply<AttrOut> {
-    let send = |reply: ReplyAttr, out: AttrOut| reply.attr(&out.ttl, &file_attr(&out.attr));
+    let send = |reply: ReplyAttr, out: AttrOut| reply.attr(&out.ttl.left(), &file_attr(&out.attr));
     callback(class, reply, ReplyAttr::error, send)
 }
 
@@ -187,16 +187,24 @@ pub(super) fn statx_reply(reply: ReplyStatx) -> Reply<(AttrOut, Option<Time>)> {
     let send = |reply: ReplyStatx, (out, birth): (AttrOut, Option<Time>)| {
         let mut statx = StatxAttr::from(file_attr(&out.attr));
         statx.btime = birth.map(system_time);
-        reply.statx(&out.ttl, &statx);
+        reply.statx(&out.ttl.left(), &statx);
     };
     callback(RequestClass::Getattr, reply, ReplyStatx::error, send)
 }
 
 pub(super) fn create_reply(reply: ReplyCreate) -> Reply<(EntryOut, OpenOut)> {
     let send = |reply: ReplyCreate, (entry, opened): (EntryOut, OpenOut)| {
-        let (attr, ttl) = (file_attr(&entry.attr), entry.attr_ttl.min(entry.entry_ttl));
+        let attr = file_attr(&entry.attr);
+        let (attr_ttl, entry_ttl) = (entry.attr_ttl.left(), entry.entry_ttl.left());
         let (fh, flags) = (FileHandle(opened.fh.0), open_flags(&opened));
-        reply.created(&ttl, &attr, generation(&entry.attr), fh, flags);
+        reply.created_with_ttls(
+            &attr_ttl,
+            &entry_ttl,
+            &attr,
+            generation(&entry.attr),
+            fh,
+            flags,
+        );
     };
     callback(RequestClass::Create, reply, ReplyCreate::error, send)
 }
@@ -272,7 +280,7 @@ pub(super) fn reply_dirents(mut reply: ReplyDirectoryPlus, entries: &[DirentOut]
         let dirent = &listed.dirent;
         let attr = dirent_attr(dirent);
         let (attr, generation) = (file_attr(&attr), generation(&attr));
-        let ttl = listed.attr_ttl.min(listed.entry_ttl);
+        let ttl = listed.attr_ttl.min(listed.entry_ttl).left();
         let name = OsStr::from_bytes(&dirent.name);
         if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, generation) {
             break;

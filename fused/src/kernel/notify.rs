@@ -63,14 +63,13 @@ fn notify_entry(ops: &Ops, raw: &File) {
     let drop_name = |parent: InodeNo, name: &[u8]| drop(inval_entry(raw, parent, name));
     let expire_name = |parent: InodeNo, name: &[u8]| drop(expire_entry(raw, parent, name));
     match ops.invalidations.next_entry() {
-        EntryWork::ExpireAll(times) => {
+        EntryWork::ExpireAll => {
             // FUSE_NOTIFY_INC_EPOCH would be faster, but it drops the names.
             if ops.can_expire() {
                 for (parent, name) in ops.expire_names() {
                     expire_name(parent, &name);
                 }
             }
-            ops.names_expired(times);
         }
         EntryWork::Owner(ino) => ops.refresh_owner(ino, expire_name),
         EntryWork::Prune(count) => {
@@ -104,7 +103,6 @@ fn notify_entry(ops: &Ops, raw: &File) {
             if ops.take_listed(parent) {
                 let _ = inval_inode(raw, parent, Some(0));
             }
-            ops.names_dropped(&lost);
         }
     }
     ops.resume_replies(ops.invalidations.entry_done());

@@ -43,7 +43,7 @@ use crate::ops::abandon::Changed;
 use crate::ops::data::open::OpenOut;
 use crate::ops::data::write::WriteIn;
 use crate::ops::interrupt::CallKind;
-use crate::ops::{Caller, DataReply, Ops};
+use crate::ops::{Caller, DataReply, Ops, Reply};
 use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
 use common::histogram::RequestClass as Class;
 use common::lock::{LockInfo, LockKind, LockRange};
@@ -89,11 +89,15 @@ impl Filesystem for Device {
         relay::finish(req.request_id().0);
     }
 
-    fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let reply = attr_reply(Class::Getattr, reply);
         let reply = self.ops.interruptible(call(req), reply);
-        self.ops
-            .getattr(self.caller(req), inode(ino), is_resent(req), reply);
+        self.ops.getattr(
+            self.caller(req),
+            (inode(ino), fh.is_some()),
+            is_resent(req),
+            reply,
+        );
     }
 
     fn statx(
@@ -142,12 +146,6 @@ impl Filesystem for Device {
             fh.map(|fh| Fh(fh.0)),
             attr_reply(Class::Setattr, reply),
         );
-        if let Err(e) = self
-            .ops
-            .check_verified(caller.pid, nix::errno::Errno::EROFS)
-        {
-            return reply(Err(e));
-        }
         let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
         self.ops.setattr(caller, inode(ino), fh, set, reply);
     }
@@ -250,11 +248,9 @@ impl Filesystem for Device {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
-        if let Some(outcome) = self.open_without_raftd(req) {
-            return Serial::new(Class::Open, reply).send(|reply| match outcome {
-                Ok(fh) => reply.opened(FileHandle(fh.0), FopenFlags::empty()),
-                Err(e) => reply.error(errno(e)),
-            });
+        if let Some(fh) = self.inherited_handle(req) {
+            return Serial::new(Class::Open, reply)
+                .send(|reply| reply.opened(FileHandle(fh.0), FopenFlags::empty()));
         }
         let reply = callback(
             Class::Open,
@@ -341,7 +337,7 @@ impl Filesystem for Device {
         let appends = write.flags & libc::O_APPEND != 0;
         let (ops, len) = (self.ops.clone(), data.len() as u64);
         let reply = Serial::new(Class::Write, reply);
-        let reply = Box::new(move |result| match result {
+        let reply: Reply<u32> = Box::new(move |result| match result {
             Ok(len) => reply.send(|reply| reply.written(len)),
             Err(e) => {
                 if !mapped {
@@ -350,13 +346,15 @@ impl Filesystem for Device {
                 reply.send(|reply| reply.error(errno(e)));
             }
         });
-        let (changed, run) = (Changed::inode(at.ino), |reply| {
-            self.ops.write(cred, write, reply)
-        });
-        match appends && !mapped {
-            true => self.once(req, changed, reply, run),
-            false => run(self.mutation(req, changed, reply)),
+        // The predecessor may have applied it.
+        if appends && !mapped && is_resent(req) {
+            return reply(Err(nix::errno::Errno::EIO));
         }
+        self.ops.write(
+            cred,
+            write,
+            self.mutation(req, Changed::inode(at.ino), reply),
+        );
     }
 
     fn flush(
@@ -410,7 +408,7 @@ impl Filesystem for Device {
             ops.publish_dir_handle(inode(ino), *fh, id);
         });
         let reply = self.ops.interruptible_opendir(call(req), inode(ino), reply);
-        self.ops.opendir(inode(ino), reply);
+        self.ops.opendir(self.caller(req), inode(ino), reply);
     }
 
     fn releasedir(

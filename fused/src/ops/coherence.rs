@@ -16,12 +16,11 @@
 //!
 //! On Linux the kernel caches.  This is how a call comes to see earlier remote changes:
 //!
-//! | cached             | open                    | mutation by path          | lock          |
+//! | cached             | open                    | other calls by path       | lock          |
 //! | ------------------ | ----------------------- | ------------------------- | ------------- |
-//! | names              | read barrier, then      | read barrier, then ESTALE | queues empty  |
-//! |                    | ESTALE if one is stale  | (revalidate.rs)           |               |
+//! | names, permissions | TTL within a lease      | the same                  | the same      |
 //! | absence of a name  | LOOKUP has a barrier    | LOOKUP has a barrier      | the same      |
-//! | mode, owner, times | invalidated first       | raftd checks them again   | queues empty  |
+//! | times, link count  | invalidated first       | -                         | queues empty  |
 //! | size               | pushed, or direct I/O   | in the reply              | pushed        |
 //! | pages              | dropped if data changed | -                         | dropped first |
 //! | directory listings | invalidated first       | -                         | queues empty  |
@@ -29,20 +28,21 @@
 //! Under a read lease (read_lease.rs), a repeated read-only open or LOOKUP of a missing name needs
 //! no request, and so no barrier.
 //!
-//! stat(2), readdir(3) and reads on an older descriptor see a remote change shortly after this node
-//! applies it.  A `strict` mount caches nothing.
+//! Sizes and times in stat(2), readdir(3) and reads on an older descriptor show a remote change
+//! shortly after this node applies it.  A `strict` mount caches nothing.
 //!
 //! OpenBSD caches no names or attributes and accepts no notifications.  There fused caches them
 //! itself, along with readahead data, and an invalidation drops them at once.
 
 use super::inflight::changed_names;
 use super::names::lookup::is_dot;
-use super::{AttrOut, Dentry, State};
+use super::{AsOf, AttrOut, Dentry, State};
 use crate::state::attr_readers::ANY_THREAD;
+use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, TTL};
 use common::fs::{Attr, InodeNo, ReqId};
 use common::msg::FsOp;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 impl State {
     /// Whether the names in `dir` may be cached.  The names of snapshots are not, so that every
@@ -79,6 +79,7 @@ impl State {
         if let Some(inode) = inode.as_mut().filter(|_| !stale) {
             inode.has_xattrs = Some(attr.xattrs);
         }
+        let leased = inode.as_ref().map_or(Ttl::ZERO, |inode| inode.ttl);
         let cacheable = match self.cache_mode {
             CacheMode::Kernel if self.strict => false,
             CacheMode::Kernel => inode.is_some_and(|inode| inode.kernel_cache.send_attrs(stale)),
@@ -87,9 +88,21 @@ impl State {
                 false
             }
         };
-        let ttl = if cacheable { TTL } else { Duration::ZERO };
+        let ttl = match cacheable {
+            false => Ttl::ZERO,
+            true if self.needs_lease => leased,
+            true => Ttl::after(TTL),
+        };
         debug_assert!(ttl.is_zero() || !(stale || self.strict), "stale TTL");
         AttrOut { attr, ttl }
+    }
+
+    /// Records for how long a lease keeps the permissions of `ino` current.  Call it before the
+    /// `attr_out` of that response, after which older attributes get no TTL.
+    pub(super) fn note_grant(&mut self, ino: InodeNo, as_of: AsOf) {
+        if let Some(inode) = self.inodes.get(ino) {
+            inode.ttl = inode.ttl.max(Ttl::until(as_of.cache.access));
+        }
     }
 
     /// Records that thread `pid` is sent `out`, if that has a TTL (state/attr_readers.rs).
@@ -101,10 +114,11 @@ impl State {
     }
 
     /// Prepares `attr` for a reply that counts as a lookup, and counts that lookup.
-    pub(super) fn attr_out_of_lookup(&mut self, attr: Attr, index: u64) -> AttrOut {
+    pub(super) fn attr_out_of_lookup(&mut self, attr: Attr, as_of: AsOf) -> AttrOut {
         // No GETATTR can be in flight for an inode that the kernel has yet to instantiate.
         let was_known = self.inodes.looked_up_with(&attr);
-        let out = self.attr_out(attr, index);
+        self.note_grant(attr.ino, as_of);
+        let out = self.attr_out(attr, as_of.index);
         if was_known {
             self.note_ttl(ANY_THREAD, &out);
         }
@@ -117,6 +131,7 @@ impl State {
         let out = self.attr_out(attr, index);
         if let Some(inode) = self.inodes.get(out.attr.ino) {
             inode.kernel_cache.local_change(Instant::now());
+            inode.kernel_cache.clear_old_access();
         }
         AttrOut::uncached(out.attr)
     }

@@ -16,12 +16,12 @@
 
 use super::inflight::{changed_inode, changed_names};
 use super::request::unexpected_response;
-use super::{AttrOut, Completion, Ops, Response, Ticket};
+use super::{AsOf, AttrOut, Completion, Ops, Response, Ticket};
 use crate::raftd::Reader;
 use crate::state::backing::Backing;
-use crate::state::{latency, CacheMode};
+use crate::state::latency;
 use crate::util::{lock, spawn};
-use common::fs::{Attr, FsError, InodeNo, ReqId};
+use common::fs::{Attr, FsError, ReqId};
 use common::imsg::{Imsg, ImsgError};
 use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::{fatal, fatalx, log_debug};
@@ -52,9 +52,10 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             index,
             result,
             dirs,
+            cache,
         } => {
             let data = imsg.frame.get(imsg.bulk_at..).unwrap_or(&[]);
-            ops.on_response(id, index, result, dirs, (fd, data));
+            ops.on_response(id, AsOf { index, cache }, result, dirs, (fd, data));
         }
         RaftdToFused::InvalInode { ino, data, index } => ops.inval_inode(ino, data, index),
         RaftdToFused::InvalEntry {
@@ -133,10 +134,10 @@ impl Ops {
 
     /// Handles raftd's final response to request `id`.  After a timeout the kernel already has its
     /// error, so this only updates the caches and releases what the operation acquired.
-    pub fn on_response(
+    pub(super) fn on_response(
         &self,
         id: ReqId,
-        index: u64,
+        AsOf { index, cache }: AsOf,
         result: Result<FsRep, FsError>,
         dirs: Vec<Attr>,
         (fd, data): (Option<OwnedFd>, &[u8]),
@@ -166,6 +167,7 @@ impl Ops {
             index,
             result,
             dirs,
+            cache,
             fd,
             data,
         };
@@ -205,17 +207,6 @@ impl Ops {
             }
             FsOp::Lock { ino, owner, .. } if result.is_ok() => self.on_late_lock(ino, owner),
             _ => (),
-        }
-    }
-
-    /// Handles the removal of a directory that programs may still be in.  raftd's reference to it
-    /// is kept until Linux forgets the inode.  On OpenBSD it is released at once.
-    pub fn on_orphan(&self, ino: InodeNo) {
-        let mut state = lock(&self.state);
-        let keeps = state.cache_mode == CacheMode::Kernel && state.inodes.keep_orphan(ino);
-        drop(state);
-        if !keeps {
-            self.release_inode(ino);
         }
     }
 

@@ -14,10 +14,7 @@
 
 //! Maps raftd's `FsError` to an errno.
 
-use super::{Ops, State};
-use crate::state::CacheMode;
-use crate::util::lock;
-use common::fs::{FsError, InodeNo};
+use common::fs::FsError;
 use common::sys;
 use nix::errno::Errno;
 
@@ -29,7 +26,7 @@ pub(super) fn errno(e: FsError) -> Errno {
         FsError::NotDir => Errno::ENOTDIR,
         FsError::IsDir => Errno::EISDIR,
         FsError::NotEmpty => Errno::ENOTEMPTY,
-        FsError::Stale | FsError::Moved => Errno::ESTALE,
+        FsError::Stale => Errno::ESTALE,
         FsError::NameTooLong => Errno::ENAMETOOLONG,
         FsError::Invalid | FsError::Loop => Errno::EINVAL,
         FsError::TooManyLinks => Errno::EMLINK,
@@ -64,34 +61,11 @@ pub(super) fn lookup_errno(e: FsError) -> Errno {
     }
 }
 
-impl Ops {
-    /// The errno for `e` in a request about `ino`.  After ESTALE the kernel retries thread `pid`'s
-    /// call.  Any other error ends the call, except for an attribute that the kernel itself reads.
-    pub(super) fn errno_noting_retry(&self, pid: u32, ino: InodeNo, e: FsError) -> Errno {
-        self.note_failure(&mut lock(&self.state), pid, &[ino], e);
-        errno(e)
-    }
-
-    pub(super) fn note_failure(&self, state: &mut State, pid: u32, inodes: &[InodeNo], e: FsError) {
-        match e {
-            FsError::Stale | FsError::Moved => self.begin_retry(state, pid, inodes),
-            FsError::NoAttr => (),
-            _ => state.end_retry(pid),
-        }
-    }
-
-    /// The errno for a failed create, remove or rename in `dirs`.  If a directory is gone
-    /// (`Stale`), Linux first gets ESTALE, since a new path walk may find its replacement.  A retry
-    /// that fails too gets ENOENT, as does OpenBSD at once.
-    pub(super) fn errno_for_dirs(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
-        let mut state = lock(&self.state);
-        let is_retry = dirs.iter().all(|dir| state.names.estale.trusts(pid, *dir));
-        let e = match e {
-            FsError::Stale if is_retry || state.cache_mode == CacheMode::Fused => FsError::NotFound,
-            e => e,
-        };
-        self.note_failure(&mut state, pid, dirs, e);
-        errno(e)
+/// The errno for `e` in a request about a name.  `Stale` means that its directory is gone.
+pub(super) fn dir_errno(e: FsError) -> Errno {
+    match e {
+        FsError::Stale => Errno::ENOENT,
+        e => errno(e),
     }
 }
 

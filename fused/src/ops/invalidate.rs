@@ -17,12 +17,12 @@
 
 use super::{OnResume, Ops, State, Ticket};
 use crate::state::kernel_cache::SETTLE_TIME;
-use crate::state::{CacheMode, SHORT_TTL};
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::InodeNo;
 use common::msg::FusedToRaftd;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 impl Ops {
     /// Handles a change of `ino` by another mount at log `index`, of its data from offset `data`.
@@ -63,8 +63,8 @@ impl Ops {
     }
 
     /// Handles a change of `name` by another mount at log `index`, and invalidates the dentry.
-    /// `lost` is the inode that it used to refer to.  On Linux, requests for that inode may now
-    /// need ESTALE; on OpenBSD (`CacheMode::Fused`), a moved directory needs its ".." corrected.
+    /// `lost` is the inode that it used to refer to.  On OpenBSD, a moved directory needs its ".."
+    /// corrected.
     pub fn inval_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>, index: u64) {
         let mut state = lock(&self.state);
         let known = state.inodes.is_known(parent);
@@ -74,7 +74,6 @@ impl Ops {
         if let Some(ino) = lost {
             state.attrs.dir_cache.forget(ino);
             state.data.open_cache.invalidate(ino);
-            state.names.lost_name_count += 1;
         }
         if state.cache_mode == CacheMode::Fused {
             let dir = lost.filter(|ino| state.names.open_parents.tree.contains(*ino));
@@ -86,7 +85,6 @@ impl Ops {
         }
         let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
         if let Some(ino) = lost {
-            state.names.stale_dentries.record(ino, (parent, name));
             if state
                 .names
                 .dentries
@@ -94,14 +92,6 @@ impl Ops {
                 .is_some_and(|d| d.index < index)
             {
                 state.names.dentries.set_stale(parent, name, ino, true);
-            }
-            // Nothing shows which paths have led through a symbolic link.
-            if state
-                .inodes
-                .get(ino)
-                .is_some_and(|inode| inode.is_symlink())
-            {
-                state.names.stale_dentries.record_link(ino);
             }
         }
         if known {
@@ -142,7 +132,6 @@ impl Ops {
             state.inodes.clear_all_caches(true);
             return;
         }
-        state.names.stale_dentries.record_all();
         let (known, listed) = state.inodes.invalidate_all();
         drop(state);
         self.invalidations.push_all(&known, &listed);
@@ -245,28 +234,5 @@ impl Ops {
             state.names.dir_streams.note_forget(dir);
         }
         listed
-    }
-
-    /// Resumes the replies that waited for the stale dentries of `lost` to be dropped.
-    pub fn names_dropped(&self, lost: &[InodeNo]) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
-        let notified = |ino: &InodeNo| state.names.stale_dentries.notified(Some(*ino), now);
-        let deferred = lost.iter().flat_map(notified).collect();
-        drop(state);
-        self.resume_replies(deferred);
-    }
-
-    /// Completes this many `inval_all`.  If names cannot be made to expire, their TTL must pass.
-    pub fn names_expired(&self, times: usize) {
-        let delay = if self.can_expire() {
-            Duration::ZERO
-        } else {
-            SHORT_TTL
-        };
-        let (mut state, at) = (lock(&self.state), Instant::now() + delay);
-        let notified = |_| state.names.stale_dentries.notified(None, at);
-        let deferred = (0..times).flat_map(notified).collect();
-        drop(state);
-        self.resume_replies(deferred);
     }
 }

@@ -54,11 +54,12 @@ use crate::state::handle::Handles;
 use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
 use crate::state::read_lease::ReadLease;
+use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::conf::Mount;
 use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId};
-use common::msg::FsRep;
+use common::msg::{CacheGrant, FsRep};
 use common::sys::pending::Processes;
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
@@ -81,12 +82,12 @@ pub struct Caller {
 /// Attributes, and how long the kernel may cache them.
 pub struct AttrOut {
     pub attr: Attr,
-    pub ttl: Duration,
+    pub ttl: Ttl,
 }
 
 impl AttrOut {
     fn uncached(attr: Attr) -> AttrOut {
-        let ttl = Duration::ZERO;
+        let ttl = Ttl::ZERO;
         AttrOut { attr, ttl }
     }
 }
@@ -113,11 +114,24 @@ pub struct Response<'a> {
     result: Result<FsRep, FsError>,
     /// The new attributes of the directories that the operation changed.
     dirs: Vec<Attr>,
+    cache: CacheGrant,
     fd: Option<OwnedFd>,
     data: &'a [u8],
 }
 
+/// The log index as of which a response is valid, and how long it may be cached.
+#[derive(Clone, Copy, Default)]
+struct AsOf {
+    index: u64,
+    cache: CacheGrant,
+}
+
 impl Response<'_> {
+    fn as_of(&self) -> AsOf {
+        let (index, cache) = (self.index, self.cache);
+        AsOf { index, cache }
+    }
+
     /// A response that does not come from raftd: a cached result, a refusal or a timeout.
     fn local(ticket: Ticket, index: u64, result: Result<FsRep, FsError>) -> Self {
         Response {
@@ -125,6 +139,7 @@ impl Response<'_> {
             index,
             result,
             dirs: Vec::new(),
+            cache: CacheGrant::default(),
             fd: None,
             data: &[],
         }
@@ -179,6 +194,8 @@ struct State {
     cache_mode: CacheMode,
     /// The `strict` mount option: nothing is cached.
     strict: bool,
+    /// Names and permissions are cached only under a lease: not `strict`, `dirty` or `snapshots`.
+    needs_lease: bool,
     /// The `snapshots` mount option.
     shows_snapshots: bool,
     names: Names,
@@ -240,6 +257,7 @@ impl Ops {
             bulk,
             state: Mutex::new(State {
                 strict: mount.strict,
+                needs_lease: !mount.strict && !mount.dirty && mount.snapshots.is_none(),
                 shows_snapshots: mount.snapshots.is_some(),
                 inodes: Inodes::new(backing_max - cached_max),
                 data: Data {

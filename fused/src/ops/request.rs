@@ -100,10 +100,7 @@ impl Ops {
     ) -> ReqId {
         let takes_reference = matches!(
             op,
-            FsOp::Open { .. }
-                | FsOp::LookupPin { .. }
-                | FsOp::LookupCurrent { .. }
-                | FsOp::Lock { .. }
+            FsOp::Open { .. } | FsOp::LookupCurrent { .. } | FsOp::Lock { .. }
         );
         debug_assert!(state.local_refusal(&self.mount, op).is_none());
         let has_effect = op.is_mutation() || takes_reference;

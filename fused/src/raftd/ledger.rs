@@ -26,7 +26,6 @@ use std::time::Duration;
 pub struct Unanswered {
     cred: Cred,
     pub op: FsOp,
-    seen: Option<u64>,
     payload: Payload,
     /// For an operation that `is_held`: when it was first sent, on the boot clock.
     pub sent: Option<Duration>,
@@ -44,15 +43,8 @@ pub struct Ledger {
 impl Ledger {
     /// Records `msg`, and returns whether it may be sent now.
     pub(super) fn admit(&mut self, msg: &FusedToRaftd, payload: &Payload) -> bool {
-        let (id, cred, op, seen) = match *msg {
-            FusedToRaftd::Req { id, cred, ref op } => (id, cred, op, None),
-            FusedToRaftd::ReqByPath {
-                id,
-                cred,
-                ref op,
-                seen,
-            } => (id, cred, op, Some(seen)),
-            _ => return true,
+        let FusedToRaftd::Req { id, cred, ref op } = *msg else {
+            return true;
         };
         match *op {
             FsOp::Release { ino } => self.unpin(ino),
@@ -61,7 +53,6 @@ impl Ledger {
                 let request = Unanswered {
                     cred,
                     op: op.clone(),
-                    seen,
                     payload: payload.clone(),
                     sent: (self.is_resumed && op.is_held()).then(boottime),
                 };
@@ -125,7 +116,6 @@ impl Ledger {
                 id,
                 cred: request.cred,
                 op: request.op.clone(),
-                seen: request.seen,
                 sent: *request.sent.get_or_insert_with(boottime),
             };
             (retry, request.payload.clone())

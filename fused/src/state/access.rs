@@ -12,9 +12,42 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The permission check of open(2), for the one case in which Linux leaves it out (names/existing.rs).
+//! The permission check of open(2), where Linux leaves it out or may have used an old mode.
 
 use common::fs::Attr;
+
+/// The permission bits.
+pub const READ: u32 = 4;
+pub const WRITE: u32 = 2;
+pub const EXECUTE: u32 = 1;
+
+/// Linux sets this bit in the flags of the OPEN for execve(2).
+pub const FMODE_EXEC: i32 = 0x20;
+
+/// What a permission check uses of the attributes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Access {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl Access {
+    pub fn of(attr: &Attr) -> Access {
+        let (mode, uid, gid) = (attr.mode, attr.uid, attr.gid);
+        Access { mode, uid, gid }
+    }
+}
+
+/// The permission bits that an open with `flags` needs.
+pub fn wanted_by(flags: i32) -> u32 {
+    match flags & libc::O_ACCMODE {
+        _ if flags & FMODE_EXEC != 0 => EXECUTE,
+        libc::O_RDONLY if flags & libc::O_TRUNC == 0 => READ,
+        libc::O_WRONLY => WRITE,
+        _ => READ | WRITE,
+    }
+}
 
 /// The tags of acl(5) entries, and the sizes in the extended attribute that holds them.
 const USER: u16 = 0x02;
@@ -37,7 +70,7 @@ fn entries(acl: &[u8]) -> impl Iterator<Item = (u16, u32, u32)> + '_ {
 /// `acl`, which may be empty.  If `is_member` does not know about a group, the user must have them
 /// either way.
 pub fn is_permitted(
-    attr: &Attr,
+    attr: Access,
     acl: &[u8],
     uid: u32,
     is_member: impl Fn(u32) -> Option<bool>,
@@ -101,15 +134,14 @@ mod tests {
             (0o660, true, 2, Some(30), true),
             (0o660, true, 2, Some(20), false),
         ] {
-            let attr = Attr {
+            let attr = Access {
                 mode,
                 uid: 1,
                 gid: 10,
-                ..Attr::default()
             };
             let acl = if has_acl { &acl[..] } else { &[] };
             let is_member = |of| group.map(|group| group == of);
-            let got = is_permitted(&attr, acl, uid, is_member, 2);
+            let got = is_permitted(attr, acl, uid, is_member, 2);
             assert_eq!(got, may, "{mode:o} {has_acl} {uid} {group:?}");
         }
     }

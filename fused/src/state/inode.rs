@@ -17,11 +17,13 @@
 
 mod saved;
 
+use super::access::Access;
 use super::backing::Backing;
 use super::kernel_cache::KernelCache;
 use super::pending::Pending;
 use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
 use super::saved::Saved;
+use super::ttl::Ttl;
 use common::fs::{
     atime_due, Attr, Fh, InodeNo, ReqId, Time, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
 };
@@ -88,13 +90,14 @@ pub struct Inode<W> {
     index: u64,
     /// The data version of the kernel's cached pages.
     pub version: Option<u64>,
-    /// The mode last sent to the kernel; 0 unless it is a regular file.
-    mode: u32,
+    /// The permissions last sent to the kernel, and how long a lease keeps them current.
+    access: Option<Access>,
+    pub ttl: Ttl,
     /// The size, owner and group last sent to the kernel.
     pub size: u64,
     owner: Option<u32>,
     pub group: Option<u32>,
-    /// The generation that the kernel has for a directory; 0 for other files.
+    /// The generation that the kernel has.  Only that of a directory is saved.
     pub generation: u32,
     /// The owner was changed remotely.  The kernel may discard newer attributes, so the owner that
     /// it checks against is unknown until it forgets the inode.
@@ -131,7 +134,8 @@ impl<W> Default for Inode<W> {
             is_size_unknown: false,
             index: 0,
             version: None,
-            mode: 0,
+            access: None,
+            ttl: Ttl::ZERO,
             size: 0,
             owner: None,
             group: None,
@@ -163,13 +167,19 @@ impl<W> Inode<W> {
 
     /// Records attributes as of log `index` that are sent to the kernel.  False if they are old.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
-        self.mode = if attr.is_file() { attr.mode } else { 0 };
+        let old = self.access.replace(Access::of(attr));
+        if let Some(old) = old.filter(|_| old != self.access && self.kernel_cache.is_uncacheable())
+        {
+            self.kernel_cache.add_old_access(old);
+        }
         self.update_atime_due(attr);
         (self.size, self.is_size_unknown) = (attr.size, false);
         self.kind = attr.mode & S_IFMT;
-        if attr.is_dir() && attr.generation != 0 && self.generation != attr.generation {
+        if attr.generation != 0 && self.generation != attr.generation {
             self.generation = attr.generation;
-            self.save();
+            if attr.is_dir() {
+                self.save();
+            }
         }
         self.record_owner(attr);
         let newest = self.is_newest(index);
@@ -181,8 +191,28 @@ impl<W> Inode<W> {
         self.kind == S_IFDIR
     }
 
-    pub fn is_symlink(&self) -> bool {
-        self.kind == S_IFLNK
+    /// The mode last sent to the kernel; 0 unless it is a regular file.
+    fn file_mode(&self) -> u32 {
+        self.access
+            .filter(|_| self.kind == S_IFREG)
+            .map_or(0, |access| access.mode)
+    }
+
+    /// Attributes that leave the kernel's inode in place, but grant nothing.
+    pub fn placeholder_attr(&self) -> Option<Attr> {
+        let (uid, gid) = self
+            .sent_owner()
+            .filter(|_| self.is_dir() || !self.is_size_unknown)?;
+        Some(Attr {
+            ino: self.ino,
+            mode: self.kind,
+            nlink: 1,
+            uid,
+            gid,
+            size: self.size,
+            generation: self.generation,
+            ..Attr::default()
+        })
     }
 
     /// Whether the kernel cannot have it open without an OPEN or OPENDIR.
@@ -205,7 +235,7 @@ impl<W> Inode<W> {
 
     /// Whether this is a set-group-ID file without group execute permission.
     pub fn is_sgid_without_exec(&self) -> bool {
-        self.mode & (S_ISGID | S_IXGRP) == S_ISGID
+        self.file_mode() & (S_ISGID | S_IXGRP) == S_ISGID
     }
 
     /// Records the owner and group sent to the kernel, perhaps for a SETATTR not applied yet.
@@ -231,7 +261,7 @@ impl<W> Inode<W> {
     pub fn record_unsent(&mut self, attr: &Attr, index: u64) -> bool {
         self.update_atime_due(attr);
         self.index = self.index.max(index);
-        self.mode & !attr.mode & (S_ISUID | S_ISGID) != 0
+        self.file_mode() & !attr.mode & (S_ISUID | S_ISGID) != 0
     }
 
     /// Records the response to a WRITE or FALLOCATE up to offset `end`, like `record_unsent`.
@@ -578,9 +608,7 @@ impl<W> Inodes<W> {
                 inode.active = None;
             }
         }
-        // Keep the root's cached attributes, which every path lookup needs.
-        let keep = ino == InodeNo::ROOT && inode.last_attr.is_some();
-        if inode.nlookup == 0 && inode.active.is_none() && !keep {
+        if inode.nlookup == 0 && inode.active.is_none() && ino != InodeNo::ROOT {
             self.table.remove(&ino);
         }
     }

@@ -121,8 +121,8 @@ impl InodeQueue {
 struct EntryQueue {
     /// Names to invalidate, each with the inodes that it used to refer to.
     queue: Coalescing<(InodeNo, Vec<u8>), Vec<InodeNo>>,
-    /// If set, all names must expire.  The value counts the merged `push_all` calls.
-    expire_all: Option<usize>,
+    /// All names must expire.
+    expire_all: bool,
     /// The number of inodes to examine for pruning.
     prune: usize,
     /// The notifier is sending an invalidation now.
@@ -133,8 +133,8 @@ struct EntryQueue {
 /// A task for the notifier of names.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EntryWork {
-    /// Make all names expire.  This completes the given number of `push_all` calls.
-    ExpireAll(usize),
+    /// Make all names expire.
+    ExpireAll,
     /// Make the kernel fetch the owner of this inode.
     Owner(InodeNo),
     /// Examine this many inodes, and ask the kernel to evict the unused ones.
@@ -190,7 +190,7 @@ impl Invalidations {
     /// Queues invalidations of all dentries, of `inodes`, and of the cached listings of the
     /// directories `listed`.  A listing is dropped along with any name, here the dummy `NO_NAME`.
     pub fn push_all(&self, inodes: &[InodeNo], listed: &[InodeNo]) {
-        *lock(&self.entries).expire_all.get_or_insert(0) += 1;
+        lock(&self.entries).expire_all = true;
         listed
             .iter()
             .for_each(|dir| self.push_entry(*dir, NO_NAME, None));
@@ -216,7 +216,7 @@ impl Invalidations {
     /// invalidations, have reached the kernel.  Returns false if there are none.
     pub fn defer_for_all(&self, id: ReqId) -> bool {
         let mut entries = lock(&self.entries);
-        if entries.active || entries.expire_all.is_some() || entries.queue.len() > 0 {
+        if entries.active || entries.expire_all || entries.queue.len() > 0 {
             let last = entries.queue.last();
             entries.waiters.push_back((last, id));
             return true;
@@ -242,7 +242,7 @@ impl Invalidations {
     pub fn entry_done(&self) -> Vec<ReqId> {
         let mut entries = lock(&self.entries);
         entries.active = false;
-        if entries.expire_all.is_some() {
+        if entries.expire_all {
             return Vec::new();
         }
         let taken = entries.queue.taken;
@@ -290,9 +290,9 @@ impl Invalidations {
     pub fn next_entry(&self) -> EntryWork {
         let mut entries = lock(&self.entries);
         loop {
-            if let Some(times) = entries.expire_all.take() {
+            if std::mem::take(&mut entries.expire_all) {
                 entries.active = true;
-                return EntryWork::ExpireAll(times);
+                return EntryWork::ExpireAll;
             }
             if let Some(((parent, name), lost)) = entries.queue.pop() {
                 entries.active = true;
@@ -369,7 +369,7 @@ mod tests {
             name: name.to_vec(),
             lost,
         };
-        assert_eq!(queue.next_entry(), EntryWork::ExpireAll(2));
+        assert_eq!(queue.next_entry(), EntryWork::ExpireAll);
         assert_eq!(queue.next_entry(), entry(b"x", vec![B, A]));
         assert_eq!(queue.next_entry(), entry(NO_NAME, vec![]));
         assert_eq!(queue.next_entry(), EntryWork::Owner(B));

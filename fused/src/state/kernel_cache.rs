@@ -31,12 +31,15 @@
 //! The kernel accepted that reply if the request was sent after the last invalidation.  That is
 //! certain if the thread's previous request was answered after the invalidation.
 
+use super::access::Access;
 use super::attr_readers::AttrReaders;
 use common::fs::{Attr, InodeNo};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 const PAGE: u64 = 4096;
+/// The most entries in `KernelCache::old_access`.
+const OLD_ACCESS_MAX: usize = 8;
 /// The time within which the kernel is assumed to have processed the reply to a mutation.
 pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The longest time for which size checks postpone a page invalidation.
@@ -55,6 +58,8 @@ pub struct KernelCache {
     /// The kernel may have cached pages up to this offset.
     pages_end: u64,
     uncacheable: bool,
+    /// Permissions that the kernel may still check against, although they may be revoked.
+    old_access: Vec<Access>,
     /// Incremented by every event that may make a reply in flight stale, or get it discarded.
     generation: u64,
     /// When the last invalidation completed.  None while one is in progress.
@@ -283,7 +288,27 @@ impl KernelCache {
 
     /// Makes the inode cacheable if the attributes accepted, from `generation`, are still current.
     pub fn confirm(&mut self, generation: u64) {
-        self.uncacheable &= self.generation != generation;
+        if self.generation == generation {
+            self.uncacheable = false;
+            self.clear_old_access();
+        }
+    }
+
+    /// Records that the kernel may use `access` until it has certainly accepted newer attributes.
+    pub fn add_old_access(&mut self, access: Access) {
+        self.uncacheable = true;
+        self.generation += 1;
+        if self.old_access.len() < OLD_ACCESS_MAX && !self.old_access.contains(&access) {
+            self.old_access.push(access);
+        }
+    }
+
+    pub fn old_access(&self) -> &[Access] {
+        &self.old_access
+    }
+
+    pub fn clear_old_access(&mut self) {
+        self.old_access = Vec::new();
     }
 
     /// Whether Linux will accept the attributes for a request sent after logical time `since`.  It

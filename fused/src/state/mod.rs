@@ -28,6 +28,7 @@ pub mod pending;
 pub mod read_lease;
 pub mod readahead;
 pub mod saved;
+pub mod ttl;
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub enum CacheMode {
     Fused,
 }
 
-/// How long the kernel may cache what is not invalidated.
+/// The TTL on mounts that need no lease: `dirty` ones, and those of snapshots.
 pub const TTL: Duration = Duration::from_secs(3600);
 /// The TTL where invalidation is unreliable, as for names if fused cannot make them expire.
 pub const SHORT_TTL: Duration = Duration::from_secs(1);

@@ -154,7 +154,7 @@ pub enum Fact<'a> {
         pid: u32,
         size: Option<u64>,
     },
-    /// OpenBSD: a system call may be about to open the inode (lookup_pins.rs).
+    /// A system call may be about to open the inode (lookup_pins.rs).
     LookupPin {
         ino: InodeNo,
     },

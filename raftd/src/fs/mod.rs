@@ -49,6 +49,7 @@
 mod acl;
 pub mod apply;
 pub mod batch;
+pub mod cache_scope;
 pub mod capacity;
 mod contents;
 pub mod delegation;

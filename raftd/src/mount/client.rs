@@ -19,7 +19,6 @@
 
 use super::channel::Reader;
 use super::request::Request;
-use super::resume::Received;
 use super::{Client, FsResult};
 use crate::env::task::spawn_thread;
 use crate::fs::{dirent, inode};
@@ -27,6 +26,7 @@ use crate::store::fs_error;
 use bytes::Bytes;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::imsg::{Imsg, ImsgError};
+use common::msg::CacheGrant;
 use common::msg::{ChannelKind, FsRep, FusedToRaftd, RaftdToFused};
 use common::{log_debug, log_warnx};
 use std::io;
@@ -77,7 +77,7 @@ impl Client {
     }
 
     fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
-        let receive = |id, cred: Cred, op, seen, sent: Option<_>| {
+        let receive = |id, cred: Cred, op, sent: Option<_>| {
             self.begin_request(id, cred.uid, &op);
             let request = Request {
                 id,
@@ -87,26 +87,13 @@ impl Client {
                 // Repeated mutations keep their order, and may be waiting for `Accepted`.
                 channel: sent.map_or(channel, |_| ChannelKind::Bulk),
             };
-            self.receive(Received {
-                request,
-                seen,
-                sent,
-            });
+            self.receive(request, sent);
         };
         match imsg.msg {
-            FusedToRaftd::Req { id, cred, op } => receive(id, cred, op, None, None),
-            FusedToRaftd::ReqByPath { id, cred, op, seen } => {
-                receive(id, cred, op, Some(seen), None)
-            }
-            FusedToRaftd::Retry {
-                id,
-                cred,
-                op,
-                seen,
-                sent,
-            } => receive(id, cred, op, seen, Some(sent)),
+            FusedToRaftd::Req { id, cred, op } => receive(id, cred, op, None),
+            FusedToRaftd::Retry { id, cred, op, sent } => receive(id, cred, op, Some(sent)),
             FusedToRaftd::Claims(claims) => self.claim(claims),
-            FusedToRaftd::Resume { seen } => self.end_claims(seen),
+            FusedToRaftd::Resume => self.end_claims(),
             FusedToRaftd::Retried => self.end_retries(),
             // raftd never revokes a descriptor: it restarts for a resync instead.
             FusedToRaftd::RevokeAck { ino } => {
@@ -220,13 +207,16 @@ impl Client {
         index: u64,
         result: FsResult,
         dirs: Vec<Attr>,
+        cache: CacheGrant,
     ) -> RaftdToFused {
         self.end_request(id);
+        self.end_local_change(id);
         RaftdToFused::Rep {
             id,
             index,
             result,
             dirs,
+            cache,
         }
     }
 
@@ -237,7 +227,7 @@ impl Client {
 
     /// Replies without urgency, to a request that the kernel already considers complete.
     pub(super) fn reply_soon(&self, id: ReqId, index: u64, result: FsResult) {
-        let reply = self.reply_msg(id, index, result, Vec::new());
+        let reply = self.reply_msg(id, index, result, Vec::new(), CacheGrant::default());
         self.control.send_soon(&reply);
     }
 
@@ -247,17 +237,27 @@ impl Client {
             Ok(FsRep::Data { .. }) => &self.bulk,
             _ => &self.control,
         };
-        channel.send(&self.reply_msg(id, index, result, Vec::new()), None, bulk);
+        channel.send(
+            &self.reply_msg(id, index, result, Vec::new(), CacheGrant::default()),
+            None,
+            bulk,
+        );
     }
 
     /// Replies to a mutation of the directories `dirs`.  Their new attributes are included to save
     /// the kernel a getattr, except for a `strict` mount or dfsctl, which cache none.
     pub(super) fn reply_change(&self, id: ReqId, index: u64, result: FsResult, dirs: &[InodeNo]) {
+        let cache = match (&result, dirs) {
+            (Ok(FsRep::Entry { .. }), [dir]) => {
+                self.cache_grant(self.to_local_ino(*dir), &result, index)
+            }
+            _ => CacheGrant::default(),
+        };
         let getattr = |dir: &InodeNo| self.getattr_global(*dir).ok();
         let dirs = match result.is_ok() && !self.conf.strict && !self.is_dfsctl() {
             true => dirs.iter().filter_map(getattr).collect(),
             false => Vec::new(),
         };
-        self.push(&self.reply_msg(id, index, result, dirs));
+        self.push(&self.reply_msg(id, index, result, dirs, cache));
     }
 }

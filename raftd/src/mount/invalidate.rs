@@ -16,7 +16,7 @@
 
 use super::{Client, Mounts};
 use crate::env::clock::{tick, timeout_at, Instant};
-use crate::fs::{inode, Change};
+use crate::fs::Change;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::proposer::ClientId;
 use crate::store::state_machine::Applied;
@@ -24,6 +24,7 @@ use bytes::Bytes;
 use common::conf::MountId;
 use common::fs::InodeNo;
 use common::msg::RaftdToFused;
+use common::sys::mount::CACHES_NAMES;
 use common::{log_info, log_warnx};
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -151,7 +152,7 @@ impl Client {
 
     /// Queues the cache invalidation for a change at log index `index`, if its kernel knows
     /// the inode.  With `own`, this mount made the change and learns of it from the reply.  A
-    /// removed directory is held open until the kernel forgets it, as a process may still be in it.
+    /// removed inode is pinned for the calls that Linux has resolved to it, or that work in it.
     pub(super) fn queue_change(&self, change: &Change, index: u64, own: bool) {
         if self.conf.snapshots.is_some() {
             return self.push_snapshot_change(change, index);
@@ -174,9 +175,6 @@ impl Client {
             Change::Entry { parent, name, lost } if !own => {
                 if let Some(parent) = known(*parent) {
                     let lost = lost.and_then(|ino| self.to_local_ino(ino));
-                    if lost.is_some() {
-                        self.moved.fetch_add(1, Ordering::SeqCst);
-                    }
                     let name = name.clone();
                     self.control.queue(&RaftdToFused::InvalEntry {
                         parent,
@@ -191,12 +189,10 @@ impl Client {
                 self.root.store(0, Ordering::SeqCst);
                 self.push(&RaftdToFused::InvalAll { index });
             }
-            Change::Orphan { ino } => {
-                let attr = inode::getattr(&self.mounts.store.meta().read(), *ino);
-                let is_dir = attr.is_ok_and(|attr| attr.is_dir());
-                if let Some(local) = known(*ino).filter(|_| is_dir) {
+            Change::Orphan { ino } if CACHES_NAMES => {
+                if let Some(local) = known(*ino) {
                     self.opened(*ino);
-                    self.push(&RaftdToFused::Orphan { ino: local });
+                    self.control.queue(&RaftdToFused::Orphan { ino: local });
                 }
             }
             _ => {}

@@ -29,6 +29,7 @@
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `request` | routes each request, once this node may serve it |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
+//! | `cache_lease` | names and permissions that a kernel may cache, and for how long |
 //! | `file_handle` | inodes that an NFS server names by number |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
@@ -43,6 +44,7 @@
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
 
 mod atime;
+mod cache_lease;
 mod channel;
 mod client;
 mod closed_locks;
@@ -78,6 +80,7 @@ use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::fs::{dirent, OpError};
 use crate::meta::View;
+use crate::raft::cache_lease::LocalChange;
 use crate::raft::proposer::{ClientId, Proposer};
 use crate::raft::read_index::ReadIndex;
 use crate::session::commands::CommandLocks;
@@ -91,6 +94,7 @@ use channel::Channel;
 use closed_locks::UnlockQueries;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
+use common::fs::ReqId;
 use common::fs::{FsError, InodeNo};
 use common::msg::{ChannelKind, FsRep, MountKey, RaftdToFused};
 use file_handle::SubtreeFiles;
@@ -197,8 +201,8 @@ pub struct Client {
     open: Mutex<HashMap<InodeNo, OpenCount>>,
     known: Mutex<KnownInodes>,
     subtree_files: SubtreeFiles,
-    /// The number of pushed invalidations by which a name lost its inode.
-    moved: AtomicU64,
+    /// The unanswered mutations that make a cached name or permission wrong.
+    local_changes: Mutex<HashMap<ReqId, LocalChange>>,
     /// The last `AwaitInvalidations` that the client has acknowledged.
     invalidated: watch::Sender<u64>,
     /// This dfsctl has proposed to pin a snapshot.
@@ -364,7 +368,7 @@ impl Mounts {
             open: Mutex::new(HashMap::new()),
             known: Mutex::new(known),
             subtree_files: SubtreeFiles::default(),
-            moved: AtomicU64::new(0),
+            local_changes: Mutex::default(),
             invalidated: watch::Sender::new(0),
             has_pins: AtomicBool::new(false),
             snapshot_slots: Mutex::default(),

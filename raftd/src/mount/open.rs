@@ -26,6 +26,7 @@ use crate::store::fs_error;
 use bytes::Bytes;
 use common::checksum::BAD;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
+use common::msg::CacheGrant;
 use common::msg::{FsOp, FsRep, LookedUp, CHECKSUMS_AT_OPEN};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
@@ -69,24 +70,6 @@ impl Client {
         self.take_loss(id, ino)
     }
 
-    pub(super) async fn serve_lookup_pin(
-        self: Arc<Self>,
-        id: ReqId,
-        parent: InodeNo,
-        name: Vec<u8>,
-        deadline: Instant,
-    ) {
-        let passed = self.pass_barrier(id, &InodeSet::all(), deadline).await;
-        // Read the index first: the state may be newer than it, never older.
-        let index = self.applied();
-        if let Err(e) = passed {
-            return self.reply(id, index, Err(e));
-        }
-        let found = self.lookup_pin(id, parent, &name, deadline).await;
-        let found = self.delay_stale(found, deadline).await;
-        self.reply(id, index, found);
-    }
-
     pub(super) async fn serve_lookup_current(
         self: Arc<Self>,
         id: ReqId,
@@ -94,24 +77,19 @@ impl Client {
         name: Vec<u8>,
         deadline: Instant,
     ) {
-        let mut quorum = self.mounts.quorum.clone();
-        let passed = tokio::select! {
-            biased;
-            passed = self.pass_name_barrier(id, parent, &name, deadline) => passed,
-            // The kernel has the directory locked, and fused can answer without a quorum.
-            _ = quorum.wait_for(|&has| !has) => Err(FsError::NoQuorum),
-        };
+        let barrier = self.pass_name_barrier(id, parent, &name, deadline);
+        let passed = self.unless_quorum_lost(barrier).await;
         let index = self.applied();
         if let Err(e) = passed {
             return self.reply(id, index, Err(e));
         }
         self.share_read_lease();
         let found = self.lookup_pin(id, parent, &name, deadline).await;
-        self.reply(id, index, found);
+        self.reply_cacheable(id, index, found, None);
     }
 
     /// Read barrier for a directory and the inode that `name` has in it.
-    async fn pass_name_barrier(
+    pub(super) async fn pass_name_barrier(
         &self,
         id: ReqId,
         parent: InodeNo,
@@ -170,7 +148,7 @@ impl Client {
 
     /// Opens an inode, after a read barrier and its pending writes (close-to-open consistency).  An
     /// unlinked inode gives ESTALE, so that the kernel looks the name up again, unless this mount
-    /// has it open or the preceding lookup has pinned it.
+    /// has it open or pinned.
     pub(super) async fn open(
         self: Arc<Self>,
         id: ReqId,
@@ -197,14 +175,19 @@ impl Client {
         if !write {
             self.share_read_lease();
         }
-        let _order = self.order_lock();
         // Count the handle before reading the inode, so that it cannot be released in between.
         let was_open = self.opened(ino);
+        let was_linked = inode::getattr(&self.mounts.view(), ino).is_ok_and(|attr| attr.nlink > 0);
+        if !was_linked && !was_open {
+            // The removal pins the inode for this mount along with its invalidations.
+            self.wait_invalidated(until).await;
+        }
+        let _order = self.order_lock();
         let index = self.read_point().index(|| InodeSet::of([ino]));
         let found = inode::getattr(&self.mounts.view(), ino).map_err(fs_error);
         let is_pinned = || was_open || (looked_up != LookedUp::Unpinned && self.pins_orphan(ino));
         let error = match found {
-            Ok(attr) if attr.nlink > 0 || is_pinned() => return self.reply_opened(id, index, attr),
+            Ok(attr) if was_linked || is_pinned() => return self.reply_opened(id, index, attr),
             Ok(_) => FsError::Stale,
             Err(e) => e,
         };
@@ -225,7 +208,13 @@ impl Client {
             // Writes are still unapplied.  Checksums that never match make fused read via raftd.
             Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
         };
-        let reply = self.reply_msg(id, index, Ok(FsRep::Opened { attr, sums }), Vec::new());
+        let reply = self.reply_msg(
+            id,
+            index,
+            Ok(FsRep::Opened { attr, sums }),
+            Vec::new(),
+            CacheGrant::default(),
+        );
         self.control.send(&reply, fd, Bytes::new());
     }
 

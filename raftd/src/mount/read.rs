@@ -119,7 +119,7 @@ impl Client {
 
     /// The inode whose unapplied mutations the read `op` must wait for, if any.  Under a write
     /// delegation their predicted metadata is already visible, so only reads of file data wait.
-    fn pending_inode(&self, op: &FsOp) -> Option<InodeNo> {
+    pub(super) fn pending_inode(&self, op: &FsOp) -> Option<InodeNo> {
         if !self.mounts.has_any_pending() {
             return None;
         }
@@ -200,14 +200,18 @@ impl Client {
             return run_or_spawn(async move {
                 let until = deadline.min(Instant::now() + INVALIDATION_TIMEOUT);
                 client.wait_invalidated(until).await;
-                client.reply(id, index, answer);
+                client.reply_cacheable(id, index, answer, None);
             });
         }
-        self.reply_with(id, index, answer, bulk);
+        match op {
+            FsOp::Getattr { .. } => self.reply_cacheable(id, index, answer, None),
+            FsOp::Readdir { ino, .. } => self.reply_cacheable(id, index, answer, Some(ino)),
+            _ => self.reply_with(id, index, answer, bulk),
+        }
     }
 
     /// The inodes that a request and its reply depend on.
-    fn inodes_in_reply(&self, op: &FsOp, answer: &FsResult) -> InodeSet {
+    pub(super) fn inodes_in_reply(&self, op: &FsOp, answer: &FsResult) -> InodeSet {
         let mut scope = match answer {
             Ok(FsRep::Entry { attr, .. }) => self.to_inode_set([attr.ino]),
             Ok(FsRep::Dirents { entries, .. }) => {
@@ -337,18 +341,8 @@ impl Client {
             if matches!(found, Err(FsError::NotFound)) {
                 client.share_read_lease();
             }
-            let answer = client.delay_stale(found, deadline).await;
-            client.reply(id, index, answer);
+            client.reply(id, index, found);
         });
-    }
-
-    /// Delays an ESTALE result until the invalidations are pushed, so that the client first learns
-    /// which name is stale.
-    pub(super) async fn delay_stale(&self, found: FsResult, deadline: Instant) -> FsResult {
-        if matches!(found, Err(FsError::Stale)) && !self.wait_invalidated(deadline).await {
-            return Err(FsError::TimedOut);
-        }
-        found
     }
 
     /// The newest log index whose effects a read may see, perhaps before its invalidations.
@@ -362,16 +356,15 @@ impl Client {
         }
     }
 
-    /// Waits until the invalidations up to `visible_index` are sent to fused; false on timeout.
-    async fn wait_invalidated(&self, deadline: Instant) -> bool {
+    /// Waits until the invalidations up to `visible_index` are sent to fused, or `deadline`.
+    pub(super) async fn wait_invalidated(&self, deadline: Instant) {
         let seen = self.visible_index();
         let mut applied = self.mounts.applied.clone();
         let pushed = applied.wait_for(|applied| *applied >= seen);
-        let in_time = timeout_at(deadline, pushed).await;
-        in_time.is_ok()
+        let _ = timeout_at(deadline, pushed).await;
     }
 
-    fn lookup(&self, parent: InodeNo, name: &[u8]) -> FsResult {
+    pub(super) fn lookup(&self, parent: InodeNo, name: &[u8]) -> FsResult {
         let name = match (parent, name) {
             // Nothing above the mount's root is visible.
             (InodeNo::ROOT, b"..") => b".",

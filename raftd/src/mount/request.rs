@@ -28,7 +28,6 @@ use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{ChannelKind, FsOp};
 use futures_util::FutureExt;
 use std::future::Future;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -125,24 +124,6 @@ impl Client {
         }
     }
 
-    /// Admits a mutation whose path the kernel resolved from cached names.  After a read barrier,
-    /// it fails with `Moved` if that path may be stale: raftd has sent fused more invalidations of
-    /// removed names than the `seen` that fused had received.
-    pub(super) fn admit_by_path(self: &Arc<Self>, request: Request, seen: u64) {
-        let deadline = Instant::now() + self.conf.timeout;
-        let client = self.clone();
-        run_or_spawn(async move {
-            let scope = client.inodes_of(&request.op);
-            match client.pass_barrier(request.id, &scope, deadline).await {
-                Ok(()) if client.moved.load(Ordering::SeqCst) > seen => {
-                    client.reply(request.id, 0, Err(FsError::Moved));
-                }
-                Ok(()) => client.admit(request),
-                Err(e) => client.reply(request.id, 0, Err(e)),
-            }
-        });
-    }
-
     /// Hands an admitted request to the module that serves it.
     pub(super) fn route(self: &Arc<Self>, request: Request, deadline: Instant) {
         let id = request.id;
@@ -162,8 +143,11 @@ impl Client {
                 run_or_spawn(self.clone().serve_handle(id, parent, deadline));
             }
             FsOp::DirPath { ino } => self.serve_dir_path(id, ino),
-            FsOp::LookupPin { parent, name } => {
-                run_or_spawn(self.clone().serve_lookup_pin(id, parent, name, deadline));
+            FsOp::GetattrLeased { ino } => {
+                run_or_spawn(self.clone().serve_getattr_leased(id, ino, deadline));
+            }
+            FsOp::LookupLeased { parent, name } => {
+                run_or_spawn(self.clone().serve_lookup_leased(id, parent, name, deadline));
             }
             FsOp::LookupCurrent { parent, name } => {
                 run_or_spawn(
@@ -199,9 +183,9 @@ impl Client {
         let meta = self.mounts.store.meta();
         uncertain.resolve(meta);
         let (ino, name) = match op {
-            FsOp::Lookup { parent, name }
-            | FsOp::LookupPin { parent, name }
-            | FsOp::LookupCurrent { parent, name } => (parent, Some(name)),
+            FsOp::Lookup { parent, name } | FsOp::LookupCurrent { parent, name } => {
+                (parent, Some(name))
+            }
             FsOp::Getattr { ino }
             | FsOp::Readlink { ino }
             | FsOp::Read { ino, .. }
@@ -262,20 +246,13 @@ impl Client {
         self.mounts.wait_reinstated(deadline).await
     }
 
-    /// The inodes that a request depends on; all of them if that cannot be narrowed down.
+    /// The inodes that a read depends on; all of them if that cannot be narrowed down.
     pub(super) fn inodes_of(&self, op: &FsOp) -> InodeSet {
         match op {
-            FsOp::Lookup { parent, .. }
-            | FsOp::Unlink { parent, .. }
-            | FsOp::Rmdir { parent, .. } => self.to_inode_set([*parent]),
-            FsOp::Rename {
-                parent, new_parent, ..
-            } => self.to_inode_set([*parent, *new_parent]),
+            FsOp::Lookup { parent, .. } => self.to_inode_set([*parent]),
             FsOp::Walk { dir, names } if names.len() == 1 => self.to_inode_set([*dir]),
-            FsOp::Link { ino, parent, .. } => self.to_inode_set([*ino, *parent]),
             FsOp::Getattr { ino }
             | FsOp::BirthTime { ino }
-            | FsOp::Setattr { ino, .. }
             | FsOp::Readlink { ino }
             | FsOp::Read { ino, .. }
             | FsOp::Checksums { ino, .. }
@@ -283,9 +260,7 @@ impl Client {
             | FsOp::Seek { ino, .. }
             | FsOp::LastByte { ino }
             | FsOp::Getxattr { ino, .. }
-            | FsOp::Listxattr { ino }
-            | FsOp::Setxattr { ino, .. }
-            | FsOp::Removexattr { ino, .. } => self.to_inode_set([*ino]),
+            | FsOp::Listxattr { ino } => self.to_inode_set([*ino]),
             _ => InodeSet::all(),
         }
     }

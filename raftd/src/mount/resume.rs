@@ -40,7 +40,6 @@ use common::msg::{Claim, FsOp, RaftdToFused};
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -51,15 +50,6 @@ const TICK: Duration = Duration::from_millis(200);
 const BACKING_MAX: usize = 128;
 /// Most claims of locks and of pins on one connection.
 const CLAIMS_MAX: usize = 1 << 22;
-
-/// A request, with what its message says about it.
-pub(super) struct Received {
-    pub request: Request,
-    /// From ReqByPath.
-    pub seen: Option<u64>,
-    /// For a Retry, when it was first sent.
-    pub sent: Option<Duration>,
-}
 
 pub(super) struct Resumption {
     /// Resume has arrived.
@@ -137,9 +127,8 @@ impl Client {
     }
 
     /// Handles Resume.
-    pub(super) fn end_claims(&self, seen: u64) {
+    pub(super) fn end_claims(&self) {
         if self.takes_claims() {
-            self.moved.fetch_add(seen, Ordering::SeqCst);
             self.resumption.has_all.send_replace(true);
         }
     }
@@ -153,13 +142,8 @@ impl Client {
     }
 
     /// Admits a request.  One that fused has held precedes those that wait for the connection to
-    /// be served, and is only answered if it has been executed.
-    pub(super) fn receive(self: &Arc<Self>, received: Received) {
-        let Received {
-            request,
-            seen,
-            sent,
-        } = received;
+    /// be served, and is only answered if it has been executed.  A Retry was first `sent` then.
+    pub(super) fn receive(self: &Arc<Self>, request: Request, sent: Option<Duration>) {
         if sent.is_some() && matches!(request.op, FsOp::Fsync { .. }) {
             // It has a receipt only if it has reported a loss, so its age does not matter.
             let find = |key| self.mounts.proposer.receipt(key, Duration::MAX);
@@ -179,10 +163,9 @@ impl Client {
                 return self.reply(request.id, index, self.to_reply(outcome, opens));
             }
         }
-        match (seen, held) {
-            (Some(seen), _) => self.admit_by_path(request, seen),
-            (None, Some(_)) => self.route(request, Instant::now() + self.conf.timeout),
-            (None, None) => self.admit(request),
+        match held {
+            Some(_) => self.route(request, Instant::now() + self.conf.timeout),
+            None => self.admit(request),
         }
     }
 
@@ -194,7 +177,6 @@ impl Client {
         let _ = self.to_global_ino(InodeNo::ROOT);
         wait(self.check_locks());
         self.report_earlier_losses();
-        self.moved.fetch_add(1, Ordering::SeqCst);
         self.send_lease();
         let index = *self.resumption.index.get_or_init(|| self.applied());
         self.push(&RaftdToFused::Resumed { index });

@@ -122,11 +122,11 @@ impl Unanswered {
 /// The name of an operation for the operator, and its inode.  None if it gets no reply.
 pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
     Some(match *op {
-        FsOp::Lookup { parent, .. } | FsOp::LookupPin { parent, .. } => ("lookup", parent),
+        FsOp::Lookup { parent, .. } | FsOp::LookupLeased { parent, .. } => ("lookup", parent),
         FsOp::LookupCurrent { parent, .. } => ("lookup", parent),
         FsOp::Walk { dir, .. } | FsOp::DirPath { ino: dir } => ("lookup", dir),
         FsOp::Getattr { ino } | FsOp::LastByte { ino } => ("getattr", ino),
-        FsOp::BirthTime { ino } => ("getattr", ino),
+        FsOp::BirthTime { ino } | FsOp::GetattrLeased { ino } => ("getattr", ino),
         FsOp::Setattr { ino, .. } => ("setattr", ino),
         FsOp::Readlink { ino } => ("readlink", ino),
         FsOp::Create { parent, .. } | FsOp::Tmpfile { parent, .. } => ("create", parent),

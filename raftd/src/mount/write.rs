@@ -20,6 +20,7 @@ use super::pace::PacedBytes;
 use super::request::{wait, Request};
 use super::speculate::MutationRequest;
 use super::{Client, FsResult};
+use crate::env::clock::sleep;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
@@ -59,8 +60,7 @@ pub(super) struct Mutation {
 }
 
 impl Client {
-    /// Serves a mutation.  Unless it can be acknowledged under a write delegation
-    /// (`try_speculate`), it is proposed, after recalling other nodes' conflicting delegations.
+    /// Serves a mutation, once no other mount of this node caches what it makes wrong.
     pub(super) fn mutate(self: &Arc<Self>, request: Request, deadline: Instant) {
         let (id, op, bulk) = (request.id, request.op, request.bulk);
         if self.conf.read_only {
@@ -86,7 +86,7 @@ impl Client {
         let overwrites = self.mounts.overwrites(&op);
         // The copy may fail for lack of space, and takes too long to queue many.
         let waits = waits || (overwrites && self.mounts.needs_copy(&op, bulk.len()));
-        let mut request = MutationRequest {
+        let request = MutationRequest {
             id,
             op,
             bulk,
@@ -97,6 +97,26 @@ impl Client {
             early,
             overwrites,
         };
+        let delay = self.begin_local_change(id, &request.op);
+        if delay.is_zero() {
+            return self.mutate_now(request, waits);
+        }
+        // dfsctl sends more without waiting, and so does a fused that repeats an `early` request.
+        if self.is_dfsctl() || early {
+            wait(sleep(delay));
+            return self.mutate_now(request, waits);
+        }
+        let client = self.clone();
+        spawn(async move {
+            sleep(delay).await;
+            block_in_place(|| client.mutate_now(request, waits));
+        });
+    }
+
+    /// Unless the mutation can be acknowledged under a write delegation (`try_speculate`), proposes
+    /// it, after recalling other nodes' conflicting delegations.
+    fn mutate_now(self: &Arc<Self>, mut request: MutationRequest, waits: bool) {
+        let (id, early) = (request.id, request.early);
         self.mounts.delegations.note_proposal(&request.op);
         if self.try_speculate(&request) {
             return;

@@ -20,6 +20,7 @@ use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
 use crate::raft::inbound::{check_leader, Inbound};
+use crate::raft::read_index::grant_cache_lease;
 use crate::raft::transfer::{self, Target};
 use crate::repair::{source, verify};
 use crate::session::delegation::RecallKind;
@@ -120,6 +121,11 @@ async fn route(
             node.consensus.leases.held.revoke(lease);
             PeerMsg::ReadLeaseRevoked
         }
+        PeerMsg::RequestCacheLease => {
+            let lease = grant_cache_lease(&node.consensus.raft, &node.consensus.leases, peer);
+            peers.activity(peer).note_read();
+            lease.unwrap_or(PeerMsg::Refused)
+        }
         PeerMsg::Members => PeerMsg::MembersRep(membership::current_members(&node.consensus)),
         PeerMsg::ResyncStatus => PeerMsg::ResyncStatusRep(node.show_local_resync()),
         PeerMsg::SnapshotRequest { .. }
@@ -131,6 +137,7 @@ async fn route(
         | PeerMsg::Rejoin(_)
         | PeerMsg::Report { .. }
         | PeerMsg::Verify(_)
+        | PeerMsg::NarrowCacheLease(_)
         | PeerMsg::AwaitUnlocks(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
@@ -156,6 +163,8 @@ async fn route(
         | PeerMsg::ReadIndexRep(_)
         | PeerMsg::ReadLease { .. }
         | PeerMsg::ReadLeaseRevoked
+        | PeerMsg::CacheLease { .. }
+        | PeerMsg::CacheLeaseNarrowed
         | PeerMsg::RollbackCheckRep { .. }
         | PeerMsg::Refused
         | PeerMsg::ReportRep(_)
@@ -190,6 +199,10 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::RequestTransfer(to) => {
             transfer::transfer_leadership(consensus, Target::Healthy(to)).await;
             Some(PeerMsg::RequestTransferRep)
+        }
+        PeerMsg::NarrowCacheLease(scope) => {
+            consensus.leases.cache_held.narrow(&scope).await;
+            Some(PeerMsg::CacheLeaseNarrowed)
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Certify => introduce::certify(consensus, peer).map(PeerMsg::CertifyRep),

@@ -32,11 +32,12 @@
 //!          tokens, transactions, AwaitUnlocks, groups of operations, certificates,
 //!          read leases that a follower's own operations do not revoke, Commit
 //!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
-//!          the locks of commands pass to a node's next session
+//!          the locks of commands pass to a node's next session; cache leases
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
 
+use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Identity, Op, Origin};
 use crate::fs::payload::Payload;
@@ -194,6 +195,17 @@ pub enum PeerMsg {
     },
     /// Since version 16: an Append without entries, which only raises the commit index.  No reply.
     Commit(Append),
+    /// Answered with CacheLease or Refused (raft/cache_lease/).
+    RequestCacheLease,
+    /// It lasts for `length` from the request, and holds once `index` is applied.
+    CacheLease {
+        index: u64,
+        length: Duration,
+        except: CacheScope,
+    },
+    /// Answered with CacheLeaseNarrowed when no cache of the node uses this scope.
+    NarrowCacheLease(CacheScope),
+    CacheLeaseNarrowed,
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

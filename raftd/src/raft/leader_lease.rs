@@ -18,9 +18,11 @@
 //! no other leader can be elected until LEASE after the send time of the latest request that a
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
-use super::config::LEASE;
+use super::cache_lease::{GrantedCacheLeases, HeldCacheLease};
+use super::config::{Raft, LEASE};
 use super::read_lease::{GrantedLeases, HeldLease};
 use crate::env::clock::{boottime, Instant};
+use crate::fs::cache_scope::CacheScope;
 use crate::peer::Peers;
 use crate::util::Mutex;
 use common::fs::NodeId;
@@ -38,12 +40,14 @@ const LATE_MAX: Duration = Duration::from_secs(5);
 // A reply is late if its age is between the two.
 const _: () = assert!(LEASE.as_millis() < LATE_MAX.as_millis());
 
-/// The state of the leader lease and of the read leases, in both roles.  It is created before
+/// The state of the leader lease, read leases and cache leases, in both roles.  It is created before
 /// openraft starts, because the network and the apply callback write to it.
 pub struct Leases {
     pub peers: Arc<Peers>,
     pub granted: GrantedLeases,
     pub held: HeldLease,
+    pub cache_granted: GrantedCacheLeases,
+    pub cache_held: Arc<HeldCacheLease>,
     /// The highest index that this node has applied, or has reported to a follower as committed.
     /// While this node leads, no caller anywhere has been acknowledged beyond it.
     acked_index: AtomicU64,
@@ -70,6 +74,8 @@ impl Leases {
             peers,
             granted: GrantedLeases::default(),
             held: HeldLease::default(),
+            cache_granted: GrantedCacheLeases::default(),
+            cache_held: Arc::default(),
             acked_index: AtomicU64::new(0),
             transfer_term: AtomicU64::new(0),
             transferring: tokio::sync::Mutex::default(),
@@ -85,6 +91,19 @@ impl Leases {
                 trusted_from: Instant::now(),
             }),
         })
+    }
+
+    /// See `GrantedCacheLeases::narrow`.
+    pub async fn narrow_caches(
+        &self,
+        raft: &Raft,
+        from: Option<NodeId>,
+        scope: &CacheScope,
+    ) -> bool {
+        let (peers, held) = (&self.peers, &self.cache_held);
+        self.cache_granted
+            .narrow(raft, peers, held, from, scope)
+            .await
     }
 
     /// Raises the leader's read index.  Call it before a caller gets the result of entry `index`,

@@ -24,12 +24,14 @@
 //! read_index          a read: waits until the leader's read index is applied here
 //! leader_lease        lets the leader answer that without a round of heartbeats
 //! read_lease          lets a node and its mounts skip that wait, except for inodes in write_set
+//! cache_lease         lets a node and its kernels cache names and permissions
 //! transfer            leadership transfer
 //! ```
 //!
 //! Higher layers reach all of it through `Consensus`.
 
 mod batching;
+pub mod cache_lease;
 pub mod config;
 mod convert;
 mod heartbeat;

@@ -25,6 +25,7 @@
 //! A follower has one request in flight, which serves all callers that arrived before it was sent.
 //! A read lease (read_lease.rs) avoids most requests.
 
+use super::cache_lease::{self, HeldCacheLease};
 use super::config::{Raft, HEARTBEAT, LEASE};
 use super::leader_lease::Leases;
 use super::proposer::{ClientId, Proposer};
@@ -77,16 +78,59 @@ pub struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Starts the task that sends the ReadIndex requests.
+    /// Starts the tasks that send the ReadIndex requests and renew the cache lease.
     pub fn start(raft: Raft, leases: Arc<Leases>, applied: watch::Receiver<u64>) -> ReadIndex {
         let (waiters, queue) = mpsc::unbounded_channel();
         spawn(request_loop(raft.clone(), leases.clone(), queue));
-        ReadIndex {
+        let barrier = ReadIndex {
             raft,
             leases,
             applied,
             waiters,
+        };
+        spawn(barrier.clone().renew_cache_lease());
+        barrier
+    }
+
+    pub fn cache_lease(&self) -> &Arc<HeldCacheLease> {
+        &self.leases.cache_held
+    }
+
+    /// Task: renews the cache lease while it is in use.
+    async fn renew_cache_lease(self) {
+        loop {
+            self.cache_lease().wanted.notified().await;
+            if self.peers().me.store.cluster_version() >= cache_lease::SINCE {
+                self.request_cache_lease().await;
+            }
+            sleep(RETRY).await;
         }
+    }
+
+    async fn request_cache_lease(&self) -> Option<()> {
+        let (asked, leader) = (self.cache_lease().begin_request()?, self.leader()?);
+        let reply = match leader == self.peers().me.node {
+            true => grant_cache_lease(&self.raft, &self.leases, leader)?,
+            false => {
+                let link = self.peers().control(leader).ok()?;
+                link.call(PeerMsg::RequestCacheLease, LEASE).await.ok()?
+            }
+        };
+        let PeerMsg::CacheLease {
+            index,
+            length,
+            except,
+        } = reply
+        else {
+            return None;
+        };
+        let length = length.min(LEASE + cache_lease::OVERHANG);
+        // The old lease serves until the new one can.
+        self.wait_applied(index, Instant::now() + length)
+            .await
+            .ok()?;
+        self.cache_lease().accept(asked + length, index, &except);
+        Some(())
     }
 
     pub fn leader(&self) -> Option<NodeId> {
@@ -320,6 +364,34 @@ fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(Lease
     let may_grant = is_safe && is_near && !leases.began_transfer(term);
     let meta = leases.peers.me.store.meta();
     may_grant.then(|| leases.granted.grant(meta, node, term, log))?
+}
+
+/// On the leader: grants `node` a cache lease, unless the leader lease has ended.
+pub fn grant_cache_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<PeerMsg> {
+    let (term, is_member) = {
+        let m = raft.metrics();
+        let m = m.borrow_watched();
+        let is_member = m.membership_config.nodes().any(|(id, _)| *id == node);
+        (m.current_term, is_member)
+    };
+    let left = (LEASE - LEASE_SLACK).checked_sub(confirmed_at(raft, leases)?.elapsed())?;
+    let is_void = leases.was_suspended() || leases.began_transfer(term);
+    if is_void || !is_member || leases.peers.me.store.is_resyncing() {
+        return None;
+    }
+    let length = left + cache_lease::OVERHANG;
+    let except = leases
+        .cache_granted
+        .grant(raft, &leases.peers, node, length)?;
+    // Only now, so that it includes every change that is no longer excluded.
+    let index = leases
+        .acked_index()
+        .max(leases.peers.me.store.visible_index());
+    Some(PeerMsg::CacheLease {
+        index,
+        length,
+        except,
+    })
 }
 
 /// On the leader, the index that a linearizable read must wait for; None if it cannot confirm that

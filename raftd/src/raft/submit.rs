@@ -17,6 +17,7 @@
 use super::config::{Raft, HEARTBEAT, LEASE};
 use super::leader_lease::Leases;
 use crate::env::clock::{now, sleep, timeout};
+use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::{Command, Op};
 use crate::peer::wire::Proposal;
 use common::fs::NodeId;
@@ -35,7 +36,7 @@ const RETRY: Duration = Duration::from_millis(20);
 const _: () = assert!(HEARTBEAT.as_millis() + RETRY.as_millis() < LEASE_GRACE.as_millis());
 
 /// On the leader, stamps the proposals of node `from` with the time and logs them in order, after
-/// waiting for the log to drain and revoking conflicting read leases.  False if this node is not
+/// waiting for the log to drain and revoking conflicting leases.  False if this node is not
 /// the leader.  A part may be logged even then; the state machine recognizes a resend by its
 /// sequence number.
 pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Proposal>) -> bool {
@@ -54,10 +55,17 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
     }
     if batch.iter().any(|p| p.op.is_visible()) {
         let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
-        leases
-            .granted
-            .revoke_for(peers, &leases.held, from, &ops)
-            .await;
+        let cached = CacheScope::changed_by_all(&ops);
+        // Both kinds of lease assume that no wait lies between their last check and the log.
+        loop {
+            leases
+                .granted
+                .revoke_for(peers, &leases.held, from, &ops)
+                .await;
+            if !leases.narrow_caches(raft, Some(from), &cached).await {
+                break;
+            }
+        }
         // The leader lease may have expired during the revocation.
         if !may_write(raft) {
             return false;

@@ -23,6 +23,8 @@ use super::config::Raft;
 use super::Consensus;
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::task::spawn;
+use crate::fs::cache_scope::CacheScope;
+use crate::fs::inode_set::InodeSet;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
 use crate::store::types::LogId;
@@ -74,8 +76,10 @@ async fn transfer(consensus: Consensus, to: Target) -> bool {
             None => return false,
         }
     };
-    // The target will not wait for the leader lease or the read leases to end, so end them.
+    // The target will not wait for the leases of this term to end, so end them.
     leases.void_for_transfer(raft.metrics().borrow_watched().current_term);
+    let everything = CacheScope::both(InodeSet::all());
+    while leases.narrow_caches(raft, None, &everything).await {}
     leases.granted.revoke_all(peers, &leases.held).await;
     if raft.trigger().transfer_leader(target).await.is_err() {
         return false;

@@ -35,7 +35,7 @@ use common::lock::LockRange;
 use std::time::Duration;
 
 /// By this time after its submission, a proposal is in the log.
-const APPEND_TIME_MAX: Duration = Duration::from_secs(1);
+pub(super) const APPEND_TIME_MAX: Duration = Duration::from_secs(1);
 /// A set with more ranges than this is replaced by the set of all inodes.
 const RANGES_MAX: usize = 256;
 

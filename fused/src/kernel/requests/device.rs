@@ -86,25 +86,17 @@ impl Device {
     ) {
         match is_resent(req) {
             true => reply(Err(Errno::EIO)),
-            false => match self.ops.check_verified(req.pid(), Errno::EROFS) {
+            false => match self.ops.end_walk(req.pid(), Errno::EROFS) {
                 Ok(()) => run(self.mutation(req, changed, reply)),
                 Err(e) => reply(Err(e)),
             },
         }
     }
 
-    /// The result of an OPEN on OpenBSD whose path is unverified, or for which the predecessor has
-    /// made a handle.  The kernel may already have that handle.
-    pub(super) fn open_without_raftd(&self, req: &Request) -> Option<Result<Fh, Errno>> {
+    /// The handle that the predecessor has made for an OPEN on OpenBSD.  The kernel may have it.
+    pub(super) fn inherited_handle(&self, req: &Request) -> Option<Fh> {
         let id = req.request_id().0;
-        match relay::is_resent(id) {
-            true => self.ops.inherited_handle(id & !RESENT).map(Ok),
-            false => self
-                .ops
-                .check_verified(req.pid(), Errno::EIO)
-                .err()
-                .map(Err),
-        }
+        relay::is_resent(id).then(|| self.ops.inherited_handle(id & !RESENT))?
     }
 
     /// Begins a request on `ino` that opens a handle.  `publish` gets the result before the kernel

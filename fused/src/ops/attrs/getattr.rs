@@ -19,9 +19,11 @@ use crate::ops::names::dir_tree::Vnode;
 use crate::ops::names::open_parents::Getattr;
 use crate::ops::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
 use crate::ops::{AttrOut, Caller, Ops, Reply, Response, State, Ticket};
+use crate::state::access::Access;
+use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
-use common::fs::{Attr, FsError, InodeNo, Time, S_IFDIR, S_IFREG};
+use common::fs::{Attr, Cred, FsError, InodeNo, Time, S_IFDIR, S_IFREG};
 use common::log_warnx;
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
@@ -33,7 +35,34 @@ const FIRST_GETATTR_TIMEOUT: Duration = Duration::from_millis(50);
 /// Attributes that stand in for raftd's, and how long to wait for those.
 type Fallback = Option<(Attr, Duration)>;
 
+/// Gets a response, and whether a lease or a read barrier has verified its permissions.
+type OnAttr = Box<dyn FnOnce(&Ops, Response<'_>, bool) + Send>;
+
 impl State {
+    /// Whether a lease shows that fused has heard of every change to the permissions of `ino`.
+    fn is_access_leased(&mut self, ino: InodeNo) -> bool {
+        let has_ttl = self
+            .inodes
+            .get(ino)
+            .is_some_and(|inode| !inode.ttl.is_zero());
+        // Linux needs the TTL that raftd gives, and raftd renews the lease when it is asked.
+        let lease = self
+            .read_lease
+            .as_ref()
+            .filter(|_| self.cache_mode == CacheMode::Fused);
+        has_ttl || lease.is_some_and(|lease| lease.covers(&[ino]))
+    }
+
+    /// Records that the kernel may check a permission against `attr` (revoked.rs).  OpenBSD checks
+    /// against nothing but the last reply.
+    fn note_access(&mut self, attr: &Attr, is_verified: bool) {
+        match self.inodes.kernel_cache(attr.ino).filter(|_| attr.is_dir()) {
+            Some(cache) if !is_verified => cache.add_old_access(Access::of(attr)),
+            Some(cache) if self.cache_mode == CacheMode::Fused => cache.clear_old_access(),
+            _ => (),
+        }
+    }
+
     /// Records a GETATTR on OpenBSD, and returns a fallback if it may be the first of its vnode.
     ///
     /// That request must never fail: the kernel would leave the vnode locked, and path lookups
@@ -76,12 +105,22 @@ fn removed_dir_attr(ino: InodeNo) -> Attr {
 
 impl Ops {
     /// Handles GETATTR.  `is_resent`: the predecessor has left it unanswered.
-    pub fn getattr(&self, caller: Caller, ino: InodeNo, is_resent: bool, reply: Reply<AttrOut>) {
+    pub fn getattr(
+        &self,
+        caller: Caller,
+        (ino, has_handle): (InodeNo, bool),
+        is_resent: bool,
+        reply: Reply<AttrOut>,
+    ) {
         let (thread, began) = (caller.pid, Instant::now());
         let mut state = lock(&self.state);
         if state.cache_mode == CacheMode::Kernel {
+            let failed = state.take_lookup_error(thread, ino);
             drop(state);
-            return self.fetch_attr(caller, ino, None, |_, out| reply(out));
+            return match failed {
+                Some(e) => reply(Err(e)),
+                None => self.fetch_attr(caller, (ino, !has_handle), None, |_, out| reply(out)),
+            };
         }
         let tree = &mut state.names.open_parents.tree;
         let vnode = tree.note_getattr(ino, thread, began);
@@ -99,14 +138,16 @@ impl Ops {
             drop(state);
             return reply(Ok(AttrOut::uncached(attr)));
         }
-        let is_pinned = state.names.lookup_pins.begin_request(ino);
+        let is_pinned = state.names.begin_pinned_request(ino);
         let is_live_dir = is_dir && !state.shows_snapshots;
         drop(state);
 
-        self.fetch_attr(caller, ino, fallback, move |ops, out| {
+        // A file has just been looked up, but a path can begin in any directory.
+        let checks_access = (is_dir || ino == InodeNo::ROOT) && fallback.is_none();
+        self.fetch_attr(caller, (ino, checks_access), fallback, move |ops, out| {
             let mut state = lock(&ops.state);
             if is_pinned {
-                state.names.lookup_pins.end_request(ino);
+                state.names.end_pinned_request(ino);
             }
             let out = match out {
                 Ok(out) if needs_parent => {
@@ -135,35 +176,43 @@ impl Ops {
 
     /// Gets the attributes of `ino` from fused's caches or from raftd.  If raftd fails or is slow,
     /// uses `fallback`, or the last known attributes of the root, which every path walk needs (not
-    /// on a `strict` mount).
+    /// on a `strict` mount).  With `checks_access`, the kernel may be about to check a permission.
     fn fetch_attr(
         &self,
         Caller { cred, pid }: Caller,
-        ino: InodeNo,
+        (ino, checks_access): (InodeNo, bool),
         fallback: Fallback,
         reply: impl FnOnce(&Ops, Result<AttrOut, Errno>) + Send + 'static,
     ) {
         let is_root = ino == InodeNo::ROOT;
         let mut state = lock(&self.state);
-        if let Some(attr) = state.cached_attr(ino) {
+        let needs_lease = checks_access && state.needs_lease && !state.is_access_leased(ino);
+        if let Some(attr) = state.cached_attr(ino).filter(|_| !needs_lease) {
             drop(state);
             return reply(self, Ok(AttrOut::uncached(attr)));
         }
         let cached = is_root && state.attrs.root_attr.is_some() && !state.strict;
-        let recorded = state.attrs.dir_cache.get(ino).filter(|_| !state.strict);
+        let recorded = state
+            .attrs
+            .dir_cache
+            .get(ino)
+            .filter(|_| !state.strict && !needs_lease);
         drop(state);
         let deadline = match &fallback {
             Some((_, timeout)) => Instant::now() + *timeout,
             None => self.fallback_deadline(cached),
         };
         // Attributes from the directory cache may predate an acknowledged change.
-        let ttl_max = if recorded.is_some() { SHORT_TTL } else { TTL };
-        let then = move |ops: &Ops, response: Response<'_>| {
+        let ttl_max = Ttl::after(if recorded.is_some() { SHORT_TTL } else { TTL });
+        let began = Instant::now();
+        let then = move |ops: &Ops, response: Response<'_>, is_verified: bool| {
             let mut state = lock(&ops.state);
+            state.note_walk_wait(pid, began);
+            state.note_grant(ino, response.as_of());
             let out = response.result.map(attr_of).map(|attr| {
                 let mut out = ops.attr_out_of_getattr(&mut state, pid, attr, response.index);
                 out.ttl = out.ttl.min(ttl_max);
-                state.mask_zero_nlink(out)
+                out
             });
             state.note_attr_reply(pid, ino, response.index);
             let out = match (out, is_root) {
@@ -186,9 +235,12 @@ impl Ops {
                     .map(AttrOut::uncached)
                     .ok_or(e),
             };
+            if let Some(out) = out.as_ref().ok().filter(|_| needs_lease) {
+                state.note_access(&out.attr, is_verified);
+            }
             let strict = state.strict;
             drop(state);
-            let out = out.map_err(|e| ops.errno_noting_retry(pid, ino, e));
+            let out = out.map_err(errno);
             // The kernel may still cache older attributes and serve the next stat(2) from them, so
             // wait for queued invalidations.  Wait only briefly: this reply is correct either way.
             if strict {
@@ -198,14 +250,40 @@ impl Ops {
             ticket.deadline = ticket.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
             ops.after_inode_notified(ino, ticket, |ops, _| reply(ops, out));
         };
-        let Some((attr, index)) = recorded else {
-            return self.request_until(deadline, cred, FsOp::Getattr { ino }, then);
+        match recorded {
+            Some((attr, index)) => {
+                let result = Ok(FsRep::Attr(attr));
+                then(
+                    self,
+                    Response::local(Ticket::until(deadline), index, result),
+                    false,
+                );
+            }
+            None => self.request_attr(deadline, cred, (ino, needs_lease), Box::new(then)),
+        }
+    }
+
+    /// Asks raftd for attributes: from its local state, unless `is_leased` and it has a quorum.
+    fn request_attr(
+        &self,
+        deadline: Instant,
+        cred: Cred,
+        (ino, is_leased): (InodeNo, bool),
+        then: OnAttr,
+    ) {
+        let op = match is_leased {
+            true => FsOp::GetattrLeased { ino },
+            false => FsOp::Getattr { ino },
         };
-        let result = Ok(FsRep::Attr(attr));
-        then(
-            self,
-            Response::local(Ticket::until(deadline), index, result),
-        );
+        self.request_until(deadline, cred, op, move |ops, response| {
+            match response.result {
+                Err(FsError::NoQuorum) if is_leased => {
+                    ops.request_attr(deadline, cred, (ino, false), then)
+                }
+                Ok(_) => then(ops, response, is_leased),
+                Err(_) => then(ops, response, false),
+            }
+        });
     }
 
     /// Prepares `attr`, valid as of log `index`, for the GETATTR of thread `pid`.  If Linux may
@@ -241,7 +319,7 @@ impl Ops {
                 Err(_) => None,
             };
             let reply = move |out: Result<_, _>| reply(out.map(|out| (out, birth)));
-            ops.getattr(caller, ino, false, Box::new(reply));
+            ops.getattr(caller, (ino, false), false, Box::new(reply));
         });
     }
 }

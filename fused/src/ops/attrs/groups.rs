@@ -19,6 +19,7 @@
 //! member.  If the file's group changes meanwhile, raftd treats the caller as a non-member.
 //! The groups are looked up only if the result depends on them.
 
+use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Ops};
 use crate::state::CacheMode;
@@ -76,7 +77,7 @@ impl Ops {
         self.request(caller.cred, FsOp::Getattr { ino }, move |ops, response| {
             let checked = match response.result {
                 Ok(rep) => ops.check_file_group(caller, &attr_of(rep), &set),
-                Err(e) => Err(ops.errno_noting_retry(caller.pid, ino, e)),
+                Err(e) => Err(errno(e)),
             };
             then(ops, checked);
         });

@@ -17,6 +17,7 @@
 pub mod dir_cache;
 pub mod getattr;
 pub mod groups;
+mod revoked;
 pub mod setattr;
 pub mod xattr;
 

@@ -15,13 +15,14 @@
 //! SETATTR, READLINK and STATFS.
 
 use crate::ops::errno::errno;
-use crate::ops::names::revalidate::Resolution;
 use crate::ops::request::{attr_of, unexpected_response};
 use crate::ops::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
+use crate::state::access::WRITE;
 use crate::state::handle::Unapplied;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Attr, Cred, Fh, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX};
+use common::msg::FusedToRaftd;
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -32,7 +33,6 @@ const TOUCH_AGE_MAX: i64 = 10;
 /// A SETATTR in flight.  `reply` is None once the kernel has been answered.
 pub struct PendingSetattr {
     ino: InodeNo,
-    pid: u32,
     fh: Option<Fh>,
     reply: Option<Reply<AttrOut>>,
     unapplied: Option<Unapplied>,
@@ -91,6 +91,9 @@ impl Ops {
         mut set: SetAttr,
         reply: Reply<AttrOut>,
     ) {
+        if let (Err(e), None) = (self.end_walk(caller.pid, Errno::EROFS), fh) {
+            return reply(Err(e));
+        }
         if self.cache_mode() == CacheMode::Kernel || caller.cred.uid == 0 {
             return self.setattr_as(caller, ino, fh, set, reply);
         }
@@ -108,8 +111,7 @@ impl Ops {
         );
     }
 
-    /// Continues `setattr`.  Returns ESTALE if the kernel may have followed a stale dentry.  Only
-    /// ftruncate(2) comes with a handle.
+    /// Continues `setattr`.  On Linux, only ftruncate(2) comes with a handle.
     fn setattr_as(
         &self,
         caller: Caller,
@@ -118,13 +120,12 @@ impl Ops {
         set: SetAttr,
         reply: Reply<AttrOut>,
     ) {
-        if fh.is_some() {
-            return self.send_setattr(caller, (ino, Resolution::Verified), fh, set, reply);
+        let truncates_by_path = fh.is_none() && set.size.is_some();
+        let send = move |ops: &Ops, reply| ops.send_setattr(caller, ino, fh, set, reply);
+        match truncates_by_path {
+            true => self.unless_revoked(caller, (ino, WRITE), reply, send),
+            false => send(self, reply),
         }
-        self.check_path(caller.pid, ino, move |ops, checked| match checked {
-            Ok(resolution) => ops.send_setattr(caller, (ino, resolution), fh, set, reply),
-            Err(e) => reply(Err(ops.errno_noting_retry(caller.pid, ino, e))),
-        });
     }
 
     /// Sends a SETATTR to raftd.  Rejects a truncation after a lost lock instead, and skips one with
@@ -132,7 +133,7 @@ impl Ops {
     fn send_setattr(
         &self,
         caller: Caller,
-        (ino, resolution): (InodeNo, Resolution),
+        ino: InodeNo,
         fh: Option<Fh>,
         mut set: SetAttr,
         reply: Reply<AttrOut>,
@@ -186,7 +187,6 @@ impl Ops {
         }
         let setattr = PendingSetattr {
             ino,
-            pid,
             fh,
             reply: Some(reply),
             unapplied: None,
@@ -198,9 +198,8 @@ impl Ops {
         let inode = state.inodes.get_or_new(ino);
         inode.begin_mutation(id, range, set_size);
         let channel = self.channel_for(&state, ino);
-        let req = state.request_message(resolution, id, cred, op);
         drop(state);
-        channel.send(&req);
+        channel.send(&FusedToRaftd::Req { id, cred, op });
     }
 
     /// Answers, without truncating, a SETATTR that may be Linux's rollback of a WRITE that failed
@@ -231,7 +230,6 @@ impl Ops {
         let attr = match response.result {
             Ok(rep) => attr_of(rep),
             Err(e) => {
-                self.note_failure(&mut state, setattr.pid, &[ino], e);
                 return self.fail_mutation(state, ino, setattr.fh, e, setattr.reply, ready);
             }
         };
@@ -240,23 +238,22 @@ impl Ops {
         state.inodes.drop_if_unused(ino);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
-        lock(&self.state).end_retry(setattr.pid);
         if let Some(reply) = setattr.reply {
             reply(Ok(out));
         }
     }
 
-    pub fn readlink(&self, Caller { cred, pid }: Caller, ino: InodeNo, reply: DataReply) {
+    pub fn readlink(&self, Caller { cred, .. }: Caller, ino: InodeNo, reply: DataReply) {
         if lock(&self.state).take_atime_due(&self.mount, ino) {
             self.send_oneway(FsOp::Accessed { ino });
         }
         self.request(
             cred,
             FsOp::Readlink { ino },
-            move |ops, response| match response.result {
+            move |_, response| match response.result {
                 Ok(FsRep::Target(target)) => reply(Ok(&target)),
                 Ok(_) => unexpected_response(),
-                Err(e) => reply(Err(ops.errno_noting_retry(pid, ino, e))),
+                Err(e) => reply(Err(errno(e))),
             },
         );
     }

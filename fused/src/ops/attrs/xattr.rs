@@ -19,12 +19,12 @@
 //! fused then replies without asking raftd.
 
 use crate::ops::errno::errno;
-use crate::ops::names::revalidate::Resolution;
 use crate::ops::request::unexpected_response;
 use crate::ops::{Caller, Completion, DataReply, Ops, Reply, Response, State};
 use crate::state::attr_readers::ANY_THREAD;
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
+use common::msg::FusedToRaftd;
 use common::msg::{FsOp, FsRep};
 use common::xattr::{namespace, Namespace, XattrMode, ACL_ACCESS, XATTR_SIZE_MAX};
 use nix::errno::Errno;
@@ -98,12 +98,12 @@ impl Ops {
         if self.has_no_xattrs(ino) {
             return reply(Err(errno(FsError::NoAttr)));
         }
-        let (Caller { cred, pid }, name) = (caller, name.to_vec());
+        let (cred, name) = (caller.cred, name.to_vec());
         let op = FsOp::Getxattr { ino, name };
-        self.request(cred, op, move |ops, response| match response.result {
+        self.request(cred, op, move |_, response| match response.result {
             Ok(FsRep::Data { .. }) => reply(fit(response.data, size)),
             Ok(_) => unexpected_response(),
-            Err(e) => reply(Err(ops.errno_noting_retry(pid, ino, e))),
+            Err(e) => reply(Err(errno(e))),
         });
     }
 
@@ -111,11 +111,11 @@ impl Ops {
         if self.has_no_xattrs(ino) {
             return reply(Ok(&[]));
         }
-        let (Caller { cred, pid }, op) = (caller, FsOp::Listxattr { ino });
-        self.request(cred, op, move |ops, response| match response.result {
+        let (cred, op) = (caller.cred, FsOp::Listxattr { ino });
+        self.request(cred, op, move |_, response| match response.result {
             Ok(FsRep::Data { .. }) => reply(fit(&visible_names(response.data, cred), size)),
             Ok(_) => unexpected_response(),
-            Err(e) => reply(Err(ops.errno_noting_retry(pid, ino, e))),
+            Err(e) => reply(Err(errno(e))),
         });
     }
 
@@ -195,8 +195,7 @@ impl Ops {
         self.change_xattr(caller, op, &[], |_, done| reply(done.map(drop)));
     }
 
-    /// Sends `op`, a SETXATTR or REMOVEXATTR, unless `check_path` finds that the kernel may have
-    /// followed a stale dentry.  Passes the new attributes to `then`.
+    /// Sends `op`, a SETXATTR or REMOVEXATTR, and passes the new attributes to `then`.
     fn change_xattr(
         &self,
         caller: Caller,
@@ -211,23 +210,7 @@ impl Ops {
         if let Err(e) = namespace(name) {
             return then(self, Err(errno(e)));
         }
-        let value = value.to_vec();
-        self.check_path(caller.pid, ino, move |ops, checked| match checked {
-            Ok(resolution) => ops.send_xattr(caller, (ino, resolution), op, &value, then),
-            Err(e) => then(ops, Err(ops.errno_noting_retry(caller.pid, ino, e))),
-        });
-    }
-
-    /// Sends a checked change of an attribute of `ino`, and updates the caches.
-    fn send_xattr(
-        &self,
-        Caller { cred, pid }: Caller,
-        (ino, resolution): (InodeNo, Resolution),
-        op: FsOp,
-        value: &[u8],
-        then: impl FnOnce(&Ops, Result<Attr, Errno>) + Send + 'static,
-    ) {
-        let sets_mode = matches!(&op, FsOp::Setxattr { name, .. } | FsOp::Removexattr { name, .. } if name == ACL_ACCESS);
+        let (cred, sets_mode) = (caller.cred, name == ACL_ACCESS);
         let mut state = lock(&self.state);
         if let Some(e) = state.local_refusal(&self.mount, &op) {
             drop(state);
@@ -238,11 +221,10 @@ impl Ops {
             let attr = match response.result {
                 Ok(FsRep::Attr(attr)) => attr,
                 Ok(_) => unexpected_response(),
-                Err(e) => return then(ops, Err(ops.errno_noting_retry(pid, ino, e))),
+                Err(e) => return then(ops, Err(errno(e))),
             };
             let mut state = lock(&ops.state);
             let suid_cleared = state.xattr_changed(&attr, response.index);
-            state.end_retry(pid);
             // Linux learns the new mode from its next GETATTR.  If that had to invalidate the old
             // attributes, Linux would discard the reply and check permissions against the old mode.
             let cache = state.inodes.kernel_cache(ino).filter(|_| sets_mode);
@@ -262,9 +244,9 @@ impl Ops {
             }
         }));
         let id = self.register(&mut state, self.deadline(), &op, then);
-        let req = state.request_message(resolution, id, cred, op);
         drop(state);
-        self.control.send_with(&req, value);
+        self.control
+            .send_with(&FusedToRaftd::Req { id, cred, op }, value);
     }
 }
 

@@ -15,8 +15,10 @@
 //! OPEN and RELEASE.
 
 use super::open_cache::OpenedFile;
+use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Locked, Ops, Reply, Response, State, Ticket};
+use crate::state::access::wanted_by;
 use crate::state::backing::Backing;
 use crate::state::handle::Handle;
 use crate::state::CacheMode;
@@ -45,7 +47,6 @@ pub struct OpenOut {
 /// An OPEN request of thread `pid`.
 struct OpenCall {
     pid: u32,
-    began: Instant,
     ino: InodeNo,
     flags: i32,
     reply: Reply<OpenOut>,
@@ -99,9 +100,13 @@ impl Ops {
         lock(&self.state).data.cannot_map_direct = true;
     }
 
-    /// Handles OPEN.  raftd opens an unlinked file if a lookup has pinned it: on Linux during this
-    /// thread's retry after ESTALE, on OpenBSD always.  An open by file handle looks up no name.
     pub fn open(&self, caller: Caller, ino: InodeNo, flags: i32, reply: Reply<OpenOut>) {
+        let open = move |ops: &Ops, reply| ops.open_permitted(caller, ino, flags, reply);
+        self.unless_revoked(caller, (ino, wanted_by(flags)), reply, open);
+    }
+
+    /// raftd opens a removed file only for a call that has looked it up before.
+    fn open_permitted(&self, caller: Caller, ino: InodeNo, flags: i32, reply: Reply<OpenOut>) {
         let Caller { cred, pid } = caller;
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         if write && self.mount.read_only {
@@ -110,10 +115,13 @@ impl Ops {
         if let Some(opened) = self.take_preopened(pid, ino, flags) {
             return reply(Ok(opened));
         }
-        let (mut state, began) = (lock(&self.state), Instant::now());
+        let has_found = lock(&self.state).may_have_found(pid, ino);
+        if let Err(e) = self.end_walk(pid, Errno::EIO) {
+            return reply(Err(e));
+        }
+        let mut state = lock(&self.state);
         let call = OpenCall {
             pid,
-            began,
             ino,
             flags,
             reply,
@@ -124,12 +132,13 @@ impl Ops {
         {
             return self.finish_open(state, call, file, Ticket::until(self.deadline()));
         }
-        // raftd lets a pinned file be opened after its unlink.  The open cache's pin is not an open
-        // file, so fused must refuse that open itself.
-        let looked_up = match state.names.lookup_pins.begin_request(ino) {
-            true => LookedUp::Current,
-            false if state.names.estale.has_pinned(pid, ino) => LookedUp::Pinned,
-            false => LookedUp::Unpinned,
+        // raftd lets a pinned file be opened after its unlink.  Not every pin is an open file,
+        // so fused must refuse that open itself.
+        let cache_mode = state.cache_mode;
+        let looked_up = match cache_mode {
+            CacheMode::Fused if state.names.begin_pinned_request(ino) => LookedUp::Current,
+            CacheMode::Kernel if has_found => LookedUp::Pinned,
+            _ => LookedUp::Unpinned,
         };
         let needs_name = looked_up == LookedUp::Unpinned && !state.may_be_open(ino);
         drop(state);
@@ -140,7 +149,7 @@ impl Ops {
         };
         self.request(cred, op, move |ops, response| {
             if looked_up == LookedUp::Current {
-                lock(&ops.state).names.lookup_pins.end_request(ino);
+                lock(&ops.state).names.end_pinned_request(ino);
             }
             ops.on_opened(call, needs_name, response);
         });
@@ -183,16 +192,16 @@ impl Ops {
 
     /// Handles raftd's response to OPEN.  With `needs_name`, an unlinked file gives ESTALE.
     fn on_opened(&self, call: OpenCall, needs_name: bool, response: Response<'_>) {
-        let (pid, ino, index) = (call.pid, call.ino, response.index);
+        let (ino, index) = (call.ino, response.index);
         let (attr, sums) = match response.result {
             Ok(FsRep::Opened { attr, sums }) => (attr, sums),
             Ok(rep) => (attr_of(rep), Vec::new()),
             Err(FsError::Busy) => return (call.reply)(Err(Errno::ETXTBSY)),
-            Err(e) => return (call.reply)(Err(self.errno_noting_retry(pid, ino, e))),
+            Err(e) => return (call.reply)(Err(errno(e))),
         };
         if needs_name && attr.nlink == 0 {
             self.release_inode(ino);
-            return (call.reply)(Err(self.errno_noting_retry(pid, ino, FsError::Stale)));
+            return (call.reply)(Err(Errno::ESTALE));
         }
         let mut state = lock(&self.state);
         let is_stale =
@@ -210,13 +219,11 @@ impl Ops {
         self.finish_open(state, call, file, response.ticket);
     }
 
-    /// Completes the OPEN of a pinned file.  Fails with ESTALE if the kernel may have followed a
-    /// stale dentry.  Otherwise creates the handle, and replies once the kernel's cached
-    /// attributes, pages and size can be trusted.
+    /// Completes the OPEN of a pinned file.  Creates the handle, and replies once the kernel's
+    /// cached attributes, pages and size can be trusted.
     fn finish_open(&self, mut state: Locked, call: OpenCall, file: OpenedFile, ticket: Ticket) {
         let OpenCall {
             pid,
-            began,
             ino,
             flags,
             reply,
@@ -229,14 +236,6 @@ impl Ops {
             self.release_inode(ino);
             return reply(Err(Errno::EOPNOTSUPP));
         }
-        if let Some(suspect) = state.suspect(pid, ino, began) {
-            self.after_stale_dentry(state, suspect, ticket, move |ops| {
-                reply(Err(ops.errno_noting_retry(pid, ino, FsError::Moved)));
-            });
-            return self.release_inode(ino);
-        }
-        state.end_retry(pid);
-        let pins = state.names.estale.take_released();
         let keep_cache = state.may_keep_cache(&attr) && state.cache_mode == CacheMode::Kernel;
         let mut opened = state.open_handle(ino, flags);
         // With cluster-wide locks, any close may have to unlock.
@@ -266,8 +265,6 @@ impl Ops {
         let is_shared = active.is_some_and(|active| active.opens > 1);
         let needs_size = is_shared || (state.data.cannot_map_direct && !opened.direct);
         drop(state);
-        // The handle has its own pin, and raftd would count these as open files too.
-        pins.into_iter().for_each(|ino| self.release_inode(ino));
         match needs_size {
             true => self.sync_size(pid, ino, ticket, then),
             false => self.begin_size_check(pid, ino, ticket, then),

@@ -19,7 +19,6 @@
 //! One thread sweeps that cache and the pins of lookups.
 
 use super::open_cache::OpenedFile;
-use crate::ops::names::lookup_pins::Use;
 use crate::ops::{Ops, State};
 use crate::state::read_lease::ReadLease;
 use crate::state::CacheMode;
@@ -58,20 +57,10 @@ impl State {
             || self.names.lookup_pins.count() > 0
     }
 
-    /// Returns the lookup pins that have ended.
-    fn sweep_lookup_pins(&mut self, is_dirty: bool) -> Vec<InodeNo> {
+    /// Whether a read lease is held, or is likely to be renewed.
+    fn expects_read_lease(&self) -> bool {
         let lease = self.read_lease.as_ref();
-        let may_cache = is_dirty || lease.is_some_and(|lease| lease.expired_for() <= RENEWAL_WAIT);
-        self.names
-            .lookup_pins
-            .sweep(|ino| match self.inodes.get(ino) {
-                _ if self.takeover.outage.is_some() => Use::Awaited,
-                Some(inode) if inode.has_pending() => Use::Awaited,
-                Some(inode) if may_cache && inode.cached_attr().is_some_and(|a| a.nlink > 0) => {
-                    Use::Cached
-                }
-                _ => Use::Unused,
-            })
+        lease.is_some_and(|lease| lease.expired_for() <= RENEWAL_WAIT)
     }
 }
 
@@ -93,7 +82,8 @@ impl Ops {
     fn sweep_open_cache(&self) {
         let mut state = lock(&self.state);
         let mut dropped = state.data.open_cache.sweep(Instant::now());
-        dropped.extend(state.sweep_lookup_pins(self.mount.dirty));
+        let may_cache = self.mount.dirty || state.expects_read_lease();
+        dropped.extend(state.sweep_lookup_pins(may_cache));
         let reads = std::mem::take(&mut state.data.leased_reads);
         let unpinned_opens =
             state.data.open_cache.unpinned_opens() - state.names.lookup_pins.count() as i64;
@@ -157,8 +147,7 @@ impl Ops {
     /// Caches raftd's response to an open for reading, unless a change has overtaken it.
     pub(in crate::ops) fn cache_open(&self, state: &mut State, file: &OpenedFile) {
         let (ino, index) = (file.attr.ino, file.index);
-        let lease = state.read_lease.as_ref();
-        if lease.is_none_or(|lease| lease.expired_for() > RENEWAL_WAIT) {
+        if !state.expects_read_lease() {
             return;
         }
         let inode = state.inodes.get(ino);

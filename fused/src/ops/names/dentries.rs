@@ -17,13 +17,15 @@
 use super::dentry_table::{CachedDentry, Name};
 use super::lookup::is_dot;
 use crate::ops::inflight::changed_names;
+use crate::ops::AsOf;
 use crate::ops::{Dentry, Ops, State};
+use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{Attr, InodeNo};
 use common::msg::FsOp;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 impl Ops {
     pub fn can_expire(&self) -> bool {
@@ -31,34 +33,31 @@ impl Ops {
     }
 
     /// Records that the kernel is sent the name `at` for `attr`, as of log `index`, and returns its
-    /// TTL: none if it has changed since, and a short one if fused cannot make it expire.
+    /// TTL: none if it has changed since, and otherwise what the lease allows, if one is needed.
     pub(in crate::ops) fn send_name(
         &self,
         state: &mut State,
         at: Dentry,
         attr: &Attr,
-        index: u64,
-    ) -> Duration {
+        AsOf { index, cache }: AsOf,
+    ) -> Ttl {
         let Dentry { parent, name } = at;
         if state.cache_mode == CacheMode::Fused || is_dot(name) {
-            return Duration::ZERO;
+            return Ttl::ZERO;
         }
         let changed = state.changes.name_changed_since(parent, name, index);
-        let ttl = if changed
-            || !state.may_cache_names(parent)
-            || state.names.estale.forbids_caching(attr.ino)
-        {
-            Duration::ZERO
-        } else if self.can_expire() {
-            TTL
+        let ttl = if changed || !state.may_cache_names(parent) {
+            Ttl::ZERO
+        } else if state.needs_lease {
+            Ttl::until(cache.names)
         } else {
-            SHORT_TTL
+            Ttl::after(if self.can_expire() { TTL } else { SHORT_TTL })
         };
         let was_stale = |old: CachedDentry| old.is_stale && old.ino == attr.ino;
         let dentry = CachedDentry {
             ino: attr.ino,
             index,
-            expires: Instant::now() + ttl,
+            expires: Instant::now() + ttl.left(),
             is_stale: changed
                 && state
                     .names

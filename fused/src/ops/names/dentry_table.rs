@@ -16,7 +16,7 @@
 //!
 //! Dropping a dentry also detaches the file systems mounted at or below it, and makes getcwd(3)
 //! fail there.  This table lets fused drop only the names that are stale, and expire valid names one
-//! by one.  It also gives the paths by which the kernel may have reached an inode.
+//! by one.  It also gives the path at which the kernel has an inode.
 //!
 //! A name stays until it is removed or the kernel forgets its inode, so the table grows with the
 //! kernel's cache, which fused prunes.
@@ -179,13 +179,6 @@ impl Dentries {
         std::iter::successors(first, |(parent, _)| self.names(*parent).next()).take(DEPTH_MAX)
     }
 
-    /// `ino`, and the directories through which the kernel may have reached it.
-    pub fn with_ancestors(&self, ino: InodeNo) -> impl Iterator<Item = InodeNo> + '_ {
-        let from = |dir: InodeNo| std::iter::once(dir).chain(self.upward(dir).map(|name| name.0));
-        let ancestors = self.names(ino).flat_map(move |(parent, _)| from(*parent));
-        std::iter::once(ino).chain(ancestors.take(DEPTH_MAX))
-    }
-
     fn put(&mut self, name: Name, dentry: CachedDentry) {
         self.put_unless(name, dentry, |_| false);
     }
@@ -260,8 +253,7 @@ mod tests {
         table.record(ROOT, b"b", dentry(B, 1), true);
         table.record(A, b"f", dentry(FILE, 1), false);
         table.record(B, b"f", dentry(FILE, 1), false);
-        let ancestors = Vec::from_iter(table.with_ancestors(FILE));
-        assert_eq!(ancestors, [FILE, A, ROOT, B, ROOT]);
+        assert!(table.names(FILE).eq(&[name(A, b"f"), name(B, b"f")]));
         table.record(B, b"c", dentry(A, 5), true);
         table.record(ROOT, b"a", dentry(A, 4), true);
         assert!(table.get(ROOT, b"a").is_none(), "an overtaken reply");

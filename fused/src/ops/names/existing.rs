@@ -14,26 +14,26 @@
 
 //! Opens the file that another node has created between a failed LOOKUP and its CREATE.
 //!
-//! Normally that CREATE gets ESTALE, and the kernel starts again and opens the file as usual.  But
-//! it does so only once.  If it already has, fused must reply with the existing file.  The kernel
-//! takes that file for a new one, so fused checks the permissions and truncates it.
+//! ESTALE would make the kernel start again and open the file as usual, but it does so only once.
+//! So fused replies with the existing file.  The kernel takes that for a new one, so fused checks
+//! the permissions and truncates it.  It leaves a refusal to the kernel, which also knows the
+//! caller's capabilities, by ESTALE.
 
 use super::lookup::EntryOut;
 use crate::ops::data::open::OpenOut;
-use crate::ops::errno::errno;
+use crate::ops::errno::{dir_errno, errno};
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Dentry, Ops, Response};
-use crate::state::access::is_permitted;
+use crate::state::access::{is_permitted, wanted_by, Access, WRITE};
+use crate::state::ttl::Ttl;
 use crate::util::lock;
 use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};
 use common::msg::{FsOp, LookedUp};
 use common::xattr::ACL_ACCESS;
 use nix::errno::Errno;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const S_ISVTX: u32 = 0o1000;
-const READ: u32 = 4;
-const WRITE: u32 = 2;
 
 pub(in crate::ops) type OnCreated =
     Box<dyn FnOnce(&Ops, Result<(EntryOut, OpenOut), Errno>) + Send>;
@@ -50,43 +50,18 @@ pub(in crate::ops) struct Create {
     pub then: OnCreated,
 }
 
-impl Create {
-    fn wanted(&self) -> u32 {
-        match self.flags & libc::O_ACCMODE {
-            libc::O_RDONLY if self.flags & libc::O_TRUNC == 0 => READ,
-            libc::O_WRONLY => WRITE,
-            _ => READ | WRITE,
-        }
-    }
-}
-
 impl Ops {
-    /// Handles a CREATE without O_EXCL that has found the name taken, or the directory removed.
-    /// Thread 0 may be retrying too.
-    pub(in crate::ops) fn lose_create(&self, create: Create) {
-        let (pid, parent) = (create.caller.pid, create.parent);
-        let is_retry = pid == 0 || lock(&self.state).names.estale.trusts(pid, parent);
-        match is_retry {
-            true => self.open_existing(create),
-            false => (create.then)(
-                self,
-                Err(self.errno_noting_retry(pid, parent, FsError::Stale)),
-            ),
-        }
-    }
-
     /// Opens the existing file, or creates one after all if it has been removed again.
-    fn open_existing(&self, create: Create) {
+    pub(super) fn open_existing(&self, create: Create) {
         let (parent, name) = (create.parent, create.name.clone());
         let (deadline, cred) = (create.deadline, create.caller.cred);
-        let op = FsOp::LookupPin { parent, name };
+        let op = FsOp::LookupCurrent { parent, name };
         self.request_until(deadline, cred, op, move |ops, response| {
             let attr = match response.result {
                 Ok(rep) => attr_of(rep),
                 Err(FsError::NotFound) => return ops.send_create_file(create),
                 Err(e) => {
-                    let e = ops.errno_for_dirs(create.caller.pid, &[parent], e);
-                    return (create.then)(ops, Err(e));
+                    return (create.then)(ops, Err(dir_errno(e)));
                 }
             };
             // The reply to CREATE can only be a regular file.
@@ -124,7 +99,7 @@ impl Ops {
                 is_shared && ![dir.uid, create.caller.cred.uid].contains(&attr.uid)
             };
             match response.result.map(attr_of).map_or(true, is_foreign) {
-                true => ops.fail_existing(create, attr.ino, FsError::NoPermission),
+                true => ops.fail_existing(create, attr.ino, FsError::Stale),
                 false => ops.check_permission(create, attr),
             }
         });
@@ -134,17 +109,23 @@ impl Ops {
         let (ino, name) = (attr.ino, ACL_ACCESS.to_vec());
         let op = FsOp::Getxattr { ino, name };
         self.step(create, ino, op, move |ops, create, response| {
-            let (caller, wanted) = (create.caller, create.wanted());
+            let (caller, wanted) = (create.caller, wanted_by(create.flags));
             // On an idmapped mount, the groups in /proc are not translated as the caller's IDs are.
             let is_mapped = ops.allows_idmap() && ops.current_cred(caller.pid) != caller.cred;
             let is_member = |group| match is_mapped {
                 true => (group == caller.cred.gid).then_some(true),
                 false => ops.is_in_group(caller, group),
             };
-            match is_permitted(&attr, response.data, caller.cred.uid, is_member, wanted) {
+            match is_permitted(
+                Access::of(&attr),
+                response.data,
+                caller.cred.uid,
+                is_member,
+                wanted,
+            ) {
                 true if wanted & WRITE != 0 => ops.check_not_running(create, ino),
                 true => ops.truncate_existing(create, ino),
-                false => ops.fail_existing(create, ino, FsError::NoPermission),
+                false => ops.fail_existing(create, ino, FsError::Stale),
             }
         });
     }
@@ -181,6 +162,7 @@ impl Ops {
             },
         };
         self.step(create, ino, op, move |ops, create, response| {
+            let as_of = response.as_of();
             let attr = match response.result {
                 Ok(rep) => attr_of(rep),
                 Err(e) => return ops.fail_existing(create, ino, e),
@@ -189,12 +171,11 @@ impl Ops {
                 lock(&ops.state).note_setattr(&attr, response.index);
             }
             let at = Dentry::new(create.parent, &create.name);
-            let mut entry = ops.entry_out(create.caller.pid, at, attr, response.index);
+            let mut entry = ops.entry_out(create.caller.pid, at, attr, as_of);
             let mut state = lock(&ops.state);
             // Linux accepts these attributes even if the inode was invalidated meanwhile.
-            entry.attr_ttl = Duration::ZERO;
+            entry.attr_ttl = Ttl::ZERO;
             (state.inodes.get_or_new(ino).kernel_cache).local_change(Instant::now());
-            state.end_retry(caller.pid);
             // The pin of the lookup becomes that of the handle.
             let mut opened = state.open_handle(ino, create.flags);
             opened.no_flush = false;
@@ -205,7 +186,6 @@ impl Ops {
 
     fn fail_existing(&self, create: Create, ino: InodeNo, e: FsError) {
         self.release_inode(ino);
-        lock(&self.state).end_retry(create.caller.pid);
         let error = match e {
             FsError::Busy => Errno::ETXTBSY,
             e => errno(e),

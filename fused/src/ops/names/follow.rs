@@ -104,7 +104,6 @@ impl Ops {
             let mut state = lock(&ops.state);
             state.names.lookup_process.retries.remove(&ino);
             if state.inodes.is_known(ino) {
-                state.names.stale_dentries.record(ino, (parent, &name));
                 ops.invalidations.push_entry(parent, &name, Some(ino));
             }
         });

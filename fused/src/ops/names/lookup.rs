@@ -16,13 +16,16 @@
 
 use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
-use crate::ops::{Caller, Dentry, Ops, Reply, Ticket};
+use crate::ops::AsOf;
+use crate::ops::{Caller, Dentry, Ops, Reply};
+use crate::state::access::EXECUTE;
+use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{check_name, Attr, FsError, InodeNo, S_IFDIR};
+use common::fs::{check_name, Attr, FsError, InodeNo};
 use common::msg::FsOp;
 use nix::errno::Errno;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// How often a lookup is repeated when remote changes keep overtaking it.
 const LOOKUP_TRIES: u32 = 8;
@@ -30,8 +33,8 @@ const LOOKUP_TRIES: u32 = 8;
 /// The reply to LOOKUP and to the requests that create a name.
 pub struct EntryOut {
     pub attr: Attr,
-    pub attr_ttl: Duration,
-    pub entry_ttl: Duration,
+    pub attr_ttl: Ttl,
+    pub entry_ttl: Ttl,
 }
 
 pub fn is_dot(name: &[u8]) -> bool {
@@ -39,166 +42,151 @@ pub fn is_dot(name: &[u8]) -> bool {
 }
 
 /// A LOOKUP request that goes to raftd.
-pub(in crate::ops) struct Lookup {
-    pub caller: Caller,
-    pub parent: InodeNo,
-    pub name: Vec<u8>,
-    pub began: Instant,
-    /// The kernel is retrying after ESTALE, so raftd keeps the inode even if it is unlinked.
-    pub pin: bool,
-    /// A name that is found needs no further check (stale_lookup.rs).
-    pub is_confirmed: bool,
+struct Lookup {
+    caller: Caller,
+    parent: InodeNo,
+    name: Vec<u8>,
     tries: u32,
-    pub reply: Reply<EntryOut>,
+    reply: Reply<EntryOut>,
 }
 
 impl Ops {
-    /// Handles LOOKUP.  A read lease may show that the name is missing.  Everything else goes to
-    /// raftd.
     pub fn lookup(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
-        let Dentry { parent, name } = at;
-        let mut state = lock(&self.state);
-        if state.cache_mode == CacheMode::Fused {
-            drop(state);
-            return self.resolve(caller, at, reply);
-        } else if is_dot(name) {
-            drop(state);
+        let is_linux = self.cache_mode() == CacheMode::Kernel;
+        if is_linux && is_dot(at.name) {
             return self.lookup_by_handle(caller, at, reply);
         }
+        let (parent, name, tries) = (at.parent, at.name.to_vec(), LOOKUP_TRIES);
+        self.unless_revoked(
+            caller,
+            (parent, EXECUTE),
+            reply,
+            move |ops, reply| match is_linux {
+                true => ops.begin_lookup(Lookup {
+                    caller,
+                    parent,
+                    name,
+                    tries,
+                    reply,
+                }),
+                false => ops.resolve(caller, Dentry::new(parent, &name), reply),
+            },
+        );
+    }
+
+    /// A read lease may show that the name is missing.  Everything else goes to raftd.
+    fn begin_lookup(&self, lookup: Lookup) {
+        let (caller, name, mut state) = (lookup.caller, &lookup.name, lock(&self.state));
         let alias = state.names.lookup_process.alias.as_ref();
         let alias = alias.filter(|(alias, _)| alias == name && caller.cred.uid == 0);
         let alias = alias.map(|(_, ino)| *ino);
-        let pin = state.note_retry_lookup(caller.pid, parent);
-        let is_missing = !pin && self.is_missing(&mut state, parent, name);
+        let (is_missing, needs_lease) = (
+            self.is_missing(&mut state, lookup.parent, name),
+            state.needs_lease,
+        );
         drop(state);
-        let lookup = Lookup {
-            caller,
-            parent,
-            name: name.to_vec(),
-            began: Instant::now(),
-            pin,
-            is_confirmed: false,
-            tries: LOOKUP_TRIES,
-            reply,
-        };
         match (check_name(name), alias) {
             (Err(e), _) => (lookup.reply)(Err(errno(e))),
-            (_, Some(ino)) => {
-                self.request(
-                    caller.cred,
-                    FsOp::Getattr { ino },
-                    |ops, response| match response.result {
-                        Ok(rep) => ops.reply_found(lookup, attr_of(rep), response.index),
-                        Err(e) => ops.reply_error(lookup, errno(e)),
-                    },
-                )
-            }
-            _ if is_missing => {
-                self.check_missing(lookup, FsError::NotFound, Ticket::until(self.deadline()), 0);
-            }
-            _ => self.request_lookup(lookup),
+            (_, Some(ino)) => self.request(caller.cred, FsOp::Getattr { ino }, |ops, response| {
+                let as_of = response.as_of();
+                match response.result {
+                    Ok(rep) => ops.reply_found(lookup, attr_of(rep), as_of),
+                    Err(e) => ops.reply_error(lookup, errno(e)),
+                }
+            }),
+            _ if is_missing => self.reply_missing(lookup, 0),
+            _ => self.request_lookup(lookup, needs_lease),
         }
     }
 
-    /// Looks the name up in raftd, again if it changes before the response arrives.
-    pub(in crate::ops) fn request_lookup(&self, mut lookup: Lookup) {
+    /// Looks the name up in raftd: in its local state, unless `is_leased`.  Repeats that if the name
+    /// changes before the response arrives, because its inode may be gone by then.
+    fn request_lookup(&self, mut lookup: Lookup, is_leased: bool) {
+        let (Caller { cred, pid }, began) = (lookup.caller, Instant::now());
         let (parent, name) = (lookup.parent, lookup.name.clone());
-        let op = match lookup.pin {
+        let op = match is_leased {
+            true => FsOp::LookupLeased { parent, name },
             false => FsOp::Lookup { parent, name },
-            true => FsOp::LookupPin { parent, name },
         };
-        self.request(lookup.caller.cred, op, move |ops, response| {
-            let (ticket, index) = (response.ticket, response.index);
-            let attr = match response.result {
-                Ok(rep) => attr_of(rep),
-                Err(e @ (FsError::Stale | FsError::NotFound)) => {
-                    let mut state = lock(&ops.state);
-                    if let Some(lease) =
-                        state.read_lease.as_mut().filter(|_| e == FsError::NotFound)
-                    {
-                        lease.note_missing(ticket.id, parent, &lookup.name);
-                    }
-                    drop(state);
-                    return ops.check_missing(lookup, e, ticket, index);
-                }
-                Err(e) => return ops.reply_unanswered(lookup, e),
-            };
-            if lookup.pin {
-                ops.keep_pin(lookup.caller.pid, attr.ino);
-            }
+        self.request(cred, op, move |ops, response| {
+            let (as_of, found) = (response.as_of(), response.result.map(attr_of));
             let mut state = lock(&ops.state);
-            let changed = state
+            state.note_walk_wait(pid, began);
+            let is_verified = is_leased || !state.needs_lease;
+            match (&found, &mut state.read_lease) {
+                (Ok(attr), _) => {
+                    state
+                        .names
+                        .walks
+                        .note_lookup(pid, parent, is_verified)
+                        .found = Some(attr.ino)
+                }
+                (Err(FsError::NotFound), Some(lease)) => {
+                    lease.note_missing(response.ticket.id, parent, &lookup.name)
+                }
+                _ => (),
+            }
+            let has_changed = state
                 .changes
-                .name_changed_since(parent, &lookup.name, index);
-            let must_confirm = state.must_confirm(&lookup);
+                .name_changed_since(parent, &lookup.name, as_of.index);
             drop(state);
-            if changed && lookup.tries > 0 {
-                lookup.tries -= 1;
-                ops.request_lookup(lookup);
-            } else if must_confirm {
-                ops.confirm_found(lookup, attr, ticket, index);
-            } else {
-                ops.reply_found(lookup, attr, index);
+            match found {
+                Ok(_) if has_changed && lookup.tries > 0 => {
+                    lookup.tries -= 1;
+                    ops.request_lookup(lookup, is_leased);
+                }
+                Ok(attr) => ops.reply_found(lookup, attr, as_of),
+                Err(FsError::Stale | FsError::NotFound) => ops.reply_missing(lookup, as_of.index),
+                Err(FsError::NoQuorum) if is_leased => ops.request_lookup(lookup, false),
+                Err(e) => ops.reply_unanswered(lookup, errno(e)),
             }
         });
     }
 
-    pub(in crate::ops) fn reply_found(&self, lookup: Lookup, attr: Attr, index: u64) {
-        let at = Dentry::new(lookup.parent, &lookup.name);
-        let mut entry = self.entry_out(lookup.caller.pid, at, attr, index);
-        lock(&self.state).note_attr_reply(lookup.caller.pid, entry.attr.ino, index);
-        if lookup.pin {
-            // The pinned result is valid for this system call only.
-            entry.entry_ttl = Duration::ZERO;
-        }
+    fn reply_found(&self, lookup: Lookup, attr: Attr, as_of: AsOf) {
+        let (pid, at) = (lookup.caller.pid, Dentry::new(lookup.parent, &lookup.name));
+        let entry = self.entry_out(pid, at, attr, as_of);
+        lock(&self.state).note_attr_reply(pid, entry.attr.ino, as_of.index);
         (lookup.reply)(Ok(entry));
     }
 
     /// Replies that the name does not exist as of log `index`.
-    pub(in crate::ops) fn reply_missing(&self, lookup: Lookup, index: u64) {
+    fn reply_missing(&self, lookup: Lookup, index: u64) {
         let mut state = lock(&self.state);
         state
             .names
             .dentries
             .remove(lookup.parent, &lookup.name, index);
-        state.names.estale.lookup_failed(lookup.caller.pid);
         drop(state);
         self.reply_error(lookup, errno(FsError::NotFound));
     }
 
-    /// Replies when raftd cannot answer.  Linux would drop a cached directory after an error, and
-    /// detach the mounts below it.  So that keeps its name, and the GETATTR that follows fails.
-    fn reply_unanswered(&self, lookup: Lookup, e: FsError) {
+    /// Replies when raftd cannot answer.  Linux would drop a cached name after an error, and detach
+    /// the mounts at and below it.  So the name stays, and the thread's next request fails.
+    fn reply_unanswered(&self, lookup: Lookup, e: Errno) {
         let mut state = lock(&self.state);
         let dentry = state.names.dentries.get(lookup.parent, &lookup.name);
         let ino = dentry.filter(|dentry| !dentry.is_stale).map(|d| d.ino);
-        let attr = ino.and_then(|ino| {
-            let dir = state.inodes.get(ino).filter(|inode| inode.is_dir())?;
-            let (uid, gid) = dir.sent_owner()?;
-            Some(Attr {
-                ino,
-                mode: S_IFDIR,
-                nlink: 2,
-                uid,
-                gid,
-                generation: dir.generation,
-                ..Attr::default()
-            })
-        });
+        let attr = ino.and_then(|ino| state.inodes.get(ino)?.placeholder_attr());
         let Some(attr) = attr else {
             drop(state);
-            return self.reply_error(lookup, errno(e));
+            return self.reply_error(lookup, e);
         };
         state.inodes.looked_up(attr.ino);
+        let walk = state
+            .names
+            .walks
+            .note_lookup(lookup.caller.pid, lookup.parent, false);
+        (walk.found, walk.error) = (Some(attr.ino), Some(e));
         drop(state);
         (lookup.reply)(Ok(EntryOut {
             attr,
-            attr_ttl: Duration::ZERO,
-            entry_ttl: Duration::ZERO,
+            attr_ttl: Ttl::ZERO,
+            entry_ttl: Ttl::ZERO,
         }));
     }
 
-    pub(in crate::ops) fn reply_error(&self, lookup: Lookup, e: Errno) {
+    fn reply_error(&self, lookup: Lookup, e: Errno) {
         (lookup.reply)(Err(e));
         self.drop_negative_dentry(lookup.parent, &lookup.name);
     }
@@ -216,10 +204,10 @@ impl Ops {
         self.forget_by(0, ino, nlookup);
     }
 
-    /// Handles FORGET.  The last one drops the inode's state, and releases a removed directory.
+    /// Handles FORGET.  The last one drops the inode's state, and releases a removed one.
     pub fn forget_by(&self, pid: u32, ino: InodeNo, nlookup: u64) {
         let mut state = lock(&self.state);
-        let orphan = state.inodes.forget(ino, nlookup);
+        let mut is_pinned = state.inodes.forget(ino, nlookup);
         let known = state.inodes.is_known(ino);
         state
             .names
@@ -227,36 +215,33 @@ impl Ops {
             .tree
             .note_forget(ino, pid, nlookup, known);
         if !known {
-            state.names.stale_dentries.note_forget(ino);
+            is_pinned |=
+                state.cache_mode == CacheMode::Kernel && state.names.lookup_pins.remove(ino);
             state.names.dentries.note_forget(ino);
             state.names.dir_streams.note_forget(ino);
         }
         drop(state);
-        if orphan {
-            self.release_inode(ino);
+        if is_pinned {
+            self.send_oneway(FsOp::Release { ino });
         }
     }
 
-    /// Builds the reply for a name that resolved to `attr` as of log `index`, and counts a lookup.
+    /// Builds the reply for a name that resolved to `attr`, and counts a lookup.
     pub(in crate::ops) fn entry_out(
         &self,
         pid: u32,
         at: Dentry,
         attr: Attr,
-        index: u64,
+        as_of: AsOf,
     ) -> EntryOut {
-        let Dentry { parent, name } = at;
         let mut state = lock(&self.state);
-        let out = state.attr_out_of_lookup(attr, index);
+        let out = state.attr_out_of_lookup(attr, as_of);
         let attr = &out.attr;
-        if !state.changes.name_changed_since(parent, name, index) {
-            state.names.stale_dentries.walked(attr.ino, Instant::now());
-        }
-        state.cache_lookup(at, Some(attr.ino), index);
-        let entry_ttl = self.send_name(&mut state, at, attr, index);
+        state.cache_lookup(at, Some(attr.ino), as_of.index);
+        let entry_ttl = self.send_name(&mut state, at, attr, as_of);
         self.prune_if_needed(&mut state);
         drop(state);
-        self.note_parent(pid, parent, attr);
+        self.note_parent(pid, at.parent, attr);
         EntryOut {
             attr: out.attr,
             attr_ttl: out.ttl,
@@ -275,18 +260,19 @@ impl Ops {
         let (parent, name) = (at.parent, at.name.to_vec());
         let op = FsOp::Lookup { parent, name };
         self.request(caller.cred, op, |ops, response| {
+            let as_of = response.as_of();
             let attr = match response.result {
                 Ok(rep) => attr_of(rep),
                 Err(e) => return reply(Err(errno(e))),
             };
             let mut state = lock(&ops.state);
-            let out = state.attr_out_of_lookup(attr, response.index);
+            let out = state.attr_out_of_lookup(attr, as_of);
             ops.prune_if_needed(&mut state);
             drop(state);
             reply(Ok(EntryOut {
                 attr: out.attr,
                 attr_ttl: out.ttl,
-                entry_ttl: Duration::ZERO,
+                entry_ttl: Ttl::ZERO,
             }));
         });
     }

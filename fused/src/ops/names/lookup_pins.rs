@@ -12,11 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The inodes that recent lookups have pinned in raftd, on OpenBSD.
+//! The inodes that are pinned in raftd for the system calls that have looked them up.
 //!
-//! That kernel does not retry a call after ESTALE, so an inode must outlast a remote removal from
-//! its LOOKUP to the end of the system call.  No request marks that end.  A pin therefore ages in
-//! sweeps, from the last request for its inode, and not while the call may be waiting for raftd.
+//! An inode must outlast its removal until the end of such a call.  On OpenBSD each LOOKUP takes a
+//! pin.  Linux caches names, so there the removal takes it.  No request marks the end of a call, so
+//! a pin ages in sweeps, from the last request for its inode, and not while the call may be waiting.
 
 use crate::state::saved::{Fact, Saved};
 use common::fs::InodeNo;

@@ -19,7 +19,6 @@ pub mod dentry_table;
 pub mod dir_streams;
 pub mod dir_tree;
 pub mod dotdot;
-pub mod estale;
 pub mod existing;
 pub mod follow;
 pub mod lookup;
@@ -29,36 +28,38 @@ pub mod lookup_requests;
 pub mod name_cache;
 pub mod namespace;
 pub mod open_parents;
+mod pins;
 pub mod readdir;
 pub mod resolve;
-pub mod retry;
-pub mod revalidate;
-pub mod stale_dentries;
-pub mod stale_lookup;
+mod walks;
 
 use self::dentry_table::Dentries;
 use self::dir_streams::DirStreams;
-use self::estale::EstaleRetries;
 use self::lookup_pins::LookupPins;
 use self::lookup_requests::LookupProcess;
 use self::name_cache::NameCache;
 use self::open_parents::OpenParents;
-use self::stale_dentries::StaleDentries;
-use std::collections::HashMap;
-use std::time::Instant;
+use self::walks::Walks;
+use common::fs::InodeNo;
 
 #[derive(Default)]
 pub(super) struct Names {
     pub(super) dir_streams: DirStreams,
     pub(super) dentries: Dentries,
     pub(super) lookup_process: LookupProcess,
-    pub(super) stale_dentries: StaleDentries,
-    /// How many remote removals of a name raftd has reported.
-    pub(super) lost_name_count: u64,
-    pub(super) estale: EstaleRetries,
     pub(super) name_cache: NameCache,
     pub(super) open_parents: OpenParents,
     pub(super) lookup_pins: LookupPins,
-    /// The threads that have lately resolved a name without a quorum, and until when that counts.
-    pub(super) unverified: HashMap<u32, Instant>,
+    pub(super) walks: Walks,
+}
+
+impl Names {
+    /// Keeps the pin that a lookup has taken until `end_pinned_request`.  False if there is none.
+    pub fn begin_pinned_request(&mut self, ino: InodeNo) -> bool {
+        self.lookup_pins.begin_request(ino)
+    }
+
+    pub fn end_pinned_request(&mut self, ino: InodeNo) {
+        self.lookup_pins.end_request(ino);
+    }
 }

@@ -16,18 +16,19 @@
 
 use super::existing::Create;
 use super::lookup::EntryOut;
-use super::revalidate::Resolution;
 use crate::ops::data::open::OpenOut;
-use crate::ops::errno::errno;
+use crate::ops::errno::{dir_errno, errno};
 use crate::ops::inflight::changed_names;
 use crate::ops::request::attr_of;
+use crate::ops::OnResponse;
 use crate::ops::{Caller, Dentry, Ops, Reply, Response};
+use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{check_name, FsError, InodeNo, SYMLINK_MAX, S_IFMT, S_IFREG};
 use common::msg::FsOp;
 use nix::errno::Errno;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
@@ -37,24 +38,20 @@ const RENAME_WHITEOUT: u32 = 4;
 type Mode = (u32, u32);
 
 impl Ops {
+    /// Sends `op`, which creates a name in `dir`.
+    fn send_create(&self, caller: Caller, dir: InodeNo, op: FsOp, then: impl OnResponse) {
+        self.request(self.creator_in(caller, dir, &op).cred, op, then);
+    }
+
     /// Sends `op`, a MKNOD, MKDIR, SYMLINK or LINK that creates `at`, and replies with the entry.
     fn make_entry(&self, caller: Caller, at: Dentry, op: FsOp, reply: Reply<EntryOut>) {
         if let Err(e) = check_name(at.name) {
             return reply(Err(errno(e)));
         }
         let (parent, name, done, pid) = (at.parent, at.name.to_vec(), op.clone(), caller.pid);
-        let mut inodes = vec![parent];
-        if let FsOp::Link { ino, .. } = op {
-            inodes.push(ino);
-        }
         self.send_create(caller, parent, op, move |ops, response| {
-            match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
-                Ok(entry) => {
-                    lock(&ops.state).end_retry(pid);
-                    reply(Ok(entry));
-                }
-                Err(e) => reply(Err(ops.errno_for_dirs(pid, &inodes, e))),
-            }
+            let entry = ops.finish_entry(pid, &done, Dentry::new(parent, &name), response);
+            reply(entry.map_err(dir_errno));
         });
     }
 
@@ -66,13 +63,13 @@ impl Ops {
         at: Dentry,
         response: Response,
     ) -> Result<EntryOut, FsError> {
-        let (attr, index) = (attr_of(response.result?), response.index);
+        let (as_of, attr) = (response.as_of(), attr_of(response.result?));
         let mut state = lock(&self.state);
-        state.local_mutation(op, response.dirs, index);
+        state.local_mutation(op, response.dirs, as_of.index);
         let linked = matches!(op, FsOp::Link { .. });
         let counted = state.cache_mode == CacheMode::Kernel || !linked;
         drop(state);
-        let mut entry = self.entry_out(pid, at, attr, index);
+        let mut entry = self.entry_out(pid, at, attr, as_of);
         if !counted {
             // OpenBSD ignores the reply to LINK, so it does not count as a lookup.
             self.forget(entry.attr.ino, 1);
@@ -85,7 +82,7 @@ impl Ops {
         }
         if linked {
             // Linux accepts these attributes even if the inode was invalidated meanwhile.
-            entry.attr_ttl = Duration::ZERO;
+            entry.attr_ttl = Ttl::ZERO;
         }
         Ok(entry)
     }
@@ -164,6 +161,9 @@ impl Ops {
         if let Err(e) = check_name(at.name) {
             return then(self, Err(errno(e)));
         }
+        if let Err(e) = self.end_walk(caller.pid, Errno::EROFS) {
+            return then(self, Err(e));
+        }
         self.send_create_file(Create {
             caller,
             parent: at.parent,
@@ -198,12 +198,11 @@ impl Ops {
             let ticket = response.ticket;
             let entry = match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
                 Ok(entry) => entry,
-                Err(FsError::Stale) if !excl => return ops.lose_create(create),
-                Err(e) => return (create.then)(ops, Err(ops.errno_for_dirs(pid, &[parent], e))),
+                Err(FsError::Stale) if !excl => return ops.open_existing(create),
+                Err(e) => return (create.then)(ops, Err(dir_errno(e))),
             };
             let ino = entry.attr.ino;
             let mut state = lock(&ops.state);
-            state.end_retry(pid);
             let keep_cache = state.may_keep_cache(&entry.attr);
             let mut opened = state.open_handle(ino, flags);
             (opened.keep_cache, opened.no_flush) = (keep_cache, false);
@@ -257,8 +256,6 @@ impl Ops {
             return reply(Err(errno(e)));
         }
         let (done, pid) = (op.clone(), caller.pid);
-        let dirs: Vec<_> = changed_names(&op).map(|(parent, _)| parent).collect();
-        let inodes = (dirs.clone(), Resolution::Cached);
         self.end_lookups(pid, &op);
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {
@@ -266,7 +263,6 @@ impl Ops {
                 ops.note_removed_names(&done, response.index);
                 let mut state = lock(&ops.state);
                 state.local_mutation(&done, response.dirs, response.index);
-                state.end_retry(pid);
             }
             let result = response.result.map(drop);
             reply(result.map_err(|e| match (e, &done) {
@@ -274,10 +270,10 @@ impl Ops {
                 (FsError::IsDir, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
                     Errno::EPERM
                 }
-                (e, _) => ops.errno_for_dirs(pid, &dirs, e),
+                (e, _) => dir_errno(e),
             }));
         };
-        self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
+        self.request(caller.cred, op, then);
     }
 
     /// Creates and opens a file without a name.  LINK can give it one.
@@ -289,19 +285,22 @@ impl Ops {
         flags: i32,
         reply: Reply<(EntryOut, OpenOut)>,
     ) {
+        if let Err(e) = self.end_walk(caller.pid, Errno::EROFS) {
+            return reply(Err(e));
+        }
         let op = FsOp::Tmpfile {
             parent,
             mode,
             umask,
         };
         self.send_create(caller, parent, op, move |ops, response| {
+            let as_of = response.as_of();
             let attr = match response.result {
                 Ok(rep) => attr_of(rep),
-                Err(e) => return reply(Err(ops.errno_for_dirs(caller.pid, &[parent], e))),
+                Err(e) => return reply(Err(dir_errno(e))),
             };
             let (ino, mut state) = (attr.ino, lock(&ops.state));
-            state.end_retry(caller.pid);
-            let out = state.attr_out_of_lookup(attr, response.index);
+            let out = state.attr_out_of_lookup(attr, as_of);
             if let Some(cache) = state.inodes.kernel_cache(ino) {
                 cache.created(Instant::now());
             }
@@ -311,7 +310,7 @@ impl Ops {
             let entry = EntryOut {
                 attr: out.attr,
                 attr_ttl: out.ttl,
-                entry_ttl: Duration::ZERO,
+                entry_ttl: Ttl::ZERO,
             };
             reply(Ok((entry, opened)));
         });

@@ -17,12 +17,14 @@
 use super::lookup::is_dot;
 use crate::ops::errno::errno;
 use crate::ops::request::unexpected_response;
+use crate::ops::{AsOf, Caller};
 use crate::ops::{Dentry, FilePos, Ops, Reply, Ticket};
+use crate::state::access::READ;
+use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cookie, Cred, Dirent, Fh, InodeNo};
 use common::msg::{FsOp, FsRep};
-use std::time::Duration;
 
 /// The size of an entry without its name, in READDIR and in READDIRPLUS.
 const DIRENT_SIZE: usize = 24;
@@ -31,8 +33,8 @@ const DIRENTPLUS_SIZE: usize = 152;
 /// A directory entry for the kernel.  One with attributes counts as a lookup.
 pub struct DirentOut {
     pub dirent: Dirent,
-    pub attr_ttl: Duration,
-    pub entry_ttl: Duration,
+    pub attr_ttl: Ttl,
+    pub entry_ttl: Ttl,
 }
 
 /// The reply to READDIR.  It has no entries at the end of the stream.
@@ -46,7 +48,13 @@ impl Ops {
     /// Opens a directory without asking raftd, once its queued invalidations have reached the
     /// kernel.  Replies with the handle and whether the kernel may cache the listing: remote
     /// changes invalidate it, and the kernel sees local ones itself.
-    pub fn opendir(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
+    pub fn opendir(&self, caller: Caller, ino: InodeNo, reply: Reply<(Fh, bool)>) {
+        self.unless_revoked(caller, (ino, READ), reply, move |ops, reply| {
+            ops.open_stream(ino, reply)
+        });
+    }
+
+    fn open_stream(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
         let cacheable = lock(&self.state).kernel_caches_listing(ino);
         self.after_inode_notified(ino, Ticket::until(self.deadline()), move |ops, done| {
             reply(done.map(|()| (lock(&ops.state).names.dir_streams.open(ino), cacheable)));
@@ -91,7 +99,16 @@ impl Ops {
                 let at_cached_end = entries.is_empty() && state.kernel_caches_listing(ino);
                 let partial_end = at_cached_end && !state.names.dir_streams.may_cache(ino, last);
                 drop(state);
-                let entries = ops.dirents_out(ino, entries, size as usize, plus, response.index);
+                let entries = ops.dirents_out(
+                    ino,
+                    entries,
+                    size as usize,
+                    plus,
+                    AsOf {
+                        index: response.index,
+                        cache: response.cache,
+                    },
+                );
                 reply(Ok(ReaddirOut {
                     entries,
                     partial_end,
@@ -110,7 +127,7 @@ impl Ops {
         entries: Vec<Dirent>,
         size: usize,
         plus: bool,
-        index: u64,
+        as_of: AsOf,
     ) -> Vec<DirentOut> {
         let header_size = if plus { DIRENTPLUS_SIZE } else { DIRENT_SIZE };
         let mut left = size;
@@ -123,13 +140,13 @@ impl Ops {
                 break;
             }
             left -= cost;
-            let (mut attr_ttl, mut entry_ttl) = (Duration::ZERO, Duration::ZERO);
+            let (mut attr_ttl, mut entry_ttl) = (Ttl::ZERO, Ttl::ZERO);
             // The kernel counts no lookup for "." and "..".
             let attr = dirent.attr.take().filter(|_| plus && !is_dot(&dirent.name));
             if let Some(mut attr) = attr {
-                let out = state.attr_out_of_lookup(*attr, index);
+                let out = state.attr_out_of_lookup(*attr, as_of);
                 entry_ttl =
-                    self.send_name(&mut state, Dentry::new(dir, &dirent.name), &out.attr, index);
+                    self.send_name(&mut state, Dentry::new(dir, &dirent.name), &out.attr, as_of);
                 attr_ttl = out.ttl;
                 *attr = out.attr;
                 dirent.attr = Some(attr);

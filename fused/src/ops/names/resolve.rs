@@ -19,22 +19,19 @@
 //! covers the directory and the inode, and otherwise after a read barrier.  Either way the inode is
 //! pinned (names/lookup_pins.rs), and the OPEN that follows needs no barrier of its own.
 //!
-//! Without a quorum a name is resolved in the local state, because stat(2) must work.  If the
-//! quorum returns during that system call, it must not open or change what it has found.
+//! Without a quorum a name is resolved in the local state (walks.rs).
 
 use super::lookup::EntryOut;
 use crate::ops::errno::lookup_errno;
 use crate::ops::inflight::changed_names;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Dentry, Ops, Reply, Response, State};
+use crate::state::ttl::Ttl;
 use crate::util::lock;
 use common::fs::{check_name, Attr, FsError, InodeNo};
 use common::msg::FsOp;
 use nix::errno::Errno;
-use std::time::{Duration, Instant};
-
-/// How long the path of a thread counts as unverified, unless it begins at the root again.
-const UNVERIFIED_TIME: Duration = Duration::from_secs(1);
+use std::time::Instant;
 
 /// A LOOKUP that goes to raftd.
 struct Resolve {
@@ -49,17 +46,6 @@ impl State {
     fn cached_name(&mut self, at: Dentry) -> Option<Attr> {
         let ino = self.names.name_cache.get(at.parent, at.name)?;
         self.cached_attr(ino)
-    }
-
-    /// Records whether thread `pid` has resolved a name in `parent` with a quorum.
-    fn note_resolved(&mut self, pid: u32, parent: InodeNo, is_verified: bool) {
-        let now = Instant::now();
-        self.names.unverified.retain(|_, until| now < *until);
-        if !is_verified {
-            self.names.unverified.insert(pid, now + UNVERIFIED_TIME);
-        } else if parent == InodeNo::ROOT {
-            self.names.unverified.remove(&pid);
-        }
     }
 }
 
@@ -78,7 +64,7 @@ impl Ops {
             return reply(self.cached_entry(pid, at.parent, attr));
         }
         if self.is_missing(&mut state, at.parent, at.name) {
-            state.note_resolved(pid, at.parent, true);
+            state.names.walks.note_lookup(pid, at.parent, true);
             drop(state);
             return reply(Err(Errno::ENOENT));
         }
@@ -108,15 +94,17 @@ impl Ops {
         if is_leased {
             self.count_leased_read(state);
         }
-        state.note_resolved(pid, at.parent, true);
+        state.names.walks.note_lookup(pid, at.parent, true);
         Some(attr)
     }
 
     fn resolve_current(&self, resolve: Resolve) {
         let (parent, name) = (resolve.parent, resolve.name.clone());
+        let began = Instant::now();
         let (cred, op) = (resolve.caller.cred, FsOp::LookupCurrent { parent, name });
         self.request_until(resolve.deadline, cred, op, move |ops, response| {
             let mut state = lock(&ops.state);
+            state.note_walk_wait(resolve.caller.pid, began);
             let mut spare = None;
             match &response.result {
                 Err(FsError::NoQuorum) if !ops.mount.dirty => {
@@ -127,9 +115,17 @@ impl Ops {
                     let ino = attr_of(rep.clone()).ino;
                     ops.wake_sweeper(&state);
                     spare = (!state.names.lookup_pins.insert(ino)).then_some(ino);
-                    state.note_resolved(resolve.caller.pid, parent, true);
+                    state
+                        .names
+                        .walks
+                        .note_lookup(resolve.caller.pid, parent, true);
                 }
-                Err(FsError::NotFound) => state.note_resolved(resolve.caller.pid, parent, true),
+                Err(FsError::NotFound) => {
+                    state
+                        .names
+                        .walks
+                        .note_lookup(resolve.caller.pid, parent, true);
+                }
                 Err(_) => (),
             }
             drop(state);
@@ -147,7 +143,7 @@ impl Ops {
         let mut state = lock(&self.state);
         let is_verified = state.shows_snapshots;
         if let Some(attr) = state.cached_name(Dentry::new(parent, &resolve.name)) {
-            state.note_resolved(pid, parent, is_verified);
+            state.names.walks.note_lookup(pid, parent, is_verified);
             drop(state);
             return (resolve.reply)(self.cached_entry(pid, parent, attr));
         }
@@ -156,7 +152,10 @@ impl Ops {
         let op = FsOp::Lookup { parent, name };
         self.request_until(resolve.deadline, cred, op, move |ops, response| {
             if response.result.is_ok() {
-                lock(&ops.state).note_resolved(pid, parent, is_verified);
+                lock(&ops.state)
+                    .names
+                    .walks
+                    .note_lookup(pid, parent, is_verified);
             }
             ops.finish_resolve(resolve, response);
         });
@@ -165,10 +164,11 @@ impl Ops {
     fn finish_resolve(&self, resolve: Resolve, response: Response<'_>) {
         let at = Dentry::new(resolve.parent, &resolve.name);
         let (pid, index) = (resolve.caller.pid, response.index);
+        let as_of = response.as_of();
         let entry = match response.result.map(attr_of) {
             Ok(attr) => self.check_lock_order(at.parent, attr.ino).map(|()| {
                 lock(&self.state).data.appends.note_lookup(attr.ino, pid);
-                self.entry_out(pid, at, attr, index)
+                self.entry_out(pid, at, attr, as_of)
             }),
             Err(e) => {
                 if e == FsError::NotFound {
@@ -194,20 +194,9 @@ impl Ops {
         self.note_parent(pid, parent, &attr);
         Ok(EntryOut {
             attr,
-            attr_ttl: Duration::ZERO,
-            entry_ttl: Duration::ZERO,
+            attr_ttl: Ttl::ZERO,
+            entry_ttl: Ttl::ZERO,
         })
-    }
-
-    /// Fails if thread `pid` may have resolved the path of its call without a quorum.  `error` is
-    /// what that call gets while there is none.
-    pub fn check_verified(&self, pid: u32, error: Errno) -> Result<(), Errno> {
-        let state = lock(&self.state);
-        match state.names.unverified.get(&pid) {
-            Some(until) if Instant::now() < *until && state.quorum => Err(Errno::EIO),
-            Some(until) if Instant::now() < *until => Err(error),
-            _ => Ok(()),
-        }
     }
 
     /// Records that thread `pid` has finished the lookups for `op`, which removes or renames a name.

@@ -16,6 +16,7 @@
 //! Resumed.  fused holds mutations and lock requests meanwhile, so that it can drop those that time
 //! out.  It also watches the lease on the locks, which is otherwise raftd's job.
 
+use crate::ops::AsOf;
 use crate::ops::{Locked, Ops, State};
 use crate::state::saved::Fact;
 use crate::util::{boottime, lock, spawn, wait, wait_timeout};
@@ -152,7 +153,13 @@ impl Ops {
             let Some(request) = self.control.ledger().cancel(id) else {
                 continue;
             };
-            self.on_response(id, 0, Err(FsError::Io), Vec::new(), (None, &[]));
+            self.on_response(
+                id,
+                AsOf::default(),
+                Err(FsError::Io),
+                Vec::new(),
+                (None, &[]),
+            );
             // The previous raftd may have granted it.
             if let (FsOp::Lock { ino, owner, .. }, Some(_)) = (request.op, request.sent) {
                 self.on_late_lock(ino, owner);

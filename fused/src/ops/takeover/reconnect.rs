@@ -68,9 +68,9 @@ impl Ops {
         state.attrs.dir_cache.clear();
         state.data.open_cache.invalidate_all(0);
         state.read_lease = None;
-        let (claims, seen) = (state.claims(), state.names.lost_name_count);
+        let claims = state.claims();
         drop(state);
-        let readers = raftd::connect([&self.control, &self.bulk], sockets, claims, seen);
+        let readers = raftd::connect([&self.control, &self.bulk], sockets, claims);
         let asker = Arc::new(Reconnect(self.clone(), parent.clone()));
         for reader in readers {
             dispatch::start(self, reader, asker.clone());
@@ -82,7 +82,6 @@ impl Ops {
         if lock(&self.state).takeover.has_reconnected {
             self.inval_all(index);
         }
-        lock(&self.state).names.lost_name_count += 1;
         lock(&self.state).data.reported_unpinned = None;
         self.cancel_timed_out(FsOp::is_held);
         self.end_outage();

@@ -33,13 +33,17 @@ impl<W> Inode<W> {
             has_vnode: self.has_vnode,
         };
         let fact = match self.generation {
-            0 => Fact::Inode(saved),
-            generation => Fact::Directory(saved, generation),
+            generation @ 1.. if self.is_dir() => Fact::Directory(saved, generation),
+            _ => Fact::Inode(saved),
         };
         self.saved = match self.nlookup {
             0 => Saved::default(),
             _ => fact.save(),
         };
+    }
+
+    pub fn is_inherited(&self) -> bool {
+        self.retries.is_some()
     }
 
     pub fn set_owner_changed(&mut self) {

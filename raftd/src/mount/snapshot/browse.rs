@@ -39,7 +39,7 @@ const DOTDOT: u64 = 2;
 /// Whether the reply to `op` depends on which snapshots exist.
 pub(super) fn reads_top(op: &FsOp) -> bool {
     match *op {
-        FsOp::Lookup { parent, .. } | FsOp::LookupPin { parent, .. } => parent == TOP,
+        FsOp::Lookup { parent, .. } => parent == TOP,
         FsOp::Walk { dir, .. } => dir == TOP,
         FsOp::Readdir { ino, after, .. } => ino == TOP && after == Cookie(0),
         _ => false,
@@ -60,11 +60,6 @@ impl Client {
         }
         let reply = match *op {
             FsOp::Lookup { parent, ref name } => entry(self.lookup_shown(parent, name)?),
-            FsOp::LookupPin { parent, ref name } => {
-                let attr = self.lookup_shown(parent, name)?;
-                self.opened(attr.ino);
-                entry(attr)
-            }
             FsOp::Walk { dir, ref names } => {
                 let step = |at: Attr, name: &Vec<u8>| match at.is_symlink() {
                     true => Ok(at),

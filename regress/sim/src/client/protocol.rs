@@ -91,7 +91,7 @@ impl Protocol {
         if is_mount {
             self.notify(FusedToRaftd::Claims(self.claims()));
             self.retry(false);
-            self.notify(FusedToRaftd::Resume { seen: 0 });
+            self.notify(FusedToRaftd::Resume);
         }
     }
 
@@ -136,7 +136,6 @@ impl Protocol {
                 id,
                 cred: ROOT,
                 op: request.op.clone(),
-                seen: None,
                 sent: *request.sent.get_or_insert_with(boottime),
             };
             self.write(retry, &request.data, ChannelKind::Control);

@@ -1,0 +1,87 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Refuses a call that the kernel may have allowed by permissions that are revoked.
+//!
+//! When a TTL has ended, Linux asks for the attributes before it checks a permission.  But it
+//! discards the reply if the inode was written or invalidated meanwhile, and checks the old mode
+//! (state/kernel_cache.rs).  And without a quorum, a directory's attributes come from the local
+//! state.  So until the kernel has certainly accepted current ones, fused refuses what the old
+//! permissions allow and the current ones do not.  Any other result is the kernel's.
+
+use crate::ops::errno::lookup_errno;
+use crate::ops::request::attr_of;
+use crate::ops::{Caller, Ops, Reply};
+use crate::state::access::{is_permitted, Access};
+use crate::state::CacheMode;
+use crate::util::lock;
+use common::fs::{FsError, InodeNo};
+use common::msg::FsOp;
+use common::xattr::ACL_ACCESS;
+use nix::errno::Errno;
+
+impl Ops {
+    /// Passes `reply` to `then`, unless the caller has lost the permission bits `wanted` for `ino`.
+    pub(in crate::ops) fn unless_revoked<T: 'static>(
+        &self,
+        mut caller: Caller,
+        (ino, wanted): (InodeNo, u32),
+        reply: Reply<T>,
+        then: impl FnOnce(&Ops, Reply<T>) + Send + 'static,
+    ) {
+        let mut state = lock(&self.state);
+        let is_checked = state.needs_lease && state.quorum;
+        let cache = state.inodes.kernel_cache(ino).filter(|_| is_checked);
+        let old = cache.map_or(Vec::new(), |cache| cache.old_access().to_vec());
+        drop(state);
+        if !old.is_empty() && self.allows_idmap() {
+            caller.cred = self.current_cred(caller.pid);
+        }
+        if old.is_empty() || caller.cred.uid == 0 {
+            return then(self, reply);
+        }
+        self.request(
+            caller.cred,
+            FsOp::GetattrLeased { ino },
+            move |ops, response| {
+                let current = match response.result {
+                    Ok(rep) => Access::of(&attr_of(rep)),
+                    Err(FsError::TimedOut) => {
+                        return reply(Err(match ops.cache_mode() {
+                            CacheMode::Kernel => Errno::EIO,
+                            CacheMode::Fused => lookup_errno(FsError::TimedOut),
+                        }))
+                    }
+                    // The request itself meets that error too.
+                    Err(_) => return then(ops, reply),
+                };
+                let name = ACL_ACCESS.to_vec();
+                ops.request(
+                    caller.cred,
+                    FsOp::Getxattr { ino, name },
+                    move |ops, acl| {
+                        let is_member = |group| ops.is_in_group(caller, group);
+                        let permits = |access| {
+                            is_permitted(access, acl.data, caller.cred.uid, is_member, wanted)
+                        };
+                        match !permits(current) && old.into_iter().any(permits) {
+                            true => reply(Err(Errno::EACCES)),
+                            false => then(ops, reply),
+                        }
+                    },
+                );
+            },
+        );
+    }
+}

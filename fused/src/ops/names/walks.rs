@@ -1,0 +1,131 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The last LOOKUP of each thread, for the two cases in which its next request depends on that.
+//!
+//! - Without a quorum a name is resolved in the local state, because stat(2) must work.  The path
+//!   is then *unverified*.  If the quorum returns during the call, it must open or change nothing.
+//! - A call that has found a file may open it although it was removed since.  An open by file
+//!   handle, which has no LOOKUP, may not.
+
+use crate::ops::{Ops, State};
+use crate::state::CacheMode;
+use crate::util::lock;
+use common::fs::InodeNo;
+use nix::errno::Errno;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// How long a path stays unverified, not counting the time that its thread waits for raftd.
+const UNVERIFIED_TIME: Duration = Duration::from_secs(1);
+/// At least this many threads are remembered.
+const THREADS_MAX: usize = 4096;
+
+#[derive(Default)]
+pub struct Walk {
+    pub found: Option<InodeNo>,
+    /// The lookup has failed with this error, and `found` is only what the kernel had before.
+    pub error: Option<Errno>,
+    unverified_until: Option<Instant>,
+}
+
+impl Walk {
+    fn is_unverified(&self, at: Instant) -> bool {
+        self.unverified_until.is_some_and(|until| at < until)
+    }
+}
+
+#[derive(Default)]
+pub struct Walks {
+    recent: HashMap<u32, Walk>,
+    older: HashMap<u32, Walk>,
+}
+
+impl Walks {
+    fn get(&mut self, pid: u32) -> Option<&mut Walk> {
+        self.recent
+            .get_mut(&pid)
+            .or_else(|| self.older.get_mut(&pid))
+    }
+
+    /// Records a LOOKUP of thread `pid` in `parent`.  One in the root begins a new path.
+    pub fn note_lookup(&mut self, pid: u32, parent: InodeNo, is_verified: bool) -> &mut Walk {
+        let unverified_until = match is_verified {
+            false => Some(Instant::now() + UNVERIFIED_TIME),
+            true if parent == InodeNo::ROOT => None,
+            true => self.get(pid).and_then(|walk| walk.unverified_until),
+        };
+        if self.recent.len() >= THREADS_MAX {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        let walk = Walk {
+            unverified_until,
+            ..Walk::default()
+        };
+        self.recent.entry(pid).insert_entry(walk).into_mut()
+    }
+}
+
+impl State {
+    /// Records that thread `pid` has waited for raftd since `began`.
+    pub(in crate::ops) fn note_walk_wait(&mut self, pid: u32, began: Instant) {
+        if let Some(walk) = self
+            .names
+            .walks
+            .get(pid)
+            .filter(|walk| walk.is_unverified(began))
+        {
+            walk.unverified_until = walk.unverified_until.map(|until| until + began.elapsed());
+        }
+    }
+
+    /// The error of the LOOKUP of `ino` that thread `pid` has just had, for its GETATTR.
+    pub(in crate::ops) fn take_lookup_error(&mut self, pid: u32, ino: InodeNo) -> Option<Errno> {
+        let walk = self
+            .names
+            .walks
+            .get(pid)
+            .filter(|walk| walk.error.is_some())?;
+        (walk.found == Some(ino) && walk.is_unverified(Instant::now()))
+            .then(|| std::mem::take(walk).error)?
+    }
+
+    /// Whether the last LOOKUP of thread `pid` may have found `ino`.
+    pub(in crate::ops) fn may_have_found(&mut self, pid: u32, ino: InodeNo) -> bool {
+        match self.names.walks.get(pid) {
+            Some(walk) => walk.found == Some(ino) || pid == 0,
+            None => self
+                .inodes
+                .get(ino)
+                .is_some_and(|inode| inode.is_inherited()),
+        }
+    }
+}
+
+impl Ops {
+    /// Call this before thread `pid` opens or changes what it has looked up.  Fails if its path is
+    /// unverified: with `error` while there is no quorum.  ESTALE makes Linux walk the path again.
+    pub fn end_walk(&self, pid: u32, error: Errno) -> Result<(), Errno> {
+        let state = &mut *lock(&self.state);
+        let Some(walk) = state.names.walks.get(pid).map(std::mem::take) else {
+            return Ok(());
+        };
+        match state.cache_mode {
+            _ if !walk.is_unverified(Instant::now()) => Ok(()),
+            _ if !state.quorum => Err(error),
+            CacheMode::Kernel => Err(walk.error.unwrap_or(Errno::ESTALE)),
+            CacheMode::Fused => Err(Errno::EIO),
+        }
+    }
+}

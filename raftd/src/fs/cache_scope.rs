@@ -1,0 +1,115 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The names and permissions that an operation may make wrong in a cache (raft/cache_lease/).
+//!
+//! They follow from the operation alone, whatever the state in which it is applied.  Creating a
+//! name makes nothing wrong, because no kernel caches that a name is missing.
+
+use super::batch;
+use super::inode_set::InodeSet;
+use super::op::Op;
+use common::fs::InodeNo;
+use common::xattr::ACL_ACCESS;
+use serde::{Deserialize, Serialize};
+
+/// A set with more ranges than this is replaced by the set of all inodes.
+const RANGES_MAX: usize = 256;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheScope {
+    /// The directories whose existing names are concerned.
+    pub names: InodeSet,
+    /// The inodes whose mode, owner, group and ACL are concerned.
+    pub access: InodeSet,
+}
+
+impl CacheScope {
+    pub fn names(names: InodeSet) -> CacheScope {
+        let access = InodeSet::default();
+        CacheScope { names, access }
+    }
+
+    pub fn access(ino: InodeNo) -> CacheScope {
+        let (names, access) = (InodeSet::default(), InodeSet::of([ino]));
+        CacheScope { names, access }
+    }
+
+    pub fn both(inodes: InodeSet) -> CacheScope {
+        let (names, access) = (inodes.clone(), inodes);
+        CacheScope { names, access }
+    }
+
+    /// The acquisition of a write delegation stands for the operations that follow under it.
+    pub fn changed_by(op: &Op) -> CacheScope {
+        match op {
+            Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } => {
+                CacheScope::names(InodeSet::of(op.dirs()))
+            }
+            // Its paths are resolved only when it is applied.
+            Op::Transaction(_) => CacheScope::names(InodeSet::all()),
+            Op::Setattr { ino, set, .. } if set.mode.or(set.uid).or(set.gid).is_some() => {
+                CacheScope::access(*ino)
+            }
+            Op::SetXattr { ino, name, .. } | Op::RemoveXattr { ino, name, .. }
+                if name == ACL_ACCESS =>
+            {
+                CacheScope::access(*ino)
+            }
+            Op::AcquireGlobal => CacheScope::both(InodeSet::all()),
+            Op::AcquirePartial { scope } => CacheScope::both(scope.clone()),
+            _ => CacheScope::default(),
+        }
+    }
+
+    /// The union of `changed_by` for proposals, which may be groups.
+    pub fn changed_by_all(ops: &[&Op]) -> CacheScope {
+        let mut scope = CacheScope::default();
+        let mut add = |op: &Op| scope.add(&CacheScope::changed_by(op));
+        for op in ops {
+            match op {
+                Op::Group { .. } => batch::ops(op).iter().for_each(&mut add),
+                op => add(op),
+            }
+        }
+        scope
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.access.is_empty()
+    }
+
+    pub fn covers(&self, other: &CacheScope) -> bool {
+        self.names.covers(&other.names) && self.access.covers(&other.access)
+    }
+
+    pub fn intersects(&self, other: &CacheScope) -> bool {
+        self.names.intersects(&other.names) || self.access.intersects(&other.access)
+    }
+
+    /// Adds `other`, and more if the result would be too large to store and send.
+    pub fn add(&mut self, other: &CacheScope) {
+        for (own, other) in [
+            (&mut self.names, &other.names),
+            (&mut self.access, &other.access),
+        ] {
+            if other.ranges() <= RANGES_MAX {
+                own.add(other);
+            }
+            if own.ranges().max(other.ranges()) > RANGES_MAX {
+                *own = InodeSet::all();
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Serves names and permissions under this node's cache lease (raft/cache_lease/), and gives the
+//! replies their TTLs.
+
+use super::{Client, FsResult};
+use crate::env::clock::Instant;
+use crate::fs::cache_scope::CacheScope;
+use crate::fs::inode_set::InodeSet;
+use crate::fs::op::Op;
+use crate::raft::cache_lease::HeldCacheLease;
+use common::fs::{Attr, FsError, InodeNo, ReqId};
+use common::msg::{CacheGrant, FsOp, FsRep};
+use common::sys::mount::CACHES_NAMES;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Client {
+    fn cache_lease(&self) -> &Arc<HeldCacheLease> {
+        self.mounts.read_barrier.cache_lease()
+    }
+
+    /// Awaits a read barrier, but fails once the quorum is lost: fused can then do without it.
+    pub(super) async fn unless_quorum_lost(
+        &self,
+        barrier: impl Future<Output = FsResult<()>>,
+    ) -> FsResult<()> {
+        let mut quorum = self.mounts.quorum.clone();
+        tokio::select! {
+            biased;
+            passed = barrier => passed,
+            _ = quorum.wait_for(|&has| !has) => Err(FsError::NoQuorum),
+        }
+    }
+
+    pub(super) async fn serve_getattr_leased(
+        self: Arc<Self>,
+        id: ReqId,
+        ino: InodeNo,
+        deadline: Instant,
+    ) {
+        let (names, access) = (InodeSet::default(), self.to_inode_set([ino]));
+        let scope = CacheScope { names, access };
+        if scope.access.is_all() || !self.cache_lease().covers(&scope, self.applied()) {
+            let barrier = self.pass_barrier(id, &scope.access, deadline);
+            if let Err(e) = self.unless_quorum_lost(barrier).await {
+                return self.reply(id, 0, Err(e));
+            }
+        }
+        self.serve_read(id, FsOp::Getattr { ino }, deadline);
+    }
+
+    pub(super) async fn serve_lookup_leased(
+        self: Arc<Self>,
+        id: ReqId,
+        parent: InodeNo,
+        name: Vec<u8>,
+        deadline: Instant,
+    ) {
+        let served = async {
+            // The lease does not cover a missing name.
+            if self
+                .try_lookup(id, (parent, &name), false, deadline)
+                .await?
+            {
+                return Ok(true);
+            }
+            self.unless_quorum_lost(self.pass_name_barrier(id, parent, &name, deadline))
+                .await?;
+            self.try_lookup(id, (parent, &name), true, deadline).await
+        };
+        if let Err(e) = served.await {
+            self.reply(id, 0, Err(e));
+        }
+    }
+
+    /// Replies to a lookup if it `has_barrier` or the lease covers its result, and says whether.
+    async fn try_lookup(
+        &self,
+        id: ReqId,
+        (parent, name): (InodeNo, &[u8]),
+        has_barrier: bool,
+        deadline: Instant,
+    ) -> FsResult<bool> {
+        let op = FsOp::Lookup {
+            parent,
+            name: name.to_vec(),
+        };
+        if let Some(ino) = self.pending_inode(&op) {
+            self.wait_pending(id, ino, deadline).await?;
+        }
+        let order = self.order_lock();
+        let (applied, seen) = (self.applied(), self.read_point());
+        let found = self.lookup(parent, name);
+        let is_covered = |attr: &Attr| {
+            let (names, access) = (self.to_inode_set([parent]), self.to_inode_set([attr.ino]));
+            self.cache_lease()
+                .covers(&CacheScope { names, access }, applied)
+        };
+        if !has_barrier && !matches!(&found, Ok(FsRep::Entry { attr, .. }) if is_covered(attr)) {
+            return Ok(false);
+        }
+        let index = seen.index(|| self.inodes_in_reply(&op, &found));
+        if found == Err(FsError::NotFound) {
+            drop(order);
+            self.share_read_lease();
+        }
+        self.reply_cacheable(id, index, found, Some(parent));
+        Ok(true)
+    }
+
+    /// Replies with TTLs.  The names in `result` are in the mount-local directory `dir`.
+    pub(super) fn reply_cacheable(
+        &self,
+        id: ReqId,
+        index: u64,
+        result: FsResult,
+        dir: Option<InodeNo>,
+    ) {
+        let cache = self.cache_grant(dir, &result, index);
+        self.push(&self.reply_msg(id, index, result, Vec::new(), cache));
+    }
+
+    /// The TTLs for `result`, which is as of log `index`.  Each can delay a change, so none is
+    /// given that fused would not use: on OpenBSD, it needs them only to search a directory.
+    pub(super) fn cache_grant(
+        &self,
+        dir: Option<InodeNo>,
+        result: &FsResult,
+        index: u64,
+    ) -> CacheGrant {
+        let attrs: Vec<&Attr> = match result {
+            _ if self.conf.dirty || self.conf.strict || self.is_dfsctl() => Vec::new(),
+            Ok(FsRep::Attr(attr) | FsRep::Entry { attr, .. }) if CACHES_NAMES || attr.is_dir() => {
+                vec![attr]
+            }
+            Ok(FsRep::Dirents { entries, .. }) => entries
+                .iter()
+                .filter_map(|entry| entry.attr.as_deref())
+                .collect(),
+            _ => Vec::new(),
+        };
+        let Some(root) = self.root().filter(|_| !attrs.is_empty()) else {
+            return CacheGrant::default();
+        };
+        let global = |ino| if ino == InodeNo::ROOT { root } else { ino };
+        let inodes = Vec::from_iter(attrs.iter().map(|attr| global(attr.ino)));
+        let dir = dir.filter(|_| CACHES_NAMES).map(global);
+        self.cache_lease().grant(self.id.0, dir, &inodes, index)
+    }
+
+    /// Returns how long mutation `id` must wait for the caches of this node's other mounts.
+    pub(super) fn begin_local_change(&self, id: ReqId, op: &Op) -> Duration {
+        let Some(change) = self.cache_lease().begin_change(self.id.0, op) else {
+            return Duration::ZERO;
+        };
+        let delay = change.delay;
+        self.local_changes.lock().insert(id, change);
+        delay
+    }
+
+    /// Call this before the reply to any request.
+    pub(super) fn end_local_change(&self, id: ReqId) {
+        let change = self.local_changes.lock().remove(&id);
+        if let Some(change) = change {
+            change.end(self.mounts.store.visible_index());
+        }
+    }
+}
