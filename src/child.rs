@@ -17,7 +17,7 @@
 use common::fatal;
 use common::imsg::{Imsgbuf, Message, ReadStatus};
 use common::log::{self, reason};
-use common::msg::PARENT_FRAME_MAX;
+use common::msg::{FusedToParent, ParentToFused, PARENT_FRAME_MAX};
 use common::proc::{self, Pid};
 use common::sys::poll::{PollFd, PollFlags};
 use common::sys::process;
@@ -26,6 +26,8 @@ use common::sys::socket::{set_bufs, socketpair};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
+
+pub type Fused = Child<ParentToFused, FusedToParent>;
 
 pub struct Child<Tx, Rx> {
     pub program: &'static str,

@@ -29,13 +29,13 @@ use crate::srv;
 use common::conf::{Conf, Source, DEFAULTS};
 use common::log::reason;
 use common::proc::{self, setproctitle, Pid};
-use common::sys::bind;
 use common::sys::pledge::pledge;
 use common::sys::poll::{self, PollFlags};
 use common::sys::privilege::{become_user, no_new_privs, user};
 use common::sys::process::fork_call;
 use common::sys::signal::{self, Signal};
 use common::sys::socket::socketpair;
+use common::sys::{bind, title};
 use common::{log_warn, text};
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -83,6 +83,9 @@ fn spawn(source: &Source) -> io::Result<OwnedFd> {
 
 /// The main loop of a discovery process: drops privileges, then answers raftd on stdin.
 fn serve(source: &Source) -> io::Result<()> {
+    // Without /proc, the process keeps the title of the parent.
+    let _ = title::init();
+    title::set_name(c"discover");
     setproctitle(&format!("discover {source}"));
     for handled in [Signal::SIGCHLD, Signal::SIGINT, Signal::SIGTERM] {
         signal::default(handled)?;
@@ -102,7 +105,7 @@ fn serve(source: &Source) -> io::Result<()> {
         Source::File(_) => "stdio rpath",
         _ => "stdio rpath inet dns",
     };
-    pledge(promises, None)?;
+    pledge(promises)?;
     let mut raftd = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     while raftd.read(&mut [0])? == 1 {
         let line = match query(source) {

@@ -21,7 +21,7 @@
 //!                +- fused      one for each mount; serves FUSE by asking raftd
 //!                +- discover   one for each discovery source; runs as nobody
 //!                +- hook       one for each hook; runs its command, as its user
-//!                +- lookup     one for each mount
+//!                +- lookup     one for each mount; looks up directories there for its fused
 //! ```
 //!
 //! No file data passes through the parent.  A write goes from the kernel to fused, over a
@@ -42,7 +42,7 @@
 //!
 //! - The parent has one thread, so it may fork at any time.
 //! - It accepts no connection and reads nothing that another machine or user has written,
-//!   apart from name resolution and fixed-format messages from its children.
+//!   apart from name resolution, and the fixed-format messages and log lines of its children.
 //! - raftd names a mount by ID only.  Paths and options come from dfsd.conf.
 //! - It never accesses a mounted point, not even with stat(2): that could block on fused.
 //! - A mount outlives raftd, fused and, at dfsctl restart, the parent's own program.  For that the
@@ -157,7 +157,9 @@ fn main() {
     let mut args = std::env::args_os().skip(1);
     match (args.next(), args.next()) {
         (Some(flag), _) if flag == hook::FLAG => hook::main(),
-        (Some(flag), Some(point)) if flag == lookup::FLAG => lookup::main(point.as_ref()),
+        (Some(flag), Some(point)) if flag == lookup::FLAG => {
+            lookup::main(point.as_ref(), args.any(|arg| arg == "-d"))
+        }
         _ => (),
     }
     log::log_init("dfsd", true, false);

@@ -149,6 +149,7 @@ fn follow_orders(mut orders: ParentReader, ops: Arc<Ops>, parent: ParentSender) 
     spawn("parent", move || loop {
         match parent::next_order(&mut orders) {
             Order::Connect(sockets) => ops.connect(sockets, &parent),
+            Order::Lookups(socket) => ops.replace_lookup_process(socket.into()),
             Order::HandOver => {
                 let (ops, parent) = (ops.clone(), parent.clone());
                 spawn("handover", move || {

@@ -59,6 +59,8 @@ pub struct Setup {
 /// What the parent asks for later.
 pub enum Order {
     Connect([OwnedFd; 2]),
+    /// The socket to a new lookup process.
+    Lookups(OwnedFd),
     HandOver,
 }
 
@@ -116,6 +118,7 @@ pub fn next_order(parent: &mut ParentReader) -> Order {
         match imsg.msg {
             ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToFused::HandOver => return Order::HandOver,
+            ParentToFused::LookupFd => return Order::Lookups(received(imsg.take_fd())),
             ParentToFused::SocketIpc { channel } => match channel {
                 ChannelKind::Control => control = Some(received(imsg.take_fd())),
                 ChannelKind::Bulk => bulk = Some(received(imsg.take_fd())),

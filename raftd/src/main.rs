@@ -174,7 +174,13 @@ fn confine_as_owner(data: &Path) -> io::Result<()> {
     privilege::chroot(data)?;
     let dir = raftd::env::file::fs::metadata("/")?;
     let (uid, gid) = (dir.uid(), dir.gid());
-    privilege::become_user(privilege::User { uid, gid })?;
+    let owner = privilege::User { uid, gid };
+    if uid == 0 {
+        // In a copy that root has made, the files may still belong to _dfsd.
+        privilege::become_user_with(owner, privilege::Capability::DacOverride)?;
+    } else {
+        privilege::become_user(owner)?;
+    }
     privilege::no_new_privs()?;
     sys::pledge::pledge_child("stdio rpath wpath cpath flock", None).map(drop)
 }

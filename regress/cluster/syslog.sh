@@ -109,7 +109,7 @@ for type in SOCK_STREAM SOCK_DGRAM; do
 	arrives $debug raftd "$raftd" "127.0.0.1:[0-9]*: refused"
 done
 ask show discovery || fail "show discovery"
-arrives $err dfsd "$(pid_of dfsd)" "discover command sleep 60: command timed out"
+arrives $err dfsd "$(pid_of discover)" "discover command sleep 60: command timed out"
 umount "$T/mnt" || fail "umount"
 arrives $debug fused "$fused" "mount $T/mnt: unmounted"
 arrives $info dfsd "$parent" "mount $T/mnt: detached"

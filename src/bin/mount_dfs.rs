@@ -70,7 +70,7 @@ fn usage(linux: bool) -> ! {
 }
 
 fn restrict(promises: &str) {
-    pledge(promises, None).unwrap_or_else(|e| fatal!(e, "pledge"));
+    pledge(promises).unwrap_or_else(|e| fatal!(e, "pledge"));
 }
 
 fn main() {

@@ -97,7 +97,7 @@ pub fn main() -> ! {
     let shell =
         Shell::log_in(&name, &command).unwrap_or_else(|e| fatal!(e, "user {}", command.user));
     proc::child_ready(debug);
-    pledge("stdio proc exec", None).unwrap_or_else(|e| fatal!(e, "pledge"));
+    pledge("stdio proc exec").unwrap_or_else(|e| fatal!(e, "pledge"));
     let mut process = HookProcess {
         name,
         shell,

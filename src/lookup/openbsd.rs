@@ -17,30 +17,27 @@
 //! protocol.
 //!
 //! It runs as root in order to traverse any directory, but is pledged to reading.  It reports only
-//! whether a directory is open, and exits with its fused.
+//! whether a directory is open.  It cannot use unveil(2), under which each openat(2) would walk up
+//! ".." to the root, through directories that are not open.  A chroot would keep the mount busy.
 
 use crate::covered::open_dir;
+use common::fatal;
 use common::fs::InodeNo;
 use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX, REQUEST_LEN};
 use common::sys::dir::Dir;
 use common::sys::pledge::pledge;
 use common::sys::rlimit::raise_nofile;
 use std::collections::HashMap;
-use std::io::{self, Read, Write};
-use std::os::fd::AsFd;
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
 
-/// Serves the requests on stdin.  Returns the exit status.
-pub fn serve(point: &Path) -> i32 {
-    let socket = raise_nofile(2 * OPEN_MAX as u64)
-        .and_then(|_| pledge("stdio rpath", None))
-        .and_then(|()| io::stdin().as_fd().try_clone_to_owned());
-    let Ok(mut socket) = socket.map(UnixStream::from) else {
-        return 1;
-    };
+/// Serves fused until it closes `socket`.
+pub fn serve(point: &Path, mut socket: UnixStream) {
+    raise_nofile(2 * OPEN_MAX as u64).unwrap_or_else(|e| fatal!(e, "setrlimit"));
+    pledge("stdio rpath").unwrap_or_else(|e| fatal!(e, "cannot be confined: pledge"));
     // close(2) blocks while a program has the directory locked, and that program may be waiting for
     // the next request.  So another thread closes.
     let (closer, closes) = mpsc::channel::<Dir>();
@@ -64,5 +61,4 @@ pub fn serve(point: &Path) -> i32 {
         unused.map(|dir| closer.send(dir));
     }
     thread::sleep(GRACE);
-    0
 }

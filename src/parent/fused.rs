@@ -19,10 +19,11 @@
 //! thread ends, so every fused is checked periodically.  Both are released when a successor answers
 //! the program, or when the mount is aborted.
 
-use super::slot::{Fused, Running, Session, Slot, State};
+use super::lookup::Lookup;
+use super::slot::{Running, Session, Slot, State};
 use super::Parent;
-use crate::child::channel_pair;
-use crate::{lookup, mount};
+use crate::child::{channel_pair, Fused};
+use crate::mount;
 use common::conf::{Mount, MountId};
 use common::ctl::CtlResult;
 use common::log::reason;
@@ -64,12 +65,17 @@ fn connect(fused: &mut Fused, key: MountKey) -> Result<PendingChannels, String> 
 
 impl Running {
     /// Gives a new fused the device, which must be mounted, and tells it to start.
-    pub fn begin(mut fused: Fused, session: Session, is_successor: bool) -> Result<Self, String> {
+    pub fn begin(
+        (mut fused, lookup): (Fused, Option<Lookup>),
+        session: Session,
+        is_successor: bool,
+    ) -> Result<Self, String> {
         fused.send(ParentToFused::FuseFd, Some(super::dup(&session.device)?));
         fused.send(ParentToFused::Startup, None);
         let since = Instant::now();
         Ok(Running {
             fused,
+            lookup,
             key: session.key,
             session: Some(session),
             since,
@@ -114,19 +120,18 @@ impl Parent {
         m: &Mount,
         session: &Session,
         is_successor: bool,
-    ) -> Result<Fused, String> {
+    ) -> Result<(Fused, Option<Lookup>), String> {
         let mut fused = Fused::start("fused", self.options.debug)?;
         fused.send(ParentToFused::ReconfMount(m.clone()), None);
         let channels = connect(&mut fused, session.key)?;
-        let lookups = lookup::start(&m.point).map_err(|e| format!("fork: {}", reason(&e)))?;
-        fused.send(ParentToFused::LookupFd, Some(lookups));
+        let lookup = Lookup::start(m, &mut fused, self.options.debug)?;
         let saved_state = super::dup(&session.saved_state)?;
         fused.send(
             ParentToFused::SavedStateFd { is_successor },
             Some(saved_state),
         );
         self.pending_channels.insert(m.id, channels);
-        Ok(fused)
+        Ok((fused, lookup))
     }
 
     /// Starts a successor for every paused mount.
@@ -178,6 +183,26 @@ impl Parent {
             log_warnx!("mount {point}: fused did not start in time: killing it");
             slot.failure = Some("fused did not start in time".into());
             slot.kill();
+        } else if let (Some(lookup), true, None) = (&mut run.lookup, run.serving, &run.hand_over) {
+            lookup.check(&slot.point, &mut run.fused, self.options.debug);
+        }
+    }
+
+    /// Handles the exit of `pid` if it is the lookup process of a running fused.
+    pub fn lookup_exited(&mut self, pid: Pid, exit: Exit) {
+        for slot in self.mounts.values_mut() {
+            let State::Running(run) = &mut slot.state else {
+                continue;
+            };
+            let Some(lookup) = run.lookup.as_mut().filter(|it| it.pid == Some(pid)) else {
+                continue;
+            };
+            lookup.pid = None;
+            // With status 0 it has seen the exit of fused before the parent has.
+            if exit != Exit::Exited(0) {
+                log_warnx!("lost child: lookup {} {exit}", slot.point.display());
+                run.check_at = Instant::now();
+            }
         }
     }
 

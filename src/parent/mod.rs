@@ -20,7 +20,7 @@
 //! | `respawn`            | starting raftd, and starting it again                      |
 //! | `slot`, `mounts`     | the state of a mount; attaching and detaching it           |
 //! | `fused`              | starting a fused, its messages, and its successor          |
-//! | `hooks`              | the hook processes                                         |
+//! | `hooks`, `lookup`    | the hook and lookup processes                              |
 //! | `reload`             | SIGHUP and dfsctl reload                                   |
 //! | `restart`, `inherit` | dfsctl restart; what one parent passes to the next         |
 //! | `restart_check`      | asking the installed dfsd whether it could start           |
@@ -29,6 +29,7 @@
 mod fused;
 mod hooks;
 mod inherit;
+mod lookup;
 mod mounts;
 pub mod preflight;
 mod raftd;
@@ -115,6 +116,8 @@ pub struct Parent {
     added: Vec<MountId>,
     /// The lost mounts, as last sent to the running raftd.
     lost_mounts: Vec<MountId>,
+    /// The mounts without a lookup process, as last sent to the running raftd.
+    lost_lookups: Vec<MountId>,
     /// The live mounts, as last sent to the running raftd.
     live_mounts: Option<Vec<MountKey>>,
     /// The key for the next mount(2).
@@ -193,6 +196,7 @@ impl Parent {
             mounts: conf.mounts.iter().map(slot).collect(),
             added: Vec::new(),
             lost_mounts: Vec::new(),
+            lost_lookups: Vec::new(),
             live_mounts: None,
             next_key: inherited.as_ref().map_or(MountKey::FIRST, |i| i.next_key),
             next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
@@ -327,6 +331,7 @@ impl Parent {
             }
             self.hook_exited(pid, exit);
             self.fused_exited(pid, Some(exit));
+            self.lookup_exited(pid, exit);
             self.unmount_exited(pid, exit);
             self.restart_check_exited(pid, exit);
         }

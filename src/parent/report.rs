@@ -26,6 +26,7 @@ impl Parent {
             self.report_live_mounts();
             self.pass_channels();
             self.report_lost_mounts();
+            self.report_lost_lookups();
         }
     }
 
@@ -53,6 +54,14 @@ impl Parent {
                 };
                 self.raftd.send(msg, Some(socket));
             }
+        }
+    }
+
+    fn report_lost_lookups(&mut self) {
+        let lost = self.mount_ids(Slot::has_lost_lookup);
+        if lost != self.lost_lookups {
+            self.lost_lookups.clone_from(&lost);
+            self.raftd.send(ParentToRaftd::LostLookups(lost), None);
         }
     }
 

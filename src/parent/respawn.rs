@@ -203,6 +203,7 @@ impl Parent {
             slot.next_clients.clear();
         }
         self.lost_mounts.clear();
+        self.lost_lookups.clear();
         self.send_startup(descriptors);
         Ok(())
     }

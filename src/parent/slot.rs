@@ -33,12 +33,13 @@
 //! next mount replaces it, or goes on top of it (`mount::detaches_dead`).  At shutdown, a mount
 //! whose covered directory is writable also stays: it is aborted after LINGER.
 
+use super::lookup::Lookup;
 use super::Stop;
-use crate::child::Child;
+use crate::child::Fused;
 use crate::covered::Covered;
 use crate::mount;
 use common::log::reason;
-use common::msg::{FusedToParent, MountKey, ParentToFused};
+use common::msg::MountKey;
 use common::proc::Pid;
 use common::sys::mount::fuse_open;
 use common::{log_info, log_warnx};
@@ -49,8 +50,6 @@ use std::time::{Duration, Instant};
 
 pub const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-
-pub type Fused = Child<ParentToFused, FusedToParent>;
 
 /// The runtime state of one configured mount.
 pub struct Slot {
@@ -97,6 +96,7 @@ pub struct Session {
 
 pub struct Running {
     pub fused: Fused,
+    pub lookup: Option<Lookup>,
     pub key: MountKey,
     /// None once the mount has been aborted.
     pub session: Option<Session>,
@@ -183,6 +183,10 @@ impl Slot {
             State::Detached => auto && !self.is_dismissed,
             State::Running(_) | State::Paused(_) | State::Stopping(_) => false,
         }
+    }
+
+    pub fn has_lost_lookup(&self) -> bool {
+        matches!(&self.state, State::Running(Running { lookup: Some(it), .. }) if it.is_lost)
     }
 
     /// Whether a reload should start it again, if it is an `auto` mount.

@@ -71,6 +71,8 @@ pub enum ParentToRaftd {
     },
     /// A reload has changed or removed the hook of this name.
     HookRemoved(String),
+    /// All mounts that have lost their lookup process.  Sent when that changes.
+    LostLookups(Vec<MountId>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -106,7 +108,7 @@ pub enum ParentToFused {
     },
     /// The FUSE device, mounted.  [fd]
     FuseFd,
-    /// The socket to the mount's lookup process.  [fd]
+    /// The socket to the mount's lookup process.  On Linux, sent again for each new one.  [fd]
     LookupFd,
     /// The memory in which fused saves its state.  A successor finds its predecessor's there, and
     /// exits without Ready if it cannot take over.  [fd]
@@ -149,6 +151,7 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::LostMounts(..) => "IMSG_LOST_MOUNTS",
     ParentToRaftd::HookFd { .. } => "IMSG_HOOK_FD",
     ParentToRaftd::HookRemoved(..) => "IMSG_HOOK_REMOVED",
+    ParentToRaftd::LostLookups(..) => "IMSG_LOST_LOOKUPS",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
    | ParentToRaftd::JournalFd | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. });
 

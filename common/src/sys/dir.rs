@@ -47,6 +47,8 @@ pub fn confine(path: &Path) -> io::Result<Dir> {
         unistd::chdir(path)?;
     } else {
         super::privilege::chroot(path)?;
+        // Without a filter, root could leave the chroot.
+        super::pledge::pledge("stdio rpath wpath cpath dpath fattr flock")?;
     }
     File::open(".").map(Dir)
 }

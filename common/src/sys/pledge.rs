@@ -12,15 +12,28 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! pledge(2) and unveil(2) on OpenBSD.  On Linux they succeed and do nothing, but `pledge_child`
-//! enforces the promises of raftd and fused with landlock and seccomp.
+//! pledge(2) and unveil(2).  On Linux, seccomp enforces the promises, `pledge_child` adds landlock,
+//! and `unveil` does nothing.
 
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-pub fn pledge(promises: &str, execpromises: Option<&str>) -> io::Result<()> {
+/// Reduces this process to `promises`, without restricting the programs that it executes.  Those
+/// would inherit a seccomp filter, so Linux enforces nothing as long as "exec" is promised.
+pub fn pledge(promises: &str) -> io::Result<()> {
+    #[cfg(all(
+        target_os = "linux",
+        any(target_arch = "x86_64", target_arch = "aarch64")
+    ))]
+    if !promises.split(' ').any(|promise| promise == "exec") {
+        super::seccomp::tool::restrict(promises)?;
+    }
+    call_pledge(promises, None)
+}
+
+fn call_pledge(promises: &str, execpromises: Option<&str>) -> io::Result<()> {
     match pledge::pledge(promises, execpromises) {
         Ok(()) | Err(pledge::Error::UnsupportedPlatform) => Ok(()),
         Err(pledge::Error::Other(errno)) => Err(io::Error::from_raw_os_error(errno)),
@@ -31,10 +44,10 @@ pub fn pledge(promises: &str, execpromises: Option<&str>) -> io::Result<()> {
 /// Each sandbox mechanism that could not be fully enabled, with the reason.
 type Missing = Vec<(&'static str, io::Error)>;
 
-/// Restricts raftd or fused to `promises` on any system.  Call it in the chroot, before creating
-/// threads.  On Linux, files under the directory `below` stay readable.
+/// Restricts raftd, fused or a lookup process to `promises`.  Call it after any chroot, before
+/// creating threads.  On Linux, files under the directory `below` stay readable.
 pub fn pledge_child(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<Missing> {
-    pledge(promises, Some(""))?;
+    call_pledge(promises, Some(""))?;
     Ok(restrict(promises, below))
 }
 

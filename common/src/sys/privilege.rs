@@ -67,6 +67,43 @@ pub fn become_user(user: User) -> io::Result<()> {
     Ok(())
 }
 
+/// A capability of Linux, by its number.
+#[derive(Clone, Copy)]
+pub enum Capability {
+    DacOverride = 1,
+    DacReadSearch = 2,
+}
+
+/// Permanently switches to `user`, which may be root, and drops every capability but `keep`.
+/// Returns whether the process has that one.  Other processes of `user` cannot trace it.
+#[cfg(target_os = "linux")]
+pub fn become_user_with(user: User, keep: Capability) -> io::Result<bool> {
+    use nix::sys::prctl;
+    const VERSION_3: u32 = 0x2008_0522;
+    let capset = |set: u32| {
+        // The version and the thread; the effective, permitted and inheritable sets, in two halves.
+        let (mut header, sets) = ([VERSION_3, 0], [set, set, 0, 0, 0, 0]);
+        // SAFETY: both arrays have the layout that capset(2) expects for this version.
+        let done = unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) };
+        nix::Error::result(done)
+    };
+    // If the securebits forbid this, the capability is lost.
+    let _ = prctl::set_keepcaps(true);
+    become_user(user)?;
+    let is_kept = capset(1 << keep as u32).is_ok();
+    if !is_kept {
+        capset(0)?;
+    }
+    prctl::set_dumpable(false)?;
+    Ok(is_kept)
+}
+
+/// This system has no capabilities.
+#[cfg(not(target_os = "linux"))]
+pub fn become_user_with(user: User, _keep: Capability) -> io::Result<bool> {
+    become_user(user).map(|()| false)
+}
+
 /// Permanently switches to the user `name` with all its groups, in a new session without a
 /// terminal.  Returns the user's home directory.
 pub fn log_in(name: &str) -> io::Result<PathBuf> {

@@ -46,9 +46,20 @@ pub(super) fn open_device(path: &str) -> io::Result<OwnedFd> {
 /// closed.  Standard input and output are /dev/null unless `keep_stdio`.  A failed exec is returned
 /// as an error.  The caller must be single-threaded.
 pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, keep_stdio: bool) -> io::Result<Pid> {
-    let name = path.file_name().and_then(|name| name.to_str());
+    spawn_as(path, path, args, chan, keep_stdio)
+}
+
+/// Like `spawn`, with `arg0` as the name of the program.
+pub fn spawn_as(
+    path: &Path,
+    arg0: &Path,
+    args: &[&str],
+    chan: OwnedFd,
+    keep_stdio: bool,
+) -> io::Result<Pid> {
+    let name = arg0.file_name().and_then(|name| name.to_str());
     let path = CString::new(path.as_os_str().as_bytes())?;
-    let mut argv = vec![path.clone()];
+    let mut argv = vec![CString::new(arg0.as_os_str().as_bytes())?];
     for arg in args {
         argv.push(CString::new(*arg)?);
     }

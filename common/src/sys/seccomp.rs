@@ -22,6 +22,8 @@
 //! | any other   | ENOSYS, as on an older kernel, so that a C library that probes for new  |
 //! |             | calls falls back, and strace(1) can inject errors                       |
 
+pub mod tool;
+
 use libc::{c_int, c_long};
 use seccompiler::SeccompCmpArgLen::{self, Dword, Qword};
 use seccompiler::SeccompCmpOp::{self, Eq, MaskedEq};
@@ -35,6 +37,8 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 /// System calls by number, each with rules for its arguments.  No rules means any arguments.
 type Calls = BTreeMap<i64, Vec<SeccompRule>>;
 
+/// Masks out the SOCK_* flags.
+const SOCKET_TYPE: c_int = 0xf;
 const NO_SUCH_CALL: SeccompAction = SeccompAction::Errno(libc::ENOSYS as u32);
 
 /// Memory, threads, clocks, signals, and descriptors that are already open.  The calls for x86_64
@@ -121,8 +125,13 @@ const STDIO: &[c_long] = &[
 ];
 
 /// landlock decides which files may be opened, and whether for writing.
-const RPATH: &[c_long] = &[
+const OPEN: &[c_long] = &[
     libc::SYS_openat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_open,
+];
+
+const RPATH: &[c_long] = &[
     libc::SYS_getdents64,
     libc::SYS_readlinkat,
     libc::SYS_faccessat,
@@ -130,8 +139,6 @@ const RPATH: &[c_long] = &[
     libc::SYS_statfs,
     libc::SYS_fstatfs,
     libc::SYS_fadvise64,
-    #[cfg(target_arch = "x86_64")]
-    libc::SYS_open,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_stat,
     #[cfg(target_arch = "x86_64")]
@@ -201,14 +208,12 @@ pub fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<()>
 }
 
 fn install(filter: &BpfProgram) -> io::Result<()> {
-    seccompiler::apply_filter(filter).map_err(|e| match e {
+    seccompiler::apply_filter_all_threads(filter).map_err(|e| match e {
         seccompiler::Error::Prctl(e) | seccompiler::Error::Seccomp(e) => e,
         e => io::Error::other(e),
     })
 }
 
-/// Builds two filters, in the order of installation.  The first kills the process for the calls in
-/// `NEVER`.  The second fails all calls outside `promises` with ENOSYS, including seccomp(2).
 fn filters(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<[BpfProgram; 2]> {
     let mut promised = Promised::default();
     if let Some(dir) = below {
@@ -217,10 +222,7 @@ fn filters(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<[BpfProg
     for promise in promises.split_whitespace() {
         promised.add(promise)?;
     }
-    Ok([
-        program(all(NEVER), SeccompAction::Allow, SeccompAction::KillProcess)?,
-        program(promised.0, NO_SUCH_CALL, SeccompAction::Allow)?,
-    ])
+    promised.compile()
 }
 
 /// Compiles a filter that takes the action `these` for `calls`, and `others` for the rest.
@@ -239,6 +241,15 @@ fn all(calls: &[c_long]) -> Calls {
 struct Promised(Calls);
 
 impl Promised {
+    /// Builds two filters, in the order of installation.  The first kills the process for the calls
+    /// in `NEVER`.  The second fails all calls that are not promised with ENOSYS.
+    fn compile(self) -> io::Result<[BpfProgram; 2]> {
+        Ok([
+            program(all(NEVER), SeccompAction::Allow, SeccompAction::KillProcess)?,
+            program(self.0, NO_SUCH_CALL, SeccompAction::Allow)?,
+        ])
+    }
+
     /// Allows the system calls that correspond to one promise of pledge(2).
     fn add(&mut self, promise: &str) -> io::Result<()> {
         let calls = match promise {
@@ -246,17 +257,16 @@ impl Promised {
                 self.add_stdio()?;
                 STDIO
             }
-            "rpath" => RPATH,
-            // Not in pledge(2): the part of rpath that is safe without landlock.
-            "readonly" => {
-                #[cfg(target_arch = "x86_64")]
-                self.add_if(libc::SYS_open, &[opens_for_reading(1)])?;
-                return self.add_if(libc::SYS_openat, &[opens_for_reading(2)]);
+            "rpath" => {
+                self.0.extend(all(OPEN));
+                RPATH
+            }
+            // Not in pledge(2).  With O_PATH, the kernel ignores the flags that read or write.
+            "opath" => {
+                return self.add_if(libc::SYS_openat, &[bits(2, libc::O_PATH, libc::O_PATH)]);
             }
             "wpath" => {
-                for request in [libc::FS_IOC_GETFLAGS, libc::FS_IOC_SETFLAGS] {
-                    self.add_if(libc::SYS_ioctl, &[is(1, request as u32)])?;
-                }
+                self.add_ioctls(&[libc::FS_IOC_GETFLAGS, libc::FS_IOC_SETFLAGS])?;
                 WPATH
             }
             "cpath" => CPATH,
@@ -289,18 +299,21 @@ impl Promised {
         for option in [libc::PR_SET_NAME, libc::PR_SET_VMA] {
             self.add_if(libc::SYS_prctl, &[is(0, option.unsigned_abs())])?;
         }
-        for request in [libc::FIONBIO, libc::FIOCLEX] {
+        self.add_ioctls(&[libc::FIONBIO, libc::FIOCLEX])
+    }
+
+    fn add_ioctls(&mut self, requests: &[libc::Ioctl]) -> io::Result<()> {
+        for &request in requests {
             self.add_if(libc::SYS_ioctl, &[is(1, request as u32)])?;
         }
         Ok(())
     }
 
-    /// Allows socket(2) for IPv4 and IPv6 stream sockets.  `TYPE` masks out the SOCK_* flags.
+    /// Allows socket(2) for IPv4 and IPv6 stream sockets.
     fn add_tcp(&mut self) -> io::Result<()> {
-        const TYPE: c_int = 0xf;
         for family in [libc::AF_INET, libc::AF_INET6] {
             let family = is(0, family.unsigned_abs());
-            let stream = bits(1, TYPE, libc::SOCK_STREAM);
+            let stream = bits(1, SOCKET_TYPE, libc::SOCK_STREAM);
             self.add_if(libc::SYS_socket, &[family, stream])?;
         }
         Ok(())
@@ -314,6 +327,10 @@ impl Promised {
 
     /// Allows `call` if its arguments meet all `conditions`.
     fn add_if(&mut self, call: c_long, conditions: &[Condition]) -> io::Result<()> {
+        // Another promise allows any arguments.
+        if self.0.get(&call).is_some_and(Vec::is_empty) {
+            return Ok(());
+        }
         let build = |(arg, len, op, value)| SeccompCondition::new(arg, len, op, value);
         let built: Result<_, _> = conditions.iter().cloned().map(build).collect();
         let rule = built.and_then(SeccompRule::new).map_err(io::Error::other)?;
@@ -403,15 +420,32 @@ mod tests {
     }
 
     #[test]
-    fn readonly_opens_nothing_for_writing() {
-        let readonly = filters("stdio readonly", None).unwrap();
-        assert_eq!(end(&readonly, libc::SYS_openat), Ok(libc::EFAULT));
-        assert_eq!(end(&readonly, libc::SYS_openat2), Ok(libc::ENOSYS));
-        for flags in [libc::O_WRONLY, libc::O_RDWR, libc::O_CREAT, libc::O_TRUNC] {
-            assert_eq!(
-                end_with(&readonly, libc::SYS_openat, flags),
-                Ok(libc::ENOSYS)
-            );
+    fn promises_limit_the_flags_of_open() {
+        use libc::{O_CREAT, O_PATH, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
+        let all = [O_PATH, O_RDONLY, O_WRONLY, O_RDWR, O_CREAT, O_TRUNC];
+        for (filters, allowed) in [
+            (tool::filters("stdio unix"), &all[..0]),
+            (filters("stdio opath", None), &all[..1]),
+            (tool::filters("stdio rpath getpw dns"), &all[..2]),
+            (tool::filters("stdio wpath rpath"), &all[..]),
+        ] {
+            let filters = filters.unwrap();
+            assert_eq!(end(&filters, libc::SYS_openat2), Ok(libc::ENOSYS));
+            assert_eq!(end(&filters, libc::SYS_execve), Err(Signal::SIGSYS));
+            for flags in all {
+                let want = match allowed.contains(&flags) {
+                    true => libc::EFAULT,
+                    false => libc::ENOSYS,
+                };
+                assert_eq!(end_with(&filters, libc::SYS_openat, flags), Ok(want));
+            }
         }
+    }
+
+    #[test]
+    fn a_tool_can_only_reduce_its_promises() {
+        let stages = ["stdio rpath", "stdio", "stdio rpath"];
+        let stacked = stages.map(|promises| tool::filters(promises).unwrap());
+        assert_eq!(end(&stacked.concat(), libc::SYS_openat), Ok(libc::ENOSYS));
     }
 }

@@ -250,6 +250,7 @@ impl Parent {
                 self.answer(client, CtlRep::Result(result))
             }
             ParentToRaftd::LostMounts(lost) => *node.checks.lost_mounts.lock() = lost,
+            ParentToRaftd::LostLookups(lost) => *node.checks.lost_lookups.lock() = lost,
             ParentToRaftd::CtlError { client, text } => self.answer(client, CtlRep::Error(text)),
             other => {
                 if let Some(conf) = receive_conf(&mut incomplete.conf, other) {

@@ -64,6 +64,8 @@ pub struct Checks {
     probe: SharedJob<()>,
     /// As last told by the parent process.
     pub lost_mounts: Mutex<Vec<MountId>>,
+    /// The mounts without a lookup process, as last told by the parent process.
+    pub lost_lookups: Mutex<Vec<MountId>>,
 }
 
 #[derive(Clone, Default)]
@@ -130,6 +132,7 @@ impl Node {
     fn inspect(&self) -> Inspection {
         let mut problems = self.alarms();
         problems.extend(self.lost_mounts());
+        problems.extend(self.lost_lookups());
         problems.extend(self.show_hooks().iter().filter_map(hook_problem));
         let disk = self.disk();
         problems.extend(match &disk {
@@ -156,6 +159,17 @@ impl Node {
             file_system,
             snapshots: snapshots.filter(|totals| *totals != CtlSnapshotTotals::default()),
         }
+    }
+
+    fn lost_lookups(&self) -> Vec<CtlProblem> {
+        let (conf, lost) = (self.conf(), self.checks.lost_lookups.lock().clone());
+        let mounts = lost.into_iter().filter_map(|id| conf.mount(id));
+        let problems = mounts.map(|mount| {
+            let text = format!("mount {}: no lookup process", mount.point.display());
+            let remedy = "correct the cause in the log of that node; dfsd keeps restarting it";
+            CtlProblem::new(Warning, "lookup", text, remedy)
+        });
+        problems.collect()
     }
 
     fn lost_mounts(&self) -> Vec<CtlProblem> {

@@ -74,7 +74,7 @@ pub struct Records {
 
 /// Reduces this process to the given pledge(2) promises, or exits.
 pub fn restrict(promises: &str) {
-    pledge(promises, None).unwrap_or_else(|e| fatal!(e, "pledge"));
+    pledge(promises).unwrap_or_else(|e| fatal!(e, "pledge"));
 }
 
 pub fn connect(socket: &Path) -> io::Result<Connection> {

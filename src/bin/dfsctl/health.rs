@@ -44,7 +44,6 @@ struct Health {
 }
 
 pub fn main(socket: &Path, as_json: bool) -> ExitCode {
-    restrict("stdio unix");
     let name = socket.display().to_string();
     let watchdog = Watchdog::start(LIMIT, move || {
         let remedy = "check the disk of the data directory and the log, or restart dfsd";

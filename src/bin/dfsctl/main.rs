@@ -121,11 +121,16 @@ fn main() -> ExitCode {
     if !flags.is_confirmed && !matches!(command, Command::Lock(_)) {
         confirm::enable();
     }
-    // The backup commands restrict themselves: no promise allows chroot(2) or a set-ID mode.
-    if !matches!(command, Command::Backup(..)) && directory.is_none() {
-        // rpath: resolving relative paths.  unix: the control socket.
-        // proc, exec, tty: the command of dfsctl lock.  getpw, sendfd: the file commands.
-        restrict("stdio rpath getpw unix sendfd proc exec tty");
+    match command {
+        // These restrict themselves: no promise allows chroot(2) or a set-ID mode.
+        Command::Backup(..) => (),
+        _ if directory.is_some() => (),
+        // rpath: resolving relative paths.  proc, exec, tty: the command.
+        Command::Lock(_) => restrict("stdio rpath unix proc exec tty"),
+        // getpw: the names of owners.  sendfd: the socket for raftd.
+        Command::Files(..) => restrict("stdio rpath getpw unix sendfd"),
+        // unix: the control socket.
+        _ => restrict("stdio unix"),
     }
     let req = match (command, directory) {
         (Command::Help(topic), _) => return help(&topic),
@@ -212,7 +217,6 @@ fn succeed(line: &str) -> ExitCode {
 /// Shows the status and a warning, reads the cluster's name as confirmation, and returns the
 /// request that forces this node to continue alone.  raftd checks the name.
 fn confirm_recovery(socket: &Path) -> CtlReq {
-    restrict("stdio unix");
     let (name, req) = (socket.display(), CtlReq::ShowSummary);
     let watchdog = Watchdog::for_request(&req, socket);
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
@@ -234,7 +238,6 @@ fn confirm_recovery(socket: &Path) -> CtlReq {
 /// Sends `req` and prints the reply.  An error message begins with `command`.
 fn run(req: &CtlReq, socket: &Path, as_json: bool, command: &str) -> ExitCode {
     let name = socket.display();
-    restrict("stdio unix");
     // raftd refuses any change by another user.
     let notice = is_root().then(|| impact::describe(req, socket)).flatten();
     if let Some(Err(failure)) = notice.as_deref().map(confirm::destroy) {

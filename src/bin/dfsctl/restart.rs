@@ -15,7 +15,7 @@
 //! dfsctl restart.  After an upgrade the request goes to an older raftd, so it is sent in that
 //! raftd's protocol version.  Interrupting the wait does not stop the restart.
 
-use crate::client::{self, restrict, Connection, Reply};
+use crate::client::{self, Connection, Reply};
 use crate::watchdog::Watchdog;
 use common::ctl::{CtlReq, CtlResult, MountState, CTL_FRAME_MAX};
 use common::imsg::{ImsgError, IMSG_VERSION};
@@ -38,7 +38,6 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 const MISSING_LIMIT: Duration = Duration::from_secs(5);
 
 pub fn main(socket: &Path) -> ExitCode {
-    restrict("stdio unix");
     let watchdog = answer_limit(socket);
     let mut connection = request(socket);
     drop(watchdog);

@@ -27,7 +27,7 @@ use super::dentry_table::Name;
 use crate::ops::{Ops, Ticket};
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
-use common::lookup::{Call, Request};
+use common::lookup::STALE;
 use common::msg::{FsOp, FsRep};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -175,13 +175,9 @@ impl Ops {
     }
 
     fn look_up(&self, path: &[u8]) -> Result<(), Locked> {
-        let answer = wait_for(|ticket, sender| {
-            self.ask_lookup_process(Request::Path(path), ticket, move |_, call| {
-                let _ = sender.send(call);
-            });
-        });
-        match answer {
-            Some(Call::Stale) => Err(Locked),
+        let connection = lock(&self.state).names.lookup_process.connection.clone();
+        match connection.and_then(|it| it.ask(path, STEP_TIMEOUT)) {
+            Some(STALE) => Err(Locked),
             _ => Ok(()),
         }
     }

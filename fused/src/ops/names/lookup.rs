@@ -77,9 +77,7 @@ impl Ops {
     /// A read lease may show that the name is missing.  Everything else goes to raftd.
     fn begin_lookup(&self, lookup: Lookup) {
         let (caller, name, mut state) = (lookup.caller, &lookup.name, lock(&self.state));
-        let alias = state.names.lookup_process.alias.as_ref();
-        let alias = alias.filter(|(alias, _)| alias == name && caller.cred.uid == 0);
-        let alias = alias.map(|(_, ino)| *ino);
+        let alias = (state.names.lookup_process).resolve_alias(name, caller.cred.uid);
         let (is_missing, needs_lease) = (
             self.is_missing(&mut state, lookup.parent, name),
             state.needs_lease,

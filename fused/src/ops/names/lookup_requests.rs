@@ -12,28 +12,23 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The requests that dfsd's lookup process (src/lookup/linux.rs) has yet to answer.
+//! Requests to dfsd's lookup process on Linux.  common/src/lookup.rs has the protocol.
 
-use common::fs::{InodeNo, ReqId};
-use common::lookup::{Call, Request, PATH_LEN_MAX, PENDING_MAX};
-use std::collections::{HashMap, HashSet};
+use common::fs::InodeNo;
+use common::lookup::PATH_LEN_MAX;
+use common::sys::poll::{self, PollFlags};
+use std::collections::HashSet;
 use std::fs::File;
-use std::io::Write as _;
-
-struct Sent {
-    /// The deferred reply that waits for the answer; None once it has timed out.
-    waiter: Option<ReqId>,
-    answer: Option<Call>,
-}
+use std::io::{Read, Write};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::Arc;
+use std::time::Duration;
 
 #[derive(Default)]
 pub struct LookupProcess {
-    /// Non-blocking.  None on OpenBSD, and if the process has died.
-    socket: Option<File>,
-    last: u64,
-    sent: HashMap<u64, Sent>,
-    /// The unanswered `Request::Path`.  The process takes one at a time.
-    path: Option<u64>,
+    /// None on OpenBSD and for a snapshot mount.
+    pub connection: Option<Arc<Connection>>,
     /// A name that exists only for the process, and the directory that it leads to.
     pub alias: Option<(Vec<u8>, InodeNo)>,
     /// The directories that wait for another attempt to move their dentry.
@@ -41,60 +36,75 @@ pub struct LookupProcess {
 }
 
 impl LookupProcess {
-    pub fn set_socket(&mut self, socket: Option<File>) {
-        self.socket = socket;
-    }
-
     /// Whether the process is there, and not stuck in an earlier lookup.
     pub fn takes_path(&self) -> bool {
-        self.socket.is_some() && self.path.is_none()
+        self.connection.as_ref().is_some_and(|it| it.is_idle())
     }
 
-    /// Sends `request` and returns its number, unless the process cannot take it now.
-    pub fn send(&mut self, request: &Request) -> Option<u64> {
-        let (number, is_path) = (self.last + 1, matches!(request, Request::Path(_)));
-        let (Request::Path(path) | Request::Thread(_, path)) = request;
-        let is_full = self.sent.len() >= PENDING_MAX;
-        if path.len() > PATH_LEN_MAX || is_full || (is_path && !self.takes_path()) {
+    /// The directory for which `name` is the alias, if `uid` is that of the process.  It has the
+    /// same user as fused.
+    pub fn resolve_alias(&self, name: &[u8], uid: u32) -> Option<InodeNo> {
+        let (alias, ino) = self.alias.as_ref()?;
+        (alias == name && uid == nix::unistd::geteuid().as_raw()).then_some(*ino)
+    }
+}
+
+/// The socket to one lookup process.  Only the notifier of names uses it.
+pub struct Connection {
+    socket: File,
+    /// A request is unanswered.  It stays so if the process has died.
+    is_pending: AtomicBool,
+}
+
+impl Connection {
+    /// `socket` must be non-blocking.
+    pub fn new(socket: File) -> Arc<Connection> {
+        let is_pending = AtomicBool::new(false);
+        Arc::new(Connection { socket, is_pending })
+    }
+
+    /// Has `path` looked up, and returns the answer if it comes within `timeout`.
+    pub fn ask(&self, path: &[u8], timeout: Duration) -> Option<u8> {
+        if path.len() > PATH_LEN_MAX || path.contains(&0) || !self.is_idle() {
             return None;
         }
-        let bytes = request.encode(number);
-        if self.socket.as_ref()?.write(&bytes).ok()? < bytes.len() {
-            self.socket = None;
-            return None;
-        }
-        self.last = number;
-        self.path = self.path.or(is_path.then_some(number));
-        Some(number)
+        self.is_pending.store(true, Relaxed);
+        (&self.socket).write_all(&[path, b"\0"].concat()).ok()?;
+        poll::wait(self.socket.as_fd(), PollFlags::POLLIN, Some(timeout)).ok()?;
+        self.take_answer()
     }
 
-    /// Records that the deferred reply `waiter` waits for the answer to request `number`.
-    pub fn expect(&mut self, number: u64, waiter: ReqId) {
-        let (waiter, answer) = (Some(waiter), None);
-        self.sent.insert(number, Sent { waiter, answer });
+    /// Discards a late answer.
+    fn is_idle(&self) -> bool {
+        !self.is_pending.load(Relaxed) || self.take_answer().is_some()
     }
 
-    /// Records an answer, and returns the reply to resume.
-    pub fn answered(&mut self, number: u64, call: Call) -> Option<ReqId> {
-        self.path.take_if(|path| *path == number);
-        let sent = self.sent.get_mut(&number)?;
-        sent.answer = Some(call);
-        let waiter = sent.waiter;
-        if waiter.is_none() {
-            self.sent.remove(&number);
-        }
-        waiter
+    fn take_answer(&self) -> Option<u8> {
+        let mut answer = [0];
+        (&self.socket).read_exact(&mut answer).ok()?;
+        self.is_pending.store(false, Relaxed);
+        Some(u8::from_ne_bytes(answer))
     }
+}
 
-    /// Takes the answer to request `number`, or gives up waiting for it.
-    pub fn take_answer(&mut self, number: u64) -> Call {
-        let answer = self.sent.get_mut(&number).and_then(|sent| {
-            sent.waiter = None;
-            sent.answer
-        });
-        if answer.is_some() {
-            self.sent.remove(&number);
-        }
-        answer.unwrap_or(Call::Unknown)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::lookup::{DONE, STALE};
+
+    #[test]
+    fn a_late_answer_is_not_taken_for_the_next() {
+        let (ours, theirs) = common::sys::socket::socketpair().unwrap();
+        let (connection, mut process) = (Connection::new(ours.into()), File::from(theirs));
+        let ask = |path| connection.ask(path, Duration::ZERO);
+        assert_eq!([ask(b"a"), ask(b"b")], [None, None]);
+        process.write_all(&[DONE, STALE]).unwrap();
+        assert_eq!(ask(b"c"), Some(STALE));
+        let mut requests = [0; 4];
+        process.read_exact(&mut requests).unwrap();
+        assert_eq!(&requests, b"a\0c\0");
+        drop(process);
+        assert_eq!(ask(b"d"), None);
+        assert!(!connection.is_idle());
     }
 }

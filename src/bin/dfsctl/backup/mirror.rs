@@ -30,7 +30,7 @@
 //!
 //! This runs as root in directories that users may change meanwhile.  The process is confined to
 //! the mirror, names each file relative to an open directory, and prepares new files in `.dfsd`.
-//! It makes no pledge(2), under which chmod(2) would drop the set-ID and sticky bits.
+//! On OpenBSD it makes no pledge(2), under which chmod(2) would drop the set-ID and sticky bits.
 
 mod cursor;
 mod exposure;

@@ -76,8 +76,6 @@ impl Command {
 }
 
 pub fn main(command: Command, words: &[OsString], socket: &Path, as_json: bool) -> Outcome {
-    // getpw: the names of owners.  sendfd: the socket for raftd.
-    restrict("stdio rpath getpw unix sendfd");
     match command {
         Command::Get => get(words, socket),
         Command::Ls => ls(words, socket, as_json),

@@ -18,6 +18,7 @@ use super::channel::{receive, Processes, Rest};
 use super::exit::{fail, Failure, EX_OSERR, EX_SOFTWARE};
 use super::guard::STOP_LIMIT;
 use super::terminal::Group;
+use crate::client::restrict;
 use common::proc::{self, Pid};
 use common::sys::poll::{self, PollFlags};
 use common::sys::process::job;
@@ -85,6 +86,7 @@ impl Runner {
         let program = words.first().cloned().unwrap_or_default();
         let started = self.start(words, fence);
         let pid = started.map_err(fail(EX_OSERR, program.display()))?;
+        restrict("stdio proc tty");
         let status = self.supervise(pid, signals);
         if let Some(terminal) = self.group.terminal() {
             terminal.take_from(pid);

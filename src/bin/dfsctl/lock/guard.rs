@@ -27,6 +27,7 @@
 use super::channel::{receive, Processes, Rest};
 use super::exit::{fail, refusal, Failure, EX_OSERR, EX_SOFTWARE};
 use super::link::{now, Deadline, Link, LinkEvent};
+use crate::client::restrict;
 use common::ctl::lock::LockAction;
 use common::ctl::CtlResult;
 use common::fs::FsError;
@@ -136,6 +137,7 @@ impl Guard {
         };
         let processes = Processes::new(pid, self.has_own_group);
         let mut sentinel = start_sentinel(processes).map_err(fail(EX_OSERR, "/bin/sh"))?;
+        restrict("stdio unix proc");
         let _ = self.dfsctl.write_all(&[0]);
         match self.next_while_held() {
             Some(Event::Ended(Rest::Leave)) => {}

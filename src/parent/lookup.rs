@@ -1,0 +1,95 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Starts the lookup process of each fused (src/lookup.rs), and on Linux starts it again when it
+//! dies.  On OpenBSD fused cannot serve without it and exits, and the successor gets a new one.
+
+use crate::child::{channel_pair, exec_error, Fused};
+use crate::lookup::FLAG;
+use common::conf::Mount;
+use common::log::reason;
+use common::log_warnx;
+use common::msg::ParentToFused;
+use common::proc::Pid;
+use common::sys::mount::LOSES_PARENTS;
+use common::sys::process::spawn_as;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Holds all that fused sends before it waits.  A truncated request would end the process.
+const SOCKET_BUF: usize = 128 << 10;
+/// A process that has run for this long has confined itself.
+const START_TIME: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+pub struct Lookup {
+    /// None once it has exited.
+    pub pid: Option<Pid>,
+    started_at: Instant,
+    /// The least time from that start to the next.
+    backoff: Duration,
+    /// It has died, and no replacement has run for `START_TIME`.
+    pub is_lost: bool,
+}
+
+/// Executes a lookup process for the mount at `point`, and connects `fused` to it.
+fn spawn(point: &Path, fused: &mut Fused, debug: bool) -> Result<Pid, String> {
+    let program = match LOSES_PARENTS {
+        true => crate::libexec::dfsd().ok_or("dfsd not found: start it by its full path")?,
+        // The installed dfsd may be of another release than the running fused.
+        false => Path::new("/proc/self/exe"),
+    };
+    let pair = channel_pair(SOCKET_BUF);
+    let (ours, theirs) = pair.map_err(|e| format!("socketpair: {}", reason(&e)))?;
+    let mut args = vec![FLAG, point.to_str().ok_or("not UTF-8")?];
+    args.extend(debug.then_some("-d"));
+    let pid = spawn_as(program, Path::new("dfsd"), &args, theirs, debug);
+    let pid = pid.map_err(|e| exec_error(program, &e))?;
+    fused.send(ParentToFused::LookupFd, Some(ours));
+    Ok(pid)
+}
+
+impl Lookup {
+    /// Returns None for a snapshot mount on Linux, in which no name or owner changes.
+    pub fn start(m: &Mount, fused: &mut Fused, debug: bool) -> Result<Option<Lookup>, String> {
+        if m.snapshots.is_some() && !LOSES_PARENTS {
+            return Ok(None);
+        }
+        Ok(Some(Lookup {
+            pid: Some(spawn(&m.point, fused, debug)?),
+            started_at: Instant::now(),
+            backoff: BACKOFF_MIN,
+            is_lost: false,
+        }))
+    }
+
+    /// The periodic check while `fused` serves: replaces a process that has exited.
+    pub fn check(&mut self, point: &Path, fused: &mut Fused, debug: bool) {
+        let age = self.started_at.elapsed();
+        self.is_lost = self.pid.is_none() || (self.is_lost && age < START_TIME);
+        if self.pid.is_some() || age < self.backoff || LOSES_PARENTS {
+            return;
+        }
+        self.backoff = match age > 2 * BACKOFF_MAX {
+            true => BACKOFF_MIN,
+            false => BACKOFF_MAX.min(2 * self.backoff),
+        };
+        self.started_at = Instant::now();
+        match spawn(point, fused, debug) {
+            Ok(pid) => self.pid = Some(pid),
+            Err(e) => log_warnx!("mount {}: lookup process: {e}", point.display()),
+        }
+    }
+}
