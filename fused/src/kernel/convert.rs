@@ -17,7 +17,7 @@
 use super::serial::Serial;
 use crate::ops::data::open::OpenOut;
 use crate::ops::interrupt::Call;
-use crate::ops::locks::acquire::LockIn;
+use crate::ops::locks::LockIn;
 use crate::ops::names::lookup::{is_dot, EntryOut};
 use crate::ops::names::readdir::DirentOut;
 use crate::ops::{AttrOut, DataReply, Dentry, FilePos, Reply};

@@ -71,7 +71,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::InvalAll { index } => ops.inval_all(index),
         RaftdToFused::Resumed { index } => ops.on_resumed(index),
         RaftdToFused::SnapshotSlot { slot, id } => lock(&ops.state).set_snapshot_slot(slot, id),
-        RaftdToFused::Lease { until } => lock(&ops.state).set_lease(until),
+        RaftdToFused::Lease { until } => lock(&ops.state).locks.set_lease(until),
         RaftdToFused::ReadLease { until, except } => {
             lock(&ops.state).set_read_lease(until, except, fd);
         }
@@ -151,7 +151,7 @@ impl Ops {
             // Unlocks wait for the last of the inode's timed-out mutations.
             let ino = op.as_ref().and_then(changed_inode);
             let ino = ino.filter(|ino| !state.inflight.has_late(*ino));
-            let ready = ino.and_then(|ino| state.locks.late_waiters.remove(&ino));
+            let ready = ino.and_then(|ino| state.locks.take_late_waiters(ino));
             drop(state);
             if let Some(op) = op {
                 self.on_late_response(op, result);

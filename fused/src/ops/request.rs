@@ -22,7 +22,6 @@ use common::conf::Mount;
 use common::fatalx;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
-use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 /// After this long, STATFS and the root's GETATTR are answered from memory, so that df(1) and path
@@ -139,7 +138,7 @@ impl Ops {
     /// Makes all requests time out by `deadline`, except the waits for locks.
     pub fn limit_requests(&self, deadline: Instant) {
         let mut state = lock(&self.state);
-        let waits: HashSet<_> = state.locks.waiters.values().map(|w| w.request).collect();
+        let waits = state.locks.waiting_requests();
         let later = state.inflight.iter().filter(|(_, r)| r.deadline > deadline);
         let ids = later.map(|(id, _)| id);
         for id in Vec::from_iter(ids.filter(|id| !waits.contains(id))) {

@@ -280,10 +280,6 @@ impl Ops {
         let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) else {
             return;
         };
-        if state.locks.owners.has_handle(fh) {
-            self.unlock_handle(state, ino, fh);
-            state = lock(&self.state);
-        }
         if state.handles.close(fh).is_some() {
             if let Some(active) = state.inodes.if_active(ino) {
                 active.opens = active.opens.saturating_sub(1);
@@ -292,7 +288,7 @@ impl Ops {
                 }
             }
             state.inodes.drop_if_unused(ino);
-            drop(state);
+            self.unlock_handle(state, ino, fh);
             self.release_inode(ino);
         }
     }

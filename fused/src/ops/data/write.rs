@@ -116,12 +116,6 @@ impl State {
         }
     }
 
-    /// Whether the dirty pages of `ino` may have been written under a lock that is lost.  A new
-    /// lock is reported only after those pages are dropped.
-    fn is_fenced(&self, ino: InodeNo) -> bool {
-        self.handles.has_writer_with_lost_lock(ino) && !self.locks.owners.is_locked(ino)
-    }
-
     /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
     /// descriptor sends FLUSH, also in a child process that would ignore the error.
     fn close_error(&mut self, fh: Fh) -> Option<Report> {
@@ -178,7 +172,7 @@ impl Ops {
         let (len, is_o_direct) = (write.data.len(), write.flags & O_DIRECT != 0);
         let failed = match write.mapped {
             // Writeback uses an arbitrary writable handle, whose errors are not its own.
-            true => state.is_fenced(ino).then(|| FsError::Io.into()),
+            true => state.is_under_lost_lock(ino).then(|| FsError::Io.into()),
             false => state.handles.write_error(fh, offset, len, is_o_direct),
         };
         let error = failed.as_ref().map(|report| report.error);
@@ -443,10 +437,9 @@ impl Ops {
         self.end_size_check(caller.pid, ino);
         let mut state = lock(&self.state);
         let pending = state.inodes.has_pending(ino);
-        let locked = state.locks.owners.has(ino, owner);
+        let locked = state.locks.note_flush(ino, fh, owner);
         let waits_at_close = state.handles.get(fh).is_none_or(|h| h.waits_at_close);
         state.handles.clear_creator(fh);
-        state.locks.owners.flushed(ino, fh);
         if locked {
             return self.unlock_owner(state, ino, owner, move |ops, _| {
                 ops.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);

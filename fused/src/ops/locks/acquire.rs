@@ -20,7 +20,6 @@
 //! A mount does not keep a released lock for reuse.  If its node then failed, the leader could not
 //! know that the lock was free, and would have to refuse it until the lock lease had expired.
 
-use super::exec::EXEC_OWNER;
 use super::owners::Serial;
 use crate::ops::errno::errno;
 use crate::ops::interrupt::{Call, CallKind, Tracked};
@@ -49,7 +48,7 @@ pub struct LockIn {
 
 /// A blocking lock request that raftd has not answered.
 pub struct LockWaiter {
-    pub(in crate::ops) request: ReqId,
+    pub(super) request: ReqId,
     ino: InodeNo,
     began: Instant,
     interrupted: bool,
@@ -65,17 +64,6 @@ struct LockCall {
     is_upgrade: bool,
     serial: Serial,
     reply: Tracked<Reply<()>>,
-}
-
-impl State {
-    /// Makes the handles of an owner fail from now on.  Call it before the locks leave the saved state.
-    pub(in crate::ops) fn fail_lock_handles(&mut self, ino: InodeNo, owner: u64) {
-        // A running program loses only its protection.
-        let handles = self.locks.owners.handles_of(ino, owner);
-        for fh in handles.filter(|_| owner != EXEC_OWNER) {
-            self.handles.set_lost_lock(fh);
-        }
-    }
 }
 
 impl Ops {
@@ -230,7 +218,7 @@ impl Ops {
     }
 
     /// Fails the waits for a lock that have lasted for `limit`.
-    pub(in crate::ops) fn limit_lock_waits(&self, state: &mut State, limit: Duration) {
+    pub(super) fn limit_lock_waits(&self, state: &mut State, limit: Duration) {
         let waiters = state.locks.waiters.values();
         let due = waiters.filter(|waiter| waiter.began.elapsed() >= limit);
         for id in Vec::from_iter(due.map(|waiter| waiter.request)) {
@@ -258,23 +246,5 @@ impl Ops {
         if !state.locks.owners.adopt(ino, owner) {
             self.unlock_owner(state, ino, owner, |_, _| ());
         }
-    }
-
-    /// Handles the expiry of an owner's locks.  Its handles fail with EIO from now on, and raftd
-    /// gets an acknowledgement when no write made under the locks is in flight.
-    pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
-        let mut state = lock(&self.state);
-        state.fail_lock_handles(ino, owner);
-        state.locks.owners.take(ino, owner);
-        state.locks.lost.push((ino, owner));
-        drop(state);
-        self.invalidate_inode(ino, Some(0));
-        self.after_writes(ino, move |ops| {
-            lock(&ops.state)
-                .locks
-                .lost
-                .retain(|lost| *lost != (ino, owner));
-            ops.control.send(&FusedToRaftd::LockLostAck { ino, owner });
-        });
     }
 }

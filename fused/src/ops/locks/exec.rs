@@ -28,7 +28,7 @@ use common::msg::FsOp;
 /// Linux sets this bit in the flags of the OPEN for execve(2).
 const FMODE_EXEC: i32 = 0x20;
 /// The owner of that lock.  Handles begin at 1, and the kernel's owner IDs are random.
-pub(in crate::ops) const EXEC_OWNER: u64 = 0;
+pub(super) const EXEC_OWNER: u64 = 0;
 
 impl Ops {
     /// Calls `then` once the file is protected, if `fh` was opened with the `flags` of execve(2).

@@ -12,32 +12,98 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Cluster-wide file locks.
+//! Cluster-wide file locks.  The replicated state machine grants them (raftd/src/fs/lock.rs).  This
+//! module records who holds them on this mount, and orders them with the data that they protect:
+//!
+//! - A grant is reported once the kernel's caches show the previous holder's writes (acquire.rs).
+//! - An unlock follows the writes that were made under the lock (unlock.rs).
+//! - When a lock is lost, its handles fail until they are closed (loss.rs).
+//!
+//! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs).
 
-pub mod acquire;
-pub mod exec;
-pub mod owners;
-pub mod unlock;
+mod acquire;
+mod exec;
+mod loss;
+mod owners;
+mod unlock;
 
+pub use self::acquire::LockIn;
 use self::acquire::LockWaiter;
 use self::owners::LockOwners;
 use super::Wake;
-use crate::state::saved::Saved;
-use common::fs::{InodeNo, ReqId};
-use std::collections::HashMap;
+use crate::state::saved::{Fact, Saved};
+use crate::util::boottime;
+use common::fs::{Fh, InodeNo, ReqId};
+use common::lock::LockRange;
+use common::msg::Claim;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
+
+/// How long a successor that finds an expired lease waits for news of its renewal.
+const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Locks {
     /// Callbacks that wait for an inode's timed-out mutations, which may still be applied.
-    pub(super) late_waiters: HashMap<InodeNo, Vec<Wake>>,
+    late_waiters: HashMap<InodeNo, Vec<Wake>>,
     /// The inode and owner of each LockLost that is not acknowledged yet.
-    pub(super) lost: Vec<(InodeNo, u64)>,
-    pub(super) owners: LockOwners<Wake>,
+    lost: Vec<(InodeNo, u64)>,
+    owners: LockOwners<Wake>,
     /// The blocking lock requests, by the kernel's request ID.
-    pub(super) waiters: HashMap<u64, LockWaiter>,
+    waiters: HashMap<u64, LockWaiter>,
     /// The deferred answers to `AwaitUnlocks` that wait for a RELEASE of the inode.
-    pub(super) release_waiters: HashMap<InodeNo, Vec<ReqId>>,
+    release_waiters: HashMap<InodeNo, Vec<ReqId>>,
     /// The end of the lease on the locks, on the boot clock.  None once an outage has outlasted it.
-    pub(super) lease: Option<(Duration, Saved)>,
+    lease: Option<(Duration, Saved)>,
+}
+
+impl Locks {
+    /// Records a FLUSH of `fh` by `owner`, and returns whether that owner must be unlocked.
+    pub(super) fn note_flush(&mut self, ino: InodeNo, fh: Fh, owner: u64) -> bool {
+        self.owners.flushed(ino, fh);
+        self.owners.has(ino, owner)
+    }
+
+    /// The requests to raftd that wait for a lock.
+    pub(super) fn waiting_requests(&self) -> HashSet<ReqId> {
+        self.waiters.values().map(|waiter| waiter.request).collect()
+    }
+
+    /// The callbacks to run when the last timed-out mutation of `ino` has been answered.
+    pub(super) fn take_late_waiters(&mut self, ino: InodeNo) -> Option<Vec<Wake>> {
+        self.late_waiters.remove(&ino)
+    }
+
+    /// Records that the lease ends at `until` on the boot clock.
+    pub(super) fn set_lease(&mut self, until: Duration) {
+        self.lease = Some((until, Fact::Lease { until }.save()));
+    }
+
+    /// The claims for a new connection to raftd.
+    pub(super) fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
+        let claim = |&(ino, owner)| Claim::LostLock { ino, owner };
+        self.lost.iter().map(claim).chain(self.owners.claims())
+    }
+
+    /// Adopts the predecessor's lease, which raftd may have renewed while no fused ran.
+    pub(super) fn restore_lease(&mut self, until: Duration) {
+        match boottime() {
+            now if until > now => self.set_lease(until),
+            now => self.set_lease(now + RENEWAL_WAIT),
+        }
+    }
+
+    /// Adopts the predecessor's lock owners, with their open handles and their ranges.
+    pub(super) fn restore(
+        &mut self,
+        handles: &[(InodeNo, u64, Fh)],
+        ranges: &[(InodeNo, u64, LockRange)],
+    ) {
+        for &(ino, owner, fh) in handles {
+            self.owners.granted(ino, owner, fh);
+        }
+        for &(ino, owner, range) in ranges {
+            self.owners.add_range(ino, owner, range);
+        }
+    }
 }

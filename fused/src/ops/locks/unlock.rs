@@ -26,7 +26,6 @@ use crate::ops::{Locked, OnResponse, Ops, Reply, Response, State, Ticket, Wake};
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
 use common::lock::LockRange;
-use common::log_warnx;
 use common::msg::{FsOp, FusedToRaftd};
 use std::time::{Duration, Instant};
 
@@ -109,6 +108,9 @@ impl Ops {
 
     /// Releases the locks that end with the RELEASE of `fh`.
     pub(in crate::ops) fn unlock_handle(&self, mut state: Locked, ino: InodeNo, fh: Fh) {
+        if !state.locks.owners.has_handle(fh) {
+            return;
+        }
         let mut unlocks = Vec::new();
         for owner in state.locks.owners.released(ino, fh) {
             state.locks.owners.take(ino, owner);
@@ -126,20 +128,15 @@ impl Ops {
         self.resume_replies(waiters.unwrap_or_default());
     }
 
-    /// Gives up all locks and waits, because the lease has ended during an outage.  The locks stay
-    /// claimed until their writes are done, so raftd either still has them or refuses those writes.
-    pub(in crate::ops) fn expire_locks(&self, mut state: Locked) {
+    /// Gives up the locks of `holders`, and fails their handles.  The locks stay claimed until their
+    /// writes are done, so raftd either still has them or refuses those writes.
+    pub(super) fn give_up_locks(&self, mut state: Locked, holders: &[(InodeNo, u64)]) {
         let mut unlocks = Vec::new();
-        for (ino, owner) in state.locks.owners.holders() {
-            state.fail_lock_handles(ino, owner);
-            state.locks.owners.take(ino, owner);
+        for &(ino, owner) in holders {
+            state.lose_locks(ino, owner);
             unlocks.push(Unlock::begin(&mut state, ino, owner, LockRange::ALL));
         }
-        self.limit_lock_waits(&mut state, Duration::ZERO);
         drop(state);
-        if !unlocks.is_empty() {
-            log_warnx!("lock lease: expired: {} locks lost", unlocks.len());
-        }
         for unlock in unlocks {
             self.invalidate_inode(unlock.ino, Some(0));
             self.send_unlock(unlock, |_, _| ());
@@ -186,13 +183,7 @@ impl Ops {
     }
 
     /// Calls `then` once the unlocks of `ino` up to `last` are done: those of `owner`, or all.
-    pub(in crate::ops) fn after_unlocks(
-        &self,
-        ino: InodeNo,
-        owner: Option<u64>,
-        last: Serial,
-        then: Wake,
-    ) {
+    pub(super) fn after_unlocks(&self, ino: InodeNo, owner: Option<u64>, last: Serial, then: Wake) {
         let mut state = lock(&self.state);
         let Some(waiters) = state.locks.owners.unlock_waiters(ino, owner, last) else {
             drop(state);
@@ -238,11 +229,7 @@ impl Ops {
     }
 
     /// Calls `then` once the inode's current mutations have completed, even those that time out.
-    pub(in crate::ops) fn after_writes(
-        &self,
-        ino: InodeNo,
-        then: impl FnOnce(&Ops) + Send + 'static,
-    ) {
+    pub(super) fn after_writes(&self, ino: InodeNo, then: impl FnOnce(&Ops) + Send + 'static) {
         let then: Wake = Box::new(then);
         self.after_pending(ino, None, Box::new(move |ops| ops.after_late(ino, then)));
     }

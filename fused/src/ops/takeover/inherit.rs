@@ -61,7 +61,7 @@ impl Ops {
             Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
             Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
-            Fact::Lease { until } => state.inherit_lease(until),
+            Fact::Lease { until } => state.locks.restore_lease(until),
             Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
             Fact::Parent {
                 ino,
@@ -80,12 +80,9 @@ impl Ops {
                 state.data.appends.note_possible_size(ino, thread, size);
             }
         })?;
-        for (ino, owner, fh) in lockers {
-            // A program's file is locked before its handle is published.
-            if state.handles.get(fh).is_some() {
-                state.locks.owners.granted(ino, owner, fh);
-            }
-        }
+        // A program's file is locked before its handle is published.
+        lockers.retain(|(_, _, fh)| state.handles.get(*fh).is_some());
+        state.locks.restore(&lockers, &ranges);
         for (fh, error) in unreported {
             if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
                 state.handles.fail(ino, Some(fh), error);
@@ -94,9 +91,6 @@ impl Ops {
         for (fh, pid, size) in rollbacks {
             let rollback = Rollback::new(fh, pid, size, Errno::EIO);
             state.handles.expect_rollback(fh, rollback, true);
-        }
-        for (ino, owner, range) in ranges {
-            state.locks.owners.add_range(ino, owner, range);
         }
         for (ino, fh) in &unapplied {
             state.handles.fail(*ino, *fh, FsError::Io);

@@ -17,8 +17,7 @@
 //! out.  It also watches the lease on the locks, which is otherwise raftd's job.
 
 use crate::ops::{Locked, Ops, State};
-use crate::state::saved::Fact;
-use crate::util::{boottime, lock, spawn, wait, wait_timeout};
+use crate::util::{lock, spawn, wait, wait_timeout};
 use common::conf::LOCK_LEASE_MIN;
 use common::fs::FsError;
 use common::msg::FsOp;
@@ -31,8 +30,6 @@ const TICK: Duration = Duration::from_millis(100);
 /// The kernel sets no such limit: it sends a request for each thread, also for killed ones.
 const THROTTLE_COST: u64 = 64 << 20;
 const COST_MAX: u64 = 128 << 20;
-/// How long a successor that finds an expired lease waits for news of its renewal.
-const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 
 // An expired lease is noticed within the leader's margin, which is at least a tenth of the lease.
 const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
@@ -62,21 +59,6 @@ impl Outage {
 }
 
 impl State {
-    /// Records that the lease ends at `until` on the boot clock.
-    pub(in crate::ops) fn set_lease(&mut self, until: Duration) {
-        self.locks.lease = Some((until, Fact::Lease { until }.save()));
-    }
-
-    /// Adopts the predecessor's lease, which raftd may have renewed while no fused ran.
-    pub(in crate::ops) fn inherit_lease(&mut self, until: Duration) {
-        let now = boottime();
-        self.set_lease(if until > now {
-            until
-        } else {
-            now + RENEWAL_WAIT
-        });
-    }
-
     fn recount_held(&mut self) {
         if let Some(outage) = &mut self.takeover.outage {
             let ops = self.inflight.iter().filter_map(|(_, r)| r.op.as_ref());
@@ -94,15 +76,7 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
         while state.takeover.outage.is_none() {
             state = wait(&ops.outage_changed, state);
         }
-        match state.locks.lease.take_if(|(until, _)| *until <= boottime()) {
-            // The saved state keeps the lease until the handles are marked.
-            Some(_expired) => ops.expire_locks(state),
-            None if state.locks.lease.is_none() => {
-                ops.limit_lock_waits(&mut state, ops.mount.timeout);
-                drop(state);
-            }
-            None => drop(state),
-        }
+        ops.check_lock_lease(state);
         ops.cancel_timed_out(FsOp::is_held);
         lock(&ops.state).recount_held();
         ops.outage_changed.notify_all();

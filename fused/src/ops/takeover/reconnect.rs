@@ -48,12 +48,7 @@ impl State {
         let dirs = self.names.open_parents.tree.inodes();
         let dirs = dirs.filter(|ino| !self.inodes.is_known(*ino));
         let known = self.inodes.in_use().chain(dirs).map(Claim::Known);
-        let lost = self.locks.lost.iter();
-        known
-            .chain(lost.map(|&(ino, owner)| Claim::LostLock { ino, owner }))
-            .chain(self.locks.owners.claims())
-            .chain(slots)
-            .collect()
+        known.chain(self.locks.claims()).chain(slots).collect()
     }
 }
 
