@@ -25,9 +25,12 @@
 //!
 //! A request is never withdrawn.  A client that no longer wants the lock proposes an unlock, which
 //! follows the request in the log.
+//!
+//! When a mount connects again, its waiting requests are detached: they stay in the queue without a
+//! caller.  fused repeats them in any order, and each takes over the ticket that matches it.
 
 use super::lease::Lease;
-use crate::env::clock::tick;
+use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::spawn;
 use crate::fs::lock::{self, Lock, LockOwner, LOCAL_IDS};
 use crate::fs::op::{LockRequest, Op};
@@ -48,6 +51,8 @@ use std::time::Duration;
 
 /// How often the lease is checked.
 pub(super) const TICK: Duration = Duration::from_millis(100);
+/// How long a detached wait keeps its place.  fused does not repeat one whose program has gone.
+const DETACHED_MAX: Duration = Duration::from_secs(5);
 
 // An expired lease is noticed within the leader's margin, which is at least a tenth of the lease.
 const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
@@ -75,6 +80,19 @@ struct LockWaiter {
     done: LockDone,
 }
 
+/// A waiting request from a mount's previous connection.
+struct Detached {
+    ino: InodeNo,
+    lock: Lock,
+    since: Instant,
+}
+
+impl Detached {
+    fn is_of(&self, mount: u64, ino: InodeNo, owner: u64) -> bool {
+        (self.lock.owner.mount, self.ino, self.lock.owner.id) == (mount, ino, owner)
+    }
+}
+
 #[derive(Default)]
 struct LockTable {
     mounts: HashMap<u64, Arc<Locker>>,
@@ -82,6 +100,7 @@ struct LockTable {
     last: u64,
     /// For each waiting request, its ticket and its key in `requests`.
     tickets: HashMap<u64, u64>,
+    detached: Vec<Detached>,
     /// Incremented each time that locks are lost.
     losses: u64,
     /// The inode, client and owner of each lost lock whose client has not acknowledged the loss.
@@ -156,10 +175,10 @@ impl Locks {
         }
     }
 
-    /// For a new connection of `mount`: cancels its waits, which fused repeats, and releases the
+    /// For a new connection of `mount`: detaches its waits, which fused repeats, and releases the
     /// locks that are not claimed.  Returns the inodes and owners that keep locks.
     pub async fn reclaim(
-        &self,
+        self: &Arc<Self>,
         mount: u64,
         is_claimed: impl Fn(InodeNo, u64) -> bool,
     ) -> HashSet<(InodeNo, u64)> {
@@ -170,12 +189,9 @@ impl Locks {
             .map_or_else(Vec::new, |s| self.of_session(s));
         all.retain(|(_, lock, _)| lock.owner.mount == mount);
         let (mut kept, mut unclaimed) = (HashSet::new(), BTreeSet::new());
+        let waits = all.iter().filter(|(_, _, is_held)| !is_held);
+        self.detach(mount, waits.map(|&(ino, lock, _)| (ino, lock)));
         for (ino, lock, is_held) in all {
-            if !is_held {
-                let ticket = lock.index;
-                self.propose(Op::CancelLock { ino, ticket }, Box::new(|_, _| {}))
-                    .await;
-            }
             // A waiter too, since its lock may be granted before the cancellation.
             if !is_claimed(ino, lock.owner.id) {
                 unclaimed.insert((ino, lock.owner.id));
@@ -188,6 +204,40 @@ impl Locks {
                 .await;
         }
         kept
+    }
+
+    /// Records the `waits` of `mount` as detached, and cancels those that are not repeated in time.
+    fn detach(self: &Arc<Self>, mount: u64, waits: impl Iterator<Item = (InodeNo, Lock)>) {
+        let (locks, since) = (self.clone(), Instant::now());
+        let detached = &mut self.table.lock().detached;
+        detached.retain(|wait| wait.lock.owner.mount != mount);
+        detached.extend(waits.map(|(ino, lock)| Detached { ino, lock, since }));
+        if !detached.is_empty() {
+            spawn(async move {
+                sleep(DETACHED_MAX).await;
+                locks.cancel_detached(|wait| wait.since <= since).await;
+            });
+        }
+    }
+
+    async fn cancel_detached(&self, which: impl Fn(&Detached) -> bool) {
+        while self.table.lock().detached.iter().any(&which) {
+            let permit = self.proposer.acquire(0).await;
+            // Propose under the table lock, so that the owner's next unlock follows in the log.
+            let mut table = self.table.lock();
+            if let Some(at) = table.detached.iter().position(&which) {
+                let Detached { ino, lock, .. } = table.detached.remove(at);
+                let ticket = lock.index;
+                let op = Op::CancelLock { ino, ticket };
+                self.queue(op, (None, true), permit, Box::new(|_, _| {}));
+            }
+        }
+    }
+
+    /// Whether request `ticket` is in the queue of `ino`.
+    fn is_waiting(&self, ino: InodeNo, ticket: u64) -> bool {
+        let locks = lock::get(&self.store.meta().read(), ino);
+        locks.is_ok_and(|locks| locks.waiting.iter().any(|wait| wait.index == ticket))
     }
 
     /// Whether a ResetLocks is about to release every lock of this session.
@@ -292,7 +342,14 @@ impl Locks {
         done: LockDone,
     ) {
         let losses = self.table.lock().losses;
+        let LockRequest {
+            owner, range, kind, ..
+        } = lock_request;
+        let repeats = |old: &Detached| {
+            wait && old.is_of(mount, ino, owner) && (old.lock.range, old.lock.kind) == (range, kind)
+        };
         if !self.lease.is_valid() {
+            self.cancel_detached(repeats).await;
             return done(0, Err(FsError::NoQuorum));
         }
         let permit = self.proposer.acquire(0).await;
@@ -305,6 +362,16 @@ impl Locks {
         };
         entry.used.store(true, Ordering::Relaxed);
         let id = table.add(mount, req, done);
+        if let Some(at) = table.detached.iter().position(repeats) {
+            // If it has been granted meanwhile, a new request for the same lock succeeds at once.
+            let ticket = table.detached.remove(at).lock.index;
+            if self.is_waiting(ino, ticket) {
+                let previous = table.tickets.insert(ticket, id);
+                let previous = previous.and_then(|id| table.requests.remove(&id));
+                drop(table);
+                return fail_all(Vec::from_iter(previous));
+            }
+        }
         let locks = self.clone();
         let resolved = move |index, outcome| locks.resolved(id, index, outcome);
         let op = Op::Lock {
@@ -328,6 +395,9 @@ impl Locks {
         awaited: bool,
         done: impl FnOnce(u64, Result<(), FsError>) + Send + 'static,
     ) {
+        // A later grant would have no program to release it.
+        let ends = |old: &Detached| old.is_of(mount, ino, owner) && old.lock.range.overlaps(&range);
+        self.cancel_detached(ends).await;
         let op = Op::Unlock {
             ino,
             mount,

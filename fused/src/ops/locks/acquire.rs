@@ -81,7 +81,7 @@ impl Ops {
             return reply(Err(Errno::EIO));
         }
         let is_upgrade = (lock_in.range, lock_in.kind) == (LockRange::FLOCK, LockKind::Exclusive)
-            && state.locks.owners.may_hold(ino, owner);
+            && state.locks.owners.holds(ino, owner, LockRange::FLOCK);
         // Register the owner before sending, so that any close from now on unlocks.
         let serial = state.locks.owners.begin_request(ino, owner, fh);
         drop(state);

@@ -210,6 +210,12 @@ impl<W> LockOwners<W> {
         self.handles.contains_key(&fh)
     }
 
+    /// Whether the owner was granted any part of `range`, and has not begun to unlock it.
+    pub fn holds(&self, ino: InodeNo, owner: u64, range: LockRange) -> bool {
+        let owned = self.table.get(&(ino, owner));
+        owned.is_some_and(|owned| owned.ranges.iter().any(|(r, _)| r.overlaps(&range)))
+    }
+
     pub fn may_hold(&self, ino: InodeNo, owner: u64) -> bool {
         self.table.get(&(ino, owner)).is_some_and(|o| o.may_hold)
     }
