@@ -32,6 +32,8 @@ impl LockRange {
     pub const WHOLE_AND_FLOCK: LockRange = LockRange::new(0, LockRange::FLOCK.end);
     /// The byte that a mount locks, shared, while it executes the file.
     pub const EXEC: LockRange = LockRange::new(u64::MAX, u64::MAX);
+    /// The bytes of an SQLite write-ahead log that a mount locks while it uses the database.
+    pub const WAL: LockRange = LockRange::new(u64::MAX - 3, u64::MAX - 2);
     pub const ALL: LockRange = LockRange::new(0, u64::MAX);
 
     pub const fn new(start: u64, end: u64) -> LockRange {
@@ -93,6 +95,12 @@ pub struct LockInfo {
     pub kind: LockKind,
     /// 0 for a process of another node.
     pub pid: u32,
+}
+
+/// The name of the SQLite database whose write-ahead log or index would be called `name`.  SQLite
+/// removes those under a lock on the database, so a mount that has lost that lock must not.
+pub fn database_of(name: &[u8]) -> Option<&[u8]> {
+    name.strip_suffix(b"-wal").or(name.strip_suffix(b"-shm"))
 }
 
 #[cfg(test)]

@@ -433,14 +433,10 @@ died() {
 	must_within "$LIMIT" is_not_leader "$victim"
 }
 
-has_no_locks() { [ "$(dfsctl "$1" show locks | wc -l)" -eq 1 ]; }
-
 for name in $APPS; do
 	case $name in
 	sqlite)
 		died sqlite
-		# Until then SQLite takes what it finds of their shared memory for alive.
-		must_within "$LIMIT" has_no_locks "$node"
 		sqlite check "$(mnt "$node")/sqlite" || fail "sqlite: see above"
 		;;
 	postgres)

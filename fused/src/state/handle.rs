@@ -233,6 +233,15 @@ impl Handles {
         handles.filter_map(|handle| handle.error).next()
     }
 
+    /// The handles of `ino` that have not lost a lock.
+    pub fn usable(&self, ino: InodeNo) -> Vec<Fh> {
+        let usable = self
+            .table
+            .iter()
+            .filter(|(_, h)| h.ino == ino && !h.lost_lock);
+        usable.map(|(fh, _)| *fh).collect()
+    }
+
     pub fn has_writer(&self, ino: InodeNo) -> bool {
         let mut handles = self.table.values();
         handles.any(|handle| handle.ino == ino && handle.write)

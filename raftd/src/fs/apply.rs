@@ -196,6 +196,7 @@ fn is_fenced(tx: &WriteView<'_>, session: SessionId, op: &Op) -> MetaResult<bool
     match op {
         Op::Write { ino, .. } | Op::Fallocate { ino, .. } => lock::is_fenced(tx, session, *ino),
         Op::Setattr { ino, set, .. } if set.size.is_some() => lock::is_fenced(tx, session, *ino),
+        Op::Unlink { parent, name, .. } => lock::is_unlink_fenced(tx, session, *parent, name),
         _ => Ok(false),
     }
 }

@@ -30,11 +30,11 @@ use super::error::OpResult;
 use super::execution::Execution;
 use super::op::LockRequest;
 use super::session::SessionRecord;
-use super::{inode, member, session};
+use super::{dirent, inode, member, session};
 use crate::meta::schema::{key, FENCED, LOCKS, LOCK_COUNT, LOCK_MOUNT, LOCK_WAITER};
 use crate::meta::{number, MetaResult, View};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
-use common::lock::{LockKind, LockRange};
+use common::lock::{database_of, LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,6 +45,8 @@ pub const INODE_MAX: usize = 1024;
 pub const LOCKS_MAX: u64 = 1 << 16;
 /// The first cluster version in which the locks of commands pass to a node's next session.
 const COMMAND_LOCKS_SINCE: u16 = 17;
+/// The first cluster version in which `is_unlink_fenced` applies.
+const UNLINK_FENCED_SINCE: u16 = 17;
 /// Set in `LockOwner::mount` for a client that is not a mount.
 pub const LOCAL_IDS: u64 = 1 << 63;
 
@@ -235,6 +237,20 @@ pub fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
 /// Whether the session has lost a lock on `ino` without confirming that, and so must not write.
 pub(super) fn is_fenced(v: &View<'_>, session: SessionId, ino: InodeNo) -> MetaResult<bool> {
     Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some())
+}
+
+/// Whether `name` is the log or the index of an SQLite database on which the session is fenced.
+pub(super) fn is_unlink_fenced(
+    v: &View<'_>,
+    session: SessionId,
+    parent: InodeNo,
+    name: &[u8],
+) -> MetaResult<bool> {
+    let is_enabled = member::cluster_version(v)? >= UNLINK_FENCED_SINCE;
+    let Some(database) = database_of(name).filter(|_| is_enabled) else {
+        return Ok(false);
+    };
+    dirent::find(v, parent, database)?.map_or(Ok(false), |found| is_fenced(v, session, found.ino))
 }
 
 /// Whether the wait-for graph leads from the blockers of `request` back to its owner.

@@ -35,6 +35,7 @@ use crate::raft::proposer::NO_DEADLINE;
 use crate::store::fs_error;
 use crate::util::Mutex;
 use common::fs::{FsError, InodeNo, ReqId};
+use common::lock::database_of;
 use common::log_warnx;
 use common::msg::{Claim, FsOp, RaftdToFused};
 use std::collections::{HashMap, HashSet};
@@ -253,6 +254,9 @@ impl Client {
         let ino = match op {
             Op::Write { ino, .. } | Op::Fallocate { ino, .. } => ino,
             Op::Setattr { ino, set, .. } if set.size.is_some() => ino,
+            Op::Unlink { name, .. } if database_of(name).is_some() => {
+                return !self.resumption.lost_locks.lock().is_empty();
+            }
             _ => return false,
         };
         let has_ino = |lost: &Mutex<HashSet<_>>| lost.lock().iter().any(|(of, _)| of == ino);

@@ -247,7 +247,11 @@ impl Node {
         };
         let all = lock::list(&meta).unwrap_or_default().into_iter();
         let rows = all.flat_map(|(ino, locks)| {
-            let held = locks.held.iter().filter(|l| l.range != LockRange::EXEC);
+            // The mounts' own locks lie beyond those of programs.
+            let held = locks
+                .held
+                .iter()
+                .filter(|l| l.range.start <= LockRange::FLOCK.end);
             let held = held.map(|lock| show(ino, lock, true));
             let waiting = locks.waiting.iter().map(|lock| show(ino, lock, false));
             held.chain(waiting).collect::<Vec<_>>()

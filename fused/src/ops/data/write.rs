@@ -188,6 +188,7 @@ impl Ops {
     fn fail_write(&self, write: &WriteIn<'_>, e: FsError, reply: Reply<u32>) {
         if write.mapped {
             let ino = write.at.ino;
+            lock(&self.state).on_failed_writeback(ino);
             if let Some(inode) = lock(&self.state).inodes.get(ino) {
                 inode.version = None;
             }
@@ -343,6 +344,9 @@ impl Ops {
         }
         if write.on_control {
             state.data.control_bytes -= control_cost(write.len);
+        }
+        if write.fh.is_none() && response.result.is_err() {
+            state.on_failed_writeback(ino);
         }
         let (offset, attr) = match response.result {
             Ok(FsRep::Written { offset, attr }) => (offset, attr),

@@ -99,9 +99,14 @@ impl Ops {
             serial,
             reply: self.track(Call { id, pid }, kind, reply),
         };
-        // An earlier unlock by the same owner must not release this lock.
-        let send = Box::new(|ops: &Ops| ops.send_lock(call));
-        self.after_unlocks(ino, Some(owner), serial, send);
+        self.with_guard(lock_in, move |ops, guarded| {
+            if guarded.is_err() {
+                return ops.end_lock(call, guarded);
+            }
+            // An earlier unlock by the same owner must not release this lock.
+            let send = Box::new(|ops: &Ops| ops.send_lock(call));
+            ops.after_unlocks(ino, Some(owner), serial, send);
+        });
     }
 
     fn send_lock(&self, call: LockCall) {
@@ -233,10 +238,17 @@ impl Ops {
             range: lock_in.range,
             kind: lock_in.kind,
         };
-        self.request(cred, op, |_, response| match response.result {
-            Ok(FsRep::Lock(found)) => reply(Ok(found)),
-            Ok(_) => unexpected_response(),
-            Err(e) => reply(Err(errno(e))),
+        let (range, kind, pid) = (lock_in.range, LockKind::Exclusive, 0);
+        let refusal = Some(LockInfo { range, kind, pid });
+        self.with_guard(lock_in, move |ops, guarded| match guarded {
+            Ok(()) => ops.request(cred, op, move |ops, response| match response.result {
+                Ok(FsRep::Lock(Some(_))) if ops.is_index_foreign(&lock_in) => reply(Ok(refusal)),
+                Ok(FsRep::Lock(found)) => reply(Ok(found)),
+                Ok(_) => unexpected_response(),
+                Err(e) => reply(Err(errno(e))),
+            }),
+            Err(Errno::EAGAIN) => reply(Ok(refusal)),
+            Err(e) => reply(Err(e)),
         });
     }
 

@@ -31,6 +31,8 @@ impl State {
 
     /// Makes the handles of an owner fail from now on, and then forgets its locks.
     pub(super) fn lose_locks(&mut self, ino: InodeNo, owner: u64) {
+        self.extend_guard(ino);
+        self.fail_wal_handles(ino);
         // A running program loses only its protection.
         let handles = self.locks.owners.handles_of(ino, owner);
         for fh in handles.filter(|_| owner != EXEC_OWNER) {

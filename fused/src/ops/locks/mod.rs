@@ -19,12 +19,14 @@
 //! - An unlock follows the writes that were made under the lock (unlock.rs).
 //! - When a lock is lost, its handles fail until they are closed (loss.rs).
 //!
-//! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs).
+//! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs)
+//! and for SQLite databases in WAL mode (sqlite.rs).
 
 mod acquire;
 mod exec;
 mod loss;
 mod owners;
+mod sqlite;
 mod unlock;
 
 pub use self::acquire::LockIn;

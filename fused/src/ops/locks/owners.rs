@@ -220,6 +220,11 @@ impl<W> LockOwners<W> {
         self.table.get(&(ino, owner)).is_some_and(|o| o.may_hold)
     }
 
+    pub fn is_requesting(&self, ino: InodeNo, owner: u64) -> bool {
+        let owned = self.table.get(&(ino, owner));
+        owned.is_some_and(|owned| owned.inflight > 0)
+    }
+
     /// Whether the owner has made no request after `request`, and has no other in flight.
     pub fn is_sole_request(&self, ino: InodeNo, owner: u64, request: Serial) -> bool {
         let owned = self.table.get(&(ino, owner));

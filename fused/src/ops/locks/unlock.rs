@@ -111,6 +111,7 @@ impl Ops {
         if !state.locks.owners.has_handle(fh) {
             return;
         }
+        state.extend_guard(ino);
         let mut unlocks = Vec::new();
         for owner in state.locks.owners.released(ino, fh) {
             state.locks.owners.take(ino, owner);

@@ -1,0 +1,213 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+"""The program of sqlite.sh."""
+
+import contextlib
+import errno
+import itertools
+import mmap
+import os
+import signal
+import sqlite3
+import subprocess
+
+from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all
+from nodes import CLUSTER, LIMIT, A, B, C, check, eventually, fails, processes, same
+
+BUSY, IOERR = "database is locked", "disk I/O error"
+numbers = itertools.count()
+committed = {}
+
+
+class Client(Locker):
+    """An unprivileged process with a connection."""
+
+    def __init__(self, mount, name, mode="rwc"):
+        self.rows = committed.setdefault(name, [])
+        super().__init__(f"{mount}/db/{name}", mode)
+
+    def open(self, path, mode):
+        os.setuid(65534)
+        self.path, self.uri = path, f"file:{path}?mode={mode}"
+        self.db = self.connect()
+
+    def connect(self):
+        return sqlite3.connect(self.uri, uri=True, isolation_level=None, timeout=0)
+
+    def do_sql(self, statement):
+        try:
+            return next((row[0] for row in self.db.execute(statement).fetchall()), None)
+        except sqlite3.Error as e:
+            return e
+
+    def do_replace(self):
+        """The new connection shares the process's index, and does not probe it."""
+        old, self.db = self.db, self.connect()
+        self.do_sql("select * from t")
+        old.close()
+
+    def do_sync_index(self):
+        os.fsync(os.open(f"{self.path}-shm", os.O_RDWR))
+
+    def do_unlink(self, suffix):
+        os.unlink(self.path + suffix)
+
+    def do_close(self):
+        self.db.close()
+
+    def close(self):
+        self.must("close")
+        self.end()
+
+    def insert(self, want="ok"):
+        n = next(numbers)
+        self.must("sql", f"insert into t values({n}, zeroblob(3000))", want=want)
+        if want == "ok":
+            self.rows.append(n)
+        return self
+
+    def must_fail(self):
+        """The statement fails, or the process faults on a page of the index that it cannot read."""
+        if answer := os.read(self.answer_r, 4096).decode():
+            same(answer, IOERR)
+            self.close()
+        else:
+            same(os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT).si_status, signal.SIGBUS)
+            self.end()
+
+    def verify(self):
+        self.must("sql", "select group_concat(n) from t", want=",".join(map(str, self.rows)))
+        self.must("sql", "pragma integrity_check")
+        return self
+
+
+def create(mount, name):
+    """The cluster's copy of the index is valid, but lacks the last row."""
+    client = Client(mount, name)
+    client.must("sql", "pragma journal_mode=wal", want="wal")
+    client.must("sql", "create table t(n, data)")
+    client.insert().must("sync_index")
+    return client.insert()
+
+
+def must_refuse(mount, name):
+    """Probes once; SQLite would repeat that for 20 seconds."""
+    wal, shm = (Locker(f"{mount}/db/{name}-{suffix}") for suffix in ("wal", "shm"))
+    shm.must("test", "ex", 128, 1, want="ex 128 1 0")
+    shm.must("lock", "sh", 128, 1, want="EAGAIN")
+    shm.end()
+    wal.end()
+
+
+os.mkdir(f"{A}/db")
+os.chmod(f"{A}/db", 0o777)
+
+# A writer excludes other mounts until its last connection is closed.
+first = create(A, "turns")
+first.must("replace")
+must_refuse(f"{CLUSTER}/second", "turns")
+faults = [lambda: ctl("kill", "-r", 1), lambda: subprocess.run(dfsctl(1, "restart"), check=True)]
+for fault in faults + [lambda: ctl("kill", "-f", 1)] * TAKES_OVER:
+    fault()
+    first.verify()
+    must_refuse(B, "turns")
+    first.insert()
+second = Client(B, "turns")
+second.ask("sql", "select count(*) from t")
+first.insert()
+check(second.is_silent())
+first.close()
+same(second.answer(), str(len(second.rows)))
+second.insert().end()
+
+# Readers share a database, read-only ones even with the log of a killed writer.
+readers = [Client(mount, "turns", "ro").verify() for mount in (A, B, C)]
+for reader in readers:
+    reader.close()
+Client(C, "turns").verify().close()
+readers = [Client(mount, "turns").verify() for mount in (A, B, C)]
+while len(readers) > 1:
+    readers[0].insert(want=BUSY)
+    readers.pop().close()
+readers[0].insert().verify().close()
+
+
+# Processes on one mount are never refused, and those on several lose nothing.
+def work(mount, timeout):
+    rows = 0
+    while rows < 4:
+        db = sqlite3.connect(f"{mount}/db/many", isolation_level=None, timeout=timeout)
+        try:
+            db.execute("insert into t values(0, 0)")
+            rows += 1
+        except sqlite3.OperationalError as e:
+            check(timeout == 0 and str(e) == BUSY, e)
+        db.close()
+    return True
+
+
+create(A, "many").close()
+processes(6, lambda _: work(A, LIMIT))
+processes(3, lambda n: work((A, B, C)[n], 0))
+Client(C, "many").must("sql", "select count(*) from t", want=str(2 + 9 * 4))
+end_all()
+
+# If the index cannot be written back, nobody uses its older state.
+os.mkdir(f"{C}/db/full")
+os.chmod(f"{C}/db/full", 0o777)
+subprocess.run(dfsctl(3, "quota", "-b", "1M", "/db/full"), check=True)
+first = create(C, "full/index")
+with contextlib.suppress(OSError), open(f"{C}/db/full/index-shm", "r+b") as index:
+    index.truncate(4 << 20)
+    with mmap.mmap(index.fileno(), 2 << 20, offset=2 << 20) as pages:
+        pages.write(b"x" * len(pages))
+        fails((errno.EDQUOT, errno.EIO), pages.flush)
+subprocess.run(dfsctl(3, "quota", "-b", "100M", "/db/full"), check=True)
+Client(C, "full/index").insert(want=IOERR).close()
+first.ask("sql", "insert into t values(-1, 0)")
+first.must_fail()
+Client(C, "full/index").verify().close()
+
+# A node that is cut off cannot damage the log: not by a write or a removal that was on its way,
+# and not after it has returned.
+writing, closing, idle = (create(A, name) for name in ("writing", "closing", "idle"))
+for client in writing, idle:
+    client.must("sql", "begin")
+    client.must("sql", "insert into t values(-1, zeroblob(9000))")
+log = Locker(f"{A}/db/idle-wal")
+ctl("cut", 1)
+writing.ask("sql", "commit")
+closing.ask("unlink", "-wal")
+successors = [Client(B, name).insert() for name in ("writing", "closing", "idle")]
+ctl("heal")
+writing.must_fail()
+check(closing.answer() in ("EIO", "EROFS"))
+ctl("wait", 1)
+probe = Locker(f"{A}/db/many")
+eventually(lambda: probe.do("lock", "ex") == "ok")
+log.must("write", "late", want="EIO")
+idle.ask("sql", "commit")
+idle.must_fail()
+fails(errno.EIO, os.unlink, f"{A}/db/closing-wal")
+closing.close()
+
+# The next node waits for a dead one, and rebuilds the index.
+for client in successors:
+    client.must("sync_index")
+    client.insert()
+die(2)
+for name in "writing", "closing", "idle":
+    Client(A, name).insert().verify()
+end_all()
