@@ -18,7 +18,17 @@ import os
 import signal
 import subprocess
 
-from lockers import Locker, ctl, dfsctl, end_all, leader, must_wait, pids_of, shown, waiters
+from lockers import (
+    Locker,
+    ctl,
+    dfsctl,
+    end_all,
+    leader,
+    must_wait,
+    pids_of,
+    shown,
+    waiters,
+)
 from nodes import MOUNTS, eventually, put, same
 
 other = leader()

@@ -15,12 +15,15 @@
 //! The loss of locks when the node's lease expires.
 
 use super::exec::EXEC_OWNER;
-use crate::ops::{Locked, Ops, State};
+use crate::ops::{Locked, Ops, State, Ticket};
 use crate::util::{boottime, lock};
 use common::fs::InodeNo;
+use common::lock::database_of;
 use common::log_warnx;
-use common::msg::FusedToRaftd;
-use std::time::Duration;
+use common::msg::{FsOp, FusedToRaftd};
+use std::time::{Duration, Instant};
+
+const REMOVAL_POLL: Duration = Duration::from_millis(50);
 
 impl State {
     /// Whether the dirty pages of `ino` may have been written under a lock that is lost.  A new
@@ -66,12 +69,23 @@ impl Ops {
         state.locks.lost.push((ino, owner));
         drop(state);
         self.invalidate_inode(ino, Some(0));
-        self.after_writes(ino, move |ops| {
-            lock(&ops.state)
-                .locks
-                .lost
-                .retain(|lost| *lost != (ino, owner));
-            ops.control.send(&FusedToRaftd::LockLostAck { ino, owner });
-        });
+        self.after_writes(ino, move |ops| ops.acknowledge_loss(ino, owner));
+    }
+
+    /// The acknowledgement ends the fencing, so it also waits for removals of SQLite's files.
+    fn acknowledge_loss(&self, ino: InodeNo, owner: u64) {
+        let removes =
+            |op: &FsOp| matches!(op, FsOp::Unlink { name, .. } if database_of(name).is_some());
+        let must_wait = !self.control.ledger().unanswered(removes).is_empty();
+        let mut state = lock(&self.state);
+        if must_wait {
+            let ticket = Ticket::until(Instant::now() + REMOVAL_POLL);
+            let again = move |ops: &Ops, _| ops.acknowledge_loss(ino, owner);
+            self.defer_reply(&mut state, ticket, again);
+            return;
+        }
+        state.locks.lost.retain(|lost| *lost != (ino, owner));
+        drop(state);
+        self.control.send(&FusedToRaftd::LockLostAck { ino, owner });
     }
 }

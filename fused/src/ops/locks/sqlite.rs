@@ -19,7 +19,7 @@
 //! *guard*, a lock on `LockRange::WAL` of X-wal, until it closes its last handle of that file.  By
 //! then SQLite has unmapped the index.  Like any lock, a lost guard makes late writes fail.
 //!
-//! SQLite's locks on X-shm (<https://sqlite.org/walformat.html>) show which guard it needs.  Without
+//! SQLite's locks on X-shm (<https://sqlite.org/walformat.html>) show the guard it needs.  Without
 //! that guard they are refused, and SQLite tries again.  They must not wait for it instead: SQLite
 //! has by then decided whether to rebuild the index, which it must do if the holder has crashed.
 
@@ -99,8 +99,8 @@ impl State {
         }
     }
 
-    /// Call this before the pages of `ino` are dropped because their writeback has failed.  An index
-    /// would silently return to an older state, so all descriptors of its database fail from now on.
+    /// Call this before the pages of `ino` are dropped after a failed writeback.  An index
+    /// would silently return to an older state, so all descriptors of its database must fail.
     pub(in crate::ops) fn on_failed_writeback(&mut self, ino: InodeNo) {
         let [wal, database] = [&b"-wal"[..], b""].map(|to| self.sibling(ino, b"-shm", to));
         let is_writer = wal.is_some_and(|wal| self.has_guard(wal, Exclusive));

@@ -129,7 +129,7 @@ impl Ops {
         self.resume_replies(waiters.unwrap_or_default());
     }
 
-    /// Gives up the locks of `holders`, and fails their handles.  The locks stay claimed until their
+    /// Gives up the locks of `holders`, and fails their handles.  Locks stay claimed until their
     /// writes are done, so raftd either still has them or refuses those writes.
     pub(super) fn give_up_locks(&self, mut state: Locked, holders: &[(InodeNo, u64)]) {
         let mut unlocks = Vec::new();
