@@ -20,7 +20,6 @@
 //! A mount does not keep a released lock for reuse.  If its node then failed, the leader could not
 //! know that the lock was free, and would have to refuse it until the lock lease had expired.
 
-use super::exec::EXEC_OWNER;
 use super::owners::Serial;
 use crate::ops::errno::errno;
 use crate::ops::interrupt::{Call, CallKind, Tracked};
@@ -49,7 +48,7 @@ pub struct LockIn {
 
 /// A blocking lock request that raftd has not answered.
 pub struct LockWaiter {
-    pub(in crate::ops) request: ReqId,
+    pub(super) request: ReqId,
     ino: InodeNo,
     began: Instant,
     interrupted: bool,
@@ -67,17 +66,6 @@ struct LockCall {
     reply: Tracked<Reply<()>>,
 }
 
-impl State {
-    /// Makes the handles of an owner fail from now on.  Call it before the locks leave the saved state.
-    pub(in crate::ops) fn fail_lock_handles(&mut self, ino: InodeNo, owner: u64) {
-        // A running program loses only its protection.
-        let handles = self.locks.owners.handles_of(ino, owner);
-        for fh in handles.filter(|_| owner != EXEC_OWNER) {
-            self.handles.set_lost_lock(fh);
-        }
-    }
-}
-
 impl Ops {
     /// Whether locks are cluster-wide, so that the kernel must send lock requests.
     pub fn shares_locks(&self) -> bool {
@@ -93,7 +81,7 @@ impl Ops {
             return reply(Err(Errno::EIO));
         }
         let is_upgrade = (lock_in.range, lock_in.kind) == (LockRange::FLOCK, LockKind::Exclusive)
-            && state.locks.owners.may_hold(ino, owner);
+            && state.locks.owners.holds(ino, owner, LockRange::FLOCK);
         // Register the owner before sending, so that any close from now on unlocks.
         let serial = state.locks.owners.begin_request(ino, owner, fh);
         drop(state);
@@ -111,9 +99,14 @@ impl Ops {
             serial,
             reply: self.track(Call { id, pid }, kind, reply),
         };
-        // An earlier unlock by the same owner must not release this lock.
-        let send = Box::new(|ops: &Ops| ops.send_lock(call));
-        self.after_unlocks(ino, Some(owner), serial, send);
+        self.with_guard(lock_in, move |ops, guarded| {
+            if guarded.is_err() {
+                return ops.end_lock(call, guarded);
+            }
+            // An earlier unlock by the same owner must not release this lock.
+            let send = Box::new(|ops: &Ops| ops.send_lock(call));
+            ops.after_unlocks(ino, Some(owner), serial, send);
+        });
     }
 
     fn send_lock(&self, call: LockCall) {
@@ -230,7 +223,7 @@ impl Ops {
     }
 
     /// Fails the waits for a lock that have lasted for `limit`.
-    pub(in crate::ops) fn limit_lock_waits(&self, state: &mut State, limit: Duration) {
+    pub(super) fn limit_lock_waits(&self, state: &mut State, limit: Duration) {
         let waiters = state.locks.waiters.values();
         let due = waiters.filter(|waiter| waiter.began.elapsed() >= limit);
         for id in Vec::from_iter(due.map(|waiter| waiter.request)) {
@@ -245,10 +238,17 @@ impl Ops {
             range: lock_in.range,
             kind: lock_in.kind,
         };
-        self.request(cred, op, |_, response| match response.result {
-            Ok(FsRep::Lock(found)) => reply(Ok(found)),
-            Ok(_) => unexpected_response(),
-            Err(e) => reply(Err(errno(e))),
+        let (range, kind, pid) = (lock_in.range, LockKind::Exclusive, 0);
+        let refusal = Some(LockInfo { range, kind, pid });
+        self.with_guard(lock_in, move |ops, guarded| match guarded {
+            Ok(()) => ops.request(cred, op, move |ops, response| match response.result {
+                Ok(FsRep::Lock(Some(_))) if ops.is_index_foreign(&lock_in) => reply(Ok(refusal)),
+                Ok(FsRep::Lock(found)) => reply(Ok(found)),
+                Ok(_) => unexpected_response(),
+                Err(e) => reply(Err(errno(e))),
+            }),
+            Err(Errno::EAGAIN) => reply(Ok(refusal)),
+            Err(e) => reply(Err(e)),
         });
     }
 
@@ -258,23 +258,5 @@ impl Ops {
         if !state.locks.owners.adopt(ino, owner) {
             self.unlock_owner(state, ino, owner, |_, _| ());
         }
-    }
-
-    /// Handles the expiry of an owner's locks.  Its handles fail with EIO from now on, and raftd
-    /// gets an acknowledgement when no write made under the locks is in flight.
-    pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
-        let mut state = lock(&self.state);
-        state.fail_lock_handles(ino, owner);
-        state.locks.owners.take(ino, owner);
-        state.locks.lost.push((ino, owner));
-        drop(state);
-        self.invalidate_inode(ino, Some(0));
-        self.after_writes(ino, move |ops| {
-            lock(&ops.state)
-                .locks
-                .lost
-                .retain(|lost| *lost != (ino, owner));
-            ops.control.send(&FusedToRaftd::LockLostAck { ino, owner });
-        });
     }
 }

@@ -210,8 +210,19 @@ impl<W> LockOwners<W> {
         self.handles.contains_key(&fh)
     }
 
+    /// Whether the owner was granted any part of `range`, and has not begun to unlock it.
+    pub fn holds(&self, ino: InodeNo, owner: u64, range: LockRange) -> bool {
+        let owned = self.table.get(&(ino, owner));
+        owned.is_some_and(|owned| owned.ranges.iter().any(|(r, _)| r.overlaps(&range)))
+    }
+
     pub fn may_hold(&self, ino: InodeNo, owner: u64) -> bool {
         self.table.get(&(ino, owner)).is_some_and(|o| o.may_hold)
+    }
+
+    pub fn is_requesting(&self, ino: InodeNo, owner: u64) -> bool {
+        let owned = self.table.get(&(ino, owner));
+        owned.is_some_and(|owned| owned.inflight > 0)
     }
 
     /// Whether the owner has made no request after `request`, and has no other in flight.
