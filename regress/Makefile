@@ -68,6 +68,7 @@ thorough: setup
 	ENTRIES=300000 sh cluster/names.sh
 	OPS=3000 sh cluster/storms.sh
 	ROUNDS=300 sh cluster/seen.sh
+	RTT=20 URING=yes setpriv --bounding-set -sys_ptrace sh cluster/paths.sh
 	FILES=300000 sh cluster/away.sh
 	ROUNDS=50 SEED=$$(date +%s) sh cluster/joinkills.sh
 	ROUNDS=50 SEED=$$(date +%s) sh cluster/majority.sh

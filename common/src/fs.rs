@@ -306,7 +306,7 @@ pub enum FsError {
     Busy,
     /// The limit on the number of locks is reached.
     NoLocks,
-    /// The path by which the caller reached the inode may now lead to another one.
+    /// Never returned; it keeps the positions of later variants.
     Moved,
 }
 

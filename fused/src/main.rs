@@ -16,6 +16,20 @@
 //! owns the replicated file system.  dfsd(8) executes it and passes it the mounted FUSE device and
 //! two sockets to raftd.  It runs in a chroot and sandbox, and keeps no state on disk.
 //!
+//! # What a kernel may cache
+//!
+//! A name or permission is used from a cache only while a lease guarantees that no acknowledged
+//! change has made it wrong.  raftd says in each response until when that holds
+//! (raftd/src/raft/cache_lease/), and the kernel's TTL ends then.  Without a lease there is no TTL,
+//! and raftd answers after a read barrier.
+//!
+//! This suffices because a call that begins after a change has returned then resolves every name,
+//! and checks every permission, in a state that includes the change.  A call that meets the old
+//! state is concurrent with the change, and may take effect before it, as on a local file system.
+//! So fused need not know which system call it serves.  It only keeps a removed inode for the
+//! calls that have found it (`ops::names`).  Sizes, times and data are not leased but invalidated
+//! (`ops::coherence`).
+//!
 //! # Modules
 //!
 //! A module imports only from the rows below its own.
@@ -36,7 +50,7 @@
 //! disk, and responds.  `ops::dispatch` receives the response, ends the pending write and resumes
 //! the reads, fsync(2) and close(2) that wait for it.  On other nodes raftd sends `InvalInode`,
 //! which passes through `ops::invalidate`, `state::invalidate` and `kernel::notify` to the kernel.
-//! With `async append`, a small append may first be held back and merged (`ops::append`).
+//! With `async append`, a small append may first be held back and merged (`raftd::cork`).
 //!
 //! # Invariants
 //!
@@ -51,8 +65,7 @@
 //!    is retried until the kernel finds it.  So no invalidation is lost (`kernel::notify`).
 //! 6. Only the two notifier threads send invalidations, because the kernel can block one until a
 //!    request is answered (`kernel::raw`).
-//! 7. OPEN replies after the invalidations of its inode have reached the kernel.  It fails with
-//!    ESTALE if the kernel may have followed a stale dentry (`ops::data::open`).
+//! 7. OPEN replies after the invalidations of its inode have reached the kernel.  
 //! 8. No mutation is sent from a read-only mount or without a quorum (`ops::request`).
 //! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::data::read`).
 //! 10. A request is kept until raftd responds, and repeated after a reconnect (`raftd::ledger`).
@@ -73,11 +86,13 @@
 //! | local, remote | a change made through this mount; through any other mount                   |
 //! | read barrier  | raftd waits until it has applied all committed entries (ReadIndex)          |
 //! | read lease    | the leader's promise to commit no change that this node's reads would miss  |
+//! | cache lease   | the same promise for existing names and for permissions only                |
+//! | ticket        | the ID and deadline of a request or deferred reply                          |
 //! | channel       | a socket to raftd: *bulk* for large writes, *control* for everything else   |
 //! | backing file  | raftd's file with the data of one inode; fused gets a read-only descriptor  |
 //! | known inode   | an inode whose FUSE lookup count is positive                                |
 //! | stale dentry  | a name in the kernel's cache that a remote change removed or replaced       |
-//! | pin           | a reference that keeps an inode (in raftd) or a vnode (on OpenBSD) alive    |
+//! | pin           | a reference that keeps a removed inode in existence in raftd                |
 //! | cache mode    | whether the kernel (Linux) or fused (OpenBSD) caches names and attributes   |
 //! | successor     | the fused that takes over a mount from its *predecessor*                    |
 //! | pid           | the ID of the calling thread in a FUSE request; 0 if the kernel cannot tell |
@@ -91,7 +106,6 @@ mod raftd;
 mod state;
 mod util;
 
-use crate::ops::names::open_parents::OpenParents;
 use crate::ops::Ops;
 use crate::parent::{Order, ParentReader, ParentSender};
 use crate::state::saved;
@@ -211,8 +225,8 @@ fn main() {
 
     let backing_max = nofile.saturating_sub(NOFILE_OWN) as usize;
     let readers = kernel::reader_count(&setup.device);
-    let open_parents = OpenParents::new(setup.lookups.map(File::from));
-    let ops = Ops::new(setup.mount, backing_max, readers, processes, open_parents);
+    let lookups = setup.lookups.map(File::from);
+    let ops = Ops::new(setup.mount, backing_max, readers, processes, lookups);
     let take_over = |facts| ops.take_over(facts, !kernel::is_openbsd(readers));
     if let Some(Err(e)) = inheritance.as_ref().map(take_over) {
         refuse_takeover(&point, &e);

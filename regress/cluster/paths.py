@@ -23,6 +23,7 @@ import subprocess
 import sys
 import threading
 
+import uring
 from nodes import (
     CLUSTER,
     RENAME_EXCHANGE,
@@ -39,6 +40,7 @@ WORKERS = 6
 FUSED = int(os.environ["FUSED"])
 FUTEX = {"x86_64": "202"}.get(os.uname().machine, "98")
 SOCKET = f"{CLUSTER}/n1/dfsd.sock"
+USES_URING = os.environ.get("URING") == "yes"
 NAMES = ("d/x", "d/y", "e/x")
 
 
@@ -49,7 +51,7 @@ def identity(st):
 
 def opener(flags):
     def call(path):
-        fd = os.open(path, flags)
+        fd = (uring.open_path if USES_URING else os.open)(path, flags)
         try:
             return identity(os.fstat(fd))
         finally:
@@ -65,16 +67,13 @@ def chdir(path):
         os.chdir("/")
 
 
-# The kernel answers these from its cache, so they see an earlier change only once it has arrived.
-READS = {
+CALLS = {
     "stat": lambda p: identity(os.lstat(p)),
     "readlink": os.readlink,
     "getxattr": lambda p: os.getxattr(p, "user.id"),
     "listxattr": os.listxattr,
     "chdir": chdir,
     "opendir": opener(os.O_RDONLY | os.O_DIRECTORY),
-}
-CALLS = READS | {
     "open": opener(os.O_RDONLY),
     "open trunc": opener(os.O_WRONLY | os.O_TRUNC),
     "creat append": opener(os.O_WRONLY | os.O_CREAT | os.O_APPEND),
@@ -94,7 +93,7 @@ CALLS = READS | {
     "symlink": lambda p: os.symlink("new", p),
     "mknod": os.mkfifo,
     "mkdir below": lambda p: os.mkdir(p + "/x"),
-}
+} | (uring.CALLS if USES_URING else {})
 # The types of d/x that each call is tried on; "open" is a file that a local program has open.
 KINDS = dict.fromkeys(CALLS, ("file",)) | {
     "readlink": ("symlink",), "chdir": ("dir",), "opendir": ("dir",), "rmdir": ("dir",),
@@ -184,8 +183,6 @@ def run_case(number, call, kind, change, at_once):
     if not at_once:
         changer.join()
         allowed = allowed[-1:]
-        if call in READS:
-            eventually(lambda: outcome(CALLS[call], f"{here}/d/x") == allowed[0][0])
     result = outcome(CALLS[call], f"{here}/d/x")
     changer.join()
     if held is not None:
@@ -214,7 +211,7 @@ def work(first):
 
 
 class LateCase(threading.Thread):
-    """A call that the kernel resolves from its cache after the change has returned."""
+    """A call that begins after the change has returned, and before its invalidation."""
 
     def __init__(self, number, call, kind, change, is_cached):
         super().__init__(daemon=True)

@@ -15,10 +15,12 @@
 
 # paths.sh: every pair of a call by path and a change on another node, one after
 # the other and at the same time, gives a result of the local file system.
+# RTT puts that many milliseconds between the nodes, and URING=yes calls through io_uring.
 
 . "$(dirname "$0")/../lib.sh"
 [ "$(uname -s)" = Linux ] || skip "OpenBSD does not retry after ESTALE"
 cluster_up 3
+[ -z "${RTT-}" ] || { ctl far "$RTT" 1 2 3 && ctl wait 1 2 3; } || fail "ctl far"
 
 FUSED=$(ctl pids 1 | awk '$1 == "fused" { print $2 }')
 export FUSED

@@ -15,11 +15,10 @@
 //! Converts between fuser's types and those of `ops`, and wraps fuser's replies in callbacks.
 
 use super::serial::Serial;
-use crate::ops::data::open::OpenOut;
+use crate::ops::data::OpenOut;
 use crate::ops::interrupt::Call;
 use crate::ops::locks::LockIn;
-use crate::ops::names::lookup::{is_dot, EntryOut};
-use crate::ops::names::readdir::DirentOut;
+use crate::ops::names::{is_dot, DirentOut, EntryOut};
 use crate::ops::{AttrOut, DataReply, Dentry, FilePos, Reply};
 use crate::util::EXITING;
 use common::fs::{Attr, Cred, Dirent, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};

@@ -40,7 +40,7 @@
 //! |    152 |    . | name                                                          |
 
 use super::convert::{dirent_attr, generation};
-use crate::ops::names::readdir::DirentOut;
+use crate::ops::names::DirentOut;
 use crate::ops::Ops;
 use common::fs::{InodeNo, BLOCK};
 use fuser::ReplyDirectoryPlus;

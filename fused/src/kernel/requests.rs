@@ -35,13 +35,11 @@ use super::convert::{
     F_WRLCK,
 };
 use super::handover::{is_resent, stop_if_asked};
-use super::negotiate;
 use super::raw::readdir_size;
-use super::relay;
 use super::serial::{self, Serial};
+use super::{negotiate, relay};
 use crate::ops::abandon::Changed;
-use crate::ops::data::open::OpenOut;
-use crate::ops::data::write::WriteIn;
+use crate::ops::data::{OpenOut, WriteIn};
 use crate::ops::interrupt::CallKind;
 use crate::ops::{Caller, DataReply, Ops, Reply};
 use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};

@@ -15,10 +15,9 @@
 //! Cleans up after a request that a signal has ended (interrupt.rs), once its operation completes.
 //! The kernel has not seen the result, so it will release nothing, and its caches may be stale.
 
-use super::data::open::OpenOut;
+use super::data::OpenOut;
 use super::interrupt::{Call, CallKind};
-use super::names::lookup::EntryOut;
-use super::names::readdir::ReaddirOut;
+use super::names::{EntryOut, ReaddirOut};
 use super::{AttrOut, Dentry, Ops, Reply};
 use crate::util::lock;
 use common::fs::{Fh, FsError, InodeNo, Statfs, Time};
@@ -86,7 +85,7 @@ impl Outcome for ReaddirOut {
 /// What a mutation changes.
 #[derive(Default)]
 pub struct Changed {
-    inode: Option<InodeNo>,
+    pub inode: Option<InodeNo>,
     names: Vec<(InodeNo, Vec<u8>)>,
 }
 

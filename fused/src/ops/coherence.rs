@@ -34,9 +34,7 @@
 //! OpenBSD caches no names or attributes and accepts no notifications.  There fused caches them
 //! itself, along with readahead data, and an invalidation drops them at once.
 
-use super::inflight::changed_names;
-use super::names::lookup::is_dot;
-use super::{AsOf, AttrOut, Dentry, State};
+use super::{AsOf, AttrOut, State};
 use crate::state::attr_readers::ANY_THREAD;
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, TTL};
@@ -73,6 +71,9 @@ impl State {
         let newest = inode.as_mut().is_none_or(|inode| {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
             inode.kernel_cache.lower_min_size(attr.size);
+            if let (Some(old), CacheMode::Kernel) = (inode.replace_access(&attr), self.cache_mode) {
+                inode.kernel_cache.add_old_access(old);
+            }
             inode.record_sent(&attr, index)
         });
         let stale = !newest || self.changes.inode_changed_since(attr.ino, index);
@@ -144,21 +145,11 @@ impl State {
         }
     }
 
-    /// Caches a lookup result (None: no such name) for OpenBSD, unless it changed since `index`.
-    pub(super) fn cache_lookup(&mut self, at: Dentry, ino: Option<InodeNo>, index: u64) {
-        let Dentry { parent, name } = at;
-        let stale = self.changes.name_changed_since(parent, name, index);
-        let is_cacheable = !stale && self.may_cache_names(parent) && !is_dot(name);
-        if self.cache_mode == CacheMode::Fused && is_cacheable {
-            self.names.name_cache.put(parent, name, ino);
-        }
-    }
-
     /// Updates fused's caches after this mount has changed `ino` at log `index`; raftd sends no
     /// invalidation for that.  `attr` has the new attributes, if known.  Linux caches by itself.
     pub(super) fn local_inode_change(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
-        self.attrs.dir_cache.forget(ino);
-        self.data.open_cache.invalidate(ino);
+        self.attrs.invalidate(ino);
+        self.data.invalidate(ino);
         if self.cache_mode == CacheMode::Kernel {
             return;
         }
@@ -184,40 +175,9 @@ impl State {
             op,
             FsOp::Create { .. } | FsOp::Mkdir { .. } | FsOp::Symlink { .. }
         ) {
-            self.data.open_cache.invalidate_all(index);
+            self.data.invalidate_all(index);
         }
-        self.attrs.dir_cache.update(op, dirs, index);
-    }
-
-    /// Drops the cached names and attributes that `op` has made stale.
-    fn drop_cached(&mut self, op: &FsOp, index: u64) {
-        let removes = matches!(
-            op,
-            FsOp::Unlink { .. } | FsOp::Rmdir { .. } | FsOp::Rename { .. }
-        );
-        for (parent, name) in changed_names(op) {
-            self.local_inode_change(parent, None, index);
-            let next = self.inflight.next_id();
-            self.changes.record_name(parent, name, index, next);
-            match self.names.name_cache.take(parent, name) {
-                Some(Some(before)) if removes => self.local_inode_change(before, None, index),
-                // The name was not cached, so any inode may be the one that lost a link.
-                None if removes => {
-                    self.changes.record_all(index);
-                    self.inodes.clear_all_caches(false);
-                }
-                _ => (),
-            }
-        }
-        if let FsOp::Link { ino, .. }
-        | FsOp::Setattr { ino, .. }
-        | FsOp::Write { ino, .. }
-        | FsOp::Fallocate { ino, .. }
-        | FsOp::Setxattr { ino, .. }
-        | FsOp::Removexattr { ino, .. } = op
-        {
-            self.local_inode_change(*ino, None, index);
-        }
+        self.attrs.note_mutation(op, dirs, index);
     }
 
     /// Discards the records of changes that no request in flight can predate.  Returns the next

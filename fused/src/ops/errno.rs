@@ -61,14 +61,6 @@ pub(super) fn lookup_errno(e: FsError) -> Errno {
     }
 }
 
-/// The errno for `e` in a request about a name.  `Stale` means that its directory is gone.
-pub(super) fn dir_errno(e: FsError) -> Errno {
-    match e {
-        FsError::Stale => Errno::ENOENT,
-        e => errno(e),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

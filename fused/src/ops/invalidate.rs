@@ -37,8 +37,8 @@ impl Ops {
             inode.has_xattrs = None;
             inode.reset_atime();
         }
-        state.attrs.dir_cache.forget(ino);
-        state.data.open_cache.invalidate(ino);
+        state.attrs.invalidate(ino);
+        state.data.invalidate(ino);
         if state.cache_mode == CacheMode::Fused {
             // fused's own cache may hold an inode that the kernel has forgotten.
             return state.inodes.clear_cache(ino, data.is_some());
@@ -62,47 +62,10 @@ impl Ops {
         }
     }
 
-    /// Handles a change of `name` by another mount at log `index`, and invalidates the dentry.
-    /// `lost` is the inode that it used to refer to.  On OpenBSD, a moved directory needs its ".."
-    /// corrected.
-    pub fn inval_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>, index: u64) {
-        let mut state = lock(&self.state);
-        let known = state.inodes.is_known(parent);
-        let next = state.prune_changes();
-        state.changes.record_name(parent, name, index, next);
-        state.attrs.dir_cache.forget(parent);
-        if let Some(ino) = lost {
-            state.attrs.dir_cache.forget(ino);
-            state.data.open_cache.invalidate(ino);
-        }
-        if state.cache_mode == CacheMode::Fused {
-            let dir = lost.filter(|ino| state.names.open_parents.tree.contains(*ino));
-            drop(state);
-            if let Some(dir) = dir {
-                self.find_new_ancestors(dir, Vec::new());
-            }
-            return self.invalidate_name(parent, name, lost);
-        }
-        let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
-        if let Some(ino) = lost {
-            if state
-                .names
-                .dentries
-                .get(parent, name)
-                .is_some_and(|d| d.index < index)
-            {
-                state.names.dentries.set_stale(parent, name, ino, true);
-            }
-        }
-        if known {
-            self.invalidations.push_entry(parent, name, lost);
-        }
-    }
-
     /// Handles a remote chown.  Linux checks against its cached owner until it fetches a new one.
     pub fn inval_owner(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        state.attrs.dir_cache.forget(ino);
+        state.attrs.invalidate(ino);
         if let Some(inode) = state.inodes.get(ino) {
             inode.set_owner_changed();
         }
@@ -125,10 +88,10 @@ impl Ops {
         let mut state = lock(&self.state);
         state.changes.record_all(index);
         state.inodes.invalidate_all_checksums();
-        state.attrs.dir_cache.clear();
-        state.data.open_cache.invalidate_all(index);
+        state.attrs.invalidate_all();
+        state.data.invalidate_all(index);
         if state.cache_mode == CacheMode::Fused {
-            state.names.name_cache.clear();
+            state.names.clear_cache();
             state.inodes.clear_all_caches(true);
             return;
         }
@@ -151,7 +114,7 @@ impl Ops {
     pub(super) fn invalidate_inode(&self, ino: InodeNo, data: Option<u64>) {
         let mut state = lock(&self.state);
         state.inodes.invalidate_checksums(ino, data);
-        state.data.open_cache.invalidate(ino);
+        state.data.invalidate(ino);
         self.drop_cached_inode(&mut state, ino, data);
     }
 
@@ -164,28 +127,6 @@ impl Ops {
                     inode.kernel_cache.begin_notify(data);
                 }
                 self.invalidations.push_inode(ino, data);
-            }
-        }
-    }
-
-    /// Drops a name, which used to refer to `lost`, from fused's or the kernel's cache.
-    pub(super) fn invalidate_name(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
-        let mut state = lock(&self.state);
-        match state.cache_mode {
-            CacheMode::Fused => {
-                let cached = state.names.name_cache.take(parent, name).flatten();
-                let both = [cached, lost].into_iter().flatten();
-                both.for_each(|ino| state.inodes.clear_cache(ino, false));
-                state.inodes.clear_cache(parent, false);
-            }
-            CacheMode::Kernel => {
-                if let Some(dentry) = state.names.dentries.get(parent, name) {
-                    state
-                        .names
-                        .dentries
-                        .set_stale(parent, name, dentry.ino, true);
-                }
-                self.invalidations.push_entry(parent, name, lost);
             }
         }
     }
@@ -223,16 +164,5 @@ impl Ops {
 
     pub fn take_retry(&self, ino: InodeNo) -> bool {
         lock(&self.state).inodes.take_retry(ino)
-    }
-
-    /// Whether the kernel may have cached a listing of `dir`, which the caller must now invalidate.
-    pub fn take_listed(&self, dir: InodeNo) -> bool {
-        let mut state = lock(&self.state);
-        let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);
-        let listed = listed.is_some_and(std::mem::take);
-        if listed {
-            state.names.dir_streams.note_forget(dir);
-        }
-        listed
     }
 }

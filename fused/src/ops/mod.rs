@@ -15,7 +15,11 @@
 //! The file system operations: each kernel request becomes requests to raftd and one reply.  This
 //! module chooses the errno, and knows nothing of fuser.
 //!
-//! `Ops` is shared by all threads, and the files of this directory add its methods.  Operations are
+//! Each folder has one subject, and a type whose fields only that folder can reach: `Names`,
+//! `Attrs`, `Data`, `Locks` and `Takeover`.  The files beside this one have what they share.  One
+//! mutex covers all five, because a reply must be recorded in several at one moment.
+//!
+//! `Ops` is shared by all threads, and each folder adds its operations to it.  They are
 //! asynchronous: the reply is sent by whichever thread has the result, be it a device reader, a
 //! reader of raftd or of backing files, a notifier, or the timer.  `State` is locked only for
 //! bookkeeping, never during a write to the kernel or to raftd.
@@ -35,17 +39,11 @@ pub mod names;
 mod request;
 pub mod takeover;
 
-use self::attrs::setattr::PendingSetattr;
-use self::attrs::Attrs;
-use self::data::open_cache::OpenCache;
-use self::data::read::BackingRead;
-use self::data::read_queue::ReadQueue;
-use self::data::write::PendingWrite;
-use self::data::Data;
+use self::attrs::{Attrs, PendingSetattr};
+use self::data::{BackingRead, Data, PendingWrite, ReadQueue};
 use self::inflight::Inflight;
 use self::interrupt::Calls;
 use self::locks::Locks;
-use self::names::open_parents::OpenParents;
 use self::names::Names;
 use self::takeover::Takeover;
 use crate::raftd::{free_spare_buffers, RaftdChannel};
@@ -62,6 +60,7 @@ use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId};
 use common::msg::{CacheGrant, FsRep};
 use common::sys::pending::Processes;
 use nix::errno::Errno;
+use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -247,7 +246,7 @@ impl Ops {
         backing_max: usize,
         device_readers: usize,
         processes: Option<Processes>,
-        open_parents: OpenParents,
+        lookups: Option<File>,
     ) -> Arc<Ops> {
         let [control, bulk] = RaftdChannel::pair();
         // Each entry of the open cache may keep a backing file open.
@@ -260,15 +259,9 @@ impl Ops {
                 needs_lease: !mount.strict && !mount.dirty && mount.snapshots.is_none(),
                 shows_snapshots: mount.snapshots.is_some(),
                 inodes: Inodes::new(backing_max - cached_max),
-                data: Data {
-                    open_cache: OpenCache::new(cached_max),
-                    ..Data::default()
-                },
+                data: Data::new(cached_max),
                 quorum: true,
-                names: Names {
-                    open_parents,
-                    ..Names::default()
-                },
+                names: Names::new(lookups),
                 ..State::default()
             }),
             timer: Condvar::new(),
@@ -304,9 +297,8 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Starts the threads of this module, except those that `connect` starts.
 pub fn start(ops: &Arc<Ops>) {
-    data::read::start(ops);
-    data::read_lease::start(ops);
-    takeover::outage::start(ops);
+    data::start(ops);
+    takeover::start(ops);
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
     interrupt::start(ops);

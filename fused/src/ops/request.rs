@@ -15,12 +15,11 @@
 //! Sends requests to raftd, defers replies, and enforces the deadlines of both.
 
 use super::inflight::InflightRequest;
-use super::takeover::outage::Outage;
 use super::{Completion, OnResponse, OnResume, Ops, Response, State, Ticket};
 use crate::util::{lock, wait, wait_timeout};
 use common::conf::Mount;
 use common::fatalx;
-use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
+use common::fs::{Attr, Cred, FsError, ReqId};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use std::time::{Duration, Instant};
 
@@ -47,7 +46,7 @@ impl State {
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
         match op.is_mutation() {
             true if mount.read_only || !self.quorum => Some(FsError::ReadOnly),
-            true if self.takeover.outage.as_ref().is_some_and(Outage::is_full) => Some(FsError::Io),
+            true if self.takeover.is_full() => Some(FsError::Io),
             _ => None,
         }
     }
@@ -103,8 +102,8 @@ impl Ops {
         );
         debug_assert!(state.local_refusal(&self.mount, op).is_none());
         let has_effect = op.is_mutation() || takes_reference;
-        if let Some(outage) = state.takeover.outage.as_mut().filter(|_| has_effect) {
-            outage.count(op);
+        if has_effect {
+            state.takeover.count_held(op);
         }
         let request = InflightRequest {
             deadline,
@@ -140,13 +139,6 @@ impl Ops {
         let ids = later.map(|(id, _)| id);
         for id in Vec::from_iter(ids.filter(|id| !waits.contains(id))) {
             self.set_deadline(&mut state, id, deadline);
-        }
-    }
-
-    /// Drops one of this mount's references to `ino` in raftd, which sends no response.
-    pub(super) fn release_inode(&self, ino: InodeNo) {
-        if !lock(&self.state).data.open_cache.unshare(ino) {
-            self.send_oneway(FsOp::Release { ino });
         }
     }
 

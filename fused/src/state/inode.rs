@@ -167,11 +167,7 @@ impl<W> Inode<W> {
 
     /// Records attributes as of log `index` that are sent to the kernel.  False if they are old.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
-        let old = self.access.replace(Access::of(attr));
-        if let Some(old) = old.filter(|_| old != self.access && self.kernel_cache.is_uncacheable())
-        {
-            self.kernel_cache.add_old_access(old);
-        }
+        self.replace_access(attr);
         self.update_atime_due(attr);
         (self.size, self.is_size_unknown) = (attr.size, false);
         self.kind = attr.mode & S_IFMT;
@@ -185,6 +181,13 @@ impl<W> Inode<W> {
         let newest = self.is_newest(index);
         self.index = self.index.max(index);
         newest
+    }
+
+    /// Records the permissions in `attr`.  Returns the previous ones if they grant anything else.
+    pub fn replace_access(&mut self, attr: &Attr) -> Option<Access> {
+        let old = self.access.replace(Access::of(attr))?;
+        ((old.mode & 0o777, old.uid, old.gid) != (attr.mode & 0o777, attr.uid, attr.gid))
+            .then_some(old)
     }
 
     pub fn is_dir(&self) -> bool {

@@ -15,7 +15,8 @@
 //! The names and permissions that an operation may make wrong in a cache (raft/cache_lease/).
 //!
 //! They follow from the operation alone, whatever the state in which it is applied.  Creating a
-//! name makes nothing wrong, because no kernel caches that a name is missing.
+//! name makes nothing wrong, because no kernel caches that a name is missing.  The set-ID bits
+//! that a write clears are left out too: they matter only to execve(2), which opens the file.
 
 use super::batch;
 use super::inode_set::InodeSet;

@@ -20,8 +20,7 @@ use super::pace::PacedBytes;
 use super::request::{wait, Request};
 use super::speculate::MutationRequest;
 use super::{Client, FsResult};
-use crate::env::clock::sleep;
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
 use crate::fs::{dirent, Delegation, Outcome, Reply};
@@ -391,7 +390,7 @@ impl Client {
                 FsRep::Written { offset, attr }
             }
             // The file already existed, and the kernel has not checked that the caller may open it.
-            // ESTALE makes it look the name up again.
+            // fused does that when it gets `Stale`.
             Reply::Entry { created: false, .. } if opens => return Err(FsError::Stale),
             Reply::Entry { attr, created } => {
                 if opens {

@@ -86,8 +86,10 @@ const LOCAL_MODULES: &str = "altfiles cache db extrausers files mymachines sss s
 
 /// Limits all threads to `promises`.  Does nothing if the kernel has no seccomp, which raftd logs.
 pub fn restrict(promises: &str) -> io::Result<()> {
-    let _ = filters(promises)?.iter().try_for_each(install);
-    Ok(())
+    match filters(promises)?.iter().try_for_each(install) {
+        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EINVAL)) => Ok(()),
+        installed => installed,
+    }
 }
 
 pub(super) fn filters(promises: &str) -> io::Result<[BpfProgram; 2]> {

@@ -86,7 +86,7 @@ impl Device {
     ) {
         match is_resent(req) {
             true => reply(Err(Errno::EIO)),
-            false => match self.ops.end_walk(req.pid(), Errno::EROFS) {
+            false => match self.ops.end_walk(req.pid(), changed.inode, Errno::EROFS) {
                 Ok(()) => run(self.mutation(req, changed, reply)),
                 Err(e) => reply(Err(e)),
             },

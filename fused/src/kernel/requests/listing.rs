@@ -18,7 +18,7 @@ use super::Device;
 use crate::kernel::convert::{callback, errno, file_type, has_attr, reply_dirents};
 use crate::kernel::raw::{send_partial_end, send_raw_dirents};
 use crate::kernel::serial::Serial;
-use crate::ops::names::readdir::{DirentOut, ReaddirOut};
+use crate::ops::names::{DirentOut, ReaddirOut};
 use crate::ops::Reply;
 use common::histogram::RequestClass as Class;
 use fuser::{INodeNo, ReplyDirectory, ReplyDirectoryPlus, Request};

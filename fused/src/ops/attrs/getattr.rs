@@ -15,8 +15,7 @@
 //! GETATTR and STATX.
 
 use crate::ops::errno::errno;
-use crate::ops::names::dir_tree::Vnode;
-use crate::ops::names::open_parents::Getattr;
+use crate::ops::names::Getattr;
 use crate::ops::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
 use crate::ops::{AttrOut, Caller, Ops, Reply, Response, State, Ticket};
 use crate::state::access::Access;
@@ -24,7 +23,6 @@ use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, Time, S_IFDIR, S_IFREG};
-use common::log_warnx;
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
@@ -122,17 +120,9 @@ impl Ops {
                 None => self.fetch_attr(caller, (ino, !has_handle), None, |_, out| reply(out)),
             };
         }
-        let tree = &mut state.names.open_parents.tree;
-        let vnode = tree.note_getattr(ino, thread, began);
-        let is_dir = tree.contains(ino);
-        let needs_parent = is_dir && vnode == Vnode::Existing;
+        let (is_dir, needs_parent) = self.note_vnode(&mut state, ino, thread);
         let fallback = state.first_getattr_fallback(ino, is_resent.then_some(self.mount.timeout));
-        if vnode == Vnode::Untyped {
-            state.names.open_parents.has_locked_vnode = true;
-            let point = self.mount.point.display();
-            log_warnx!("mount {point}: inode {ino}: the kernel has locked it for good");
-        }
-        if state.names.open_parents.is_lookup_thread(thread) {
+        if state.names.is_lookup_thread(thread) {
             // That process must not wait for itself, and must work without raftd.
             let attr = state.last_dir_attr(ino);
             drop(state);
@@ -154,15 +144,8 @@ impl Ops {
                     let getattr = Getattr { ino, thread, began };
                     return ops.reply_when_parent_open(state, getattr, out, reply);
                 }
-                Ok(out) if is_resent => {
-                    state
-                        .data
-                        .appends
-                        .note_possible_size(ino, thread, out.attr.size);
-                    Ok(out)
-                }
                 Ok(out) => {
-                    state.data.appends.note_size(ino, thread, out.attr.size);
+                    state.data.note_size(ino, thread, out.attr.size, is_resent);
                     Ok(out)
                 }
                 // The path leads through a removed directory.

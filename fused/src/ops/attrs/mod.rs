@@ -14,19 +14,36 @@
 
 //! Attributes, extended attributes and permissions.
 
-pub mod dir_cache;
-pub mod getattr;
-pub mod groups;
+mod dir_cache;
+mod getattr;
+mod groups;
 mod revoked;
-pub mod setattr;
-pub mod xattr;
+mod setattr;
+mod xattr;
 
 use self::dir_cache::DirCache;
-use common::fs::{Attr, Statfs};
+pub use self::setattr::PendingSetattr;
+use common::fs::{Attr, InodeNo, Statfs};
+use common::msg::FsOp;
 
 #[derive(Default)]
 pub(super) struct Attrs {
-    pub(super) dir_cache: DirCache,
-    pub(super) statfs: Option<Statfs>,
-    pub(super) root_attr: Option<Attr>,
+    dir_cache: DirCache,
+    statfs: Option<Statfs>,
+    root_attr: Option<Attr>,
+}
+
+impl Attrs {
+    pub fn invalidate(&mut self, ino: InodeNo) {
+        self.dir_cache.forget(ino);
+    }
+
+    pub fn invalidate_all(&mut self) {
+        self.dir_cache.clear();
+    }
+
+    /// Records the attributes that this mount's `op` has given to `dirs`, at log `index`.
+    pub fn note_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
+        self.dir_cache.update(op, dirs, index);
+    }
 }

@@ -20,11 +20,9 @@
 //! state.  So until the kernel has certainly accepted current ones, fused refuses what the old
 //! permissions allow and the current ones do not.  Any other result is the kernel's.
 
-use crate::ops::errno::lookup_errno;
 use crate::ops::request::attr_of;
-use crate::ops::{Caller, Ops, Reply};
+use crate::ops::{Caller, OnResume, Ops, Reply};
 use crate::state::access::{is_permitted, Access};
-use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{FsError, InodeNo};
 use common::msg::FsOp;
@@ -32,13 +30,26 @@ use common::xattr::ACL_ACCESS;
 use nix::errno::Errno;
 
 impl Ops {
-    /// Passes `reply` to `then`, unless the caller has lost the permission bits `wanted` for `ino`.
+    /// Passes `reply` to `then`, unless `check_revoked` fails.
     pub(in crate::ops) fn unless_revoked<T: 'static>(
+        &self,
+        caller: Caller,
+        wanted: (InodeNo, u32),
+        reply: Reply<T>,
+        then: impl FnOnce(&Ops, Reply<T>) + Send + 'static,
+    ) {
+        self.check_revoked(caller, wanted, |ops, checked| match checked {
+            Ok(()) => then(ops, reply),
+            Err(e) => reply(Err(e)),
+        });
+    }
+
+    /// Fails if the caller has lost the permission bits `wanted` for `ino`.
+    pub(in crate::ops) fn check_revoked(
         &self,
         mut caller: Caller,
         (ino, wanted): (InodeNo, u32),
-        reply: Reply<T>,
-        then: impl FnOnce(&Ops, Reply<T>) + Send + 'static,
+        then: impl OnResume,
     ) {
         let mut state = lock(&self.state);
         let is_checked = state.needs_lease && state.quorum;
@@ -49,7 +60,7 @@ impl Ops {
             caller.cred = self.current_cred(caller.pid);
         }
         if old.is_empty() || caller.cred.uid == 0 {
-            return then(self, reply);
+            return then(self, Ok(()));
         }
         self.request(
             caller.cred,
@@ -57,27 +68,23 @@ impl Ops {
             move |ops, response| {
                 let current = match response.result {
                     Ok(rep) => Access::of(&attr_of(rep)),
-                    Err(FsError::TimedOut) => {
-                        return reply(Err(match ops.cache_mode() {
-                            CacheMode::Kernel => Errno::EIO,
-                            CacheMode::Fused => lookup_errno(FsError::TimedOut),
-                        }))
-                    }
+                    Err(FsError::TimedOut) => return then(ops, Err(Errno::EIO)),
                     // The request itself meets that error too.
-                    Err(_) => return then(ops, reply),
+                    Err(_) => return then(ops, Ok(())),
                 };
                 let name = ACL_ACCESS.to_vec();
                 ops.request(
                     caller.cred,
                     FsOp::Getxattr { ino, name },
                     move |ops, acl| {
-                        let is_member = |group| ops.is_in_group(caller, group);
+                        // If the groups are unknown, the result of the kernel stands.
+                        let is_member = |group| ops.is_in_group(caller, group).or(Some(true));
                         let permits = |access| {
                             is_permitted(access, acl.data, caller.cred.uid, is_member, wanted)
                         };
                         match !permits(current) && old.into_iter().any(permits) {
-                            true => reply(Err(Errno::EACCES)),
-                            false => then(ops, reply),
+                            true => then(ops, Err(Errno::EACCES)),
+                            false => then(ops, Ok(())),
                         }
                     },
                 );

@@ -22,10 +22,9 @@ use crate::state::handle::Unapplied;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Attr, Cred, Fh, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX};
-use common::msg::FusedToRaftd;
-use common::msg::{FsOp, FsRep};
+use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The age, in seconds, up to which a timestamp can mean "now".  A SETATTR may have been queued.
 const TOUCH_AGE_MAX: i64 = 10;
@@ -52,9 +51,10 @@ impl State {
     pub(in crate::ops) fn note_setattr(&mut self, attr: &Attr, index: u64) {
         if let Some(inode) = self.inodes.get(attr.ino) {
             inode.version = Some(attr.data_version);
+            inode.replace_access(attr);
         }
         self.inodes.invalidate_checksums(attr.ino, Some(attr.size));
-        self.data.resized_index = self.data.resized_index.max(index);
+        self.data.note_setattr(index);
         self.local_inode_change(attr.ino, None, index);
     }
 
@@ -91,7 +91,7 @@ impl Ops {
         mut set: SetAttr,
         reply: Reply<AttrOut>,
     ) {
-        if let (Err(e), None) = (self.end_walk(caller.pid, Errno::EROFS), fh) {
+        if let (Err(e), None) = (self.end_walk(caller.pid, Some(ino), Errno::EROFS), fh) {
             return reply(Err(e));
         }
         if self.cache_mode() == CacheMode::Kernel || caller.cred.uid == 0 {
@@ -154,9 +154,9 @@ impl Ops {
         let early = creator.is_some() && !set_size;
         let fh = if early { creator } else { fh };
         let owner = state.kernel_uid(ino);
-        (state.names.open_parents.tree).note_arrival(ino, pid, Instant::now());
+        state.names.note_arrival(ino, pid);
         if set_size {
-            state.data.appends.note_truncation(ino, pid);
+            state.data.note_truncation(ino, pid);
         }
         let op = FsOp::Setattr {
             ino,

@@ -24,8 +24,7 @@ use crate::ops::{Caller, Completion, DataReply, Ops, Reply, Response, State};
 use crate::state::attr_readers::ANY_THREAD;
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
-use common::msg::FusedToRaftd;
-use common::msg::{FsOp, FsRep};
+use common::msg::{FsOp, FsRep, FusedToRaftd};
 use common::xattr::{namespace, Namespace, XattrMode, ACL_ACCESS, XATTR_SIZE_MAX};
 use nix::errno::Errno;
 use std::time::Instant;
@@ -76,7 +75,9 @@ impl State {
         let stale = self.changes.inode_changed_since(attr.ino, index);
         let suid_cleared = self.inodes.get(attr.ino).is_some_and(|inode| {
             inode.has_xattrs = (!stale && inode.is_newest(index)).then_some(attr.xattrs);
-            inode.record_unsent(attr, index)
+            let suid_cleared = inode.record_unsent(attr, index);
+            inode.replace_access(attr);
+            suid_cleared
         });
         self.local_inode_change(attr.ino, Some(attr), index);
         suid_cleared

@@ -12,46 +12,122 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! File data: opening, reading and writing.
+//! File data: opening, reading and writing.  An open sees all that was closed before on any node
+//! (open.rs, size.rs), and a read sees the earlier writes of this mount (read.rs, write.rs).
 
-pub mod appends;
-pub mod open;
-pub mod open_cache;
-pub mod read;
-pub mod read_lease;
-pub mod read_queue;
-pub mod size;
-pub mod sparse;
-pub mod write;
+mod appends;
+mod open;
+mod open_cache;
+mod read;
+mod read_lease;
+mod read_queue;
+mod size;
+mod sparse;
+mod write;
 
 use self::appends::Appends;
+pub use self::open::OpenOut;
 use self::open_cache::OpenCache;
+pub use self::read::BackingRead;
+pub use self::read_queue::ReadQueue;
+pub use self::write::{PendingWrite, WriteIn};
+use super::Ops;
 use crate::state::kernel_cache::ThreadTable;
+use crate::state::saved::Fact;
 use common::fs::{Fh, InodeNo, ReqId};
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct Data {
     /// The kernel cannot map a file that is open for direct I/O: Linux before 6.6.
-    pub(super) cannot_map_direct: bool,
+    cannot_map_direct: bool,
     /// The index of this mount's last SETATTR, which may have truncated a file.
-    pub(super) resized_index: u64,
-    pub(super) threads: ThreadTable,
+    resized_index: u64,
+    threads: ThreadTable,
     /// Inodes whose page invalidation is postponed (size.rs), and the replies that wait for it.
-    pub(super) stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
-    pub(super) open_cache: OpenCache,
+    stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
+    open_cache: OpenCache,
     /// The reads for the next `LeaseUse`, and the `unpinned_opens` of the last on this connection.
-    pub(super) leased_reads: u32,
-    pub(super) reported_unpinned: Option<i64>,
+    leased_reads: u32,
+    reported_unpinned: Option<i64>,
     /// Space or a quota is nearly used up, so a write waits for raftd before it is acknowledged.
-    pub(super) low_space: bool,
+    low_space: bool,
     /// A snapshot exists, so an overwrite waits for raftd too: it may need space for a copy.
-    pub(super) has_snapshots: bool,
+    has_snapshots: bool,
     /// The total `control_cost` of the pending writes on the control channel.
-    pub(super) control_bytes: u64,
+    control_bytes: u64,
     /// The last append that was corked (write.rs).  It may have been sent since.
-    pub(super) last_corked: Option<ReqId>,
-    pub(super) appends: Appends,
+    last_corked: Option<ReqId>,
+    appends: Appends,
     /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and its timer's ID.
-    pub(super) preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
+    preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
+}
+
+pub(super) fn start(ops: &Arc<Ops>) {
+    read::start(ops);
+    read_lease::start(ops);
+}
+
+impl Data {
+    /// `cached_max` limits the files that can be opened without raftd.
+    pub fn new(cached_max: usize) -> Data {
+        Data {
+            open_cache: OpenCache::new(cached_max),
+            ..Data::default()
+        }
+    }
+
+    pub fn invalidate(&mut self, ino: InodeNo) {
+        self.open_cache.invalidate(ino);
+    }
+
+    pub fn invalidate_all(&mut self, index: u64) {
+        self.open_cache.invalidate_all(index);
+    }
+
+    pub fn set_low_space(&mut self, low_space: bool) {
+        self.low_space = low_space;
+    }
+
+    pub fn set_has_snapshots(&mut self, has_snapshots: bool) {
+        self.has_snapshots = has_snapshots;
+    }
+
+    pub fn note_resumed(&mut self) {
+        self.reported_unpinned = None;
+    }
+
+    pub fn note_setattr(&mut self, index: u64) {
+        self.resized_index = self.resized_index.max(index);
+    }
+
+    pub fn note_lookup(&mut self, ino: InodeNo, thread: u32) {
+        self.appends.note_lookup(ino, thread);
+    }
+
+    pub fn note_truncation(&mut self, ino: InodeNo, thread: u32) {
+        self.appends.note_truncation(ino, thread);
+    }
+
+    /// Records the size in the reply to a GETATTR on OpenBSD, at which `thread` may append.
+    pub fn note_size(&mut self, ino: InodeNo, thread: u32, size: u64, is_resent: bool) {
+        match is_resent {
+            true => self.appends.note_possible_size(ino, thread, size),
+            false => self.appends.note_size(ino, thread, size),
+        }
+    }
+
+    /// Adopts a fact of the predecessor about a file that OpenBSD has open for writing.
+    pub fn restore(&mut self, fact: Fact) {
+        match fact {
+            Fact::Handle(saved) => self.appends.restore(saved.ino, false),
+            Fact::Appending { ino } => self.appends.restore(ino, true),
+            Fact::EndOfFile { ino, thread, size } => {
+                self.appends.restore(ino, false);
+                self.appends.note_possible_size(ino, thread, size);
+            }
+            _ => (),
+        }
+    }
 }

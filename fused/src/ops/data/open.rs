@@ -116,7 +116,7 @@ impl Ops {
             return reply(Ok(opened));
         }
         let has_found = lock(&self.state).may_have_found(pid, ino);
-        if let Err(e) = self.end_walk(pid, Errno::EIO) {
+        if let Err(e) = self.end_walk(pid, None, Errno::EIO) {
             return reply(Err(e));
         }
         let mut state = lock(&self.state);
@@ -268,6 +268,18 @@ impl Ops {
         match needs_size {
             true => self.sync_size(pid, ino, ticket, then),
             false => self.begin_size_check(pid, ino, ticket, then),
+        }
+    }
+
+    /// Whether a handle exists that the kernel has yet to ask for, and would never close.
+    pub fn has_preopened(&self) -> bool {
+        !lock(&self.state).data.preopened.is_empty()
+    }
+
+    /// Drops one of this mount's references to `ino` in raftd, which sends no response.
+    pub(in crate::ops) fn release_inode(&self, ino: InodeNo) {
+        if !lock(&self.state).data.open_cache.unshare(ino) {
+            self.send_oneway(FsOp::Release { ino });
         }
     }
 

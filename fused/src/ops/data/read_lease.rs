@@ -52,9 +52,7 @@ impl State {
     }
 
     fn uses_read_lease(&self) -> bool {
-        self.data.leased_reads > 0
-            || !self.data.open_cache.is_empty()
-            || self.names.lookup_pins.count() > 0
+        self.data.leased_reads > 0 || !self.data.open_cache.is_empty() || self.names.pin_count() > 0
     }
 
     /// Whether a read lease is held, or is likely to be renewed.
@@ -86,7 +84,7 @@ impl Ops {
         dropped.extend(state.sweep_lookup_pins(may_cache));
         let reads = std::mem::take(&mut state.data.leased_reads);
         let unpinned_opens =
-            state.data.open_cache.unpinned_opens() - state.names.lookup_pins.count() as i64;
+            state.data.open_cache.unpinned_opens() - state.names.pin_count() as i64;
         let reported = state.data.reported_unpinned.replace(unpinned_opens);
         drop(state);
         for ino in dropped {

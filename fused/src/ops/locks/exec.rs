@@ -19,14 +19,13 @@
 //! a file with that lock for writing.  The program runs even if the lock is refused or lost.
 
 use crate::ops::{Ops, Response};
+use crate::state::access::FMODE_EXEC;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
 use common::lock::{LockKind, LockRange};
 use common::msg::FsOp;
 
-/// Linux sets this bit in the flags of the OPEN for execve(2).
-const FMODE_EXEC: i32 = 0x20;
 /// The owner of that lock.  Handles begin at 1, and the kernel's owner IDs are random.
 pub(super) const EXEC_OWNER: u64 = 0;
 

@@ -57,9 +57,9 @@ fn guard_end(kind: LockKind) -> u64 {
 impl State {
     /// The file beside `ino` whose name has the suffix `to` instead of `from`.
     fn sibling(&self, ino: InodeNo, from: &[u8], to: &[u8]) -> Option<InodeNo> {
-        self.names.dentries.names(ino).find_map(|(parent, name)| {
+        self.names.of(ino).find_map(|(parent, name)| {
             let name = [name.strip_suffix(from)?, to].concat();
-            Some(self.names.dentries.get(*parent, &name)?.ino)
+            self.names.target(*parent, &name)
         })
     }
 
@@ -152,19 +152,50 @@ impl Ops {
             }
             _ => then(ops, result),
         };
-        // Unless the log is empty, a mount could see half of the index that another has rebuilt.
-        // A connection that can write would later commit or checkpoint on that basis.
+        self.choose_guard(wal, move |ops, kind| match kind {
+            Ok(Shared) => ops.take_guard(wal, Shared, move |ops, taken| match taken {
+                Ok(()) => ops.confirm_shared(request.ino, wal, then),
+                Err(_) => then(ops, taken),
+            }),
+            Ok(Exclusive) => ops.take_guard(wal, Exclusive, then),
+            Err(e) => then(ops, Err(e)),
+        });
+    }
+
+    /// Passes the kind of a mount's first guard to `then`.  Unless the log is empty, a mount could
+    /// see half of the index that another has rebuilt, and a connection that can write would later
+    /// commit or checkpoint on that basis.
+    fn choose_guard(
+        &self,
+        wal: InodeNo,
+        then: impl FnOnce(&Ops, Result<LockKind, Errno>) + Send + 'static,
+    ) {
         let op = FsOp::Getattr { ino: wal };
         self.request(Cred::default(), op, move |ops, response| {
             let state = lock(&ops.state);
             let database = state.sibling(wal, b"-wal", b"");
             let can_write = database.is_none_or(|ino| state.handles.has_writer(ino));
             drop(state);
-            match response.result.map(attr_of) {
-                Ok(attr) if attr.size > 0 && can_write => ops.take_guard(wal, Exclusive, then),
-                Ok(_) => ops.take_guard(wal, Shared, then),
-                Err(e) => then(ops, Err(errno(e))),
+            let kind = |rep| match attr_of(rep).size > 0 && can_write {
+                true => Exclusive,
+                false => Shared,
+            };
+            then(ops, response.result.map(kind).map_err(errno));
+        });
+    }
+
+    /// Gives up a new shared guard if the log has grown before its grant, unless it is in use.
+    fn confirm_shared(&self, index: InodeNo, wal: InodeNo, then: impl OnResume) {
+        self.choose_guard(wal, move |ops, kind| {
+            let state = lock(&ops.state);
+            let is_used = state.locks.owners.is_locked(index) || state.has_guard(wal, Exclusive);
+            if kind == Ok(Shared) || is_used {
+                drop(state);
+                return then(ops, Ok(()));
             }
+            ops.unlock_owner(state, wal, GUARD_OWNER, |ops, _| {
+                then(ops, Err(Errno::EAGAIN))
+            });
         });
     }
 
@@ -222,8 +253,8 @@ impl Ops {
     pub fn is_of_lost_database(&self, at: Dentry) -> bool {
         database_of(at.name).is_some_and(|name| {
             let state = lock(&self.state);
-            let database = state.names.dentries.get(at.parent, name);
-            database.is_some_and(|dentry| state.is_under_lost_lock(dentry.ino))
+            let database = state.names.target(at.parent, name);
+            database.is_some_and(|ino| state.is_under_lost_lock(ino))
         })
     }
 }

@@ -68,7 +68,7 @@ impl State {
         let active = self.inodes.if_active(ino);
         let counts = active.map(|active| (active.control_writes as usize, active.pending.count()));
         let are_all = counts.is_some_and(|(writes, all)| writes > 0 && writes == all);
-        are_all && self.takeover.outage.is_none() && !self.inflight.has_late(ino)
+        are_all && !self.takeover.is_outage() && !self.inflight.has_late(ino)
     }
 }
 

@@ -17,8 +17,7 @@
 use super::dentry_table::{CachedDentry, Name};
 use super::lookup::is_dot;
 use crate::ops::inflight::changed_names;
-use crate::ops::AsOf;
-use crate::ops::{Dentry, Ops, State};
+use crate::ops::{AsOf, Dentry, Ops, State};
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
@@ -46,7 +45,10 @@ impl Ops {
             return Ttl::ZERO;
         }
         let changed = state.changes.name_changed_since(parent, name, index);
-        let ttl = if changed || !state.may_cache_names(parent) {
+        // Only a LOOKUP lets fused refuse a revoked search permission (attrs/revoked.rs).
+        let dir = state.inodes.kernel_cache(parent);
+        let may_be_revoked = dir.is_some_and(|dir| !dir.old_access().is_empty());
+        let ttl = if changed || may_be_revoked || !state.may_cache_names(parent) {
             Ttl::ZERO
         } else if state.needs_lease {
             Ttl::until(cache.names)
@@ -114,10 +116,8 @@ impl Ops {
         state.names.dentries.take_stale(parent, name) || state.inodes.is_orphan(parent)
     }
 
-    /// The inode that the kernel has found under `name`.
     pub fn cached_target(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
-        let dentry = lock(&self.state).names.dentries.get(parent, name);
-        dentry.map(|dentry| dentry.ino)
+        lock(&self.state).names.target(parent, name)
     }
 
     pub fn expire_names(&self) -> Vec<Name> {

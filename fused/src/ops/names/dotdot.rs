@@ -15,16 +15,17 @@
 //! Keeps OpenBSD's ".." safe and correct, with dfsd's lookup process.  names/open_parents.rs explains the
 //! mechanism.
 
+use super::dir_tree::Vnode;
 use super::lookup_process::receive;
 use super::open_parents::{Getattr, TICK};
 use crate::ops::inflight::changed_names;
 use crate::ops::request::attr_of;
-use crate::ops::{AttrOut, Locked, Ops, Reply, Ticket};
+use crate::ops::{AttrOut, Locked, Ops, Reply, State, Ticket};
 use crate::state::CacheMode;
 use crate::util::{lock, wait_timeout};
-use common::fatalx;
 use common::fs::{Attr, Cred, InodeNo};
 use common::msg::{FsOp, Hang};
+use common::{fatalx, log_warnx};
 use nix::errno::Errno;
 use std::fs::File;
 use std::time::{Duration, Instant};
@@ -75,6 +76,24 @@ impl Ops {
         }
         drop(state);
         self.resume_replies(ready);
+    }
+
+    /// Records a GETATTR.  Returns whether `ino` is a directory, and whether ".." may follow.
+    pub(in crate::ops) fn note_vnode(
+        &self,
+        state: &mut State,
+        ino: InodeNo,
+        thread: u32,
+    ) -> (bool, bool) {
+        let parents = &mut state.names.open_parents;
+        let vnode = parents.tree.note_getattr(ino, thread, Instant::now());
+        if vnode == Vnode::Untyped {
+            parents.has_locked_vnode = true;
+            let point = self.mount.point.display();
+            log_warnx!("mount {point}: inode {ino}: the kernel has locked it for good");
+        }
+        let is_dir = parents.tree.contains(ino);
+        (is_dir, is_dir && vnode == Vnode::Existing)
     }
 
     /// Replies to the GETATTR of a directory once ".." is safe, or with EIO at the deadline.

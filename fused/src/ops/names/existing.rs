@@ -16,12 +16,12 @@
 //!
 //! ESTALE would make the kernel start again and open the file as usual, but it does so only once.
 //! So fused replies with the existing file.  The kernel takes that for a new one, so fused checks
-//! the permissions and truncates it.  It leaves a refusal to the kernel, which also knows the
+//! the permissions and truncates it.  It leaves the first refusal to the kernel, which knows the
 //! caller's capabilities, by ESTALE.
 
 use super::lookup::EntryOut;
-use crate::ops::data::open::OpenOut;
-use crate::ops::errno::{dir_errno, errno};
+use crate::ops::data::OpenOut;
+use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Dentry, Ops, Response};
 use crate::state::access::{is_permitted, wanted_by, Access, WRITE};
@@ -61,7 +61,10 @@ impl Ops {
                 Ok(rep) => attr_of(rep),
                 Err(FsError::NotFound) => return ops.send_create_file(create),
                 Err(e) => {
-                    return (create.then)(ops, Err(dir_errno(e)));
+                    return (create.then)(
+                        ops,
+                        ops.or_retry(create.caller.pid, Err(e), Errno::ENOENT),
+                    );
                 }
             };
             // The reply to CREATE can only be a regular file.
@@ -99,7 +102,7 @@ impl Ops {
                 is_shared && ![dir.uid, create.caller.cred.uid].contains(&attr.uid)
             };
             match response.result.map(attr_of).map_or(true, is_foreign) {
-                true => ops.fail_existing(create, attr.ino, FsError::Stale),
+                true => ops.fail_existing(create, attr.ino, FsError::NoPermission),
                 false => ops.check_permission(create, attr),
             }
         });
@@ -125,7 +128,7 @@ impl Ops {
             ) {
                 true if wanted & WRITE != 0 => ops.check_not_running(create, ino),
                 true => ops.truncate_existing(create, ino),
-                false => ops.fail_existing(create, ino, FsError::Stale),
+                false => ops.fail_existing(create, ino, FsError::NoPermission),
             }
         });
     }
@@ -186,10 +189,13 @@ impl Ops {
 
     fn fail_existing(&self, create: Create, ino: InodeNo, e: FsError) {
         self.release_inode(ino);
-        let error = match e {
-            FsError::Busy => Errno::ETXTBSY,
-            e => errno(e),
+        let failed = match e {
+            FsError::Busy => Err(Errno::ETXTBSY),
+            FsError::NoPermission => {
+                self.or_retry(create.caller.pid, Err(FsError::Stale), Errno::EACCES)
+            }
+            e => Err(errno(e)),
         };
-        (create.then)(self, Err(error));
+        (create.then)(self, failed);
     }
 }

@@ -14,10 +14,9 @@
 
 //! LOOKUP on Linux, and FORGET.  resolve.rs has LOOKUP on OpenBSD.
 
-use crate::ops::errno::errno;
+use crate::ops::errno::{errno, lookup_errno};
 use crate::ops::request::attr_of;
-use crate::ops::AsOf;
-use crate::ops::{Caller, Dentry, Ops, Reply};
+use crate::ops::{AsOf, Caller, Dentry, Ops, Reply};
 use crate::state::access::EXECUTE;
 use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
@@ -57,44 +56,84 @@ impl Ops {
             return self.lookup_by_handle(caller, at, reply);
         }
         let (parent, name, tries) = (at.parent, at.name.to_vec(), LOOKUP_TRIES);
-        self.unless_revoked(
+        let lookup = Lookup {
+            caller,
+            parent,
+            name,
+            tries,
+            reply,
+        };
+        let (state, uid) = (lock(&self.state), caller.cred.uid);
+        let cached = state
+            .names
+            .lookup_process
+            .is_caller(uid)
+            .then(|| state.names.followed(at));
+        drop(state);
+        if let Some(cached) = cached {
+            return self.lookup_to_follow(lookup, cached);
+        }
+        self.check_revoked(
             caller,
             (parent, EXECUTE),
-            reply,
-            move |ops, reply| match is_linux {
-                true => ops.begin_lookup(Lookup {
-                    caller,
-                    parent,
-                    name,
-                    tries,
-                    reply,
-                }),
-                false => ops.resolve(caller, Dentry::new(parent, &name), reply),
+            move |ops, checked| match checked {
+                Ok(()) if is_linux => ops.begin_lookup(lookup),
+                Err(e) if is_linux => ops.reply_unanswered(lookup, e),
+                Ok(()) => ops.resolve(caller, Dentry::new(parent, &lookup.name), lookup.reply),
+                Err(_) => (lookup.reply)(Err(lookup_errno(FsError::Io))),
             },
         );
     }
 
     /// A read lease may show that the name is missing.  Everything else goes to raftd.
     fn begin_lookup(&self, lookup: Lookup) {
-        let (caller, name, mut state) = (lookup.caller, &lookup.name, lock(&self.state));
-        let alias = (state.names.lookup_process).resolve_alias(name, caller.cred.uid);
-        let (is_missing, needs_lease) = (
-            self.is_missing(&mut state, lookup.parent, name),
-            state.needs_lease,
-        );
+        let mut state = lock(&self.state);
+        let is_missing = self.is_missing(&mut state, lookup.parent, &lookup.name);
+        let needs_lease = state.needs_lease;
         drop(state);
-        match (check_name(name), alias) {
-            (Err(e), _) => (lookup.reply)(Err(errno(e))),
-            (_, Some(ino)) => self.request(caller.cred, FsOp::Getattr { ino }, |ops, response| {
-                let as_of = response.as_of();
-                match response.result {
-                    Ok(rep) => ops.reply_found(lookup, attr_of(rep), as_of),
-                    Err(e) => ops.reply_error(lookup, errno(e)),
-                }
-            }),
-            _ if is_missing => self.reply_missing(lookup, 0),
-            _ => self.request_lookup(lookup, needs_lease),
+        match check_name(&lookup.name) {
+            Err(e) => (lookup.reply)(Err(errno(e))),
+            Ok(()) if is_missing => self.reply_missing(lookup, 0),
+            Ok(()) => self.request_lookup(lookup, needs_lease),
         }
+    }
+
+    /// Serves the lookup process (follow.rs).  A name that the kernel has `cached` is confirmed,
+    /// without a TTL: if a later rename has removed it, a refusal would detach the mounts below.
+    fn lookup_to_follow(&self, lookup: Lookup, cached: Option<InodeNo>) {
+        let Some(ino) = cached else {
+            return self.begin_lookup(lookup);
+        };
+        self.request(
+            lookup.caller.cred,
+            FsOp::Getattr { ino },
+            move |ops, response| {
+                let as_of = response.as_of();
+                let attr = match response.result {
+                    Ok(rep) => attr_of(rep),
+                    Err(FsError::Stale) => return ops.begin_lookup(lookup),
+                    Err(e) => return ops.reply_unanswered(lookup, errno(e)),
+                };
+                let mut state = lock(&ops.state);
+                if state.names.target(lookup.parent, &lookup.name).is_none()
+                    && state
+                        .names
+                        .followed(Dentry::new(lookup.parent, &lookup.name))
+                        .is_some()
+                {
+                    // The kernel moves the directory to its alias.
+                    drop(state);
+                    return ops.reply_found(lookup, attr, as_of);
+                }
+                let out = state.attr_out_of_lookup(attr, as_of);
+                drop(state);
+                (lookup.reply)(Ok(EntryOut {
+                    attr: out.attr,
+                    attr_ttl: out.ttl,
+                    entry_ttl: Ttl::ZERO,
+                }));
+            },
+        );
     }
 
     /// Looks the name up in raftd: in its local state, unless `is_leased`.  Repeats that if the name
@@ -113,11 +152,7 @@ impl Ops {
             let is_verified = is_leased || !state.needs_lease;
             match (&found, &mut state.read_lease) {
                 (Ok(attr), _) => {
-                    state
-                        .names
-                        .walks
-                        .note_lookup(pid, parent, is_verified)
-                        .found = Some(attr.ino)
+                    state.names.walks.note_lookup(pid, is_verified).found = Some(attr.ino)
                 }
                 (Err(FsError::NotFound), Some(lease)) => {
                     lease.note_missing(response.ticket.id, parent, &lookup.name)
@@ -159,7 +194,7 @@ impl Ops {
         self.reply_error(lookup, errno(FsError::NotFound));
     }
 
-    /// Replies when raftd cannot answer.  Linux would drop a cached name after an error, and detach
+    /// Fails a lookup that has no result.  Linux would drop a cached name after an error, and detach
     /// the mounts at and below it.  So the name stays, and the thread's next request fails.
     fn reply_unanswered(&self, lookup: Lookup, e: Errno) {
         let mut state = lock(&self.state);
@@ -171,10 +206,7 @@ impl Ops {
             return self.reply_error(lookup, e);
         };
         state.inodes.looked_up(attr.ino);
-        let walk = state
-            .names
-            .walks
-            .note_lookup(lookup.caller.pid, lookup.parent, false);
+        let walk = state.names.walks.note_lookup(lookup.caller.pid, false);
         (walk.found, walk.error) = (Some(attr.ino), Some(e));
         drop(state);
         (lookup.reply)(Ok(EntryOut {

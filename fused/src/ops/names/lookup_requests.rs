@@ -41,11 +41,12 @@ impl LookupProcess {
         self.connection.as_ref().is_some_and(|it| it.is_idle())
     }
 
-    /// The directory for which `name` is the alias, if `uid` is that of the process.  It has the
-    /// same user as fused.
-    pub fn resolve_alias(&self, name: &[u8], uid: u32) -> Option<InodeNo> {
-        let (alias, ino) = self.alias.as_ref()?;
-        (alias == name && uid == nix::unistd::geteuid().as_raw()).then_some(*ino)
+    /// Whether a request of `uid` comes from the process, which has the same user as fused.
+    pub fn is_caller(&self, uid: u32) -> bool {
+        self.connection
+            .as_ref()
+            .is_some_and(|it| it.is_pending.load(Relaxed))
+            && uid == nix::unistd::geteuid().as_raw()
     }
 }
 

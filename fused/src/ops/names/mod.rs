@@ -13,47 +13,150 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Names: lookups, directory listings, and the operations that change directory entries.
+//!
+//! | files                                      | job                                             |
+//! | ------------------------------------------ | ----------------------------------------------- |
+//! | `lookup`, `resolve`, `walks`               | LOOKUP on Linux and on OpenBSD                  |
+//! | `namespace`, `existing`                    | creating, removing and renaming                 |
+//! | `readdir`, `dir_streams`                   | listings                                        |
+//! | `dentries`, `name_cache`, `changes`        | the cached names, and their invalidation        |
+//! | `pins`, `lookup_pins`                      | removed inodes that a call has found            |
+//! | `follow`, `dotdot`, `lookup_process`       | moved directories on Linux; ".." on OpenBSD     |
 
-pub mod dentries;
-pub mod dentry_table;
-pub mod dir_streams;
-pub mod dir_tree;
-pub mod dotdot;
-pub mod existing;
-pub mod follow;
-pub mod lookup;
-pub mod lookup_pins;
-pub mod lookup_process;
-pub mod lookup_requests;
-pub mod name_cache;
-pub mod namespace;
-pub mod open_parents;
+mod changes;
+mod dentries;
+mod dentry_table;
+mod dir_streams;
+mod dir_tree;
+mod dotdot;
+mod existing;
+mod follow;
+mod lookup;
+mod lookup_pins;
+mod lookup_process;
+mod lookup_requests;
+mod name_cache;
+mod namespace;
+mod open_parents;
 mod pins;
-pub mod readdir;
-pub mod resolve;
+mod readdir;
+mod resolve;
 mod walks;
 
-use self::dentry_table::Dentries;
+use self::dentry_table::{Dentries, Name};
 use self::dir_streams::DirStreams;
+pub use self::lookup::{is_dot, EntryOut};
 use self::lookup_pins::LookupPins;
 use self::lookup_requests::LookupProcess;
 use self::name_cache::NameCache;
+pub use self::open_parents::Getattr;
 use self::open_parents::OpenParents;
+pub use self::readdir::{DirentOut, ReaddirOut};
 use self::walks::Walks;
+use super::Dentry;
+use crate::state::saved::Fact;
+use crate::state::TTL;
 use common::fs::InodeNo;
+use std::fs::File;
+use std::time::Instant;
 
 #[derive(Default)]
 pub(super) struct Names {
-    pub(super) dir_streams: DirStreams,
-    pub(super) dentries: Dentries,
-    pub(super) lookup_process: LookupProcess,
-    pub(super) name_cache: NameCache,
-    pub(super) open_parents: OpenParents,
-    pub(super) lookup_pins: LookupPins,
-    pub(super) walks: Walks,
+    dir_streams: DirStreams,
+    dentries: Dentries,
+    lookup_process: LookupProcess,
+    name_cache: NameCache,
+    open_parents: OpenParents,
+    lookup_pins: LookupPins,
+    walks: Walks,
 }
 
 impl Names {
+    /// `lookups` is the socket to the lookup process.
+    pub fn new(lookups: Option<File>) -> Names {
+        Names {
+            open_parents: OpenParents::new(lookups),
+            ..Names::default()
+        }
+    }
+
+    /// The inode that Linux has found under `name`.
+    pub fn target(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
+        Some(self.dentries.get(parent, name)?.ino)
+    }
+
+    /// The names under which Linux has found `ino`.
+    pub fn of(&self, ino: InodeNo) -> impl Iterator<Item = &Name> {
+        self.dentries.names(ino)
+    }
+
+    /// The inode that the lookup process is to find at `at`, unless raftd decides that.
+    fn followed(&self, at: Dentry) -> Option<InodeNo> {
+        match &self.lookup_process.alias {
+            Some((alias, ino)) if alias == at.name => Some(*ino),
+            _ => self.target(at.parent, at.name),
+        }
+    }
+
+    pub fn clear_cache(&mut self) {
+        self.name_cache.clear();
+    }
+
+    /// The directories that OpenBSD knows, and their ancestors.
+    pub fn directories(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        self.open_parents.tree.inodes()
+    }
+
+    pub fn is_lookup_thread(&self, thread: u32) -> bool {
+        self.open_parents.is_lookup_thread(thread)
+    }
+
+    /// Records a request which shows that OpenBSD has completed the lookup of `ino` for `thread`.
+    pub fn note_arrival(&mut self, ino: InodeNo, thread: u32) {
+        (self.open_parents.tree).note_arrival(ino, thread, Instant::now());
+    }
+
+    pub fn note_takeover(&mut self) {
+        self.open_parents.note_takeover(Instant::now());
+    }
+
+    /// Adopts a fact of the predecessor, which may have given its names the longest TTL.
+    pub fn restore(&mut self, fact: Fact) {
+        match fact {
+            Fact::Name { parent, name, ino } => {
+                (self.dentries).restore((parent, name.into()), ino, Instant::now() + TTL);
+            }
+            Fact::OldName { parent, name } => self.dentries.restore_old((parent, name.into())),
+            Fact::DirHandle { fh, ino, opener } => {
+                self.dir_streams.insert(ino, fh);
+                self.dir_streams.publish(ino, fh, opener);
+            }
+            Fact::Parent {
+                ino,
+                parent,
+                known,
+                new,
+            } => self.open_parents.tree.restore(ino, parent, known, !new),
+            Fact::LookupPin { ino } => drop(self.lookup_pins.insert(ino)),
+            _ => (),
+        }
+    }
+
+    /// Closes the stream that the predecessor has opened for request `opener`, if any.
+    pub fn undo_opendir(&mut self, ino: InodeNo, opener: u64) {
+        if let Some(fh) = self.dir_streams.opened_by(opener) {
+            self.dir_streams.close(ino, fh);
+        }
+    }
+
+    pub fn pinned(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        self.lookup_pins.inodes()
+    }
+
+    pub fn pin_count(&self) -> usize {
+        self.lookup_pins.count()
+    }
+
     /// Keeps the pin that a lookup has taken until `end_pinned_request`.  False if there is none.
     pub fn begin_pinned_request(&mut self, ino: InodeNo) -> bool {
         self.lookup_pins.begin_request(ino)

@@ -16,12 +16,11 @@
 
 use super::existing::Create;
 use super::lookup::EntryOut;
-use crate::ops::data::open::OpenOut;
-use crate::ops::errno::{dir_errno, errno};
+use crate::ops::data::OpenOut;
+use crate::ops::errno::errno;
 use crate::ops::inflight::changed_names;
 use crate::ops::request::attr_of;
-use crate::ops::OnResponse;
-use crate::ops::{Caller, Dentry, Ops, Reply, Response};
+use crate::ops::{Caller, Dentry, OnResponse, Ops, Reply, Response};
 use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
 use crate::util::lock;
@@ -51,7 +50,7 @@ impl Ops {
         let (parent, name, done, pid) = (at.parent, at.name.to_vec(), op.clone(), caller.pid);
         self.send_create(caller, parent, op, move |ops, response| {
             let entry = ops.finish_entry(pid, &done, Dentry::new(parent, &name), response);
-            reply(entry.map_err(dir_errno));
+            reply(ops.or_retry(pid, entry, Errno::ENOENT));
         });
     }
 
@@ -161,7 +160,7 @@ impl Ops {
         if let Err(e) = check_name(at.name) {
             return then(self, Err(errno(e)));
         }
-        if let Err(e) = self.end_walk(caller.pid, Errno::EROFS) {
+        if let Err(e) = self.end_walk(caller.pid, None, Errno::EROFS) {
             return then(self, Err(e));
         }
         self.send_create_file(Create {
@@ -197,9 +196,12 @@ impl Ops {
         self.send_create(caller, parent, op, move |ops, response| {
             let ticket = response.ticket;
             let entry = match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
-                Ok(entry) => entry,
                 Err(FsError::Stale) if !excl => return ops.open_existing(create),
-                Err(e) => return (create.then)(ops, Err(dir_errno(e))),
+                entry => ops.or_retry(pid, entry, Errno::ENOENT),
+            };
+            let entry = match entry {
+                Ok(entry) => entry,
+                Err(e) => return (create.then)(ops, Err(e)),
             };
             let ino = entry.attr.ino;
             let mut state = lock(&ops.state);
@@ -267,13 +269,13 @@ impl Ops {
                 let mut state = lock(&ops.state);
                 state.local_mutation(&done, response.dirs, response.index);
             }
-            let result = response.result.map(drop);
+            let result = ops.or_retry(pid, response.result.map(drop), Errno::ENOENT);
             reply(result.map_err(|e| match (e, &done) {
                 // OpenBSD leaves the type check to the file system; its unlink(2) gives EPERM.
-                (FsError::IsDir, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
+                (Errno::EISDIR, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
                     Errno::EPERM
                 }
-                (e, _) => dir_errno(e),
+                (e, _) => e,
             }));
         };
         self.request(caller.cred, op, then);
@@ -288,7 +290,7 @@ impl Ops {
         flags: i32,
         reply: Reply<(EntryOut, OpenOut)>,
     ) {
-        if let Err(e) = self.end_walk(caller.pid, Errno::EROFS) {
+        if let Err(e) = self.end_walk(caller.pid, None, Errno::EROFS) {
             return reply(Err(e));
         }
         let op = FsOp::Tmpfile {
@@ -298,9 +300,9 @@ impl Ops {
         };
         self.send_create(caller, parent, op, move |ops, response| {
             let as_of = response.as_of();
-            let attr = match response.result {
+            let attr = match ops.or_retry(caller.pid, response.result, Errno::ENOENT) {
                 Ok(rep) => attr_of(rep),
-                Err(e) => return reply(Err(dir_errno(e))),
+                Err(e) => return reply(Err(e)),
             };
             let (ino, mut state) = (attr.ino, lock(&ops.state));
             let out = state.attr_out_of_lookup(attr, as_of);

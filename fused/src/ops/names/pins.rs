@@ -34,7 +34,7 @@ impl State {
         self.names
             .lookup_pins
             .sweep(|ino| match self.inodes.get(ino) {
-                _ if self.takeover.outage.is_some() => Use::Awaited,
+                _ if self.takeover.is_outage() => Use::Awaited,
                 Some(inode) if inode.has_pending() => Use::Awaited,
                 Some(inode) if may_cache && inode.cached_attr().is_some_and(|a| a.nlink > 0) => {
                     Use::Cached

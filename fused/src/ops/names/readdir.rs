@@ -17,8 +17,7 @@
 use super::lookup::is_dot;
 use crate::ops::errno::errno;
 use crate::ops::request::unexpected_response;
-use crate::ops::{AsOf, Caller};
-use crate::ops::{Dentry, FilePos, Ops, Reply, Ticket};
+use crate::ops::{AsOf, Caller, Dentry, FilePos, Ops, Reply, Ticket};
 use crate::state::access::READ;
 use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
@@ -59,6 +58,10 @@ impl Ops {
         self.after_inode_notified(ino, Ticket::until(self.deadline()), move |ops, done| {
             reply(done.map(|()| (lock(&ops.state).names.dir_streams.open(ino), cacheable)));
         });
+    }
+
+    pub fn publish_dir_handle(&self, ino: InodeNo, fh: Fh, opener: u64) {
+        lock(&self.state).names.dir_streams.publish(ino, fh, opener);
     }
 
     pub fn releasedir(&self, ino: InodeNo, fh: Fh) {

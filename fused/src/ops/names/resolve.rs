@@ -64,7 +64,7 @@ impl Ops {
             return reply(self.cached_entry(pid, at.parent, attr));
         }
         if self.is_missing(&mut state, at.parent, at.name) {
-            state.names.walks.note_lookup(pid, at.parent, true);
+            state.names.walks.note_resolved(pid, at.parent, true);
             drop(state);
             return reply(Err(Errno::ENOENT));
         }
@@ -94,7 +94,7 @@ impl Ops {
         if is_leased {
             self.count_leased_read(state);
         }
-        state.names.walks.note_lookup(pid, at.parent, true);
+        state.names.walks.note_resolved(pid, at.parent, true);
         Some(attr)
     }
 
@@ -118,13 +118,13 @@ impl Ops {
                     state
                         .names
                         .walks
-                        .note_lookup(resolve.caller.pid, parent, true);
+                        .note_resolved(resolve.caller.pid, parent, true);
                 }
                 Err(FsError::NotFound) => {
                     state
                         .names
                         .walks
-                        .note_lookup(resolve.caller.pid, parent, true);
+                        .note_resolved(resolve.caller.pid, parent, true);
                 }
                 Err(_) => (),
             }
@@ -143,7 +143,7 @@ impl Ops {
         let mut state = lock(&self.state);
         let is_verified = state.shows_snapshots;
         if let Some(attr) = state.cached_name(Dentry::new(parent, &resolve.name)) {
-            state.names.walks.note_lookup(pid, parent, is_verified);
+            state.names.walks.note_resolved(pid, parent, is_verified);
             drop(state);
             return (resolve.reply)(self.cached_entry(pid, parent, attr));
         }
@@ -155,7 +155,7 @@ impl Ops {
                 lock(&ops.state)
                     .names
                     .walks
-                    .note_lookup(pid, parent, is_verified);
+                    .note_resolved(pid, parent, is_verified);
             }
             ops.finish_resolve(resolve, response);
         });
@@ -167,7 +167,7 @@ impl Ops {
         let as_of = response.as_of();
         let entry = match response.result.map(attr_of) {
             Ok(attr) => self.check_lock_order(at.parent, attr.ino).map(|()| {
-                lock(&self.state).data.appends.note_lookup(attr.ino, pid);
+                lock(&self.state).data.note_lookup(attr.ino, pid);
                 self.entry_out(pid, at, attr, as_of)
             }),
             Err(e) => {
@@ -189,7 +189,7 @@ impl Ops {
         self.check_lock_order(parent, attr.ino)?;
         let mut state = lock(&self.state);
         state.inodes.looked_up(attr.ino);
-        state.data.appends.note_lookup(attr.ino, pid);
+        state.data.note_lookup(attr.ino, pid);
         drop(state);
         self.note_parent(pid, parent, &attr);
         Ok(EntryOut {

@@ -12,19 +12,22 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The last LOOKUP of each thread, for the two cases in which its next request depends on that.
+//! The three cases in which the reply to a thread depends on its previous one.
 //!
 //! - Without a quorum a name is resolved in the local state, because stat(2) must work.  The path
 //!   is then *unverified*.  If the quorum returns during the call, it must open or change nothing.
 //! - A call that has found a file may open it although it was removed since.  An open by file
 //!   handle, which has no LOOKUP, may not.
+//! - A call whose directory is removed meanwhile gets ESTALE, since its path may now lead to
+//!   another.  Linux repeats a call only once, so the second time it gets ENOENT.
 
+use crate::ops::errno::errno;
 use crate::ops::{Ops, State};
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::InodeNo;
+use common::fs::{FsError, InodeNo};
 use nix::errno::Errno;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 /// How long a path stays unverified, not counting the time that its thread waits for raftd.
@@ -50,6 +53,8 @@ impl Walk {
 pub struct Walks {
     recent: HashMap<u32, Walk>,
     older: HashMap<u32, Walk>,
+    /// The threads whose last change of a name has got ESTALE.
+    retrying: HashSet<u32>,
 }
 
 impl Walks {
@@ -59,11 +64,17 @@ impl Walks {
             .or_else(|| self.older.get_mut(&pid))
     }
 
-    /// Records a LOOKUP of thread `pid` in `parent`.  One in the root begins a new path.
-    pub fn note_lookup(&mut self, pid: u32, parent: InodeNo, is_verified: bool) -> &mut Walk {
+    /// Records a LOOKUP on OpenBSD, which cannot repeat a call.  One in the root begins a new path.
+    pub fn note_resolved(&mut self, pid: u32, parent: InodeNo, is_verified: bool) {
+        let walk = self.note_lookup(pid, is_verified);
+        if is_verified && parent == InodeNo::ROOT {
+            *walk = Walk::default();
+        }
+    }
+
+    pub fn note_lookup(&mut self, pid: u32, is_verified: bool) -> &mut Walk {
         let unverified_until = match is_verified {
             false => Some(Instant::now() + UNVERIFIED_TIME),
-            true if parent == InodeNo::ROOT => None,
             true => self.get(pid).and_then(|walk| walk.unverified_until),
         };
         if self.recent.len() >= THREADS_MAX {
@@ -114,13 +125,42 @@ impl State {
 }
 
 impl Ops {
+    /// The reply to thread `pid` for a change of a name.  `Stale` gives `last` unless Linux retries.
+    pub(super) fn or_retry<T>(
+        &self,
+        pid: u32,
+        result: Result<T, FsError>,
+        last: Errno,
+    ) -> Result<T, Errno> {
+        let state = &mut *lock(&self.state);
+        let retrying = &mut state.names.walks.retrying;
+        let may_retry = !retrying.remove(&pid) && pid != 0 && state.cache_mode == CacheMode::Kernel;
+        result.map_err(|e| match e {
+            FsError::Stale if may_retry => {
+                if retrying.len() >= THREADS_MAX {
+                    retrying.clear();
+                }
+                retrying.insert(pid);
+                Errno::ESTALE
+            }
+            FsError::Stale => last,
+            e => errno(e),
+        })
+    }
+
     /// Call this before thread `pid` opens or changes what it has looked up.  Fails if its path is
     /// unverified: with `error` while there is no quorum.  ESTALE makes Linux walk the path again.
-    pub fn end_walk(&self, pid: u32, error: Errno) -> Result<(), Errno> {
+    /// `changed` is an inode that the call may instead have named by a descriptor.
+    pub fn end_walk(&self, pid: u32, changed: Option<InodeNo>, error: Errno) -> Result<(), Errno> {
         let state = &mut *lock(&self.state);
         let Some(walk) = state.names.walks.get(pid).map(std::mem::take) else {
             return Ok(());
         };
+        if changed.is_some_and(|ino| {
+            walk.found.is_some_and(|found| found != ino) && state.may_be_open(ino)
+        }) {
+            return Ok(());
+        }
         match state.cache_mode {
             _ if !walk.is_unverified(Instant::now()) => Ok(()),
             _ if !state.quorum => Err(error),

@@ -18,43 +18,34 @@
 use crate::ops::Ops;
 use crate::state::handle::Rollback;
 use crate::state::saved::{Fact, Inheritance};
-use crate::state::TTL;
 use crate::util::lock;
 use common::fs::{Fh, FsError, InodeNo};
 use common::log_warnx;
 use nix::errno::Errno;
 use std::io;
-use std::time::Instant;
 
 impl Ops {
     pub fn take_over(&self, inheritance: &Inheritance, kernel_caches: bool) -> io::Result<()> {
-        let (mut state, expires) = (lock(&self.state), Instant::now() + TTL);
+        let mut state = lock(&self.state);
         state.takeover.has_reconnected = true;
-        state.names.open_parents.note_takeover(Instant::now());
+        state.names.note_takeover();
         let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
         let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
         inheritance.for_each(|fact| match fact {
             Fact::Init(_) | Fact::Request { .. } => {}
             Fact::Inode(saved) => state.inodes.restore(saved, 0),
             Fact::Directory(saved, generation) => state.inodes.restore(saved, generation),
-            Fact::Name { parent, name, ino } => {
-                state
-                    .names
-                    .dentries
-                    .restore((parent, name.into()), ino, expires)
-            }
-            Fact::OldName { parent, name } => {
-                state.names.dentries.restore_old((parent, name.into()))
-            }
+            Fact::Name { .. }
+            | Fact::OldName { .. }
+            | Fact::DirHandle { .. }
+            | Fact::Parent { .. }
+            | Fact::LookupPin { .. } => state.names.restore(fact),
+            Fact::Appending { .. } | Fact::EndOfFile { .. } => state.data.restore(fact),
             Fact::Handle(saved) => {
                 if saved.write && !kernel_caches {
-                    state.data.appends.restore(saved.ino, false);
+                    state.data.restore(Fact::Handle(saved));
                 }
                 state.handles.restore(saved);
-            }
-            Fact::DirHandle { fh, ino, opener } => {
-                state.names.dir_streams.insert(ino, fh);
-                state.names.dir_streams.publish(ino, fh, opener);
             }
             Fact::Unreported { fh, error } => unreported.push((fh, error)),
             Fact::Unapplied { ino, fh } => unapplied.push((ino, fh)),
@@ -63,22 +54,6 @@ impl Ops {
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
             Fact::Lease { until } => state.locks.restore_lease(until),
             Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
-            Fact::Parent {
-                ino,
-                parent,
-                known,
-                new,
-            } => state
-                .names
-                .open_parents
-                .tree
-                .restore(ino, parent, known, !new),
-            Fact::LookupPin { ino } => drop(state.names.lookup_pins.insert(ino)),
-            Fact::Appending { ino } => state.data.appends.restore(ino, true),
-            Fact::EndOfFile { ino, thread, size } => {
-                state.data.appends.restore(ino, false);
-                state.data.appends.note_possible_size(ino, thread, size);
-            }
         })?;
         // A program's file is locked before its handle is published.
         lockers.retain(|(_, _, fh)| state.handles.get(*fh).is_some());
@@ -104,7 +79,7 @@ impl Ops {
             state.inodes.activate(*ino).opens += 1;
         }
         pinned.extend(state.inodes.orphans());
-        pinned.extend(state.names.lookup_pins.inodes());
+        pinned.extend(state.names.pinned());
         drop(state);
         pinned
             .into_iter()
@@ -117,17 +92,12 @@ impl Ops {
         lock(&self.state).handles.publish(fh, opener);
     }
 
-    pub fn publish_dir_handle(&self, ino: InodeNo, fh: Fh, opener: u64) {
-        lock(&self.state).names.dir_streams.publish(ino, fh, opener);
-    }
-
     /// Closes the handle that a predecessor has opened for request `opener` on `ino`.  The kernel
     /// has sent that request again, so it never got the handle and will not release it.
     pub fn undo_open(&self, ino: InodeNo, opener: u64) {
         let mut state = lock(&self.state);
-        if let Some(fh) = state.names.dir_streams.opened_by(opener) {
-            state.names.dir_streams.close(ino, fh);
-        } else if let Some(fh) = state.handles.opened_by(opener) {
+        state.names.undo_opendir(ino, opener);
+        if let Some(fh) = state.handles.opened_by(opener) {
             drop(state);
             self.release(fh);
         }
@@ -141,10 +111,5 @@ impl Ops {
     /// The handle that a predecessor has opened for request `opener`.
     pub fn inherited_handle(&self, opener: u64) -> Option<Fh> {
         lock(&self.state).handles.opened_by(opener)
-    }
-
-    /// Whether a handle exists that the kernel has yet to ask for, and would never close.
-    pub fn has_preopened(&self) -> bool {
-        !lock(&self.state).data.preopened.is_empty()
     }
 }

@@ -12,12 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Keeps the mount across a restart of fused or raftd.
+//! Keeps the mount across a restart of fused (inherit.rs) or of raftd (reconnect.rs), and holds
+//! mutations meanwhile (outage.rs).
 
-pub mod inherit;
-pub mod outage;
-pub mod reconnect;
+mod inherit;
+mod outage;
+mod reconnect;
 
+pub(super) use self::outage::start;
 use self::outage::Outage;
 use crate::state::saved::Saved;
 use std::collections::HashMap;
@@ -25,8 +27,8 @@ use std::collections::HashMap;
 #[derive(Default)]
 pub(super) struct Takeover {
     /// The snapshot that each slot in the inode numbers means.
-    pub(super) snapshot_slots: HashMap<u16, (u64, Saved)>,
+    snapshot_slots: HashMap<u16, (u64, Saved)>,
     /// The mount has had an earlier connection to raftd, and may have missed invalidations.
-    pub(super) has_reconnected: bool,
-    pub(super) outage: Option<Outage>,
+    has_reconnected: bool,
+    outage: Option<Outage>,
 }

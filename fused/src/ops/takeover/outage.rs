@@ -16,8 +16,8 @@
 //! Resumed.  fused holds mutations and lock requests meanwhile, so that it can drop those that time
 //! out.  It also watches the lease on the locks, which is otherwise raftd's job.
 
-use crate::ops::AsOf;
-use crate::ops::{Locked, Ops, State};
+use super::Takeover;
+use crate::ops::{AsOf, Locked, Ops, State};
 use crate::util::{lock, spawn, wait, wait_timeout};
 use common::conf::LOCK_LEASE_MIN;
 use common::fs::FsError;
@@ -49,13 +49,20 @@ fn cost(op: &FsOp) -> u64 {
     }
 }
 
-impl Outage {
-    pub(in crate::ops) fn count(&mut self, op: &FsOp) {
-        self.cost += cost(op);
+impl Takeover {
+    pub fn is_outage(&self) -> bool {
+        self.outage.is_some()
     }
 
-    pub(in crate::ops) fn is_full(&self) -> bool {
-        self.cost >= COST_MAX
+    pub fn count_held(&mut self, op: &FsOp) {
+        if let Some(outage) = &mut self.outage {
+            outage.cost += cost(op);
+        }
+    }
+
+    /// Whether no further mutation can be held.
+    pub fn is_full(&self) -> bool {
+        self.outage.as_ref().is_some_and(|it| it.cost >= COST_MAX)
     }
 }
 

@@ -45,7 +45,7 @@ impl State {
         let slots = self.takeover.snapshot_slots.iter();
         let slots = slots.map(|(&slot, &(id, _))| Claim::SnapshotSlot { slot, id });
         // The kernel can return to a forgotten directory through "..".
-        let dirs = self.names.open_parents.tree.inodes();
+        let dirs = self.names.directories();
         let dirs = dirs.filter(|ino| !self.inodes.is_known(*ino));
         let known = self.inodes.in_use().chain(dirs).map(Claim::Known);
         known.chain(self.locks.claims()).chain(slots).collect()
@@ -59,9 +59,9 @@ impl Ops {
         let mut state = lock(&self.state);
         state.inodes.close_backing();
         // fused's own caches may name inodes that the kernel has forgotten and that are not claimed.
-        state.names.name_cache.clear();
-        state.attrs.dir_cache.clear();
-        state.data.open_cache.invalidate_all(0);
+        state.names.clear_cache();
+        state.attrs.invalidate_all();
+        state.data.invalidate_all(0);
         state.read_lease = None;
         let claims = state.claims();
         drop(state);
@@ -77,7 +77,7 @@ impl Ops {
         if lock(&self.state).takeover.has_reconnected {
             self.inval_all(index);
         }
-        lock(&self.state).data.reported_unpinned = None;
+        lock(&self.state).data.note_resumed();
         self.cancel_timed_out(FsOp::is_held);
         self.end_outage();
     }

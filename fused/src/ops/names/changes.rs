@@ -1,0 +1,143 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Updates the caches of names after a change, and invalidates the kernel's.
+
+use super::lookup::is_dot;
+use crate::ops::inflight::changed_names;
+use crate::ops::{Dentry, Ops, State};
+use crate::state::CacheMode;
+use crate::util::lock;
+use common::fs::InodeNo;
+use common::msg::FsOp;
+
+impl State {
+    /// Caches a lookup result (None: no such name) for OpenBSD, unless it changed since `index`.
+    pub(in crate::ops) fn cache_lookup(&mut self, at: Dentry, ino: Option<InodeNo>, index: u64) {
+        let Dentry { parent, name } = at;
+        let stale = self.changes.name_changed_since(parent, name, index);
+        let is_cacheable = !stale && self.may_cache_names(parent) && !is_dot(name);
+        if self.cache_mode == CacheMode::Fused && is_cacheable {
+            self.names.name_cache.put(parent, name, ino);
+        }
+    }
+
+    /// Drops the cached names and attributes that `op` has made stale.
+    pub(in crate::ops) fn drop_cached(&mut self, op: &FsOp, index: u64) {
+        let removes = matches!(
+            op,
+            FsOp::Unlink { .. } | FsOp::Rmdir { .. } | FsOp::Rename { .. }
+        );
+        for (parent, name) in changed_names(op) {
+            self.local_inode_change(parent, None, index);
+            let next = self.inflight.next_id();
+            self.changes.record_name(parent, name, index, next);
+            match self.names.name_cache.take(parent, name) {
+                Some(Some(before)) if removes => self.local_inode_change(before, None, index),
+                // The name was not cached, so any inode may be the one that lost a link.
+                None if removes => {
+                    self.changes.record_all(index);
+                    self.inodes.clear_all_caches(false);
+                }
+                _ => (),
+            }
+        }
+        if let FsOp::Link { ino, .. }
+        | FsOp::Setattr { ino, .. }
+        | FsOp::Write { ino, .. }
+        | FsOp::Fallocate { ino, .. }
+        | FsOp::Setxattr { ino, .. }
+        | FsOp::Removexattr { ino, .. } = op
+        {
+            self.local_inode_change(*ino, None, index);
+        }
+    }
+}
+
+impl Ops {
+    /// Handles a change of `name` by another mount at log `index`, and invalidates the dentry.
+    /// `lost` is the inode that it used to refer to.  On OpenBSD, a moved directory needs its ".."
+    /// corrected.
+    pub fn inval_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>, index: u64) {
+        let mut state = lock(&self.state);
+        let known = state.inodes.is_known(parent);
+        let next = state.prune_changes();
+        state.changes.record_name(parent, name, index, next);
+        state.attrs.invalidate(parent);
+        if let Some(ino) = lost {
+            state.attrs.invalidate(ino);
+            state.data.invalidate(ino);
+        }
+        if state.cache_mode == CacheMode::Fused {
+            let dir = lost.filter(|ino| state.names.open_parents.tree.contains(*ino));
+            drop(state);
+            if let Some(dir) = dir {
+                self.find_new_ancestors(dir, Vec::new());
+            }
+            return self.invalidate_name(parent, name, lost);
+        }
+        let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
+        if let Some(ino) = lost {
+            if state
+                .names
+                .dentries
+                .get(parent, name)
+                .is_some_and(|d| d.index < index)
+            {
+                state.names.dentries.set_stale(parent, name, ino, true);
+            }
+        }
+        if known {
+            self.invalidations.push_entry(parent, name, lost);
+        }
+    }
+
+    /// Drops a name, which used to refer to `lost`, from fused's or the kernel's cache.
+    pub(in crate::ops) fn invalidate_name(
+        &self,
+        parent: InodeNo,
+        name: &[u8],
+        lost: Option<InodeNo>,
+    ) {
+        let mut state = lock(&self.state);
+        match state.cache_mode {
+            CacheMode::Fused => {
+                let cached = state.names.name_cache.take(parent, name).flatten();
+                let both = [cached, lost].into_iter().flatten();
+                both.for_each(|ino| state.inodes.clear_cache(ino, false));
+                state.inodes.clear_cache(parent, false);
+            }
+            CacheMode::Kernel => {
+                if let Some(dentry) = state.names.dentries.get(parent, name) {
+                    state
+                        .names
+                        .dentries
+                        .set_stale(parent, name, dentry.ino, true);
+                }
+                self.invalidations.push_entry(parent, name, lost);
+            }
+        }
+    }
+
+    /// Whether the kernel may have cached a listing of `dir`, which the caller must now invalidate.
+    pub fn take_listed(&self, dir: InodeNo) -> bool {
+        let mut state = lock(&self.state);
+        let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);
+        let listed = listed.is_some_and(std::mem::take);
+        if listed {
+            state.names.dir_streams.note_forget(dir);
+        }
+        listed
+    }
+}

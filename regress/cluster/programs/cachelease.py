@@ -1,0 +1,158 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+"""The program of cachelease.sh."""
+
+import contextlib
+import errno
+import os
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import uring
+from lockers import ctl, dfsctl, leader
+from nodes import MOUNTS, eventually, fails, get, nobody, put, same
+
+other = leader()
+node = other % 3 + 1
+here, there = (MOUNTS[n - 1] for n in (node, other))
+os.umask(0)
+os.chmod(here, 0o755)
+
+
+@contextlib.contextmanager
+def repeating(*steps):
+    """Repeats each step in a thread, and yields their counts.  No step may fail."""
+    done, counts = threading.Event(), [0] * len(steps)
+
+    def repeat(number):
+        while not done.is_set():
+            steps[number]()
+            counts[number] += 1
+
+    with ThreadPoolExecutor(len(steps)) as pool:
+        running = [pool.submit(repeat, number) for number in range(len(steps))]
+        try:
+            yield counts
+        finally:
+            done.set()
+            for thread in running:
+                thread.result()
+
+
+def rotated_logs():
+    """A change by path reaches the new file, although the old one is open."""
+    def state(path):
+        return os.stat(path)[:7], os.listxattr(path)
+
+    calls = partial(os.truncate, length=0), partial(os.chmod, mode=0o600), uring.CALLS["setxattr"]
+    for number, call in enumerate(2 * calls):
+        log = f"{here}/{number}/log"
+        os.mkdir(f"{here}/{number}")
+        put(log, b"old")
+        put(f"{log}.new", b"new")
+        with open(log):
+            before = state(log)
+            os.rename(f"{there}/{number}/log", f"{there}/{number}/log.0")
+            os.rename(f"{there}/{number}/log.new", f"{there}/{number}/log")
+            call(log)
+        same(state(f"{log}.0"), before, number)
+        os.unlink(f"{there}/{number}/log")
+        uring.CALLS["mkdir"](log)
+
+
+def moved_names():
+    """Linux keeps the TTL of a name that it moves, also into a directory without a lease."""
+    for number in range(5):
+        os.makedirs(f"{here}/from{number}/name")
+        os.rename(f"{here}/from{number}/name", f"{here}/0/name")
+        os.rmdir(f"{there}/0/name")
+        fails(errno.ENOENT, os.stat, f"{here}/0/name")
+
+
+def start_refused(cwd, call, path):
+    """Starts a call that must be refused to user nobody, and waits until it blocks or ends."""
+    reader, writer = os.pipe()
+    pid = os.fork()
+    if pid == 0:
+        status = 1
+        try:
+            os.setgroups([])
+            os.setgid(65534)
+            os.setuid(65534)
+            os.write(writer, b".")
+            fails(errno.EACCES, call, path, dir_fd=cwd)
+            status = 0
+        finally:
+            os._exit(status)
+    os.read(reader, 1)
+    eventually(lambda: Path(f"/proc/{pid}/stat").read_text().split()[2] != "R")
+    return pid
+
+
+def revoked_while_cut_off():
+    read, write = (partial(os.open, flags=flags) for flags in (os.O_RDONLY, os.O_WRONLY))
+    # The name that becomes private, the call, and its path.
+    cases = [("d/f", read, "d/f"), ("d/f", write, "d/f"), ("d", read, "d/f"), ("d", read, "d"),
+             ("d", os.unlink, "d/f"), (".", read, "d/f"), (".", os.mkdir, "new")]
+    tops = []
+    for number in range(len(cases)):
+        os.makedirs(f"{here}/cut{number}/d")
+        put(f"{here}/cut{number}/d/f", b"public", mode=0o666)
+        tops.append(os.open(f"{here}/cut{number}", os.O_RDONLY))
+        nobody(partial(get, f"{here}/cut{number}/d/f"))
+    ctl("cut", node)
+    for number, (private, _, _) in enumerate(cases):
+        os.chmod(f"{there}/cut{number}/{private}", 0o700)
+        put(f"{there}/cut{number}/d/f", b"private")
+    callers = [start_refused(top, *case[1:]) for top, case in zip(tops, cases, strict=True)]
+    ctl("heal")
+    same([os.waitpid(pid, 0)[1] for pid in callers], [0] * len(cases))
+
+
+def revoked_while_written():
+    """Local writes make Linux discard the replies that have the new mode."""
+    for number in range(5):
+        path = f"{here}/written{number}"
+        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_SYNC, 0o644)
+        nobody(partial(get, path))
+        with repeating(partial(os.pwrite, fd, b"x", 0)):
+            os.chmod(f"{there}/written{number}", 0o600)
+            nobody(partial(fails, errno.EACCES, get, path))
+        os.close(fd)
+
+
+def replaced_during_restarts():
+    def replace():
+        put(f"{there}/page.new", b"page")
+        os.rename(f"{there}/page.new", f"{there}/page")
+
+    replace()
+    with repeating(replace, *4 * [lambda: same(get(f"{here}/page"), b"page")]) as counts:
+        for _ in range(4):
+            subprocess.run(dfsctl(node, "restart"), check=True)
+            before = list(counts)
+            eventually(lambda old=before: all(a > b + 3 for a, b in zip(counts, old, strict=True)))
+
+
+revoked_while_written()
+replaced_during_restarts()
+revoked_while_cut_off()
+ctl("far", "20", node)
+ctl("wait", node)
+rotated_logs()
+moved_names()
