@@ -76,7 +76,7 @@ for n in $(others "$(leader)"); do
 	must_within "$LIMIT" need_not_ask "$n"
 done
 
-# A follower that fills and empties a directory keeps its lease on it.
+# A follower that fills and empties a directory keeps its lease on it.  Only the creates need it.
 fills_unasked() {
 	before=$(unasked "$1")
 	python3 -c '
@@ -86,7 +86,7 @@ for name in names:
     open(name, "x").close()
 for name in names:
     os.unlink(name)' "$(mnt "$1")"
-	[ "$(unasked "$1")" -gt $((before + 300)) ]
+	[ "$(unasked "$1")" -gt $((before + 150)) ]
 }
 for n in $(others "$(leader)"); do
 	must_within "$LIMIT" fills_unasked "$n"

@@ -18,6 +18,7 @@ import contextlib
 import errno
 import os
 import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -97,6 +98,8 @@ def start_refused(cwd, call, path):
             os.write(writer, b".")
             fails(errno.EACCES, call, path, dir_fd=cwd)
             status = 0
+        except AssertionError as e:
+            print(path, e, file=sys.stderr, flush=True)
         finally:
             os._exit(status)
     os.read(reader, 1)
@@ -105,7 +108,10 @@ def start_refused(cwd, call, path):
 
 
 def revoked_while_cut_off():
-    read, write = (partial(os.open, flags=flags) for flags in (os.O_RDONLY, os.O_WRONLY))
+    def opener(flags):
+        return lambda path, dir_fd: os.open(path, flags, dir_fd=dir_fd)
+
+    read, write = opener(os.O_RDONLY), opener(os.O_WRONLY)
     # The name that becomes private, the call, and its path.
     cases = [("d/f", read, "d/f"), ("d/f", write, "d/f"), ("d", read, "d/f"), ("d", read, "d"),
              ("d", os.unlink, "d/f"), (".", read, "d/f"), (".", os.mkdir, "new")]
