@@ -17,8 +17,9 @@
 #![forbid(unsafe_code)]
 
 use crate::client::Client;
+use crate::grants::SHORT_TTL;
 use crate::raftd::Mode;
-use crate::{mount, scenarios, start, wait_until, Options};
+use crate::{mount, scenarios, start, wait_until, Mount, Options};
 use nix::fcntl::OFlag;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -79,6 +80,7 @@ fn open_follows_a_remote_rename() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
+    m.raftd.set_ttl(SHORT_TTL);
     m.raftd.create("conf", b"0000");
     // Keeps the replaced inode alive, so that opening it would succeed.
     let mut held = Vec::new();
@@ -151,7 +153,7 @@ fn open_and_lock_see_the_current_size() {
     let stop = AtomicBool::new(false);
     thread::scope(|s| {
         let _stop = Stop(&stop);
-        busy(s, &stop, || m.raftd.chmod("f", 0o600));
+        busy(s, &stop, || m.raftd.touch("f"));
         busy(s, &stop, || m.raftd.write("f", 10, b"theirs"));
         busy(s, &stop, || {
             reader.read_at(&mut [0; 5000], 0).unwrap();
@@ -205,7 +207,7 @@ fn a_lock_holder_sees_a_smaller_size() {
             file.unlock().unwrap();
         }
     });
-    m.raftd.unlink("f");
+    m.unlink("f").unwrap();
     if let Ok(mut slow) = slow {
         slow.wait().unwrap();
     }
@@ -216,6 +218,7 @@ fn a_descriptor_survives_a_remote_rename() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
+    m.raftd.set_ttl(SHORT_TTL);
     nix::unistd::mkfifo(&m.path("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     m.raftd.mkdir("dir");
     m.raftd.create("file", b"");
@@ -239,6 +242,7 @@ fn paths_resolve_to_the_current_inode() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
+    m.raftd.set_ttl(SHORT_TTL);
     type Call = fn(&Path) -> std::io::Result<()>;
     let calls: [(&str, Call); 9] = [
         ("read", |d| {
@@ -295,9 +299,31 @@ fn paths_resolve_to_the_current_inode() {
     }
 }
 
+/// A `dirty` mount caches without a lease, so only invalidations keep it current.
+fn dirty() -> Options {
+    Options {
+        dirty: true,
+        ..Options::default()
+    }
+}
+
+#[test]
+fn invalidations_reach_a_dirty_mount() {
+    let scenarios: [fn(&Mount); 3] = [
+        names_come_and_go_under_busy_lookups,
+        attributes_change_while_they_are_looked_up,
+        invalidate_all_drops_every_cache,
+    ];
+    for scenario in scenarios {
+        if let Some(m) = mount(dirty()) {
+            scenario(&m);
+        }
+    }
+}
+
 #[test]
 fn no_stale_cache_after_invalidations() {
-    let Some(m) = mount(Options::default()) else {
+    let Some(m) = mount(dirty()) else {
         return;
     };
     m.raftd.create("f", b"x");
@@ -344,6 +370,7 @@ fn an_open_file_changes_under_busy_readers(c: &impl Client) {
 }
 
 fn names_come_and_go_under_busy_lookups(c: &impl Client) {
+    c.raftd().set_ttl(SHORT_TTL);
     let stop = AtomicBool::new(false);
     thread::scope(|s| {
         for _ in 0..2 {
@@ -376,6 +403,7 @@ fn names_come_and_go_under_busy_lookups(c: &impl Client) {
 }
 
 fn attributes_change_while_they_are_looked_up(c: &impl Client) {
+    c.raftd().set_ttl(SHORT_TTL);
     let names: Vec<String> = (0..2000).map(|i| format!("f{i}")).collect();
     names.iter().for_each(|name| c.raftd().create(name, b"x"));
     thread::scope(|s| {
@@ -399,6 +427,7 @@ fn attributes_change_while_they_are_looked_up(c: &impl Client) {
 }
 
 fn invalidate_all_drops_every_cache(c: &impl Client) {
+    c.raftd().set_ttl(SHORT_TTL);
     c.raftd().create("a", b"a");
     c.raftd().create("b", b"b");
     let f = c.open("a", READ, 0).unwrap();

@@ -292,7 +292,7 @@ fn nothing_hangs_when_raftd_is_silent() {
         .unwrap();
     statvfs(&m.path("")).unwrap();
     fs::metadata(m.path("")).unwrap();
-    m.raftd.chmod("", 0o755);
+    m.raftd.touch("");
     assert!(m.path("victim").exists());
 
     m.raftd.set_mode(Mode::Silent);

@@ -24,12 +24,14 @@
 mod built;
 mod append;
 mod attr_readers;
+mod cache_lease;
 mod client;
 mod close_to_open;
 mod coherence;
 mod dotdot;
 mod early;
 mod faults;
+mod grants;
 mod groups;
 mod kernel;
 mod malformed;
@@ -118,6 +120,7 @@ pub struct Options {
     pub read_only: bool,
     pub noatime: bool,
     pub strict: bool,
+    pub dirty: bool,
     pub async_append: bool,
 }
 
@@ -129,6 +132,7 @@ impl Default for Options {
             read_only: false,
             noatime: false,
             strict: false,
+            dirty: false,
             async_append: false,
         }
     }
@@ -256,7 +260,11 @@ impl Fused {
                 raftd.reconnect(control, bulk);
                 raftd.clone()
             }
-            _ => MockRaftd::new(control, bulk, dir.join("backing")),
+            _ => {
+                let (caches_names, gets_ttls) =
+                    (lookups.is_none(), !options.strict && !options.dirty);
+                MockRaftd::new(control, bulk, dir.join("backing"), caches_names, gets_ttls)
+            }
         };
         let (ours, theirs) = socketpair().unwrap();
         let log = File::create(dir.join("log")).unwrap();
@@ -282,7 +290,7 @@ impl Fused {
             noatime: options.noatime,
             grpid: false,
             strict: options.strict,
-            dirty: false,
+            dirty: options.dirty,
             maxage: None,
             local_lock: false,
             async_close: false,

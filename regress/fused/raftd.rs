@@ -17,6 +17,7 @@
 
 #![forbid(unsafe_code)]
 
+use crate::grants::{boottime, Grants, Scope, LONG_TTL};
 use common::checksum;
 use common::fs::{
     Attr, Cookie, Cred, Dirent, Fallocate, FallocateMode, FsError, InodeNo, KillPriv, ReqId,
@@ -25,11 +26,11 @@ use common::fs::{
 };
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::msg::{
-    Claim, FsOp, FsRep, FusedToRaftd, Hang, LookedUp, RaftdToFused, CHECKSUMS_AT_OPEN,
+    CacheGrant, Claim, FsOp, FsRep, FusedToRaftd, Hang, LookedUp, RaftdToFused, CHECKSUMS_AT_OPEN,
     FUSED_FRAME_MAX,
 };
 use common::xattr::XattrMode;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
@@ -84,8 +85,15 @@ struct State {
     last: u64,
     cookie: u64,
     index: u64,
-    /// The number of lost names reported to fused.
-    moved: u64,
+    grants: Grants,
+    /// False for a `strict` or `dirty` mount.
+    gets_ttls: bool,
+    /// Whether the kernel is Linux.
+    caches_names: bool,
+    /// The inodes that a response has shown to Linux.  Their removal pins them.
+    known: HashSet<InodeNo>,
+    /// The inode that the current operation has pinned in that way.
+    orphan: Option<InodeNo>,
     invalidated: u64,
     is_resumed: bool,
     /// The credentials and operation of the last SETATTR or WRITE.
@@ -98,7 +106,8 @@ struct State {
     /// Requests received in `Mode::Silent` and `Mode::Mute`.
     lost: Vec<Change>,
     asked: HashMap<&'static str, u64>,
-    releases: u64,
+    /// The releases, less one for each pin by a removal.
+    releases: i64,
     /// While this node lags: the invalidations that only a read barrier brings.
     withheld: Option<Vec<RaftdToFused>>,
     has_quorum: bool,
@@ -123,11 +132,10 @@ pub struct MockRaftd {
 
 fn name_of(op: &FsOp) -> &'static str {
     match op {
-        FsOp::Lookup { .. } | FsOp::LookupCurrent { .. } => "lookup",
-        FsOp::LookupPin { .. } => "lookup hold",
+        FsOp::Lookup { .. } | FsOp::LookupCurrent { .. } | FsOp::LookupLeased { .. } => "lookup",
         FsOp::Walk { .. } => "walk",
         FsOp::DirPath { .. } => "path",
-        FsOp::Getattr { .. } => "getattr",
+        FsOp::Getattr { .. } | FsOp::GetattrLeased { .. } => "getattr",
         FsOp::Setattr { .. } => "setattr",
         FsOp::Readlink { .. } => "readlink",
         FsOp::Create { .. } => "create",
@@ -186,7 +194,13 @@ fn split_channel(socket: OwnedFd) -> (Writer, ImsgReader<FusedToRaftd>) {
 }
 
 impl MockRaftd {
-    pub fn new(control: OwnedFd, bulk: OwnedFd, dir: PathBuf) -> Arc<MockRaftd> {
+    pub fn new(
+        control: OwnedFd,
+        bulk: OwnedFd,
+        dir: PathBuf,
+        caches_names: bool,
+        gets_ttls: bool,
+    ) -> Arc<MockRaftd> {
         let (control, control_reader) = split_channel(control);
         let (bulk, bulk_reader) = split_channel(bulk);
         let mut state = State {
@@ -194,7 +208,11 @@ impl MockRaftd {
             last: 1,
             cookie: 2,
             index: 1,
-            moved: 0,
+            grants: Grants::default(),
+            gets_ttls,
+            caches_names,
+            known: HashSet::new(),
+            orphan: None,
             invalidated: 0,
             is_resumed: false,
             last_change: None,
@@ -212,6 +230,7 @@ impl MockRaftd {
             locks: HashMap::new(),
             dir,
         };
+        state.grants.ttl = LONG_TTL;
         let root = state.inode(InodeNo::ROOT, S_IFDIR | 0o777, Cred::default());
         state.inodes.insert(InodeNo::ROOT, root);
         let raftd = Arc::new(MockRaftd {
@@ -270,10 +289,6 @@ impl MockRaftd {
             let data = imsg.frame.split_off(imsg.bulk_at);
             match imsg.msg {
                 FusedToRaftd::Req { id, cred, op } => self.request(id, cred, op, data),
-                FusedToRaftd::ReqByPath { id, seen, .. } if self.state().moved > seen => {
-                    self.reply(&self.state(), id, Err(FsError::Moved), None, &[]);
-                }
-                FusedToRaftd::ReqByPath { id, cred, op, .. } => self.request(id, cred, op, data),
                 FusedToRaftd::RevokeAck { .. } => panic!("nothing was revoked"),
                 FusedToRaftd::LockLostAck { .. } => self.state().lock_acks += 1,
                 FusedToRaftd::Invalidated { number } => self.state().invalidated = number,
@@ -289,10 +304,7 @@ impl MockRaftd {
                         }
                     }
                 }
-                FusedToRaftd::Resume { .. } => {
-                    self.state().moved += 1;
-                    self.send(&RaftdToFused::Resumed { index: 0 }, None, &[]);
-                }
+                FusedToRaftd::Resume => self.send(&RaftdToFused::Resumed { index: 0 }, None, &[]),
                 FusedToRaftd::Retried => self.state().is_resumed = true,
                 // A successor repeats what it has queued before its first connection.
                 FusedToRaftd::Retry { id, cred, op, .. } => self.request(id, cred, op, data),
@@ -327,10 +339,7 @@ impl MockRaftd {
         if matches!(op, FsOp::Setattr { .. } | FsOp::Write { .. }) {
             state.last_change = Some((cred, op.clone()));
         }
-        let asks = matches!(
-            op,
-            FsOp::Lookup { .. } | FsOp::LookupCurrent { .. } | FsOp::Getattr { .. }
-        );
+        let asks = matches!(name_of(&op), "lookup" | "getattr");
         if state.mode == Mode::Silent || (state.mode == Mode::Mute && !asks) {
             return state.lost.push(Change { id, op, data });
         }
@@ -340,12 +349,17 @@ impl MockRaftd {
     fn perform(&self, state: &mut State, id: ReqId, cred: Cred, op: FsOp, data: Vec<u8>) {
         let has_barrier = match op {
             FsOp::Open { looked_up, .. } => looked_up != LookedUp::Current,
-            _ => matches!(op, FsOp::LookupCurrent { .. } | FsOp::LookupPin { .. }),
+            FsOp::GetattrLeased { ino } => !state.is_leased(&[Scope::Access(ino)]),
+            // The lease does not cover a missing name.
+            FsOp::LookupLeased { parent, ref name } => !state
+                .find(parent, name)
+                .is_ok_and(|ino| state.is_leased(&[Scope::Names(parent), Scope::Access(ino)])),
+            _ => matches!(op, FsOp::LookupCurrent { .. }),
         };
         if has_barrier {
             *state.asked.entry("barrier").or_default() += 1;
         }
-        if matches!(op, FsOp::LookupCurrent { .. }) && !state.has_quorum {
+        if has_barrier && !matches!(op, FsOp::Open { .. }) && !state.has_quorum {
             return self.reply(state, id, Err(FsError::NoQuorum), None, &[]);
         }
         if has_barrier || op.is_mutation() {
@@ -396,6 +410,16 @@ impl MockRaftd {
             matches!(op, FsOp::Open { .. }),
         );
         let result = state.apply(cred, &op, data, &mut bytes);
+        if let Some(ino) = state.orphan.take() {
+            self.send(&RaftdToFused::Orphan { ino }, None, &[]);
+        }
+        if matches!(op, FsOp::Rename { .. }) {
+            state.grants.move_ttls(&Scope::changed_by(&op));
+        }
+        let cache = result
+            .as_ref()
+            .map(|rep| state.grant(&op, rep))
+            .unwrap_or_default();
         let dirs = match &op {
             FsOp::Create { parent, .. }
             | FsOp::Mkdir { parent, .. }
@@ -414,6 +438,7 @@ impl MockRaftd {
             index: state.index,
             result,
             dirs: dirs.unwrap_or_default(),
+            cache,
         };
         self.send(&rep, fd, &bytes);
         if let FsOp::Write { ino, .. } = op {
@@ -437,6 +462,7 @@ impl MockRaftd {
             index: state.index,
             result,
             dirs: Vec::new(),
+            cache: CacheGrant::default(),
         };
         self.send(&rep, fd, data);
     }
@@ -446,6 +472,11 @@ impl MockRaftd {
 impl MockRaftd {
     pub fn set_mode(&self, mode: Mode) {
         self.state().mode = mode;
+    }
+
+    /// Sets the length of later grants.  With zero, there is no cache lease.
+    pub fn set_ttl(&self, ttl: Duration) {
+        self.state().grants.ttl = ttl;
     }
 
     /// Stops reading the bulk channel until the guard is dropped.
@@ -529,7 +560,7 @@ impl MockRaftd {
         self.wait_state(op, |s| s.asked.get(op).copied().unwrap_or(0) >= n);
     }
 
-    pub fn wait_releases(&self, n: u64) {
+    pub fn wait_releases(&self, n: i64) {
         self.wait_state("releases", |s| s.releases >= n);
     }
 
@@ -537,7 +568,7 @@ impl MockRaftd {
         self.state().last_change.clone().unwrap()
     }
 
-    pub fn releases(&self) -> u64 {
+    pub fn releases(&self) -> i64 {
         self.state().releases
     }
 
@@ -554,8 +585,7 @@ impl MockRaftd {
 
     /// Sends a read lease for all but the `except` paths.  Dropping the result revokes it.
     pub fn share_read_lease(&self, length: Duration, except: &[&str]) -> OwnedFd {
-        let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).unwrap();
-        let until = Duration::from(now) + length;
+        let until = boottime() + length;
         let except = except.iter().map(|path| self.attr(path).ino.0);
         let except = except.map(|ino| ino..ino + 1).collect();
         let (pipe, writer) = common::sys::socket::pipe().unwrap();
@@ -607,16 +637,28 @@ impl MockRaftd {
         self.state().passes_descriptors = false;
     }
 
+    /// Waits for the end of the TTLs that `op` makes wrong, and returns the state to apply it to.
+    fn await_ttls(&self, op: &FsOp) -> MutexGuard<'_, State> {
+        let scopes = Scope::changed_by(op);
+        let delay = self.state().grants.begin_change(&scopes);
+        assert!(
+            delay < LONG_TTL / 2,
+            "{op:?}: the test must set a short TTL"
+        );
+        thread::sleep(delay);
+        let mut state = self.state();
+        state.grants.end_change(&scopes);
+        state
+    }
+
     /// Applies `op` as a remote change, and sends the invalidations unless `quietly` is set.
     fn apply_remote(&self, op: FsOp, data: &[u8], quietly: bool) -> Attr {
-        let mut state = self.state();
+        let mut state = self.await_ttls(&op);
         let lost = state.named(&op);
         let rep = state.apply(Cred::default(), &op, data, &mut Vec::new());
         let index = state.index;
-        if !quietly {
-            state.moved += lost.iter().flatten().count() as u64;
-        }
-        let messages = std::cell::RefCell::new(Vec::new());
+        let orphan = state.orphan.take().map(|ino| RaftdToFused::Orphan { ino });
+        let messages = std::cell::RefCell::new(Vec::from_iter(orphan));
         let inode = |ino: InodeNo, data: Option<u64>| {
             let inval = RaftdToFused::InvalInode { ino, data, index };
             messages.borrow_mut().push(inval);
@@ -718,6 +760,15 @@ impl MockRaftd {
             owner: None,
         };
         self.apply_remote(op, &[], false);
+    }
+
+    /// Invalidates the attributes like `chmod`, but waits for no TTL.
+    pub fn touch(&self, path: &str) {
+        let set = SetAttr {
+            atime: Some(SetTime::Now),
+            ..SetAttr::default()
+        };
+        self.set_attr(self.attr(path).ino, set);
     }
 
     pub fn chmod(&self, path: &str, mode: u32) {
@@ -974,17 +1025,63 @@ impl State {
         }
     }
 
+    /// Whether the cache lease covers `scopes`.  A node that has missed a change has none.
+    fn is_leased(&self, scopes: &[Scope]) -> bool {
+        let is_current = self.withheld.as_ref().is_none_or(Vec::is_empty);
+        self.has_quorum && is_current && self.grants.covers(scopes)
+    }
+
+    /// Records the inodes in a response, and grants the TTLs that raftd would.
+    fn grant(&mut self, op: &FsOp, rep: &FsRep) -> CacheGrant {
+        let inodes = match rep {
+            FsRep::Attr(attr) | FsRep::Entry { attr, .. } if self.caches_names || attr.is_dir() => {
+                vec![attr.ino]
+            }
+            FsRep::Dirents { entries, .. } => entries
+                .iter()
+                .filter_map(|entry| Some(entry.attr.as_ref()?.ino))
+                .collect(),
+            _ => Vec::new(),
+        };
+        if self.caches_names {
+            self.known.extend(&inodes);
+        }
+        let names = match op {
+            _ if inodes.is_empty() || !self.gets_ttls || !self.is_leased(&[]) => {
+                return CacheGrant::default()
+            }
+            FsOp::LookupLeased { parent, .. }
+            | FsOp::Create { parent, .. }
+            | FsOp::Mknod { parent, .. }
+            | FsOp::Mkdir { parent, .. }
+            | FsOp::Symlink { parent, .. }
+            | FsOp::Link { parent, .. }
+            | FsOp::Readdir { ino: parent, .. } => {
+                self.caches_names.then_some(Scope::Names(*parent))
+            }
+            FsOp::Getattr { .. } | FsOp::GetattrLeased { .. } | FsOp::LookupCurrent { .. } => None,
+            _ => return CacheGrant::default(),
+        };
+        let access = Vec::from_iter(inodes.into_iter().map(Scope::Access));
+        CacheGrant {
+            names: self.grants.grant(names.as_slice()),
+            access: self.grants.grant(&access),
+        }
+    }
+
     fn settled(&self, op: &FsOp) -> bool {
         let ino = match op {
-            FsOp::Getattr { ino } | FsOp::Read { ino, .. } => *ino,
+            FsOp::Getattr { ino } | FsOp::GetattrLeased { ino } | FsOp::Read { ino, .. } => *ino,
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => *ino,
             FsOp::Getxattr { ino, .. } | FsOp::Listxattr { ino } => *ino,
             FsOp::Seek { ino, .. } => *ino,
             FsOp::Open { ino, .. } => *ino,
-            FsOp::Lookup { parent, name } => match self.find(*parent, name) {
-                Ok(ino) => ino,
-                Err(_) => return true,
-            },
+            FsOp::Lookup { parent, name } | FsOp::LookupLeased { parent, name } => {
+                match self.find(*parent, name) {
+                    Ok(ino) => ino,
+                    Err(_) => return true,
+                }
+            }
             _ => return true,
         };
         !self.has_held(ino)
@@ -1090,6 +1187,7 @@ impl State {
     /// Removes a name, and the inode with its last name.
     fn drop_name(&mut self, parent: InodeNo, name: &[u8], dir: bool) -> Result<(), FsError> {
         let ino = self.find(parent, name)?;
+        let is_known = self.known.contains(&ino);
         let inode = self.get_mut(ino)?;
         match (&inode.what, dir) {
             (Content::Dir { names, .. }, true) if !names.is_empty() => {
@@ -1101,7 +1199,11 @@ impl State {
             (_, false) => inode.attr.nlink -= 1,
         }
         inode.attr.ctime = now();
-        if inode.attr.nlink == 0 && inode.opens == 0 {
+        if inode.attr.nlink == 0 && is_known {
+            inode.opens += 1;
+            self.releases -= 1;
+            self.orphan = Some(ino);
+        } else if inode.attr.nlink == 0 && inode.opens == 0 {
             self.inodes.remove(&ino);
         }
         if dir {
@@ -1271,10 +1373,10 @@ impl State {
                 }
                 FsRep::Attr(self.get(ino)?.attr.clone())
             }
-            FsOp::LookupPin { parent, name } | FsOp::LookupCurrent { parent, name } => {
+            FsOp::LookupLeased { parent, name } | FsOp::LookupCurrent { parent, name } => {
                 let ino = self.find(*parent, name)?;
                 let inode = self.get_mut(ino)?;
-                inode.opens += 1;
+                inode.opens += u32::from(matches!(op, FsOp::LookupCurrent { .. }));
                 let attr = inode.attr.clone();
                 FsRep::Entry {
                     attr,
@@ -1302,7 +1404,9 @@ impl State {
                 let last = last.first().copied().unwrap_or(0);
                 FsRep::LastByte { size, last }
             }
-            FsOp::Getattr { ino } => FsRep::Attr(self.get(*ino)?.attr.clone()),
+            FsOp::Getattr { ino } | FsOp::GetattrLeased { ino } => {
+                FsRep::Attr(self.get(*ino)?.attr.clone())
+            }
             FsOp::Setattr { ino, set, .. } => {
                 if let Some(size) = set.size {
                     self.resize(*ino, size)?;
@@ -1390,10 +1494,8 @@ impl State {
                 self.rename(op)?;
                 FsRep::Done
             }
-            FsOp::Open { ino, looked_up, .. } => {
-                if self.get(*ino)?.attr.nlink == 0 && *looked_up != LookedUp::Current {
-                    return Err(FsError::Stale);
-                }
+            // A removed inode exists only while it is pinned, and raftd then opens it.
+            FsOp::Open { ino, .. } => {
                 let inode = self.get_mut(*ino)?;
                 inode.opens += 1;
                 let attr = inode.attr.clone();

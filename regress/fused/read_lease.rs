@@ -17,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 use crate::client::{fails, Client};
+use crate::grants::SHORT_TTL;
 use crate::{forbid_spawn, scenarios};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -99,6 +100,7 @@ fn changes_outdate_a_cached_open(c: &impl Client) {
 }
 
 fn a_shared_pin_lasts_until_the_last_close(c: &impl Client) {
+    c.raftd().set_ttl(SHORT_TTL);
     c.raftd().create("kept", b"data");
     c.raftd().create("closed", b"data");
     let _lease = c.raftd().share_read_lease(LONG, &[]);

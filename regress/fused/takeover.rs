@@ -17,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 use crate::client::Client;
+use crate::grants::SHORT_TTL;
 use crate::openbsd_append::{append_remotely, APPEND};
 use crate::raftd::Mode;
 use crate::{openbsd, OpenBsd, Options};
@@ -90,6 +91,7 @@ fn an_inherited_getattr_waits_for_its_pin() {
     let Some(mut m) = supervised() else {
         return;
     };
+    m.raftd.set_ttl(SHORT_TTL);
     m.raftd.mkdir("d");
     let (kernel, dir) = (m.simulated.clone(), m.open("d", READ, 0).unwrap());
     m.raftd.chmod("d", 0o700);

@@ -18,6 +18,7 @@
 #![forbid(unsafe_code)]
 
 use crate::client::Client;
+use crate::grants::SHORT_TTL;
 use crate::kernel::{message, u32_at, u32s};
 use crate::raftd::Mode;
 use crate::{mount, openbsd, output, wait_until, Mount, OpenBsd, Options};
@@ -92,6 +93,7 @@ fn set_get_list_remove() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
+    m.raftd.set_ttl(SHORT_TTL);
     fs::write(m.path("f"), b"x").unwrap();
     fs::create_dir(m.path("d")).unwrap();
     for path in ["f", "d", ""] {
@@ -187,6 +189,7 @@ fn remote_acl_changes_are_enforced() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
+    m.raftd.set_ttl(SHORT_TTL);
     fs::write(m.path("f"), b"text").unwrap();
     fs::set_permissions(m.path("f"), Permissions::from_mode(0o640)).unwrap();
     if may_read(&m, "f").is_none() {
