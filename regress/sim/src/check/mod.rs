@@ -14,6 +14,7 @@
 
 //! Checkers of recorded histories.  They are pure, and use nothing of the simulator.
 
+pub mod cache;
 pub mod directory;
 pub mod file;
 pub mod linearize;

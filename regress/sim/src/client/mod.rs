@@ -12,12 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Clients of raftd: a stand-in for fused without a kernel, and dfsctl's file channel.
+//! Clients of raftd: a stand-in for fused and its kernel, and dfsctl's file channel.
 //!
 //! Any thread of the client's host may send requests; one thread receives.  File data is always
 //! read through raftd, never from a backing file's descriptor.
 
 pub mod control;
+pub mod kernel_cache;
 mod protocol;
 mod read_lease;
 
@@ -28,15 +29,16 @@ use common::ctl::{CtlRep, CtlReq};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::{ImsgReader, Imsgbuf, ReadStatus};
 use common::msg::{
-    ChannelKind, FsOp, FsRep, FusedToRaftd, MountKey, RaftdToFused, FUSED_FRAME_MAX,
+    CacheGrant, ChannelKind, FsOp, FsRep, FusedToRaftd, MountKey, RaftdToFused, FUSED_FRAME_MAX,
 };
 use common::sys::poll::{poll, PollFd, PollFlags};
 use common::sys::socket::socketpair;
 use control::Control;
+use kernel_cache::KernelCache;
 use protocol::Protocol;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How often an idle connection checks that its mount still exists.
@@ -62,6 +64,8 @@ pub type Reply = Result<(FsRep, Vec<u8>)>;
 pub struct Pending {
     id: ReqId,
     reply: Receiver<Reply>,
+    /// Set before the reply is delivered.
+    grant: Arc<OnceLock<CacheGrant>>,
 }
 
 impl Pending {
@@ -78,6 +82,9 @@ pub struct Client {
     /// None for dfsctl.
     key: Option<MountKey>,
     protocol: Mutex<Protocol>,
+    kernel_cache: Mutex<KernelCache>,
+    /// Keeps the reply to a read from undoing the mount's own change in `kernel_cache`.
+    kernel_request: Mutex<()>,
 }
 
 impl Client {
@@ -86,6 +93,8 @@ impl Client {
         let name = format!("host{}:{}", host.index, conf.point.display());
         Arc::new(Client {
             protocol: Mutex::new(Protocol::new(name.clone())),
+            kernel_cache: Mutex::default(),
+            kernel_request: Mutex::default(),
             name,
             host: host.clone(),
             conf,
@@ -200,6 +209,21 @@ impl Client {
             self.protocol().abandon(pending.id);
             pending.reply.recv().expect("every request gets a result")
         })
+    }
+
+    pub fn kernel_cache(&self) -> MutexGuard<'_, KernelCache> {
+        self.kernel_cache.lock().unwrap()
+    }
+
+    /// Sends a request, and updates the kernel's cache from its reply.
+    pub fn call_through_kernel(&self, op: FsOp) -> Result<FsRep> {
+        let _exclusive = self.kernel_request.lock().unwrap();
+        let pending = self.start(op.clone());
+        let grant = pending.grant.clone();
+        let reply = self.wait(pending).map(|(reply, _)| reply);
+        let grant = grant.get().copied().unwrap_or_default();
+        self.kernel_cache().follow(op, reply.as_ref().ok(), grant);
+        reply
     }
 
     /// Drops one pin of the inode.

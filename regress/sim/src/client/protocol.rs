@@ -23,11 +23,12 @@ use crate::report::count;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::imsg::ImsgWriter;
 use common::lock::LockRange;
-use common::msg::{ChannelKind, Claim, FsOp, FsRep, FusedToRaftd, RaftdToFused};
+use common::msg::{CacheGrant, ChannelKind, Claim, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{sync_channel, SyncSender};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const ROOT: Cred = Cred { uid: 0, gid: 0 };
@@ -44,6 +45,7 @@ struct Request {
     is_repeated: bool,
     /// None after a timeout.
     caller: Option<SyncSender<Reply>>,
+    grant: Arc<OnceLock<CacheGrant>>,
 }
 
 #[derive(Default)]
@@ -72,7 +74,7 @@ pub struct Protocol {
     open_cache: OpenCache,
 }
 
-fn boottime() -> Duration {
+pub fn boottime() -> Duration {
     raftd::env::clock::boottime().expect("clock_gettime")
 }
 
@@ -172,12 +174,14 @@ impl Protocol {
             self.owners.entry((ino, owner)).or_default();
         }
         let may_send = !self.writers.is_empty() && (self.is_resumed || !op.is_held());
+        let grant = Arc::new(OnceLock::new());
         let request = Request {
             op: op.clone(),
             data,
             sent: may_send.then(boottime),
             is_repeated: false,
             caller: Some(caller),
+            grant: grant.clone(),
         };
         if may_send {
             self.write(
@@ -190,7 +194,7 @@ impl Protocol {
         if self.is_closed {
             self.abandon(id);
         }
-        Pending { id, reply }
+        Pending { id, reply, grant }
     }
 
     /// Fails a request unless it has been answered.  It will not be sent again.
@@ -308,7 +312,9 @@ impl Protocol {
         self.open_cache.note(&msg, fd, is_own_change);
         match msg {
             RaftdToFused::Rep { .. } if self.drops_replies => {}
-            RaftdToFused::Rep { id, result, .. } => self.complete(id, result, data),
+            RaftdToFused::Rep {
+                id, result, cache, ..
+            } => self.complete(id, result, data, cache),
             RaftdToFused::Resumed { index } => {
                 trace!("{}: resumed at index {index}", self.name);
                 self.drop_abandoned(FsOp::is_held);
@@ -340,7 +346,13 @@ impl Protocol {
         }
     }
 
-    fn complete(&mut self, id: ReqId, result: Result<FsRep, FsError>, data: Vec<u8>) {
+    fn complete(
+        &mut self,
+        id: ReqId,
+        result: Result<FsRep, FsError>,
+        data: Vec<u8>,
+        grant: CacheGrant,
+    ) {
         let Some(request) = self.requests.remove(&id) else {
             fail!(
                 "protocol: {}: request {id}: second reply: {result:?}",
@@ -348,6 +360,7 @@ impl Protocol {
             );
         };
         self.behind_writes.remove(&id);
+        request.grant.get_or_init(|| grant);
         if let Ok(reply) = &result {
             self.note_success(&request, reply);
         }

@@ -36,6 +36,9 @@ pub enum Action {
     Lock,
     /// Reads often enough to obtain a read lease.
     ReadHeavily,
+    /// Resolves paths through the kernel's cache for a few seconds.
+    ReadCached,
+    ChangeCached,
 }
 
 #[derive(Debug)]
@@ -45,6 +48,7 @@ pub struct Mix {
     pub has_locks: bool,
     pub has_filling: bool,
     pub has_heavy_reads: bool,
+    pub has_caches: bool,
     /// The number of names for files that are written.
     pub files: usize,
     /// The probability that a size or an offset is beyond the limit of inline data.
@@ -78,6 +82,7 @@ impl Mix {
             has_locks: chance(0.4),
             has_filling: ahead || chance(0.05),
             has_heavy_reads: chance(0.35),
+            has_caches: chance(0.4),
             files: range(1..=3) as usize,
             large: *pick(&[0.0, 0.2, 0.6, 0.9]),
             sparse: chance(0.05),

@@ -20,7 +20,9 @@
 //! | `/names` | creations, links, renames, removals, transactions | `names`, `transactions` |
 //! | `/fill` | new directories with write delegations; a lock file | `filling`, `targeted` |
 //! | `/lock` | locks and fenced writes | `locks` |
+//! | `/cache1`, `/cache2` | names and modes that kernels cache | `caches` |
 
+mod caches;
 mod caller;
 mod files;
 mod filling;
@@ -41,10 +43,12 @@ use crate::host::Host;
 use crate::kernel;
 use crate::random::pick;
 use crate::{ctl, report};
+pub use caches::CacheChange;
 pub use caller::{attr_of, setattr, walk};
 pub use filling::WARM_UP;
 pub use names::{create, mkdir};
 
+use caches::Caches;
 use caller::Caller;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlRep, CtlReq};
@@ -74,6 +78,7 @@ struct Layout {
     names: Area,
     fill: Area,
     lock: InodeNo,
+    cached: [Area; 2],
 }
 
 impl Layout {
@@ -91,6 +96,10 @@ impl Layout {
             names: make("/names", names::mkdir)?,
             fill: make("/fill", names::mkdir)?,
             lock: make(locks::PATH, names::create)?.ino,
+            cached: [
+                make("/cache1", names::mkdir)?,
+                make("/cache2", names::mkdir)?,
+            ],
         })
     }
 
@@ -139,6 +148,9 @@ pub struct Workload {
     reads: Arc<Pacer>,
     fills: Arc<Pacer>,
     visits: Arc<Pacer>,
+    cache_reads: Arc<Pacer>,
+    /// Slow, because no TTL is granted for about a second after a change.
+    cache_changes: Arc<Pacer>,
     last_unique: AtomicU64,
     has_disk_faults: AtomicBool,
     has_quotas: AtomicBool,
@@ -146,6 +158,7 @@ pub struct Workload {
     grants: Mutex<Vec<Grant>>,
     fillings: Mutex<Vec<Arc<Filling>>>,
     snapshots: Mutex<Snapshots>,
+    caches: Mutex<Caches>,
 }
 
 /// Repeats `attempt`, which gets the remaining time, until it succeeds or `limit` has passed.
@@ -185,6 +198,8 @@ impl Workload {
             reads: Pacer::new(4000, 0.6).into(),
             fills: Pacer::new(10_000, 0.8).into(),
             visits: Pacer::new(2500, 3.0).into(),
+            cache_reads: Pacer::new(1200, 1.5).into(),
+            cache_changes: Pacer::new(1200, 0.7).into(),
             last_unique: AtomicU64::new(0),
             has_disk_faults: AtomicBool::new(false),
             has_quotas: AtomicBool::new(false),
@@ -192,6 +207,7 @@ impl Workload {
             grants: Mutex::default(),
             fillings: Mutex::default(),
             snapshots: Mutex::default(),
+            caches: Mutex::default(),
         })
     }
 
@@ -220,6 +236,12 @@ impl Workload {
             (mix.has_heavy_reads, &self.reads, vec![Action::ReadHeavily]),
             (mix.has_filling, &self.fills, vec![Action::Fill]),
             (mix.has_filling, &self.visits, vec![Action::Visit]),
+            (mix.has_caches, &self.cache_reads, vec![Action::ReadCached]),
+            (
+                mix.has_caches,
+                &self.cache_changes,
+                vec![Action::ChangeCached],
+            ),
         ];
         for (_, pacer, actions) in groups.into_iter().filter(|(is_used, ..)| *is_used) {
             let (workload, node, pacer) = (self.clone(), node.clone(), pacer.clone());
@@ -243,12 +265,22 @@ impl Workload {
         });
         let layout = layout.unwrap_or_else(|e| fail!("liveness: setup: {e}"));
         self.layout.get_or_init(|| layout);
+        if self.mix.has_caches {
+            self.restore_cached(&pick(&nodes).host);
+        }
         self.burst();
     }
 
     /// Makes the workers busy for a moment.
     pub fn burst(&self) {
-        for pacer in [&self.short, &self.locks, &self.reads, &self.fills] {
+        for pacer in [
+            &self.short,
+            &self.locks,
+            &self.reads,
+            &self.fills,
+            &self.cache_reads,
+            &self.cache_changes,
+        ] {
             pacer.burst();
         }
     }
@@ -291,6 +323,8 @@ impl Workload {
             &self.reads,
             &self.fills,
             &self.visits,
+            &self.cache_reads,
+            &self.cache_changes,
         ] {
             pacer.stop();
         }

@@ -28,7 +28,7 @@ use common::transaction::Abort;
 use std::collections::BTreeMap;
 
 pub const NAMES: [char; 3] = ['a', 'b', 'c'];
-const MODE: u32 = 0o755;
+pub const MODE: u32 = 0o755;
 
 /// The names with a common prefix in a permanent directory.  They share one history.
 #[derive(Clone)]

@@ -19,7 +19,7 @@ use super::files::Handle;
 use super::mix::Action;
 use super::names::NAMES;
 use super::pacer::Pacer;
-use super::{Node, Workload};
+use super::{CacheChange, Node, Workload};
 use crate::check::directory::{DirOp, Name, TOP};
 use crate::client::{Error, Result};
 use crate::random::{below, chance, millis, pick, range};
@@ -97,6 +97,12 @@ impl Worker<'_> {
             Action::Lock if chance(0.3) => caller.compete(millis(3000, 20_000)),
             Action::Lock => caller.compete(millis(2, 1000)),
             Action::ReadHeavily => self.read_heavily(&mut caller),
+            Action::ReadCached => (0..range(20..=120))
+                .take_while(|_| !workload.is_stopped())
+                .try_for_each(|_| workload.read_cached(&caller.client).map(drop)),
+            Action::ChangeCached => {
+                workload.change_cached(&caller.client, *pick(&CacheChange::ALL))
+            }
         }
     }
 

@@ -25,6 +25,7 @@ macro_rules! scenarios {
 
 mod blocked_sync;
 mod blocks;
+mod caches;
 mod disks;
 mod leadership;
 mod members;
@@ -40,11 +41,12 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 9] = [
+    let lists: [&[Scenario]; 10] = [
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
         mounts::SCENARIOS,
+        caches::SCENARIOS,
         disks::SCENARIOS,
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,
