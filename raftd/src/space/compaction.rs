@@ -193,8 +193,9 @@ fn unneeded_index(
                     Some(at) => at,
                     None => view.applied,
                 };
-                let is_kept =
-                    has.saturating_add(1) >= first && !full && (view.up || view.since < grace);
+                // A short resync can end between two pings, so `has` may be outdated.
+                let has = has.max(first.saturating_sub(1));
+                let is_kept = (view.up || view.since < grace) && !(full && is_stuck(*id, has));
                 is_kept.then_some(has)
             }
             Some(view) if full && ((!view.up && view.since > grace) || is_stuck(*id, index)) => {
