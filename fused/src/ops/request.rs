@@ -211,6 +211,7 @@ impl Ops {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::fs::InodeNo;
 
     #[test]
     fn only_mutations_need_a_quorum() {
