@@ -59,10 +59,14 @@ def runs_out(d, size, least, early, *quota):
     print(f"{d}: {n} files, {answered() - before} changes answered ahead")
     check(n >= least, n)
     check(answered() - before > early, "answered ahead")
-    for path in at(d):
+
+    def verify(node):
+        path = at(d)[node]
         eventually(lambda: sum(len(files) for _, _, files in os.walk(path)) in (n, n + 1), path)
         for k in range(n):
             same(get(f"{path}/{k // 100}/{k}"), bytes_of(k, size), f"{path}/{k}")
+        return True
+    processes(len(MOUNTS), verify)
 END
 # runs_out ARGUMENTS: those of that function.
 runs_out() {
