@@ -37,7 +37,7 @@ type Fallback = Option<(Attr, Duration)>;
 type OnAttr = Box<dyn FnOnce(&Ops, Response<'_>, bool) + Send>;
 
 impl State {
-    /// Whether a lease shows that fused has heard of every change to the permissions of `ino`.
+    /// Whether a lease guarantees that the cached permissions of `ino` are current.
     fn is_access_leased(&mut self, ino: InodeNo) -> bool {
         let has_ttl = self
             .inodes
