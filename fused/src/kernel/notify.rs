@@ -61,16 +61,11 @@ fn notify_inode(ops: &Ops, raw: &File) {
 fn notify_entry(ops: &Ops, raw: &File) {
     // ENOENT only means that the name is not cached.
     let drop_name = |parent: InodeNo, name: &[u8]| drop(inval_entry(raw, parent, name));
-    let expire_name = |parent: InodeNo, name: &[u8]| drop(expire_entry(raw, parent, name));
+    let expire_name = |parent: InodeNo, name: &[u8]| match ops.can_expire() {
+        true => drop(expire_entry(raw, parent, name)),
+        false => drop_name(parent, NO_NAME),
+    };
     match ops.invalidations.next_entry() {
-        EntryWork::ExpireAll => {
-            // FUSE_NOTIFY_INC_EPOCH would be faster, but it drops the names.
-            if ops.can_expire() {
-                for (parent, name) in ops.expire_names() {
-                    expire_name(parent, &name);
-                }
-            }
-        }
         EntryWork::Owner(ino) => ops.refresh_owner(ino, expire_name),
         EntryWork::Prune(count) => {
             if let Err(e) = prune(raw, &ops.prune_candidates(count)) {
@@ -79,27 +74,7 @@ fn notify_entry(ops: &Ops, raw: &File) {
             }
         }
         EntryWork::Entry { parent, name, lost } => {
-            let stale = ops.stale_target(parent, &name);
-            for ino in lost
-                .iter()
-                .chain(stale.iter().filter(|ino| !lost.contains(ino)))
-            {
-                if ops.follow_rename(*ino, drop_name).is_err() {
-                    // The kernel still has the old name, and dropping it would detach the mounts.
-                    if ops.can_expire() {
-                        expire_name(parent, &name);
-                    }
-                    ops.follow_later(*ino, parent, &name);
-                }
-            }
-            // Either way the kernel first waits for running readers of the directory, so no stale
-            // entry is added to its cache afterwards.
-            let is_stale = ops.take_stale_name(parent, &name);
-            drop_name(parent, if is_stale { &name } else { NO_NAME });
-            // A lookup may have replaced the stale dentry before the kernel dropped it.
-            if let Some(ino) = ops.cached_target(parent, &name).filter(|_| is_stale) {
-                ops.restore_dentry(ino);
-            }
+            ops.update_dentry(parent, &name, lost, drop_name, expire_name);
             if ops.take_listed(parent) {
                 let _ = inval_inode(raw, parent, Some(0));
             }

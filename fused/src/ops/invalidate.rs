@@ -95,9 +95,8 @@ impl Ops {
             state.inodes.clear_all_caches(true);
             return;
         }
-        let (known, listed) = state.inodes.invalidate_all();
-        drop(state);
-        self.invalidations.push_all(&known, &listed);
+        self.expire_names(&state);
+        state.inodes.invalidate_all(&self.invalidations);
     }
 
     /// Acknowledges `AwaitInvalidations` once all earlier invalidations have reached the kernel,

@@ -19,6 +19,7 @@ mod saved;
 
 use super::access::Access;
 use super::backing::Backing;
+use super::invalidate::{Invalidations, NO_NAME};
 use super::kernel_cache::KernelCache;
 use super::pending::Pending;
 use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
@@ -500,6 +501,10 @@ impl<W> Inodes<W> {
         known
     }
 
+    pub fn is_dir(&self, ino: InodeNo) -> bool {
+        self.table.get(&ino).is_some_and(|inode| inode.is_dir())
+    }
+
     pub fn is_orphan(&self, ino: InodeNo) -> bool {
         self.table.get(&ino).is_some_and(|inode| inode.orphan)
     }
@@ -527,24 +532,20 @@ impl<W> Inodes<W> {
         idle
     }
 
-    /// Records that all cached attributes and pages (from offset 0) are about to be invalidated.
-    /// Returns the inodes that the kernel knows, and the directories whose listing it may cache.
-    pub fn invalidate_all(&mut self) -> (Vec<InodeNo>, Vec<InodeNo>) {
-        let mut known = vec![InodeNo::ROOT];
-        let mut listed = Vec::new();
+    /// Queues invalidations of all attributes, pages and listings that the kernel may cache.
+    pub fn invalidate_all(&mut self, queues: &Invalidations) {
         for (ino, inode) in &mut self.table {
             inode.version = None;
             inode.has_xattrs = None;
             inode.kernel_cache.remote_change(Some(0));
             inode.kernel_cache.begin_notify(Some(0));
-            if inode.nlookup > 0 && *ino != InodeNo::ROOT {
-                known.push(*ino);
+            if inode.nlookup > 0 || *ino == InodeNo::ROOT {
+                queues.push_inode(*ino, Some(0));
             }
             if inode.listed {
-                listed.push(*ino);
+                queues.push_entry(*ino, NO_NAME, None);
             }
         }
-        (known, listed)
     }
 
     /// Stores attributes in fused's own cache (OpenBSD), if the kernel knows the inode.  Valid ones

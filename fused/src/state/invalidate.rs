@@ -121,8 +121,6 @@ impl InodeQueue {
 struct EntryQueue {
     /// Names to invalidate, each with the inodes that it used to refer to.
     queue: Coalescing<(InodeNo, Vec<u8>), Vec<InodeNo>>,
-    /// All names must expire.
-    expire_all: bool,
     /// The number of inodes to examine for pruning.
     prune: usize,
     /// The notifier is sending an invalidation now.
@@ -133,8 +131,6 @@ struct EntryQueue {
 /// A task for the notifier of names.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EntryWork {
-    /// Make all names expire.
-    ExpireAll,
     /// Make the kernel fetch the owner of this inode.
     Owner(InodeNo),
     /// Examine this many inodes, and ask the kernel to evict the unused ones.
@@ -187,17 +183,6 @@ impl Invalidations {
         self.entry_ready.notify_one();
     }
 
-    /// Queues invalidations of all dentries, of `inodes`, and of the cached listings of the
-    /// directories `listed`.  A listing is dropped along with any name, here the dummy `NO_NAME`.
-    pub fn push_all(&self, inodes: &[InodeNo], listed: &[InodeNo]) {
-        lock(&self.entries).expire_all = true;
-        listed
-            .iter()
-            .for_each(|dir| self.push_entry(*dir, NO_NAME, None));
-        self.entry_ready.notify_one();
-        inodes.iter().for_each(|ino| self.push_inode(*ino, Some(0)));
-    }
-
     pub fn is_queued(&self, ino: InodeNo) -> bool {
         lock(&self.inodes).is_queued(ino)
     }
@@ -216,7 +201,7 @@ impl Invalidations {
     /// invalidations, have reached the kernel.  Returns false if there are none.
     pub fn defer_for_all(&self, id: ReqId) -> bool {
         let mut entries = lock(&self.entries);
-        if entries.active || entries.expire_all || entries.queue.len() > 0 {
+        if entries.active || entries.queue.len() > 0 {
             let last = entries.queue.last();
             entries.waiters.push_back((last, id));
             return true;
@@ -237,14 +222,10 @@ impl Invalidations {
     }
 
     /// Records that the notifier has sent a dentry invalidation, and returns the deferred replies
-    /// to resume.  None resume while an invalidation of all dentries is queued, and those that
-    /// must still wait for inode invalidations move to that queue.
+    /// to resume.  Those that must still wait for inode invalidations move to that queue.
     pub fn entry_done(&self) -> Vec<ReqId> {
         let mut entries = lock(&self.entries);
         entries.active = false;
-        if entries.expire_all {
-            return Vec::new();
-        }
         let taken = entries.queue.taken;
         let passed = passed(&mut entries.waiters, taken);
         drop(entries);
@@ -286,14 +267,10 @@ impl Invalidations {
         ready
     }
 
-    /// Blocks until the notifier of names has a task: `ExpireAll` first, then `Entry`, then `Prune`.
+    /// Blocks until the notifier of names has a task.  `Prune` comes last.
     pub fn next_entry(&self) -> EntryWork {
         let mut entries = lock(&self.entries);
         loop {
-            if std::mem::take(&mut entries.expire_all) {
-                entries.active = true;
-                return EntryWork::ExpireAll;
-            }
             if let Some(((parent, name), lost)) = entries.queue.pop() {
                 entries.active = true;
                 return match name.is_empty() {
@@ -356,23 +333,20 @@ mod tests {
     }
 
     #[test]
-    fn expiry_precedes_single_names() {
+    fn names_are_merged_and_keep_their_order() {
         let queue = Invalidations::default();
         queue.push_entry(A, b"x", Some(B));
         queue.push_entry(A, b"x", None);
         queue.push_entry(A, b"x", Some(A));
-        queue.push_all(&[B], &[A]);
+        queue.push_entry(A, NO_NAME, None);
         queue.push_owner(B);
-        queue.push_all(&[], &[]);
         let entry = |name: &[u8], lost| EntryWork::Entry {
             parent: A,
             name: name.to_vec(),
             lost,
         };
-        assert_eq!(queue.next_entry(), EntryWork::ExpireAll);
         assert_eq!(queue.next_entry(), entry(b"x", vec![B, A]));
         assert_eq!(queue.next_entry(), entry(NO_NAME, vec![]));
         assert_eq!(queue.next_entry(), EntryWork::Owner(B));
-        assert_eq!(queue.next_inode().0, B);
     }
 }

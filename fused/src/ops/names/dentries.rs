@@ -24,7 +24,6 @@ use crate::util::lock;
 use common::fs::{Attr, InodeNo};
 use common::msg::FsOp;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 impl Ops {
     pub fn can_expire(&self) -> bool {
@@ -55,58 +54,38 @@ impl Ops {
         } else {
             Ttl::after(if self.can_expire() { TTL } else { SHORT_TTL })
         };
-        let was_stale = |old: CachedDentry| old.is_stale && old.ino == attr.ino;
+        let (dentries, ino) = (&mut state.names.dentries, attr.ino);
+        let was_stale = |old: CachedDentry| old.is_stale && old.ino == ino;
+        let is_stale = changed && dentries.get(parent, name).is_some_and(was_stale);
         let dentry = CachedDentry {
-            ino: attr.ino,
+            ino,
             index,
-            expires: Instant::now() + ttl.left(),
-            is_stale: changed
-                && state
-                    .names
-                    .dentries
-                    .get(parent, name)
-                    .is_some_and(was_stale),
+            is_stale,
         };
-        state
-            .names
-            .dentries
-            .record(parent, name, dentry, attr.is_dir());
+        dentries.record(parent, name, dentry, attr.is_dir());
         ttl
     }
 
     /// Records this mount's UNLINK, RMDIR or RENAME at log `index`.  If the kernel moves a stale
     /// dentry, the queued invalidation misses it, so its new name gets another.
     pub(in crate::ops) fn note_removed_names(&self, op: &FsOp, index: u64) {
-        let mut state = lock(&self.state);
+        let dentries = &mut lock(&self.state).names.dentries;
         let names: Vec<Name> = changed_names(op)
             .map(|(dir, name)| (dir, name.into()))
             .collect();
         match (op, &names[..]) {
             (FsOp::Rename { exchange, .. }, [from, to]) => {
-                (state.names.dentries).rename(from.clone(), to.clone(), *exchange, index);
+                dentries.rename(from.clone(), to.clone(), *exchange, index);
             }
             _ => names
                 .iter()
-                .for_each(|(dir, name)| state.names.dentries.remove(*dir, name, index)),
+                .for_each(|(dir, name)| dentries.remove(*dir, name, index)),
         }
         for (dir, name) in &names {
-            if state
-                .names
-                .dentries
-                .get(*dir, name)
-                .is_some_and(|d| d.is_stale)
-            {
+            if dentries.get(*dir, name).is_some_and(|d| d.is_stale) {
                 self.invalidations.push_entry(*dir, name, None);
             }
         }
-    }
-
-    /// The inode that the kernel's stale `name` refers to.
-    pub fn stale_target(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
-        let dentry = lock(&self.state).names.dentries.get(parent, name);
-        dentry
-            .filter(|dentry| dentry.is_stale)
-            .map(|dentry| dentry.ino)
     }
 
     /// Whether the caller must now drop `name` from the kernel's cache: it is stale, or it is a
@@ -116,11 +95,10 @@ impl Ops {
         state.names.dentries.take_stale(parent, name) || state.inodes.is_orphan(parent)
     }
 
-    pub fn cached_target(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
-        lock(&self.state).names.target(parent, name)
-    }
-
-    pub fn expire_names(&self) -> Vec<Name> {
-        lock(&self.state).names.dentries.expire_all(Instant::now())
+    /// Queues an invalidation of each name.  FUSE_NOTIFY_INC_EPOCH would detach mounts.
+    pub(in crate::ops) fn expire_names(&self, state: &State) {
+        for (parent, name) in state.names.dentries.all() {
+            self.invalidations.push_entry(*parent, name, None);
+        }
     }
 }

@@ -26,7 +26,6 @@ use common::fs::InodeNo;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
 
 /// No path that a program can pass has more components.
 const DEPTH_MAX: usize = 2048;
@@ -40,13 +39,11 @@ const CAPACITY_MIN: usize = 4096;
 /// A directory and a name in it.
 pub type Name = (InodeNo, Arc<[u8]>);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct CachedDentry {
     pub ino: InodeNo,
     /// The log index as of which the name referred to `ino`.
     pub index: u64,
-    /// When its TTL ends.
-    pub expires: Instant,
     /// The name has changed since, and the kernel has yet to drop it.
     pub is_stale: bool,
 }
@@ -57,8 +54,6 @@ pub struct Dentries {
     by_name: HashMap<Name, CachedDentry>,
     by_inode: BTreeMap<(InodeNo, Name), Saved>,
     old: VecDeque<Saved>,
-    /// The old names of the predecessor, until they are made to expire.
-    inherited: Vec<Name>,
 }
 
 impl Dentries {
@@ -123,46 +118,18 @@ impl Dentries {
         self.by_name.shrink_to(capacity);
     }
 
-    /// Records that all names are about to expire, and returns those whose TTL had not ended.
-    pub fn expire_all(&mut self, now: Instant) -> Vec<Name> {
-        let valid = self.by_name.iter_mut().filter(|(_, d)| d.expires > now);
-        let expire = |(name, dentry): (&Name, &mut CachedDentry)| {
-            dentry.expires = now;
-            name.clone()
-        };
-        valid
-            .map(expire)
-            .chain(std::mem::take(&mut self.inherited))
-            .collect()
+    pub fn all(&self) -> impl Iterator<Item = &Name> {
+        self.by_name.keys()
     }
 
-    /// Adopts a name of the predecessor, which the kernel may cache until `expires`.
-    pub fn restore(&mut self, name: Name, ino: InodeNo, expires: Instant) {
-        let (index, is_stale) = (0, false);
-        self.put(
-            name,
-            CachedDentry {
-                ino,
-                index,
-                expires,
-                is_stale,
-            },
-        );
+    /// Adopts a name of the predecessor.
+    pub fn restore(&mut self, name: Name, ino: InodeNo) {
+        let dentry = CachedDentry::default();
+        self.put(name, CachedDentry { ino, ..dentry });
     }
 
-    pub fn restore_old(&mut self, name: Name) {
-        self.save_old(&name);
-        self.inherited.push(name);
-    }
-
-    fn save_old(&mut self, (parent, name): &Name) {
-        self.old.push_back(
-            Fact::OldName {
-                parent: *parent,
-                name,
-            }
-            .save(),
-        );
+    pub fn save_old(&mut self, &(parent, ref name): &Name) {
+        self.old.push_back(Fact::OldName { parent, name }.save());
         if self.old.len() > OLD_MAX {
             self.old.pop_front();
         }
@@ -226,7 +193,6 @@ impl Dentries {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     const ROOT: InodeNo = InodeNo::ROOT;
     const A: InodeNo = InodeNo(2);
@@ -237,7 +203,6 @@ mod tests {
         CachedDentry {
             ino,
             index,
-            expires: Instant::now() + Duration::from_secs(3600),
             is_stale: false,
         }
     }
@@ -260,8 +225,7 @@ mod tests {
         assert!(table.upward(A).eq(&[name(B, b"c"), name(ROOT, b"b")]));
         table.remove(B, b"c", 4);
         table.note_forget(FILE);
-        assert_eq!(table.expire_all(Instant::now()).len(), 2);
-        assert!(table.expire_all(Instant::now()).is_empty());
+        assert_eq!(table.all().count(), 2);
     }
 
     #[test]

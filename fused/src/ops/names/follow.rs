@@ -40,7 +40,7 @@ const STEPS_MAX: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The kernel has refused to move a dentry, because a local program holds a lock.
-pub struct Locked;
+struct Locked;
 
 /// Runs `start`, and waits for the value that it sends.
 fn wait_for<T>(start: impl FnOnce(Ticket, mpsc::Sender<T>)) -> Option<T> {
@@ -69,9 +69,39 @@ enum Walked {
 }
 
 impl Ops {
+    /// Brings the kernel's `name` up to date.  The directories that have `lost` it are moved.  Then
+    /// it is dropped if it is stale, and otherwise only expires, which keeps the mounts below it.
+    pub fn update_dentry(
+        &self,
+        parent: InodeNo,
+        name: &[u8],
+        mut lost: Vec<InodeNo>,
+        drop_name: impl Fn(InodeNo, &[u8]),
+        expire_name: impl Fn(InodeNo, &[u8]),
+    ) {
+        let cached = || lock(&self.state).names.dentries.get(parent, name);
+        let stale = cached().filter(|dentry| dentry.is_stale && !lost.contains(&dentry.ino));
+        lost.extend(stale.map(|dentry| dentry.ino));
+        for ino in lost {
+            if self.follow_rename(ino, &drop_name).is_err() {
+                self.follow_later(ino, parent, name);
+            }
+        }
+        // Either way the kernel first waits for running readers of the directory, so no stale
+        // entry is added to its cache afterwards.
+        if !self.take_stale_name(parent, name) {
+            return expire_name(parent, name);
+        }
+        drop_name(parent, name);
+        // A lookup may have replaced the stale dentry before that, and getcwd(3) needs the new one.
+        if let Some(dentry) = cached().filter(|d| lock(&self.state).inodes.is_dir(d.ino)) {
+            self.look_up_cached(dentry.ino);
+        }
+    }
+
     /// Moves the dentry of `ino` to its current path, if it is a directory that still has one.
     /// `drop_name` drops a name from the kernel's cache.
-    pub fn follow_rename(
+    fn follow_rename(
         &self,
         ino: InodeNo,
         drop_name: impl Fn(InodeNo, &[u8]),
@@ -94,7 +124,7 @@ impl Ops {
     }
 
     /// Queues the invalidation of `name`, which `ino` has lost, again after `RETRY_DELAY`.
-    pub fn follow_later(&self, ino: InodeNo, parent: InodeNo, name: &[u8]) {
+    fn follow_later(&self, ino: InodeNo, parent: InodeNo, name: &[u8]) {
         let mut state = lock(&self.state);
         if !state.names.lookup_process.retries.insert(ino) {
             return;
@@ -158,8 +188,8 @@ impl Ops {
 
     /// Asks raftd for the path of `ino`, if it is a directory that the kernel can be made to follow.
     fn current_path(&self, ino: InodeNo) -> Option<Vec<u8>> {
-        let mut state = lock(&self.state);
-        let is_dir = state.inodes.get(ino).is_some_and(|inode| inode.is_dir());
+        let state = lock(&self.state);
+        let is_dir = state.inodes.is_dir(ino);
         if !is_dir || state.inodes.is_orphan(ino) || !state.names.lookup_process.takes_path() {
             return None;
         }
@@ -191,24 +221,12 @@ impl Ops {
         });
         let mut state = lock(&self.state);
         let names = Vec::from_iter(state.names.dentries.names(ino).cloned());
-        let is_dir = state.inodes.get(ino).is_some_and(|inode| inode.is_dir());
-        let needs_stat = is_dir || state.may_be_open(ino) || !self.can_expire();
+        let needs_stat = state.inodes.is_dir(ino) || state.may_be_open(ino) || !self.can_expire();
         drop(state);
         if self.can_expire() {
             names.iter().for_each(|(dir, name)| expire_name(*dir, name));
         }
         if needs_stat {
-            self.look_up_cached(ino);
-        }
-    }
-
-    /// Makes the kernel cache the name of `ino` again if it is a directory, for getcwd(3).
-    pub fn restore_dentry(&self, ino: InodeNo) {
-        if lock(&self.state)
-            .inodes
-            .get(ino)
-            .is_some_and(|i| i.is_dir())
-        {
             self.look_up_cached(ino);
         }
     }

@@ -55,7 +55,6 @@ pub use self::readdir::{DirentOut, ReaddirOut};
 use self::walks::Walks;
 use super::Dentry;
 use crate::state::saved::Fact;
-use crate::state::TTL;
 use common::fs::InodeNo;
 use std::fs::File;
 use std::time::Instant;
@@ -120,13 +119,11 @@ impl Names {
         self.open_parents.note_takeover(Instant::now());
     }
 
-    /// Adopts a fact of the predecessor, which may have given its names the longest TTL.
+    /// Adopts a fact of the predecessor.
     pub fn restore(&mut self, fact: Fact) {
         match fact {
-            Fact::Name { parent, name, ino } => {
-                (self.dentries).restore((parent, name.into()), ino, Instant::now() + TTL);
-            }
-            Fact::OldName { parent, name } => self.dentries.restore_old((parent, name.into())),
+            Fact::Name { parent, name, ino } => self.dentries.restore((parent, name.into()), ino),
+            Fact::OldName { parent, name } => self.dentries.save_old(&(parent, name.into())),
             Fact::DirHandle { fh, ino, opener } => {
                 self.dir_streams.insert(ino, fh);
                 self.dir_streams.publish(ino, fh, opener);

@@ -49,7 +49,7 @@ impl Ops {
     /// ends by age, so that a descriptor with O_PATH does not keep its space.
     pub fn on_orphan(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        let keeps = match state.inodes.get(ino).is_some_and(|inode| inode.is_dir()) {
+        let keeps = match state.inodes.is_dir(ino) {
             _ if state.cache_mode == CacheMode::Fused || !state.inodes.is_known(ino) => false,
             true => state.inodes.keep_orphan(ino),
             false => {

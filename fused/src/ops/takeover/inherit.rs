@@ -35,8 +35,11 @@ impl Ops {
             Fact::Init(_) | Fact::Request { .. } => {}
             Fact::Inode(saved) => state.inodes.restore(saved, 0),
             Fact::Directory(saved, generation) => state.inodes.restore(saved, generation),
+            Fact::OldName { parent, name } => {
+                self.invalidations.push_entry(parent, name, None);
+                state.names.restore(fact);
+            }
             Fact::Name { .. }
-            | Fact::OldName { .. }
             | Fact::DirHandle { .. }
             | Fact::Parent { .. }
             | Fact::LookupPin { .. } => state.names.restore(fact),
