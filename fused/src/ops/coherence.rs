@@ -148,26 +148,28 @@ impl State {
     /// Updates fused's caches after this mount has changed `ino` at log `index`; raftd sends no
     /// invalidation for that.  `attr` has the new attributes, if known.  Linux caches by itself.
     pub(super) fn local_inode_change(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
-        self.attrs.invalidate(ino);
+        self.inodes.clear_cache(ino, true);
         self.data.invalidate(ino);
         if self.cache_mode == CacheMode::Kernel {
             return;
         }
         let next = self.prune_changes();
         self.changes.record_inode(ino, index, next);
-        self.inodes.clear_cache(ino, true);
         if let Some(attr) = attr {
             self.attr_out(attr.clone(), index);
         }
     }
 
     /// Updates fused's caches after this mount's `op` was applied at log `index`.  `dirs` has the
-    /// new attributes of the directories that it changed; on OpenBSD, `attr_out` caches them.
+    /// new attributes of the directories that it changed, for which the kernel asks next.
     pub(super) fn local_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
-        if self.cache_mode == CacheMode::Fused {
-            self.drop_cached(op, index);
-            for attr in &dirs {
-                self.attr_out(attr.clone(), index);
+        self.drop_cached(op, index);
+        self.attrs.note_mutation(op, index);
+        for attr in dirs {
+            match self.cache_mode {
+                CacheMode::Fused => drop(self.attr_out(attr, index)),
+                CacheMode::Kernel if self.changes.inode_changed_since(attr.ino, index) => (),
+                CacheMode::Kernel => self.inodes.cache_unsent(&attr, index),
             }
         }
         // fused does not always know which file a name referred to.
@@ -177,7 +179,13 @@ impl State {
         ) {
             self.data.invalidate_all(index);
         }
-        self.attrs.note_mutation(op, dirs, index);
+    }
+
+    /// Drops all that fused itself has cached from before log `index`.
+    pub(super) fn clear_caches(&mut self, index: u64) {
+        self.names.clear_cache();
+        self.inodes.clear_all_caches(true);
+        self.data.invalidate_all(index);
     }
 
     /// Discards the records of changes that no request in flight can predate.  Returns the next

@@ -37,13 +37,9 @@ impl Ops {
             inode.has_xattrs = None;
             inode.reset_atime();
         }
-        state.attrs.invalidate(ino);
+        state.inodes.clear_cache(ino, data.is_some());
         state.data.invalidate(ino);
-        if state.cache_mode == CacheMode::Fused {
-            // fused's own cache may hold an inode that the kernel has forgotten.
-            return state.inodes.clear_cache(ino, data.is_some());
-        }
-        if !state.inodes.is_known(ino) {
+        if state.cache_mode == CacheMode::Fused || !state.inodes.is_known(ino) {
             return;
         }
         let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
@@ -65,17 +61,13 @@ impl Ops {
     /// Handles a remote chown.  Linux checks against its cached owner until it fetches a new one.
     pub fn inval_owner(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        state.attrs.invalidate(ino);
+        state.inodes.clear_cache(ino, false);
         if let Some(inode) = state.inodes.get(ino) {
             inode.set_owner_changed();
         }
         if state.cache_mode == CacheMode::Kernel && state.inodes.is_known(ino) {
-            if state
-                .inodes
-                .get_or_new(ino)
-                .kernel_cache
-                .remote_change(None)
-            {
+            let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
+            if cache.remote_change(None) {
                 self.drop_cached_inode(&mut state, ino, None);
             }
             self.invalidations.push_owner(ino);
@@ -88,15 +80,11 @@ impl Ops {
         let mut state = lock(&self.state);
         state.changes.record_all(index);
         state.inodes.invalidate_all_checksums();
-        state.attrs.invalidate_all();
-        state.data.invalidate_all(index);
-        if state.cache_mode == CacheMode::Fused {
-            state.names.clear_cache();
-            state.inodes.clear_all_caches(true);
-            return;
+        state.clear_caches(index);
+        if state.cache_mode == CacheMode::Kernel {
+            self.expire_names(&state);
+            state.inodes.invalidate_all(&self.invalidations);
         }
-        self.expire_names(&state);
-        state.inodes.invalidate_all(&self.invalidations);
     }
 
     /// Acknowledges `AwaitInvalidations` once all earlier invalidations have reached the kernel,

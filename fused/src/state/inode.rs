@@ -88,7 +88,7 @@ pub struct Inode<W> {
     /// Only the predecessor knew the kernel's size.
     pub is_size_unknown: bool,
     /// The index of the newest attributes seen.
-    index: u64,
+    pub index: u64,
     /// The data version of the kernel's cached pages.
     pub version: Option<u64>,
     /// The permissions last sent to the kernel, and how long a lease keeps them current.
@@ -117,7 +117,8 @@ pub struct Inode<W> {
     last_ctime: Time,
     /// The ctime at the last read that was reported to raftd.
     reported_ctime: Option<Time>,
-    /// OpenBSD: the attributes last sent, and whether they may still be served from this cache.
+    /// fused's own cache, and whether it may still be served.  On OpenBSD it has the attributes last
+    /// sent; on Linux, those of a directory after a local change.
     last_attr: Option<Box<Attr>>,
     attr_valid: bool,
     /// OpenBSD: the kernel has sent a GETATTR since its last FORGET.
@@ -180,6 +181,7 @@ impl<W> Inode<W> {
         }
         self.record_owner(attr);
         let newest = self.is_newest(index);
+        self.attr_valid &= !newest || self.last_attr() == Some(attr);
         self.index = self.index.max(index);
         newest
     }
@@ -548,13 +550,21 @@ impl<W> Inodes<W> {
         }
     }
 
-    /// Stores attributes in fused's own cache (OpenBSD), if the kernel knows the inode.  Valid ones
+    /// Stores attributes in fused's own cache, if the kernel knows the inode.  Valid ones
     /// answer GETATTR until invalidated.  Others are only a fallback, and replace no valid ones.
     pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
         let inode = self.is_known(attr.ino).then(|| self.get_or_new(attr.ino));
         if let Some(inode) = inode.filter(|inode| valid || !inode.attr_valid) {
             inode.last_attr = Some(Box::new(attr.clone()));
             inode.attr_valid = valid;
+        }
+    }
+
+    /// Caches attributes as of log `index` that the kernel is not sent, unless newer ones were seen.
+    pub fn cache_unsent(&mut self, attr: &Attr, index: u64) {
+        if let Some(inode) = self.get(attr.ino).filter(|inode| inode.is_newest(index)) {
+            inode.record_unsent(attr, index);
+            self.cache_attr(attr, true);
         }
     }
 

@@ -174,18 +174,19 @@ impl Ops {
             drop(state);
             return reply(self, Ok(AttrOut::uncached(attr)));
         }
-        let cached = is_root && state.attrs.root_attr.is_some() && !state.strict;
-        let recorded = state
-            .attrs
-            .dir_cache
-            .get(ino)
-            .filter(|_| !state.strict && !needs_lease);
+        let cached = is_root && state.attrs.root_attr.is_some();
+        if state.inodes.get(ino).map_or(0, |inode| inode.index) < state.attrs.moved_index {
+            state.inodes.clear_cache(ino, false);
+        }
+        let may_use_cache = !state.strict && !needs_lease;
+        let inode = state.inodes.get(ino).filter(|_| may_use_cache);
+        let recorded = inode.and_then(|inode| Some((inode.cached_attr()?.clone(), inode.index)));
         drop(state);
         let deadline = match &fallback {
             Some((_, timeout)) => Instant::now() + *timeout,
             None => self.fallback_deadline(cached),
         };
-        // Attributes from the directory cache may predate an acknowledged change.
+        // Attributes from fused's cache may predate an acknowledged change.
         let ttl_max = Ttl::after(if recorded.is_some() { SHORT_TTL } else { TTL });
         let began = Instant::now();
         let then = move |ops: &Ops, response: Response<'_>, is_verified: bool| {
@@ -198,26 +199,13 @@ impl Ops {
                 out
             });
             state.note_attr_reply(pid, ino, response.index);
-            let out = match (out, is_root) {
-                (Ok(out), false) => Ok(out),
-                (Err(e), false) => fallback.map(|(attr, _)| AttrOut::uncached(attr)).ok_or(e),
-                (Ok(out), true) => {
-                    state.attrs.root_attr = Some(out.attr.clone());
-                    Ok(out)
-                }
-                (Err(e), true) if state.strict => Err(e),
-                // The mounted subtree does not exist.
-                (Err(FsError::NotFound), true) => {
-                    state.attrs.root_attr = None;
-                    Err(FsError::NotFound)
-                }
-                (Err(e), true) => state
-                    .attrs
-                    .root_attr
-                    .clone()
-                    .map(AttrOut::uncached)
-                    .ok_or(e),
-            };
+            // NotFound: the mounted subtree does not exist.
+            if is_root && matches!(out, Ok(_) | Err(FsError::NotFound)) && !state.strict {
+                state.attrs.root_attr = out.as_ref().ok().map(|out| out.attr.clone());
+            }
+            let root = state.attrs.root_attr.as_ref().filter(|_| is_root);
+            let fallback = fallback.as_ref().map(|(attr, _)| attr).or(root);
+            let out = out.or_else(|e| fallback.cloned().map(AttrOut::uncached).ok_or(e));
             if let Some(out) = out.as_ref().ok().filter(|_| needs_lease) {
                 state.note_access(&out.attr, is_verified);
             }
@@ -235,12 +223,8 @@ impl Ops {
         };
         match recorded {
             Some((attr, index)) => {
-                let result = Ok(FsRep::Attr(attr));
-                then(
-                    self,
-                    Response::local(Ticket::until(deadline), index, result),
-                    false,
-                );
+                let (ticket, result) = (Ticket::until(deadline), Ok(FsRep::Attr(attr)));
+                then(self, Response::local(ticket, index, result), false);
             }
             None => self.request_attr(deadline, cred, (ino, needs_lease), Box::new(then)),
         }

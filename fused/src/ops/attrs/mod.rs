@@ -14,36 +14,29 @@
 
 //! Attributes, extended attributes and permissions.
 
-mod dir_cache;
 mod getattr;
 mod groups;
 mod revoked;
 mod setattr;
 mod xattr;
 
-use self::dir_cache::DirCache;
 pub use self::setattr::PendingSetattr;
-use common::fs::{Attr, InodeNo, Statfs};
+use common::fs::{Attr, Statfs};
 use common::msg::FsOp;
 
 #[derive(Default)]
 pub(super) struct Attrs {
-    dir_cache: DirCache,
     statfs: Option<Statfs>,
     root_attr: Option<Attr>,
+    /// The index of this mount's last RMDIR or RENAME.  After a concurrent remote rename, that has
+    /// changed another directory than the one that Linux had under the name.
+    moved_index: u64,
 }
 
 impl Attrs {
-    pub fn invalidate(&mut self, ino: InodeNo) {
-        self.dir_cache.forget(ino);
-    }
-
-    pub fn invalidate_all(&mut self) {
-        self.dir_cache.clear();
-    }
-
-    /// Records the attributes that this mount's `op` has given to `dirs`, at log `index`.
-    pub fn note_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
-        self.dir_cache.update(op, dirs, index);
+    pub fn note_mutation(&mut self, op: &FsOp, index: u64) {
+        if matches!(op, FsOp::Rmdir { .. } | FsOp::Rename { .. }) {
+            self.moved_index = self.moved_index.max(index);
+        }
     }
 }

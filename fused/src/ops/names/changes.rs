@@ -41,6 +41,12 @@ impl State {
         );
         for (parent, name) in changed_names(op) {
             self.local_inode_change(parent, None, index);
+            if self.cache_mode == CacheMode::Kernel {
+                if let Some(before) = removes.then(|| self.names.target(parent, name)).flatten() {
+                    self.local_inode_change(before, None, index);
+                }
+                continue;
+            }
             let next = self.inflight.next_id();
             self.changes.record_name(parent, name, index, next);
             match self.names.name_cache.take(parent, name) {
@@ -74,9 +80,9 @@ impl Ops {
         let known = state.inodes.is_known(parent);
         let next = state.prune_changes();
         state.changes.record_name(parent, name, index, next);
-        state.attrs.invalidate(parent);
+        state.inodes.clear_cache(parent, false);
         if let Some(ino) = lost {
-            state.attrs.invalidate(ino);
+            state.inodes.clear_cache(ino, false);
             state.data.invalidate(ino);
         }
         if state.cache_mode == CacheMode::Fused {
@@ -88,15 +94,10 @@ impl Ops {
             return self.invalidate_name(parent, name, lost);
         }
         let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
-        if let Some(ino) = lost {
-            if state
-                .names
-                .dentries
-                .get(parent, name)
-                .is_some_and(|d| d.index < index)
-            {
-                state.names.dentries.set_stale(parent, name, ino, true);
-            }
+        let dentries = &mut state.names.dentries;
+        let is_older = dentries.get(parent, name).is_some_and(|d| d.index < index);
+        if let Some(ino) = lost.filter(|_| is_older) {
+            dentries.set_stale(parent, name, ino, true);
         }
         if known {
             self.invalidations.push_entry(parent, name, lost);
@@ -119,11 +120,8 @@ impl Ops {
                 state.inodes.clear_cache(parent, false);
             }
             CacheMode::Kernel => {
-                if let Some(dentry) = state.names.dentries.get(parent, name) {
-                    state
-                        .names
-                        .dentries
-                        .set_stale(parent, name, dentry.ino, true);
+                if let Some(ino) = state.names.target(parent, name) {
+                    state.names.dentries.set_stale(parent, name, ino, true);
                 }
                 self.invalidations.push_entry(parent, name, lost);
             }

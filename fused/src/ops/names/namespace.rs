@@ -265,9 +265,8 @@ impl Ops {
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {
                 ops.update_renamed_parent(&done);
+                lock(&ops.state).local_mutation(&done, response.dirs, response.index);
                 ops.note_removed_names(&done, response.index);
-                let mut state = lock(&ops.state);
-                state.local_mutation(&done, response.dirs, response.index);
             }
             let result = ops.or_retry(pid, response.result.map(drop), Errno::ENOENT);
             reply(result.map_err(|e| match (e, &done) {

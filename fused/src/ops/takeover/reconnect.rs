@@ -59,9 +59,7 @@ impl Ops {
         let mut state = lock(&self.state);
         state.inodes.close_backing();
         // fused's own caches may name inodes that the kernel has forgotten and that are not claimed.
-        state.names.clear_cache();
-        state.attrs.invalidate_all();
-        state.data.invalidate_all(0);
+        state.clear_caches(0);
         state.read_lease = None;
         let claims = state.claims();
         drop(state);
