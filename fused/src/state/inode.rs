@@ -492,17 +492,6 @@ impl<W> Inodes<W> {
         over
     }
 
-    /// Marks a removed directory for release when the kernel forgets it.  False if it already has.
-    pub fn keep_orphan(&mut self, ino: InodeNo) -> bool {
-        let known = self.is_known(ino);
-        if known {
-            let inode = self.get_or_new(ino);
-            inode.orphan = true;
-            inode.save();
-        }
-        known
-    }
-
     pub fn is_dir(&self, ino: InodeNo) -> bool {
         self.table.get(&ino).is_some_and(|inode| inode.is_dir())
     }

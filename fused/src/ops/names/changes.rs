@@ -19,7 +19,7 @@ use crate::ops::inflight::changed_names;
 use crate::ops::{Dentry, Ops, State};
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::InodeNo;
+use common::fs::{InodeNo, ReqId};
 use common::msg::FsOp;
 
 impl State {
@@ -30,6 +30,14 @@ impl State {
         let is_cacheable = !stale && self.may_cache_names(parent) && !is_dot(name);
         if self.cache_mode == CacheMode::Fused && is_cacheable {
             self.names.name_cache.put(parent, name, ino);
+        }
+    }
+
+    /// Records that `request` has not found the name `at`, as of log `index`.
+    pub(super) fn note_missing(&mut self, request: ReqId, at: Dentry, index: u64) {
+        self.cache_lookup(at, None, index);
+        if let Some(lease) = &mut self.read_lease {
+            lease.note_missing(request, at.parent, at.name);
         }
     }
 

@@ -16,7 +16,7 @@
 
 use crate::ops::errno::{errno, lookup_errno};
 use crate::ops::request::attr_of;
-use crate::ops::{AsOf, Caller, Dentry, Ops, Reply};
+use crate::ops::{AsOf, AttrOut, Caller, Dentry, Ops, Reply};
 use crate::state::access::EXECUTE;
 use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
@@ -36,17 +36,28 @@ pub struct EntryOut {
     pub entry_ttl: Ttl,
 }
 
+impl From<AttrOut> for EntryOut {
+    /// The name gets no TTL.
+    fn from(out: AttrOut) -> EntryOut {
+        EntryOut {
+            attr: out.attr,
+            attr_ttl: out.ttl,
+            entry_ttl: Ttl::ZERO,
+        }
+    }
+}
+
 pub fn is_dot(name: &[u8]) -> bool {
     name == b"." || name == b".."
 }
 
 /// A LOOKUP request that goes to raftd.
-struct Lookup {
-    caller: Caller,
-    parent: InodeNo,
-    name: Vec<u8>,
+pub(super) struct Lookup {
+    pub caller: Caller,
+    pub parent: InodeNo,
+    pub name: Vec<u8>,
     tries: u32,
-    reply: Reply<EntryOut>,
+    pub reply: Reply<EntryOut>,
 }
 
 impl Ops {
@@ -64,25 +75,19 @@ impl Ops {
             reply,
         };
         let (state, uid) = (lock(&self.state), caller.cred.uid);
-        let cached = state
-            .names
-            .lookup_process
-            .is_caller(uid)
-            .then(|| state.names.followed(at));
+        let is_following = state.names.lookup_process.is_caller(uid);
+        let cached = is_following.then(|| state.names.followed(at));
         drop(state);
         if let Some(cached) = cached {
             return self.lookup_to_follow(lookup, cached);
         }
-        self.check_revoked(
-            caller,
-            (parent, EXECUTE),
-            move |ops, checked| match checked {
-                Ok(()) if is_linux => ops.begin_lookup(lookup),
-                Err(e) if is_linux => ops.reply_unanswered(lookup, e),
-                Ok(()) => ops.resolve(caller, Dentry::new(parent, &lookup.name), lookup.reply),
-                Err(_) => (lookup.reply)(Err(lookup_errno(FsError::Io))),
-            },
-        );
+        let search = (parent, EXECUTE);
+        self.check_revoked(caller, search, move |ops, checked| match checked {
+            Ok(()) if is_linux => ops.begin_lookup(lookup),
+            Err(e) if is_linux => ops.reply_unanswered(lookup, e),
+            Ok(()) => ops.resolve(lookup),
+            Err(_) => (lookup.reply)(Err(lookup_errno(FsError::Io))),
+        });
     }
 
     /// A read lease may show that the name is missing.  Everything else goes to raftd.
@@ -104,36 +109,25 @@ impl Ops {
         let Some(ino) = cached else {
             return self.begin_lookup(lookup);
         };
-        self.request(
-            lookup.caller.cred,
-            FsOp::Getattr { ino },
-            move |ops, response| {
-                let as_of = response.as_of();
-                let attr = match response.result {
-                    Ok(rep) => attr_of(rep),
-                    Err(FsError::Stale) => return ops.begin_lookup(lookup),
-                    Err(e) => return ops.reply_unanswered(lookup, errno(e)),
-                };
-                let mut state = lock(&ops.state);
-                if state.names.target(lookup.parent, &lookup.name).is_none()
-                    && state
-                        .names
-                        .followed(Dentry::new(lookup.parent, &lookup.name))
-                        .is_some()
-                {
-                    // The kernel moves the directory to its alias.
-                    drop(state);
-                    return ops.reply_found(lookup, attr, as_of);
-                }
-                let out = state.attr_out_of_lookup(attr, as_of);
+        let (cred, op) = (lookup.caller.cred, FsOp::Getattr { ino });
+        self.request(cred, op, move |ops, response| {
+            let as_of = response.as_of();
+            let attr = match response.result {
+                Ok(rep) => attr_of(rep),
+                Err(FsError::Stale) => return ops.begin_lookup(lookup),
+                Err(e) => return ops.reply_unanswered(lookup, errno(e)),
+            };
+            let mut state = lock(&ops.state);
+            let (names, at) = (&state.names, Dentry::new(lookup.parent, &lookup.name));
+            if names.target(at.parent, at.name).is_none() && names.followed(at).is_some() {
+                // The kernel moves the directory to its alias.
                 drop(state);
-                (lookup.reply)(Ok(EntryOut {
-                    attr: out.attr,
-                    attr_ttl: out.ttl,
-                    entry_ttl: Ttl::ZERO,
-                }));
-            },
-        );
+                return ops.reply_found(lookup, attr, as_of);
+            }
+            let out = state.attr_out_of_lookup(attr, as_of);
+            drop(state);
+            (lookup.reply)(Ok(out.into()));
+        });
     }
 
     /// Looks the name up in raftd: in its local state, unless `is_leased`.  Repeats that if the name
@@ -150,18 +144,13 @@ impl Ops {
             let mut state = lock(&ops.state);
             state.note_walk_wait(pid, began);
             let is_verified = is_leased || !state.needs_lease;
-            match (&found, &mut state.read_lease) {
-                (Ok(attr), _) => {
-                    state.names.walks.note_lookup(pid, is_verified).found = Some(attr.ino)
-                }
-                (Err(FsError::NotFound), Some(lease)) => {
-                    lease.note_missing(response.ticket.id, parent, &lookup.name)
-                }
-                _ => (),
+            let (at, index) = (Dentry::new(parent, &lookup.name), as_of.index);
+            match &found {
+                Ok(attr) => state.names.walks.note_lookup(pid, is_verified).found = Some(attr.ino),
+                Err(FsError::NotFound) => state.note_missing(response.ticket.id, at, index),
+                Err(_) => (),
             }
-            let has_changed = state
-                .changes
-                .name_changed_since(parent, &lookup.name, as_of.index);
+            let has_changed = state.changes.name_changed_since(parent, at.name, index);
             drop(state);
             match found {
                 Ok(_) if has_changed && lookup.tries > 0 => {
@@ -185,12 +174,8 @@ impl Ops {
 
     /// Replies that the name does not exist as of log `index`.
     fn reply_missing(&self, lookup: Lookup, index: u64) {
-        let mut state = lock(&self.state);
-        state
-            .names
-            .dentries
-            .remove(lookup.parent, &lookup.name, index);
-        drop(state);
+        let (parent, name) = (lookup.parent, &lookup.name);
+        lock(&self.state).names.dentries.remove(parent, name, index);
         self.reply_error(lookup, errno(FsError::NotFound));
     }
 
@@ -209,23 +194,14 @@ impl Ops {
         let walk = state.names.walks.note_lookup(lookup.caller.pid, false);
         (walk.found, walk.error) = (Some(attr.ino), Some(e));
         drop(state);
-        (lookup.reply)(Ok(EntryOut {
-            attr,
-            attr_ttl: Ttl::ZERO,
-            entry_ttl: Ttl::ZERO,
-        }));
+        (lookup.reply)(Ok(AttrOut::uncached(attr).into()));
     }
 
     fn reply_error(&self, lookup: Lookup, e: Errno) {
         (lookup.reply)(Err(e));
-        self.drop_negative_dentry(lookup.parent, &lookup.name);
-    }
-
-    /// Invalidates the negative dentry `name` if its directory has been removed.  Otherwise the
-    /// dentry keeps that directory alive until the kernel runs short of memory.
-    fn drop_negative_dentry(&self, parent: InodeNo, name: &[u8]) {
-        if lock(&self.state).inodes.is_orphan(parent) {
-            self.invalidate_name(parent, name, None);
+        // A negative dentry would keep a removed directory until the kernel runs short of memory.
+        if lock(&self.state).inodes.is_orphan(lookup.parent) {
+            self.invalidate_name(lookup.parent, &lookup.name, None);
         }
     }
 
@@ -239,11 +215,8 @@ impl Ops {
         let mut state = lock(&self.state);
         let mut is_pinned = state.inodes.forget(ino, nlookup);
         let known = state.inodes.is_known(ino);
-        state
-            .names
-            .open_parents
-            .tree
-            .note_forget(ino, pid, nlookup, known);
+        let tree = &mut state.names.open_parents.tree;
+        tree.note_forget(ino, pid, nlookup, known);
         if !known {
             is_pinned |=
                 state.cache_mode == CacheMode::Kernel && state.names.lookup_pins.remove(ino);
@@ -299,11 +272,7 @@ impl Ops {
             let out = state.attr_out_of_lookup(attr, as_of);
             ops.prune_if_needed(&mut state);
             drop(state);
-            reply(Ok(EntryOut {
-                attr: out.attr,
-                attr_ttl: out.ttl,
-                entry_ttl: Ttl::ZERO,
-            }));
+            reply(Ok(out.into()));
         });
     }
 }

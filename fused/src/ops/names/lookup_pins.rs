@@ -18,8 +18,12 @@
 //! pin.  Linux caches names, so there the removal takes it.  No request marks the end of a call, so
 //! a pin ages in sweeps, from the last request for its inode, and not while the call may be waiting.
 
+use crate::ops::{Locked, Ops, State};
 use crate::state::saved::{Fact, Saved};
+use crate::state::CacheMode;
+use crate::util::lock;
 use common::fs::InodeNo;
+use common::msg::FsOp;
 use std::collections::BTreeMap;
 
 /// A pin lasts for this many sweeps.  The space of a removed file is free only after that.
@@ -107,6 +111,54 @@ impl LookupPins {
             is_kept
         });
         ended
+    }
+}
+
+impl State {
+    /// Whether a program may have a descriptor of `ino`.  The kernel opens FIFOs and devices itself.
+    pub(in crate::ops) fn may_be_open(&mut self, ino: InodeNo) -> bool {
+        let has_handle = self.inodes.if_active(ino).is_some_and(|a| a.opens > 0);
+        let is_visible = self.inodes.get(ino).is_some_and(|i| i.opens_are_visible());
+        has_handle || !is_visible || self.names.dir_streams.is_open(ino)
+    }
+
+    /// Returns the pins that have ended.  With `may_cache`, those of cached names last longer.
+    pub(in crate::ops) fn sweep_lookup_pins(&mut self, may_cache: bool) -> Vec<InodeNo> {
+        self.names
+            .lookup_pins
+            .sweep(|ino| match self.inodes.get(ino) {
+                _ if self.takeover.is_outage() => Use::Awaited,
+                Some(inode) if inode.has_pending() => Use::Awaited,
+                Some(inode) if may_cache && inode.cached_attr().is_some_and(|a| a.nlink > 0) => {
+                    Use::Cached
+                }
+                _ => Use::Unused,
+            })
+    }
+}
+
+impl Ops {
+    /// Takes over raftd's pin of a removed inode, until Linux forgets that.  The pin of a file also
+    /// ends by age, so that a descriptor with O_PATH does not keep its space.
+    pub fn on_orphan(&self, ino: InodeNo) {
+        let mut state = lock(&self.state);
+        if state.cache_mode == CacheMode::Fused || !state.inodes.is_known(ino) {
+            drop(state);
+            self.send_oneway(FsOp::Release { ino });
+        } else if state.inodes.is_dir(ino) {
+            state.inodes.get_or_new(ino).set_orphan();
+        } else {
+            self.keep_pin(state, ino);
+        }
+    }
+
+    /// Takes over a pin from raftd, or releases it if the inode has one already.
+    pub(super) fn keep_pin(&self, mut state: Locked, ino: InodeNo) {
+        self.wake_sweeper(&state);
+        if !state.names.lookup_pins.insert(ino) {
+            drop(state);
+            self.send_oneway(FsOp::Release { ino });
+        }
     }
 }
 

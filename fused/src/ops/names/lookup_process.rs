@@ -12,18 +12,85 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Connects to dfsd's lookup process (src/lookup.rs).  On Linux fused works without it, but then
-//! cannot follow renamed directories.
+//! The connection to dfsd's lookup process.  common/src/lookup.rs has the protocol.  On Linux fused
+//! works without that process, but then cannot follow renamed directories.
 
-use super::lookup_requests::Connection;
 use crate::ops::Ops;
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
+use common::fs::InodeNo;
+use common::lookup::PATH_LEN_MAX;
 use common::sys::poll::{self, PollFlags};
+use std::collections::HashSet;
 use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct LookupProcess {
+    /// None on OpenBSD and for a snapshot mount.
+    pub connection: Option<Arc<Connection>>,
+    /// A name that exists only for the process, and the directory that it leads to.
+    pub alias: Option<(Vec<u8>, InodeNo)>,
+    /// The directories that wait for another attempt to move their dentry.
+    pub retries: HashSet<InodeNo>,
+}
+
+impl LookupProcess {
+    /// Whether the process is there, and not stuck in an earlier lookup.
+    pub fn takes_path(&self) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.is_idle())
+    }
+
+    /// Whether a request of `uid` comes from the process, which has the same user as fused.
+    pub fn is_caller(&self, uid: u32) -> bool {
+        self.connection
+            .as_ref()
+            .is_some_and(|it| it.is_pending.load(Relaxed))
+            && uid == nix::unistd::geteuid().as_raw()
+    }
+}
+
+/// The socket to one lookup process.  Only the notifier of names uses it.
+pub struct Connection {
+    socket: File,
+    /// A request is unanswered.  It stays so if the process has died.
+    is_pending: AtomicBool,
+}
+
+impl Connection {
+    /// `socket` must be non-blocking.
+    pub fn new(socket: File) -> Arc<Connection> {
+        let is_pending = AtomicBool::new(false);
+        Arc::new(Connection { socket, is_pending })
+    }
+
+    /// Has `path` looked up, and returns the answer if it comes within `timeout`.
+    pub fn ask(&self, path: &[u8], timeout: Duration) -> Option<u8> {
+        if path.len() > PATH_LEN_MAX || path.contains(&0) || !self.is_idle() {
+            return None;
+        }
+        self.is_pending.store(true, Relaxed);
+        (&self.socket).write_all(&[path, b"\0"].concat()).ok()?;
+        poll::wait(self.socket.as_fd(), PollFlags::POLLIN, Some(timeout)).ok()?;
+        self.take_answer()
+    }
+
+    /// Discards a late answer.
+    fn is_idle(&self) -> bool {
+        !self.is_pending.load(Relaxed) || self.take_answer().is_some()
+    }
+
+    fn take_answer(&self) -> Option<u8> {
+        let mut answer = [0];
+        (&self.socket).read_exact(&mut answer).ok()?;
+        self.is_pending.store(false, Relaxed);
+        Some(u8::from_ne_bytes(answer))
+    }
+}
 
 /// Fills `buffer` from a non-blocking socket.  Returns false at its end.
 pub(in crate::ops) fn receive(mut socket: &File, mut buffer: &mut [u8]) -> bool {
@@ -59,5 +126,27 @@ impl Ops {
     /// Uses the lookup process that the parent has started in place of a dead one, on Linux.
     pub fn replace_lookup_process(&self, socket: File) {
         lock(&self.state).names.lookup_process.connection = Some(Connection::new(socket));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::lookup::{DONE, STALE};
+
+    #[test]
+    fn a_late_answer_is_not_taken_for_the_next() {
+        let (ours, theirs) = common::sys::socket::socketpair().unwrap();
+        let (connection, mut process) = (Connection::new(ours.into()), File::from(theirs));
+        let ask = |path| connection.ask(path, Duration::ZERO);
+        assert_eq!([ask(b"a"), ask(b"b")], [None, None]);
+        process.write_all(&[DONE, STALE]).unwrap();
+        assert_eq!(ask(b"c"), Some(STALE));
+        let mut requests = [0; 4];
+        process.read_exact(&mut requests).unwrap();
+        assert_eq!(&requests, b"a\0c\0");
+        drop(process);
+        assert_eq!(ask(b"d"), None);
+        assert!(!connection.is_idle());
     }
 }

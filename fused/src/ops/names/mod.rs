@@ -20,7 +20,7 @@
 //! | `namespace`, `existing`                    | creating, removing and renaming                 |
 //! | `readdir`, `dir_streams`                   | listings                                        |
 //! | `dentries`, `name_cache`, `changes`        | the cached names, and their invalidation        |
-//! | `pins`, `lookup_pins`                      | removed inodes that a call has found            |
+//! | `lookup_pins`                              | removed inodes that a call has found            |
 //! | `follow`, `dotdot`, `lookup_process`       | moved directories on Linux; ".." on OpenBSD     |
 
 mod changes;
@@ -34,11 +34,9 @@ mod follow;
 mod lookup;
 mod lookup_pins;
 mod lookup_process;
-mod lookup_requests;
 mod name_cache;
 mod namespace;
 mod open_parents;
-mod pins;
 mod readdir;
 mod resolve;
 mod walks;
@@ -47,7 +45,7 @@ use self::dentry_table::{Dentries, Name};
 use self::dir_streams::DirStreams;
 pub use self::lookup::{is_dot, EntryOut};
 use self::lookup_pins::LookupPins;
-use self::lookup_requests::LookupProcess;
+use self::lookup_process::LookupProcess;
 use self::name_cache::NameCache;
 pub use self::open_parents::Getattr;
 use self::open_parents::OpenParents;

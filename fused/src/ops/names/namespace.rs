@@ -311,12 +311,7 @@ impl Ops {
             state.may_keep_cache(&out.attr);
             let opened = state.open_handle(ino, flags);
             drop(state);
-            let entry = EntryOut {
-                attr: out.attr,
-                attr_ttl: out.ttl,
-                entry_ttl: Ttl::ZERO,
-            };
-            reply(Ok((entry, opened)));
+            reply(Ok((out.into(), opened)));
         });
     }
 }

@@ -21,26 +21,16 @@
 //!
 //! Without a quorum a name is resolved in the local state (walks.rs).
 
-use super::lookup::EntryOut;
+use super::lookup::{EntryOut, Lookup};
 use crate::ops::errno::lookup_errno;
 use crate::ops::inflight::changed_names;
 use crate::ops::request::attr_of;
-use crate::ops::{Caller, Dentry, Ops, Reply, Response, State};
-use crate::state::ttl::Ttl;
+use crate::ops::{AttrOut, Dentry, Ops, State};
 use crate::util::lock;
 use common::fs::{check_name, Attr, FsError, InodeNo};
 use common::msg::FsOp;
 use nix::errno::Errno;
 use std::time::Instant;
-
-/// A LOOKUP that goes to raftd.
-struct Resolve {
-    caller: Caller,
-    parent: InodeNo,
-    name: Vec<u8>,
-    deadline: Instant,
-    reply: Reply<EntryOut>,
-}
 
 impl State {
     fn cached_name(&mut self, at: Dentry) -> Option<Attr> {
@@ -50,37 +40,28 @@ impl State {
 }
 
 impl Ops {
-    pub(in crate::ops) fn resolve(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
+    pub(super) fn resolve(&self, lookup: Lookup) {
+        let (caller, at) = (lookup.caller, Dentry::new(lookup.parent, &lookup.name));
         let (mut state, pid) = (lock(&self.state), caller.pid);
         if let Err(e) = check_name(at.name) {
             drop(state);
-            return reply(Err(lookup_errno(e)));
+            return (lookup.reply)(Err(lookup_errno(e)));
         }
         let is_root = caller.cred.uid == 0;
         let requested = is_root.then(|| state.names.open_parents.resolve(at.parent, at.name, pid));
         let requested = requested.flatten().map(|ino| state.last_dir_attr(ino));
         if let Some(attr) = requested.or_else(|| self.leased_name(&mut state, pid, at)) {
             drop(state);
-            return reply(self.cached_entry(pid, at.parent, attr));
+            return (lookup.reply)(self.cached_entry(pid, at.parent, attr));
         }
         if self.is_missing(&mut state, at.parent, at.name) {
             state.names.walks.note_resolved(pid, at.parent, true);
             drop(state);
-            return reply(Err(Errno::ENOENT));
+            return (lookup.reply)(Err(Errno::ENOENT));
         }
         let has_barrier = (state.quorum || self.mount.dirty) && !state.shows_snapshots;
         drop(state);
-        let resolve = Resolve {
-            caller,
-            parent: at.parent,
-            name: at.name.to_vec(),
-            deadline: self.deadline(),
-            reply,
-        };
-        match has_barrier {
-            true => self.resolve_current(resolve),
-            false => self.resolve_locally(resolve),
-        }
+        self.request_name(lookup, has_barrier, self.deadline());
     }
 
     /// The attributes of a cached name that is current and pinned.  A `dirty` mount needs no lease.
@@ -98,90 +79,50 @@ impl Ops {
         Some(attr)
     }
 
-    fn resolve_current(&self, resolve: Resolve) {
-        let (parent, name) = (resolve.parent, resolve.name.clone());
-        let began = Instant::now();
-        let (cred, op) = (resolve.caller.cred, FsOp::LookupCurrent { parent, name });
-        self.request_until(resolve.deadline, cred, op, move |ops, response| {
-            let mut state = lock(&ops.state);
-            state.note_walk_wait(resolve.caller.pid, began);
-            let mut spare = None;
-            match &response.result {
-                Err(FsError::NoQuorum) if !ops.mount.dirty => {
-                    drop(state);
-                    return ops.resolve_locally(resolve);
-                }
-                Ok(rep) => {
-                    let ino = attr_of(rep.clone()).ino;
-                    ops.wake_sweeper(&state);
-                    spare = (!state.names.lookup_pins.insert(ino)).then_some(ino);
-                    state
-                        .names
-                        .walks
-                        .note_resolved(resolve.caller.pid, parent, true);
-                }
-                Err(FsError::NotFound) => {
-                    state
-                        .names
-                        .walks
-                        .note_resolved(resolve.caller.pid, parent, true);
-                }
-                Err(_) => (),
-            }
-            drop(state);
-            // Before the reply, so that a removal that follows frees the file at once.
-            if let Some(ino) = spare {
-                ops.send_oneway(FsOp::Release { ino });
-            }
-            ops.finish_resolve(resolve, response);
-        });
-    }
-
-    /// Resolves a name without a quorum, or in snapshots, which never change.
-    fn resolve_locally(&self, resolve: Resolve) {
-        let (Caller { cred, pid }, parent) = (resolve.caller, resolve.parent);
-        let mut state = lock(&self.state);
-        let is_verified = state.shows_snapshots;
-        if let Some(attr) = state.cached_name(Dentry::new(parent, &resolve.name)) {
+    /// Without a barrier, as in snapshots, which never change, the cache or the local state decides.
+    fn request_name(&self, lookup: Lookup, has_barrier: bool, deadline: Instant) {
+        let (pid, parent, name) = (lookup.caller.pid, lookup.parent, lookup.name.clone());
+        let (mut state, began) = (lock(&self.state), Instant::now());
+        let is_verified = has_barrier || state.shows_snapshots;
+        let cached = state.cached_name(Dentry::new(parent, &name));
+        if let Some(attr) = cached.filter(|_| !has_barrier) {
             state.names.walks.note_resolved(pid, parent, is_verified);
             drop(state);
-            return (resolve.reply)(self.cached_entry(pid, parent, attr));
+            return (lookup.reply)(self.cached_entry(pid, parent, attr));
         }
         drop(state);
-        let name = resolve.name.clone();
-        let op = FsOp::Lookup { parent, name };
-        self.request_until(resolve.deadline, cred, op, move |ops, response| {
-            if response.result.is_ok() {
-                lock(&ops.state)
-                    .names
-                    .walks
-                    .note_resolved(pid, parent, is_verified);
-            }
-            ops.finish_resolve(resolve, response);
-        });
-    }
-
-    fn finish_resolve(&self, resolve: Resolve, response: Response<'_>) {
-        let at = Dentry::new(resolve.parent, &resolve.name);
-        let (pid, index) = (resolve.caller.pid, response.index);
-        let as_of = response.as_of();
-        let entry = match response.result.map(attr_of) {
-            Ok(attr) => self.check_lock_order(at.parent, attr.ino).map(|()| {
-                lock(&self.state).data.note_lookup(attr.ino, pid);
-                self.entry_out(pid, at, attr, as_of)
-            }),
-            Err(e) => {
-                if e == FsError::NotFound {
-                    let mut state = lock(&self.state);
-                    state.cache_lookup(at, None, index);
-                    if let Some(lease) = &mut state.read_lease {
-                        lease.note_missing(response.ticket.id, at.parent, at.name);
-                    }
-                }
-                Err(lookup_errno(e))
-            }
+        let op = match has_barrier {
+            true => FsOp::LookupCurrent { parent, name },
+            false => FsOp::Lookup { parent, name },
         };
-        (resolve.reply)(entry);
+        self.request_until(deadline, lookup.caller.cred, op, move |ops, response| {
+            let (as_of, found) = (response.as_of(), response.result.map(attr_of));
+            let (mut state, at) = (lock(&ops.state), Dentry::new(parent, &lookup.name));
+            state.note_walk_wait(pid, began);
+            let is_missing = found == Err(FsError::NotFound);
+            if is_missing {
+                state.note_missing(response.ticket.id, at, as_of.index);
+            }
+            if found.is_ok() || (is_missing && has_barrier) {
+                state.names.walks.note_resolved(pid, parent, is_verified);
+            }
+            drop(state);
+            let attr = match found {
+                Ok(attr) => attr,
+                Err(FsError::NoQuorum) if has_barrier && !ops.mount.dirty => {
+                    return ops.request_name(lookup, false, deadline);
+                }
+                Err(e) => return (lookup.reply)(Err(lookup_errno(e))),
+            };
+            if has_barrier {
+                // Before the reply, so that a removal that follows frees the file at once.
+                ops.keep_pin(lock(&ops.state), attr.ino);
+            }
+            (lookup.reply)(ops.check_lock_order(parent, attr.ino).map(|()| {
+                lock(&ops.state).data.note_lookup(attr.ino, pid);
+                ops.entry_out(pid, at, attr, as_of)
+            }));
+        });
     }
 
     /// Builds the reply for a name that has needed no request, and counts a lookup.
@@ -192,11 +133,7 @@ impl Ops {
         state.data.note_lookup(attr.ino, pid);
         drop(state);
         self.note_parent(pid, parent, &attr);
-        Ok(EntryOut {
-            attr,
-            attr_ttl: Ttl::ZERO,
-            entry_ttl: Ttl::ZERO,
-        })
+        Ok(AttrOut::uncached(attr).into())
     }
 
     /// Records that thread `pid` has finished the lookups for `op`, which removes or renames a name.

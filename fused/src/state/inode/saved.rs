@@ -46,6 +46,11 @@ impl<W> Inode<W> {
         self.retries.is_some()
     }
 
+    pub fn set_orphan(&mut self) {
+        self.orphan = true;
+        self.save();
+    }
+
     pub fn set_owner_changed(&mut self) {
         self.owner_changed = true;
         self.save();
