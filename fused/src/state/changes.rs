@@ -21,10 +21,8 @@ use std::collections::{HashMap, VecDeque};
 /// Beyond this many changes, everything is treated as changed.
 const CHANGES_MAX: usize = 65536;
 
-enum Key {
-    Inode(InodeNo),
-    Name(InodeNo, Vec<u8>),
-}
+/// A directory and a name in it, or an inode and the empty name.
+type Key = (InodeNo, Vec<u8>);
 
 /// The index of a change, and the ID of the first request sent after it was reported.
 #[derive(Clone, Copy)]
@@ -33,38 +31,31 @@ struct Change {
     next: ReqId,
 }
 
-impl Change {
-    /// A change at `index`, or at the index of `known` if that is later.
-    fn or_later(known: Option<&Change>, index: u64, next: ReqId) -> Change {
-        let index = known.map_or(index, |c| c.index.max(index));
-        Change { index, next }
-    }
-}
-
 #[derive(Default)]
 pub struct RecentChanges {
     /// Every inode and name counts as changed at this index.
     all_index: u64,
     highest: u64,
-    inodes: HashMap<InodeNo, Change>,
-    names: HashMap<InodeNo, HashMap<Vec<u8>, Change>>,
+    latest: HashMap<Key, Change>,
     order: VecDeque<(ReqId, Key)>,
 }
 
 impl RecentChanges {
     /// Records that `ino` changed at log `index`.  Requests with IDs below `next` may miss that.
     pub fn record_inode(&mut self, ino: InodeNo, index: u64, next: ReqId) {
-        let change = Change::or_later(self.inodes.get(&ino), index, next);
-        self.inodes.insert(ino, change);
-        self.push(index, next, Key::Inode(ino));
+        self.record_name(ino, b"", index, next);
     }
 
     /// Records that `name` changed at log `index`.  Requests with IDs below `next` may miss that.
     pub fn record_name(&mut self, parent: InodeNo, name: &[u8], index: u64, next: ReqId) {
-        let names = self.names.entry(parent).or_default();
-        let change = Change::or_later(names.get(name), index, next);
-        names.insert(name.to_vec(), change);
-        self.push(index, next, Key::Name(parent, name.to_vec()));
+        let index = index.max(self.index_of(parent, name));
+        let key = (parent, name.to_vec());
+        self.latest.insert(key.clone(), Change { index, next });
+        self.highest = self.highest.max(index);
+        self.order.push_back((next, key));
+        if self.order.len() > CHANGES_MAX {
+            self.record_all(index);
+        }
     }
 
     /// Replaces all records with one: everything changed at `index`, or at `highest` if later.
@@ -77,13 +68,9 @@ impl RecentChanges {
         };
     }
 
-    /// Queues `key` for pruning once all requests below `next` are done.
-    fn push(&mut self, index: u64, next: ReqId, key: Key) {
-        self.highest = self.highest.max(index);
-        self.order.push_back((next, key));
-        if self.order.len() > CHANGES_MAX {
-            self.record_all(index);
-        }
+    fn index_of(&self, parent: InodeNo, name: &[u8]) -> u64 {
+        let change = self.latest.get(&(parent, name.to_vec()));
+        change.map_or(0, |c| c.index).max(self.all_index)
     }
 
     /// Forgets the changes reported before request `oldest`, the oldest in flight, was sent: no
@@ -91,38 +78,20 @@ impl RecentChanges {
     pub fn prune(&mut self, oldest: ReqId) {
         let due = self.order.iter().take_while(|(next, _)| *next <= oldest);
         for (next, key) in self.order.drain(..due.count()) {
-            match key {
-                Key::Inode(ino) => {
-                    if self.inodes.get(&ino).is_some_and(|c| c.next == next) {
-                        self.inodes.remove(&ino);
-                    }
-                }
-                Key::Name(parent, name) => {
-                    let Some(names) = self.names.get_mut(&parent) else {
-                        continue;
-                    };
-                    if names.get(&name).is_some_and(|c| c.next == next) {
-                        names.remove(&name);
-                    }
-                    if names.is_empty() {
-                        self.names.remove(&parent);
-                    }
-                }
+            if self.latest.get(&key).is_some_and(|c| c.next == next) {
+                self.latest.remove(&key);
             }
         }
     }
 
     /// Whether a response as of log `index` misses a known change of `ino`.
     pub fn inode_changed_since(&self, ino: InodeNo, index: u64) -> bool {
-        let at = self.inodes.get(&ino).map_or(0, |c| c.index);
-        index < at.max(self.all_index)
+        index < self.index_of(ino, b"")
     }
 
     /// Whether a response as of log `index` misses a known change of `name`.
     pub fn name_changed_since(&self, parent: InodeNo, name: &[u8], index: u64) -> bool {
-        let names = self.names.get(&parent);
-        let at = names.and_then(|n| n.get(name)).map_or(0, |c| c.index);
-        index < at.max(self.all_index)
+        index < self.index_of(parent, name)
     }
 }
 
@@ -154,7 +123,7 @@ mod tests {
         assert!(changes.inode_changed_since(A, 19) && !changes.name_changed_since(A, b"x", 10));
         changes.prune(ReqId(9));
         assert!(!changes.inode_changed_since(A, 19));
-        assert!(changes.inodes.is_empty() && changes.names.is_empty());
+        assert!(changes.latest.is_empty());
 
         changes.record_all(30);
         assert!(changes.inode_changed_since(B, 29) && changes.name_changed_since(B, b"z", 29));
@@ -180,7 +149,7 @@ mod tests {
         for i in 0..=CHANGES_MAX as u64 {
             changes.record_inode(InodeNo(i), i, ReqId(1));
         }
-        assert!(changes.inodes.is_empty());
+        assert!(changes.latest.is_empty());
         assert!(changes.inode_changed_since(InodeNo(1 << 40), CHANGES_MAX as u64 - 1));
     }
 }

@@ -20,7 +20,7 @@
 use crate::util::boottime;
 use common::fs::{InodeNo, ReqId};
 use common::sys::socket::has_writer;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
@@ -35,8 +35,7 @@ pub struct ReadLease {
     pipe: OwnedFd,
     /// The first request that was sent after the lease had arrived.
     first_request: ReqId,
-    missing: HashMap<InodeNo, HashSet<Vec<u8>>>,
-    missing_count: usize,
+    missing: HashSet<(InodeNo, Vec<u8>)>,
 }
 
 impl ReadLease {
@@ -46,8 +45,7 @@ impl ReadLease {
             except,
             pipe,
             first_request: next,
-            missing: HashMap::new(),
-            missing_count: 0,
+            missing: HashSet::new(),
         }
     }
 
@@ -65,14 +63,12 @@ impl ReadLease {
 
     /// Records that `request` has not found `name`.  An earlier request may have seen older state.
     pub fn note_missing(&mut self, request: ReqId, dir: InodeNo, name: &[u8]) {
-        if request >= self.first_request && self.missing_count < MISSING_MAX {
-            let is_new = self.missing.entry(dir).or_default().insert(name.to_vec());
-            self.missing_count += usize::from(is_new);
+        if request >= self.first_request && self.missing.len() < MISSING_MAX {
+            self.missing.insert((dir, name.to_vec()));
         }
     }
 
     pub fn is_missing(&self, dir: InodeNo, name: &[u8]) -> bool {
-        let names = self.missing.get(&dir);
-        names.is_some_and(|names| names.contains(name)) && self.covers(&[dir])
+        self.missing.contains(&(dir, name.to_vec())) && self.covers(&[dir])
     }
 }

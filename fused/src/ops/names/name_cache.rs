@@ -24,34 +24,24 @@ const NAMES_MAX: usize = 65536;
 /// entry is used only to know that a rename replaces nothing.
 #[derive(Default)]
 pub struct NameCache {
-    table: HashMap<InodeNo, HashMap<Vec<u8>, Option<InodeNo>>>,
-    count: usize,
+    table: HashMap<(InodeNo, Vec<u8>), Option<InodeNo>>,
 }
 
 impl NameCache {
     pub fn put(&mut self, parent: InodeNo, name: &[u8], ino: Option<InodeNo>) {
-        if self.count >= NAMES_MAX {
+        if self.table.len() >= NAMES_MAX {
             self.clear();
         }
-        let names = self.table.entry(parent).or_default();
-        if names.insert(name.to_vec(), ino).is_none() {
-            self.count += 1;
-        }
+        self.table.insert((parent, name.to_vec()), ino);
     }
 
     pub fn get(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
-        *self.table.get(&parent)?.get(name)?
+        *self.table.get(&(parent, name.to_vec()))?
     }
 
     /// Removes and returns an entry.  None if the name is not cached.
     pub fn take(&mut self, parent: InodeNo, name: &[u8]) -> Option<Option<InodeNo>> {
-        let names = self.table.get_mut(&parent)?;
-        let ino = names.remove(name)?;
-        self.count -= 1;
-        if names.is_empty() {
-            self.table.remove(&parent);
-        }
-        Some(ino)
+        self.table.remove(&(parent, name.to_vec()))
     }
 
     pub fn clear(&mut self) {
@@ -77,11 +67,12 @@ mod tests {
         assert_eq!(names.take(A, b"free"), None);
         assert_eq!(names.take(B, b"x"), None);
         names.put(A, b"x", Some(A));
-        assert_eq!((names.count, names.take(A, b"x")), (1, Some(Some(A))));
-        assert!(names.count == 0 && names.table.is_empty());
+        assert_eq!(names.table.len(), 1);
+        assert_eq!(names.take(A, b"x"), Some(Some(A)));
+        assert!(names.table.is_empty());
         for i in 0..=NAMES_MAX as u64 {
             names.put(InodeNo(i), b"x", None);
         }
-        assert_eq!((names.count, names.table.len()), (1, 1));
+        assert_eq!(names.table.len(), 1);
     }
 }
