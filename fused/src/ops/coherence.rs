@@ -35,6 +35,7 @@
 //! itself, along with readahead data, and an invalidation drops them at once.
 
 use super::{AsOf, AttrOut, State};
+use crate::state::access::Access;
 use crate::state::attr_readers::ANY_THREAD;
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, TTL};
@@ -71,8 +72,8 @@ impl State {
         let newest = inode.as_mut().is_none_or(|inode| {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
             inode.kernel_cache.lower_min_size(attr.size);
-            if let (Some(old), CacheMode::Kernel) = (inode.replace_access(&attr), self.cache_mode) {
-                inode.kernel_cache.add_old_access(old);
+            if self.cache_mode == CacheMode::Kernel {
+                inode.offer_access(Access::of(&attr));
             }
             inode.record_sent(&attr, index)
         });

@@ -15,6 +15,7 @@
 //! The permission check of open(2), where Linux leaves it out or may have used an old mode.
 
 use common::fs::Attr;
+use serde::{Deserialize, Serialize};
 
 /// The permission bits.
 pub const READ: u32 = 4;
@@ -25,7 +26,7 @@ pub const EXECUTE: u32 = 1;
 pub const FMODE_EXEC: i32 = 0x20;
 
 /// What a permission check uses of the attributes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     pub mode: u32,
     pub uid: u32,

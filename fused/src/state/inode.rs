@@ -23,7 +23,7 @@ use super::invalidate::{Invalidations, NO_NAME};
 use super::kernel_cache::KernelCache;
 use super::pending::Pending;
 use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
-use super::saved::Saved;
+use super::saved::{Fact, Saved};
 use super::ttl::Ttl;
 use common::fs::{
     atime_due, Attr, Fh, InodeNo, ReqId, Time, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
@@ -92,7 +92,7 @@ pub struct Inode<W> {
     /// The data version of the kernel's cached pages.
     pub version: Option<u64>,
     /// The permissions last sent to the kernel, and how long a lease keeps them current.
-    access: Option<Access>,
+    access: Option<(Access, Saved)>,
     pub ttl: Ttl,
     /// The size, owner and group last sent to the kernel.
     pub size: u64,
@@ -169,7 +169,7 @@ impl<W> Inode<W> {
 
     /// Records attributes as of log `index` that are sent to the kernel.  False if they are old.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
-        self.replace_access(attr);
+        self.set_access(Access::of(attr));
         self.update_atime_due(attr);
         (self.size, self.is_size_unknown) = (attr.size, false);
         self.kind = attr.mode & S_IFMT;
@@ -186,11 +186,21 @@ impl<W> Inode<W> {
         newest
     }
 
-    /// Records the permissions in `attr`.  Returns the previous ones if they grant anything else.
-    pub fn replace_access(&mut self, attr: &Attr) -> Option<Access> {
-        let old = self.access.replace(Access::of(attr))?;
-        ((old.mode & 0o777, old.uid, old.gid) != (attr.mode & 0o777, attr.uid, attr.gid))
-            .then_some(old)
+    /// Records permissions that the kernel is sure to adopt.
+    pub fn set_access(&mut self, access: Access) {
+        if self.access.as_ref().is_none_or(|(old, _)| *old != access) {
+            self.access = Some((access, Fact::Access(self.ino, access).save()));
+        }
+    }
+
+    /// Records permissions that Linux may discard, and so keep the previous ones.
+    pub fn offer_access(&mut self, access: Access) {
+        let checked = |it: Access| (it.mode & 0o777, it.uid, it.gid);
+        let old = self.access.as_ref().map(|(old, _)| *old);
+        if let Some(old) = old.filter(|old| checked(*old) != checked(access)) {
+            self.kernel_cache.add_old_access(self.ino, old);
+        }
+        self.set_access(access);
     }
 
     pub fn is_dir(&self) -> bool {
@@ -199,9 +209,8 @@ impl<W> Inode<W> {
 
     /// The mode last sent to the kernel; 0 unless it is a regular file.
     fn file_mode(&self) -> u32 {
-        self.access
-            .filter(|_| self.kind == S_IFREG)
-            .map_or(0, |access| access.mode)
+        let access = self.access.as_ref().filter(|_| self.kind == S_IFREG);
+        access.map_or(0, |(access, _)| access.mode)
     }
 
     /// Attributes that leave the kernel's inode in place, but grant nothing.

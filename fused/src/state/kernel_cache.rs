@@ -33,12 +33,13 @@
 
 use super::access::Access;
 use super::attr_readers::AttrReaders;
+use super::saved::{Fact, Saved};
 use common::fs::{Attr, InodeNo};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 const PAGE: u64 = 4096;
-/// The most entries in `KernelCache::old_access`.
+/// The most exact entries in `KernelCache::old_access`.
 const OLD_ACCESS_MAX: usize = 8;
 /// The time within which the kernel is assumed to have processed the reply to a mutation.
 pub const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -59,7 +60,7 @@ pub struct KernelCache {
     pages_end: u64,
     uncacheable: bool,
     /// Permissions that the kernel may still check against, although they may be revoked.
-    old_access: Vec<Access>,
+    old_access: Vec<(Access, Saved)>,
     /// Incremented by every event that may make a reply in flight stale, or get it discarded.
     generation: u64,
     /// When the last invalidation completed.  None while one is in progress.
@@ -295,16 +296,21 @@ impl KernelCache {
     }
 
     /// Records that the kernel may use `access` until it has certainly accepted newer attributes.
-    pub fn add_old_access(&mut self, access: Access) {
+    pub fn add_old_access(&mut self, ino: InodeNo, mut access: Access) {
         self.uncacheable = true;
         self.generation += 1;
-        if self.old_access.len() < OLD_ACCESS_MAX && !self.old_access.contains(&access) {
-            self.old_access.push(access);
+        if self.old_access.len() >= OLD_ACCESS_MAX {
+            // One entry that allows everything stands for all further ones.
+            (access.mode, access.uid, access.gid) = (0o777, 0, 0);
+        }
+        if !self.old_access().contains(&access) {
+            let saved = Fact::OldAccess(ino, access).save();
+            self.old_access.push((access, saved));
         }
     }
 
-    pub fn old_access(&self) -> &[Access] {
-        &self.old_access
+    pub fn old_access(&self) -> Vec<Access> {
+        self.old_access.iter().map(|(access, _)| *access).collect()
     }
 
     pub fn clear_old_access(&mut self) {

@@ -32,6 +32,7 @@
 //! release, after a downgrade, and it gives up the mount at an unknown variant.  A fact that it can
 //! do without therefore follows `SKIPPED` in its cell.
 
+use super::access::Access;
 use crate::util::lock;
 use common::fs::{Fh, FsError, InodeNo};
 use common::lock::LockRange;
@@ -175,6 +176,10 @@ pub enum Fact<'a> {
     },
     /// `Inode` with its generation.  The previous release cannot run in a cluster that has those.
     Directory(SavedInode, u32),
+    /// The permissions last sent to the kernel.
+    Access(InodeNo, Access),
+    /// Earlier ones, which it may still use (revoked.rs).
+    OldAccess(InodeNo, Access),
 }
 
 /// A fact without effect, because no handle has that number.
@@ -269,6 +274,8 @@ impl Fact<'_> {
     fn encode(&self, buffer: &mut [u8]) -> postcard::Result<usize> {
         let bytes = match self {
             Fact::LookupPin { .. }
+            | Fact::Access(..)
+            | Fact::OldAccess(..)
             | Fact::Appending { .. }
             | Fact::EndOfFile { .. }
             | Fact::Request { .. } => postcard::to_slice(&(SKIPPED, self), buffer),

@@ -142,6 +142,18 @@ def revoked_while_written():
         os.close(fd)
 
 
+def revoked_across_a_restart():
+    """The successor of fused knows which mode the kernel may have kept."""
+    paths = [f"{here}/restart{number}" for number in range(6)]
+    fds = [os.open(path, os.O_WRONLY | os.O_CREAT | os.O_SYNC, 0o644) for path in paths]
+    subprocess.run(dfsctl(node, "restart"), check=True)
+    for path, fd in zip(paths, fds, strict=True):
+        with repeating(partial(os.pwrite, fd, b"x", 0)):
+            os.chmod(path.replace(here, there), 0o600)
+            nobody(partial(fails, errno.EACCES, get, path))
+        os.close(fd)
+
+
 def replaced_during_restarts():
     def replace():
         put(f"{there}/page.new", b"page")
@@ -156,6 +168,7 @@ def replaced_during_restarts():
 
 
 revoked_while_written()
+revoked_across_a_restart()
 replaced_during_restarts()
 revoked_while_cut_off()
 ctl("far", "20", node)

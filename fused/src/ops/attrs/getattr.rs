@@ -55,7 +55,7 @@ impl State {
     /// against nothing but the last reply.
     fn note_access(&mut self, attr: &Attr, is_verified: bool) {
         match self.inodes.kernel_cache(attr.ino).filter(|_| attr.is_dir()) {
-            Some(cache) if !is_verified => cache.add_old_access(Access::of(attr)),
+            Some(cache) if !is_verified => cache.add_old_access(attr.ino, Access::of(attr)),
             Some(cache) if self.cache_mode == CacheMode::Fused => cache.clear_old_access(),
             _ => (),
         }

@@ -54,7 +54,7 @@ impl Ops {
         let mut state = lock(&self.state);
         let is_checked = state.needs_lease && state.quorum;
         let cache = state.inodes.kernel_cache(ino).filter(|_| is_checked);
-        let old = cache.map_or(Vec::new(), |cache| cache.old_access().to_vec());
+        let old = cache.map_or(Vec::new(), |cache| cache.old_access());
         drop(state);
         if !old.is_empty() && self.allows_idmap() {
             caller.cred = self.current_cred(caller.pid);

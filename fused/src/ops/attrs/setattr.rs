@@ -17,7 +17,7 @@
 use crate::ops::errno::errno;
 use crate::ops::request::{attr_of, unexpected_response};
 use crate::ops::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
-use crate::state::access::WRITE;
+use crate::state::access::{Access, WRITE};
 use crate::state::handle::Unapplied;
 use crate::state::CacheMode;
 use crate::util::lock;
@@ -51,7 +51,7 @@ impl State {
     pub(in crate::ops) fn note_setattr(&mut self, attr: &Attr, index: u64) {
         if let Some(inode) = self.inodes.get(attr.ino) {
             inode.version = Some(attr.data_version);
-            inode.replace_access(attr);
+            inode.set_access(Access::of(attr));
         }
         self.inodes.invalidate_checksums(attr.ino, Some(attr.size));
         self.data.note_setattr(index);

@@ -21,6 +21,7 @@
 use crate::ops::errno::errno;
 use crate::ops::request::unexpected_response;
 use crate::ops::{Caller, Completion, DataReply, Ops, Reply, Response, State};
+use crate::state::access::Access;
 use crate::state::attr_readers::ANY_THREAD;
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
@@ -71,12 +72,14 @@ impl State {
 
     /// Updates the caches after this mount has changed an extended attribute at log `index`.
     /// Returns whether that cleared a set-ID bit that the kernel still caches.
-    fn xattr_changed(&mut self, attr: &Attr, index: u64) -> bool {
+    fn xattr_changed(&mut self, attr: &Attr, index: u64, sets_mode: bool) -> bool {
         let stale = self.changes.inode_changed_since(attr.ino, index);
         let suid_cleared = self.inodes.get(attr.ino).is_some_and(|inode| {
             inode.has_xattrs = (!stale && inode.is_newest(index)).then_some(attr.xattrs);
             let suid_cleared = inode.record_unsent(attr, index);
-            inode.replace_access(attr);
+            if sets_mode {
+                inode.set_access(Access::of(attr));
+            }
             suid_cleared
         });
         self.local_inode_change(attr.ino, Some(attr), index);
@@ -225,7 +228,7 @@ impl Ops {
                 Err(e) => return then(ops, Err(errno(e))),
             };
             let mut state = lock(&ops.state);
-            let suid_cleared = state.xattr_changed(&attr, response.index);
+            let suid_cleared = state.xattr_changed(&attr, response.index, sets_mode);
             // Linux learns the new mode from its next GETATTR.  If that had to invalidate the old
             // attributes, Linux would discard the reply and check permissions against the old mode.
             let cache = state.inodes.kernel_cache(ino).filter(|_| sets_mode);

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Rebuilding the state from a predecessor's saved state.  What the kernel has cached is invalidated
-//! when raftd has resumed the connection.
+//! at once if it needs a lease, and again, with the pages, when raftd has resumed the connection.
 
 use crate::ops::Ops;
 use crate::state::handle::Rollback;
@@ -31,6 +31,7 @@ impl Ops {
         state.names.note_takeover();
         let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
         let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
+        let mut permissions = Vec::new();
         inheritance.for_each(|fact| match fact {
             Fact::Init(_) | Fact::Request { .. } => {}
             Fact::Inode(saved) => state.inodes.restore(saved, 0),
@@ -50,6 +51,8 @@ impl Ops {
                 }
                 state.handles.restore(saved);
             }
+            Fact::Access(ino, access) => permissions.push((ino, access, false)),
+            Fact::OldAccess(ino, access) => permissions.push((ino, access, true)),
             Fact::Unreported { fh, error } => unreported.push((fh, error)),
             Fact::Unapplied { ino, fh } => unapplied.push((ino, fh)),
             Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
@@ -58,6 +61,20 @@ impl Ops {
             Fact::Lease { until } => state.locks.restore_lease(until),
             Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
         })?;
+        // The previous release gives TTLs that no lease covers.
+        if kernel_caches && state.needs_lease {
+            self.expire_names(&state);
+            for ino in state.inodes.in_use() {
+                self.invalidations.push_inode(ino, None);
+            }
+        }
+        for (ino, access, is_old) in permissions {
+            match state.inodes.get(ino) {
+                Some(inode) if is_old => inode.kernel_cache.add_old_access(ino, access),
+                Some(inode) if kernel_caches => inode.offer_access(access),
+                _ => (),
+            }
+        }
         // A program's file is locked before its handle is published.
         lockers.retain(|(_, _, fh)| state.handles.get(*fh).is_some());
         state.locks.restore(&lockers, &ranges);
