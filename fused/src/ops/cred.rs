@@ -20,12 +20,17 @@
 //! if that shows every thread.
 
 use super::{Caller, Ops};
+use crate::state::access::{overriding_capabilities, Access};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo, KillPriv};
 use common::sys::groups;
 use common::sys::pending::Processes;
+use nix::fcntl::{openat, OFlag};
+use nix::sys::stat::Mode;
 use std::collections::HashMap;
+use std::fs::File;
+use std::io::{read_to_string, Read};
 use std::time::{Duration, Instant};
 
 /// The IDs of a thread that cannot be examined.  It has no privileges.
@@ -87,6 +92,26 @@ impl Ops {
             return None;
         }
         self.is_in_group(caller, group)
+    }
+
+    /// Whether a capability gives thread `pid` the permission bits `wanted` for `file`.  As in Linux,
+    /// it counts only if the thread's user namespace maps the owner and the group of the file.
+    pub(super) fn is_capable(&self, pid: u32, file: Access, wanted: u32) -> Option<bool> {
+        let read = |name| {
+            let (all, path) = (self.processes.as_ref()?, format!("{pid}/{name}"));
+            let fd = openat(all, path.as_str(), OFlag::O_CLOEXEC, Mode::empty()).ok()?;
+            read_to_string(File::from(fd).take(u64::MAX)).ok()
+        };
+        let maps = |name, id: u32| {
+            let map = read(name)?;
+            let numbers = Vec::from_iter(map.split_whitespace().flat_map(str::parse));
+            let has_id = |&[_, first, count]: &[u32; 3]| id >= first && id - first < count;
+            Some(numbers.as_chunks().0.iter().any(has_id))
+        };
+        let status = read("status")?;
+        let held = status.lines().find_map(|it| it.strip_prefix("CapEff:\t"))?;
+        let held = u64::from_str_radix(held, 16).ok()? & overriding_capabilities(file, wanted);
+        Some(held != 0 && maps("uid_map", file.uid)? && maps("gid_map", file.gid)?)
     }
 
     /// Which set-ID bits and capabilities the caller's change clears from `ino`; none unless

@@ -14,7 +14,7 @@
 
 //! The permission check of open(2), where Linux leaves it out or may have used an old mode.
 
-use common::fs::Attr;
+use common::fs::{Attr, S_IFDIR, S_IFMT};
 use serde::{Deserialize, Serialize};
 
 /// The permission bits.
@@ -47,6 +47,18 @@ pub fn wanted_by(flags: i32) -> u32 {
         libc::O_RDONLY if flags & libc::O_TRUNC == 0 => READ,
         libc::O_WRONLY => WRITE,
         _ => READ | WRITE,
+    }
+}
+
+/// The set of Linux capabilities, any of which grants the permission bits `wanted` for `file`.
+pub fn overriding_capabilities(file: Access, wanted: u32) -> u64 {
+    const DAC_OVERRIDE: u64 = 1 << 1;
+    const DAC_READ_SEARCH: u64 = 1 << 2;
+    match wanted {
+        READ => DAC_OVERRIDE | DAC_READ_SEARCH,
+        EXECUTE if file.mode & S_IFMT == S_IFDIR => DAC_OVERRIDE | DAC_READ_SEARCH,
+        EXECUTE if file.mode & 0o111 == 0 => 0,
+        _ => DAC_OVERRIDE,
     }
 }
 

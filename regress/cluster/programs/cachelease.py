@@ -142,6 +142,26 @@ def revoked_while_written():
         os.close(fd)
 
 
+def capabilities_while_written():
+    """A capability still overrides the new mode, but not from a foreign user namespace."""
+    def succeeds(capability, *command):
+        user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
+        held = [f"--inh-caps={capability}", f"--ambient-caps={capability}"]
+        return subprocess.run([*user, *held, *command], capture_output=True).returncode == 0
+
+    for number, (capability, command, allowed) in enumerate((
+            ("+dac_read_search", ["cat"], True),
+            ("+dac_read_search", ["truncate", "-s1"], False),
+            ("+dac_override", ["truncate", "-s1"], True),
+            ("-all", ["unshare", "-r", "cat"], False))):
+        path = f"{here}/capable{number}"
+        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_SYNC, 0o666)
+        with repeating(partial(os.pwrite, fd, b"x", 0)):
+            os.chmod(f"{there}/capable{number}", 0o600)
+            same(succeeds(capability, *command, path), allowed, capability, command)
+        os.close(fd)
+
+
 def revoked_across_a_restart():
     """The successor of fused knows which mode the kernel may have kept."""
     paths = [f"{here}/restart{number}" for number in range(6)]
@@ -169,6 +189,7 @@ def replaced_during_restarts():
 
 revoked_while_written()
 revoked_across_a_restart()
+capabilities_while_written()
 replaced_during_restarts()
 revoked_while_cut_off()
 ctl("far", "20", node)

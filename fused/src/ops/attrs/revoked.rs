@@ -62,33 +62,27 @@ impl Ops {
         if old.is_empty() || caller.cred.uid == 0 {
             return then(self, Ok(()));
         }
-        self.request(
-            caller.cred,
-            FsOp::GetattrLeased { ino },
-            move |ops, response| {
-                let current = match response.result {
-                    Ok(rep) => Access::of(&attr_of(rep)),
-                    Err(FsError::TimedOut) => return then(ops, Err(Errno::EIO)),
-                    // The request itself meets that error too.
-                    Err(_) => return then(ops, Ok(())),
-                };
-                let name = ACL_ACCESS.to_vec();
-                ops.request(
-                    caller.cred,
-                    FsOp::Getxattr { ino, name },
-                    move |ops, acl| {
-                        // If the groups are unknown, the result of the kernel stands.
-                        let is_member = |group| ops.is_in_group(caller, group).or(Some(true));
-                        let permits = |access| {
-                            is_permitted(access, acl.data, caller.cred.uid, is_member, wanted)
-                        };
-                        match !permits(current) && old.into_iter().any(permits) {
-                            true => then(ops, Err(Errno::EACCES)),
-                            false => then(ops, Ok(())),
-                        }
-                    },
-                );
-            },
-        );
+        let op = FsOp::GetattrLeased { ino };
+        self.request(caller.cred, op, move |ops, response| {
+            let current = match response.result {
+                Ok(rep) => Access::of(&attr_of(rep)),
+                Err(FsError::TimedOut) => return then(ops, Err(Errno::EIO)),
+                // The request itself meets that error too.
+                Err(_) => return then(ops, Ok(())),
+            };
+            let name = ACL_ACCESS.to_vec();
+            let op = FsOp::Getxattr { ino, name };
+            ops.request(caller.cred, op, move |ops, acl| {
+                // If the groups are unknown, the result of the kernel stands.
+                let is_member = |group| ops.is_in_group(caller, group).or(Some(true));
+                let permits =
+                    |access| is_permitted(access, acl.data, caller.cred.uid, is_member, wanted);
+                let is_revoked = !permits(current) && old.into_iter().any(permits);
+                match is_revoked && ops.is_capable(caller.pid, current, wanted) != Some(true) {
+                    true => then(ops, Err(Errno::EACCES)),
+                    false => then(ops, Ok(())),
+                }
+            });
+        });
     }
 }
