@@ -172,7 +172,6 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         .store(minor >= LARGE_READDIR_SINCE, Ordering::Relaxed);
     if cache_mode == CacheMode::Fused {
         MUST_LINGER.store(true, Ordering::Relaxed);
-        serial::enable();
     }
     let v2 = InitFlags::FUSE_HANDLE_KILLPRIV_V2;
     let killpriv_v2 = config.add_capabilities(v2).is_ok();

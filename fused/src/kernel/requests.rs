@@ -90,12 +90,8 @@ impl Filesystem for Device {
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let reply = attr_reply(Class::Getattr, reply);
         let reply = self.ops.interruptible(call(req), reply);
-        self.ops.getattr(
-            self.caller(req),
-            (inode(ino), fh.is_some()),
-            is_resent(req),
-            reply,
-        );
+        let (caller, file) = (self.caller(req), (inode(ino), fh.is_some()));
+        self.ops.getattr(caller, file, is_resent(req), reply);
     }
 
     fn statx(

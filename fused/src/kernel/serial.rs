@@ -22,11 +22,10 @@ use super::relay;
 use crate::state::latency;
 use crate::util::lock;
 use common::histogram::RequestClass;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Mutex;
 use std::time::Instant;
 
-static ENABLED: AtomicBool = AtomicBool::new(false);
 /// Held while a reply is written.  True after `close`.
 static CLOSED: Mutex<bool> = Mutex::new(false);
 
@@ -46,11 +45,6 @@ pub fn unanswered() -> (usize, usize) {
         LOCK_REQUESTS.load(Ordering::SeqCst),
         OTHER_REQUESTS.load(Ordering::SeqCst),
     )
-}
-
-/// Serializes all later replies.  Call it before the first request.
-pub fn enable() {
-    ENABLED.store(true, Ordering::Relaxed);
 }
 
 /// Waits for the reply in progress and discards later ones, whose requests the kernel will fail.
@@ -88,7 +82,7 @@ impl<R> Serial<R> {
         };
         // Count it first: the caller may ask for the metrics as soon as it has the reply.
         latency::record(self.class, self.began.elapsed());
-        if !ENABLED.load(Ordering::Relaxed) {
+        if !relay::is_running() {
             return write(reply);
         }
         let closed = lock(&CLOSED);

@@ -126,10 +126,10 @@ pub struct Inode<W> {
     active: Option<Box<Active<W>>>,
 }
 
-impl<W> Default for Inode<W> {
-    fn default() -> Self {
-        Inode {
-            ino: InodeNo::ROOT,
+impl<W> Inode<W> {
+    fn new(ino: InodeNo) -> Box<Self> {
+        Box::new(Inode {
+            ino,
             saved: Saved::default(),
             retries: None,
             nlookup: 0,
@@ -155,15 +155,6 @@ impl<W> Default for Inode<W> {
             attr_valid: false,
             has_vnode: false,
             active: None,
-        }
-    }
-}
-
-impl<W> Inode<W> {
-    fn new(ino: InodeNo) -> Box<Self> {
-        Box::new(Inode {
-            ino,
-            ..Inode::default()
         })
     }
 
@@ -365,10 +356,6 @@ impl<W> Inode<W> {
     pub fn active(&mut self) -> &mut Active<W> {
         self.active.get_or_insert_default()
     }
-
-    pub fn if_active(&mut self) -> Option<&mut Active<W>> {
-        self.active.as_deref_mut()
-    }
 }
 
 pub struct Inodes<W> {
@@ -395,10 +382,8 @@ impl<W> Default for Inodes<W> {
 
 impl<W> Inodes<W> {
     pub fn new(backing_max: usize) -> Self {
-        let root = Box::new(Inode {
-            nlookup: 1,
-            ..Inode::default()
-        });
+        let mut root = Inode::new(InodeNo::ROOT);
+        root.nlookup = 1;
         Inodes {
             table: BTreeMap::from([(InodeNo::ROOT, root)]),
             prune_cursor: InodeNo::ROOT,
@@ -420,7 +405,7 @@ impl<W> Inodes<W> {
     }
 
     pub fn if_active(&mut self, ino: InodeNo) -> Option<&mut Active<W>> {
-        self.table.get_mut(&ino)?.if_active()
+        self.table.get_mut(&ino)?.active.as_deref_mut()
     }
 
     pub fn activate(&mut self, ino: InodeNo) -> &mut Active<W> {
@@ -778,7 +763,7 @@ mod tests {
     #[test]
     fn a_read_is_reported_once() {
         let time = |sec| Time { sec, nsec: 0 };
-        let mut inode: Inode<()> = Inode::default();
+        let mut inode = Inode::<()>::new(InodeNo::ROOT);
         let mut attr = Attr {
             ctime: time(5),
             ..Attr::default()
@@ -824,7 +809,7 @@ mod tests {
 
     #[test]
     fn older_attrs_are_detected() {
-        let mut inode: Inode<()> = Inode::default();
+        let mut inode = Inode::<()>::new(InodeNo::ROOT);
         let mut attr = Attr {
             mode: 0o104755,
             ..Attr::default()

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The bookkeeping of a mount.  Nothing here talks to the kernel or to raftd; the only I/O is on
-//! backing files, the socket to the lookup process and the read lease's pipe.
+//! backing files and the read lease's pipe.
 
 pub mod access;
 pub mod attr_readers;

@@ -100,15 +100,11 @@ impl Ops {
         if lock(&self.state).kernel_uid(ino) != Some(caller.cred.uid) {
             detect_touch(&mut set);
         }
-        self.check_groups(
-            caller,
-            ino,
-            set.clone(),
-            move |ops, checked| match checked {
-                Ok(caller) => ops.setattr_as(caller, ino, fh, set, reply),
-                Err(e) => reply(Err(e)),
-            },
-        );
+        let wanted = set.clone();
+        self.check_groups(caller, ino, wanted, move |ops, checked| match checked {
+            Ok(caller) => ops.setattr_as(caller, ino, fh, set, reply),
+            Err(e) => reply(Err(e)),
+        });
     }
 
     /// Continues `setattr`.  On Linux, only ftruncate(2) comes with a handle.
@@ -247,15 +243,12 @@ impl Ops {
         if lock(&self.state).take_atime_due(&self.mount, ino) {
             self.send_oneway(FsOp::Accessed { ino });
         }
-        self.request(
-            cred,
-            FsOp::Readlink { ino },
-            move |_, response| match response.result {
-                Ok(FsRep::Target(target)) => reply(Ok(&target)),
-                Ok(_) => unexpected_response(),
-                Err(e) => reply(Err(errno(e))),
-            },
-        );
+        let op = FsOp::Readlink { ino };
+        self.request(cred, op, move |_, response| match response.result {
+            Ok(FsRep::Target(target)) => reply(Ok(&target)),
+            Ok(_) => unexpected_response(),
+            Err(e) => reply(Err(errno(e))),
+        });
     }
 
     /// Handles STATFS.  If raftd fails or is slow, replies with its last result.

@@ -121,13 +121,9 @@ impl Ops {
             };
             self.drop_cached_inode(&mut state, ino, Some(from));
         }
-        let deferred = state
-            .data
-            .stale_page_waiters
-            .remove(&ino)
-            .unwrap_or_default();
+        let deferred = state.data.stale_page_waiters.remove(&ino);
         drop(state);
-        self.resume_replies(deferred);
+        self.resume_replies(deferred.unwrap_or_default());
     }
 
     /// Calls `then` once all invalidations of `ino`, even a postponed one, have reached the kernel.
@@ -141,12 +137,8 @@ impl Ops {
             Ok(()) => ops.after_inode_notified(ino, ticket, then),
             Err(e) => then(ops, Err(e)),
         });
-        state
-            .data
-            .stale_page_waiters
-            .entry(ino)
-            .or_default()
-            .push(id);
+        let waiters = state.data.stale_page_waiters.entry(ino);
+        waiters.or_default().push(id);
     }
 
     /// Calls `then` once the kernel has dropped all inodes, pages and names that are stale now.

@@ -41,10 +41,8 @@ impl Ops {
         let mut is_open = [0];
         while receive(&lookups, &mut is_open) {
             let mut state = lock(&self.state);
-            state
-                .names
-                .open_parents
-                .opened(is_open == [1], Instant::now());
+            let parents = &mut state.names.open_parents;
+            parents.opened(is_open == [1], Instant::now());
             self.advance_parents(state);
         }
         // A successor takes over, with a new lookup process.

@@ -61,10 +61,8 @@ impl Ops {
                 Ok(rep) => attr_of(rep),
                 Err(FsError::NotFound) => return ops.send_create_file(create),
                 Err(e) => {
-                    return (create.then)(
-                        ops,
-                        ops.or_retry(create.caller.pid, Err(e), Errno::ENOENT),
-                    );
+                    let failed = ops.or_retry(create.caller.pid, Err(e), Errno::ENOENT);
+                    return (create.then)(ops, failed);
                 }
             };
             // The reply to CREATE can only be a regular file.
@@ -119,13 +117,8 @@ impl Ops {
                 true => (group == caller.cred.gid).then_some(true),
                 false => ops.is_in_group(caller, group),
             };
-            match is_permitted(
-                Access::of(&attr),
-                response.data,
-                caller.cred.uid,
-                is_member,
-                wanted,
-            ) {
+            let (access, uid) = (Access::of(&attr), caller.cred.uid);
+            match is_permitted(access, response.data, uid, is_member, wanted) {
                 true if wanted & WRITE != 0 => ops.check_not_running(create, ino),
                 true => ops.truncate_existing(create, ino),
                 false => ops.fail_existing(create, ino, FsError::NoPermission),

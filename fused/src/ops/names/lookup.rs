@@ -218,8 +218,7 @@ impl Ops {
         let tree = &mut state.names.open_parents.tree;
         tree.note_forget(ino, pid, nlookup, known);
         if !known {
-            is_pinned |=
-                state.cache_mode == CacheMode::Kernel && state.names.lookup_pins.remove(ino);
+            is_pinned |= state.cache_mode == CacheMode::Kernel && state.names.unpin(ino);
             state.names.dentries.note_forget(ino);
             state.names.dir_streams.note_forget(ino);
         }

@@ -18,13 +18,13 @@
 //! pin.  Linux caches names, so there the removal takes it.  No request marks the end of a call, so
 //! a pin ages in sweeps, from the last request for its inode, and not while the call may be waiting.
 
+use super::Names;
 use crate::ops::{Locked, Ops, State};
 use crate::state::saved::{Fact, Saved};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::InodeNo;
 use common::msg::FsOp;
-use std::collections::BTreeMap;
 
 /// A pin lasts for this many sweeps.  The space of a removed file is free only after that.
 const AGE_MAX: u32 = 10;
@@ -32,7 +32,7 @@ const AGE_MAX: u32 = 10;
 const CACHED_AGE_MAX: u32 = 100;
 const CACHED_MAX: usize = 8192;
 
-struct Pin {
+pub struct Pin {
     age: u32,
     /// The number of requests to raftd that it must outlast.
     requests: u32,
@@ -48,21 +48,18 @@ pub enum Use {
     Unused,
 }
 
-#[derive(Default)]
-pub struct LookupPins(BTreeMap<InodeNo, Pin>);
-
-impl LookupPins {
-    pub fn count(&self) -> usize {
-        self.0.len()
+impl Names {
+    pub fn pin_count(&self) -> usize {
+        self.pins.len()
     }
 
-    pub fn inodes(&self) -> impl Iterator<Item = InodeNo> + '_ {
-        self.0.keys().copied()
+    pub fn pinned(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        self.pins.keys().copied()
     }
 
     /// Takes over a pin.  False if the inode has one already, so that the new one must be released.
-    pub fn insert(&mut self, ino: InodeNo) -> bool {
-        if self.renew(ino) {
+    pub(super) fn pin(&mut self, ino: InodeNo) -> bool {
+        if self.renew_pin(ino) {
             return false;
         }
         let pin = Pin {
@@ -70,36 +67,39 @@ impl LookupPins {
             requests: 0,
             _saved: Fact::LookupPin { ino }.save(),
         };
-        self.0.insert(ino, pin);
+        self.pins.insert(ino, pin);
         true
     }
 
     /// Returns whether `ino` is pinned.
-    pub fn renew(&mut self, ino: InodeNo) -> bool {
-        self.0.get_mut(&ino).map(|pin| pin.age = 0).is_some()
+    pub(super) fn renew_pin(&mut self, ino: InodeNo) -> bool {
+        self.pins.get_mut(&ino).map(|pin| pin.age = 0).is_some()
     }
 
-    /// Keeps the pin of `ino` until `end_request`.  False if there is none.
-    pub fn begin_request(&mut self, ino: InodeNo) -> bool {
-        self.0.get_mut(&ino).map(|pin| pin.requests += 1).is_some()
+    /// Keeps the pin of `ino` until `end_pinned_request`.  False if there is none.
+    pub fn begin_pinned_request(&mut self, ino: InodeNo) -> bool {
+        self.pins
+            .get_mut(&ino)
+            .map(|pin| pin.requests += 1)
+            .is_some()
     }
 
-    pub fn end_request(&mut self, ino: InodeNo) {
-        if let Some(pin) = self.0.get_mut(&ino) {
+    pub fn end_pinned_request(&mut self, ino: InodeNo) {
+        if let Some(pin) = self.pins.get_mut(&ino) {
             (pin.age, pin.requests) = (0, pin.requests.saturating_sub(1));
         }
     }
 
     /// Returns whether a pin has ended, and must be released.
-    pub fn remove(&mut self, ino: InodeNo) -> bool {
-        let is_idle = self.0.get(&ino).is_some_and(|pin| pin.requests == 0);
-        is_idle && self.0.remove(&ino).is_some()
+    pub(super) fn unpin(&mut self, ino: InodeNo) -> bool {
+        let is_idle = self.pins.get(&ino).is_some_and(|pin| pin.requests == 0);
+        is_idle && self.pins.remove(&ino).is_some()
     }
 
     /// Ages the pins.  Returns those that have ended, and must be released.
-    pub fn sweep(&mut self, mut use_of: impl FnMut(InodeNo) -> Use) -> Vec<InodeNo> {
-        let (mut ended, has_room) = (Vec::new(), self.0.len() <= CACHED_MAX);
-        self.0.retain(|ino, pin| {
+    pub(super) fn sweep_pins(&mut self, mut use_of: impl FnMut(InodeNo) -> Use) -> Vec<InodeNo> {
+        let (mut ended, has_room) = (Vec::new(), self.pins.len() <= CACHED_MAX);
+        self.pins.retain(|ino, pin| {
             let used = use_of(*ino);
             pin.age = match used == Use::Awaited || pin.requests > 0 {
                 true => 0,
@@ -124,16 +124,14 @@ impl State {
 
     /// Returns the pins that have ended.  With `may_cache`, those of cached names last longer.
     pub(in crate::ops) fn sweep_lookup_pins(&mut self, may_cache: bool) -> Vec<InodeNo> {
-        self.names
-            .lookup_pins
-            .sweep(|ino| match self.inodes.get(ino) {
-                _ if self.takeover.is_outage() => Use::Awaited,
-                Some(inode) if inode.has_pending() => Use::Awaited,
-                Some(inode) if may_cache && inode.cached_attr().is_some_and(|a| a.nlink > 0) => {
-                    Use::Cached
-                }
-                _ => Use::Unused,
-            })
+        self.names.sweep_pins(|ino| match self.inodes.get(ino) {
+            _ if self.takeover.is_outage() => Use::Awaited,
+            Some(inode) if inode.has_pending() => Use::Awaited,
+            Some(inode) if may_cache && inode.cached_attr().is_some_and(|a| a.nlink > 0) => {
+                Use::Cached
+            }
+            _ => Use::Unused,
+        })
     }
 }
 
@@ -155,7 +153,7 @@ impl Ops {
     /// Takes over a pin from raftd, or releases it if the inode has one already.
     pub(super) fn keep_pin(&self, mut state: Locked, ino: InodeNo) {
         self.wake_sweeper(&state);
-        if !state.names.lookup_pins.insert(ino) {
+        if !state.names.pin(ino) {
             drop(state);
             self.send_oneway(FsOp::Release { ino });
         }
@@ -168,15 +166,16 @@ mod tests {
 
     #[test]
     fn a_pin_does_not_age_while_a_call_waits() {
-        let (mut pins, ino) = (LookupPins::default(), InodeNo(2));
-        let lasts = |pins: &mut LookupPins, used| (0..1000).find(|_| pins.sweep(|_| used) == [ino]);
-        assert!(pins.insert(ino) && !pins.insert(ino));
+        let (mut pins, ino) = (Names::default(), InodeNo(2));
+        let lasts =
+            |pins: &mut LookupPins, used| (0..1000).find(|_| pins.sweep_pins(|_| used) == [ino]);
+        assert!(pins.pin(ino) && !pins.pin(ino));
         assert_eq!(lasts(&mut pins, Use::Awaited), None);
-        assert!(pins.begin_request(ino) && !pins.remove(ino));
+        assert!(pins.begin_pinned_request(ino) && !pins.unpin(ino));
         assert_eq!(lasts(&mut pins, Use::Unused), None);
-        pins.end_request(ino);
+        pins.end_pinned_request(ino);
         assert_eq!(lasts(&mut pins, Use::Unused), Some(AGE_MAX));
-        assert!(pins.insert(ino));
+        assert!(pins.pin(ino));
         assert_eq!(lasts(&mut pins, Use::Cached), Some(CACHED_AGE_MAX));
     }
 }

@@ -44,7 +44,7 @@ mod walks;
 use self::dentry_table::{Dentries, Name};
 use self::dir_streams::DirStreams;
 pub use self::lookup::{is_dot, EntryOut};
-use self::lookup_pins::LookupPins;
+use self::lookup_pins::Pin;
 use self::lookup_process::LookupProcess;
 use self::name_cache::NameCache;
 pub use self::open_parents::Getattr;
@@ -54,6 +54,7 @@ use self::walks::Walks;
 use super::Dentry;
 use crate::state::saved::Fact;
 use common::fs::InodeNo;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::time::Instant;
 
@@ -64,7 +65,7 @@ pub(super) struct Names {
     lookup_process: LookupProcess,
     name_cache: NameCache,
     open_parents: OpenParents,
-    lookup_pins: LookupPins,
+    pins: BTreeMap<InodeNo, Pin>,
     walks: Walks,
 }
 
@@ -132,7 +133,7 @@ impl Names {
                 known,
                 new,
             } => self.open_parents.tree.restore(ino, parent, known, !new),
-            Fact::LookupPin { ino } => drop(self.lookup_pins.insert(ino)),
+            Fact::LookupPin { ino } => drop(self.pin(ino)),
             _ => (),
         }
     }
@@ -142,22 +143,5 @@ impl Names {
         if let Some(fh) = self.dir_streams.opened_by(opener) {
             self.dir_streams.close(ino, fh);
         }
-    }
-
-    pub fn pinned(&self) -> impl Iterator<Item = InodeNo> + '_ {
-        self.lookup_pins.inodes()
-    }
-
-    pub fn pin_count(&self) -> usize {
-        self.lookup_pins.count()
-    }
-
-    /// Keeps the pin that a lookup has taken until `end_pinned_request`.  False if there is none.
-    pub fn begin_pinned_request(&mut self, ino: InodeNo) -> bool {
-        self.lookup_pins.begin_request(ino)
-    }
-
-    pub fn end_pinned_request(&mut self, ino: InodeNo) {
-        self.lookup_pins.end_request(ino);
     }
 }

@@ -102,16 +102,9 @@ impl Ops {
                 let at_cached_end = entries.is_empty() && state.kernel_caches_listing(ino);
                 let partial_end = at_cached_end && !state.names.dir_streams.may_cache(ino, last);
                 drop(state);
-                let entries = ops.dirents_out(
-                    ino,
-                    entries,
-                    size as usize,
-                    plus,
-                    AsOf {
-                        index: response.index,
-                        cache: response.cache,
-                    },
-                );
+                let (index, cache) = (response.index, response.cache);
+                let as_of = AsOf { index, cache };
+                let entries = ops.dirents_out(ino, entries, size as usize, plus, as_of);
                 reply(Ok(ReaddirOut {
                     entries,
                     partial_end,

@@ -69,7 +69,7 @@ impl Ops {
         let attr = state.cached_name(at)?;
         let lease = state.read_lease.as_ref();
         let is_leased = lease.is_some_and(|lease| lease.covers(&[at.parent, attr.ino]));
-        if !(is_leased || self.mount.dirty) || !state.names.lookup_pins.renew(attr.ino) {
+        if !(is_leased || self.mount.dirty) || !state.names.renew_pin(attr.ino) {
             return None;
         }
         if is_leased {
@@ -147,7 +147,7 @@ impl Ops {
                 (state.names.open_parents.tree).note_arrival(ino, pid, Instant::now());
             }
         }
-        let unpinned = last.filter(|ino| state.names.lookup_pins.remove(*ino));
+        let unpinned = last.filter(|ino| state.names.unpin(*ino));
         drop(state);
         if let Some(ino) = unpinned {
             self.send_oneway(FsOp::Release { ino });

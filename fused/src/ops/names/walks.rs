@@ -91,35 +91,24 @@ impl Walks {
 impl State {
     /// Records that thread `pid` has waited for raftd since `began`.
     pub(in crate::ops) fn note_walk_wait(&mut self, pid: u32, began: Instant) {
-        if let Some(walk) = self
-            .names
-            .walks
-            .get(pid)
-            .filter(|walk| walk.is_unverified(began))
-        {
+        let walk = self.names.walks.get(pid);
+        if let Some(walk) = walk.filter(|walk| walk.is_unverified(began)) {
             walk.unverified_until = walk.unverified_until.map(|until| until + began.elapsed());
         }
     }
 
     /// The error of the LOOKUP of `ino` that thread `pid` has just had, for its GETATTR.
     pub(in crate::ops) fn take_lookup_error(&mut self, pid: u32, ino: InodeNo) -> Option<Errno> {
-        let walk = self
-            .names
-            .walks
-            .get(pid)
-            .filter(|walk| walk.error.is_some())?;
-        (walk.found == Some(ino) && walk.is_unverified(Instant::now()))
-            .then(|| std::mem::take(walk).error)?
+        let walk = self.names.walks.get(pid)?;
+        let has_failed = walk.error.is_some() && walk.found == Some(ino);
+        (has_failed && walk.is_unverified(Instant::now())).then(|| std::mem::take(walk).error)?
     }
 
     /// Whether the last LOOKUP of thread `pid` may have found `ino`.
     pub(in crate::ops) fn may_have_found(&mut self, pid: u32, ino: InodeNo) -> bool {
         match self.names.walks.get(pid) {
             Some(walk) => walk.found == Some(ino) || pid == 0,
-            None => self
-                .inodes
-                .get(ino)
-                .is_some_and(|inode| inode.is_inherited()),
+            None => self.inodes.get(ino).is_some_and(|it| it.is_inherited()),
         }
     }
 }

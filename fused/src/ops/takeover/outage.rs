@@ -134,13 +134,8 @@ impl Ops {
             let Some(request) = self.control.ledger().cancel(id) else {
                 continue;
             };
-            self.on_response(
-                id,
-                AsOf::default(),
-                Err(FsError::Io),
-                Vec::new(),
-                (None, &[]),
-            );
+            let (as_of, failed) = (AsOf::default(), Err(FsError::Io));
+            self.on_response(id, as_of, failed, Vec::new(), (None, &[]));
             // The previous raftd may have granted it.
             if let (FsOp::Lock { ino, owner, .. }, Some(_)) = (request.op, request.sent) {
                 self.on_late_lock(ino, owner);
