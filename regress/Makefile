@@ -69,6 +69,7 @@ thorough: setup
 	OPS=3000 sh cluster/storms.sh
 	ROUNDS=300 sh cluster/seen.sh
 	RTT=20 URING=yes setpriv --bounding-set -sys_ptrace sh cluster/paths.sh
+	DELAYS="0 20" URING=yes setpriv --bounding-set -sys_ptrace sh cluster/conform.sh
 	FILES=300000 sh cluster/away.sh
 	ROUNDS=50 SEED=$$(date +%s) sh cluster/joinkills.sh
 	ROUNDS=50 SEED=$$(date +%s) sh cluster/majority.sh

@@ -16,12 +16,16 @@
 # conform.sh [option ...]: runs regress/conform on three nodes, once for each round-trip time
 # in DELAYS.  Without delay, busy followers get read leases.  With 30 ms they get none, and
 # races are frequent.  The options go to the program; without any, a short selection runs.
-# On OpenBSD this needs neither python3 nor perl.
+# On OpenBSD this needs neither python3 nor perl.  URING=yes calls through io_uring.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 [ -x "$BIN/conform" ] || fail "$BIN/conform: not built"
+[ "${URING-}" != yes ] || [ "$(uname -s)" = Linux ] || skip "io_uring needs Linux"
 cluster_up 3 -l -o "grpid yes"
+[ "${URING-}" != yes ] ||
+    cc -Wall -Wextra -shared -fPIC -pthread -o "$CLUSTER/uring.so" "$TOP/regress/cluster/uring.c" ||
+    fail "uring.c: cannot be compiled"
 
 relay=
 stop_relay() {
@@ -56,8 +60,24 @@ set_delay() {
 }
 
 conform() {
-	"$BIN/conform" -g -t $((2 * LIMIT)) -e "sh '$TOP/regress/cluster/conform.hook'" "$@" \
+	set -- "$BIN/conform" -g -t $((2 * LIMIT)) -e "sh '$TOP/regress/cluster/conform.hook'" "$@" \
 	    "$(mnt 1)" "$(mnt 2)" "$(mnt 3)"
+	[ "${URING-}" != yes ] ||
+	    set -- env LD_PRELOAD="$CLUSTER/uring.so" URING_COUNTS="$CLUSTER/uring.counts" "$@"
+	"$@"
+}
+
+# check_uring OPTION_COUNT: every kind of request has succeeded in a ring.  Options may select
+# checks that need only some kinds.
+check_uring() {
+	awk -v options="$1" '{ count[$1] += $2 } END {
+		for (kind in count) {
+			print "io_uring:", kind, count[kind]
+			if (!count[kind] && !options)
+				unused = 1
+		}
+		exit unused || !count["OPENAT"]
+	}' "$CLUSTER/uring.counts"
 }
 
 # Rare readers mostly wait.  Busy ones run singly, or each would revoke the others' leases.
@@ -86,3 +106,4 @@ for delay in $(echo "${DELAYS:-0 30}" | tr ' ' '\n' | sort -n); do
 	fi || failed="$failed $delay"
 done
 [ -z "$failed" ] || fail "with round-trip times of$failed ms"
+[ "${URING-}" != yes ] || check_uring $# || fail "calls have bypassed io_uring"
