@@ -19,7 +19,7 @@
 use crate::client::{fails, Client};
 use crate::grants::LONG_TTL;
 use crate::raftd::Mode;
-use crate::{forbid_spawn, on_linux, on_openbsd, scenarios, wait_until};
+use crate::{forbid_spawn, mount, on_linux, on_openbsd, scenarios, wait_until, Options};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::thread;
@@ -57,6 +57,28 @@ fn nothing_is_cached_without_a_grant(c: &impl Client) {
 
 fn nothing_is_cached_after_a_grant_ends(c: &impl Client) {
     check_changes_are_seen(c, Duration::from_millis(150));
+}
+
+/// The mock's long TTLs stand for those of the previous release.
+#[test]
+fn inherited_ttls_end_before_raftd_resumes() {
+    let Some(mut m) = mount(Options {
+        is_supervised: true,
+        ..Options::default()
+    }) else {
+        return;
+    };
+    m.raftd.create_quietly("f", b"");
+    m.stat("f").unwrap();
+    m.raftd.withhold_resumed();
+    if !m.take_over() {
+        return println!("SKIPPED: needs Linux 6.9");
+    }
+    m.raftd.await_invalidations();
+    let asked = || ["getattr", "lookup"].map(|op| m.raftd.asked(op));
+    let [getattrs, lookups] = asked();
+    m.stat("f").unwrap();
+    assert!(asked()[0] > getattrs && asked()[1] > lookups);
 }
 
 /// A path can begin in any directory, and OpenBSD checks the search permission by GETATTR.

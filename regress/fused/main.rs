@@ -92,6 +92,7 @@ pub struct Mount {
     pub raftd: Arc<MockRaftd>,
     fused: Fused,
     point: PathBuf,
+    session: Option<Supervised>,
 }
 
 /// A mount on the simulated OpenBSD kernel.
@@ -100,9 +101,11 @@ pub struct OpenBsd {
     simulated: Simulated,
     /// The lookup process's end of its socket to fused.
     lookups: UnixStream,
-    /// The device, saved state and options for a successor, if `Options::is_supervised`.
-    session: Option<(OwnedFd, OwnedFd, Options)>,
+    session: Option<Supervised>,
 }
+
+/// The device, saved state and options for a successor, if `Options::is_supervised`.
+type Supervised = (OwnedFd, OwnedFd, Options);
 
 /// A running fused, for which the test acts as the parent.
 pub struct Fused {
@@ -186,11 +189,13 @@ pub fn mount(options: Options) -> Option<Mount> {
         IO_MAX as u32,
     )
     .unwrap();
-    let (fused, raftd) = Fused::start(dir, device, None, Session::None, options);
+    let session = supervise(&dir, &device, options);
+    let (fused, raftd) = Fused::start(dir, device, None, Session::first(&session), options);
     let mut mount = Mount {
         raftd,
         fused,
         point,
+        session,
     };
     mount.fused.wait_ready();
     mount.raftd.wait_resumed();
@@ -217,13 +222,8 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
     let (device, theirs) = Device::new();
     let init = device.init();
     let (dir, (paths, lookups)) = (directory(), socketpair().unwrap());
-    let session = options.is_supervised.then(|| {
-        let saved_state = common::sys::shared::create(&dir.join("saved_state")).unwrap();
-        (theirs.try_clone().unwrap(), saved_state, options)
-    });
-    let first = (session.as_ref()).map_or(Session::None, |(_, saved_state, _)| {
-        Session::First(saved_state)
-    });
+    let session = supervise(&dir, &theirs, options);
+    let first = Session::first(&session);
     let (mut fused, raftd) = Fused::start(dir, theirs, Some(lookups), first, options);
     fused.wait_ready();
     Device::check_init(init);
@@ -242,6 +242,22 @@ enum Session<'a> {
     None,
     First(&'a OwnedFd),
     Successor(&'a OwnedFd, Arc<MockRaftd>),
+}
+
+impl Session<'_> {
+    fn first(supervised: &Option<Supervised>) -> Session<'_> {
+        match supervised {
+            Some((_, saved_state, _)) => Session::First(saved_state),
+            None => Session::None,
+        }
+    }
+}
+
+fn supervise(dir: &Path, device: &OwnedFd, options: Options) -> Option<Supervised> {
+    options.is_supervised.then(|| {
+        let saved_state = common::sys::shared::create(&dir.join("saved_state")).unwrap();
+        (device.try_clone().unwrap(), saved_state, options)
+    })
 }
 
 impl Fused {
@@ -370,6 +386,19 @@ impl Mount {
         self.fused.kill();
     }
 
+    /// Kills fused and starts a successor.  False if the kernel is too old for that.
+    fn take_over(&mut self) -> bool {
+        self.kill();
+        let (device, saved_state, options) = self.session.take().unwrap();
+        let session = Session::Successor(&saved_state, self.raftd.clone());
+        let dir = std::mem::take(&mut self.fused.dir);
+        self.fused = Fused::start(dir, device, None, session, options).0;
+        let ready = self.fused.parent.as_mut().unwrap().recv_blocking();
+        let is_ready = matches!(ready, Ok(Some(_)));
+        assert!(is_ready || self.fused.log().contains("cannot resend requests"));
+        is_ready
+    }
+
     pub fn close_parent(&mut self) {
         self.fused.parent = None;
     }
@@ -388,6 +417,7 @@ impl Drop for Mount {
         // Like dfsd: kill fused first, then unmount.
         let _ = self.fused.child.kill();
         let _ = self.fused.child.wait();
+        self.session = None;
         let _ = self.unmount();
     }
 }

@@ -96,6 +96,7 @@ struct State {
     orphan: Option<InodeNo>,
     invalidated: u64,
     is_resumed: bool,
+    withholds_resumed: bool,
     /// The credentials and operation of the last SETATTR or WRITE.
     last_change: Option<(Cred, FsOp)>,
     mode: Mode,
@@ -215,6 +216,7 @@ impl MockRaftd {
             orphan: None,
             invalidated: 0,
             is_resumed: false,
+            withholds_resumed: false,
             last_change: None,
             mode: Mode::Apply,
             held: Vec::new(),
@@ -304,6 +306,7 @@ impl MockRaftd {
                         }
                     }
                 }
+                FusedToRaftd::Resume if self.state().withholds_resumed => (),
                 FusedToRaftd::Resume => self.send(&RaftdToFused::Resumed { index: 0 }, None, &[]),
                 FusedToRaftd::Retried => self.state().is_resumed = true,
                 // A successor repeats what it has queued before its first connection.
@@ -546,6 +549,10 @@ impl MockRaftd {
             assert!(!left.is_zero(), "{what}: not within 20 s");
             state = self.changed.wait_timeout(state, left).unwrap().0;
         }
+    }
+
+    pub fn withhold_resumed(&self) {
+        self.state().withholds_resumed = true;
     }
 
     pub fn wait_resumed(&self) {
