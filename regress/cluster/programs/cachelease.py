@@ -147,7 +147,7 @@ def capabilities_while_written():
     def succeeds(capability, *command):
         user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
         held = [f"--inh-caps={capability}", f"--ambient-caps={capability}"]
-        return subprocess.run([*user, *held, *command], capture_output=True).returncode == 0
+        return subprocess.call([*user, *held, *command], stdout=subprocess.DEVNULL) == 0
 
     for number, (capability, command, allowed) in enumerate((
             ("+dac_read_search", ["cat"], True),

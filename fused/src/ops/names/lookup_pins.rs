@@ -167,8 +167,7 @@ mod tests {
     #[test]
     fn a_pin_does_not_age_while_a_call_waits() {
         let (mut pins, ino) = (Names::default(), InodeNo(2));
-        let lasts =
-            |pins: &mut LookupPins, used| (0..1000).find(|_| pins.sweep_pins(|_| used) == [ino]);
+        let lasts = |pins: &mut Names, used| (0..1000).find(|_| pins.sweep_pins(|_| used) == [ino]);
         assert!(pins.pin(ino) && !pins.pin(ino));
         assert_eq!(lasts(&mut pins, Use::Awaited), None);
         assert!(pins.begin_pinned_request(ino) && !pins.unpin(ino));
