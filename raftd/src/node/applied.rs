@@ -50,6 +50,7 @@ pub(super) fn apply_callback(
         for change in &entry.changes {
             match change {
                 Change::SessionEvicted { session } => liveness.session_evicted(*session),
+                Change::Delegated(_) => leases.exclude_delegated(),
                 Change::DelegationEnded(session) => liveness.delegation_released(*session),
                 Change::StoreRetired { node, store } => retire_store(peers, *node, *store),
                 Change::Member { node, member } => record_member(peers, *node, member),

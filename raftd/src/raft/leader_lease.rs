@@ -18,11 +18,12 @@
 //! no other leader can be elected until LEASE after the send time of the latest request that a
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
-use super::cache_lease::{GrantedCacheLeases, HeldCacheLease};
+use super::cache_lease::{delegated_to_others, GrantedCacheLeases, HeldCacheLease};
 use super::config::{Raft, LEASE};
 use super::read_lease::{GrantedLeases, HeldLease};
 use crate::env::clock::{boottime, Instant};
 use crate::fs::cache_scope::CacheScope;
+use crate::fs::inode_set::InodeSet;
 use crate::peer::Peers;
 use crate::util::Mutex;
 use common::fs::NodeId;
@@ -104,6 +105,16 @@ impl Leases {
         self.cache_granted
             .narrow(raft, peers, held, from, scope)
             .await
+    }
+
+    /// Excludes the write delegations of other nodes from this node's cache lease.  Each includes
+    /// numbers for new inodes, which are chosen only in apply, after the leader has narrowed the
+    /// leases.  Those inodes do not exist yet, so there is no TTL to wait for.
+    pub fn exclude_delegated(&self) {
+        let me = &self.peers.me;
+        let scope = delegated_to_others(&me.store.meta().read(), me.node);
+        let scope = scope.unwrap_or_else(|_| CacheScope::both(InodeSet::all()));
+        self.cache_held.exclude(&scope);
     }
 
     /// Raises the leader's read index.  Call it before a caller gets the result of entry `index`,

@@ -109,6 +109,8 @@ impl ReadIndex {
 
     async fn request_cache_lease(&self) -> Option<()> {
         let (asked, leader) = (self.cache_lease().begin_request()?, self.leader()?);
+        // This node may have applied a delegation before the leader has.
+        self.leases.exclude_delegated();
         let reply = match leader == self.peers().me.node {
             true => grant_cache_lease(&self.raft, &self.leases, leader)?,
             false => {

@@ -249,7 +249,7 @@ async fn ask_holder(
 }
 
 /// The inodes that nodes other than `node` may change without notice, under a write delegation.
-fn delegated_to_others(v: &View<'_>, node: NodeId) -> MetaResult<CacheScope> {
+pub fn delegated_to_others(v: &View<'_>, node: NodeId) -> MetaResult<CacheScope> {
     let mut scope = CacheScope::default();
     for granted in delegation::all(v)? {
         if session::session(v, granted.session)?.is_none_or(|holder| holder.node != node) {

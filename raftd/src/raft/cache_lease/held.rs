@@ -217,14 +217,17 @@ impl HeldCacheLease {
         grant
     }
 
+    /// Excludes `scope` from the present lease, and from one that is being requested.
+    pub fn exclude(&self, scope: &CacheScope) {
+        let mut state = self.state.lock();
+        state.except.add(scope);
+        state.narrowed.add(scope);
+    }
+
     /// Gives up `scope` for the leader, and waits until no kernel uses it.
     pub async fn narrow(&self, scope: &CacheScope) {
-        let delay = {
-            let mut state = self.state.lock();
-            state.except.add(scope);
-            state.narrowed.add(scope);
-            state.delay(scope, None, now())
-        };
+        self.exclude(scope);
+        let delay = self.state.lock().delay(scope, None, now());
         if !delay.is_zero() {
             sleep(delay).await;
         }

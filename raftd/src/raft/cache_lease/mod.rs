@@ -35,7 +35,7 @@
 mod granted;
 mod held;
 
-pub use granted::GrantedCacheLeases;
+pub use granted::{delegated_to_others, GrantedCacheLeases};
 pub use held::{HeldCacheLease, LocalChange};
 use std::time::Duration;
 
