@@ -101,22 +101,23 @@ impl Workload {
         self.caches.lock().unwrap()
     }
 
-    /// Pauses briefly, and resolves both paths.  Returns whether the kernel then has TTLs for both
-    /// names and directories.  Call it on the host of `mount`.
+    /// Pauses briefly, and resolves both paths.  Returns whether the kernel then has TTLs for all
+    /// their names and modes.  Call it on the host of `mount`.
     pub fn read_cached(&self, mount: &Arc<Client>) -> Result<bool> {
         sleep(Duration::from_millis(range(10..=50)));
         let (caller, dirs) = (Caller::new(self, mount), &self.layout().cached);
+        let mut keys = Vec::new();
         for dir in dirs {
+            keys.extend([Key::Mode(dir.ino), file_in(dir)]);
             caller.resolve(&dir.path, dir.ino)?;
             caller.read_key(&Key::Mode(dir.ino))?;
             if let Some(ino) = caller.read_key(&file_in(dir))? {
                 caller.read_key(&Key::Mode(InodeNo(ino)))?;
+                keys.push(Key::Mode(InodeNo(ino)));
             }
         }
-        let mut keys = dirs
-            .iter()
-            .flat_map(|dir| [Key::Mode(dir.ino), file_in(dir)]);
-        Ok(keys.all(|key| mount.kernel_cache().get(&key).is_some()))
+        let cache = mount.kernel_cache();
+        Ok(keys.iter().all(|key| cache.get(key).is_some()))
     }
 
     /// Changes one of the paths.  Call it on the host of `mount`.

@@ -15,23 +15,33 @@
 //! Scripted tests of cache leases.  In each round the kernel of one mount, the holder, has TTLs when
 //! a fault begins, and keeps reading while another client makes a change.
 
+use super::mounts::{call_mount, new_directory_ahead};
 use super::test_file::await_that;
 use super::Scenario;
-use crate::client::kernel_cache::Key;
+use crate::client::kernel_cache::{KernelCache, Key, PERMISSIONS};
 use crate::client::{Client, Error};
+use crate::kernel::now;
 use crate::random::{chance, pick};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use crate::workload::CacheChange;
+use crate::workload::{attr_of, create, walk, CacheChange, WARM_UP};
 use common::conf::{Mount, MountId};
 use common::ctl::CtlReq;
-use common::fs::FsError;
+use common::fs::{FsError, InodeNo, SetAttr};
+use common::msg::FsOp;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
-use std::thread::sleep;
+use std::thread::{sleep, JoinHandle};
+use std::time::Duration;
+
+/// The delays that dfs(7) gives for a change, with a live holder and with a failed one.
+const LIVE_WAIT_MAX: Duration = ms(200);
+const FAILED_WAIT_MAX: Duration = ms(700);
+/// Allowance for the messages and commits of the change itself.
+const CHANGE_TIME: Duration = ms(20);
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     cache_holder_cut_off,
@@ -39,7 +49,11 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     cache_leader_killed,
     cache_leadership_transfer,
     cache_holder_restarted,
+    cache_live_holder_wait,
+    cache_holder_killed_while_narrowing,
+    cache_leader_killed_while_narrowing,
     cache_second_mount,
+    cache_lease_before_delegation,
     cache_overstayed_ttl,
 ];
 
@@ -97,6 +111,57 @@ impl Test {
         writer: usize,
         disturb: impl FnOnce(&Cluster) -> T,
     ) {
+        self.while_reading(holder, || {
+            disturb(&self.cluster);
+            self.change(writer, change);
+        });
+    }
+
+    /// Makes `change` on `writer`, and runs `disturb` when `holder` has given up part of its lease
+    /// but still waits for its TTLs.  Returns how long the change took.
+    fn narrowing_round<T>(
+        &self,
+        change: CacheChange,
+        holder: usize,
+        writer: usize,
+        disturb: impl FnOnce(&Cluster) -> T,
+    ) -> Duration {
+        // TTLs that the last round has left on the writer's node would add a wait of their own.
+        sleep(LIVE_WAIT_MAX);
+        self.while_reading(holder, || {
+            if !self.gets_ttls(holder) {
+                fail!("cache: {change:?}: no TTLs before the change");
+            }
+            let (start, changing) = (now(), self.start_change(writer, change));
+            while self.gets_ttls(holder) && !changing.is_finished() {}
+            if changing.is_finished() {
+                fail!("cache: {change:?}: did not wait for the holder");
+            }
+            disturb(&self.cluster);
+            if let Err(e) = changing.join().unwrap() {
+                fail!("cache: {change:?}: {e:?}");
+            }
+            now() - start
+        })
+    }
+
+    /// Whether a kernel with an empty cache gets TTLs for both paths on `host`.
+    fn gets_ttls(&self, host: usize) -> bool {
+        let (workload, mount) = (
+            self.cluster.workload.clone(),
+            self.writers[host - 1].clone(),
+        );
+        *mount.kernel_cache() = KernelCache::default();
+        let read = move || workload.read_cached(&mount);
+        let probe = self.cluster.node(host).host.spawn("probe", read);
+        probe
+            .join()
+            .unwrap()
+            .unwrap_or_else(|e| fail!("cache: probe: {e:?}"))
+    }
+
+    /// Runs `action` once `holder` has TTLs, while it keeps reading.  Then heals all faults.
+    fn while_reading<T>(&self, holder: usize, action: impl FnOnce() -> T) -> T {
         let [has_ttls, is_over] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let reader = self.cluster.node(holder).host.spawn("reader", {
             let (workload, mount) = (
@@ -116,29 +181,26 @@ impl Test {
             }
             Err("none granted".into())
         });
-        disturb(&self.cluster);
-        self.change(writer, change);
+        let result = action();
         sleep(ms(300));
         self.cluster.heal_all();
         is_over.store(true, Relaxed);
         reader.join().unwrap();
+        result
+    }
+
+    fn start_change(&self, host: usize, change: CacheChange) -> JoinHandle<Result<(), Error>> {
+        let (workload, mount) = (
+            self.cluster.workload.clone(),
+            self.writers[host - 1].clone(),
+        );
+        let run = move || workload.change_cached(&mount, change);
+        self.cluster.node(host).host.spawn("writer", run)
     }
 
     fn change(&self, host: usize, change: CacheChange) {
         self.cluster.retry("change", || {
-            let (workload, mount) = (
-                self.cluster.workload.clone(),
-                self.writers[host - 1].clone(),
-            );
-            let run = move || workload.change_cached(&mount, change);
-            match self
-                .cluster
-                .node(host)
-                .host
-                .spawn("writer", run)
-                .join()
-                .unwrap()
-            {
+            match self.start_change(host, change).join().unwrap() {
                 // An earlier attempt that timed out may have moved the file.
                 Ok(()) | Err(Error::Fs(FsError::NotFound)) => Ok(()),
                 Err(e) => Err(format!("{change:?}: {e:?}")),
@@ -199,12 +261,102 @@ fn cache_holder_restarted() {
     });
 }
 
+fn check_wait(change: CacheChange, took: Duration, wait_max: Duration) {
+    trace!("cache: {change:?}: took {took:?}");
+    if took > wait_max + CHANGE_TIME {
+        fail!("cache: {change:?}: took {took:?}, but may wait only {wait_max:?}");
+    }
+}
+
+/// A live holder delays a change only for its TTLs, not for the rest of its lease.
+fn cache_live_holder_wait() {
+    each_change(|test, change, [leader, a, b]| {
+        let (holder, writer) = *pick(&[(leader, a), (a, leader), (a, b)]);
+        let took = test.narrowing_round(change, holder, writer, |_| ());
+        check_wait(change, took, LIVE_WAIT_MAX);
+    });
+}
+
+/// A holder that dies before it confirms delays a change until its lease ends, and no longer.  Its
+/// kernel keeps using the TTLs.
+fn cache_holder_killed_while_narrowing() {
+    each_change(|test, change, [leader, holder, other]| {
+        let took = test.narrowing_round(change, holder, *pick(&[leader, other]), |cluster| {
+            // The leader then gets no reset, as after a power loss.
+            if chance(0.5) {
+                cluster.inject(Cut(around(holder)));
+            }
+            cluster.inject(KillRaftd(holder))
+        });
+        check_wait(change, took, FAILED_WAIT_MAX);
+    });
+}
+
+/// A change survives the death of the leader that is narrowing a lease for it, even its own.
+fn cache_leader_killed_while_narrowing() {
+    each_change(|test, change, [leader, other, writer]| {
+        test.narrowing_round(change, *pick(&[leader, other]), writer, |cluster| {
+            cluster.inject(KillRaftd(leader))
+        });
+    });
+}
+
 /// A change waits for the TTLs of another mount on the same node.
 fn cache_second_mount() {
     each_change(|test, change, hosts| {
         let host = *pick(&hosts);
         test.round(change, host, host, |_| ());
     });
+}
+
+/// The mode of `ino` as the kernel of `mount` sees it, and whether it then has a TTL for that.
+fn read_mode(mount: &Arc<Client>, ino: InodeNo) -> (u64, bool) {
+    let (host, mount) = (mount.host.clone(), mount.clone());
+    let read = move || {
+        let cached = || mount.kernel_cache().get(&Key::Mode(ino));
+        let mode = cached().unwrap_or_else(|| {
+            let reply = mount.call_through_kernel(FsOp::GetattrLeased { ino });
+            (attr_of(reply.expect("getattr")).mode & PERMISSIONS).into()
+        });
+        (mode, cached().is_some())
+    };
+    host.spawn("reader", read).join().unwrap()
+}
+
+/// A lease that is older than a write delegation does not cover the files created under that.
+fn cache_lease_before_delegation() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let reader = add_mount(&cluster, 1, 2);
+    let (writer, dir) = new_directory_ahead(&cluster, &cluster.node(2));
+    while !read_mode(&reader, InodeNo::ROOT).1 {
+        sleep(ms(1));
+    }
+    let last = 2 * WARM_UP;
+    for number in 0..=last {
+        call_mount(&writer, create(dir, number.to_string().into())).expect("create");
+        sleep(ms(2));
+    }
+    // A walk of several names has the changes committed, but leaves the delegation in force.
+    let found = call_mount(&reader, walk(InodeNo::ROOT, &format!("new/{last}")));
+    let ino = attr_of(found.expect("walk").0).ino;
+    read_mode(&reader, ino);
+    let set = SetAttr {
+        mode: Some(0),
+        ..SetAttr::default()
+    };
+    let chmod = FsOp::Setattr {
+        ino,
+        set,
+        early: false,
+        owner: None,
+    };
+    call_mount(&writer, chmod).expect("chmod");
+    let (mode, _) = read_mode(&reader, ino);
+    if mode != 0 {
+        fail!("cache: mode {mode:o} after an acknowledged chmod 0");
+    }
+    cluster.finish();
 }
 
 /// The checker finds stale names and modes in a kernel that uses its TTLs for too long.

@@ -43,14 +43,14 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     read_before_new_version,
 ];
 
-fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
+pub fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
     let (host, mount) = (mount.host.clone(), mount.clone());
     let caller = host.spawn("caller", move || mount.wait(mount.start(op)));
     caller.join().unwrap()
 }
 
 /// Gives the node mounts with "ahead yes".  Returns one, and a directory that it has just made.
-fn new_directory_ahead(cluster: &Cluster, node: &Node) -> (Arc<Client>, InodeNo) {
+pub fn new_directory_ahead(cluster: &Cluster, node: &Node) -> (Arc<Client>, InodeNo) {
     node.host.edit_conf(|conf| {
         for mount in &mut conf.mounts {
             (mount.ahead, mount.strict, mount.timeout) = (true, false, secs(30));
