@@ -43,9 +43,9 @@
 //!    gives it a timestamp and appends it to the Raft log.
 //! 3. On each node `store::log_store` queues the entry, and `store::wal` flushes all queued entries
 //!    with one fdatasync(2).  The entry is committed when a majority has flushed it.
-//! 4. `store::state_machine` applies it: `fs::apply` changes `meta` in memory, and `store::data`
-//!    writes the backing file without a sync.  `node::applied` then invalidates the caches of the
-//!    other mounts and completes the proposal.
+//! 4. `store::state_machine` applies it: `fs::apply` changes `meta` in memory.  `node::applied`
+//!    then invalidates the caches of the other mounts and completes the proposal.  The write to
+//!    the backing file waits in that file's `store::queue`, and is made without a sync.
 //! 5. Later, `store::checkpoint` syncs the backing files and commits the metadata, and
 //!    `space::compaction` frees the log.
 //!
@@ -62,7 +62,7 @@
 //!   metadata.  That flush is the only one before fsync(2) returns, except for appends of a
 //!   megabyte or more.  Those reach the disk only once: they are written and synced beyond the
 //!   end of their backing file, and the log has a reference (`store::indirect`).
-//! - `data/` has one backing file per inode, written in place by apply.  Files of up to 1536
+//! - `data/` has one backing file per inode, written in place.  Files of up to 1536
 //!   bytes are stored in their inode instead.  Each 4 KiB block has a checksum.
 //! - `meta/` has inodes and directories in LMDB, as of the last checkpoint; later changes are in
 //!   memory.  Each record has a checksum, and so has each key, which also protects the result
@@ -122,6 +122,7 @@
 //! | resync | replacing a node's state with that of a peer (Raft's snapshot transfer) |
 //! | state digest | a checksum of all metadata; nodes whose digests differ have *diverged* |
 //! | backing file, extent | the local file with the data of one inode; 1 MiB of it |
+//! | queue, job | the applied changes that have yet to reach one backing file; one of them |
 //! | orphan | an inode without links that may still be open |
 //! | snapshot | a read-only state of the whole tree that users take (`fs::snapshot`) |
 //! | version | what a record was before its first change after a snapshot |

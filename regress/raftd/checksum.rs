@@ -158,7 +158,7 @@ fn a_damaged_checksum_record_does_not_pass_corrupt_data() {
 fn recreate() {
     if let Ok(dir) = std::env::var("DFSD_REGRESS_RECREATE") {
         let node = Node::open(Path::new(&dir));
-        node.store.recreate_missing(INO).unwrap();
+        node.store.recreate_missing(INO, u64::MAX).unwrap();
     }
 }
 

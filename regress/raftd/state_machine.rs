@@ -62,6 +62,7 @@ mod indirect;
 mod meta_damage;
 mod order;
 mod quarantine;
+mod queue;
 mod salvage;
 
 const ROOT: InodeNo = InodeNo::ROOT;
@@ -134,7 +135,7 @@ impl Node {
         let sink = seen.clone();
         let sink = Box::new(move |applied| sink.lock().unwrap().push(applied));
         Node {
-            sm: StateMachine::new(store.clone(), sink),
+            sm: rt.block_on(async { StateMachine::new(store.clone(), sink) }),
             log: store.log().clone(),
             store,
             seen,
@@ -164,6 +165,12 @@ impl Node {
     }
 
     fn apply_until(&mut self, from: u64, to: u64) {
+        self.apply_metadata(from, to);
+        self.rt.block_on(self.store.queues().drain());
+    }
+
+    /// Like `apply_until`, but the file I/O may still be queued afterwards.
+    fn apply_metadata(&mut self, from: u64, to: u64) {
         let (log, sm) = (&mut self.log, &mut self.sm);
         self.rt.block_on(async {
             let mut reader = log.get_log_reader().await;
@@ -774,7 +781,7 @@ fn a_failed_unlink_is_retried_without_a_new_entry() {
 }
 
 #[test]
-fn size_is_never_visible_before_the_data() {
+fn a_paused_file_has_the_data_for_its_size() {
     let dir = Dir::new("sm");
     let mut node = Node::open(&dir.0);
     node.run(head());
@@ -783,7 +790,7 @@ fn size_is_never_visible_before_the_data() {
     let reads = AtomicU32::new(0);
     std::thread::scope(|scope| {
         let store = node.store.clone();
-        let (stop, reads) = (&stop, &reads);
+        let (stop, reads, rt) = (&stop, &reads, node.rt.handle().clone());
         scope.spawn(move || {
             let mut last = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -791,6 +798,8 @@ fn size_is_never_visible_before_the_data() {
                 let bytes = match contents {
                     Contents::Inline(bytes) => bytes,
                     Contents::Backing { size, .. } => {
+                        let paused = rt.block_on(store.pause_file(ino, Instant::now() + PATIENCE));
+                        assert!(paused.as_ref().unwrap().size >= Some(size));
                         let from = size.saturating_sub(3 << 20);
                         let len = (size - from) as usize;
                         let bytes = store.data().read(ino, from, len).unwrap();
@@ -981,11 +990,8 @@ fn full_disk_stalls_apply_until_space_is_freed() {
         wait_until("alarm", || store.alarm().is_some());
         let alarm = store.alarm().unwrap();
         assert!(alarm.contains(&format!("inode {ino}: ")), "{alarm}");
-        // Reads continue, and never see a size without its data.
-        let attr = inode::getattr(&store.meta().read(), ino).unwrap();
-        let file = fs::File::from(store.data().open_read(ino).unwrap());
-        assert!(file.metadata().unwrap().len() >= attr.size);
-        assert!(attr.size >= MIB && attr.size < 11 * MIB);
+        // Readers know that the file lags.
+        assert!(store.queues().has_jobs(ino));
         // A partly applied entry is never checkpointed, and does not block shutdown.
         let before = store.checkpointed().index();
         let checkpoint = Checkpoint::start(store.clone()).unwrap();
@@ -1230,9 +1236,8 @@ fn startup_does_not_wait_for_free_space() {
     rt.block_on(async {
         let raft = tokio::time::timeout(PATIENCE, raft(&store)).await.unwrap();
         tokio::task::block_in_place(|| wait_until("alarm", || store.alarm().is_some()));
-        // No reader sees a size without its data.
-        let attr = inode::getattr(&store.meta().read(), ino).unwrap();
-        assert_eq!(attr.size, 0);
+        // Readers know that the file lags.
+        assert!(store.queues().has_jobs(ino));
         drop((guest, file));
         raft.client_write(command(create("g"), b"")).await.unwrap();
         assert_eq!(store.alarm(), None);
@@ -1308,6 +1313,7 @@ fn openraft_purges_behind_the_checkpoint() {
             let cmd = command(write(ino, WriteAt::Offset(0)), &[round as u8 + 10; 5000]);
             raft.client_write(cmd).await.unwrap();
             raft.shutdown().await.unwrap();
+            store.queues().drain().await;
         });
         let got = store.data().read(ino, 0, 1 << 20).unwrap();
         assert_eq!(got.len(), 150_000);

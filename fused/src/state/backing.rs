@@ -17,6 +17,9 @@
 //! fused verifies each block that it reads.  After a mismatch it reads through raftd, which can
 //! tell a concurrent write from corruption, and repairs the latter from another node.  FUSE
 //! passthrough is not used because it would skip this check.
+//!
+//! A backing file may lag behind a change that raftd has reported.  Its old data would match the
+//! old checksums, so every change must invalidate those, including this mount's own.
 
 use crate::util::lock;
 use common::checksum::{self, UNKNOWN};
@@ -26,6 +29,7 @@ use common::sys::file::read_uncached;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -128,6 +132,26 @@ impl Backing {
         self.changes.fetch_add(1, Ordering::Relaxed);
         for checksums in known.values_mut() {
             checksums.size = checksums.size.min(from);
+            checksums.is_stale = true;
+        }
+    }
+
+    /// Like `invalidate`, for a write of only these bytes.
+    pub fn invalidate_range(&self, bytes: Range<u64>) {
+        let mut known = lock(&self.checksums);
+        self.changes.fetch_add(1, Ordering::Relaxed);
+        for checksums in known.values_mut() {
+            let place = |block: u64| {
+                block
+                    .saturating_sub(checksums.first_block)
+                    .min(checksums.values.len() as u64) as usize
+            };
+            let blocks = place(bytes.start / BLOCK)..place(bytes.end.div_ceil(BLOCK));
+            checksums
+                .values
+                .get_mut(blocks)
+                .unwrap_or_default()
+                .fill(checksum::BAD);
             checksums.is_stale = true;
         }
     }

@@ -108,6 +108,15 @@ pub mod task {
         tokio::task::block_in_place(f)
     }
 
+    /// Like `block_in_place`, for a caller that may be on any thread.
+    pub fn off_runtime<T>(f: impl FnOnce() -> T) -> T {
+        use tokio::runtime::{Handle, RuntimeFlavor};
+        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => block_in_place(f),
+            _ => f(),
+        }
+    }
+
     /// Runs `f` on the runtime's pool of blocking threads.
     pub fn spawn_blocking<T: Send + 'static>(
         f: impl FnOnce() -> T + Send + 'static,

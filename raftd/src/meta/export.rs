@@ -20,11 +20,11 @@
 use super::error::MetaResult;
 use super::key::Key;
 use super::lmdb::{Lmdb, ReadTxn};
-use super::lock::off_runtime;
 use super::overlay::{Layers, Records};
 use super::record::verified_value;
 use super::schema::{is_local, DIGEST, LAST_APPLIED, MEMBERSHIP};
 use crate::env::clock::Instant;
+use crate::env::task::off_runtime;
 use crate::util::Mutex;
 use heed::{Env, WithoutTls};
 use std::ops::Bound;

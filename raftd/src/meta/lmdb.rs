@@ -17,12 +17,12 @@
 use super::digest::DigestSum;
 use super::error::{MetaError, MetaResult};
 use super::flush::{self, durably, Flush};
-use super::lock::off_runtime;
 use super::pages;
 use super::record::{checksums, is_key_intact, stored_digest, verified_value, CHECKSUMS_LEN};
 use super::schema::{BLOCK_CHECKSUMS, FORMAT, FORMAT_KEY, RECORDS};
 use crate::env::file::fs::{self, File};
 use crate::env::file::{self, FileExt};
+use crate::env::task::off_runtime;
 use crate::env::tuning::{map_shows_writes, Tunable};
 use crate::util::{ignore_missing, Mutex};
 use common::log_warnx;

@@ -14,11 +14,10 @@
 
 //! The reader-writer lock that protects the overlays.
 
-use crate::env::task::block_in_place;
+use crate::env::task::off_runtime;
 use crate::util::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::hint::spin_loop;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Attempts to take the lock before the thread blocks.
 const SPINS: usize = 100;
@@ -64,12 +63,4 @@ fn acquire<G>(attempt: impl Fn() -> Option<G>, wait: impl FnOnce() -> G) -> G {
         }
     }
     off_runtime(wait)
-}
-
-/// Runs a blocking call while the async runtime, if any, moves its other tasks to another thread.
-pub(super) fn off_runtime<T>(wait: impl FnOnce() -> T) -> T {
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => block_in_place(wait),
-        _ => wait(),
-    }
 }

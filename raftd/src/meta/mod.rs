@@ -63,6 +63,7 @@ pub use record::digest_of;
 pub use schema::{BLOCK_CHECKSUMS, DIGEST, LAST_APPLIED, MEMBERSHIP};
 pub use view::{View, WriteView};
 
+use crate::env::task::off_runtime;
 use crate::env::tuning::Tunable;
 use common::fatal;
 use digest::DigestSum;
@@ -70,7 +71,7 @@ use export::Exporter;
 use flush::durably;
 use heed::{MdbError, RwTxn};
 use lmdb::{decode_format, needs_write_map, preallocate_to, put, Lmdb, GROWTH_STEP};
-use lock::{off_runtime, FairLock};
+use lock::FairLock;
 use overlay::Layers;
 use schema::{FORMAT, FORMAT_KEY};
 use std::path::Path;
@@ -285,6 +286,26 @@ impl Meta {
         layers.frozen = Some(Arc::new(std::mem::take(&mut layers.active)));
         self.bytes.store(0, Ordering::Relaxed);
         true
+    }
+
+    /// Moves the changes since `freeze` of the local records with this key prefix into the
+    /// checkpoint.
+    pub fn freeze_also(&self, prefix: &[u8]) {
+        let layers = &mut *self.layers.exclusive();
+        if let Some(frozen) = &mut layers.frozen {
+            layers.active.move_to(Arc::make_mut(frozen), prefix);
+            self.bytes.store(layers.active.bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Undoes `freeze`, for a checkpoint that is abandoned.
+    pub fn thaw(&self) {
+        let mut layers = self.layers.exclusive();
+        if let Some(mut all) = layers.frozen.take().map(Arc::unwrap_or_clone) {
+            layers.active.move_to(&mut all, b"");
+            self.bytes.store(all.bytes, Ordering::Relaxed);
+            layers.active = all;
+        }
     }
 
     /// Second step of a checkpoint: writes the frozen overlay, if any, to LMDB in one transaction,

@@ -27,7 +27,7 @@ pub(super) const ENTRY_COST: usize = 64;
 pub(super) type Records = BTreeMap<Key, Option<Vec<u8>>>;
 
 /// Changes that are not in LMDB yet.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Overlay {
     pub map: Records,
     pub bytes: usize,
@@ -39,6 +39,20 @@ impl Overlay {
         match self.map.insert(Key::new(key), value) {
             Some(old) => self.bytes -= old.map_or(0, |old| old.len()),
             None => self.bytes += key.len() + ENTRY_COST,
+        }
+    }
+
+    /// Moves the changes with this key prefix to the overlay below.
+    pub fn move_to(&mut self, below: &mut Overlay, prefix: &[u8]) {
+        let from = Key::new(prefix);
+        while let Some((key, value)) = self
+            .map
+            .range(&from..)
+            .next()
+            .filter(|(key, _)| key.starts_with(prefix))
+        {
+            below.set(key, value.clone());
+            self.forget(&key.clone());
         }
     }
 

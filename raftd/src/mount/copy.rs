@@ -18,6 +18,7 @@
 //! is applied, and the copies of a long truncation or fallocate are made first, a few per entry.
 //! If it fails, they are freed again (fs/snapshot/advance.rs).
 
+use super::backpressure::halfway_to;
 use super::speculate::MutationRequest;
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::Instant;
@@ -150,6 +151,8 @@ impl Client {
                 self.set_step(id, Wait::Commit);
                 let op = Op::CopyExtents { ino, start, end };
                 self.step(op, request.deadline).await.1?;
+                self.wait_for_disk(id, ino, halfway_to(request.deadline))
+                    .await;
                 (start, request.deadline) = (end, Instant::now() + self.conf.timeout);
                 self.push(&match self.is_dfsctl() {
                     true => RaftdToFused::Accepted { id, attr: None },

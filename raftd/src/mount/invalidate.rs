@@ -20,9 +20,7 @@ use crate::fs::Change;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::proposer::ClientId;
 use crate::store::state_machine::Applied;
-use bytes::Bytes;
 use common::conf::MountId;
-use common::fs::InodeNo;
 use common::msg::RaftdToFused;
 use common::sys::mount::CACHES_NAMES;
 use common::{log_info, log_warnx};
@@ -184,7 +182,7 @@ impl Client {
                     });
                 }
             }
-            Change::Spilled { ino } => self.send_backing(*ino),
+            Change::Spilled { ino } => self.owe_backing(*ino),
             Change::Orphan { ino } if self.root() == Some(*ino) => {
                 self.root.store(0, Ordering::SeqCst);
                 self.push(&RaftdToFused::InvalAll { index });
@@ -196,18 +194,6 @@ impl Client {
                 }
             }
             _ => {}
-        }
-    }
-
-    /// Sends fused a descriptor of the file's backing file, if there is one and fused can use it.
-    pub(super) fn send_backing(&self, ino: InodeNo) {
-        let open = self.reads_directly() && self.conf.snapshots.is_none() && self.has_open(ino);
-        let Some(local) = self.to_local_ino(ino).filter(|_| open) else {
-            return;
-        };
-        if let Ok(fd) = self.mounts.store.data().open_read(ino) {
-            let msg = RaftdToFused::Backing { ino: local };
-            self.control.send(&msg, Some(fd), Bytes::new());
         }
     }
 }

@@ -30,6 +30,7 @@
 //! | `request` | routes each request, once this node may serve it |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
 //! | `cache_lease` | names and permissions that a kernel may cache, and for how long |
+//! | `file_data`, `backpressure` | readers and writers of a file whose queue lags |
 //! | `file_handle` | inodes that an NFS server names by number |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
@@ -44,6 +45,7 @@
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
 
 mod atime;
+mod backpressure;
 mod cache_lease;
 mod channel;
 mod client;
@@ -51,6 +53,7 @@ mod closed_locks;
 mod copy;
 mod dfsctl;
 mod dir_path;
+mod file_data;
 mod file_handle;
 mod group;
 mod invalidate;
@@ -142,6 +145,7 @@ pub struct Mounts {
     next_client_id: AtomicU64,
     last_marker: AtomicU64,
     pending: Mutex<HashMap<InodeNo, PendingMutations>>,
+    held_replies: Mutex<backpressure::HeldReplies>,
     orphans: Mutex<Orphans>,
     orphaned: Notify,
     /// The leader has presumed this node dead and evicted its session.
@@ -230,6 +234,8 @@ struct OpenCount {
     count: u32,
     /// At least one of these opens has succeeded.
     confirmed: bool,
+    /// fused has not been sent a descriptor of the backing file.
+    lacks_backing: bool,
 }
 
 impl Mounts {
@@ -261,6 +267,7 @@ impl Mounts {
             next_client_id: AtomicU64::new(first),
             last_marker: AtomicU64::new(first),
             pending: Mutex::new(HashMap::new()),
+            held_replies: Mutex::default(),
             orphans: Mutex::default(),
             orphaned: Notify::new(),
             evicted: watch::Sender::new(false),

@@ -14,6 +14,7 @@
 
 //! Completes a fallocate or truncate that takes several log entries, before the caller's reply.
 
+use super::backpressure::halfway_to;
 use super::Client;
 use crate::env::clock::{sleep, Instant};
 use crate::fs::extent::{self, SearchResult};
@@ -55,7 +56,10 @@ impl Client {
     pub(super) fn has_remainder(&self, rest: &Remainder, outcome: &Outcome) -> bool {
         match rest {
             Remainder::Fallocate(..) => outcome.is_ok(),
-            Remainder::Trim(ino) => outcome.is_ok() && self.has_leftover(*ino),
+            Remainder::Trim(ino) => {
+                outcome.is_ok()
+                    && (self.has_leftover(*ino) || self.mounts.long_queue(*ino).is_some())
+            }
         }
     }
 
@@ -73,11 +77,15 @@ impl Client {
         first: (u64, Outcome),
     ) {
         let (index, outcome) = match rest {
-            Remainder::Fallocate(ino, what) => self.fallocate(ino, what, deadline, first).await,
+            Remainder::Fallocate(ino, what) => {
+                let last = self.fallocate(ino, what, deadline, first).await;
+                self.wait_for_disk(id, ino, halfway_to(deadline)).await;
+                last
+            }
             Remainder::Trim(ino) => {
                 // The truncate is complete; wait a limited time for its space to become free.
-                let limit = deadline.saturating_duration_since(Instant::now()) / 2;
-                let until = Instant::now() + limit;
+                let until = halfway_to(deadline);
+                self.wait_for_disk(id, ino, until).await;
                 while self.has_leftover(ino) && Instant::now() < until {
                     sleep(POLL_INTERVAL).await;
                 }

@@ -20,14 +20,12 @@ use super::read::lookup;
 use super::request::run_or_spawn;
 use super::{Client, FsResult, OpenCount};
 use crate::env::clock::Instant;
-use crate::fs::inode::{self, Contents};
+use crate::fs::inode;
 use crate::fs::inode_set::InodeSet;
 use crate::store::fs_error;
 use bytes::Bytes;
-use common::checksum::BAD;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
-use common::msg::{CacheGrant, FsOp, FsRep, LookedUp, CHECKSUMS_AT_OPEN};
-use std::os::fd::OwnedFd;
+use common::msg::{CacheGrant, FsOp, FsRep, LookedUp};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
@@ -198,15 +196,8 @@ impl Client {
     /// descriptor of its backing file and the checksums of the first blocks.
     fn reply_opened(&self, id: ReqId, index: u64, attr: Attr) {
         self.confirm(attr.ino);
-        let fd = self.backing_fd(&attr);
-        let attr = self.to_local_attr(attr);
-        let checksums = |_| self.checksums(attr.ino, 0, CHECKSUMS_AT_OPEN);
-        let sums = match fd.as_ref().map(checksums) {
-            None => Vec::new(),
-            Some(Ok((size, sums))) if size == attr.size => sums,
-            // Writes are still unapplied.  Checksums that never match make fused read via raftd.
-            Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
-        };
+        let (fd, sums) = self.open_backing(&attr).unzip();
+        let (attr, sums) = (self.to_local_attr(attr), sums.unwrap_or_default());
         let reply = self.reply_msg(
             id,
             index,
@@ -215,19 +206,6 @@ impl Client {
             CacheGrant::default(),
         );
         self.control.send(&reply, fd, Bytes::new());
-    }
-
-    /// A read-only descriptor of the backing file, if fused may have one.  Errors are ignored:
-    /// without it, fused reads through raftd.
-    fn backing_fd(&self, attr: &Attr) -> Option<OwnedFd> {
-        if !attr.is_file() || !self.reads_directly() {
-            return None;
-        }
-        let contents = inode::contents(&self.mounts.store.meta().read(), attr.ino);
-        match contents {
-            Ok(Contents::Backing { .. }) => self.mounts.store.data().open_read(attr.ino).ok(),
-            _ => None,
-        }
     }
 
     /// The number of open files, for dfsctl.
@@ -251,7 +229,11 @@ impl Client {
             let (mut open, confirmed) = (self.open.lock(), true);
             open.entry(ino).or_insert_with(|| {
                 self.handles.fetch_add(count.into(), Ordering::Relaxed);
-                OpenCount { count, confirmed }
+                OpenCount {
+                    count,
+                    confirmed,
+                    lacks_backing: false,
+                }
             });
         }
     }

@@ -20,18 +20,15 @@
 use super::request::run_or_spawn;
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
-use crate::fs::extent::{find_data, find_hole, SearchResult, EXTENT_BYTES};
+use crate::fs::extent::{find_data, find_hole, SearchResult};
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::{dirent, quota, superblock, xattr, OpResult};
 use crate::meta::View;
 use crate::store::fs_error;
 use bytes::Bytes;
-use common::checksum::{encode, BAD, UNKNOWN};
-use common::ctl::Wait;
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
-use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
-use common::{log_debug, log_warn};
+use common::msg::{FsOp, FsRep};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -168,13 +165,11 @@ impl Client {
             FsOp::Getattr { ino } => self.getattr(*ino).map(FsRep::Attr),
             FsOp::BirthTime { ino } => self.query(*ino, inode::birth_time).map(FsRep::BirthTime),
             FsOp::Readlink { ino } => self.query(*ino, inode::readlink).map(FsRep::Target),
-            FsOp::Read { .. } | FsOp::LastByte { .. } => match self.contents(&op, &mut bulk) {
-                Some(answer) => answer,
-                None => return self.read_after_repair(id, op, deadline),
-            },
-            FsOp::Checksums { ino, block, count } => {
-                let checksums = self.checksums(*ino, *block, u64::from(*count));
-                checksums.map(|(size, checksums)| data(encode(size, &checksums), &mut bulk))
+            FsOp::Read { .. } | FsOp::LastByte { .. } | FsOp::Checksums { .. } => {
+                match self.contents(&op, None, &mut bulk) {
+                    Ok(reply) => Ok(reply),
+                    Err(cause) => return self.read_later(id, op, cause, deadline),
+                }
             }
             FsOp::Getxattr { ino, name } => self
                 .query(*ino, |v, ino| xattr::get(v, ino, name))
@@ -195,7 +190,7 @@ impl Client {
         let index = seen.index(|| self.inodes_in_reply(&op, &answer));
         // The caller sees these attributes whatever the kernel has cached, so older cached data
         // must be invalidated first.
-        if matches!(op, FsOp::Getattr { .. }) && self.visible_index() > index {
+        if matches!(op, FsOp::Getattr { .. }) && self.mounts.store.visible_index() > index {
             let client = self.clone();
             return run_or_spawn(async move {
                 let until = deadline.min(Instant::now() + INVALIDATION_TIMEOUT);
@@ -224,104 +219,6 @@ impl Client {
         scope
     }
 
-    /// Repeats a read that failed its checksum or overlapped a write.  It first reads with
-    /// apply paused.  If the data are corrupt, it reports them and waits for their repair, or fails
-    /// with EIO at the deadline.
-    fn read_after_repair(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        let client = self.clone();
-        run_or_spawn(async move {
-            let store = &client.mounts.store;
-            // A write may have been acknowledged, but not applied, since the first attempt.
-            if let Some(ino) = client.pending_inode(&op) {
-                let _ = client.wait_pending(id, ino, deadline).await;
-            }
-            let mut bulk = Bytes::new();
-            let (index, answer) = loop {
-                let repaired = store.damage.repaired.notified();
-                let between = client
-                    .in_step(id, Wait::Apply, store.between_entries())
-                    .await;
-                let index = client.applied();
-                if let Some(answer) = client.contents(&op, &mut bulk) {
-                    break (index, answer);
-                }
-                if between.is_some() {
-                    client.report_damage(&op);
-                }
-                drop(between);
-                client.set_step(id, Wait::Repair);
-                if timeout_at(deadline, repaired).await.is_err() {
-                    break (index, Err(FsError::Io));
-                }
-            };
-            client.reply_with(id, index, answer, bulk);
-        });
-    }
-
-    /// Reports the extents that a failed read covers, so that they are repaired.
-    fn report_damage(&self, op: &FsOp) {
-        let (ino, offset, size) = match *op {
-            FsOp::Read { ino, offset, size } => (ino, offset, u64::from(size).min(IO_MAX as u64)),
-            FsOp::LastByte { ino } => {
-                let size = self.getattr(ino).map_or(0, |attr| attr.size);
-                (ino, size.saturating_sub(1), 1)
-            }
-            _ => return,
-        };
-        if let Ok(ino) = self.to_global_ino(ino) {
-            let last = offset.saturating_add(size.max(1) - 1);
-            for extent in offset / EXTENT_BYTES..=last / EXTENT_BYTES {
-                self.mounts.store.damage.report((ino, extent));
-            }
-        }
-    }
-
-    /// Executes a request for file data, which go into `bulk`.  None if the caller must retry.
-    fn contents(&self, op: &FsOp, bulk: &mut Bytes) -> Option<FsResult> {
-        match *op {
-            FsOp::Read { ino, offset, size } => {
-                let read = self.read(ino, offset, size).transpose()?;
-                Some(read.map(|bytes| data(bytes, bulk)))
-            }
-            FsOp::LastByte { ino } => self.last_byte(ino).transpose(),
-            _ => Some(Err(FsError::Unsupported)),
-        }
-    }
-
-    /// Returns the applied size of a file and the checksums of `count` blocks from `block` on, with
-    /// which fused verifies its own reads of the backing file.
-    pub(super) fn checksums(
-        &self,
-        ino: InodeNo,
-        block: u64,
-        count: u64,
-    ) -> FsResult<(u64, Vec<u32>)> {
-        let ino = self.to_global_ino(ino)?;
-        let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
-        let count = count.min(2 * CHECKSUM_WINDOW);
-        // Beyond the end of a small file, the store would search for a checksum file in vain.
-        let within = size.div_ceil(BLOCK).saturating_sub(block).min(count);
-        let loaded = self.mounts.store.checksums(ino, block, within);
-        let loaded = loaded.inspect_err(|e| log_warn!(e, "inode {ino}: checksums"));
-        let mut checksums = loaded.map_err(|_| FsError::Io)?;
-        // Unapplied writes may have given the kernel a larger size, and it would take a short read
-        // for the end of the file.  `BAD` never matches, so fused reads through raftd, which waits.
-        let speculative = inode::getattr(&self.mounts.view(), ino);
-        if speculative.is_ok_and(|attr| attr.size > size) {
-            let whole_blocks = (size / BLOCK).saturating_sub(block).min(count);
-            checksums.resize(whole_blocks as usize, UNKNOWN);
-            checksums.resize(count as usize, BAD);
-        }
-        Ok((size, checksums))
-    }
-
-    /// The size and data version of a file, ignoring unapplied writes; None without a backing file.
-    fn applied_file(&self, ino: InodeNo) -> FsResult<Option<(u64, u64)>> {
-        let inode = inode::get(&self.mounts.store.meta().read(), ino).map_err(fs_error)?;
-        let file = inode.filter(|inode| matches!(inode.contents, Contents::Backing { .. }));
-        Ok(file.map(|inode| (inode.size(), inode.data_version)))
-    }
-
     /// Serves a lookup or walk after a read barrier.  A name created on another node must be found
     /// here as soon as it was acknowledged there.  The barrier of open does not ensure that, since
     /// the kernel opens only names that it has found.
@@ -345,20 +242,9 @@ impl Client {
         });
     }
 
-    /// The newest log index whose effects a read may see, perhaps before its invalidations.
-    fn visible_index(&self) -> u64 {
-        let seen = self.mounts.store.visible_index();
-        // An entry that is stalled on the disk may take days to complete, so do not wait for it.
-        // Until then, a directory that it has removed may keep its cached name.
-        match self.mounts.store.alarm() {
-            Some(_) => seen.saturating_sub(1),
-            None => seen,
-        }
-    }
-
     /// Waits until the invalidations up to `visible_index` are sent to fused, or `deadline`.
     pub(super) async fn wait_invalidated(&self, deadline: Instant) {
-        let seen = self.visible_index();
+        let seen = self.mounts.store.visible_index();
         let mut applied = self.mounts.applied.clone();
         let pushed = applied.wait_for(|applied| *applied >= seen);
         let _ = timeout_at(deadline, pushed).await;
@@ -416,68 +302,6 @@ impl Client {
     ) -> FsResult<T> {
         let ino = self.to_global_ino(ino)?;
         read(&self.mounts.view(), ino).map_err(fs_error)
-    }
-
-    /// Reads up to `size` bytes of a file.  None if the caller must retry, because a checksum did
-    /// not match or a write to the file is still being applied.
-    fn read(&self, ino: InodeNo, offset: u64, size: u32) -> FsResult<Option<Bytes>> {
-        let ino = self.to_global_ino(ino)?;
-        let size = (size as usize).min(IO_MAX);
-        let inode = inode::load(&self.mounts.view(), ino).map_err(fs_error)?;
-        match &inode.contents {
-            Contents::Inline(bytes) => {
-                let from = usize::try_from(offset).unwrap_or(usize::MAX);
-                let rest = bytes.get(from..).unwrap_or(&[]);
-                let bytes = rest.get(..size).unwrap_or(rest);
-                Ok(Some(Bytes::copy_from_slice(bytes)))
-            }
-            Contents::Backing { .. } => self.read_backing(ino, offset, size),
-            _ => Err(FsError::Invalid),
-        }
-    }
-
-    /// Reads and verifies data from a backing file, never beyond the applied size: uncommitted
-    /// writes may be stored there, in which case the file `is_marked`.  None if the caller must
-    /// retry: a checksum did not match, a marked file changed during the read, or the client is
-    /// dfsctl and apply is overwriting the file.
-    fn read_backing(&self, ino: InodeNo, at: u64, len: usize) -> FsResult<Option<Bytes>> {
-        let Some(file @ (size, _)) = self.applied_file(ino)? else {
-            // The write that creates the backing file is not applied yet.
-            return Ok(None);
-        };
-        let len = size.saturating_sub(at).min(len as u64) as usize;
-        let read = match len {
-            0 => Ok(Some(Vec::new())),
-            _ => self.mounts.store.read_verified(ino, at, len),
-        };
-        let read = read.inspect_err(|e| log_warn!(e, "inode {ino}: read"));
-        let read = read.map_err(|_| FsError::Io)?;
-        let is_unchanged = !self.mounts.store.log().indirect().is_marked(ino)
-            || self.applied_file(ino)? == Some(file);
-        if self.mounts.store.is_overwriting(ino) {
-            // The version has not changed yet, so dfsctl could not detect a torn read and must
-            // retry.  Reads on a mount may be torn (dfs(7)), so they do not wait for apply.
-            match self.is_dfsctl() {
-                true => return Ok(None),
-                false => log_debug!("inode {ino}: read during an overwrite"),
-            }
-        }
-        Ok(read.filter(|_| is_unchanged).map(Bytes::from))
-    }
-
-    /// The size and the last byte of a file.  None if the caller must retry.
-    fn last_byte(&self, ino: InodeNo) -> FsResult<Option<FsRep>> {
-        // Prefer the applied size: the data of an uncommitted write is not in the file yet.
-        let size = match self.applied_file(self.to_global_ino(ino)?)? {
-            Some((size, _)) => size,
-            None => self.getattr(ino)?.size,
-        };
-        let Some(at) = size.checked_sub(1) else {
-            return Ok(Some(FsRep::LastByte { size, last: 0 }));
-        };
-        let byte = self.read(ino, at, 1)?;
-        let last = byte.map(|byte| byte.first().copied().unwrap_or(0));
-        Ok(last.map(|last| FsRep::LastByte { size, last }))
     }
 
     /// Lists entries of a directory after cookie `after`.  With `plus` it includes attributes,

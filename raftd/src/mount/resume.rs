@@ -182,7 +182,7 @@ impl Client {
         let index = *self.resumption.index.get_or_init(|| self.applied());
         self.push(&RaftdToFused::Resumed { index });
         let open: Vec<_> = self.open.lock().keys().take(BACKING_MAX).copied().collect();
-        open.into_iter().for_each(|ino| self.send_backing(ino));
+        open.into_iter().for_each(|ino| self.owe_backing(ino));
         let mut ready = self.ready.clone();
         wait(self.while_attached(ready.wait_for(|is| *is)));
     }

@@ -82,6 +82,8 @@ impl Client {
         if self.is_under_lost_lock(&op) {
             return self.reply(id, 0, Err(FsError::Io));
         }
+        let waits =
+            waits || matches!(op, Op::Write { ino, .. } if self.mounts.long_queue(ino).is_some());
         let overwrites = self.mounts.overwrites(&op);
         // The copy may fail for lack of space, and takes too long to queue many.
         let waits = waits || (overwrites && self.mounts.needs_copy(&op, bulk.len()));
@@ -321,6 +323,10 @@ impl Client {
         let (dirs, awaits_mounts) = (op.dirs(), matches!(op, Op::Transaction(_) | Op::Nop));
         let creates = op.entry().filter(|_| self.conf.ahead && op.creates());
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
+        let (file, has_data) = (
+            op.written_file(),
+            matches!(op, Op::Write { .. } | Op::Fallocate { .. }),
+        );
         let done = move |index, outcome| {
             if let (Some((dir, name)), Ok(Reply::Entry { attr, created })) = (&creates, &outcome) {
                 if *created {
@@ -335,14 +341,23 @@ impl Client {
                 return client.reply_after_invalidations(id, index);
             }
             drop(mutation.paced);
-            let answer = client.to_reply(outcome, request.opens);
-            match awaited {
-                true => client.reply_change(id, index, answer, &dirs),
-                false => client.reply_soon(id, index, answer),
-            }
-            // Only after the reply, which a request that waits for this mutation must not overtake.
-            if let Some(ino) = mutation.pending {
-                client.mounts.remove_pending(ino);
+            let paced = file.map(|ino| (client.clone(), ino, has_data && outcome.is_ok()));
+            let reply = move || {
+                let answer = client.to_reply(outcome, request.opens);
+                match awaited {
+                    true => client.reply_change(id, index, answer, &dirs),
+                    false => client.reply_soon(id, index, answer),
+                }
+                // Only after the reply, which a request that waits for this mutation must not overtake.
+                if let Some(ino) = mutation.pending {
+                    client.mounts.remove_pending(ino);
+                }
+            };
+            match paced {
+                Some((client, ino, has_data)) => {
+                    client.reply_paced((id, deadline), ino, has_data, reply)
+                }
+                None => reply(),
             }
         };
         // A long fallocate is incomplete after its first entry, and so must be repeated.

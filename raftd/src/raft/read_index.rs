@@ -147,22 +147,6 @@ impl ReadIndex {
         self.leader() == Some(self.leases.peers.me.node)
     }
 
-    /// Whether a majority has just acknowledged this node as the leader, or this node is a
-    /// follower that hears its leader and reaches a majority itself.
-    pub fn reaches_majority(&self) -> bool {
-        let (peers, m) = (self.peers(), self.raft.metrics());
-        let m = m.borrow_watched();
-        let voters = m.membership_config.get_joint_config();
-        if m.state.is_leader() {
-            let acked_at = self.leases.quorum_acked_at(m.current_term, voters);
-            return acked_at.is_some_and(|at| at.elapsed() < LEASE);
-        }
-        let leader = m.current_leader.and_then(|id| peers.view(id));
-        leader.is_some_and(|leader| leader.up)
-            && self.leases.since_leader_contact() < LEASE
-            && !peers.lacks_quorum(voters)
-    }
-
     /// Waits until this node has applied every acknowledged change to the inodes in `scope`.  Asks
     /// the leader for a read index, unless it has granted this node a read lease on them and no
     /// pending operation of `proposer` may change them.

@@ -21,7 +21,10 @@
 //! must match it.  The checksum is presumed corrupt too only if every data node has answered, and
 //! at least two agree on another value that none contradicts.
 
-use super::{applied_index, is_replaying, no_source, request, source, wait_applied, wait_replayed};
+use super::{
+    applied_index, is_replaying, no_source, pause, pause_blocking, request, source, wait_applied,
+    wait_replayed,
+};
 use crate::env::clock::{sleep, timeout_at};
 use crate::env::file::is_unreadable;
 use crate::env::task::block_in_place;
@@ -33,6 +36,7 @@ use crate::metrics::{REPAIRS, REPAIR_FAILURES};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::damage::ExtentId;
+use crate::store::pause::PausedFile;
 use crate::store::Store;
 use crate::util::invalid;
 use bytes::Bytes;
@@ -61,18 +65,21 @@ pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec
     blocks.any(|(block, recorded)| recorded != UNVERIFIED && !verify_blocks(block, &[recorded]))
 }
 
-/// Whether an extent (1 MiB of a file) is certainly corrupt on the disk.  Pauses apply, so that no
-/// write is half done.  False if that fails, while file data and checksums need not agree, or while
-/// the extent is being fetched.
+/// Whether an extent (1 MiB of a file) is certainly corrupt on the disk.  Pauses the file, so that
+/// no write is half done.  False if that fails, while file data and checksums need not agree, or
+/// while the extent is being fetched.
 pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
-    let between = store.between_entries_blocking();
-    if between.is_none() || store.is_witness() || store.is_resyncing() || is_replaying(store) {
+    let Ok(paused) = pause_blocking(store, ino) else {
+        return false;
+    };
+    if store.is_witness() || store.is_resyncing() || is_replaying(store) {
         return false;
     }
     let (data, offset) = (store.data(), extent * EXTENT_BYTES);
-    let fails = |len| mismatches(store, at, &data.read_direct(ino, offset, len as usize));
-    !is_being_fetched(store, at)
-        && extent_len(store, ino, extent).is_ok_and(|len| len > 0 && fails(len))
+    let len = len_within(paused.size, extent) as usize;
+    len > 0
+        && !is_being_fetched(store, at)
+        && mismatches(store, at, &data.read_direct(ino, offset, len))
 }
 
 /// Whether an extent has BAD blocks that a peer may still supply.
@@ -122,7 +129,7 @@ enum RepairOutcome {
     /// No block was corrupt.
     Intact,
     Repaired,
-    /// Apply wrote to the extent during the repair, or could not be paused.
+    /// The extent was written during the repair.
     Retry,
 }
 
@@ -206,8 +213,7 @@ impl LocalExtent {
 }
 
 /// Reads an extent block by block, hashes each block, and notes those that may be damaged.
-fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
-    let len = extent_len(store, ino, extent)?;
+fn examine(store: &Store, (ino, extent): ExtentId, len: u32) -> io::Result<LocalExtent> {
     let blocks = u64::from(len).div_ceil(BLOCK);
     let mut recorded = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, blocks)?;
     recorded.resize(blocks as usize, UNKNOWN);
@@ -252,7 +258,13 @@ pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result
         Some(Contents::Backing { size, .. }) => size,
         _ => 0,
     };
-    Ok(size.saturating_sub(extent * EXTENT_BYTES).min(EXTENT_BYTES) as u32)
+    Ok(len_within(Some(size), extent))
+}
+
+fn len_within(size: Option<u64>, extent: u64) -> u32 {
+    size.unwrap_or(0)
+        .saturating_sub(extent * EXTENT_BYTES)
+        .min(EXTENT_BYTES) as u32
 }
 
 /// Repairs one extent: finds its bad blocks, and asks the peers in turn for copies.  Blocks that
@@ -260,16 +272,16 @@ pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result
 /// after a crash are accepted as they are if no peer exists, or none has offered a copy in time.
 async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome> {
     let (store, (ino, extent)) = (&consensus.store, at);
-    let after = match store.between_entries().await {
-        Some(_between) => {
-            block_in_place(|| store.recreate_missing(ino))?;
-            store.damage.watch(at);
-            applied_index(store)
-        }
-        None => return Ok(RepairOutcome::Retry),
-    };
-    // Apply continues meanwhile, since a failing disk can take long.
-    let mut local = block_in_place(|| examine(store, at))?;
+    let paused = pause(store, ino).await?;
+    block_in_place(|| store.recreate_missing(ino, paused.size.unwrap_or(0)))?;
+    store.damage.watch(at);
+    let (after, len) = (
+        applied_index(store).max(store.visible_index()),
+        len_within(paused.size, extent),
+    );
+    // The file's queue continues meanwhile, since a failing disk can take long.
+    drop(paused);
+    let mut local = block_in_place(|| examine(store, at, len))?;
     if local.suspect.is_empty() {
         return Ok(RepairOutcome::Intact);
     }
@@ -281,9 +293,9 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     let mismatched = Vec::from_iter(local.suspect.iter().filter(is_mismatch));
     if !mismatched.is_empty() && !is_replaying(store) {
         // A block that apply wrote while it was being read only seemed corrupt.
-        let between = store.between_entries().await;
+        let _paused = pause(store, ino).await?;
         let written = store.damage.written(at);
-        if between.is_some() && mismatched.iter().any(|n| !written.has(**n)) {
+        if mismatched.iter().any(|n| !written.has(**n)) {
             store.confirm_corrupt(at);
         }
     }
@@ -310,10 +322,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             is_behind |= may_wait_for(consensus, node);
             continue;
         }
-        let Some(_between) = store.between_entries().await else {
-            return Ok(RepairOutcome::Retry);
-        };
-        match block_in_place(|| write_blocks(store, at, &local, &blocks)) {
+        let paused = pause(store, ino).await?;
+        match block_in_place(|| write_blocks(store, &paused, at, &local, &blocks)) {
             Ok(outcome) => return Ok(outcome),
             Err(e) => last = e,
         }
@@ -329,11 +339,9 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     let mut members = metrics.membership_config.nodes().map(|(id, _)| *id);
     let have_all_answered = members.all(|id| answered.contains(&id) || is_witness(id));
     if have_all_answered && matches!(local.discard_corrupt_checksums(&replies), Ok(true)) {
-        let Some(_between) = store.between_entries().await else {
-            return Ok(RepairOutcome::Retry);
-        };
+        let paused = pause(store, ino).await?;
         for blocks in &replies {
-            match block_in_place(|| write_blocks(store, at, &local, blocks)) {
+            match block_in_place(|| write_blocks(store, &paused, at, &local, blocks)) {
                 Ok(outcome) => return Ok(outcome),
                 Err(e) => last = e,
             }
@@ -342,11 +350,9 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     let is_single_node = consensus.metrics().membership_config.nodes().count() < 2;
     let is_overdue = store.damage.time_without_copy(at) > UNVERIFIED_MAX;
     if is_single_node || is_overdue {
-        let Some(_between) = store.between_entries().await else {
-            return Ok(RepairOutcome::Retry);
-        };
+        let paused = pause(store, ino).await?;
         let outcome =
-            block_in_place(|| write_blocks(store, at, &local, &local.accept_unverified()));
+            block_in_place(|| write_blocks(store, &paused, at, &local, &local.accept_unverified()));
         if local.is_only_unverified() {
             return outcome;
         }
@@ -376,13 +382,17 @@ fn may_wait_for(consensus: &Consensus, node: NodeId) -> bool {
 }
 
 /// Repairs the suspect blocks of an extent from a peer's reply, and records their checksums; fails
-/// if the reply cannot repair all.  Apply must be paused.
+/// if the reply cannot repair all.
 fn write_blocks(
     store: &Store,
-    at @ (ino, _): ExtentId,
+    paused: &PausedFile<'_>,
+    at @ (ino, extent): ExtentId,
     local: &LocalExtent,
     blocks: &Blocks,
 ) -> io::Result<RepairOutcome> {
+    if len_within(paused.size, extent) != local.len {
+        return Ok(RepairOutcome::Retry);
+    }
     let mut checksums = Vec::new();
     let outcome = write_data(store, at, local, blocks, &mut checksums);
     // After a power loss, the old bytes would seem corrupt beside a checksum in place of a marker.
@@ -409,9 +419,6 @@ fn write_data(
     blocks: &Blocks,
     checksums: &mut Vec<(u64, u32)>,
 ) -> io::Result<RepairOutcome> {
-    if extent_len(store, ino, extent)? != local.len {
-        return Ok(RepairOutcome::Retry);
-    }
     let reply = local.split_reply(blocks)?;
     let (data, written) = (store.data(), store.damage.written(at));
     let (mut is_repaired, mut is_complete, mut failed) = (false, true, None);

@@ -38,11 +38,13 @@ use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::tuning::orders_allocation;
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
+use crate::store::pause::PausedFile;
 use crate::store::types::LogId;
 use crate::store::Store;
-use common::fs::NodeId;
+use common::fs::{InodeNo, NodeId};
 use std::io;
 use std::time::Duration;
+use tokio::runtime::Handle;
 
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
@@ -60,11 +62,21 @@ async fn request(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::Resul
     answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
 }
 
-/// The index of the last entry that is completely applied.  Apply records a state digest after each
+/// The index of the last entry that is applied.  Apply records a state digest after each
 /// entry; before the first, the checkpoint gives the index.
 fn applied_index(store: &Store) -> u64 {
     let last = store.digests().last().map_or(0, |digest| digest.index);
     last.max(store.checkpointed().index().unwrap_or(0))
+}
+
+/// Waits for the queue of a backing file, and keeps the file from changing.  Fails after a timeout.
+async fn pause(store: &Store, file: InodeNo) -> io::Result<PausedFile<'_>> {
+    store.pause_file(file, Instant::now() + APPLY_TIMEOUT).await
+}
+
+/// `pause` for a blocking thread.
+fn pause_blocking(store: &Store, file: InodeNo) -> io::Result<PausedFile<'_>> {
+    Handle::current().block_on(pause(store, file))
 }
 
 /// Waits until entry `index` is applied; false after a timeout.
@@ -83,7 +95,7 @@ async fn wait_applied(store: &Store, index: u64) -> bool {
 /// data of unapplied entries.  False after a timeout.
 async fn wait_consistent(store: &Store) -> bool {
     let consistent = async {
-        while is_replaying(store) || store.between_entries().await.is_none() {
+        while is_replaying(store) || store.queues().failure().is_some() {
             sleep(POLL).await;
         }
     };

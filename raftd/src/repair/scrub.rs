@@ -267,8 +267,8 @@ async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u
         let bytes = store.data().read_direct(ino, offset, len as usize);
         Ok::<_, io::Error>((recorded, bytes))
     });
-    let between = store.between_entries().await;
-    let is_unchanged = store.damage.end_scrub() && between.is_some();
+    let paused = super::pause(store, ino).await;
+    let is_unchanged = store.damage.end_scrub() && paused.is_ok();
     let (mut recorded, bytes) = read?;
     if !is_unchanged {
         return Ok((len, 0));

@@ -14,13 +14,12 @@
 
 //! Serves a peer's resync or repair: the metadata as of one entry, and current file data.
 
-use super::{applied_index, inherited_tail, may_have_garbage, wait_applied};
+use super::{applied_index, inherited_tail, may_have_garbage, pause_blocking, wait_applied};
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
 use crate::env::task::{block_in_place, spawn_blocking};
 use crate::env::tuning::Tunable;
 use crate::fs::extent::EXTENT_BYTES;
-use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
 use crate::meta::{Meta, MetaError};
 use crate::metrics::RESYNCS_SERVED;
@@ -138,8 +137,7 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
         }
         // The data must include nothing of entry `upto`, for which a repair does not wait: the
         // peer would then copy that entry's own bytes for a snapshot.
-        let between = store.between_entries_blocking();
-        let applied = applied_index(&store) + u64::from(between.is_none());
+        let applied = applied_index(&store).max(store.visible_index());
         // After a crash or a resync, the files can be newer than the applied index.
         let written = applied.max(inherited_tail(&store)).max(store.resync_upto());
         io::Result::Ok(Blocks {
@@ -188,15 +186,15 @@ fn read_extent(
         found => Ok::<_, io::Error>((found?, store.checksums(ino, offset / BLOCK, count as u64)?)),
     };
     let may_have_garbage = may_have_garbage(store);
+    if store.queues().has_jobs(ino) {
+        pause_blocking(store, ino)?;
+    }
     let (mut found, mut recorded) = read()?;
     if !verify_blocks(&found, &recorded) {
-        // A write in progress also causes a mismatch, so read again with apply paused.
-        let between = store.between_entries_blocking();
-        let _between = between.ok_or(io::Error::other("an entry is partly applied"))?;
+        // A write in progress also causes a mismatch, so read again with the file paused.
+        let paused = pause_blocking(store, ino)?;
         (found, recorded) = read()?;
-        let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
-        let contents = inode.map(|inode| inode.contents);
-        if !matches!(contents, Some(Contents::Backing { .. })) {
+        if paused.size.is_none() {
             // The file has been removed; the peer will learn that from the log.
             (found, recorded) = Default::default();
         }

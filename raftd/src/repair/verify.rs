@@ -192,9 +192,18 @@ fn read_contents(
     max: usize,
 ) -> Result<KeyDigests, MetaError> {
     let mut found = KeyDigests::default();
+    let mut lagging = None;
     for (key, extent) in extents(store, from, to, max, &mut found.next)? {
         let DataRange { ino, offset, len } = extent;
         let at = (ino, offset / EXTENT_BYTES);
+        if store.queues().has_jobs(ino)
+            && (lagging == Some(ino) || super::pause_blocking(store, ino).is_err())
+        {
+            // It counts as changing.
+            found.items.push((key, DigestSum(random_u64()?)));
+            lagging = Some(ino);
+            continue;
+        }
         let read = store.data().read_direct(ino, offset, len);
         let mismatches = blocks::mismatches(store, at, &read);
         let sum = match read {

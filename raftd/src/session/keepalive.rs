@@ -38,14 +38,6 @@ const RECOVERY_INTERVAL: Duration = Duration::from_millis(20);
 /// The quorum counts as lost after this long: an election is much shorter, and must cause no error.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
-/// Replaces LOST_AFTER while a majority is reachable and apply is slow, here or on the leader.  One
-/// entry can take long: a local file system may need many seconds to truncate a large file.
-const SLOW_APPLY_MAX: Duration = Duration::from_secs(60);
-
-/// SLOW_APPLY_MAX still applies for this long after `is_only_slow` was last true, so that an
-/// election does not end it.
-const ELECTION_GRACE: Duration = Duration::from_secs(8);
-
 // A delegation is renewed before half of its lease has passed.
 const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < DELEGATION_LEASE.as_millis());
 // Locks and their commands survive a change of leader: the old leader's lease, an election timeout
@@ -54,12 +46,6 @@ const _: () = assert!(
     2 * (LEASE.as_millis() + PROBE_GAP.as_millis()) + grace(LOCK_LEASE_MIN).as_millis()
         < LOCK_LEASE_MIN.as_millis()
 );
-// A change of leader does not end the allowance for a slow apply.
-const _: () = assert!(2 * (LEASE.as_millis() + PROBE_GAP.as_millis()) < ELECTION_GRACE.as_millis());
-// That allowance does not delay the detection of a real loss of the quorum.
-const _: () = assert!(ELECTION_GRACE.as_millis() < LOST_AFTER.as_millis());
-// A slow apply gets more time than an unreachable majority.
-const _: () = assert!(LOST_AFTER.as_millis() < SLOW_APPLY_MAX.as_millis());
 
 /// Whether this node's disk capacity is in the replicated state.  A witness needs none.
 fn has_reported_capacity(me: &LocalNode) -> bool {
@@ -70,15 +56,6 @@ fn has_reported_capacity(me: &LocalNode) -> bool {
         Ok(reported) => reported.is_some(),
         Err(e) => me.store.exit_on_error(e, "store"),
     }
-}
-
-/// Whether a failed probe is probably due to a slow apply: a majority is reachable, and this
-/// node has no known fault.  Its log must be durable up to `committed`, an earlier commit index.
-fn is_only_slow(read_barrier: &ReadIndex, committed: u64) -> bool {
-    let store = &read_barrier.peers().me.store;
-    let is_flushed = *store.log().flushed().borrow() >= committed;
-    let is_stopped = store.alarm().is_some() || store.log().stats().stalled || store.is_resyncing();
-    is_flushed && !is_stopped && read_barrier.reaches_majority()
 }
 
 /// The task that runs a read barrier (Raft's ReadIndex) several times a second.  Each success
@@ -98,14 +75,12 @@ pub async fn probe(
     (settled, recovered): (watch::Receiver<bool>, watch::Sender<bool>),
 ) {
     let mut last = Instant::now();
-    let mut only_slow_at = last;
     let mut applied = read_barrier.last_applied();
     // The oldest read index that is not applied yet, and when it was asked for.
     let mut awaited = None;
     loop {
         let (sent, asked) = (SentAt::now(), boottime());
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        let committed = read_barrier.committed();
         let answer = read_barrier.index(deadline).await;
         awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));
         let is_applied = match &awaited {
@@ -128,12 +103,7 @@ pub async fn probe(
                 log_info!("recovered");
             }
         }
-        if !is_applied && *recovered.borrow() && is_only_slow(&read_barrier, committed) {
-            only_slow_at = Instant::now();
-        }
-        // Only a successful probe ends a loss, or calls would alternate between EROFS and timeouts.
-        let is_slow = *quorum.borrow() && only_slow_at.elapsed() < ELECTION_GRACE;
-        let lost = last.elapsed() > if is_slow { SLOW_APPLY_MAX } else { LOST_AFTER };
+        let lost = last.elapsed() > LOST_AFTER;
         quorum.send_if_modified(|q| std::mem::replace(q, !lost) == lost);
         let interval = match lost || answer.is_ok() && !*recovered.borrow() {
             true => RECOVERY_INTERVAL,

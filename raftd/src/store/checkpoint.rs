@@ -14,18 +14,19 @@
 
 //! The checkpoint thread makes applied state durable, so that the log up to it can be purged.
 //!
-//! Apply and readers continue during a checkpoint, except in step 1.  An I/O error is fatal: after
+//! Apply and readers continue during a checkpoint.  An I/O error is fatal: after
 //! a failed sync the disk's contents are unknown, but the previous checkpoint and the log after it
 //! are intact.  The exception is a full disk in step 3, which changes nothing and is retried.
 //!
 //! The steps follow, each with the result of a crash right after it.  "Replay" applies the log
 //! again from the last committed checkpoint.  A "dead" file is the backing file of a removed inode.
 //!
-//! 1. Between two entries, freeze the overlay, take the set of dirty files, and put the list of
-//!    dead files into the frozen overlay.  C is the last applied entry; it is durable in the
-//!    local log, because apply waits for that.
+//! 1. Between two entries, freeze the overlay.  C is the last applied entry; it is durable in the
+//!    local log, because apply waits for that.  Wait for the queued jobs up to C, and add their
+//!    checksum records to the frozen overlay; like the files, those may be later than C.  Then take
+//!    the set of dirty files, and add the list of the files that were removed up to C.
 //!    Crash: nothing on disk has changed.
-//! 2. Sync every dirty backing file, then the directories with new or removed entries.  Apply may
+//! 2. Sync every dirty backing file, then the directories with new or removed entries.  Jobs may
 //!    write to these files meanwhile, so their contents are as of C or later.
 //!    Crash: the metadata is at the previous checkpoint, and files are at any later state.  Replay
 //!    redoes every operation in order, and the last one to touch a byte determines it.
@@ -68,7 +69,6 @@ use common::fs::InodeNo;
 use common::log::reason;
 use common::{fatal, fatalx, log_debug, log_info, log_warnx};
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -255,8 +255,8 @@ impl Checkpoint {
         Ok(Checkpoint { store, thread })
     }
 
-    /// Checkpoints everything applied so far, and waits for completion.  False if apply is stalled
-    /// in the middle of an entry, or the thread has stopped.
+    /// Checkpoints everything applied so far, and waits for completion.  False if the disk refuses
+    /// a job, or the thread has stopped.
     pub async fn request(&self) -> bool {
         let (done, wait) = oneshot::channel();
         self.store.trigger.add_waiter(done) && wait.await.unwrap_or(false)
@@ -271,12 +271,12 @@ impl Checkpoint {
 }
 
 fn run(store: &Store) {
-    let (mut last, mut released) = (Kind::Regular, Instant::now());
+    let (mut last, mut result, mut released) = (Kind::Regular, true, Instant::now());
     loop {
-        // The last checkpoint may have put off the release of memory, or failed to unlink files.
-        let is_pending = last == Kind::Background || !store.data.is_reclaimed();
+        // The last checkpoint may have put off the release of memory, failed, or left dead files.
+        let is_pending = last == Kind::Background || !result || !store.data.is_reclaimed();
         let (waiting, kind) = store.trigger.wait(is_pending);
-        let result = checkpoint(store, kind);
+        result = checkpoint(store, kind);
         last = kind;
         if result && (kind != Kind::Background || released.elapsed() >= INTERVAL) {
             // Return the freed overlay and LMDB's mapped pages to the system.
@@ -295,18 +295,18 @@ fn run(store: &Store) {
     }
 }
 
-/// Takes steps 1 to 6, which make all applied entries durable.  False if apply is stalled within an
-/// entry, or raftd stops on a full disk or while sync(2) is blocked.
+/// Takes steps 1 to 6, which make all applied entries durable.  False if the disk refuses a
+/// job, or raftd stops on a full disk or while sync(2) is blocked.
 fn checkpoint(store: &Store, kind: Kind) -> bool {
     let started = Instant::now();
     let at = store.cursor.blocking_lock();
-    if at.unfinished {
+    if store.queues.failure().is_some() {
         // The next applied entry makes the checkpoint due again.
         let mut state = store.trigger.state.lock();
         (state.due, state.is_purge_due) = (false, false);
         return false;
     }
-    let position = at.position.clone();
+    let position = at.clone();
     // The overlay can change without an entry: repair and scrub store checksums in it.
     let is_same = position.last_applied == store.checkpointed().last_applied;
     if is_same && store.meta.overlay_bytes() == 0 && store.data.is_reclaimed() {
@@ -318,26 +318,33 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     if let Err(e) = store.log.check_checkpoint(position.index()) {
         fatal!(e, "checkpoint");
     }
-    let dirty = match store.is_resyncing() {
-        // A resync must make its files durable itself: it does not wait for this checkpoint.
-        true => store.data.take_dead(),
-        false => store.data.take_dirty(),
-    };
-    put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| store.exit_on_error(e, "checkpoint"));
     if !store.meta.freeze() {
         fatalx!("checkpoint: the previous checkpoint is not committed");
     }
     store.trigger.reset();
+    let last_job = store.queues.last_seq();
     drop(at);
+
+    if !store.queues.wait_done(last_job) {
+        store.meta.thaw();
+        return false;
+    }
+    // Before `take_dirty`, so that the data of each checksum is synced.
+    store.meta.freeze_also(meta::BLOCK_CHECKSUMS);
+    let dirty = match store.is_resyncing() {
+        // A resync must make its files durable itself: it does not wait for this checkpoint.
+        true => store.data.take_dead(),
+        false => store.data.take_dirty_upto(position.index().unwrap_or(0)),
+    };
+    put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| store.exit_on_error(e, "checkpoint"));
+    store.meta.freeze_also(DEAD);
 
     if !register(store, &dirty) {
         return false;
     }
-    store.syncing.store(true, Ordering::Relaxed);
     if let Err(e) = store.data.sync_registered(&dirty) {
         fatal!(e, "checkpoint");
     }
-    store.syncing.store(false, Ordering::Relaxed);
     if !commit(store, &dirty.dead) {
         return false;
     }

@@ -14,7 +14,7 @@
 
 //! Block checksums of this node's backing files.
 //!
-//! Checksums are local, not replicated state: apply and replay compute them after each write.
+//! Checksums are local, not replicated state: file_io.rs computes them after each write.
 //!
 //! ```text
 //! blocks of a file    stored in
@@ -166,8 +166,8 @@ impl Store {
     }
 
     /// Replaces a missing backing file by a sparse one of the same size, and queues its extents for
-    /// repair from a peer.  The caller must keep apply from changing the file.
-    pub fn recreate_missing(&self, ino: InodeNo) -> io::Result<()> {
+    /// repair from a peer.  The caller has the file's queue, where its size is at most `size_max`.
+    pub fn recreate_missing(&self, ino: InodeNo, size_max: u64) -> io::Result<()> {
         if !self.data.is_missing(ino) {
             return Ok(());
         }
@@ -175,6 +175,7 @@ impl Store {
         let Some(Contents::Backing { size, .. }) = inode.map(|inode| inode.contents) else {
             return Ok(());
         };
+        let size = size.min(size_max);
         for extent in self.mark_missing(ino, size)? {
             self.damage.report((ino, extent));
         }
@@ -211,14 +212,20 @@ impl Store {
 
     /// Before `op`, with a payload of `len` bytes, changes a file: verifies its edges, so that new
     /// checksums hide no corruption.  Recreates a missing backing file.  None if no data changes.
-    pub(super) fn edges(&self, op: &DataOp, len: u64, is_replay: bool) -> Option<Edges> {
+    pub(super) fn edges(
+        &self,
+        op: &DataOp,
+        len: u64,
+        old_size: u64,
+        is_replay: bool,
+    ) -> Option<Edges> {
         // A spill or a copy creates the backing file; it need not exist yet.
         let needs_file = !matches!(
             op,
             DataOp::Spill { .. } | DataOp::Remove { .. } | DataOp::Copy { .. }
         );
         if needs_file && !self.data.exists(op.ino()) {
-            if let Err(e) = self.recreate_missing(op.ino()) {
+            if let Err(e) = self.recreate_missing(op.ino(), old_size) {
                 log_warn!(e, "inode {}: cannot recreate the backing file", op.ino());
             }
         }

@@ -17,8 +17,8 @@
 //! Unlike every other data operation, a copy is not physical redo: after a crash or a resync its
 //! source may already hold later bytes.  Three rules keep those out of a snapshot.
 //!
-//! 1. The copy and its checksums are durable before apply goes on, and the copy gets its name last.
-//!    So if that name is missing, this node has never applied anything after the operation.
+//! 1. The copy and its checksums are durable before the source's queue goes on, and the copy gets
+//!    its name last.  So if that name is missing, no later operation has changed the source.
 //! 2. A replay keeps a copy that exists.  Its checksums still detect corruption since the crash.
 //! 3. If a resync may have moved the source ahead, it is not read.  The copy is a *placeholder*: a
 //!    hole whose checksums are all BAD, so that repair/blocks.rs fetches it from a peer.  The same holds

@@ -14,7 +14,7 @@
 
 //! Backing files: one plain file for the data of each inode that is not inline.
 //!
-//! Apply writes them in place without syncing, because the log is their redo journal.  A checkpoint
+//! Jobs write them in place without syncing, because the log is their redo journal.  A checkpoint
 //! syncs what was written since the previous one.  The files are never mapped.  Nothing here
 //! decides the result of an operation: an error means that this node cannot apply the log.
 //!
@@ -47,7 +47,7 @@ use common::sys::file::{preallocate, punch};
 use common::sys::fskind::FsKind;
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeSet, HashMap};
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,12 +80,43 @@ struct FileTable {
     /// A use counter, to find the least recently used file.
     uses: u64,
     dirty: DirtyFiles,
+    /// Files that become dead at the checkpoint of their removal, each with its log index.
+    removed: Vec<(InodeNo, u64)>,
     /// The subdirectories in which this process has opened a file for writing.
     used_dirs: BTreeSet<u8>,
     /// A checkpoint is about to unlink files.
     is_unlinking: bool,
     /// Bytes written since free space was last checked.
     unchecked: u64,
+}
+
+/// A backing file that is being changed.  It is marked dirty afterwards: a checkpoint may take an
+/// earlier mark, and sync the file before the change is made.
+struct Writable<'a> {
+    data: &'a Data,
+    ino: InodeNo,
+    file: Arc<File>,
+}
+
+impl Deref for Writable<'_> {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        &self.file
+    }
+}
+
+impl Drop for Writable<'_> {
+    fn drop(&mut self) {
+        self.data.files.lock().dirty.files.insert(self.ino);
+    }
+}
+
+impl FileTable {
+    fn all_dead(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        let removed = self.removed.iter().map(|(file, _)| file);
+        self.dirty.dead.iter().chain(removed).copied()
+    }
 }
 
 pub struct Data {
@@ -103,7 +134,10 @@ pub struct Data {
     /// The most backing files that are kept open.
     open_max: usize,
     is_replaying: AtomicBool,
+    /// Never locked during a system call.
     files: Mutex<FileTable>,
+    /// For each subdirectory, the use of its name for an unfinished copy.
+    new_copies: Vec<Mutex<()>>,
     indirect: Arc<IndirectWrites>,
 }
 
@@ -129,6 +163,7 @@ impl Data {
             open_max,
             is_replaying: AtomicBool::new(false),
             files: Mutex::default(),
+            new_copies: (0..=u8::MAX).map(|_| Mutex::default()).collect(),
             indirect,
         })
     }
@@ -195,9 +230,10 @@ impl Data {
                     .grow(&file, old_size, end..end)?;
                 self.reserve(ino, offset, len, blocks)?;
             }
-            DataOp::Remove { ino } => self.remove(ino),
-            // A copy needs the checksums; see ../copy.rs.
-            DataOp::Copy { .. } => return Err(io::ErrorKind::Unsupported.into()),
+            // These need the log index or the checksums; see file_io.rs.
+            DataOp::Remove { .. } | DataOp::Copy { .. } => {
+                return Err(io::ErrorKind::Unsupported.into())
+            }
         }
         Ok(0)
     }
@@ -293,22 +329,25 @@ impl Data {
         }
     }
 
-    /// Queues the files of a removed inode for unlinking.  They stay until a checkpoint has
+    /// Queues the files that entry `index` removes for unlinking.  They stay until a checkpoint has
     /// committed the removal, so that every checkpoint finds the files of its inodes.
-    pub fn remove(&self, ino: InodeNo) {
-        let dead = self.forget(ino);
-        self.files.lock().dirty.dead.extend(dead);
+    pub fn remove(&self, ino: InodeNo, index: u64) {
+        let removed = self.forget(ino).map(|file| (file, index));
+        self.files.lock().removed.extend(removed);
     }
 
     /// Closes the files of a removed inode, and returns them for the caller to unlink.
     pub fn forget(&self, ino: InodeNo) -> impl Iterator<Item = InodeNo> {
         let checksums = Some(checksum_file(ino)).filter(|checksums| self.exists(*checksums));
-        let (dead, mut files) = ([Some(ino), checksums], self.files.lock());
-        for ino in dead.iter().flatten() {
-            files.open.remove(ino);
-            files.dirty.files.remove(ino);
+        self.close(ino);
+        [Some(ino), checksums].into_iter().flatten()
+    }
+
+    /// Closes a backing file and its checksum file.
+    fn close(&self, ino: InodeNo) {
+        for file in [ino, checksum_file(ino)] {
+            let _closed_unlocked = self.files.lock().open.remove(&file);
         }
-        dead.into_iter().flatten()
     }
 
     /// Empties the checksum file of `ino`, before a resync replaces the file's data.
@@ -322,7 +361,7 @@ impl Data {
     /// Frees the space of removed files before their checkpoint, when the disk is full.  Only a
     /// replay could need their data, and it ends by removing them.
     pub fn truncate_dead(&self) {
-        let dead = self.files.lock().dirty.dead.clone();
+        let dead = Vec::from_iter(self.files.lock().all_dead());
         self.truncate_all(&dead);
     }
 
@@ -343,21 +382,32 @@ impl Data {
         Ok(file)
     }
 
-    /// Unlinks a backing file that has no inode, and returns its directory for the caller to sync.
-    /// None if the next checkpoint will unlink it anyway.
-    pub(super) fn discard(&self, guard: &FileGuard<'_>, ino: InodeNo) -> io::Result<Option<File>> {
-        if self.files.lock().dirty.dead.contains(&ino) {
-            return Ok(None);
-        }
-        ignore_missing(guard.unlink())?;
-        File::open(self.subdir(dir_of(ino))).map(Some)
+    /// Whether a later checkpoint will unlink the file.
+    pub(super) fn is_dead(&self, ino: InodeNo) -> bool {
+        self.files.lock().all_dead().any(|dead| dead == ino)
     }
 
-    /// Takes the changes since the last call.  A checkpoint calls it between two entries.
+    /// Unlinks a backing file that has no inode, and returns its directory for the caller to sync.
+    pub(super) fn discard(&self, guard: &FileGuard<'_>, ino: InodeNo) -> io::Result<File> {
+        ignore_missing(guard.unlink())?;
+        File::open(self.subdir(dir_of(ino)))
+    }
+
+    /// Takes the changes since the last call.
     pub fn take_dirty(&self) -> DirtyFiles {
+        self.take_dirty_upto(u64::MAX)
+    }
+
+    /// Like `take_dirty`, but leaves the removals after entry `index` to the next checkpoint.
+    pub(super) fn take_dirty_upto(&self, index: u64) -> DirtyFiles {
         let mut files = self.files.lock();
-        files.is_unlinking |= !files.dirty.dead.is_empty();
-        mem::take(&mut files.dirty)
+        let mut dirty = mem::take(&mut files.dirty);
+        for (file, _) in files.removed.extract_if(.., |(_, at)| *at <= index) {
+            dirty.files.remove(&file);
+            dirty.dead.push(file);
+        }
+        files.is_unlinking |= !dirty.dead.is_empty();
+        dirty
     }
 
     /// Like `take_dirty`, but takes only the dead files.
@@ -373,7 +423,7 @@ impl Data {
     /// Whether the files of all removed inodes have been unlinked.
     pub fn is_reclaimed(&self) -> bool {
         let files = self.files.lock();
-        !files.is_unlinking && files.dirty.dead.is_empty()
+        !files.is_unlinking && files.all_dead().next().is_none()
     }
 
     /// Whether a checkpoint that is under way has files to unlink.
@@ -408,16 +458,15 @@ impl Data {
     }
 
     pub fn exists(&self, ino: InodeNo) -> bool {
-        self.files.lock().open.contains_key(&ino) || self.path(ino).exists()
+        let is_open = self.files.lock().open.contains_key(&ino);
+        is_open || self.path(ino).exists()
     }
 
     /// Whether the backing file is gone.  If so, closes it and its checksum file, to stop writes.
     pub fn is_missing(&self, ino: InodeNo) -> bool {
         let is_missing = matches!(self.path(ino).try_exists(), Ok(false));
         if is_missing {
-            let mut files = self.files.lock();
-            files.open.remove(&ino);
-            files.open.remove(&checksum_file(ino));
+            self.close(ino);
         }
         is_missing
     }
@@ -449,8 +498,17 @@ impl Data {
         range: Range<u64>,
         change: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        if orders_allocation() || self.files.lock().dirty.spilled.contains(&ino) {
+        if orders_allocation() {
             return change();
+        }
+        let is_spilled = || self.files.lock().dirty.spilled.contains(&ino);
+        if is_spilled() {
+            let result = change()?;
+            // A checkpoint may just have taken the spill out of the next replay.
+            if !is_spilled() {
+                file.sync_data()?;
+            }
+            return Ok(result);
         }
         let (result, must_sync) = ffs::guard(file, range, change)?;
         // A killed raftd may have allocated the blocks without syncing them.
@@ -463,47 +521,55 @@ impl Data {
     }
 
     /// Opens the file for writing, creating it if necessary, and marks it dirty.
-    fn writable(&self, ino: InodeNo) -> io::Result<Arc<File>> {
+    fn writable(&self, ino: InodeNo) -> io::Result<Writable<'_>> {
         self.open_dirty(ino, false)
     }
 
     /// Like `writable`.  `is_new` is for a file that probably does not exist, and saves an open(2).
-    fn open_dirty(&self, ino: InodeNo, is_new: bool) -> io::Result<Arc<File>> {
+    fn open_dirty(&self, ino: InodeNo, is_new: bool) -> io::Result<Writable<'_>> {
         let mut files = self.files.lock();
-        files.dirty.files.insert(ino);
+        let data = self;
         if let Some(file) = self.cached(&mut files, ino) {
-            return Ok(file);
+            return Ok(Writable { data, ino, file });
         }
         // A killed raftd may have left unsynced names in this directory, so sync it once.
         if files.used_dirs.insert(dir_of(ino)) {
             files.dirty.dirs.insert(dir_of(ino));
         }
         // Close first: the open below may need this descriptor.
-        if files.open.len() >= self.open_max {
-            let oldest = files.open.iter().min_by_key(|(_, open)| open.used);
-            if let Some(ino) = oldest.map(|(ino, _)| *ino) {
-                files.open.remove(&ino);
-            }
+        let mut evicted = Vec::new();
+        while files.open.len() >= self.open_max {
+            let oldest = files
+                .open
+                .iter()
+                .min_by_key(|(ino, open)| (open.used, **ino));
+            let Some((&oldest, _)) = oldest else {
+                break;
+            };
+            evicted.push(files.open.remove(&oldest));
         }
+        drop((files, evicted));
         let found = match is_new {
             true => Err(io::ErrorKind::NotFound.into()),
             false => self.open_write(ino, false),
         };
         let file = match found {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                let file = self.open_write(ino, true)?;
+                let mut files = self.files.lock();
                 files.dirty.dirs.insert(dir_of(ino));
                 files.unchecked += BLOCK;
-                self.open_write(ino, true)?
+                file
             }
             other => other?,
         };
-        let file = Arc::new(file);
+        let (file, mut files) = (Arc::new(file), self.files.lock());
         let open = OpenFile {
             file: file.clone(),
             used: files.uses,
         };
         files.open.insert(ino, open);
-        Ok(file)
+        Ok(Writable { data, ino, file })
     }
 
     /// The cached open file of `ino`, if any, which becomes the most recently used.
@@ -559,9 +625,9 @@ mod tests {
         let (store, fetched, dead) = (open(), InodeNo(100), InodeNo(101));
         store.data.write(fetched, 0, b"new").unwrap();
         store.data.write(dead, 0, b"old").unwrap();
-        store.data.remove(dead);
+        store.data.queue_unlink(store.data.forget(dead).collect());
         Checkpoint::start(store.clone()).unwrap().shutdown();
-        assert_eq!(store.data.take_dirty().files, [fetched].into());
+        assert_eq!(store.data.take_dirty().files, [fetched, dead].into());
         assert!(!store.data.exists(dead));
         drop(store);
         fs::remove_dir_all(dir).unwrap();
@@ -606,7 +672,8 @@ mod tests {
         data.sync(&dirty).unwrap();
         assert!(data.take_dirty().files.is_empty());
 
-        data.remove(ino);
+        data.remove(ino, 7);
+        assert!(data.take_dirty_upto(6).dead.is_empty());
         assert!(dir.join("ab/1ab").exists());
         data.truncate_dead();
         assert_eq!(fs::metadata(dir.join("ab/1ab")).unwrap().len(), 0);

@@ -19,9 +19,10 @@
 //!
 //! 1. `log_store` appends it to the write-ahead log (`wal`), which syncs it.  The blocks of a large
 //!    append go straight to their backing file (`indirect`).
-//! 2. Once the entry is committed, `state_machine` applies it: to the metadata in memory, and to
-//!    the backing files (`data`) and their checksums (`checksum`) in the page cache.  An extent
-//!    that a snapshot needs is first saved durably (`copy`).
+//! 2. Once the entry is committed, `state_machine` applies it to the metadata in memory, and puts
+//!    its file I/O in each backing file's `queue`.  From there `file_io` changes the files (`data`)
+//!    and their checksums (`checksum`) in the page cache.  An extent that a snapshot needs is first
+//!    saved durably (`copy`).  Readers wait for one queue (`pause`).
 //! 3. `checkpoint` makes both durable up to an index C, after which the log up to C can be purged.
 //!
 //! Two invariants make this safe.  An entry is durable in the local log before it is applied, and
@@ -65,11 +66,14 @@ pub mod damage;
 pub mod data;
 mod data_path;
 pub mod datadir;
+mod file_io;
 pub mod indirect;
 pub mod limits;
 pub mod log_store;
 mod open;
+pub mod pause;
 pub mod position;
+pub mod queue;
 mod replay_checksums;
 mod replay_zeros;
 pub mod salvage;
@@ -78,6 +82,7 @@ mod sweep;
 pub mod types;
 pub mod wal;
 
+use self::queue::Queues;
 use crate::env::clock::unix_time;
 use crate::env::exit;
 use crate::env::file::fs::File;
@@ -89,7 +94,7 @@ use crate::meta::{self, Meta, MetaError};
 use crate::util::Mutex;
 use checkpoint::Trigger;
 use common::conf::Conf;
-use common::fs::{FsError, InodeNo, NodeId};
+use common::fs::{FsError, NodeId};
 use common::{fatal, log_warn, log_warnx};
 use damage::DamageMap;
 use data::Data;
@@ -101,7 +106,7 @@ use datadir::{key, quarantine, recover};
 use limits::TooSmall;
 use log_store::LogStore;
 use open::Markers;
-use position::{ApplyCursor, Position};
+use position::Position;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::{fmt, io};
@@ -248,19 +253,19 @@ pub struct Store {
     meta: Meta,
     /// Advanced before the changes of an entry become readable.
     visible_index: AtomicU64,
-    /// The inode whose data apply is overwriting, or 0.
-    overwriting: AtomicU64,
     /// Cached from the metadata, for callers that cannot wait for apply.
     compaction_index: AtomicU64,
     digests: DigestHistory,
     data: Data,
     log: LogStore,
-    cursor: tokio::sync::Mutex<ApplyCursor>,
+    queues: Queues,
+    /// The last index of the log at startup.
+    tail: Option<u64>,
+    /// The progress of apply.  Its lock is held while an entry is being applied.
+    cursor: tokio::sync::Mutex<Position>,
     trigger: Trigger,
     published: watch::Sender<Position>,
     checkpoints: AtomicU64,
-    /// A checkpoint is syncing backing files.
-    syncing: AtomicBool,
     resync: Mutex<Option<Resync>>,
     source_lags: AtomicBool,
     /// The extents of file data that await repair.
@@ -320,19 +325,16 @@ impl Store {
             known_peers: found.known_peers,
             meta,
             visible_index: AtomicU64::new(0),
-            overwriting: AtomicU64::new(0),
             compaction_index: AtomicU64::new(cached.compaction_index),
             digests: DigestHistory::default(),
             data,
+            queues: Queues::default(),
+            tail: log.recovered().last.map(|id| id.index),
             log,
             published: watch::Sender::new(position.clone()),
-            cursor: tokio::sync::Mutex::new(ApplyCursor {
-                position,
-                unfinished: false,
-            }),
+            cursor: tokio::sync::Mutex::new(position),
             trigger: Trigger::default(),
             checkpoints: AtomicU64::new(0),
-            syncing: AtomicBool::new(false),
             resync: Mutex::new(found.resync),
             source_lags: AtomicBool::new(false),
             damage: DamageMap::default(),
@@ -471,17 +473,15 @@ impl Store {
         &self.log
     }
 
-    /// Pauses apply between two entries, where metadata and backing files agree, until the guard is
-    /// dropped.  None if apply is stalled in the middle of an entry.
+    /// Pauses apply between two entries until the guard is dropped.  The backing files may lag
+    /// behind the metadata.  None while the disk refuses a change.
     pub async fn between_entries(&self) -> Option<impl Drop + '_> {
         let cursor = self.cursor.lock().await;
-        (!cursor.unfinished).then_some(cursor)
+        self.queues.failure().is_none().then_some(cursor)
     }
 
-    /// Blocking form of `between_entries`.
-    pub fn between_entries_blocking(&self) -> Option<impl Drop + '_> {
-        let cursor = self.cursor.blocking_lock();
-        (!cursor.unfinished).then_some(cursor)
+    pub fn queues(&self) -> &Queues {
+        &self.queues
     }
 
     /// Whether this run copies the state of a peer.  It then applies nothing and serves no reads.
@@ -630,9 +630,9 @@ impl Store {
         self.visible_index.load(Ordering::SeqCst)
     }
 
-    /// Whether apply is changing existing bytes of the file, whose new version is not visible yet.
-    pub fn is_overwriting(&self, ino: InodeNo) -> bool {
-        self.overwriting.load(Ordering::SeqCst) == ino.0
+    /// Whether entry `index` was in the log at startup, so that the files may have its changes.
+    fn is_inherited(&self, index: u64) -> bool {
+        Some(index) <= self.tail
     }
 
     /// The replicated compaction index: no live peer needs the log up to and including it.
@@ -660,7 +660,7 @@ impl Store {
 
     /// Why the disk has stalled apply or a checkpoint.  `Meta::alarm` reports damaged records.
     pub fn alarm(&self) -> Option<String> {
-        self.alarm.lock().clone()
+        self.queues.failure().or_else(|| self.alarm.lock().clone())
     }
 
     fn set_alarm(&self, text: Option<String>) {

@@ -59,11 +59,3 @@ impl Position {
         self.index().map_or(0, |index| index + 1)
     }
 }
-
-/// The progress of apply.  Its lock is held while an entry is being applied.
-#[derive(Default)]
-pub(super) struct ApplyCursor {
-    pub position: Position,
-    /// The next entry is partly applied, and apply has released the lock to wait for the disk.
-    pub unfinished: bool,
-}

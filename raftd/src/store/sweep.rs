@@ -17,13 +17,12 @@
 //! after a crash.
 
 use super::Store;
-use crate::fs::inode::{self, Contents};
 use common::fs::InodeNo;
 use common::{fatal, log_debug, log_warn};
 use std::io;
 
 impl Store {
-    /// Removes the leftovers that the log no longer needs.  Blocks on the disk and on apply.
+    /// Removes the leftovers that the log no longer needs.  Blocks on the disk.
     pub fn sweep(&self) {
         let indirect = self.log.indirect();
         if let Err(e) = indirect.remove_copies() {
@@ -41,23 +40,23 @@ impl Store {
     }
 
     /// Durably truncates a backing file to its inode's size, or unlinks it if no inode uses it,
-    /// then removes its marker.  Does nothing while the log needs data in it, or apply is stalled.
+    /// then removes its marker.  Does nothing while the log needs data in it, or it has jobs.
     fn sweep_file(&self, ino: InodeNo) -> io::Result<()> {
-        let Some(between) = self.between_entries_blocking() else {
+        let Some(paused) = self.try_pause_file(ino)? else {
             return Ok(());
         };
-        let inode = inode::get(&self.meta.read(), ino).map_err(io::Error::other)?;
         let guard = self.log.indirect().lock_file(ino);
         if !guard.begin_sweep() {
             return Ok(());
         }
-        let changed = match inode.map(|inode| inode.contents) {
-            Some(Contents::Backing { size, .. }) => Some(self.data.trim(&guard, ino, size)?),
-            // The inode's removal may not be checkpointed yet.
-            _ if self.data.is_unlinking() => return Ok(()),
-            _ => self.data.discard(&guard, ino)?,
+        let changed = match paused.size {
+            Some(size) => Some(self.data.trim(&guard, ino, size)?),
+            None if self.data.is_dead(ino) => None,
+            // A checkpoint may have taken it from that list, and not committed its removal yet.
+            None if self.data.is_unlinking() => return Ok(()),
+            None => Some(self.data.discard(&guard, ino)?),
         };
-        drop((guard, between));
+        drop((guard, paused));
         // This also syncs what apply has zeroed, which a replay would skip without the marker.
         if let Some(Err(e)) = changed.map(|changed| changed.sync_all()) {
             fatal!(e, "inode {ino}: fsync");

@@ -16,14 +16,13 @@
 //! events that the checkers need.
 
 use crate::{report, time};
-use common::fs::{InodeNo, NodeId};
+use common::fs::NodeId;
 use raftd::metrics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
 const LOSS: &str = "acknowledged changes: not committed";
-const OVERWRITE_READ: &str = ": read during an overwrite";
 
 /// A part of a log line, and the path that it shows.
 const PATHS: &[(&str, &str)] = &[
@@ -45,7 +44,7 @@ const PATHS: &[(&str, &str)] = &[
     ("replacement complete", "member replaced"),
     ("apply resumed", "apply stalled"),
     ("wal: space available", "log stalled"),
-    (OVERWRITE_READ, "mount read during an overwrite"),
+    ("waiting for its queue", "request behind a queue"),
     ("fatal in", "fatal exit"),
 ];
 
@@ -54,9 +53,6 @@ static EVICTIONS: Mutex<Vec<(Duration, NodeId)>> = Mutex::new(Vec::new());
 
 /// The start time and host of each rejoin after damage.
 static REJOINS: Mutex<Vec<(Duration, usize)>> = Mutex::new(Vec::new());
-
-/// By host and inode, the last time at which a read from a mount overlapped an overwrite.
-static OVERWRITE_READS: Mutex<BTreeMap<(usize, u64), Duration>> = Mutex::new(BTreeMap::new());
 
 /// Parts of the log lines in which raftd reports a damaged data directory.
 const DAMAGE: &[&str] = &[
@@ -86,11 +82,6 @@ pub fn has_rejoined_since(host: usize, time: Duration) -> bool {
     rejoins.iter().any(|&(at, of)| of == host && at >= time)
 }
 
-/// Whether, since `time`, a read from a mount on `host` has overlapped an overwrite of the file.
-pub fn has_overlapped_overwrite(host: usize, ino: InodeNo, time: Duration) -> bool {
-    OVERWRITE_READS.lock().unwrap().get(&(host, ino.0)) >= Some(&time)
-}
-
 pub fn evicted_since(time: Duration) -> Vec<NodeId> {
     let evictions = EVICTIONS.lock().unwrap();
     let recent = evictions.iter().filter(|(at, _)| *at >= time);
@@ -104,11 +95,6 @@ pub fn note_log_line(host: usize, line: &str) {
     }
     if line.contains("log or metadata are lost") {
         REJOINS.lock().unwrap().push((time::now(), host));
-    }
-    if let Some((subject, _)) = line.split_once(OVERWRITE_READ) {
-        let ino = subject.rsplit(' ').next().and_then(|ino| ino.parse().ok());
-        let mut reads = OVERWRITE_READS.lock().unwrap();
-        reads.insert((host, ino.expect("inode number")), time::now());
     }
     if line.contains(LOSS) {
         LOSSES.lock().unwrap().insert(host);

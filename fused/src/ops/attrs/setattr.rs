@@ -54,7 +54,7 @@ impl State {
             inode.set_access(Access::of(attr));
         }
         self.inodes.invalidate_checksums(attr.ino, Some(attr.size));
-        self.data.note_setattr(index);
+        self.data.note_change(index);
         self.local_inode_change(attr.ino, None, index);
     }
 

@@ -42,8 +42,8 @@ use std::sync::Arc;
 pub(super) struct Data {
     /// The kernel cannot map a file that is open for direct I/O: Linux before 6.6.
     cannot_map_direct: bool,
-    /// The index of this mount's last SETATTR, which may have truncated a file.
-    resized_index: u64,
+    /// The index of this mount's last change of a file, which may have outdated checksums.
+    changed_index: u64,
     threads: ThreadTable,
     /// Inodes whose page invalidation is postponed (size.rs), and the replies that wait for it.
     stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
@@ -98,8 +98,8 @@ impl Data {
         self.reported_unpinned = None;
     }
 
-    pub fn note_setattr(&mut self, index: u64) {
-        self.resized_index = self.resized_index.max(index);
+    pub fn note_change(&mut self, index: u64) {
+        self.changed_index = self.changed_index.max(index);
     }
 
     pub fn note_lookup(&mut self, ino: InodeNo, thread: u32) {

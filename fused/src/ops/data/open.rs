@@ -205,7 +205,7 @@ impl Ops {
         }
         let mut state = lock(&self.state);
         let is_stale =
-            state.changes.inode_changed_since(ino, index) || index < state.data.resized_index;
+            state.changes.inode_changed_since(ino, index) || index < state.data.changed_index;
         let first = (!is_stale).then_some((attr.size, sums));
         let backing = response.fd.map(|fd| Backing::new(fd, first));
         let file = OpenedFile {

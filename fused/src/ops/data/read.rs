@@ -290,10 +290,17 @@ impl Ops {
             return (read.reply)(Ok(wanted));
         }
         // The kernel takes a short read for the end of the file.  If a pending mutation may have
-        // extended the file, wait for it and retry once.  Otherwise the end is real: the backing
-        // file is never shorter than a size that raftd has reported.
+        // extended the file, wait for it and retry once.
         let mut state = lock(&self.state);
         let ino = read.ino;
+        // A reply with a larger size can precede both the invalidation and the data.
+        if read.offset + (wanted.len() as u64) < state.kernel_size(ino)
+            && !state.inodes.has_pending(ino)
+        {
+            drop(state);
+            read.fill = None;
+            return self.fall_back_to_raftd(read);
+        }
         let active = state.inodes.if_active(ino);
         if read.is_retry || !active.is_some_and(|a| read.had_pending || a.pending.has_any()) {
             drop(state);

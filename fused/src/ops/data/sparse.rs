@@ -145,6 +145,8 @@ impl Ops {
             Ok(_) => unexpected_response(),
             Err(e) => return self.fail_mutation(state, ino, Some(fh), e, Some(reply), ready),
         };
+        state.inodes.invalidate_checksums(ino, Some(0));
+        state.data.note_change(response.index);
         let inode = state.inodes.get_or_new(ino);
         let suid_cleared = inode.record_write(&attr, response.index, end);
         state.inodes.drop_if_unused(ino);

@@ -353,6 +353,10 @@ impl Ops {
             Ok(_) => unexpected_response(),
             Err(e) => return self.fail_mutation(state, ino, write.fh, e, write.reply, ready),
         };
+        if let Some(backing) = state.inodes.backing(ino) {
+            backing.invalidate_range(offset..offset.saturating_add(write.len.into()));
+        }
+        state.data.note_change(response.index);
         let inode = state.inodes.get_or_new(ino);
         let suid_cleared = inode.record_write(&attr, response.index, end);
         // A direct write bypasses the pages that other handles have cached, which are now stale.

@@ -33,6 +33,7 @@ use super::request::{run_or_spawn, wait};
 use super::waiting::describe;
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
+use crate::env::task::off_runtime;
 use crate::fs::{identity, OpResult};
 use crate::meta::{Meta, View};
 use bytes::Bytes;
@@ -96,6 +97,26 @@ fn entry(attr: Attr) -> FsRep {
     FsRep::Entry { attr, created }
 }
 
+/// A client that has paused a backing file, and so may read it although later jobs are queued.
+struct WithPause<'a>(&'a Client, InodeNo);
+
+impl Source for WithPause<'_> {
+    fn meta(&self) -> &Meta {
+        self.0.meta()
+    }
+
+    fn read_verified(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
+        match ino == self.1 {
+            true => self.0.mounts.store.read_verified(ino, offset, len),
+            false => self.0.read_verified(ino, offset, len),
+        }
+    }
+
+    fn snapshot_id(&self, v: &View<'_>, slot: u16) -> OpResult<u64> {
+        self.0.snapshot_id(v, slot)
+    }
+}
+
 impl Source for Client {
     fn meta(&self) -> &Meta {
         self.mounts.store.meta()
@@ -108,7 +129,11 @@ impl Source for Client {
                 "changed just before the restart: needs a quorum",
             ));
         }
-        self.mounts.store.read_verified(ino, offset, len)
+        let store = &self.mounts.store;
+        match store.queues().has_jobs(ino) {
+            true => Ok(None),
+            false => off_runtime(|| store.read_verified(ino, offset, len)),
+        }
     }
 
     /// A slot keeps its meaning for a client until it asks for another snapshot with that slot.
@@ -200,30 +225,31 @@ impl Client {
         }
     }
 
-    /// Executes a request.  Data that does not verify is read again with apply paused.  If it is
-    /// corrupt, this reports it and waits for its repair, or fails with EIO at the deadline.
+    /// Executes a request.  Data that does not verify is read again with its file paused.  If it
+    /// is corrupt, this reports it and waits for its repair, or fails with EIO at the deadline.
     async fn read_snapshot(
         &self,
         id: ReqId,
         op: &FsOp,
         until: Instant,
     ) -> FsResult<(FsRep, Bytes)> {
-        let attempt = || match self.is_dfsctl() {
+        let mut result = match self.is_dfsctl() {
             true => answer(self, op),
             false => self.browse(op),
         };
-        let (store, mut result) = (&self.mounts.store, attempt());
-        while let Err(ReadError::Unverified { .. }) = result {
+        let store = &self.mounts.store;
+        while let Err(ReadError::Unverified { file, .. }) = result {
             let repaired = store.damage.repaired.notified();
-            let between = self.in_step(id, Wait::Apply, store.between_entries()).await;
-            result = attempt();
+            let paused = self.pause_file(id, file, until).await?;
+            result = off_runtime(|| answer(&WithPause(self, file), op));
             let Err(ReadError::Unverified { file, extent }) = result else {
                 break;
             };
-            if between.is_some() {
-                store.damage.report((file, extent));
+            if file != paused.file && Instant::now() < until {
+                continue;
             }
-            drop(between);
+            store.damage.report((file, extent));
+            drop(paused);
             // A backup may have to pass much damage, and cannot wait for each block.
             if self.is_dfsctl() && store.damage.is_unrepairable((file, extent)) {
                 break;

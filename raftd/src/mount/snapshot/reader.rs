@@ -51,7 +51,7 @@ pub trait Source {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
     Failed(FsError),
-    /// This extent of a backing file is corrupt or missing, unless apply is just changing it.
+    /// This extent of a backing file is corrupt or missing, unless its queue has jobs.
     Unverified {
         file: InodeNo,
         extent: u64,

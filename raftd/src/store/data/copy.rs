@@ -18,7 +18,7 @@ use super::Data;
 use crate::env::file::fs::{self, File};
 use crate::env::file::{inodes, open_retrying, sync_dir, FileExt};
 use crate::store::data_path::{checksum_file, dir_of, NEW_COPY};
-use crate::util::ignore_missing;
+use crate::util::{ignore_missing, Mutex};
 use common::fatal;
 use common::fs::{InodeNo, BLOCK};
 use std::io;
@@ -43,6 +43,10 @@ impl Data {
         // Counting the journal too makes this node report its capacity before the disk is full.
         let size = bytes.len() as u64;
         self.account_write(size + inodes::protect_bytes(&self.dir, size))?;
+        let _name = self
+            .new_copies
+            .get(usize::from(dir_of(ino)))
+            .map(Mutex::lock);
         self.remove_new_copy(dir_of(ino))?;
         let new = self.subdir(dir_of(ino)).join(NEW_COPY);
         let create = || {

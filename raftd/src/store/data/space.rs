@@ -102,7 +102,7 @@ impl Data {
 
     /// btrfs may report preallocated space as free until its next commit, so `free_space` subtracts
     /// it.  If btrfs already counts it as used, it is subtracted twice.  Regular commits limit that
-    /// error, but each blocks apply for a syncfs(2).
+    /// error, but each blocks a queue for a syncfs(2).
     /// To be called after the preallocation, or a concurrent commit could mark it as counted.
     pub(super) fn count_preallocated(&self, bytes: u64) {
         self.written.fetch_add(bytes, Ordering::Relaxed);
@@ -135,7 +135,7 @@ impl Data {
         let allocates = self.kind == FsKind::Xfs && free < XFS_LOW;
         if !self.allocates.swap(allocates, Ordering::Relaxed) && allocates {
             // XFS frees what it has reserved when the file is closed.
-            self.files.lock().open.clear();
+            let _closed_unlocked = std::mem::take(&mut self.files.lock().open);
         }
         if free < len && self.exact_free_space()?.bytes < len {
             let text = "disk full: only the reserve is left";

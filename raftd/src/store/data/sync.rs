@@ -40,7 +40,7 @@ pub struct Unregistered(Vec<(Ticket, Vec<InodeNo>)>);
 impl Data {
     /// Makes the dirty files and directories durable.  They may be written meanwhile.  After an
     /// error the process must exit, because the kernel may have dropped the unwritten data.  On
-    /// OpenBSD it waits for sync(2), so apply must not call it.
+    /// OpenBSD it waits for sync(2), so a job must not call it.
     pub fn sync(&self, dirty: &DirtyFiles) -> io::Result<()> {
         self.register(dirty)?.wait();
         self.sync_registered(dirty)

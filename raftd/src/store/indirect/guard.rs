@@ -14,11 +14,12 @@
 
 //! The per-file lock under which backing files change, and the changes themselves.
 //!
-//! Apply, the flush thread, checkpoints and repair all take this lock.  Its methods enforce rules 3
-//! and 4 of mod.rs.  On a file that is not marked, each is a plain system call.
+//! The queues, the flush thread, checkpoints and repair all take this lock.  Its methods enforce
+//! rules 3 and 4 of mod.rs.  On a file that is not marked, each is a plain system call.
 
 use super::range::{IndirectRange, SavedCopy, COPY_MAX};
-use super::{IndirectWrites, BYTES_MAX, GAP_MAX, LOCK_TIMEOUT};
+use super::{IndirectState, IndirectWrites, BYTES_MAX, GAP_MAX, LOCK_TIMEOUT};
+use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File};
 use crate::env::file::{write_zeros, FileExt};
 use crate::util::ignore_missing;
@@ -43,39 +44,42 @@ pub struct FileGuard<'a> {
 impl IndirectWrites {
     /// Locks a backing file against changes by other threads, waiting as long as necessary.
     pub(in crate::store) fn lock_file(&self, ino: InodeNo) -> FileGuard<'_> {
-        loop {
-            if let Some(guard) = self.try_lock_file(ino) {
-                return guard;
-            }
+        let mut state = self.state.lock();
+        state.waiting += 1;
+        while state.locked.contains_key(&ino) {
+            state = self.unlocked.wait(state);
         }
+        state.waiting -= 1;
+        self.guard(&mut state, ino)
     }
 
-    /// Locks a file.  None if it stays locked for LOCK_TIMEOUT.
+    /// Locks a file.  None if another thread keeps it locked for LOCK_TIMEOUT.
     pub(super) fn try_lock_file(&self, ino: InodeNo) -> Option<FileGuard<'_>> {
         let mut state = self.state.lock();
-        if state.locked.contains(&ino) {
+        if let Some(since) = state.locked.get(&ino) {
+            let left = LOCK_TIMEOUT.checked_sub(since.elapsed())?;
             state.waiting += 1;
-            let over = &self.unlocked;
-            let woken = over.wait_timeout_while(state, LOCK_TIMEOUT, |s| s.locked.contains(&ino));
-            state = woken.0;
+            let is_locked = |state: &mut IndirectState| state.locked.contains_key(&ino);
+            state = self.unlocked.wait_timeout_while(state, left, is_locked).0;
             state.waiting -= 1;
-            if state.locked.contains(&ino) {
-                return None;
-            }
         }
-        state.locked.push(ino);
-        Some(FileGuard {
+        (!state.locked.contains_key(&ino)).then(|| self.guard(&mut state, ino))
+    }
+
+    fn guard(&self, state: &mut IndirectState, ino: InodeNo) -> FileGuard<'_> {
+        state.locked.insert(ino, Instant::now());
+        FileGuard {
             indirect: self,
             ino,
             is_marked: state.marked.contains_key(&ino),
-        })
+        }
     }
 }
 
 impl Drop for FileGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.indirect.state.lock();
-        state.locked.retain(|ino| *ino != self.ino);
+        state.locked.remove(&self.ino);
         if state.waiting > 0 {
             self.indirect.unlocked.notify_all();
         }

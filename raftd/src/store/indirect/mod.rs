@@ -46,6 +46,7 @@ pub(super) use self::range::IndirectRanges;
 
 use self::range::SavedCopy;
 use super::data_path::backing_path;
+use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File};
 use crate::env::file::inodes::{self, Ticket};
 use crate::env::file::{sync_dir, Disk, FileExt};
@@ -72,8 +73,8 @@ const BYTES_MAX: u64 = 256 << 20;
 const FREE_MIN: u64 = 4 * BYTES_MAX;
 /// The largest gap between the end of a file and a new range.
 const GAP_MAX: u64 = 64 << 20;
-/// The longest that the flush thread waits for a file's lock.
-const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
+/// The flush thread does not wait for a file that has been locked for this long.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 pub(super) const MARK: &str = "file.";
 
 /// The payload of entry `index`, and the file offset at which it is expected.
@@ -96,7 +97,7 @@ pub struct IndirectWrites {
     wal: PathBuf,
     data: PathBuf,
     is_allowed: AtomicBool,
-    /// The index of the last completely applied entry.
+    /// The index up to which all entries have reached the backing files.
     applied: AtomicU64,
     /// Total size of all ranges, including those that have a saved copy.
     bytes: AtomicU64,
@@ -108,8 +109,8 @@ pub struct IndirectWrites {
 struct IndirectState {
     marked: BTreeMap<InodeNo, MarkedFile>,
     copies: Vec<(PathBuf, Weak<SavedCopy>)>,
-    /// The files that have a `FileGuard`, and the number of threads that wait for one.
-    locked: Vec<InodeNo>,
+    /// The files that have a `FileGuard` and since when, and the number of threads that wait.
+    locked: BTreeMap<InodeNo, Instant>,
     waiting: usize,
 }
 
@@ -186,6 +187,10 @@ impl IndirectWrites {
     /// Records the last applied entry.  Payloads of later entries should stay in place for apply.
     pub(super) fn set_applied(&self, index: u64) {
         self.applied.store(index, Ordering::Relaxed);
+    }
+
+    pub(super) fn raise_applied(&self, index: u64) {
+        self.applied.fetch_max(index, Ordering::Relaxed);
     }
 
     /// Durably writes large `appends` straight to the backing file of `ino`, so that the log needs

@@ -86,6 +86,11 @@ struct LogShared {
 }
 
 impl LogStore {
+    /// Reads the command of a committed entry.  May block on the disk.
+    pub(super) fn command(&self, index: u64) -> io::Result<crate::fs::op::Command> {
+        self.shared.command(index)
+    }
+
     /// Opens the log in `dir` with default options, creating it if necessary.
     pub fn open(dir: &Path) -> io::Result<LogStore> {
         Ok(LogStore::open_with(dir, &LogOptions::default())?)

@@ -16,11 +16,12 @@
 
 use super::index::DiskRead;
 use super::{cost, decode, payload, LogShared};
-use crate::env::task::spawn_blocking;
+use crate::env::task::{off_runtime, spawn_blocking};
 use crate::env::tuning::Tunable;
+use crate::fs::op::Command;
 use crate::fs::payload::{Location, Stored};
 use crate::store::indirect::IndirectRange;
-use crate::store::types::{Entry, EntryPayload, LeaderId, LogId, TypeConfig, Vote};
+use crate::store::types::{Entry, EntryPayload, LeaderId, TypeConfig, Vote};
 use crate::store::wal::{payload_offset, EntryPos, Segment};
 use crate::util::invalid;
 use bytes::Bytes;
@@ -45,6 +46,19 @@ pub struct LogReader {
 }
 
 impl LogShared {
+    /// Reads the command of a committed entry.  May block on the disk.
+    pub(super) fn command(&self, index: u64) -> io::Result<Command> {
+        let (disk_reads, cached) = self.lock().take(index..index + 1, usize::MAX);
+        let mut entries = read(&disk_reads, usize::MAX)?.into_iter().chain(cached);
+        match entries
+            .find(|entry| entry.log_id.index == index)
+            .map(|entry| entry.payload)
+        {
+            Some(EntryPayload::Normal(command)) => Ok(command),
+            _ => Err(invalid(format!("entry {index} is missing"))),
+        }
+    }
+
     /// Reads entries from the disk and the cache.  `budget` limits each part in bytes.
     async fn read(&self, range: Range<u64>, budget: usize) -> io::Result<Vec<Entry>> {
         let (disk_reads, recent) = self.lock().take(range, budget);
@@ -238,7 +252,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
 /// whatever their size, so they must not keep payloads in memory that the cache has evicted.
 struct DeferredPayload {
     shared: Arc<LogShared>,
-    id: LogId,
+    index: u64,
 }
 
 impl DeferredPayload {
@@ -246,8 +260,8 @@ impl DeferredPayload {
         if let EntryPayload::Normal(command) = &mut entry.payload {
             let payload = &mut command.payload;
             if matches!(payload.at, Location::Memory(_)) && payload.len > PREFETCH_PAYLOAD_MAX {
-                let (shared, id) = (shared.clone(), entry.log_id);
-                payload.at = Location::Log(Arc::new(DeferredPayload { shared, id }));
+                let (shared, index) = (shared.clone(), entry.log_id.index);
+                payload.at = Location::Log(Arc::new(DeferredPayload { shared, index }));
             }
         }
         entry
@@ -256,12 +270,7 @@ impl DeferredPayload {
 
 impl Stored for DeferredPayload {
     fn read(&self, _len: u32, _crc: u32) -> io::Result<Bytes> {
-        let index = self.id.index;
-        let (disk_reads, cached) = self.shared.lock().take(index..index + 1, usize::MAX);
-        let on_disk = read(&disk_reads, usize::MAX)?;
-        let entry = on_disk.iter().chain(&cached).find(|e| e.log_id == self.id);
-        let missing = || invalid(format!("entry {index} is missing"));
-        entry.and_then(payload).ok_or_else(missing)?.bytes()
+        self.shared.command(self.index)?.payload.bytes()
     }
 }
 
@@ -282,7 +291,7 @@ impl Stored for LoggedPayload {
         let mut buf = vec![0; (len as usize).saturating_sub(indirect)];
         segment.read_exact_at(&mut buf, self.offset)?;
         if let Some(indirect_range) = &self.indirect_range {
-            buf = segment.read_retrying(|| indirect_range.join(&buf))?;
+            buf = off_runtime(|| segment.read_retrying(|| indirect_range.join(&buf)))?;
         }
         if crc32c::crc32c(&buf) != crc {
             segment.note_damage();

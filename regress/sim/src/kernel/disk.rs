@@ -45,6 +45,10 @@ pub enum Area {
     Meta,
 }
 
+/// The backing files whose number, modulo 64, has its bit set.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct FileSet(pub u64);
+
 struct Inode {
     cache: File,
     contents: Contents,
@@ -63,6 +67,7 @@ pub(super) struct Disk {
     /// The most that raftd can use while another program fills the disk.
     limit: Option<usize>,
     latency: Option<Duration>,
+    slow_files: Option<(FileSet, Duration)>,
     /// By `Io`, the number of calls that are yet to fail.
     failures: [u32; 3],
     has_corrupt_metadata: bool,
@@ -70,6 +75,10 @@ pub(super) struct Disk {
 
 fn ino_of(path: &Path) -> Option<Ino> {
     fs::metadata(path).ok().map(|file| file.ino())
+}
+
+fn data_dir_of(path: &Path) -> Option<u8> {
+    u8::from_str_radix(path.parent()?.file_name()?.to_str()?, 16).ok()
 }
 
 fn name_of(path: &Path) -> Name {
@@ -245,6 +254,7 @@ impl Kernel {
             ino,
             is_synchronous: flags & libc::O_DSYNC != 0,
             is_lmdb: path.extension().is_some_and(|suffix| suffix == "mdb"),
+            data_dir: data_dir_of(path),
         };
         self.processes
             .insert(fd as RawFd, self.me().pid, Object::File(Some(file)));
@@ -313,6 +323,19 @@ fn sync(ino: Ino) -> Outcome {
     })
 }
 
+/// Holds up a call on a backing file, for as long as that is slow.
+fn delay_if_slow(data_dir: u8) {
+    let (began, percent) = (crate::time::now(), random::range(50..=150) as u32);
+    while let Some((FileSet(files), delay)) = with(|k| k.disk().slow_files) {
+        let left = (began + delay * percent / 100).saturating_sub(crate::time::now());
+        if files >> (data_dir % 64) & 1 == 0 || left.is_zero() {
+            return;
+        }
+        report::count("disk: slow call on a backing file");
+        sched::sleep(left.min(Duration::from_secs(1)));
+    }
+}
+
 pub(super) fn dispatch(call: FileCall<'_>, real: Real<'_>) -> Outcome {
     use FileCall::*;
     let fd = match call {
@@ -340,6 +363,7 @@ pub(super) fn dispatch(call: FileCall<'_>, real: Real<'_>) -> Outcome {
     if !file.is_lmdb {
         sched::preempt();
     }
+    file.data_dir.into_iter().for_each(delay_if_slow);
     let syncs = matches!(call, Sync(_)) || file.is_synchronous && matches!(call, Write(..));
     let result = with(|k| k.access(file.ino, call, real))?;
     if syncs {
@@ -383,6 +407,11 @@ pub fn wipe(host: usize) {
 /// Sets the average time of a sync.
 pub fn set_latency(host: usize, latency: Duration) {
     with(|k| k.disks[host].latency = Some(latency));
+}
+
+/// Sets the average time of each call on these backing files.
+pub fn set_slow_files(host: usize, slow: Option<(FileSet, Duration)>) {
+    with(|k| k.disks[host].slow_files = slow);
 }
 
 /// Lets another program fill the disk except for `bytes`.  None frees that space again.

@@ -50,6 +50,8 @@ pub(super) struct OpenFile {
     pub ino: Ino,
     pub is_synchronous: bool,
     pub is_lmdb: bool,
+    /// For a backing file or its checksums: the number of its directory.
+    pub data_dir: Option<u8>,
 }
 
 pub(super) struct Table {

@@ -49,6 +49,7 @@ pub enum Fault {
     Reject(Links),
     Delay(Links, Duration),
     SlowDisk(usize, Duration),
+    SlowFiles(usize, disk::FileSet, Duration),
     /// Another program leaves this many bytes free.
     FullDisk(usize, u64),
     /// This many calls fail.
@@ -93,6 +94,7 @@ impl Fault {
             Fault::Reject(_) => "links reject packets",
             Fault::Delay(..) => "delay",
             Fault::SlowDisk(..) => "slow disk",
+            Fault::SlowFiles(..) => "slow backing files",
             Fault::FullDisk(..) => "full disk",
             Fault::FailingDisk(_, Io::Read, _) => "failing reads",
             Fault::FailingDisk(_, Io::Write, _) => "failing writes",
@@ -155,7 +157,9 @@ impl Faults {
     pub fn has_bad_disk(&self, host: usize) -> bool {
         self.active.values().any(|fault| match *fault {
             Fault::SlowDisk(h, latency) => h == host && latency > DISK_LATENCY_MAX,
-            Fault::FullDisk(h, _) | Fault::FailingDisk(h, ..) => h == host,
+            Fault::SlowFiles(h, ..) | Fault::FullDisk(h, _) | Fault::FailingDisk(h, ..) => {
+                h == host
+            }
             _ => false,
         })
     }
@@ -177,6 +181,13 @@ impl Faults {
                     _ => None,
                 });
                 disk::set_latency(host, latency.unwrap_or(disk::DEFAULT_LATENCY));
+            }
+            Fault::SlowFiles(host, ..) => {
+                let slow = self.newest(|fault| match *fault {
+                    Fault::SlowFiles(h, files, delay) if h == host => Some((files, delay)),
+                    _ => None,
+                });
+                disk::set_slow_files(host, slow);
             }
             Fault::FullDisk(host, _) => {
                 let free = self.newest(|fault| match *fault {

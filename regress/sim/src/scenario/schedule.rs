@@ -18,7 +18,7 @@
 use super::cluster::Cluster;
 use super::fault::{around, between, one_way, Fault, FaultId, Links, Outage, LINK_LATENCY_MAX};
 use super::{choose, ms, secs, subset};
-use crate::kernel::disk::{wait_for_sync, Area, Io};
+use crate::kernel::disk::{wait_for_sync, Area, FileSet, Io};
 use crate::kernel::now;
 use crate::random::{below, chance, millis, pick, range, shuffle};
 use crate::report::count;
@@ -53,6 +53,7 @@ const STEPS: &[Step] = &[
     Schedule::dead_connections,
     Schedule::delay,
     Schedule::slow_disk,
+    Schedule::slow_files,
     Schedule::full_disk,
     Schedule::failing_disk,
     Schedule::flip_bits,
@@ -253,6 +254,16 @@ impl Schedule {
 
     fn slow_disk(&mut self, host: usize) {
         self.begin(Fault::SlowDisk(host, millis(10, 4000)));
+    }
+
+    /// Lets the queues of some files lag, and often crashes the node while they do.
+    fn slow_files(&mut self, host: usize) {
+        let files = FileSet(range(0..=u64::MAX - 1));
+        self.begin(Fault::SlowFiles(host, files, millis(2, 2000)));
+        if chance(0.6) {
+            self.cluster.work(millis(50, 2000));
+            self.begin(Fault::Down(host, *pick(&[Outage::Kill, Outage::PowerLoss])));
+        }
     }
 
     fn full_disk(&mut self, host: usize) {

@@ -23,7 +23,7 @@ use crate::client::{Client, Error, Result};
 use crate::host::WRITE_MAX;
 use crate::random::{below, chance, pick, range};
 use crate::report::count;
-use crate::{coverage, ctl, time};
+use crate::{coverage, ctl};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{Attr, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, IO_MAX};
 use common::msg::{ChannelKind, FsOp, FsRep, LookedUp};
@@ -165,17 +165,13 @@ impl Caller<'_> {
     }
 
     /// Reads the entire file.  A read during a write may be torn, so, as in dfsctl get, the data
-    /// count only if the file version is the same before and after.  A mount can also return new
-    /// data before the version changes, so its read must not have overlapped an overwrite either.
+    /// count only if the file version is the same before and after.
     pub fn read(&mut self, file: &Handle) -> Result {
         let (start, ino, before) = (now(), file.ino, self.stat(file)?);
         let check = |e| self.file_error(file, e, &"read");
-        let began = time::now();
         let data = self.read_data(ino).map_err(check)?;
         let after = attr_of(self.call(FsOp::Getattr { ino }).map_err(check)?);
-        let host = self.client.host.index;
-        let may_be_torn = coverage::has_overlapped_overwrite(host, ino, began);
-        if after.data_version == before.data_version && !may_be_torn {
+        if after.data_version == before.data_version {
             count(match after.nlink {
                 0 => "op: read of an unlinked file",
                 _ => "op: read",

@@ -30,6 +30,7 @@ mod disks;
 mod leadership;
 mod members;
 mod mounts;
+mod queues;
 mod resync;
 mod snapshots;
 mod test_file;
@@ -41,7 +42,7 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 10] = [
+    let lists: [&[Scenario]; 11] = [
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
@@ -50,6 +51,7 @@ pub fn all() -> Vec<Scenario> {
         disks::SCENARIOS,
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,
+        queues::SCENARIOS,
         resync::SCENARIOS,
         snapshots::SCENARIOS,
     ];

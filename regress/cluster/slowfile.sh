@@ -13,18 +13,17 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# slowapply.sh: one truncation takes very long on both followers, as it can for a large or
-# fragmented file.  The majority is still reachable, so changes wait for their timeout, also across
-# an election.  Only after a minute do they fail at once.
+# slowfile.sh: every change of one backing file hangs on all nodes.  Only its readers and heavy
+# writers wait, and they never get old data.  Other files, locks and the leader are unaffected.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 command -v strace >/dev/null || skip "no strace"
 cluster_up 3
 for n in $NODE_LIST; do
-	mount_more "$n" "$CLUSTER/n$n/hasty" "timeout 5"
+	mount_more "$n" "$CLUSTER/n$n/hasty" "timeout 3"
 done
 
-python3 -B "$TOP/regress/cluster/nodes.py" $((3 * LIMIT + 120)) \
-    <"$TOP/regress/cluster/programs/slowapply.py" || fail "see above"
+python3 -B "$TOP/regress/cluster/nodes.py" $((3 * LIMIT)) \
+    <"$TOP/regress/cluster/programs/slowfile.py" || fail "see above"
 must_trees_equal .

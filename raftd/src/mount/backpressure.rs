@@ -1,0 +1,82 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Slows the writers of a file whose queue on this node is long (store/queue.rs), and no others.
+//!
+//! Their replies are held back until the disk has caught up.  The changes are committed, so that
+//! must cause no error: a reply waits for at most half of the time that its request has left.
+
+use super::{Client, Mounts};
+use crate::env::clock::Instant;
+use crate::env::task::spawn;
+use common::fs::{InodeNo, ReqId};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The replies that are held back for each inode, in the order of the log.
+pub(super) type HeldReplies = HashMap<InodeNo, Vec<Box<dyn FnOnce() + Send>>>;
+
+/// The time until which a committed request may wait for work that its result does not need.
+pub(super) fn halfway_to(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + deadline.saturating_duration_since(now) / 2
+}
+
+impl Mounts {
+    /// The backing file of `ino`, if its queue is long.
+    pub(super) fn long_queue(&self, ino: InodeNo) -> Option<InodeNo> {
+        let queues = Some(self.store.queues()).filter(|queues| queues.may_be_long())?;
+        let file = self.applied_file(ino).ok()??.number;
+        queues.is_long(file).then_some(file)
+    }
+}
+
+impl Client {
+    /// If the queue of `ino` is long, waits for the jobs that it has now.
+    pub(super) async fn wait_for_disk(&self, id: ReqId, ino: InodeNo, until: Instant) {
+        if let Some(file) = self.mounts.long_queue(ino) {
+            let _ = self.pause_file(id, file, until).await;
+        }
+    }
+
+    /// Calls `reply` for an applied mutation of `ino`: after those that are held back, and if it
+    /// `has_data`, once the file's queue is short.
+    pub(super) fn reply_paced(
+        self: Arc<Self>,
+        (id, deadline): (ReqId, Instant),
+        ino: InodeNo,
+        has_data: bool,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        let must_wait = has_data && self.mounts.long_queue(ino).is_some();
+        let mut held = self.mounts.held_replies.lock();
+        if !must_wait {
+            held.remove(&ino)
+                .into_iter()
+                .flatten()
+                .for_each(|earlier| earlier());
+            return reply();
+        }
+        held.entry(ino).or_default().push(Box::new(reply));
+        drop(held);
+        spawn(async move {
+            self.wait_for_disk(id, ino, halfway_to(deadline)).await;
+            let mut held = self.mounts.held_replies.lock();
+            held.remove(&ino)
+                .into_iter()
+                .flatten()
+                .for_each(|reply| reply());
+        });
+    }
+}

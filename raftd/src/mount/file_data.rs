@@ -1,0 +1,336 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Reads of file data and of block checksums, and the descriptors with which fused reads itself.
+//!
+//! A backing file lags behind the metadata while its queue has jobs (store/queue.rs).  A request
+//! then waits for that queue, in a task of its own.  fused gets no checksums of a lagging file, and
+//! distrusts those that it has once it learns of a change, so it never takes old data for new.
+
+use super::read::data;
+use super::request::run_or_spawn;
+use super::{Client, FsResult, Mounts};
+use crate::env::clock::{timeout_at, Instant};
+use crate::env::task::off_runtime;
+use crate::fs::extent::EXTENT_BYTES;
+use crate::fs::inode::{self, Contents};
+use crate::store::fs_error;
+use crate::store::pause::PausedFile;
+use bytes::Bytes;
+use common::checksum::{encode, BAD, UNKNOWN};
+use common::ctl::Wait;
+use common::fs::{Attr, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
+use common::msg::{FsOp, FsRep, RaftdToFused, CHECKSUMS_AT_OPEN, CHECKSUM_WINDOW};
+use common::{log_debug, log_warn};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+/// The backing file of an inode, without the writes that are not applied yet.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct AppliedFile {
+    pub number: InodeNo,
+    size: u64,
+    version: u64,
+}
+
+/// Why a read has no result.
+pub(super) enum NoData {
+    Failed(FsError),
+    /// The read must be repeated with this backing file paused.
+    Changing(InodeNo),
+    /// These bytes of the backing file have failed their checksums.
+    Mismatch {
+        file: InodeNo,
+        offset: u64,
+        len: u64,
+    },
+    /// The write that creates the backing file is acknowledged, but not applied.
+    Unapplied,
+}
+
+impl From<FsError> for NoData {
+    fn from(e: FsError) -> NoData {
+        NoData::Failed(e)
+    }
+}
+
+type Paused<'a> = Option<&'a PausedFile<'a>>;
+
+impl Mounts {
+    /// None without a backing file.
+    pub(super) fn applied_file(&self, ino: InodeNo) -> FsResult<Option<AppliedFile>> {
+        let inode = inode::get(&self.store.meta().read(), ino).map_err(fs_error)?;
+        let file = inode.filter(|inode| matches!(inode.contents, Contents::Backing { .. }));
+        Ok(file.map(|inode| AppliedFile {
+            number: ino,
+            size: inode.size(),
+            version: inode.data_version,
+        }))
+    }
+
+    /// Calls `read` with the number and the size of the backing file of `ino`, if it has one.
+    fn read_file<T>(
+        &self,
+        ino: InodeNo,
+        paused: Paused,
+        read: impl FnOnce(InodeNo, u64) -> Result<T, NoData>,
+    ) -> Result<Option<T>, NoData> {
+        let Some(file) = self.applied_file(ino)? else {
+            return Ok(None);
+        };
+        if let Some(size) = paused
+            .filter(|paused| paused.file == file.number)
+            .and_then(|paused| paused.size)
+        {
+            return off_runtime(|| read(file.number, size)).map(Some);
+        }
+        if !self.store.queues().has_jobs(file.number) {
+            let result = off_runtime(|| read(file.number, file.size));
+            if self.applied_file(ino)? == Some(file) {
+                return result.map(Some);
+            }
+        }
+        Err(NoData::Changing(file.number))
+    }
+}
+
+impl Client {
+    /// Executes a request for file data or checksums, which go into `bulk`.
+    pub(super) fn contents(
+        &self,
+        op: &FsOp,
+        paused: Paused,
+        bulk: &mut Bytes,
+    ) -> Result<FsRep, NoData> {
+        match *op {
+            FsOp::Read { ino, offset, size } => {
+                let ino = self.to_global_ino(ino)?;
+                let (_, bytes) = self.read(ino, paused, |_| offset, size)?;
+                self.send_backing(ino);
+                Ok(data(bytes, bulk))
+            }
+            FsOp::LastByte { ino } => {
+                let ino = self.to_global_ino(ino)?;
+                let (size, bytes) = self.read(ino, paused, |size| size.saturating_sub(1), 1)?;
+                let last = bytes.first().copied().unwrap_or(0);
+                Ok(FsRep::LastByte { size, last })
+            }
+            FsOp::Checksums { ino, block, count } => {
+                let ino = self.to_global_ino(ino)?;
+                let read = |file, size| {
+                    Ok((
+                        size,
+                        self.checksums(ino, (file, size), block, count.into())?,
+                    ))
+                };
+                let (size, checksums) = self
+                    .mounts
+                    .read_file(ino, paused, read)?
+                    .ok_or(FsError::Invalid)?;
+                Ok(data(encode(size, &checksums), bulk))
+            }
+            _ => Err(FsError::Unsupported.into()),
+        }
+    }
+
+    /// Repeats a request for which `contents` had no result, and replies.
+    pub(super) fn read_later(
+        self: &Arc<Self>,
+        id: ReqId,
+        op: FsOp,
+        cause: NoData,
+        deadline: Instant,
+    ) {
+        let client = self.clone();
+        run_or_spawn(async move {
+            let (index, mut bulk) = (client.applied(), Bytes::new());
+            let answer = client
+                .read_paused(id, &op, cause, deadline, &mut bulk)
+                .await;
+            client.reply_with(id, index, answer, bulk);
+        });
+    }
+
+    /// Reads with the file paused.  If the data are corrupt, reports them and waits for their
+    /// repair, or fails with EIO at the deadline.
+    async fn read_paused(
+        &self,
+        id: ReqId,
+        op: &FsOp,
+        mut cause: NoData,
+        deadline: Instant,
+        bulk: &mut Bytes,
+    ) -> FsResult {
+        let damage = &self.mounts.store.damage;
+        loop {
+            let (repaired, mut applied) = (damage.repaired.notified(), self.mounts.applied.clone());
+            applied.mark_unchanged();
+            let paused = match cause {
+                NoData::Failed(e) => return Err(e),
+                NoData::Changing(file) | NoData::Mismatch { file, .. } => {
+                    Some(self.pause_file(id, file, deadline).await?)
+                }
+                NoData::Unapplied => None,
+            };
+            cause = match self.contents(op, paused.as_ref(), bulk) {
+                Ok(reply) => return Ok(reply),
+                Err(cause) => cause,
+            };
+            let was_paused = paused.map(|paused| paused.file);
+            match cause {
+                NoData::Mismatch { file, offset, len } if was_paused == Some(file) => {
+                    for extent in offset / EXTENT_BYTES..(offset + len).div_ceil(EXTENT_BYTES) {
+                        damage.report((file, extent));
+                    }
+                    self.set_step(id, Wait::Repair);
+                    timeout_at(deadline, repaired).await.or(Err(FsError::Io))?;
+                }
+                NoData::Unapplied => {
+                    self.mounts.proposer.flush_batch();
+                    let changed = timeout_at(deadline, applied.changed()).await;
+                    changed.or(Err(FsError::TimedOut))?.or(Err(FsError::Io))?;
+                }
+                NoData::Changing(_) if Instant::now() >= deadline => return Err(FsError::TimedOut),
+                _ => {}
+            }
+        }
+    }
+
+    /// Waits for the queue of a backing file, as a step of request `id`.
+    pub(super) async fn pause_file(
+        &self,
+        id: ReqId,
+        file: InodeNo,
+        until: Instant,
+    ) -> FsResult<PausedFile<'_>> {
+        log_debug!("inode {file}: waiting for its queue");
+        let paused = self.in_step(id, Wait::Disk, self.mounts.store.pause_file(file, until));
+        paused.await.map_err(|e| match e.kind() {
+            io::ErrorKind::TimedOut => FsError::TimedOut,
+            _ => FsError::Io,
+        })
+    }
+
+    /// Returns the size of a file, and up to `len` verified bytes from `offset(size)`.  It never
+    /// reads beyond that size, where the backing file may have uncommitted writes.
+    fn read(
+        &self,
+        ino: InodeNo,
+        paused: Paused,
+        offset: impl Fn(u64) -> u64,
+        len: u32,
+    ) -> Result<(u64, Bytes), NoData> {
+        let within = |size: u64| {
+            let offset = offset(size).min(size);
+            (offset, (size - offset).min(len.into()).min(IO_MAX as u64))
+        };
+        let inode = inode::load(&self.mounts.view(), ino).map_err(fs_error)?;
+        match &inode.contents {
+            Contents::Inline(bytes) => {
+                let (offset, len) = within(inode.size());
+                let part = bytes.get(offset as usize..(offset + len) as usize);
+                return Ok((
+                    inode.size(),
+                    Bytes::copy_from_slice(part.unwrap_or_default()),
+                ));
+            }
+            Contents::Backing { .. } => {}
+            _ => return Err(FsError::Invalid.into()),
+        }
+        let read = |file, size| {
+            let (offset, len) = within(size);
+            let read = match len {
+                0 => Ok(Some(Vec::new())),
+                _ => self.mounts.store.read_verified(file, offset, len as usize),
+            };
+            let read = read.inspect_err(|e| log_warn!(e, "inode {ino}: read"));
+            let bytes = read
+                .or(Err(FsError::Io))?
+                .ok_or(NoData::Mismatch { file, offset, len })?;
+            Ok((size, bytes.into()))
+        };
+        self.mounts
+            .read_file(ino, paused, read)?
+            .ok_or(NoData::Unapplied)
+    }
+
+    /// The checksums of `count` blocks from `block` on, with which fused verifies its own reads of
+    /// the backing file of `ino`.
+    fn checksums(
+        &self,
+        ino: InodeNo,
+        (file, size): (InodeNo, u64),
+        block: u64,
+        count: u64,
+    ) -> FsResult<Vec<u32>> {
+        let count = count.min(2 * CHECKSUM_WINDOW);
+        // Beyond the end of a small file, the store would search for a checksum file in vain.
+        let within = size.div_ceil(BLOCK).saturating_sub(block).min(count);
+        let loaded = self.mounts.store.checksums(file, block, within);
+        let loaded = loaded.inspect_err(|e| log_warn!(e, "inode {ino}: checksums"));
+        let mut checksums = loaded.map_err(|_| FsError::Io)?;
+        // Later changes may have given the kernel another size, and it would take a short read for
+        // the end of the file.  `BAD` never matches, so fused reads through raftd, which waits.
+        let latest = inode::getattr(&self.mounts.view(), ino).map_or(size, |attr| attr.size);
+        if latest != size {
+            let whole_blocks = (size.min(latest) / BLOCK).saturating_sub(block).min(count);
+            checksums.resize(whole_blocks as usize, UNKNOWN);
+            checksums.resize(count as usize, BAD);
+        }
+        Ok(checksums)
+    }
+
+    /// For the reply to an open: a read-only descriptor of the backing file, and the checksums of
+    /// its first blocks.  Without them fused reads through raftd, so an open waits for no queue.
+    pub(super) fn open_backing(&self, attr: &Attr) -> Option<(OwnedFd, Vec<u32>)> {
+        if !attr.is_file() || !self.reads_directly() {
+            return None;
+        }
+        let open = |file, size| {
+            if size != attr.size {
+                return Err(NoData::Changing(file));
+            }
+            let fd = self
+                .mounts
+                .store
+                .data()
+                .open_read(file)
+                .or(Err(FsError::Io))?;
+            Ok((
+                fd,
+                self.checksums(attr.ino, (file, size), 0, CHECKSUMS_AT_OPEN)?,
+            ))
+        };
+        let opened = self.mounts.read_file(attr.ino, None, open);
+        opened.inspect_err(|_| self.owe_backing(attr.ino)).ok()?
+    }
+
+    /// Notes that fused lacks the descriptor of an open file.  It gets one at its next read.
+    pub(super) fn owe_backing(&self, ino: InodeNo) {
+        if let Some(open) = self.open.lock().get_mut(&ino) {
+            open.lacks_backing = self.reads_directly();
+        }
+    }
+
+    fn send_backing(&self, ino: InodeNo) -> Option<()> {
+        let is_owed = std::mem::take(&mut self.open.lock().get_mut(&ino)?.lacks_backing);
+        let local = self.to_local_ino(ino).filter(|_| is_owed)?;
+        let file = self.mounts.applied_file(ino).ok()??;
+        let fd = off_runtime(|| self.mounts.store.data().open_read(file.number)).ok()?;
+        let msg = RaftdToFused::Backing { ino: local };
+        self.control.send(&msg, Some(fd), Bytes::new());
+        Some(())
+    }
+}

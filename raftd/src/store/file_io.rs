@@ -1,0 +1,181 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The workers that execute the queued changes of backing files (queue.rs).
+//!
+//! A local disk error is never the result of an operation: the job is retried until it succeeds.
+//!
+//! The cluster gives out space in the order of the log.  A job that overtakes others could take
+//! space that an earlier one needs before it frees it again, and that one would wait for ever.
+//! So while the disk cannot hold all queued jobs, those that allocate run in order.
+
+use super::queue::{Job, Ticket};
+use super::replay_checksums::ReplayChecksums;
+use super::Store;
+use crate::env::clock::sleep_blocking;
+use crate::env::file::is_full;
+use crate::env::task::spawn_blocking;
+use crate::env::tuning::orders_allocation;
+use crate::fs::batch::Step;
+use crate::fs::payload::Location;
+use crate::fs::DataOp;
+use crate::util::{invalid, Mutex};
+use bytes::Bytes;
+use common::ctl::member::APPLY_STOPPED;
+use common::log::reason;
+use common::{fatal, log_info, log_warn};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// Delay between attempts after a disk error.
+const RETRY: Duration = Duration::from_secs(1);
+/// A smaller backlog is not compared with the free space, because the reserve covers it.
+const BACKLOG_MIN: u64 = 1 << 20;
+
+/// Lets the queues start workers, in the current runtime's pool of blocking threads.
+pub(super) fn start(store: &Arc<Store>) {
+    let (weak, runtime) = (Arc::downgrade(store), Handle::current());
+    let replay_checksums = Arc::<Mutex<ReplayChecksums>>::default();
+    let start = move || {
+        let (store, replay_checksums) = (weak.upgrade(), replay_checksums.clone());
+        let worker = store.map(|store| Worker {
+            store,
+            replay_checksums,
+            last_read: None,
+        });
+        let _inside = runtime.enter();
+        spawn_blocking(|| worker.map(Worker::run));
+    };
+    let applied = store.checkpointed().index().unwrap_or(0);
+    store.queues.set_starter(applied, Box::new(start));
+}
+
+/// Restarts or exits, because the payload of a committed entry cannot be read from the log.
+pub(super) fn lost_payload(store: &Store, index: u64, e: io::Error) -> ! {
+    store.quarantine_wal();
+    fatal!(e, "apply {index}")
+}
+
+struct Worker {
+    store: Arc<Store>,
+    replay_checksums: Arc<Mutex<ReplayChecksums>>,
+    /// The operations of the entry that was last looked up in the log.
+    last_read: Option<(u64, Vec<Step>)>,
+}
+
+impl Worker {
+    fn run(mut self) {
+        let store = self.store.clone();
+        while let Some((at, mut job)) = store.queues.next() {
+            match self.may_overtake(at, &job) && self.execute(at, &mut job) {
+                true => store
+                    .log
+                    .indirect()
+                    .raise_applied(store.queues.finish(at, &job)),
+                false => store.queues.postpone(at, job),
+            }
+        }
+    }
+
+    fn may_overtake(&self, at: Ticket, job: &Job) -> bool {
+        let (queues, data) = (&self.store.queues, &self.store.data);
+        if job.allocates == 0 || queues.is_oldest(at) {
+            return true;
+        }
+        let backlog = queues.backlog().bytes;
+        backlog < BACKLOG_MIN || data.free_space().is_ok_and(|free| free.bytes >= backlog)
+    }
+
+    /// Retries the job until the disk accepts it.  False if earlier jobs may yet free its space.
+    fn execute(&mut self, at: Ticket, job: &mut Job) -> bool {
+        let bytes = self.payload(job);
+        let (store, index) = (&self.store, job.index);
+        let bytes = bytes.unwrap_or_else(|e| lost_payload(store, index, e));
+        let mut has_failed = false;
+        loop {
+            let is_oldest = store.queues.is_oldest(at);
+            match self.attempt(job, &bytes) {
+                Ok(()) => break,
+                Err(e) if is_full(&e) && !is_oldest => return false,
+                Err(e) => self.report(at, job, e),
+            }
+            has_failed = true;
+            sleep_blocking(RETRY);
+        }
+        if has_failed {
+            log_info!("apply resumed at entry {index}");
+        }
+        true
+    }
+
+    fn payload(&mut self, job: &Job) -> io::Result<Bytes> {
+        if job.payload.len == 0 || !matches!(job.payload.at, Location::Nowhere) {
+            return job.payload.bytes();
+        }
+        let entry = match self.last_read.take() {
+            Some(entry) if entry.0 == job.index => entry,
+            _ => (job.index, self.store.log.command(job.index)?.steps()?),
+        };
+        let step = self.last_read.insert(entry).1.get(job.step);
+        let (cmd, _) = step.ok_or_else(|| invalid("payload: operation is missing"))?;
+        cmd.payload.bytes()
+    }
+
+    /// Changes the backing file and its checksums.
+    fn attempt(&self, job: &mut Job, bytes: &[u8]) -> io::Result<()> {
+        let (store, op, len) = (&*self.store, &job.op, bytes.len() as u64);
+        if job.edges.is_none() {
+            let is_replay = store.is_inherited(job.index);
+            if is_replay && !orders_allocation() {
+                self.replay_checksums
+                    .lock()
+                    .prepare(store, op, len, job.old_size)?;
+            }
+            job.edges = store.edges(op, len, job.old_size, is_replay).map(Box::new);
+        }
+        match *op {
+            DataOp::Copy {
+                ino,
+                from,
+                offset,
+                len,
+            } => store.copy(job.index, ino, from, offset, len)?,
+            DataOp::Remove { ino } => store.data.remove(ino, job.index),
+            _ => match store.data.apply(op, job.old_size, bytes)? {
+                0 => {}
+                found => store.trigger.count_indirect(found),
+            },
+        }
+        let edges = job.edges.as_deref();
+        edges.map_or(Ok(()), |edges| store.update_checksums(op, *edges, bytes))
+    }
+
+    /// Raises the alarm for a job that has failed, and tries to free space.
+    fn report(&self, at: Ticket, job: &Job, e: io::Error) {
+        let store = &self.store;
+        store.data.truncate_dead();
+        // A background checkpoint then unlinks its dead files without pauses.
+        store.trigger_checkpoint();
+        let what = format!(
+            "{APPLY_STOPPED} {}, {}",
+            job.index,
+            store.describe(job.op.ino())
+        );
+        if store.queues.fail(at, format!("{what}: {}", reason(&e))) {
+            log_warn!(e, "{what}");
+        }
+    }
+}

@@ -1,0 +1,572 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The ordered queues of file I/O, one for each backing file that has work.
+//!
+//! Apply queues a `Job` under the metadata lock, together with the change that needs it.  Worker
+//! threads (file_io.rs) execute the jobs later, so a backing file may lag behind its metadata.
+//! The queues are not durable: the log is their redo journal.
+//!
+//! | Who | Waits for |
+//! | --- | --- |
+//! | a reader, repair, scrub | the file's queue, by a `Pause`, if it `has_jobs` |
+//! | a writer on this node | the file's queue, if it `is_long` |
+//! | a checkpoint, a replay | all jobs up to their entry |
+//! | a job that lacks space | all earlier jobs, which may free it or need it first |
+//! | apply | only a disk that returns errors, and the limits on memory |
+//!
+//! A copy for a snapshot is made in the queue of its source, before the source changes.  Until it
+//! is done, everything else for that copy goes in the same queue.
+
+use super::checksum::Edges;
+use crate::env::clock::Instant;
+use crate::fs::payload::{Location, Payload};
+use crate::fs::DataOp;
+use crate::util::{Condvar, Mutex};
+use bytes::Bytes;
+use common::fs::{InodeNo, BLOCK};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use tokio::sync::{oneshot, Notify};
+
+/// An idle worker looks for jobs after this time, so that a small write wakes no thread.
+const TICK: Duration = Duration::from_millis(10);
+/// A worker is woken at once for this much work, in bytes.
+const WAKE_BYTES: u64 = 256 << 10;
+/// The most workers, and the most that are started for jobs that nobody awaits.
+const WORKERS_MAX: usize = 32;
+const BACKGROUND_MAX: usize = 4;
+/// A queue with more work than this, in bytes, slows its writers.
+const LONG_BYTES: u64 = 16 << 20;
+/// A copy takes three flushes, so it counts this many times its length.
+const COPY_WEIGHT: u64 = 4;
+/// A queue that takes more memory than this leaves further payloads in the log.
+const PAYLOADS_MAX: usize = 1 << 20;
+/// Apply waits while all queues together take more memory than this.
+const MEMORY_MAX: usize = 32 << 20;
+/// Apply waits while a queue delays a checkpoint and the metadata overlay is larger than this.
+const OVERLAY_MAX: usize = 64 << 20;
+
+/// One change of a backing file.
+pub(super) struct Job {
+    /// The log entry, and the number of the operation within it.
+    pub index: u64,
+    pub step: usize,
+    pub op: DataOp,
+    /// The file's size before that operation; u64::MAX if it is not needed.
+    pub old_size: u64,
+    /// The data of a write.  If its bytes are `Nowhere`, they are looked up in the log.
+    pub payload: Payload,
+    /// The bytes that the metadata counts as used, and that this job has yet to allocate.
+    pub allocates: u64,
+    /// Kept from a failed attempt, which may have changed those blocks.
+    pub edges: Option<Box<Edges>>,
+}
+
+/// By how much the disk lags behind the metadata.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// Bytes and backing files that are counted as used, and not allocated yet.
+    pub bytes: u64,
+    pub files: u64,
+    /// Space that is counted as free may still be allocated.
+    pub is_freeing: bool,
+}
+
+/// Totals over a set of jobs.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    /// Bytes to write, copy or free; at least a block for each job.
+    work: u64,
+    memory: usize,
+    allocates: u64,
+    creates: u64,
+    frees: u64,
+}
+
+impl Load {
+    fn of(job: &Job) -> Load {
+        let len = u64::from(job.payload.len);
+        let is_in_memory = matches!(job.payload.at, Location::Memory(_));
+        let (work, held, creates, frees) = match job.op {
+            DataOp::Write { .. } => (len, usize::from(is_in_memory) * len as usize, false, false),
+            DataOp::Spill { ref contents, .. } => (0, contents.capacity(), true, false),
+            DataOp::Truncate { size, .. } => (
+                job.old_size.saturating_sub(size),
+                0,
+                false,
+                size < job.old_size,
+            ),
+            DataOp::Zero { len, .. } => (len, 0, false, true),
+            DataOp::Reserve { len, .. } => (len, 0, false, false),
+            DataOp::Copy { len, .. } => (len * COPY_WEIGHT, 0, true, false),
+            DataOp::Remove { .. } => (0, 0, false, true),
+        };
+        Load {
+            work: work.clamp(BLOCK, 2 * LONG_BYTES),
+            // A queue's buffer may be half empty.
+            memory: held + 2 * size_of::<Item>(),
+            allocates: job.allocates,
+            creates: creates.into(),
+            frees: frees.into(),
+        }
+    }
+
+    fn add(&mut self, other: Load) {
+        self.work += other.work;
+        self.memory += other.memory;
+        self.allocates += other.allocates;
+        self.creates += other.creates;
+        self.frees += other.frees;
+    }
+
+    fn subtract(&mut self, other: Load) {
+        self.work -= other.work;
+        self.memory -= other.memory;
+        self.allocates -= other.allocates;
+        self.creates -= other.creates;
+        self.frees -= other.frees;
+    }
+}
+
+/// Identifies an item: its queue, and its number in the order of all items.
+#[derive(Clone, Copy)]
+pub(super) struct Ticket {
+    queue: InodeNo,
+    seq: u64,
+}
+
+struct Item {
+    seq: u64,
+    /// No later item of the queue belongs to an earlier log entry than this.
+    index: u64,
+    file: InodeNo,
+    /// None while a worker has the job, or once the pause has begun.
+    action: Option<Action>,
+}
+
+enum Action {
+    Run(Job),
+    Pause(oneshot::Sender<()>),
+}
+
+#[derive(Default)]
+struct Queue {
+    items: VecDeque<Item>,
+    load: Load,
+    pauses: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    Awaited,
+    Background,
+}
+
+#[derive(Default)]
+struct State {
+    queues: BTreeMap<InodeNo, Queue>,
+    /// For each copy that has items in the queue of its source: that source, and their number.
+    copies: BTreeMap<InodeNo, (InodeNo, usize)>,
+    /// The log index of each queue's first item, by sequence number.
+    fronts: BTreeMap<u64, u64>,
+    /// The queues whose first job can run, and those where it waits for all earlier items.
+    ready: BTreeMap<(Priority, u64), InodeNo>,
+    postponed: BTreeMap<u64, InodeNo>,
+    /// The alarm of each job that the disk refuses.
+    failures: BTreeMap<u64, String>,
+    load: Load,
+    last_seq: u64,
+    /// The last entry whose jobs are all queued.
+    applied: u64,
+    /// A checkpoint waits for the items up to this one.
+    checkpoint: Option<u64>,
+    start_worker: Option<Box<dyn Fn() + Send>>,
+    workers: usize,
+    busy: usize,
+    taken_at: Option<Instant>,
+}
+
+impl State {
+    fn queue_of(&self, file: InodeNo) -> InodeNo {
+        self.copies.get(&file).map_or(file, |(source, _)| *source)
+    }
+
+    fn load_of(&self, queue: InodeNo) -> Load {
+        self.queues
+            .get(&queue)
+            .map(|queue| queue.load)
+            .unwrap_or_default()
+    }
+
+    fn is_done(&self, seq: u64) -> bool {
+        self.fronts.keys().next().is_none_or(|first| *first > seq)
+    }
+
+    fn written_upto(&self) -> u64 {
+        let first = self.fronts.values().next();
+        first.map_or(self.applied, |index| index.saturating_sub(1))
+    }
+
+    fn has_awaited_job(&self) -> bool {
+        matches!(self.ready.keys().next(), Some((Priority::Awaited, _)))
+    }
+
+    fn append(&mut self, key: InodeNo, file: InodeNo, action: Action) -> Ticket {
+        self.last_seq += 1;
+        if key != file {
+            self.copies.entry(file).or_insert((key, 0)).1 += 1;
+        }
+        let (seq, queue) = (self.last_seq, self.queues.entry(key).or_default());
+        let index = match &action {
+            Action::Run(job) => {
+                queue.load.add(Load::of(job));
+                self.load.add(Load::of(job));
+                job.index
+            }
+            Action::Pause(_) => {
+                queue.pauses += 1;
+                let front = queue.items.front().map_or(seq, |item| item.seq);
+                if self.ready.remove(&(Priority::Background, front)).is_some() {
+                    self.ready.insert((Priority::Awaited, front), key);
+                }
+                self.applied + 1
+            }
+        };
+        queue.items.push_back(Item {
+            seq,
+            index,
+            file,
+            action: Some(action),
+        });
+        if queue.items.len() == 1 {
+            self.begin_front(key);
+        }
+        Ticket { queue: key, seq }
+    }
+
+    /// Offers the first job of a queue to the workers, or begins its pause.
+    fn begin_front(&mut self, key: InodeNo) {
+        let Some(queue) = self.queues.get_mut(&key) else {
+            return;
+        };
+        let Some(item) = queue.items.front_mut() else {
+            self.queues.remove(&key);
+            return;
+        };
+        self.fronts.insert(item.seq, item.index);
+        match item
+            .action
+            .take_if(|action| matches!(action, Action::Pause(_)))
+        {
+            Some(Action::Pause(begun)) => _ = begun.send(()),
+            _ if queue.pauses > 0 => _ = self.ready.insert((Priority::Awaited, item.seq), key),
+            _ => _ = self.ready.insert((Priority::Background, item.seq), key),
+        }
+    }
+
+    /// Removes a finished job or, without one, a pause, which need not have begun.
+    fn remove(&mut self, at: Ticket, job: Option<&Job>) -> Option<()> {
+        let queue = self.queues.get_mut(&at.queue)?;
+        let place = queue.items.binary_search_by_key(&at.seq, |item| item.seq);
+        let file = queue.items.remove(place.ok()?)?.file;
+        match job.map(Load::of) {
+            Some(load) => {
+                queue.load.subtract(load);
+                self.load.subtract(load);
+            }
+            None => queue.pauses -= 1,
+        }
+        if let Some((_, count)) = self.copies.get_mut(&file).filter(|_| file != at.queue) {
+            *count -= 1;
+            if *count == 0 {
+                self.copies.remove(&file);
+            }
+        }
+        self.fronts.remove(&at.seq)?;
+        self.begin_front(at.queue);
+        self.resume_oldest()
+    }
+
+    fn resume_oldest(&mut self) -> Option<()> {
+        let oldest = *self.fronts.keys().next()?;
+        let key = self.postponed.remove(&oldest)?;
+        self.ready.insert((Priority::Awaited, oldest), key);
+        Some(())
+    }
+
+    fn take(&mut self) -> Option<(Ticket, Job)> {
+        let ((_, seq), queue) = self.ready.pop_first()?;
+        match self
+            .queues
+            .get_mut(&queue)?
+            .items
+            .front_mut()?
+            .action
+            .take()?
+        {
+            Action::Run(job) => Some((Ticket { queue, seq }, job)),
+            Action::Pause(_) => None,
+        }
+    }
+
+    fn add_worker(&mut self, most: usize) {
+        if let Some(start) = self.start_worker.as_ref().filter(|_| self.workers < most) {
+            self.workers += 1;
+            start();
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Queues {
+    state: Mutex<State>,
+    /// These wake an idle worker, the checkpoint thread, and apply.
+    work: Condvar,
+    done: Condvar,
+    progress: Notify,
+}
+
+/// A place in a file's queue.  Once it is `reached`, the file stays unchanged until it is dropped.
+pub(super) struct Pause<'a> {
+    queues: &'a Queues,
+    at: Ticket,
+    begun: oneshot::Receiver<()>,
+}
+
+impl Pause<'_> {
+    pub async fn reached(&mut self) {
+        // The sender outlives this.
+        let _ = (&mut self.begun).await;
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        let mut state = self.queues.state.lock();
+        state.remove(self.at, None);
+        self.queues.schedule(&mut state);
+        self.queues.announce(&state);
+    }
+}
+
+impl Queues {
+    /// Whether the file may lag behind the metadata that the caller has already read.
+    pub fn has_jobs(&self, file: InodeNo) -> bool {
+        let state = self.state.lock();
+        state.load_of(state.queue_of(file)).work > 0
+    }
+
+    /// Whether the writers of the file should wait for its queue.
+    pub fn is_long(&self, file: InodeNo) -> bool {
+        self.state.lock().load_of(file).work > LONG_BYTES
+    }
+
+    /// False if no queue `is_long`.
+    pub fn may_be_long(&self) -> bool {
+        self.state.lock().load.work > LONG_BYTES
+    }
+
+    pub fn backlog(&self) -> Backlog {
+        let load = self.state.lock().load;
+        Backlog {
+            bytes: load.allocates,
+            files: load.creates,
+            is_freeing: load.frees > 0,
+        }
+    }
+
+    /// The memory that the jobs take, in bytes.
+    pub fn memory(&self) -> usize {
+        self.state.lock().load.memory
+    }
+
+    /// The alarm of the oldest job that the disk refuses.
+    pub fn failure(&self) -> Option<String> {
+        self.state.lock().failures.values().next().cloned()
+    }
+
+    /// Waits until everything that is queued now is done.
+    pub async fn drain(&self) {
+        let last = self.last_seq();
+        self.wait_until(|state| state.is_done(last)).await;
+    }
+
+    /// Waits until apply may go on.  `overlay` is the size of the metadata changes in memory.
+    pub(super) async fn wait_for_room(&self, overlay: usize) {
+        self.wait_until(|state| {
+            let is_overdue = state.checkpoint.is_some() && overlay > OVERLAY_MAX;
+            state.failures.is_empty() && state.load.memory <= MEMORY_MAX && !is_overdue
+        })
+        .await;
+    }
+
+    async fn wait_until(&self, is_met: impl Fn(&State) -> bool) {
+        loop {
+            let progress = self.progress.notified();
+            {
+                let mut state = self.state.lock();
+                if is_met(&state) {
+                    return;
+                }
+                self.hurry(&mut state, BACKGROUND_MAX);
+            }
+            progress.await;
+        }
+    }
+
+    pub(super) fn last_seq(&self) -> u64 {
+        self.state.lock().last_seq
+    }
+
+    /// Blocks a checkpoint until the items up to `seq` are done.  False if the disk refuses a job.
+    pub(super) fn wait_done(&self, seq: u64) -> bool {
+        let mut state = self.state.lock();
+        state.checkpoint = Some(seq);
+        self.hurry(&mut state, BACKGROUND_MAX);
+        while !state.is_done(seq) && state.failures.is_empty() {
+            state = self.done.wait(state);
+        }
+        state.checkpoint = None;
+        self.progress.notify_waiters();
+        state.is_done(seq)
+    }
+
+    /// `start` must have a new thread call `next` until that returns None.
+    pub(super) fn set_starter(&self, applied: u64, start: Box<dyn Fn() + Send>) {
+        let mut state = self.state.lock();
+        (state.applied, state.start_worker) = (applied, Some(start));
+    }
+
+    /// Queues a job.  The caller holds the metadata lock, and calls `end_entry` afterwards.
+    pub(super) fn push(&self, mut job: Job) {
+        let (mut state, file) = (self.state.lock(), job.op.ino());
+        let key = match job.op {
+            DataOp::Copy { from, .. } => from,
+            _ => state.queue_of(file),
+        };
+        if let Location::Memory(bytes) = &job.payload.at {
+            job.payload.at = match state.load_of(key).memory + bytes.len() > PAYLOADS_MAX {
+                true => Location::Nowhere,
+                // A slice would keep the entire message in memory.
+                false => Location::Memory(Bytes::copy_from_slice(bytes)),
+            };
+        }
+        state.append(key, file, Action::Run(job));
+    }
+
+    /// Records that entry `index` is applied.  Returns the entry up to which all jobs are done.
+    pub(super) fn end_entry(&self, index: u64) -> u64 {
+        let mut state = self.state.lock();
+        state.applied = index;
+        self.schedule(&mut state);
+        state.written_upto()
+    }
+
+    /// Takes a place behind the jobs of `file`.
+    pub(super) fn pause(&self, file: InodeNo) -> Pause<'_> {
+        let (mut state, (begin, begun)) = (self.state.lock(), oneshot::channel());
+        let key = state.queue_of(file);
+        let at = state.append(key, file, Action::Pause(begin));
+        self.schedule(&mut state);
+        Pause {
+            queues: self,
+            at,
+            begun,
+        }
+    }
+
+    /// Makes sure that the ready jobs will run, although each busy worker may be stuck.
+    fn schedule(&self, state: &mut State) {
+        if state.has_awaited_job() {
+            return self.hurry(state, WORKERS_MAX);
+        }
+        let is_due = match state.busy < state.workers {
+            _ if state.ready.is_empty() => false,
+            true => state.load.work >= WAKE_BYTES,
+            false => state.workers == 0 || state.taken_at.is_some_and(|at| at.elapsed() > TICK),
+        };
+        if is_due {
+            self.hurry(state, BACKGROUND_MAX);
+        }
+    }
+
+    /// Has a ready job run now, by a new worker if all are busy and fewer than `most`.
+    fn hurry(&self, state: &mut State, most: usize) {
+        match state.busy < state.workers {
+            _ if state.ready.is_empty() => {}
+            true => self.work.notify_one(),
+            false => state.add_worker(most),
+        }
+    }
+
+    fn announce(&self, state: &State) {
+        self.progress.notify_waiters();
+        if state.checkpoint.is_some_and(|seq| state.is_done(seq)) {
+            self.done.notify_all();
+        }
+    }
+
+    /// A worker's next job, which it must `finish` or `postpone`.  None if the worker must end.
+    pub(super) fn next(&self) -> Option<(Ticket, Job)> {
+        let mut state = self.state.lock();
+        if state.ready.is_empty() {
+            state = self.work.wait_timeout(state, TICK).0;
+        }
+        let Some(taken) = state.take() else {
+            state.workers -= 1;
+            return None;
+        };
+        (state.busy, state.taken_at) = (state.busy + 1, Some(Instant::now()));
+        if state.has_awaited_job() {
+            self.hurry(&mut state, WORKERS_MAX);
+        }
+        Some(taken)
+    }
+
+    /// Returns the entry up to which all jobs are done.
+    pub(super) fn finish(&self, at: Ticket, job: &Job) -> u64 {
+        let mut state = self.state.lock();
+        state.busy -= 1;
+        state.failures.remove(&at.seq);
+        state.remove(at, Some(job));
+        self.announce(&state);
+        state.written_upto()
+    }
+
+    pub(super) fn is_oldest(&self, at: Ticket) -> bool {
+        self.state.lock().is_done(at.seq - 1)
+    }
+
+    /// Puts a job back until it `is_oldest`.
+    pub(super) fn postpone(&self, at: Ticket, job: Job) {
+        let mut state = self.state.lock();
+        state.busy -= 1;
+        let queue = state.queues.get_mut(&at.queue);
+        if let Some(item) = queue.and_then(|queue| queue.items.front_mut()) {
+            item.action = Some(Action::Run(job));
+        }
+        state.postponed.insert(at.seq, at.queue);
+        state.resume_oldest();
+    }
+
+    /// Stops apply and checkpoints until the job is finished.  Returns true the first time.
+    pub(super) fn fail(&self, at: Ticket, alarm: String) -> bool {
+        let mut state = self.state.lock();
+        // Other jobs may free space.
+        self.hurry(&mut state, WORKERS_MAX);
+        self.done.notify_all();
+        state.failures.insert(at.seq, alarm).is_none()
+    }
+}

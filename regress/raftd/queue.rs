@@ -1,0 +1,124 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The queues of file I/O (store/queue.rs).  A pause stands in for a slow disk.
+
+use super::*;
+use raftd::store::pause::PausedFile;
+
+const MIB: u64 = 1 << 20;
+
+/// A checkpointed store with two backing files.
+fn two_files(dir: &Path) -> (Node, Arc<Store>, [InodeNo; 2]) {
+    let mut node = Node::open(dir);
+    node.run(head());
+    let files = ["slow", "other"].map(|name| node.create(name));
+    for ino in files {
+        node.op(write(ino, WriteAt::End), &[1; 4096]).unwrap();
+    }
+    node.checkpoint();
+    let store = node.store.clone();
+    (node, store, files)
+}
+
+fn pause<'s>(node: &Node, store: &'s Store, ino: InodeNo) -> PausedFile<'s> {
+    node.rt
+        .block_on(store.pause_file(ino, Instant::now() + PATIENCE))
+        .unwrap()
+}
+
+/// Applies the operations without waiting for their file I/O.
+fn queue(node: &mut Node, ops: impl IntoIterator<Item = (Op, Vec<u8>)>) {
+    let from = node.end();
+    let entries = (from..)
+        .zip(ops)
+        .map(|(index, (op, bytes))| normal(index, op, &bytes));
+    node.append(entries.collect());
+    let to = node.end();
+    node.apply_metadata(from, to);
+}
+
+#[test]
+fn a_stalled_queue_delays_no_other_and_leaves_its_payloads_in_the_log() {
+    let dir = Dir::new("queue");
+    let (mut node, store, [slow, other]) = two_files(&dir.0);
+    let paused = pause(&node, &store, slow);
+    let want = Random::new(1).bytes(20 * MIB);
+    for round in want.chunks(MIB as usize) {
+        queue(
+            &mut node,
+            round
+                .chunks(8192)
+                .map(|part| (write(slow, WriteAt::End), part.to_vec())),
+        );
+    }
+    queue(
+        &mut node,
+        [(write(other, WriteAt::Offset(0)), vec![2; 4096])],
+    );
+    wait_until("the other file", || !store.queues().has_jobs(other));
+    assert_eq!(node.read(other), [2; 4096]);
+    assert!(store.queues().is_long(slow) && !store.queues().is_long(other));
+    assert!(store.queues().memory() < 2 << 20);
+    assert_eq!(store.queues().backlog().bytes, 20 * MIB);
+    drop(paused);
+    drop(pause(&node, &store, slow));
+    assert!(node.read(slow)[4096..] == want);
+    assert_eq!(store.queues().memory(), 0);
+}
+
+#[test]
+fn a_checkpoint_includes_the_checksums_of_queued_writes() {
+    let dir = Dir::new("queue");
+    let (mut node, store, [slow, _]) = two_files(&dir.0);
+    let paused = pause(&node, &store, slow);
+    queue(
+        &mut node,
+        [(write(slow, WriteAt::Offset(0)), vec![2; 4096])],
+    );
+    let checkpoint = Checkpoint::start(store.clone()).unwrap();
+    store.trigger_checkpoint();
+    wait_until("freeze", || store.meta().overlay_bytes() == 0);
+    let applied = node.applied();
+    assert!(store.checkpointed().index() < applied);
+    drop(paused);
+    wait_until("checkpoint", || store.checkpointed().index() == applied);
+    let key = [&b"!c"[..], &slow.0.to_be_bytes()].concat();
+    let want = common::checksum::block_checksum(&[2; 4096]).to_be_bytes();
+    assert_eq!(store.meta().get_checkpointed(&key).unwrap().unwrap(), want);
+    checkpoint.shutdown();
+}
+
+/// The disk can hold either file, but not both.
+#[test]
+fn a_later_write_leaves_an_earlier_one_its_space() {
+    let Some((dir, _data, _tmpfs)) = small_disk() else {
+        return;
+    };
+    let (mut node, store, [slow, other]) = two_files(&dir.0);
+    let paused = pause(&node, &store, slow);
+    let fill = |ino| (0..10).map(move |n| (write(ino, WriteAt::Offset(n * MIB)), vec![2; IO_MAX]));
+    queue(
+        &mut node,
+        fill(slow)
+            .chain([(resize(slow, 0), Vec::new())])
+            .chain(fill(other)),
+    );
+    let overtaken = store.pause_file(other, Instant::now() + Duration::from_millis(200));
+    assert!(node.rt.block_on(overtaken).is_err());
+    drop(paused);
+    drop(pause(&node, &store, other));
+    assert!(node.read(other) == vec![2; 10 << 20]);
+    drop((store, node));
+}
