@@ -15,7 +15,7 @@
 
 # halfway.sh: nodes are killed in the middle of what takes more than one step:
 # their first meeting, the room of a long file that was cut, what a dead node had
-# held.  Whoever is left, or has come back, brings it to its end.
+# held.  Whoever is left, or has come back, brings it to its end.  Needs a disk.
 
 . "$(dirname "$0")/../lib.sh"
 # Seconds, in place of nine minutes.

@@ -37,6 +37,7 @@
 //! machine has refused because of another node's delegation waits here until that delegation ends,
 //! and so do all operations behind it.
 
+mod bulk;
 pub mod journal;
 mod resume;
 mod send;
@@ -69,10 +70,7 @@ use tokio::task::unconstrained;
 use window::{concat, Pending, Window};
 pub use window::{ClientId, Done, Permit, Speculative};
 
-/// Limit on this node's payload bytes between request and apply.  Every other proposal waits behind
-/// them in the log, so this is just enough to keep disks and links busy.
-const WINDOW_BYTES: usize = 8 << 20;
-/// A separate limit for payloads of at most SMALL bytes, so that they do not wait for large ones.
+/// Limit on the pending payloads of at most SMALL bytes.  Larger ones have their own (bulk.rs).
 const SMALL_BYTES: usize = 2 << 20;
 const SMALL: usize = 16 << 10;
 /// Limit on this node's operations between request and apply.
@@ -137,8 +135,8 @@ pub struct Proposer {
     journal: Journal,
     wake: Notify,
     ops: Arc<Semaphore>,
-    /// Counts in KiB, as does `small_bytes`.
-    bytes: Arc<Semaphore>,
+    bulk: Arc<bulk::BulkWindow>,
+    /// Counts in KiB.
     small_bytes: Arc<Semaphore>,
     /// The last resolved seq, and the index of the log entry that resolved it.
     resolved: watch::Sender<(u64, u64)>,
@@ -174,7 +172,7 @@ impl Proposer {
             journal,
             wake: Notify::new(),
             ops: Arc::new(Semaphore::new(WINDOW_OPS)),
-            bytes: Arc::new(Semaphore::new(WINDOW_BYTES >> 10)),
+            bulk: Arc::default(),
             small_bytes: Arc::new(Semaphore::new(SMALL_BYTES >> 10)),
             resolved,
             order: Mutex::new(0),
@@ -192,25 +190,26 @@ impl Proposer {
         self.window.lock().session
     }
 
-    /// The limit on pending bytes for a payload of this size; small ones do not wait for bulk data.
-    fn byte_limit(&self, payload: usize) -> Arc<Semaphore> {
-        match payload <= SMALL {
-            true => self.small_bytes.clone(),
-            false => self.bytes.clone(),
-        }
-    }
-
     /// Waits for room for one more operation with a payload of `bytes`: back-pressure on writers.
     pub async fn acquire(&self, bytes: usize) -> Permit {
         let ops = self.ops.clone().acquire_owned().await;
-        let bytes = match bytes {
-            0 => None,
-            n => self.byte_limit(n).acquire_many_owned(kib(n)).await.ok(),
+        let (bytes, bulk) = match bytes {
+            0 => (None, None),
+            1..=SMALL => (
+                self.small_bytes
+                    .clone()
+                    .acquire_many_owned(kib(bytes))
+                    .await
+                    .ok(),
+                None,
+            ),
+            _ => (None, Some(self.bulk.acquire(bytes).await)),
         };
         match ops {
             Ok(ops) => Permit {
                 _ops: ops,
                 _bytes: bytes,
+                _bulk: bulk,
             },
             Err(e) => fatalx!("proposal window: {e}"),
         }
@@ -219,13 +218,23 @@ impl Proposer {
     /// Reserves room for one more operation with a payload of `bytes`; None if the window is full.
     pub fn try_acquire(&self, bytes: usize) -> Option<Permit> {
         let ops = self.ops.clone().try_acquire_owned().ok()?;
-        let bytes = match bytes {
-            0 => None,
-            n => Some(self.byte_limit(n).try_acquire_many_owned(kib(n)).ok()?),
+        let (bytes, bulk) = match bytes {
+            0 => (None, None),
+            1..=SMALL => (
+                Some(
+                    self.small_bytes
+                        .clone()
+                        .try_acquire_many_owned(kib(bytes))
+                        .ok()?,
+                ),
+                None,
+            ),
+            _ => (None, Some(self.bulk.try_acquire(bytes)?)),
         };
         Some(Permit {
             _ops: ops,
             _bytes: bytes,
+            _bulk: bulk,
         })
     }
 
