@@ -29,7 +29,7 @@ pub mod snapshot;
 pub use self::attach::{CtlAttach, Restriction};
 pub use self::requests::{CtlRequest, Wait};
 use crate::conf::MountId;
-use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
+use crate::fs::{as_bytes, FsError, InodeNo, MinFree, NodeId};
 use crate::imsg::message;
 use crate::lock::{LockKind, LockRange};
 use crate::snapshot::{Grace, Schedule};
@@ -147,6 +147,12 @@ pub enum CtlReq {
         is_held: bool,
     },
     Audit(audit::AuditReq),
+    ShowMinFree,
+    /// Reserves space and inodes for root.  None leaves an amount unchanged.
+    SetMinFree {
+        bytes: Option<u64>,
+        inodes: Option<u64>,
+    },
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -202,6 +208,7 @@ impl CtlReq {
                 | CtlReq::ShowMounts
                 | CtlReq::ShowLog
                 | CtlReq::ShowQuota(..)
+                | CtlReq::ShowMinFree
                 | CtlReq::ShowLocks
                 | CtlReq::ShowSync
                 | CtlReq::ShowRecoveries
@@ -252,6 +259,7 @@ pub enum CtlRep {
     Snapshot(snapshot::CtlSnapshot),
     Schedule(snapshot::CtlSchedule),
     SnapshotTotals(snapshot::CtlSnapshotTotals),
+    MinFree(MinFree),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -610,6 +618,8 @@ message!(CtlReq, 7, {
     CtlReq::SetSchedule(..) => "IMSG_CTL_SET_SCHEDULE",
     CtlReq::HoldSnapshot { .. } => "IMSG_CTL_HOLD_SNAPSHOT",
     CtlReq::Audit(..) => "IMSG_CTL_AUDIT",
+    CtlReq::ShowMinFree => "IMSG_CTL_SHOW_MINFREE",
+    CtlReq::SetMinFree { .. } => "IMSG_CTL_SET_MINFREE",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -642,4 +652,5 @@ message!(CtlRep, 8, {
     CtlRep::Snapshot(..) => "IMSG_CTL_SHOW_SNAPSHOT",
     CtlRep::Schedule(..) => "IMSG_CTL_SHOW_SCHEDULE",
     CtlRep::SnapshotTotals(..) => "IMSG_CTL_SNAPSHOT_TOTALS",
+    CtlRep::MinFree(..) => "IMSG_CTL_SHOW_MINFREE",
 });

@@ -178,6 +178,16 @@ pub struct Statfs {
     pub bytes_free: u64,
     pub inodes: u64,
     pub inodes_free: u64,
+    /// What is free for users other than root.
+    pub bytes_available: u64,
+    pub inodes_available: u64,
+}
+
+/// The free space and inodes that only root may use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MinFree {
+    pub bytes: u64,
+    pub inodes: u64,
 }
 
 /// The file system user and group ID of the calling process, as the kernel reports them.

@@ -1551,6 +1551,8 @@ impl State {
                 bytes_free: 1 << 29,
                 inodes: 1000,
                 inodes_free: 500,
+                bytes_available: 1 << 29,
+                inodes_available: 500,
             }),
             FsOp::Getxattr { ino, name } => {
                 let value = self.get(*ino)?.xattrs.get(name);

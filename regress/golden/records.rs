@@ -661,6 +661,43 @@ fn holds(log: &mut Log) {
     log.by(s, Op::DropRestoreSource { id: source });
 }
 
+fn absences_and_users(log: &mut Log) {
+    let session = log.start(1, 300);
+    let ino = log.file(session, "shared");
+    let request = LockRequest {
+        owner: 1,
+        pid: 2,
+        range: LockRange::WHOLE,
+        kind: LockKind::Shared,
+    };
+    log.by(
+        session,
+        Op::UserLock {
+            ino,
+            mount: 3,
+            request,
+            wait: false,
+            uid: 1000,
+        },
+    );
+    let (bytes, inodes) = (Some(1 << 20), Some(100));
+    log.by(session, Op::SetMinFree { bytes, inodes });
+    log.leader(Op::Absent { session });
+    log.by(session, Op::Present);
+    let (parent, name, check) = (ROOT, "shared".into(), PermCheck::Kernel);
+    log.by(
+        session,
+        Op::Unlink {
+            parent,
+            name,
+            check,
+        },
+    );
+    let inodes = vec![ino];
+    log.leader(Op::ReleaseOrphansOf { session, inodes });
+    log.by(session, Op::Absent { session });
+}
+
 fn script(log: &mut Log) {
     let (node, nonce, lease) = (NodeId(1), 1, LEASE);
     log.leader(Op::OpenSession { node, nonce, lease });
@@ -692,6 +729,7 @@ fn script(log: &mut Log) {
     groups(log);
     identity(log);
     holds(log);
+    absences_and_users(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

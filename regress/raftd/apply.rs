@@ -38,10 +38,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+mod absence;
 mod delegation;
 mod dir;
 mod global_delegation;
 mod member;
+mod minfree;
 mod quota;
 mod revoked;
 mod snapshot;

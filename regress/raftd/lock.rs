@@ -21,7 +21,8 @@ use bytes::Bytes;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
 use raftd::fs::apply::{apply, init};
-use raftd::fs::lock::{self, InodeLocks, LockOwner, INODE_MAX, LOCKS_MAX};
+use raftd::fs::lock::{self, InodeLocks, LockOwner};
+use raftd::fs::lock_limit::{INODE_MAX, LOCKS_MAX};
 use raftd::fs::op::{Command, LockRequest, Op, Origin, PermCheck, WriteAt};
 use raftd::fs::payload::Payload;
 use raftd::fs::{Change, Effects, Outcome, Reply, Verdict};
@@ -598,6 +599,76 @@ fn lock_count_is_limited() {
     t.unlock(A, 0, range(0, 0));
     t.locks(B, 0, range(0, 0), Shared);
     refused(&mut t, files as usize, false);
+}
+
+/// Takes shared locks of three bytes for `uid`, `per_file` on each file from `first` on, until one
+/// is refused.  Returns their number.
+fn take_all(t: &mut Tree, (mount, uid): (u64, u32), first: usize, per_file: u64) -> u64 {
+    let is_refused = |n: &u64| {
+        let (file, at) = (first + (n / per_file) as usize, 4 * (n % per_file));
+        while t.files.len() <= file {
+            t.make(&t.files.len().to_string());
+        }
+        let request = LockRequest {
+            owner: uid.into(),
+            pid: 1,
+            range: range(at, at + 2),
+            kind: Shared,
+        };
+        let (ino, wait) = (t.files[file], false);
+        let op = match uid {
+            0 => Op::Lock {
+                ino,
+                mount,
+                request,
+                wait,
+            },
+            _ => Op::UserLock {
+                ino,
+                mount,
+                request,
+                wait,
+                uid,
+            },
+        };
+        t.by(0, op).0 == Err(FsError::NoLocks)
+    };
+    (0..2 * LOCKS_MAX).find(is_refused).unwrap()
+}
+
+#[test]
+fn users_leave_locks_for_others() {
+    let mut t = Tree::new();
+    t.free(Op::SetClusterVersion(17)).0.unwrap();
+    let take = |t: &mut Tree, who| take_all(t, who, t.files.len(), 8);
+    assert_eq!(take(&mut t, (0, 1)), LOCKS_MAX / 2 - 1);
+    assert_eq!(take(&mut t, (1, 1)), 0, "on another mount");
+    assert_eq!(take(&mut t, (0, 2)), LOCKS_MAX / 4 - 1);
+    let split = Op::Unlock {
+        ino: t.files[3],
+        mount: 0,
+        owner: 1,
+        range: range(1, 1),
+    };
+    assert_eq!(t.by(0, split).0, Err(FsError::NoLocks));
+    let rest: u64 = (3..30).map(|uid| take(&mut t, (0, uid))).sum();
+    assert!(rest < LOCKS_MAX / 4);
+    assert!(take(&mut t, (0, 0)) >= 8192);
+    assert_eq!(take(&mut t, (lock::LOCAL_IDS, 0)), 8192);
+    t.open_session(0, 2);
+    assert_eq!(t.keys(b"lnL"), 0);
+}
+
+#[test]
+fn root_and_commands_can_lock_a_crowded_file() {
+    let mut t = Tree::new();
+    t.free(Op::SetClusterVersion(17)).0.unwrap();
+    let all = [(0, 1), (0, 2), (0, 0), (lock::LOCAL_IDS, 0)];
+    assert_eq!(
+        all.map(|who| take_all(&mut t, who, 0, 2000)),
+        [1023, 0, 128, 128]
+    );
+    t.check();
 }
 
 #[test]

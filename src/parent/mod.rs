@@ -316,6 +316,9 @@ impl Parent {
                 if !detached {
                     log_warnx!("mounts: not detached in time: stopping without them");
                 }
+                // Without mounts, raftd releases the files of this node as it stops.
+                self.report_mounts();
+                self.raftd.flush();
                 self.close_raftd(since + STOP_LIMIT);
                 self.stop = Stop::Raftd;
             }

@@ -24,7 +24,7 @@ use super::inode_set::InodeSet;
 use super::namespace::directory;
 use super::op::{Command, Op};
 use super::superblock::{self, Superblock};
-use super::{delegation, lock, revoked, session, trim};
+use super::{absence, delegation, lock, minfree, revoked, session, trim};
 use crate::meta::{MetaResult, WriteView};
 use common::fs::{Cred, FsError, InodeNo, SessionId, Time, S_IFDIR};
 use common::transaction::Abort;
@@ -141,6 +141,9 @@ fn admit_and_execute(
             return delegation::block(tx, origin.session, &blockers);
         }
     }
+    if cmd.op.is_mutation() {
+        absence::end(tx, origin.session)?;
+    }
     // An evicted session is reinstated; one that has lost locks may not write those files.
     if session.fenced {
         session::reinstate(tx, origin.session)?;
@@ -221,12 +224,16 @@ fn execute(
         miscounted: false,
         options,
     };
-    // The caller was already told of success: hide the capacity, so that no space check fails.
+    // A prediction has no origin, so only the log can grant what is reserved for root.
+    let is_unprivileged = options.is_speculative || cmd.origin.is_some_and(|o| o.is_unprivileged());
     if options.is_acknowledged {
+        // The caller was already told of success: hide the capacity, so that no space check fails.
         exec.sup.capacity = None;
+    } else if is_unprivileged {
+        exec.sup.capacity = minfree::user_capacity(exec.tx, sup)?;
     }
     let done = exec.dispatch(&cmd.op, session, &cmd.payload);
-    if options.is_acknowledged {
+    if options.is_acknowledged || is_unprivileged {
         exec.sup.capacity = sup.capacity;
     }
     match done {

@@ -65,7 +65,11 @@ fn part(op: &Op) -> Option<Part> {
         Op::Setattr { set, .. } if set.size.is_none() => Some(Part::Changes),
         Op::Unlock { .. } => Some(Part::Unlock),
         // A group does not revoke its proposer's read lease, which this lock must do.
-        Op::Lock { request, .. } if request.range != LockRange::EXEC => Some(Part::Lock),
+        Op::Lock { request, .. } | Op::UserLock { request, .. }
+            if request.range != LockRange::EXEC =>
+        {
+            Some(Part::Lock)
+        }
         _ => None,
     }
 }

@@ -21,7 +21,7 @@ use super::lock::LockOwner;
 use super::op::Op;
 use super::payload::Payload;
 use super::superblock::Capacity;
-use super::{capacity, overwrite, revoked};
+use super::{absence, capacity, minfree, overwrite, revoked};
 use common::fs::{FsError, SessionId};
 
 /// Gives the reply `Done` to an operation that has no result of its own.
@@ -46,6 +46,7 @@ impl Execution<'_, '_> {
             Op::OpenSession { .. }
             | Op::StartSession { .. }
             | Op::EvictSession { .. }
+            | Op::ReleaseOrphansOf { .. }
             | Op::ExpireLocks { .. }
                 if session.is_some() =>
             {
@@ -114,13 +115,11 @@ impl Execution<'_, '_> {
                 self.sup.compaction_index = self.sup.compaction_index.max((*index).min(self.index));
                 Ok(Reply::Done)
             }
-            Op::ReleaseOrphans { inodes } => {
-                let session = proposer?;
-                for ino in inodes {
-                    self.release(*ino, session)?;
-                }
-                Ok(Reply::Done)
-            }
+            Op::ReleaseOrphans { inodes } => done(self.release(inodes, proposer?)),
+            Op::ReleaseOrphansOf { session, inodes } => done(self.release(inodes, *session)),
+            Op::Absent { session: absent } => done(self.begin_absence(*absent, session)),
+            Op::Present => done(absence::end(self.tx, proposer?)),
+            Op::SetMinFree { bytes, inodes } => done(minfree::set(self.tx, *bytes, *inodes)),
             Op::Create {
                 parent,
                 name,
@@ -225,7 +224,14 @@ impl Execution<'_, '_> {
                 mount,
                 request,
                 wait,
-            } => self.lock(*ino, owner(*mount, request.owner)?, request, *wait),
+            } => self.lock(*ino, owner(*mount, request.owner)?, 0, request, *wait),
+            Op::UserLock {
+                ino,
+                mount,
+                request,
+                wait,
+                uid,
+            } => self.lock(*ino, owner(*mount, request.owner)?, *uid, request, *wait),
             Op::Unlock {
                 ino,
                 mount,

@@ -205,6 +205,8 @@ pub enum Change {
     Recounted,
     /// The session's node is presumed dead.
     SessionEvicted { session: SessionId },
+    /// The leader has found the session's node down or stalled.
+    SessionAbsent { session: SessionId },
     /// This data directory of the node must never be accepted again.
     StoreRetired { node: NodeId, store: u64 },
     /// A member was added or changed.

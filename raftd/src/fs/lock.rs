@@ -28,21 +28,18 @@
 use super::effects::{Change, Reply};
 use super::error::OpResult;
 use super::execution::Execution;
+use super::lock_limit::{self, Class};
 use super::op::LockRequest;
 use super::session::SessionRecord;
 use super::{dirent, inode, member, session};
-use crate::meta::schema::{key, FENCED, LOCKS, LOCK_COUNT, LOCK_MOUNT, LOCK_WAITER};
-use crate::meta::{number, MetaResult, View};
+use crate::meta::schema::{key, FENCED, LOCKS, LOCK_MOUNT, LOCK_WAITER};
+use crate::meta::{decode, number, MetaError, MetaResult, View};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use common::lock::{database_of, LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Most locks on one inode, held or awaited.
-pub const INODE_MAX: usize = 1024;
-/// Most locks in the file system, held or awaited.
-pub const LOCKS_MAX: u64 = 1 << 16;
 /// The first cluster version in which the locks of commands pass to a node's next session.
 const COMMAND_LOCKS_SINCE: u16 = 17;
 /// The first cluster version in which `is_unlink_fenced` applies.
@@ -67,12 +64,23 @@ pub struct Lock {
     pub kind: LockKind,
     /// A log index: the fencing number of a held lock, or the ticket of a waiting request.
     pub index: u64,
+    /// The user against whom it counts.  Stored after the `InodeLocks`.
+    #[serde(skip)]
+    pub uid: u32,
 }
 
 impl Lock {
     /// Whether this is the lock of dfsctl lock or of a hook, whose command can outlive dfsd.
     pub fn is_for_command(&self) -> bool {
         self.owner.mount & LOCAL_IDS != 0 && self.range == LockRange::WHOLE_AND_FLOCK
+    }
+
+    fn class(&self) -> Class {
+        match self.uid {
+            0 if self.owner.mount & LOCAL_IDS != 0 => Class::Command,
+            0 => Class::Root,
+            uid => Class::User(uid),
+        }
     }
 
     fn conflicts(&self, other: &Lock) -> bool {
@@ -90,6 +98,22 @@ pub struct InodeLocks {
 }
 
 impl InodeLocks {
+    fn decode(value: &[u8]) -> MetaResult<InodeLocks> {
+        let decoded = postcard::take_from_bytes::<InodeLocks>(value);
+        let (mut locks, rest) = decoded.map_err(|_| MetaError::Corrupt("locks"))?;
+        if !rest.is_empty() {
+            let uids: Vec<u32> = decode(rest, "locks")?;
+            let all = locks.held.iter_mut().chain(&mut locks.waiting);
+            all.zip(uids).for_each(|(lock, uid)| lock.uid = uid);
+        }
+        Ok(locks)
+    }
+
+    fn uids(&self) -> Vec<u32> {
+        let all = self.held.iter().chain(&self.waiting);
+        all.map(|lock| lock.uid).collect()
+    }
+
     fn len(&self) -> usize {
         self.held.len() + self.waiting.len()
     }
@@ -98,7 +122,7 @@ impl InodeLocks {
         self.held.iter().find(|held| held.conflicts(lock))
     }
 
-    /// Unlocks `range` for `owner`, splitting a lock that extends beyond it.
+    /// Unlocks `range` for `owner`, splitting a lock that extends beyond it.  Its parts come last.
     fn remove_range(&mut self, owner: LockOwner, range: &LockRange) {
         let mut rest = Vec::new();
         self.held.retain(|held| {
@@ -166,11 +190,13 @@ fn waiting_key(w: &Lock) -> Vec<u8> {
 }
 
 pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<InodeLocks> {
-    Ok(v.load(&key(LOCKS, ino.0), "locks")?.unwrap_or_default())
+    let value = v.get(&key(LOCKS, ino.0))?;
+    value.map_or(Ok(InodeLocks::default()), InodeLocks::decode)
 }
 
 pub fn list(v: &View<'_>) -> MetaResult<Vec<(InodeNo, InodeLocks)>> {
-    v.load_range(&[], &[LOCKS], InodeNo, "locks")?.collect()
+    let record = |(key, value)| Ok((InodeNo(number(key, 1)?), InodeLocks::decode(value)?));
+    v.range(&[], &[LOCKS])?.map(|item| record(item?)).collect()
 }
 
 /// Returns a held lock that would block the request, as F_GETLK does.
@@ -288,6 +314,7 @@ impl LockRequest {
             range: self.range,
             kind: self.kind,
             index,
+            uid: 0,
         }
     }
 }
@@ -298,6 +325,7 @@ impl Execution<'_, '_> {
         &mut self,
         ino: InodeNo,
         owner: LockOwner,
+        uid: u32,
         request: &LockRequest,
         wait: bool,
     ) -> OpResult<Reply> {
@@ -306,11 +334,14 @@ impl Execution<'_, '_> {
         }
         inode::load(self.tx, ino)?;
         let before = get(self.tx, ino)?;
+        let lock = Lock {
+            uid,
+            ..request.lock(owner, self.index)
+        };
         // The new lock can also split an existing one in two.
-        if before.len() + 2 > INODE_MAX || count(self.tx)? + 2 > LOCKS_MAX {
+        if !lock_limit::admits(self.tx, lock.class(), before.len(), 2)? {
             return Err(FsError::NoLocks.into());
         }
-        let lock = request.lock(owner, self.index);
         let mut locks = before.clone();
         if before.conflict(&lock).is_some() {
             if !wait {
@@ -340,9 +371,10 @@ impl Execution<'_, '_> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
         locks.remove_range(owner, range);
-        let is_full = locks.len() > INODE_MAX || count(self.tx)? >= LOCKS_MAX;
-        if locks.len() > before.len() && is_full {
-            return Err(FsError::NoLocks.into());
+        if let Some(split) = locks.held.last().filter(|_| locks.len() > before.len()) {
+            if !lock_limit::admits(self.tx, split.class(), before.len(), 1)? {
+                return Err(FsError::NoLocks.into());
+            }
         }
         self.grant(&mut locks);
         Ok(self.put_locks(ino, &before, &locks)?)
@@ -478,19 +510,12 @@ impl Execution<'_, '_> {
         for key in is.difference(&was) {
             self.tx.put(key, ino.0.to_be_bytes().to_vec());
         }
-        let count = (count(self.tx)? + now.len() as u64).saturating_sub(before.len() as u64);
-        match count {
-            0 => self.tx.delete(LOCK_COUNT)?,
-            n => self.tx.save(LOCK_COUNT, &n, "number of locks")?,
-        }
+        let uids = now.uids();
+        lock_limit::update(self.tx, &before.uids(), &uids)?;
         match now.len() {
             0 => self.tx.delete(&key(LOCKS, ino.0)),
-            _ => self.tx.save(&key(LOCKS, ino.0), now, "locks"),
+            _ if uids.iter().all(|uid| *uid == 0) => self.tx.save(&key(LOCKS, ino.0), now, "locks"),
+            _ => self.tx.save(&key(LOCKS, ino.0), &(now, uids), "locks"),
         }
     }
-}
-
-/// The number of held and awaited locks in the file system.
-fn count(v: &View<'_>) -> MetaResult<u64> {
-    Ok(v.load(LOCK_COUNT, "number of locks")?.unwrap_or(0))
 }

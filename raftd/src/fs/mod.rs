@@ -37,15 +37,16 @@
 //! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction` |
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
 //! | file data | `contents`, `fallocate`, `extent`, `trim` |
-//! | space accounting | `superblock`, `capacity`, `quota`, `overwrite`, `recount` |
+//! | space accounting | `superblock`, `capacity`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
-//! | sessions and locks | `session`, `lock` |
+//! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `token`, `replace`, `identity` |
 //! | offline repair | `fsck` |
 
 #![forbid(unsafe_code)]
 
+pub mod absence;
 mod acl;
 pub mod apply;
 pub mod batch;
@@ -66,7 +67,9 @@ pub mod identity;
 pub mod inode;
 pub mod inode_set;
 pub mod lock;
+pub mod lock_limit;
 pub mod member;
+pub mod minfree;
 mod namespace;
 pub mod op;
 pub mod orphan;

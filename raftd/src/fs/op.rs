@@ -47,8 +47,22 @@ pub struct Origin {
     /// The proposal's number in its session: from 1, without gaps.
     pub seq: u64,
     /// The session has received all replies up to and including this number.  Equal to `seq` if the
-    /// operation was acknowledged speculatively and needs no reply.
+    /// operation was acknowledged speculatively and needs no reply.  May include `UNPRIVILEGED`.
     pub acked: u64,
+}
+
+impl Origin {
+    /// Since version 17, a flag in `acked`: the proposal must not use what `minfree` reserves.
+    pub const UNPRIVILEGED: u64 = 1 << 63;
+
+    pub fn is_unprivileged(&self) -> bool {
+        self.acked & Origin::UNPRIVILEGED != 0
+    }
+
+    /// `acked` without the flag.
+    pub fn acked_seq(&self) -> u64 {
+        self.acked & !Origin::UNPRIVILEGED
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -392,6 +406,30 @@ pub enum Op {
     DropRestoreSource {
         id: u64,
     },
+    /// The session's node is stopping or, in an entry without origin, down or stalled.
+    Absent {
+        session: SessionId,
+    },
+    /// Ends the absence of the proposing session.
+    Present,
+    /// `ReleaseOrphans` on behalf of a stalled session, which has agreed to it.  Leader only.
+    ReleaseOrphansOf {
+        session: SessionId,
+        inodes: Vec<InodeNo>,
+    },
+    /// `Lock` for a user other than root.
+    UserLock {
+        ino: InodeNo,
+        mount: u64,
+        request: LockRequest,
+        wait: bool,
+        uid: u32,
+    },
+    /// Reserves space and inodes for root.  None leaves an amount unchanged.
+    SetMinFree {
+        bytes: Option<u64>,
+        inodes: Option<u64>,
+    },
 }
 
 impl Op {
@@ -447,6 +485,9 @@ impl Op {
                 | Op::SetCompactionIndex { .. }
                 | Op::UpdateAtime { .. }
                 | Op::ReleaseOrphans { .. }
+                | Op::ReleaseOrphansOf { .. }
+                | Op::Absent { .. }
+                | Op::Present
                 | Op::ReapOrphans { .. }
                 | Op::Trim
                 | Op::PurgeSnapshot
@@ -479,6 +520,8 @@ impl Op {
             // The caller examines the operations inside them.
             Op::Speculative { .. } | Op::Batch { .. } | Op::Group { .. } => vec![],
             Op::ReleaseOrphans { .. } | Op::ReapOrphans { .. } => vec![],
+            Op::Absent { .. } | Op::Present | Op::ReleaseOrphansOf { .. } => vec![],
+            Op::SetMinFree { .. } => vec![],
             Op::TakeSnapshot { .. } | Op::DropSnapshot { .. } | Op::PinSnapshot { .. } => vec![],
             Op::SetSchedule(_) | Op::PurgeSnapshot | Op::CopyExtents { .. } => vec![],
             Op::SetClusterId(_) | Op::SetOrigin { .. } | Op::FreeCopies { .. } => vec![],
@@ -508,7 +551,8 @@ impl Op {
             // An atime update is not worth a conflict.
             Op::UpdateAtime { .. } => Vec::new(),
             // Locks are not part of an inode's visible state.
-            Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => vec![],
+            Op::Lock { .. } | Op::UserLock { .. } => vec![],
+            Op::Unlock { .. } | Op::UnlockMount { .. } => vec![],
             Op::CancelLock { .. } | Op::ExpireLocks { .. } | Op::ResetLocks => vec![],
         }
     }

@@ -14,27 +14,39 @@
 
 //! Orphans: inodes that have lost their last name but may still be open.
 //!
-//! A new orphan lists all live sessions as holders, and is freed when the list is empty.  A session
-//! removes itself with `Op::ReleaseOrphans`.  Ended and evicted sessions are removed incrementally,
-//! in inode order, by the leader's `Op::ReapOrphans` entries.
+//! A new orphan lists as holders the sessions that may have it open (see `absence`), and is freed
+//! when the list is empty.  A session removes itself with `Op::ReleaseOrphans`.  Ended, evicted and
+//! stopped sessions are removed in inode order, by the leader's `Op::ReapOrphans` entries.
 
 use super::effects::{Change, DataOp};
 use super::execution::Execution;
 use super::extent::Freed;
 use super::inode::{self, inode_key, Contents, Inode};
-use super::session;
+use super::{absence, session};
 use crate::meta::schema::{key, ORPHAN, REAP};
 use crate::meta::{MetaError, MetaResult, View};
 use common::fs::{InodeNo, SessionId};
 
 /// Most orphans that one entry examines, which takes a few milliseconds.
-const BATCH_MAX: usize = 500;
+pub const BATCH_MAX: usize = 500;
 
 /// An orphan and the sessions that may have it open.
 type Orphan = (InodeNo, Vec<SessionId>);
 
 pub fn list(v: &View<'_>) -> MetaResult<Vec<Orphan>> {
     v.load_range(&[], &[ORPHAN], InodeNo, "orphan")?.collect()
+}
+
+/// Up to `max` orphans, from the inode `first` on.
+pub fn page(v: &View<'_>, first: InodeNo, max: usize) -> MetaResult<Vec<Orphan>> {
+    let from = key(ORPHAN, first.0);
+    let orphans = v.load_range(&from, &[ORPHAN], InodeNo, "orphan")?;
+    orphans.take(max).collect()
+}
+
+/// The holders of `ino`, if it is an orphan.
+pub fn holders(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Vec<SessionId>>> {
+    v.load(&key(ORPHAN, ino.0), "orphan")
 }
 
 /// Whether a pass over the unlinked inodes is unfinished, to drop the holds of dead sessions.
@@ -46,7 +58,7 @@ impl Execution<'_, '_> {
     /// Keeps a nameless inode until every live session has released it; without any, frees it.
     pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         debug_assert_eq!(inode.nlink, 0, "an orphan has no name");
-        let sessions = session::holders(self.tx)?;
+        let sessions = absence::possible_holders(self.tx, &session::holders(self.tx)?, ino)?;
         if sessions.is_empty() {
             self.preserve(ino, &inode_key(ino))?;
             return self.free(ino, inode);
@@ -71,12 +83,14 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Records that `session` does not have the orphan `ino` open; the last release frees it.
-    pub(super) fn release(&mut self, ino: InodeNo, session: SessionId) -> MetaResult<()> {
-        match self.tx.load(&key(ORPHAN, ino.0), "orphan")? {
-            Some(sessions) => self.retain(ino, sessions, |s| *s != session),
-            None => Ok(()),
+    /// Records that `session` does not have these orphans open; the last release frees each.
+    pub(super) fn release(&mut self, inodes: &[InodeNo], session: SessionId) -> MetaResult<()> {
+        for &ino in inodes {
+            if let Some(sessions) = holders(self.tx, ino)? {
+                self.retain(ino, sessions, |s| *s != session)?;
+            }
         }
+        Ok(())
     }
 
     /// Keeps those holders of the orphan `ino` that satisfy `keep`.  Frees it if none is left.
@@ -103,20 +117,19 @@ impl Execution<'_, '_> {
         self.tx.save(REAP, &InodeNo(0), "orphan cursor")
     }
 
-    /// Drops ended and evicted sessions from up to `max` more orphans, and frees those left unheld.
+    /// Drops sessions that have gone from up to `max` more orphans, and frees those left unheld.
     pub(super) fn reap(&mut self, max: u32) -> MetaResult<()> {
         let Some(first) = self.tx.load::<InodeNo>(REAP, "orphan cursor")? else {
             return Ok(());
         };
         let max = (max as usize).min(BATCH_MAX);
-        let from = key(ORPHAN, first.0);
-        let orphans = self.tx.load_range(&from, &[ORPHAN], InodeNo, "orphan")?;
-        let some: Vec<Orphan> = orphans.take(max).collect::<MetaResult<_>>()?;
+        let some = page(self.tx, first, max)?;
         let next = some.last().map(|(last, _)| InodeNo(last.0 + 1));
         let all = some.len() < max;
         let live = session::holders(self.tx)?;
         for (ino, sessions) in some {
-            self.retain(ino, sessions, |s| live.contains(s))?;
+            let possible = absence::possible_holders(self.tx, &live, ino)?;
+            self.retain(ino, sessions, |s| possible.contains(s))?;
         }
         match next {
             _ if all => self.tx.delete(REAP),
@@ -129,7 +142,7 @@ impl Execution<'_, '_> {
     pub(super) fn release_all(&mut self, session: SessionId) -> MetaResult<()> {
         for (ino, sessions) in list(self.tx)? {
             if sessions.contains(&session) {
-                self.release(ino, session)?;
+                self.release(&[ino], session)?;
             }
         }
         Ok(())

@@ -26,12 +26,12 @@
 //! tree has no record belongs to no tree.
 
 use super::delegation::{RESERVE_BLOCKS, RESERVE_INODES};
-use super::dirent;
 use super::effects::Reply;
 use super::error::OpResult;
 use super::execution::Execution;
 use super::inode::{self, Contents, Inode};
 use super::superblock::{self, QuotaLimit, Superblock};
+use super::{dirent, minfree};
 use crate::meta::schema::{key, key2, QUOTA, QUOTA_SCAN};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
@@ -87,7 +87,7 @@ pub fn low_on_space(v: &View<'_>) -> MetaResult<HashSet<TreeNo>> {
     Ok(low)
 }
 
-/// Total and free space, regardless of quotas.
+/// Total and free space, regardless of quotas and of what is reserved for root.
 pub fn disk_statfs(sup: &Superblock) -> Statfs {
     let (bytes_free, inodes_free) = sup.free().unwrap_or((UNKNOWN_BYTES, UNKNOWN_INODES));
     let charged = sup.charged_blocks().saturating_mul(BLOCK);
@@ -97,6 +97,8 @@ pub fn disk_statfs(sup: &Superblock) -> Statfs {
         bytes_free,
         inodes: sup.used_inodes.saturating_add(inodes_free),
         inodes_free,
+        bytes_available: bytes_free,
+        inodes_available: inodes_free,
     }
 }
 
@@ -111,6 +113,9 @@ pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
         let limit = quota.limit;
         limit.clamp_statfs(&mut statfs, quota.used_blocks, quota.used_inodes);
     }
+    let for_users = disk_statfs(&minfree::subtract(v, sup)?);
+    statfs.bytes_available = statfs.bytes_free.min(for_users.bytes_free);
+    statfs.inodes_available = statfs.inodes_free.min(for_users.inodes_free);
     Ok(statfs)
 }
 

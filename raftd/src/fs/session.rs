@@ -27,7 +27,7 @@ use super::effects::{Change, Outcome, Verdict};
 use super::execution::Execution;
 use super::op::Origin;
 use super::{capacity, superblock};
-use crate::meta::schema::{key, key2, EVICTED, INO_RANGE, REPLY, SESSION};
+use crate::meta::schema::{key, key2, ABSENT, EVICTED, INO_RANGE, REPLY, SESSION};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{NodeId, SessionId};
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ pub(super) fn record(
     outcome: &Outcome,
 ) -> MetaResult<()> {
     debug_assert_eq!(origin.seq, session.next, "executed twice or out of order");
-    let is_known = origin.acked == origin.seq;
+    let is_known = origin.acked_seq() == origin.seq;
     if !is_known {
         let key = &key2(REPLY, origin.session.0, origin.seq);
         match outcome.as_ref().map_or(0, |reply| reply.generation()) {
@@ -128,7 +128,7 @@ pub(super) fn record(
         }
     }
     session.next += 1;
-    while session.acked < origin.acked.min(origin.seq - 1) {
+    while session.acked < origin.acked_seq().min(origin.seq - 1) {
         session.acked += 1;
         tx.delete(&key2(REPLY, origin.session.0, session.acked))?;
     }
@@ -222,6 +222,7 @@ impl Execution<'_, '_> {
             self.tx.delete(&key(EVICTED, id.0))?;
             self.sup.capacity = capacity::minimum(self.tx)?;
         }
+        self.tx.delete(&key(ABSENT, id.0))?;
         self.end_delegation(id)?;
         // Its reserved inode numbers are never used.
         self.tx.delete(&key(INO_RANGE, id.0))?;

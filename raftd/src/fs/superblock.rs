@@ -170,6 +170,12 @@ impl Superblock {
         Some((bytes, inodes.saturating_sub(self.records())))
     }
 
+    /// Whether the file system is close to its capacity or its global quota.
+    pub fn is_low_on_space(&self) -> bool {
+        let is_low = |(bytes, records)| bytes < LOW_SPACE || records < LOW_RECORDS;
+        self.free().is_some_and(is_low) || self.limit.is_low_on_space(self.charged_blocks())
+    }
+
     /// Fails with `NoSpace` if this many more data blocks would exceed the capacity.
     pub(super) fn check_blocks(&self, blocks: u64) -> Result<(), FsError> {
         let capacity = self.usable().map_or(u64::MAX, |r| r.bytes / BLOCK);
@@ -251,7 +257,7 @@ impl QuotaLimit {
 }
 
 /// The superblock; None before `apply::init`.
-pub(super) fn find(v: &View<'_>) -> MetaResult<Option<Superblock>> {
+pub fn find(v: &View<'_>) -> MetaResult<Option<Superblock>> {
     let Some(value) = v.get(&[SUPERBLOCK])? else {
         return Ok(None);
     };
@@ -274,15 +280,6 @@ pub(super) fn save(tx: &mut WriteView<'_>, sup: &Superblock) -> MetaResult<()> {
     }
     tx.put(&[SUPERBLOCK], value);
     Ok(())
-}
-
-/// Whether the file system is close to its capacity or its global quota.
-pub fn is_low_on_space(v: &View<'_>) -> MetaResult<bool> {
-    let Some(sup) = find(v)? else {
-        return Ok(false);
-    };
-    let is_low = |(bytes, records)| bytes < LOW_SPACE || records < LOW_RECORDS;
-    Ok(sup.free().is_some_and(is_low) || sup.limit.is_low_on_space(sup.charged_blocks()))
 }
 
 pub fn compaction_index(v: &View<'_>) -> MetaResult<u64> {

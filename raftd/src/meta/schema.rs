@@ -97,6 +97,8 @@ pub const CAPACITY: u8 = b'k';
 pub const DISK_PRESSURE: u8 = b'u';
 /// The `OverwriteLimits`.
 pub const OVERWRITE_LIMITS: &[u8] = b"O";
+/// The `MinFree`, if anything is reserved for root.
+pub const MINFREE: &[u8] = b"M";
 /// A flag: a usage counter is wrong.
 pub const MISCOUNTED: &[u8] = b"m";
 
@@ -108,6 +110,8 @@ pub const SESSION: u8 = b't';
 pub const REPLY: u8 = b'r';
 /// `session:8`: the `NodeId` of an evicted session.
 pub const EVICTED: u8 = b'y';
+/// `session:8`: the `InodeSet` that an absent session cannot have open.
+pub const ABSENT: u8 = b'A';
 /// The session that has the global delegation, and the log index of the grant.
 pub const GLOBAL_DELEGATION: &[u8] = b"H";
 /// A list of each partial `Delegation`.
@@ -119,7 +123,7 @@ pub const INO_RANGE: u8 = b'N';
 
 // File locks.
 
-/// `ino:8`: the `InodeLocks`.
+/// `ino:8`: the `InodeLocks`; then a list with the user ID of each lock, unless all are 0.
 pub const LOCKS: u8 = b'l';
 /// `session:8 mount:8 ino:8`, a flag: the mount holds or awaits a lock on the inode.
 pub const LOCK_MOUNT: u8 = b'w';
@@ -129,6 +133,8 @@ pub const LOCK_WAITER: u8 = b'v';
 pub const FENCED: u8 = b'f';
 /// The number of all locks, held or awaited.
 pub const LOCK_COUNT: &[u8] = b"n";
+/// `uid:8`: the number of locks of a user other than root.
+pub const USER_LOCK_COUNT: u8 = b'L';
 
 // Cluster membership.
 

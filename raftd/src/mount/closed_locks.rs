@@ -23,9 +23,9 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
 use crate::peer::wire::PeerMsg;
-use crate::session::locks::LockDone;
+use crate::session::locks::{LockDone, Requester};
 use crate::util::Mutex;
-use common::fs::{FsError, InodeNo, NodeId, ReqId};
+use common::fs::{FsError, InodeNo, NodeId};
 use common::msg::RaftdToFused;
 use futures_util::future::join_all;
 use std::collections::HashMap;
@@ -61,7 +61,7 @@ impl Mounts {
     /// Like `Locks::lock`, but without `wait` it is not refused for a lock that has been closed.
     pub async fn lock(
         self: &Arc<Self>,
-        caller: (u64, ReqId),
+        caller: Requester,
         ino: InodeNo,
         request: LockRequest,
         wait: bool,
@@ -70,7 +70,7 @@ impl Mounts {
         let mounts = self.clone();
         let or_retry = move |index, result| match result {
             Err(FsError::WouldBlock) => drop(spawn(async move {
-                match mounts.is_locked(caller.0, ino, &request).await {
+                match mounts.is_locked(caller.mount, ino, &request).await {
                     true => done(index, result),
                     false => mounts.locks.lock(caller, ino, request, wait, done).await,
                 }

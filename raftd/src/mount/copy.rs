@@ -124,7 +124,9 @@ impl Client {
         // In other cases, and if this fails too, the leader frees them later (space/gc.rs).
         let has_copies = || snapshot::has_advance_copies(&self.mounts.store.meta().read(), ino);
         while has_filled && has_copies().unwrap_or(false) {
-            let freed = self.step(Op::FreeCopies { ino }, request.deadline).await;
+            let freed = self
+                .step(Op::FreeCopies { ino }, self.propose_options(request))
+                .await;
             if freed.1.is_err() {
                 break;
             }
@@ -150,7 +152,7 @@ impl Client {
             while let Some(end) = self.step_end(ino, start..bytes.end) {
                 self.set_step(id, Wait::Commit);
                 let op = Op::CopyExtents { ino, start, end };
-                self.step(op, request.deadline).await.1?;
+                self.step(op, self.propose_options(request)).await.1?;
                 self.wait_for_disk(id, ino, halfway_to(request.deadline))
                     .await;
                 (start, request.deadline) = (end, Instant::now() + self.conf.timeout);

@@ -50,6 +50,9 @@ impl Mounts {
                     );
                     self.evicted.send_replace(true);
                 }
+                Change::SessionAbsent { session } if self.proposer.session() == Some(*session) => {
+                    self.absence.begun.notify_one();
+                }
                 Change::Miscounted => log_warnx!("metadata: a usage counter is wrong: recounting"),
                 Change::Recounted => log_info!("metadata: usage recounted"),
                 _ => {}
@@ -65,6 +68,7 @@ impl Mounts {
                 }
                 Change::Deleted { ino } => {
                     self.orphans.lock().released.remove(ino);
+                    self.absence.given_up.lock().remove(ino);
                 }
                 _ => {}
             }

@@ -21,7 +21,7 @@ use super::{Client, FsResult, Mounts};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
-use crate::session::locks::OnLoss;
+use crate::session::locks::{OnLoss, Requester};
 use common::fs::{FsError, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
@@ -97,7 +97,13 @@ impl Client {
         }
     }
 
-    pub(super) async fn serve_lock(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+    pub(super) async fn serve_lock(
+        self: Arc<Self>,
+        id: ReqId,
+        uid: u32,
+        op: FsOp,
+        deadline: Instant,
+    ) {
         let (client, locks) = (self.clone(), &self.mounts.locks);
         let served = async {
             match op {
@@ -122,7 +128,11 @@ impl Client {
                     let may_downgrade =
                         kind == LockKind::Shared && locks.is_holder(self.locker, ino, owner);
                     let _turn = self.take_turn(may_downgrade).await?;
-                    let caller = (self.locker, id);
+                    let caller = Requester {
+                        mount: self.locker,
+                        req: id,
+                        uid,
+                    };
                     self.mounts.lock(caller, ino, request, wait, done).await;
                 }
                 FsOp::Unlock {

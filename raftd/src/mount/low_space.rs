@@ -20,7 +20,7 @@
 
 use super::{Client, Mounts};
 use crate::env::clock::sleep;
-use crate::fs::{inode, quota, superblock};
+use crate::fs::{inode, minfree, quota, superblock};
 use crate::meta::MetaError;
 use crate::store::fs_error;
 use common::fs::{InodeNo, TreeNo};
@@ -97,8 +97,9 @@ impl Mounts {
 
     fn find_low_space(&self) -> Result<LowSpace, MetaError> {
         let reader = self.store.meta().read();
+        let sup = superblock::find(&reader)?.unwrap_or_default();
         Ok(LowSpace {
-            disk: superblock::is_low_on_space(&reader)?,
+            disk: minfree::subtract(&reader, sup)?.is_low_on_space(),
             trees: quota::low_on_space(&reader)?,
         })
     }

@@ -33,6 +33,7 @@
 //! | `file_data`, `backpressure` | readers and writers of a file whose queue lags |
 //! | `file_handle` | inodes that an NFS server names by number |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
+//! | `absence` | unlinked files while this node is stopped or stalled |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
 //! | `group` | the group of a new inode |
 //! | `copy` | mutations that need copies of extents for a snapshot |
@@ -44,6 +45,7 @@
 //! | `atime`, `low_space` | access times; writes when space is low |
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
 
+mod absence;
 mod atime;
 mod backpressure;
 mod cache_lease;
@@ -92,6 +94,7 @@ use crate::session::locks::Locks;
 use crate::session::staleness::{Staleness, Uncertain};
 use crate::store::Store;
 use crate::util::{Condvar, Mutex, RwLock};
+use absence::Absence;
 use atime::Accesses;
 use channel::Channel;
 use closed_locks::UnlockQueries;
@@ -150,6 +153,7 @@ pub struct Mounts {
     orphaned: Notify,
     /// The leader has presumed this node dead and evicted its session.
     evicted: watch::Sender<bool>,
+    absence: Absence,
     accesses: Accesses,
     low_space: Mutex<LowSpace>,
     /// Whether a snapshot exists, as the clients were last told.  Written under `low_space`.
@@ -271,6 +275,7 @@ impl Mounts {
             orphans: Mutex::default(),
             orphaned: Notify::new(),
             evicted: watch::Sender::new(false),
+            absence: Absence::default(),
             accesses: Accesses::default(),
             low_space: Mutex::default(),
             has_snapshots: AtomicBool::new(false),
@@ -288,6 +293,7 @@ impl Mounts {
         spawn(self.clone().watch_space());
         spawn(self.clone().release_orphans());
         spawn(self.clone().reinstate_session());
+        spawn(self.clone().report_presence());
         spawn(self.clone().propose_atimes());
     }
 

@@ -20,6 +20,7 @@ use crate::env::clock::{sleep, Instant};
 use crate::fs::extent::{self, SearchResult};
 use crate::fs::op::Op;
 use crate::fs::{fallocate, inode, trim, Outcome, Reply};
+use crate::raft::proposer::ProposeOptions;
 use bytes::Bytes;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, ReqId, BLOCK};
 use futures_util::future::join_all;
@@ -73,18 +74,19 @@ impl Client {
         self: Arc<Self>,
         id: ReqId,
         rest: Remainder,
-        deadline: Instant,
+        options: ProposeOptions,
         first: (u64, Outcome),
     ) {
         let (index, outcome) = match rest {
             Remainder::Fallocate(ino, what) => {
-                let last = self.fallocate(ino, what, deadline, first).await;
-                self.wait_for_disk(id, ino, halfway_to(deadline)).await;
+                let last = self.fallocate(ino, what, options, first).await;
+                self.wait_for_disk(id, ino, halfway_to(options.deadline))
+                    .await;
                 last
             }
             Remainder::Trim(ino) => {
                 // The truncate is complete; wait a limited time for its space to become free.
-                let until = halfway_to(deadline);
+                let until = halfway_to(options.deadline);
                 self.wait_for_disk(id, ino, until).await;
                 while self.has_leftover(ino) && Instant::now() < until {
                     sleep(POLL_INTERVAL).await;
@@ -106,14 +108,14 @@ impl Client {
         &self,
         ino: InodeNo,
         what: Fallocate,
-        deadline: Instant,
+        options: ProposeOptions,
         mut last: (u64, Outcome),
     ) -> (u64, Outcome) {
         let mut rest = self.skip_hole(ino, what);
         while rest.is_some() {
             let mut steps = Vec::new();
             while let Some(what) = rest.filter(|_| steps.len() < IN_FLIGHT) {
-                steps.push(self.step(Op::Fallocate { ino, what }, deadline));
+                steps.push(self.step(Op::Fallocate { ino, what }, options));
                 rest = fallocate::rest(&what);
             }
             for done in join_all(steps).await {
@@ -149,11 +151,11 @@ impl Client {
     }
 
     /// Proposes one operation, and waits for its log index and result.
-    pub(super) async fn step(&self, op: Op, deadline: Instant) -> (u64, Outcome) {
+    pub(super) async fn step(&self, op: Op, options: ProposeOptions) -> (u64, Outcome) {
         let permit = self.mounts.proposer.acquire(0).await;
         let (tx, rx) = oneshot::channel();
         let done = move |index, outcome| drop(tx.send((index, outcome)));
-        self.propose(op, Bytes::new(), deadline, (true, None), permit, done);
+        self.propose(op, Bytes::new(), options, permit, done);
         rx.await.unwrap_or((0, Err(FsError::Io)))
     }
 }

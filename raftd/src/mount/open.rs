@@ -118,7 +118,14 @@ impl Client {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {
             let ino = lookup(&self.mounts.view(), parent, name)?.ino;
+            self.wait_present(ino, deadline).await?;
             let was_open = self.opened(ino);
+            if !was_open && self.is_forfeited(ino, true) {
+                // Its removal was committed after the caller's barrier.
+                self.forget_open(ino);
+                self.mounts.read_barrier.wait(deadline).await?;
+                continue;
+            }
             match self.getattr_global(ino) {
                 Ok(attr) if attr.nlink > 0 || was_open => {}
                 Ok(_) | Err(FsError::Stale) => {
@@ -159,6 +166,7 @@ impl Client {
             if looked_up != LookedUp::Current {
                 self.pass_barrier(id, &InodeSet::of([ino]), until).await?;
             }
+            self.wait_present(ino, until).await?;
             if write {
                 self.check_not_running(ino).await?;
             }
@@ -179,12 +187,15 @@ impl Client {
             // The removal pins the inode for this mount along with its invalidations.
             self.wait_invalidated(until).await;
         }
+        let is_forfeited = !was_open && self.is_forfeited(ino, was_linked);
         let _order = self.order_lock();
         let index = self.read_point().index(|| InodeSet::of([ino]));
         let found = inode::getattr(&self.mounts.view(), ino).map_err(fs_error);
         let is_pinned = || was_open || (looked_up != LookedUp::Unpinned && self.pins_orphan(ino));
         let error = match found {
-            Ok(attr) if was_linked || is_pinned() => return self.reply_opened(id, index, attr),
+            Ok(attr) if !is_forfeited && (was_linked || is_pinned()) => {
+                return self.reply_opened(id, index, attr)
+            }
             Ok(_) => FsError::Stale,
             Err(e) => e,
         };

@@ -156,7 +156,8 @@ impl Client {
                 );
             }
             FsOp::Lock { .. } | FsOp::Unlock { .. } | FsOp::TestLock { .. } => {
-                run_or_spawn(self.clone().serve_lock(id, request.op, deadline));
+                let uid = request.cred.uid;
+                run_or_spawn(self.clone().serve_lock(id, uid, request.op, deadline));
             }
             _ if request.op.is_read_only() => self.serve_read(id, request.op, deadline),
             _ => self.mutate(request, deadline),

@@ -20,7 +20,7 @@ use super::Mounts;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
-use crate::fs::{lock, orphan, session};
+use crate::fs::{absence, lock, orphan, session};
 use crate::meta::MetaResult;
 use crate::raft::proposer::journal::SavedSession;
 use crate::raft::proposer::NO_DEADLINE;
@@ -108,6 +108,10 @@ impl Mounts {
             .proposer
             .commit(Op::ReleaseDelegation { session }, NO_DEADLINE)
             .await;
+        let is_absent = absence::is_absent(&self.store.meta().read(), session);
+        if is_absent.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
+            self.absence.begun.notify_one();
+        }
         self.commands.inherit(session).await;
         let orphans = orphan::list(&self.store.meta().read());
         for (ino, holders) in orphans.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {

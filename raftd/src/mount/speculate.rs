@@ -55,6 +55,8 @@ pub(super) struct MutationRequest {
     pub early: bool,
     /// A write below the end of its file while a snapshot exists.  fused does not acknowledge it.
     pub overwrites: bool,
+    /// Something is reserved for root, and the caller is another user.
+    pub is_unprivileged: bool,
 }
 
 /// A mutation that was executed speculatively.

@@ -119,6 +119,9 @@ impl Unanswered {
     }
 }
 
+const CREATE: &str = "create";
+const PUT: &str = "put";
+
 /// The name of an operation for the operator, and its inode.  None if it gets no reply.
 pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
     Some(match *op {
@@ -129,7 +132,7 @@ pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
         FsOp::BirthTime { ino } | FsOp::GetattrLeased { ino } => ("getattr", ino),
         FsOp::Setattr { ino, .. } => ("setattr", ino),
         FsOp::Readlink { ino } => ("readlink", ino),
-        FsOp::Create { parent, .. } | FsOp::Tmpfile { parent, .. } => ("create", parent),
+        FsOp::Create { parent, .. } | FsOp::Tmpfile { parent, .. } => (CREATE, parent),
         FsOp::Mknod { parent, .. } => ("mknod", parent),
         FsOp::Mkdir { parent, .. } => ("mkdir", parent),
         FsOp::Symlink { parent, .. } => ("symlink", parent),
@@ -154,7 +157,7 @@ pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
         FsOp::Lock { ino, .. } => ("lock", ino),
         FsOp::Unlock { ino, .. } => ("unlock", ino),
         FsOp::TestLock { ino, .. } => ("testlock", ino),
-        FsOp::Stage { .. } => ("put", InodeNo::ROOT),
+        FsOp::Stage { .. } => (PUT, InodeNo::ROOT),
         FsOp::OpenSnapshot(_) | FsOp::SnapshotQuotas { .. } => ("snapshot", InodeNo::ROOT),
         FsOp::Backup(_) => ("snapshot", InodeNo::ROOT),
         FsOp::ListTree { dir, .. } => ("readdir", dir),
@@ -183,6 +186,14 @@ impl Client {
         let mut entry = Entry::new(id, description, step);
         entry.uid = has_caller.then_some(uid);
         self.unanswered.shard(id).lock().push_back(entry);
+    }
+
+    /// Whether a request that creates an open file is unanswered.
+    pub(super) fn is_creating(&self) -> bool {
+        let mut found = false;
+        self.unanswered
+            .for_each(|entry| found |= matches!(entry.operation, CREATE | PUT));
+        found
     }
 
     /// Records the step that a request has reached.

@@ -23,8 +23,7 @@ use super::{Client, FsResult};
 use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
-use crate::fs::{dirent, Delegation, Outcome, Reply};
-use crate::raft::proposer::journal::RequestKey;
+use crate::fs::{dirent, minfree, Delegation, Outcome, Reply};
 use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::session::delegation::RecallKind;
 use crate::util::MutexGuard;
@@ -87,6 +86,7 @@ impl Client {
         let overwrites = self.mounts.overwrites(&op);
         // The copy may fail for lack of space, and takes too long to queue many.
         let waits = waits || (overwrites && self.mounts.needs_copy(&op, bulk.len()));
+        let has_minfree = || matches!(minfree::get(&self.mounts.view()), Ok(Some(_)));
         let request = MutationRequest {
             id,
             op,
@@ -97,6 +97,7 @@ impl Client {
             sync,
             early,
             overwrites,
+            is_unprivileged: request.cred.uid != 0 && has_minfree(),
         };
         let delay = self.begin_local_change(id, &request.op);
         if delay.is_zero() {
@@ -317,7 +318,8 @@ impl Client {
     fn propose_mutation(self: &Arc<Self>, mutation: Mutation, permit: Permit) {
         let client = self.clone();
         let (request, awaited) = (mutation.request, mutation.awaited);
-        let (id, op, deadline) = (request.id, request.op, request.deadline);
+        let options = self.propose_options(&request);
+        let (id, op) = (request.id, request.op);
         self.set_step(id, Wait::Commit);
         let rest = Remainder::of(&op);
         let (dirs, awaits_mounts) = (op.dirs(), matches!(op, Op::Transaction(_) | Op::Nop));
@@ -334,7 +336,7 @@ impl Client {
                 }
             }
             if let Some(rest) = rest.filter(|rest| client.has_remainder(rest, &outcome)) {
-                spawn(client.finish(id, rest, deadline, (index, outcome)));
+                spawn(client.finish(id, rest, options, (index, outcome)));
                 return;
             }
             if awaits_mounts && outcome == Ok(Reply::Done) {
@@ -355,7 +357,7 @@ impl Client {
             };
             match paced {
                 Some((client, ino, has_data)) => {
-                    client.reply_paced((id, deadline), ino, has_data, reply)
+                    client.reply_paced((id, options.deadline), ino, has_data, reply)
                 }
                 None => reply(),
             }
@@ -363,27 +365,36 @@ impl Client {
         // A long fallocate is incomplete after its first entry, and so must be repeated.
         let is_partial = matches!(rest, Some(Remainder::Fallocate(..)));
         let key = self.request_key(id).filter(|_| !is_partial);
-        self.propose(op, request.bulk, deadline, (awaited, key), permit, done);
+        let options = ProposeOptions {
+            request: key,
+            awaited,
+            ..options
+        };
+        self.propose(op, request.bulk, options, permit, done);
     }
 
-    /// Proposes `op` for this mount; `done` gets its log index and result.  Unless `awaited`, it
-    /// may wait for a batch.  A rename or link fails if its file has lost acknowledged changes.
+    /// The options for any log entry that `request` waits for.
+    pub(super) fn propose_options(&self, request: &MutationRequest) -> ProposeOptions {
+        ProposeOptions {
+            deadline: request.deadline,
+            client: Some(self.id),
+            request: None,
+            awaited: true,
+            is_unprivileged: request.is_unprivileged,
+        }
+    }
+
+    /// Proposes `op` for this mount; `done` gets its log index and result.  A rename or link
+    /// fails if its file has lost acknowledged changes.
     pub(super) fn propose(
         &self,
         op: Op,
         bulk: Bytes,
-        deadline: Instant,
-        (awaited, request): (bool, Option<RequestKey>),
+        options: ProposeOptions,
         permit: Permit,
         done: impl FnOnce(u64, Outcome) + Send + 'static,
     ) {
         debug_assert!(!self.conf.read_only);
-        let options = ProposeOptions {
-            deadline,
-            client: Some(self.id),
-            request,
-            awaited,
-        };
         let proposer = &self.mounts.proposer;
         // The mount's next connection may be repeating this request.
         let check = |op: &Op| match self.is_finished() {

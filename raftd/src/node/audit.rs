@@ -170,10 +170,9 @@ fn describe(req: &CtlReq, conf: &Conf) -> Option<(&'static str, String)> {
             path: dir,
             bytes,
             inodes,
-        } => {
-            let limit = |option, n: &Option<u64>| n.map_or(none(), |n| format!("{option} {n} "));
-            let limits = limit("-b", bytes) + &limit("-i", inodes);
-            ("quota", limits + &path(dir))
+        } => ("quota", amounts(*bytes, *inodes) + &path(dir)),
+        CtlReq::SetMinFree { bytes, inodes } => {
+            ("minfree", amounts(*bytes, *inodes).trim_end().into())
         }
         CtlReq::SetSchedule(schedule, grace) => {
             let (period, keep) = (Period(schedule.period), schedule.keep);
@@ -204,4 +203,10 @@ mod tests {
         assert_eq!(loggable(&text), format!("[hidden]: /{checksum}\\n[hidden]"));
         assert!(loggable(&"\u{1b}".repeat(5000)).len() <= TEXT_MAX);
     }
+}
+
+/// The options -b and -i, each followed by a space.
+fn amounts(bytes: Option<u64>, inodes: Option<u64>) -> String {
+    let option = |name, n: Option<u64>| n.map_or(String::new(), |n| format!("{name} {n} "));
+    option("-b", bytes) + &option("-i", inodes)
 }

@@ -214,6 +214,10 @@ impl Control {
                 let requests = requests.into_iter().map(CtlRep::Request);
                 requests.chain([CtlRep::Omitted(omitted)]).collect()
             }
+            CtlReq::ShowMinFree => {
+                let minfree = local.show_minfree().await;
+                vec![CtlRep::MinFree(minfree.map_err(CtlResult::Refused)?)]
+            }
             CtlReq::ShowQuota(path) => {
                 let quotas = local.show_quotas(path.as_deref()).await;
                 records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)
@@ -293,6 +297,7 @@ impl Control {
                 self.change_quota(&path, set).await
             }
             CtlReq::DropQuota(path) => self.change_quota(&path, |ino| Op::DropQuota { ino }).await,
+            CtlReq::SetMinFree { bytes, inodes } => return local.set_minfree(bytes, inodes).await,
             CtlReq::TakeSnapshot(name) => return action_reply(local.take_snapshot(name).await),
             CtlReq::DropSnapshot(name) => return action_reply(local.drop_snapshot(&name).await),
             CtlReq::SetSchedule(new, grace) => {
@@ -512,6 +517,8 @@ fn needs_cluster(req: &CtlReq) -> bool {
             | CtlReq::SetQuota { .. }
             | CtlReq::DropQuota(_)
             | CtlReq::ShowQuota(_)
+            | CtlReq::ShowMinFree
+            | CtlReq::SetMinFree { .. }
             | CtlReq::AttachFiles
             | CtlReq::ShowSnapshots
             | CtlReq::TakeSnapshot(_)

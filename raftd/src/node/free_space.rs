@@ -89,15 +89,15 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
             ..CtlProblem::new(severity, "space", text, remedy)
         }
     };
-    let bytes = severity(fs.bytes_free, fs.bytes).map(|severity| {
+    let bytes = severity(fs.bytes_available, fs.bytes).map(|severity| {
         let used = sup.charged_blocks().saturating_mul(BLOCK);
-        let is_quota = is_quota(sup.limit.bytes, used, fs.bytes_free);
-        let left = megabytes(fs.bytes_free, fs.bytes);
+        let is_quota = is_quota(sup.limit.bytes, used, fs.bytes_available);
+        let left = megabytes(fs.bytes_available, fs.bytes);
         problem(severity, left, is_quota, "-b", |c| c.bytes)
     });
-    let inodes = severity(fs.inodes_free, fs.inodes).map(|severity| {
-        let is_quota = is_quota(sup.limit.inodes, sup.used_inodes, fs.inodes_free);
-        let left = format!("{} of {} inodes free", fs.inodes_free, fs.inodes);
+    let inodes = severity(fs.inodes_available, fs.inodes).map(|severity| {
+        let is_quota = is_quota(sup.limit.inodes, sup.used_inodes, fs.inodes_available);
+        let left = format!("{} of {} inodes free", fs.inodes_available, fs.inodes);
         problem(severity, left, is_quota, "-i", |c| c.inodes)
     });
     Ok(bytes.into_iter().chain(inodes).collect())

@@ -19,9 +19,10 @@ use super::status::SHOW_TIMEOUT;
 use super::Node;
 use crate::env::clock::timeout;
 use crate::session::commands::{self, Claim};
+use crate::session::locks::Requester;
 use common::ctl::lock::{LockAction, LockRep, LockReq};
 use common::ctl::{CtlRep, CtlReq, CtlResult};
-use common::fs::{FsError, ReqId};
+use common::fs::FsError;
 use std::path::Path;
 use tokio::sync::oneshot;
 
@@ -111,7 +112,7 @@ impl LockClient<'_> {
             }
             None => {
                 let ino = self.node.resolve_current(path, SHOW_TIMEOUT).await?;
-                let caller = (self.claim.insert(commands.register(key)).locker, ReqId(0));
+                let caller = Requester::command(self.claim.insert(commands.register(key)).locker);
                 let request = commands::request(key, pid);
                 mounts.lock(caller, ino, request, wait, done).await;
                 ino

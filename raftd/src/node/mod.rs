@@ -22,7 +22,7 @@
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
-//! | `lock_client` | serves dfsctl lock |
+//! | `lock_client`, `minfree` | serve dfsctl lock and dfsctl minfree |
 //! | `snapshot` | the snapshot commands, and the problems of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
@@ -39,6 +39,7 @@ mod free_space;
 mod hooks;
 mod lock_client;
 mod metrics;
+mod minfree;
 pub mod parent;
 mod prometheus;
 mod report;

@@ -16,6 +16,7 @@
 
 use super::Node;
 use crate::cluster::{introduce, join, membership, rejoin};
+use crate::env::task::block_in_place;
 use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
@@ -138,6 +139,7 @@ async fn route(
         | PeerMsg::Report { .. }
         | PeerMsg::Verify(_)
         | PeerMsg::NarrowCacheLease(_)
+        | PeerMsg::GiveUpOrphans { .. }
         | PeerMsg::AwaitUnlocks(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
@@ -169,6 +171,7 @@ async fn route(
         | PeerMsg::Refused
         | PeerMsg::ReportRep(_)
         | PeerMsg::VerifyRep(_)
+        | PeerMsg::OrphansGivenUp(_)
         | PeerMsg::Unlocked(_)
         | PeerMsg::TransferLeaderRep(_)
         | PeerMsg::VoteRep(_) => return Err(invalid("reply without a request")),
@@ -208,6 +211,10 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::Certify => introduce::certify(consensus, peer).map(PeerMsg::CertifyRep),
         PeerMsg::Report { probe } => Some(PeerMsg::ReportRep(node.report(probe).await.report)),
         PeerMsg::AwaitUnlocks(ino) => Some(PeerMsg::Unlocked(node.mounts.await_unlocks(ino).await)),
+        PeerMsg::GiveUpOrphans { index, orphans } => {
+            let given_up = block_in_place(|| node.mounts.give_up_orphans(index, orphans));
+            Some(PeerMsg::OrphansGivenUp(given_up))
+        }
         PeerMsg::Rejoin(store) => {
             let joined = rejoin::readmit(consensus, &node.conf(), peer, store).await;
             Some(PeerMsg::JoinRep(joined.map_err(Denied::from)))

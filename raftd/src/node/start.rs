@@ -43,7 +43,7 @@ use crate::session::locks::Locks;
 use crate::session::staleness::{self, Staleness};
 use crate::space::compaction::{self, LogLimit};
 use crate::space::schedule::Scheduler;
-use crate::space::{capacity, gc};
+use crate::space::{absent, capacity, gc};
 use crate::store::checkpoint::Checkpoint;
 use crate::store::state_machine::StateMachine;
 use crate::store::{types, Store};
@@ -211,6 +211,7 @@ impl Node {
         spawn(compaction::purge(consensus()));
         spawn(gc::sweep(consensus().store));
         spawn(gc::run(consensus(), Scheduler::new(self.schedules.clone())));
+        spawn(absent::run(consensus()));
         spawn(reconcile::run(consensus(), conf()));
         spawn(introduce::run(consensus()));
         spawn(divergence::watch_peers(consensus()));
@@ -303,6 +304,7 @@ impl Node {
         self.delegations().stop().await;
         self.mounts.abandon();
         self.mounts.disconnect();
+        self.mounts.report_stop().await;
         self.health.withdraw(&self.consensus.raft);
         self.consensus.transfer_leadership().await;
         self.stopping.store(true, Ordering::Relaxed);

@@ -32,7 +32,8 @@
 //!          tokens, transactions, AwaitUnlocks, groups of operations, certificates,
 //!          read leases that a follower's own operations do not revoke, Commit
 //!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
-//!          the locks of commands pass to a node's next session; cache leases
+//!          the locks of commands pass to a node's next session; cache leases; absent sessions,
+//!          the users of locks, minfree
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -206,6 +207,13 @@ pub enum PeerMsg {
     /// Answered with CacheLeaseNarrowed when no cache of the node uses this scope.
     NarrowCacheLease(CacheScope),
     CacheLeaseNarrowed,
+    /// From the leader to a stalled node: which of these orphans may be freed (space/absent.rs)?
+    GiveUpOrphans {
+        /// The leader's applied index before it listed them.
+        index: u64,
+        orphans: Vec<InodeNo>,
+    },
+    OrphansGivenUp(Vec<InodeNo>),
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

@@ -99,6 +99,8 @@ pub struct ProposeOptions {
     /// The request under which its result is kept in the journal.
     pub request: Option<RequestKey>,
     pub awaited: bool,
+    /// It must not use what is reserved for root.
+    pub is_unprivileged: bool,
 }
 
 impl ProposeOptions {
@@ -109,6 +111,7 @@ impl ProposeOptions {
             client: None,
             request: None,
             awaited: true,
+            is_unprivileged: false,
         }
     }
 
@@ -302,6 +305,7 @@ impl Proposer {
             done: Some(done),
             permit: Some(permit),
             client: options.client,
+            is_unprivileged: options.is_unprivileged,
             speculative,
             slot,
             is_filler: false,

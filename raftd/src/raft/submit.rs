@@ -19,6 +19,7 @@ use super::leader_lease::Leases;
 use crate::env::clock::{now, sleep, timeout};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::{Command, Op};
+use crate::fs::payload::Payload;
 use crate::peer::wire::Proposal;
 use common::fs::NodeId;
 use openraft::async_runtime::{watch::WatchReceiver, Instant as _};
@@ -83,6 +84,17 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
         }
     }
     true
+}
+
+/// Appends operations to the log outside any session; false if this node is not the leader.
+pub async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = Op>) -> bool {
+    let proposal = |op| Proposal {
+        origin: None,
+        op,
+        payload: Payload::none(),
+    };
+    let batch = ops.into_iter().map(proposal).collect();
+    submit(raft, leases, leases.peers.me.node, batch).await
 }
 
 /// Whether openraft would accept a proposal now.  It silently drops proposals while the leader has

@@ -185,10 +185,12 @@ fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
     match op {
         Op::Batch { .. } | Op::ReleaseDelegation { .. } => None,
         // An open for writing must see this lock.
-        Op::Lock { ino, request, .. } if request.range == LockRange::EXEC => {
+        Op::Lock { ino, request, .. } | Op::UserLock { ino, request, .. }
+            if request.range == LockRange::EXEC =>
+        {
             Some(InodeSet::of([*ino]))
         }
-        Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => None,
+        Op::Lock { .. } | Op::UserLock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => None,
         Op::AcquirePartial { scope } if scope.ranges() <= RANGES_MAX => Some(scope.clone()),
         op if op.is_mutation() => Some(or_all(InodeSet::touched(v, op))),
         op => op.is_visible().then(InodeSet::all),

@@ -33,15 +33,13 @@
 use super::lease::{now, DELEGATION_LEASE, PROBE_GAP};
 use crate::env::clock::tick;
 use crate::fs::op::Op;
-use crate::fs::payload::Payload;
 use crate::fs::session::{self, SessionRecord};
 use crate::fs::{delegation, lock, Delegation};
 use crate::meta::{Meta, MetaResult};
-use crate::peer::wire::Proposal;
 use crate::peer::{PeerView, Peers, PING_INTERVAL};
 use crate::raft::config::Raft;
 use crate::raft::leader_lease::Leases;
-use crate::raft::submit::submit;
+use crate::raft::submit::submit_ops;
 use crate::store::Store;
 use crate::util::Mutex;
 use common::conf::LOCK_LEASE_MIN;
@@ -282,17 +280,6 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
             }
         }
     }
-}
-
-/// Appends operations to the log outside any session; false if this node is not the leader.
-async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = Op>) -> bool {
-    let proposal = |op| Proposal {
-        origin: None,
-        op,
-        payload: Payload::none(),
-    };
-    let batch = ops.into_iter().map(proposal).collect();
-    submit(raft, leases, leases.peers.me.node, batch).await
 }
 
 /// The current term, if this node is the leader.

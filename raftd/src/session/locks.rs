@@ -34,7 +34,7 @@ use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::spawn;
 use crate::fs::lock::{self, Lock, LockOwner, LOCAL_IDS};
 use crate::fs::op::{LockRequest, Op};
-use crate::fs::{Change, Outcome, Reply};
+use crate::fs::{lock_limit, Change, Outcome, Reply};
 use crate::raft::proposer::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
 use crate::store::{fs_error, Store};
 use crate::util::Mutex;
@@ -61,6 +61,23 @@ pub type LockDone = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;
 /// Tells a client that an owner's locks on an inode are lost.  Returns true if the client will call
 /// `Locks::loss_acked` once no write made under those locks is in flight.
 pub type OnLoss = Box<dyn Fn(InodeNo, u64) -> bool + Send + Sync>;
+
+/// Who asks for a lock.
+#[derive(Clone, Copy)]
+pub struct Requester {
+    /// The ID of the client.
+    pub mount: u64,
+    pub req: ReqId,
+    pub uid: u32,
+}
+
+impl Requester {
+    /// dfsctl lock or a hook, registered as the client `mount`.
+    pub fn command(mount: u64) -> Requester {
+        let (req, uid) = (ReqId(0), 0);
+        Requester { mount, req, uid }
+    }
+}
 
 /// A client that can hold locks: a fused, or a connection to the control socket.
 struct Locker {
@@ -334,7 +351,7 @@ impl Locks {
     /// that follows is applied, since that would release the new lock too.
     pub async fn lock(
         self: &Arc<Self>,
-        (mount, req): (u64, ReqId),
+        Requester { mount, req, uid }: Requester,
         ino: InodeNo,
         lock_request: LockRequest,
         wait: bool,
@@ -373,11 +390,21 @@ impl Locks {
         }
         let locks = self.clone();
         let resolved = move |index, outcome| locks.resolved(id, index, outcome);
-        let op = Op::Lock {
-            ino,
-            mount,
-            request: lock_request,
-            wait,
+        let request = lock_request;
+        let op = match uid != 0 && self.store.cluster_version() >= lock_limit::SINCE {
+            true => Op::UserLock {
+                ino,
+                mount,
+                request,
+                wait,
+                uid,
+            },
+            false => Op::Lock {
+                ino,
+                mount,
+                request,
+                wait,
+            },
         };
         // Propose under the table lock, so that a later reset or unregistration follows in the log.
         self.queue(op, (entry.client, true), permit, Box::new(resolved));

@@ -16,6 +16,7 @@
 //!
 //! | Module | Job |
 //! | --- | --- |
+//! | `absent` | frees the removed files that a down or stalled node does not use |
 //! | `capacity` | reports this node's disk through the log, so that all decide ENOSPC alike |
 //! | `compaction` | frees the log that no checkpoint and no peer needs |
 //! | `gc` | frees deleted file data and orphans in small steps |
@@ -23,6 +24,7 @@
 //! | `schedule` | takes scheduled snapshots, and drops those that are no longer retained |
 //! | `shortage` | chooses the scheduled snapshots to drop when space is short |
 
+pub mod absent;
 pub mod capacity;
 pub mod compaction;
 pub mod gc;

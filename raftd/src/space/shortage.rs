@@ -25,7 +25,7 @@ use crate::env::clock::Instant;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::fs::superblock::{self, Capacity, Kept, Superblock};
-use crate::fs::trim;
+use crate::fs::{minfree, trim};
 use crate::meta::{Meta, MetaResult, View};
 use common::fs::BLOCK;
 use common::log_warnx;
@@ -62,7 +62,7 @@ pub struct Shortage {
 impl Shortage {
     /// Notes the current figures.  Followers do so too, in case they become the leader.
     pub fn observe(&mut self, v: &View<'_>, leads: bool) -> MetaResult<()> {
-        let sup = superblock::load(v)?;
+        let sup = minfree::subtract(v, superblock::load(v)?)?;
         let before = std::mem::replace(&mut self.last, sup);
         if sup.snapshots.kept.blocks < before.snapshots.kept.blocks {
             let capacity = before.usable().map(|capacity| (Instant::now(), capacity));

@@ -22,6 +22,7 @@ use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
     CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
 };
+use common::fs::MinFree;
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
 use common::sys::pledge::pledge;
 use common::{fatal, log_warnx};
@@ -48,6 +49,7 @@ pub struct Records {
     pub peers: Vec<CtlPeer>,
     pub mounts: Vec<CtlMount>,
     pub log: Option<CtlLog>,
+    pub minfree: MinFree,
     pub quotas: Vec<CtlQuota>,
     pub locks: Vec<CtlLock>,
     /// Each difference, with a path of the file if one is known.
@@ -135,6 +137,7 @@ impl Records {
             CtlRep::Peer(peer) => self.peers.push(peer),
             CtlRep::Mount(mount) => self.mounts.push(mount),
             CtlRep::Log(log) => self.log = Some(log),
+            CtlRep::MinFree(minfree) => self.minfree = minfree,
             CtlRep::Quota(quota) => self.quotas.push(quota),
             CtlRep::Lock(lock) => self.locks.push(lock),
             CtlRep::Difference(difference) => self.differing.push((difference, None)),

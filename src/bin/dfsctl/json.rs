@@ -34,6 +34,10 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowPeers => o.list("peers", &records.peers, peer),
         CtlReq::ShowMounts => o.list("mounts", &records.mounts, mount),
         CtlReq::ShowQuota(_) => o.list("quotas", &records.quotas, quota),
+        CtlReq::ShowMinFree => {
+            o.plain("bytes", records.minfree.bytes);
+            o.plain("inodes", records.minfree.inodes);
+        }
         CtlReq::ShowLocks => o.list("locks", &records.locks, lock),
         CtlReq::ShowHooks => o.list("hooks", &records.hooks, hook),
         CtlReq::ShowSnapshots => {

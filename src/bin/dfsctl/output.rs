@@ -26,7 +26,7 @@ use common::ctl::{
     CtlSummary, CtlSync, CtlVerified, MemberRole, Role,
 };
 use common::fatal;
-use common::fs::NodeId;
+use common::fs::{MinFree, NodeId};
 use common::lock::LockRange;
 use common::snapshot::Grace;
 use common::text::is_unprintable;
@@ -45,6 +45,7 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
             log => table(LOG_INDEXES, log) + &table(LOG_USAGE, log),
         },
         CtlReq::ShowQuota(_) => table(QUOTAS, &records.quotas),
+        CtlReq::ShowMinFree => table(MINFREE, &[records.minfree]),
         CtlReq::ShowLocks => table(LOCKS, &records.locks),
         CtlReq::ShowHooks => table(HOOKS, &records.hooks),
         CtlReq::ShowSnapshots => snapshots(records),
@@ -255,6 +256,11 @@ const QUOTAS: &[Column<CtlQuota>] = &[
     ("State", Left(0), |q| {
         if q.counting { "counting" } else { "" }.into()
     }),
+];
+
+const MINFREE: &[Column<MinFree>] = &[
+    ("Space", Right(6), |m| size(m.bytes)),
+    ("Inodes", Right(10), |m| m.inodes.to_string()),
 ];
 
 /// A quota limit, of which 0 means none.

@@ -148,12 +148,13 @@ const MAIN: Table = &[
         keyword(files::TXN, "change many paths atomically", Files(files::Command::Txn)),
     ],
     // Not released yet: new commands go here.
-    &[],
+    &[keyword(MINFREE, "show or set the reserve for root", Parse(minfree))],
 ];
 
 const INIT: &str = "init name [address]";
 const JOIN: &str = "join [-f] [-l | -w] token";
 const EVERY: &str = "every period keep number [grace period | never]";
+const MINFREE: &str = "minfree [-b bytes] [-i inodes]";
 const QUOTA: &str = "quota [-d] [-b bytes] [-i inodes] [path]";
 
 #[rustfmt::skip]
@@ -462,19 +463,39 @@ fn schedule(words: &[OsString]) -> Result<CtlReq, Invalid> {
     Ok(CtlReq::SetSchedule(schedule, grace))
 }
 
+fn amount(value: &OsStr) -> Result<u64, Invalid> {
+    match parse_size(&value.to_string_lossy()) {
+        Some(Some(n)) => Ok(n),
+        Some(None) => Err(bad(value, "too large")),
+        None => Err(bad(value, "not a size such as 256M or 1.5G")),
+    }
+}
+
+fn minfree(words: &[OsString]) -> Result<CtlReq, Invalid> {
+    let usage = || invalid(format!("usage: dfsctl {MINFREE}"), &[]);
+    let args = getopt(words.to_vec(), "b:i:").ok_or_else(usage)?;
+    let (mut bytes, mut inodes) = (None, None);
+    for (option, value) in args.options {
+        match option {
+            'b' => bytes = Some(amount(&value)?),
+            _ => inodes = Some(amount(&value)?),
+        }
+    }
+    match (args.operands.first(), bytes.or(inodes)) {
+        (Some(word), _) => Err(superfluous(word)),
+        (None, None) => Ok(CtlReq::ShowMinFree),
+        (None, Some(_)) => Ok(CtlReq::SetMinFree { bytes, inodes }),
+    }
+}
+
 fn quota(words: &[OsString]) -> Result<CtlReq, Invalid> {
     let usage = || invalid(format!("usage: dfsctl {QUOTA}"), &[]);
     let args = getopt(words.to_vec(), "b:di:").ok_or_else(usage)?;
     let (mut bytes, mut inodes, mut drops) = (None, None, false);
     for (option, value) in args.options {
-        let limit = || match parse_size(&value.to_string_lossy()) {
-            Some(Some(n)) => Ok(Some(n)),
-            Some(None) => Err(bad(&value, "too large")),
-            None => Err(bad(&value, "not a size such as 256M or 1.5G")),
-        };
         match option {
-            'b' => bytes = limit()?,
-            'i' => inodes = limit()?,
+            'b' => bytes = Some(amount(&value)?),
+            'i' => inodes = Some(amount(&value)?),
             _ => drops = true,
         }
     }

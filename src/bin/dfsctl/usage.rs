@@ -68,6 +68,10 @@ Also log debugging messages."),
 List a directory, by default the root.
   -l           with type, mode, owner, size and file version
   -R           with everything below it"),
+    ("minfree", false, "
+Show or set how much of the free space and inodes only root may use.
+  -b bytes     reserve this much space, such as 500M; 0 is none
+  -i inodes    reserve this many inodes; 0 is none"),
     ("mirror", false, "
 Make a local directory an exact copy of path, removing all other files from it.
   -f snapshot  copy from this snapshot instead of the present state"),

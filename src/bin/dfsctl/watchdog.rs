@@ -53,7 +53,7 @@ impl Watchdog {
     /// The limit for `req`; None for a request that changes something or runs for long.
     pub fn for_request(req: &CtlReq, socket: &Path) -> Option<Watchdog> {
         let limit = match req {
-            CtlReq::ShowQuota(_) | CtlReq::ShowTokens => QUORUM_LIMIT,
+            CtlReq::ShowQuota(_) | CtlReq::ShowMinFree | CtlReq::ShowTokens => QUORUM_LIMIT,
             _ if req.is_show() => SHOW_LIMIT,
             _ => return None,
         };

@@ -78,7 +78,7 @@ pub fn end_sessions(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
     let (orphans, mut dead) = (orphan::list(&meta.read())?, Vec::new());
     for (ino, sessions) in orphans {
         for session in sessions {
-            let effects = execute(&mut meta.write(), |exec| exec.release(ino, session))?;
+            let effects = execute(&mut meta.write(), |exec| exec.release(&[ino], session))?;
             dead.extend(removed(effects));
         }
         flush(meta)?;

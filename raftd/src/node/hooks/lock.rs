@@ -18,9 +18,10 @@ use super::Hook;
 use crate::env::clock::tick;
 use crate::env::task::spawn_blocking;
 use crate::node::Node;
+use crate::session::locks::Requester;
 use crate::session::{commands, lease};
 use common::ctl::hook::HookState;
-use common::fs::{InodeNo, ReqId};
+use common::fs::InodeNo;
 use common::hook::RaftdToHook;
 use common::log_warnx;
 use std::path::Path;
@@ -85,7 +86,7 @@ impl<'a> HookLock<'a> {
         let done = Box::new(move |_, result| {
             let _ = tx.send(result);
         });
-        let caller = (locker, ReqId(0));
+        let caller = Requester::command(locker);
         locks.lock(caller, ino, request, true, done).await;
         lock.fence = tokio::select! {
             result = granted => result.ok()?.ok()?,

@@ -74,6 +74,7 @@ pub struct Pending {
     pub done: Option<Done>,
     pub permit: Option<Permit>,
     pub client: Option<ClientId>,
+    pub is_unprivileged: bool,
     pub speculative: Option<Speculative>,
     /// Where its result is recorded, if a mount has requested it.
     pub slot: Option<Slot>,
@@ -256,11 +257,14 @@ impl Window {
             acked: self.first - 1,
         };
         let proposal = |group: Vec<&Pending>| {
-            let first = Some(origin);
+            let mut first = origin;
+            if group.iter().any(|p| p.is_unprivileged) {
+                first.acked |= Origin::UNPRIVILEGED;
+            }
             origin.seq += group.len() as u64;
             let (op, payload) = join_group(&group);
             Proposal {
-                origin: first,
+                origin: Some(first),
                 op,
                 payload,
             }
@@ -280,6 +284,7 @@ impl Pending {
             done: None,
             permit: None,
             client: None,
+            is_unprivileged: false,
             speculative: None,
             slot: None,
             is_filler: false,
@@ -302,7 +307,7 @@ impl Pending {
             (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => a == b,
             (a, b) => batch::may_follow(b, a),
         };
-        fit && self.client == other.client
+        fit && self.client == other.client && self.is_unprivileged == other.is_unprivileged
     }
 }
 

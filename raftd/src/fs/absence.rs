@@ -1,0 +1,98 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Absent sessions: those of nodes that are stopped, unreachable or do not apply the log.
+//!
+//! Such a node releases no orphans, so every replaced file would keep its space.  `Op::Absent`
+//! records the inodes that the session cannot have open, and it is no holder of those:
+//!
+//! ```text
+//! proposed by   when                                    inodes
+//! the session   its node stops, and has no mount left   all
+//! the leader    its node is down or stalled             those that are yet to be created
+//! ```
+//!
+//! The leader needs no lease for this.  A node sees a new inode only after it has applied the
+//! record, and then does not open it until its `Op::Present` has deleted the record
+//! (mount/absence.rs).  So does any mutation by the session, which may create an open file.
+//!
+//! Unlike an evicted session, an absent one keeps its open files, and its node's capacity counts.
+
+use super::effects::Change;
+use super::error::OpResult;
+use super::execution::Execution;
+use super::inode_set::InodeSet;
+use super::{delegation, session};
+use crate::meta::schema::{key, ABSENT};
+use crate::meta::{MetaResult, View, WriteView};
+use common::fs::{FsError, InodeNo, SessionId};
+
+/// The first cluster version with absent sessions.
+pub const SINCE: u16 = 17;
+
+pub fn is_absent(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
+    Ok(v.get(&key(ABSENT, session.0))?.is_some())
+}
+
+/// Whether `ino` would be freed after its removal without regard to `session`.
+pub fn covers(v: &View<'_>, session: SessionId, ino: InodeNo) -> MetaResult<bool> {
+    let inodes: Option<InodeSet> = v.load(&key(ABSENT, session.0), "absence")?;
+    Ok(inodes.is_some_and(|inodes| inodes.contains(ino)))
+}
+
+/// Those of `sessions` that may have `ino` open.
+pub(super) fn possible_holders(
+    v: &View<'_>,
+    sessions: &[SessionId],
+    ino: InodeNo,
+) -> MetaResult<Vec<SessionId>> {
+    let mut holders = Vec::new();
+    for &session in sessions {
+        if !covers(v, session, ino)? {
+            holders.push(session);
+        }
+    }
+    Ok(holders)
+}
+
+pub(super) fn end(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
+    match is_absent(tx, session)? {
+        true => tx.delete(&key(ABSENT, session.0)),
+        false => Ok(()),
+    }
+}
+
+impl Execution<'_, '_> {
+    /// Records the absence of `session`.  `proposer` is that session, or None for the leader.
+    pub(super) fn begin_absence(
+        &mut self,
+        session: SessionId,
+        proposer: Option<SessionId>,
+    ) -> OpResult<()> {
+        let inodes = match proposer {
+            Some(proposer) if proposer != session => return Err(FsError::Invalid.into()),
+            Some(_) => {
+                self.restart_reaping()?;
+                InodeSet::all()
+            }
+            None if is_absent(self.tx, session)? => return Ok(()),
+            None if session::session(self.tx, session)?.is_none() => return Ok(()),
+            None => {
+                self.notify(Change::SessionAbsent { session });
+                delegation::unallocated(self.tx)?
+            }
+        };
+        Ok(self.tx.save(&key(ABSENT, session.0), &inodes, "absence")?)
+    }
+}

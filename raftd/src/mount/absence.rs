@@ -1,0 +1,125 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! This node's side of an absence (fs/absence.rs, space/absent.rs): it reports its stop and its
+//! return, gives up orphans while it is stalled, and opens no file that is not kept for it.
+
+use super::{Client, FsResult, Mounts};
+use crate::env::clock::{timeout, timeout_at, Instant};
+use crate::fs::op::Op;
+use crate::fs::{absence, inode, orphan};
+use crate::raft::proposer::NO_DEADLINE;
+use crate::util::Mutex;
+use common::fs::{FsError, InodeNo};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// How long a stop waits for the commit of its absence.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an open on a `dirty` mount waits for the end of an absence, before it does without.
+const DIRTY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Most orphans that are given up and not yet freed here.
+const GIVEN_UP_MAX: usize = 1 << 20;
+
+#[derive(Default)]
+pub(super) struct Absence {
+    /// This node has applied the start of its absence.
+    pub begun: Notify,
+    /// The orphans that the leader may release in this node's name.  Here they may still be linked.
+    pub given_up: Mutex<HashSet<InodeNo>>,
+}
+
+impl Mounts {
+    /// Task: ends each absence of this node's session.
+    pub(super) async fn report_presence(self: Arc<Self>) {
+        loop {
+            self.absence.begun.notified().await;
+            let _ = self.proposer.commit(Op::Present, NO_DEADLINE).await;
+        }
+    }
+
+    /// When raftd stops: releases all files, unless a mount outlasts it, as in dfsctl restart.
+    pub async fn report_stop(&self) {
+        let may_release = self.live.lock().is_empty()
+            && self.store.cluster_version() >= absence::SINCE
+            && *self.quorum.borrow();
+        if let Some(session) = self.proposer.session().filter(|_| may_release) {
+            let commit = self.proposer.commit(Op::Absent { session }, STOP_TIMEOUT);
+            let _ = timeout(STOP_TIMEOUT, commit).await;
+        }
+    }
+
+    /// Returns those `orphans` of log index `index` that are unused here, and never opens them.
+    pub fn give_up_orphans(&self, index: u64, mut orphans: Vec<InodeNo>) -> Vec<InodeNo> {
+        let clients = self.all();
+        // A file is open from its creation, which this node may not have applied yet.
+        if !self.knows_open_files() || clients.iter().any(|client| client.is_creating()) {
+            return Vec::new();
+        }
+        // It may be a new file that will get a name, or a working directory.
+        let must_keep = |ino| {
+            let is_known = || clients.iter().any(|client| client.known.lock().has(ino));
+            let attr = inode::getattr(&self.view(), ino);
+            attr.is_ok_and(|attr| attr.nlink == 0 || (attr.is_dir() && is_known()))
+        };
+        orphans.truncate(orphan::BATCH_MAX);
+        orphans.retain(|ino| !must_keep(*ino));
+        // An open counts its handle before it takes this lock.
+        let mut given_up = self.absence.given_up.lock();
+        orphans.retain(|ino| !self.has_open(*ino));
+        // During the search a mount may have been detached, or this node may have caught up.
+        let is_valid = self.knows_open_files() && *self.applied.borrow() < index;
+        if !is_valid || given_up.len() + orphans.len() > GIVEN_UP_MAX {
+            return Vec::new();
+        }
+        given_up.extend(&orphans);
+        orphans
+    }
+}
+
+impl Client {
+    /// Waits until a removal of `ino` would keep it for this node.
+    pub(super) async fn wait_present(&self, ino: InodeNo, deadline: Instant) -> FsResult<()> {
+        let mounts = &self.mounts;
+        let covers = |session| absence::covers(&mounts.view(), session, ino).is_ok_and(|is| is);
+        let is_covered = || mounts.proposer.session().is_some_and(covers);
+        if !is_covered() {
+            return Ok(());
+        }
+        let mut applied = mounts.applied.clone();
+        let ended = async { while is_covered() && applied.changed().await.is_ok() {} };
+        if !self.conf.dirty {
+            return timeout_at(deadline, ended).await.or(Err(FsError::TimedOut));
+        }
+        if *mounts.quorum.borrow() {
+            let _ = timeout(DIRTY_TIMEOUT, ended).await;
+        }
+        Ok(())
+    }
+
+    /// Whether `ino` is removed, and may be freed despite the handle that the caller has counted.
+    /// A `dirty` mount accepts that for a file that `is_linked` in its stale state.
+    pub(super) fn is_forfeited(&self, ino: InodeNo, is_linked: bool) -> bool {
+        let mounts = &self.mounts;
+        let is_given_up = mounts.absence.given_up.lock().contains(&ino);
+        if is_linked {
+            return is_given_up && !self.conf.dirty;
+        }
+        let holders = orphan::holders(&mounts.view(), ino).ok().flatten();
+        let holders = holders.zip(mounts.proposer.session());
+        is_given_up || holders.is_some_and(|(holders, own)| !holders.contains(&own))
+    }
+}
