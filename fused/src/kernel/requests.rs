@@ -31,8 +31,8 @@ mod listing;
 pub(super) use self::device::Device;
 use super::convert::{
     attr_reply, call, callback, create_reply, data_reply, dentry, empty_reply, entry_reply, errno,
-    file_pos, inode, lock_in, open_flags, set_time, statx_reply, xattr_reply, F_RDLCK, F_UNLCK,
-    F_WRLCK,
+    file_pos, inode, lock_in, open_flags, sent_cred, set_time, statx_reply, xattr_reply, F_RDLCK,
+    F_UNLCK, F_WRLCK,
 };
 use super::handover::{is_resent, stop_if_asked};
 use super::raw::readdir_size;
@@ -254,8 +254,9 @@ impl Filesystem for Device {
                 reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
             },
         );
-        let reply = self.opening(req, ino, reply, |ops, opened, id| {
-            ops.publish_handle(opened.fh, id);
+        let uid = self.cred(req).uid;
+        let reply = self.opening(req, ino, reply, move |ops, opened, id| {
+            ops.publish_handle(opened.fh, id, uid);
         });
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.open(self.caller(req), inode(ino), flags.0, reply);
@@ -318,7 +319,11 @@ impl Filesystem for Device {
         };
         let at = file_pos(ino, fh, offset);
         // Not `self.caller`: the thread need not be waiting for this WRITE.
-        let (cred, pid) = (self.cred(req), req.pid());
+        let pid = req.pid();
+        let cred = match mapped {
+            true => self.ops.opener_cred(at.fh),
+            false => sent_cred(req).unwrap_or_else(|| self.ops.writer_cred(pid)),
+        };
         let mut write = WriteIn {
             at,
             data,
@@ -483,7 +488,8 @@ impl Filesystem for Device {
             |reply, st: Statfs| {
                 let (blocks, free, bsize) = (st.bytes / BLOCK, st.bytes_free / BLOCK, BLOCK as u32);
                 let (files, ffree, namelen) = (st.inodes, st.inodes_free, NAME_MAX as u32);
-                reply.statfs(blocks, free, free, files, ffree, bsize, namelen, bsize);
+                let avail = st.bytes_available / BLOCK;
+                reply.statfs(blocks, free, avail, files, ffree, bsize, namelen, bsize);
             },
         );
         let reply = self.ops.interruptible(call(req), reply);
@@ -615,8 +621,9 @@ impl Filesystem for Device {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let reply = self.opening(req, parent, create_reply(reply), |ops, (_, opened), id| {
-            ops.publish_handle(opened.fh, id);
+        let (reply, uid) = (create_reply(reply), owner.uid);
+        let reply = self.opening(req, parent, reply, move |ops, (_, opened), id| {
+            ops.publish_handle(opened.fh, id, uid);
         });
         let (caller, at) = (self.creator(req, owner), dentry(parent, name));
         let kind = match flags & libc::O_EXCL {
@@ -644,8 +651,9 @@ impl Filesystem for Device {
         reply: ReplyCreate,
     ) {
         let caller = self.creator(req, owner);
-        let reply = self.opening(req, parent, create_reply(reply), |ops, (_, opened), id| {
-            ops.publish_handle(opened.fh, id);
+        let (reply, uid) = (create_reply(reply), owner.uid);
+        let reply = self.opening(req, parent, reply, move |ops, (_, opened), id| {
+            ops.publish_handle(opened.fh, id, uid);
         });
         let reply = self.ops.interruptible(call(req), reply);
         let (parent, mode) = (inode(parent), (mode, umask));

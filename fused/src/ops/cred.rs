@@ -23,7 +23,7 @@ use super::{Caller, Ops};
 use crate::state::access::{overriding_capabilities, Access};
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{Cred, InodeNo, KillPriv};
+use common::fs::{Cred, Fh, InodeNo, KillPriv};
 use common::sys::groups;
 use common::sys::pending::Processes;
 use nix::fcntl::{openat, OFlag};
@@ -69,6 +69,21 @@ impl Ops {
         }
         recent.insert(pid, (cred, now));
         cred
+    }
+
+    /// The IDs for a request that has no calling thread: those of the user who has opened `fh`.
+    pub fn opener_cred(&self, fh: Fh) -> Cred {
+        let uid = lock(&self.state).handles.user(fh);
+        uid.map_or(UNKNOWN, |uid| Cred { uid, ..UNKNOWN })
+    }
+
+    /// The IDs of a writing thread.  When space is low, they decide whether it gets the reserve.
+    pub fn writer_cred(&self, pid: u32) -> Cred {
+        let is_low = lock(&self.state).data.is_low_on_space();
+        match is_low {
+            true => self.current_cred(pid),
+            false => self.recent_cred(pid),
+        }
     }
 
     /// Whether the caller is a member of `group`.  FUSE does not send supplementary groups, so they

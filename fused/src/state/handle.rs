@@ -108,6 +108,8 @@ pub struct Handle {
     lost_lock: bool,
     /// The kernel's ID of the request that opened it.  None until the reply to that is due.
     opener: Option<u64>,
+    /// The user who has opened it.  The previous release did not record that.
+    user: Option<(u32, Saved)>,
     saved: Saved,
 }
 
@@ -177,6 +179,16 @@ impl Handles {
             handle.opener = Some(opener);
             handle.save(fh);
         }
+    }
+
+    pub fn set_user(&mut self, fh: Fh, uid: u32) {
+        if let Some(handle) = self.table.get_mut(&fh) {
+            handle.user = Some((uid, Fact::HandleUser { fh, uid }.save()));
+        }
+    }
+
+    pub fn user(&self, fh: Fh) -> Option<u32> {
+        self.get(fh)?.user.as_ref().map(|(uid, _)| *uid)
     }
 
     pub fn opened_by(&self, opener: u64) -> Option<Fh> {

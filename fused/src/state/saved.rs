@@ -180,6 +180,11 @@ pub enum Fact<'a> {
     Access(InodeNo, Access),
     /// Earlier ones, which it may still use (revoked.rs).
     OldAccess(InodeNo, Access),
+    /// The user who has opened the handle.
+    HandleUser {
+        fh: Fh,
+        uid: u32,
+    },
 }
 
 /// A fact without effect, because no handle has that number.
@@ -278,6 +283,7 @@ impl Fact<'_> {
             | Fact::OldAccess(..)
             | Fact::Appending { .. }
             | Fact::EndOfFile { .. }
+            | Fact::HandleUser { .. }
             | Fact::Request { .. } => postcard::to_slice(&(SKIPPED, self), buffer),
             _ => postcard::to_slice(self, buffer),
         };

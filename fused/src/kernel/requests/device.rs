@@ -130,7 +130,7 @@ impl Device {
         wait: bool,
         reply: ReplyEmpty,
     ) {
-        let (caller, reply) = (self.caller(req), empty_reply(Class::Lock, reply));
+        let (caller, reply) = (self.verified_caller(req), empty_reply(Class::Lock, reply));
         match lock_in(at, end, owner, pid, typ) {
             Some(lock_in) => self.ops.lock(call(req).id, caller, lock_in, wait, reply),
             None if typ == F_UNLCK => {

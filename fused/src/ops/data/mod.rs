@@ -86,6 +86,10 @@ impl Data {
         self.open_cache.invalidate_all(index);
     }
 
+    pub fn is_low_on_space(&self) -> bool {
+        self.low_space
+    }
+
     pub fn set_low_space(&mut self, low_space: bool) {
         self.low_space = low_space;
     }

@@ -257,7 +257,7 @@ impl Ops {
                 ops.release(opened.fh);
                 return reply(Err(e));
             }
-            ops.protect_program((ino, opened.fh), flags, move || reply(Ok(opened)));
+            ops.protect_program((ino, opened.fh), pid, flags, move || reply(Ok(opened)));
         };
         // Other handles may be filling the page cache.  The resulting invalidations can make Linux
         // discard the size that it fetches, so `sync_size` pushes it.

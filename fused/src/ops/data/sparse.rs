@@ -22,7 +22,7 @@ use crate::ops::request::{attr_of, unexpected_response};
 use crate::ops::{Caller, Completion, FilePos, Ops, Reply, Response, Wake};
 use crate::util::lock;
 use common::fs::{
-    Cred, Fallocate, FallocateMode, Fh, FsError, InodeNo, KillPriv, FILE_MAX, RESERVE_MAX,
+    Cred, Fallocate, FallocateMode, Fh, FsError, InodeNo, KillPriv, Statfs, FILE_MAX, RESERVE_MAX,
 };
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
@@ -84,8 +84,12 @@ impl Ops {
                 Err(e) => return reply(Err(errno(e))),
             };
             ops.request(cred, FsOp::Statfs, move |ops, response| {
+                let free = |st: Statfs| match cred.uid {
+                    0 => st.bytes_free,
+                    _ => st.bytes_available,
+                };
                 match response.result {
-                    Ok(FsRep::Statfs(st)) if what.len.saturating_sub(allocated) > st.bytes_free => {
+                    Ok(FsRep::Statfs(st)) if what.len.saturating_sub(allocated) > free(st) => {
                         reply(Err(Errno::ENOSPC));
                     }
                     Ok(FsRep::Statfs(_)) => ops.allocate(cred, file, what, reply),

@@ -236,7 +236,7 @@ impl Ops {
             }
             then(ops, result);
         };
-        let send = move |ops: &Ops| ops.request(Cred::default(), op, done);
+        let send = move |ops: &Ops| ops.request(ops.opener_cred(fh), op, done);
         self.after_unlocks(ino, Some(owner), serial, Box::new(send));
     }
 

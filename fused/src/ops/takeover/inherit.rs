@@ -29,7 +29,7 @@ impl Ops {
         let mut state = lock(&self.state);
         state.takeover.has_reconnected = true;
         state.names.note_takeover();
-        let (mut unapplied, mut ranges) = (Vec::new(), Vec::new());
+        let (mut unapplied, mut ranges, mut users) = (Vec::new(), Vec::new(), Vec::new());
         let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
         let mut permissions = Vec::new();
         inheritance.for_each(|fact| match fact {
@@ -53,6 +53,7 @@ impl Ops {
             }
             Fact::Access(ino, access) => permissions.push((ino, access, false)),
             Fact::OldAccess(ino, access) => permissions.push((ino, access, true)),
+            Fact::HandleUser { fh, uid } => users.push((fh, uid)),
             Fact::Unreported { fh, error } => unreported.push((fh, error)),
             Fact::Unapplied { ino, fh } => unapplied.push((ino, fh)),
             Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
@@ -74,6 +75,9 @@ impl Ops {
                 Some(inode) if kernel_caches => inode.offer_access(access),
                 _ => (),
             }
+        }
+        for (fh, uid) in users {
+            state.handles.set_user(fh, uid);
         }
         // A program's file is locked before its handle is published.
         lockers.retain(|(_, _, fh)| state.handles.get(*fh).is_some());
@@ -108,8 +112,10 @@ impl Ops {
     }
 
     /// Call this before the kernel gets `fh` in the reply to its request `opener`.
-    pub fn publish_handle(&self, fh: Fh, opener: u64) {
-        lock(&self.state).handles.publish(fh, opener);
+    pub fn publish_handle(&self, fh: Fh, opener: u64, uid: u32) {
+        let handles = &mut lock(&self.state).handles;
+        handles.set_user(fh, uid);
+        handles.publish(fh, opener);
     }
 
     /// Closes the handle that a predecessor has opened for request `opener` on `ino`.  The kernel
