@@ -34,6 +34,7 @@ pub struct Defaults {
     pub log_slow: Duration,
     pub reserve: u64,
     pub scrub_rate: u64,
+    pub scrub_interval: Duration,
     /// A group in the local scope of RFC 2365.
     pub multicast: Ipv4Addr,
 }
@@ -48,6 +49,7 @@ pub const DEFAULTS: Defaults = Defaults {
     log_slow: Duration::from_millis(2000),
     reserve: 0,
     scrub_rate: 8 << 20,
+    scrub_interval: Duration::from_secs(86400),
     multicast: Ipv4Addr::new(239, 255, 74, 0),
 };
 
@@ -109,6 +111,8 @@ pub struct Conf {
     pub scrub_rate: u64,
     /// The hours of the day, in UTC, between which the scrub runs; None: always.
     pub scrub_hours: Option<(u64, u64)>,
+    /// The least time between the starts of two passes of the scrub; whole seconds.
+    pub scrub_interval: Duration,
     /// The sources of candidate addresses for peers that have moved.
     pub discover: Vec<Source>,
     /// The peer statements, including this node's.  IDs and addresses are unique.
@@ -288,6 +292,7 @@ mod tests {
             reserve: DEFAULTS.reserve,
             scrub_rate: DEFAULTS.scrub_rate,
             scrub_hours: Some((22, 4)),
+            scrub_interval: DEFAULTS.scrub_interval,
             discover: vec![Source::Dns("dfs.example.org".into(), 7400)],
             peers: vec![Peer {
                 id: NodeId(65535),

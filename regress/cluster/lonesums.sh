@@ -19,7 +19,7 @@
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-cluster_up 1 -g "scrub 1G"
+cluster_up 1 -g "scrub 1G every 1s"
 
 restart() { if ! ctl start 1 || ! ctl wait 1; then fail "not current"; fi; }
 logged() { grep -c "$1" "$(ctl log 1)"; }

@@ -104,7 +104,7 @@ must_within "$LIMIT" is_mended 2 large
 # What nobody reads is found by itself.
 flip "$(backing 1 large)"
 flip "$(backing 1 small)"
-sed -i 's/^scrub 0$/scrub 1G/' "$CLUSTER/n1/conf" && dfsctl 1 reload || fail "reload"
+sed -i 's/^scrub 0$/scrub 1G every 1s/' "$CLUSTER/n1/conf" && dfsctl 1 reload || fail "reload"
 must_within "$LIMIT" is_mended 1 large
 must_within "$LIMIT" is_mended 1 small
 

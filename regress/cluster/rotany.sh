@@ -22,7 +22,7 @@
 # Needs a disk.
 
 . "$(dirname "$0")/../lib.sh"
-cluster_join 3 -g "scrub 1G"
+cluster_join 3 -g "scrub 1G every 1s"
 ROUNDS=${ROUNDS:-6}
 SEED=${SEED:-1}
 echo "SEED=$SEED"
@@ -46,7 +46,7 @@ files = []
 for dir, _, names in os.walk(where):
     for name in names:
         path = os.path.join(dir, name)
-        if os.path.getsize(path) > 0 and name != "lock.mdb":
+        if os.path.getsize(path) > 0 and "lock" not in name:
             files.append(path)
 while True:
     path = random.choice(sorted(files))

@@ -21,7 +21,7 @@
 # Needs a disk.
 
 . "$(dirname "$0")/../lib.sh"
-cluster_up 3
+cluster_up 3 -g "scrub 8M every 1s"
 
 # wal.py DIRECTORY rot|payload|tear [ENTRY]: on the newest segment, whose layout is told in
 # raftd/src/store/wal/mod.rs.  rot flips a bit in a record in the middle of what a mark

@@ -460,6 +460,8 @@ fn sizes_and_final_slashes() {
         ("reserve 0.25tb", "reserve 256G"),
         ("scrub 8 M from 1 to 2", "scrub 8M from 1 to 2"),
         ("scrub 512 from 1 to 2", "scrub 512 from 1 to 2"),
+        ("scrub 512 every 48h", "scrub 512 every 2d"),
+        ("scrub 8M from 1 to 2 every 1d", "scrub 8M from 1 to 2"),
         ("data /srv/a/", "data \"/srv/a\""),
         ("mount \"/a//\"", "mount \"/a\" {"),
         ("mount /a { subtree /b/ }", "\tsubtree \"/b\""),

@@ -21,6 +21,7 @@ use super::parser::{lookup, many, one, Keywords, Location, Parsed, Parser, Rule}
 use super::print;
 use super::value::show;
 use common::conf::{self, Mount, MountId, Peer, SnapshotAccess, Source, DEFAULTS};
+use common::ctl::snapshot::Period;
 use common::fs::NodeId;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -144,7 +145,7 @@ fn cluster(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     Ok(())
 }
 
-/// Parses `scrub size [from hour to hour]`: the rate and hours of background checksum verification.
+/// Parses `scrub size [from hour to hour] [every period]`: background checksum verification.
 fn scrub(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let rate = p.size("scrub", conf::SCRUB_RANGE, at)?;
     let mut hours = None;
@@ -152,6 +153,14 @@ fn scrub(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
         let from = p.number("hour", conf::HOUR_RANGE, at)?;
         p.require(&Kind::Word("to".into()))?;
         hours = Some((from, p.number("hour", conf::HOUR_RANGE, at)?));
+    }
+    if p.take_word("every") {
+        let text = p.string("a period")?;
+        let Ok(Period(seconds)) = text.parse() else {
+            let rule = "not a period from 1s to 366d";
+            return Err(p.error(at, format!("every {}: {rule}", show(&text))));
+        };
+        draft.scrub_interval = Some(Duration::from_secs(seconds));
     }
     draft.scrub = Some((rate, hours));
     Ok(())

@@ -15,6 +15,7 @@
 //! Formats a configuration for `dfsd -nv`, in a form that parses back to the same.
 
 use common::conf::{Conf, Mount, Peer, SnapshotAccess, Source, DEFAULTS};
+use common::ctl::snapshot::Period;
 use common::hook::{Hook, HookEvent};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -43,6 +44,9 @@ pub fn print_config(conf: &Conf) -> String {
     out += &format!("scrub {}", size(conf.scrub_rate));
     if let Some((from, to)) = conf.scrub_hours {
         out += &format!(" from {from} to {to}");
+    }
+    if conf.scrub_interval != DEFAULTS.scrub_interval {
+        out += &format!(" every {}", Period(conf.scrub_interval.as_secs()));
     }
     out.push('\n');
     for source in &conf.discover {

@@ -17,7 +17,7 @@
 use crate::fs::{quota, superblock};
 use crate::meta::MetaResult;
 use crate::peer::wire::SpaceNeeded;
-use crate::store::{limits, Store};
+use crate::store::{reserves, Store};
 use common::conf::Conf;
 use common::fs::{InodeNo, BLOCK};
 use common::log::reason;
@@ -30,7 +30,7 @@ const SHRINK_SHARE: u64 = 5;
 
 /// On a member: the size of the file system.
 pub(super) fn space_needed(store: &Store) -> MetaResult<SpaceNeeded> {
-    let metadata = store.meta().space()?.used;
+    let metadata = store.meta().space()?.used();
     let meta = store.meta().read();
     let statfs = quota::statfs(&meta, InodeNo::ROOT)?;
     let totals = superblock::load(&meta)?;
@@ -70,12 +70,12 @@ pub(super) fn check(
 ) -> Result<Option<String>, String> {
     // A node that has just started is still creating its log.
     let log = store.log().unallocated();
-    let disk = store.data().free_space().map_err(|e| reason(&e))?;
+    let local = store.data().free_space().map_err(|e| reason(&e))?;
     let file_data = if is_witness { 0 } else { space.file_data };
     let copy = file_data.saturating_add(space.metadata);
-    let needed = copy.saturating_add(log + limits::reserve(conf.reserve, disk.all));
-    let Some(left) = disk.bytes.checked_sub(needed) else {
-        let (needed, free) = (needed.div_ceil(MB), disk.bytes / MB);
+    let needed = copy.saturating_add(log + reserves::reserve(conf.reserve, local.disk.all));
+    let Some(left) = local.bytes.checked_sub(needed) else {
+        let (needed, free) = (needed.div_ceil(MB), local.bytes / MB);
         return Err(format!(
             "{}: disk too small: needs {needed} MB, has {free} MB available: \
              enlarge it and join with the same token",

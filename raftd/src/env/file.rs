@@ -48,7 +48,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_RETRY: Duration = Duration::from_secs(1);
 
 /// The size of a local file system, in bytes: available to raftd, and total.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Disk {
     pub free: u64,
     pub all: u64,

@@ -26,8 +26,8 @@ use super::schema::{is_local, DIGEST, LAST_APPLIED, MEMBERSHIP};
 use crate::env::clock::Instant;
 use crate::env::task::off_runtime;
 use crate::util::Mutex;
-use heed::{Env, WithoutTls};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Local records that are exported too, because they describe the state, not the node.
@@ -44,6 +44,7 @@ pub const SCRUB_EXPORT: u64 = 0;
 struct Export {
     id: u64,
     txn: ReadTxn,
+    lmdb: Arc<Lmdb>,
     /// The changes since that checkpoint.
     changes: Records,
     used: Instant,
@@ -52,10 +53,20 @@ struct Export {
 }
 
 impl Export {
+    /// Whether a peer is reading the export.  The scrub can be preempted, and runs again later.
+    fn is_needed(&self) -> bool {
+        self.id != SCRUB_EXPORT && !self.is_expired()
+    }
+
     /// Whether the export is idle, or the file has grown too much since it began: LMDB reuses no
     /// page while its read transaction is open.
-    fn is_expired(&self, env: &Env<WithoutTls>) -> bool {
-        let grown = env.info().last_page_number.saturating_sub(self.pages);
+    fn is_expired(&self) -> bool {
+        let grown = self
+            .lmdb
+            .env
+            .info()
+            .last_page_number
+            .saturating_sub(self.pages);
         self.used.elapsed() >= IDLE_MAX || grown > GROWTH_PAGES.max(self.pages)
     }
 }
@@ -69,21 +80,22 @@ impl Exporter {
         self.0.lock().is_some()
     }
 
+    pub fn is_needed(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(Export::is_needed)
+    }
+
     pub fn end(&self) {
         *self.0.lock() = None;
     }
 
-    pub fn end_if_expired(&self, lmdb: &Lmdb) {
-        self.0.lock().take_if(|export| export.is_expired(&lmdb.env));
+    pub fn end_if_expired(&self) {
+        self.0.lock().take_if(|export| export.is_expired());
     }
 
     /// Implements `Meta::begin_export`.  The caller holds the store's lock shared.
-    pub fn begin(&self, lmdb: &Lmdb, layers: &Layers, id: u64) -> MetaResult<bool> {
+    pub fn begin(&self, lmdb: Arc<Lmdb>, layers: &Layers, id: u64) -> MetaResult<bool> {
         let mut export = self.0.lock();
-        // A peer's export preempts the scrub, which can run again later.
-        let is_in_use =
-            |export: &Export| export.id != SCRUB_EXPORT && !export.is_expired(&lmdb.env);
-        if export.as_ref().is_some_and(is_in_use) {
+        if export.as_ref().is_some_and(Export::is_needed) {
             return Ok(false);
         }
         *export = Some(Export {
@@ -95,6 +107,7 @@ impl Exporter {
             },
             used: Instant::now(),
             pages: lmdb.env.info().last_page_number,
+            lmdb,
         });
         Ok(true)
     }
@@ -102,7 +115,6 @@ impl Exporter {
     /// Implements `Meta::read_export`.  Omits node-local records, except for `EXPORTED_LOCAL`.
     pub fn read(
         &self,
-        lmdb: &Lmdb,
         id: u64,
         from: &[u8],
         mut take: impl FnMut(&[u8], &[u8]) -> bool,
@@ -112,6 +124,7 @@ impl Exporter {
             return Ok(false);
         };
         export.used = Instant::now();
+        let lmdb = &export.lmdb;
         let is_exported = |key: &[u8]| !is_local(key) || EXPORTED_LOCAL.contains(&key);
         let mut is_full = |key: &[u8], value: Option<&[u8]>| {
             value.is_some_and(|value| is_exported(key) && !take(key, value))

@@ -32,6 +32,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 
 /// Without a unified buffer cache, LMDB must write through its map, or it would not read back its
 /// own writes.  With one it must not, since each commit would flush the entire map.
@@ -52,6 +53,10 @@ pub(super) const GROWTH_STEP: usize = 16 << 20;
 /// Size of a new, empty database file.  Every map size is a multiple of it.
 pub(super) const HEAD: usize = 64 << 10;
 
+/// Name of the database file.
+pub(super) const FILE: &str = "data.mdb";
+/// Name of a database file while it is created.
+pub(super) const NEW_FILE: &str = "data.new";
 /// Path of the database file, relative to the data directory.
 pub const MAP_PATH: &str = "/meta/data.mdb";
 
@@ -77,8 +82,9 @@ pub(super) struct Lmdb {
     pub flush: Flush,
     pub path: PathBuf,
     pub map_size: usize,
+    pub write_map: bool,
     /// The messages about corrupt records, for the alarm.
-    damaged: Mutex<BTreeSet<String>>,
+    pub damaged: Arc<Mutex<BTreeSet<String>>>,
     /// LMDB has returned an error, which makes a transaction unusable; none is reused after that.
     broken: AtomicBool,
     /// During salvage, the keys whose records may have been lost.
@@ -86,13 +92,13 @@ pub(super) struct Lmdb {
 }
 
 impl Lmdb {
-    /// Opens or creates the database.  A `write_map` (OpenBSD) starts small and is preallocated.
-    pub fn open(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Lmdb> {
+    /// Opens or creates the database file.  A `write_map` (OpenBSD) starts small and is preallocated.
+    pub fn open(path: &Path, map_size: usize, write_map: bool) -> MetaResult<Lmdb> {
         let begin = match write_map {
-            true => preallocate(dir, map_size.min(Tunable::MapGrowthBytes.or(GROWTH_STEP)))?,
+            true => preallocate(path, map_size.min(Tunable::MapGrowthBytes.or(GROWTH_STEP)))?,
             false => map_size,
         };
-        let env = open_env(dir, begin, write_map)?;
+        let env = open_env(path, begin, write_map)?;
         let flush = flush::fsync(env.try_clone_inner_file()?);
         // The previous process may have been killed during a commit that is now visible but not
         // durable.  Sync it before the Raft log is purged up to it.
@@ -102,7 +108,7 @@ impl Lmdb {
             false => durably(&flush, sync)?,
         }
         // The file may be new, and POSIX does not promise that its sync covers its name.
-        file::sync_dir(dir)?;
+        file::sync_dir(dir_of(path))?;
         let txn = env.write_txn()?;
         let created = durably(&flush, || {
             env.create_databases_and_commit(txn, |opener, txn| {
@@ -114,7 +120,10 @@ impl Lmdb {
             })
         });
         let db = created?.commit().ok_or(MetaError::Corrupt("database"))?;
-        Ok(Lmdb::new(env, db, flush, dir, map_size.max(begin)))
+        Ok(Lmdb {
+            write_map,
+            ..Lmdb::new(env, db, flush, path, map_size.max(begin))
+        })
     }
 
     /// Opens an existing database without writing to any file.  Every commit fails.
@@ -126,18 +135,19 @@ impl Lmdb {
         });
         let db = opened?.commit().ok_or(MetaError::Corrupt("database"))?;
         let flush = flush::fsync(env.try_clone_inner_file()?);
-        Ok(Lmdb::new(env, db, flush, dir, 0))
+        Ok(Lmdb::new(env, db, flush, &dir.join(FILE), 0))
     }
 
-    fn new(env: Env<WithoutTls>, db: RecordDb, flush: Flush, dir: &Path, map_size: usize) -> Lmdb {
+    fn new(env: Env<WithoutTls>, db: RecordDb, flush: Flush, path: &Path, map_size: usize) -> Lmdb {
         Lmdb {
             idle: Mutex::default(),
             db,
             env,
             flush,
-            path: dir.join("data.mdb"),
+            path: path.to_owned(),
+            write_map: false,
             map_size,
-            damaged: Mutex::default(),
+            damaged: Arc::default(),
             broken: AtomicBool::new(false),
             lost: pages::LostKeys::default(),
         }
@@ -268,14 +278,25 @@ impl Lmdb {
     }
 }
 
+pub(super) fn dir_of(path: &Path) -> &Path {
+    path.parent().unwrap_or(Path::new(""))
+}
+
+/// Opens a database file.  The lock file of `FILE` is lock.mdb; that of another, NAME-lock.
 #[allow(unsafe_code)]
 pub(super) fn open_env(
-    dir: &Path,
+    mut path: &Path,
     map_size: usize,
     write_map: bool,
 ) -> MetaResult<Env<WithoutTls>> {
-    check_sizes(dir)?;
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
+    if path.ends_with(FILE) {
+        path = dir_of(path);
+        check_sizes(path)?;
+    } else {
+        // SAFETY: this flag only changes the names of the files.
+        unsafe { options.flags(EnvFlags::NO_SUB_DIR) };
+    }
     options
         .map_size(map_size)
         .max_readers(MAX_READERS)
@@ -288,7 +309,7 @@ pub(super) fn open_env(
     }
     // SAFETY: the file must not change under the map.  The data directory is on a local disk, and
     // raftd owns and locks it; LMDB has its own lock too.
-    Ok(unsafe { options.open(dir) }?)
+    Ok(unsafe { options.open(path) }?)
 }
 
 /// Opens an existing environment without writing to any file, not even to the lock file.
@@ -334,29 +355,35 @@ pub(super) fn put(
 }
 
 /// Creates or extends a writable map's file.  Returns the size to map, which never shrinks.
-pub(super) fn preallocate(dir: &Path, map_size: usize) -> MetaResult<usize> {
-    let (path, new_path) = (dir.join("data.mdb"), dir.join("data.new"));
-    ignore_missing(fs::remove_file(&new_path))?;
-    if path.exists() {
-        return preallocate_to(&path, map_size);
+pub(super) fn preallocate(path: &Path, map_size: usize) -> MetaResult<usize> {
+    match path.exists() {
+        true => preallocate_to(path, map_size),
+        false => create_file(path, map_size, true).map(|()| map_size),
     }
+}
+
+/// Creates an empty database of at least `size` bytes.  Its header is the same under any name,
+/// whereas LMDB would record `NO_SUB_DIR` there, which pages/structure.rs takes for damage.
+pub(super) fn create_file(path: &Path, size: usize, write_map: bool) -> MetaResult<()> {
+    let dir = dir_of(path);
+    let new_path = dir.join(NEW_FILE);
+    ignore_missing(fs::remove_file(&new_path))?;
     // LMDB must write the first pages itself.  Do that in a temporary directory, so that an
     // interrupted attempt can start over.
     let new = dir.join("new");
     ignore_missing(fs::remove_dir_all(&new))?;
     fs::create_dir(&new)?;
-    let env = open_env(&new, HEAD, true)?;
+    let env = open_env(&new.join(FILE), HEAD, write_map)?;
     let flush = flush::fsync(env.try_clone_inner_file()?);
     durably(&flush, || env.force_sync())?;
     env.prepare_for_closing().wait();
-    let head = fs::read(new.join("data.mdb"))?;
+    let head = fs::read(new.join(FILE))?;
     let file = file::inodes::create(&new_path, 0o600)?;
     file.write_all_at(&head, 0)?;
-    fill(&file, head.len() as u64, map_size as u64)?;
-    fs::rename(new_path, &path)?;
+    fill(&file, head.len() as u64, size as u64)?;
+    fs::rename(new_path, path)?;
     fs::remove_dir_all(&new)?;
-    file::sync_dir(dir)?;
-    Ok(map_size)
+    Ok(file::sync_dir(dir)?)
 }
 
 /// Extends the file with written zeros, and returns its size.  A hole would not do: storing into

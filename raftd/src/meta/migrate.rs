@@ -22,7 +22,7 @@
 //! The original is only read, so the release that wrote it can open it until that rename.
 
 use super::digest::DigestSum;
-use super::lmdb::{decode_format, open_env_read_only, RecordDb};
+use super::lmdb::{decode_format, open_env_read_only, RecordDb, FILE};
 use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
 use super::{digest_of, Meta, MetaError, MetaResult, MAP_SIZE};
 use crate::env::file::{fs, sync_dir};
@@ -33,7 +33,6 @@ use std::io;
 use std::path::Path;
 
 const WITHOUT_CHECKSUMS: u32 = 1;
-const FILE: &str = "data.mdb";
 const COPY: &str = "migrating";
 /// Bytes of records copied in one transaction.
 const BATCH: usize = 4 << 20;
@@ -130,7 +129,7 @@ mod tests {
 
     fn database_of_format_1(name: &str, records: &Map) -> Dir {
         let dir = Dir::new(name);
-        let env = open_env(&dir.0, 32 << 20, needs_write_map()).unwrap();
+        let env = open_env(&dir.0.join(FILE), 32 << 20, needs_write_map()).unwrap();
         let fill = || {
             env.create_databases_and_commit(env.write_txn().unwrap(), |opener, txn| {
                 let db = opener.create_database::<Bytes, Bytes>(txn, None)?;

@@ -36,10 +36,12 @@
 //! | `lmdb`, `flush` | the database file, verified reads, durable commits |
 //! | `record`, `digest` | checksums of one record; the digest of all records |
 //! | `export` | reading all records, for a resync or the scrub |
+//! | `compact` | replacing a mostly empty file by a smaller copy |
 //! | `migrate` | conversion from format 1 |
 //! | `pages` | reading a damaged file without LMDB, for salvage or after a crash |
 //! | `error` | `MetaError`; encoding and decoding of values |
 
+mod compact;
 pub mod digest;
 mod error;
 mod export;
@@ -56,6 +58,7 @@ pub mod schema;
 mod tests;
 mod view;
 
+pub use compact::CompactionStep;
 pub use error::{decode, encode, number, MetaError, MetaResult};
 pub use export::SCRUB_EXPORT;
 pub use lmdb::{MAP_PATH, MAP_SIZE};
@@ -65,36 +68,41 @@ pub use view::{View, WriteView};
 
 use crate::env::task::off_runtime;
 use crate::env::tuning::Tunable;
-use common::fatal;
+use crate::util::{Mutex, RwLock};
+use common::{fatal, fatalx};
+use compact::Compaction;
 use digest::DigestSum;
 use export::Exporter;
 use flush::durably;
 use heed::{MdbError, RwTxn};
+use key::Key;
 use lmdb::{decode_format, needs_write_map, preallocate_to, put, Lmdb, GROWTH_STEP};
 use lock::FairLock;
 use overlay::Layers;
 use schema::{FORMAT, FORMAT_KEY};
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
 use view::Guard;
-
-/// Most bytes of free pages that a checkpoint needs before it frees the pages it has copied.
-const COPY_ON_WRITE_MAX: u64 = 64 << 20;
-/// Bytes that the overlay may hold while the disk is full.
-const OVERLAY_SLACK: u64 = 16 << 20;
 
 /// Space for metadata, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MapSpace {
-    /// The size of all records, in the file and in memory.
-    pub used: u64,
-    /// Usable without more disk space: free pages in the file, and slack in the overlay.
+    /// The pages of the file that hold records.
+    pub stored: u64,
+    /// The changes in memory.
+    pub overlay: u64,
+    /// The other pages of the file.
     pub free: u64,
     /// By how much the file may still grow.
     pub growth: u64,
-    /// The part of `free` and `growth` that the next checkpoint may need.
-    pub needed: u64,
+}
+
+impl MapSpace {
+    /// The size of all records, in the file and in memory.
+    pub fn used(&self) -> u64 {
+        self.stored + self.overlay
+    }
 }
 
 pub struct Meta {
@@ -102,11 +110,15 @@ pub struct Meta {
     /// Size of the active overlay, readable without the lock.
     bytes: AtomicUsize,
     export: Exporter,
-    lmdb: Lmdb,
+    /// Replaced by a compaction, under the exclusive lock of `layers`.
+    lmdb: RwLock<Arc<Lmdb>>,
+    /// Locked during each commit of a checkpoint and each step of a compaction; before `layers`.
+    compaction: Mutex<Compaction>,
+    is_freeing: AtomicBool,
 }
 
 impl Meta {
-    /// Opens or creates the store in `dir`.  The map grows up to `map_size`, and never shrinks.
+    /// Opens or creates the store in `dir`.  The map grows up to `map_size`.
     pub fn open(dir: &Path, map_size: usize) -> MetaResult<Meta> {
         Meta::open_as(dir, map_size, needs_write_map())
     }
@@ -117,7 +129,14 @@ impl Meta {
     }
 
     fn open_as(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Meta> {
-        Meta::new(Lmdb::open(dir, map_size, write_map)?)
+        let lmdb = Lmdb::open(&dir.join(lmdb::FILE), map_size, write_map)?;
+        compact::remove_copies(dir);
+        Meta::new(lmdb)
+    }
+
+    /// The current database.  A reader must lock `layers` first.
+    fn lmdb(&self) -> Arc<Lmdb> {
+        self.lmdb.read().clone()
     }
 
     /// Checks the format of the database, and loads or recomputes its digest.
@@ -126,14 +145,16 @@ impl Meta {
             layers: FairLock::default(),
             bytes: AtomicUsize::new(0),
             export: Exporter::default(),
-            lmdb,
+            lmdb: RwLock::new(Arc::new(lmdb)),
+            compaction: Mutex::default(),
+            is_freeing: AtomicBool::new(false),
         };
         match decode_format(meta.get_checkpointed(FORMAT_KEY)?.as_deref())? {
             FORMAT => {}
             found => return Err(MetaError::Format { found }),
         }
         let saved = meta.saved_digest();
-        let sum = saved.or_else(|| meta.lmdb.compute_digest().ok());
+        let sum = saved.or_else(|| meta.lmdb().compute_digest().ok());
         meta.layers.exclusive().sum = sum;
         Ok(meta)
     }
@@ -148,10 +169,11 @@ impl Meta {
 
     /// Runs `write` in one durable LMDB transaction.  If the map is full, grows it and retries.
     fn commit<T>(&self, write: impl Fn(&mut RwTxn<'_>) -> MetaResult<T>) -> MetaResult<T> {
+        let lmdb = self.lmdb();
         loop {
-            let mut txn = self.lmdb.env.write_txn()?;
+            let mut txn = lmdb.env.write_txn()?;
             let done = write(&mut txn).and_then(|done| {
-                durably(&self.lmdb.flush, || txn.commit())?;
+                durably(&lmdb.flush, || txn.commit())?;
                 Ok(done)
             });
             match done {
@@ -161,11 +183,32 @@ impl Meta {
         }
     }
 
+    /// Writes the entries of an overlay to LMDB, in one transaction.
+    fn commit_changes<'a>(
+        &self,
+        changes: impl Iterator<Item = (&'a Key, &'a Option<Vec<u8>>)> + Clone,
+    ) -> MetaResult<()> {
+        let lmdb = self.lmdb();
+        self.commit(|txn| {
+            for (key, value) in changes.clone() {
+                // Check the neighbors first: next to a corrupt key, LMDB could insert the record at
+                // the wrong place and leave the old one.
+                let is_there = lmdb.find_unverified(txn, key)?.is_some();
+                match value {
+                    Some(value) => put(&lmdb.db, txn, key, value)?,
+                    None if is_there => drop(lmdb.db.delete(txn, key)?),
+                    None => {}
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Enlarges the map, after allocating the new part on disk.  No LMDB transaction may be open.
     #[allow(unsafe_code)]
     fn grow(&self) -> MetaResult<()> {
-        let size = self.lmdb.env.info().map_size;
-        if size >= self.lmdb.map_size {
+        let size = self.lmdb().env.info().map_size;
+        if size >= self.lmdb().map_size {
             return Err(MetaError::Full { map_size: size });
         }
         // An export's long read transaction keeps LMDB from reusing pages, and growing aborts it.
@@ -175,17 +218,17 @@ impl Meta {
             true => size.max(least),
             false => least,
         };
-        let wanted = size.saturating_add(step).min(self.lmdb.map_size);
-        let larger = preallocate_to(&self.lmdb.path, wanted)?;
+        let wanted = size.saturating_add(step).min(self.lmdb().map_size);
+        let larger = preallocate_to(&self.lmdb().path, wanted)?;
         let _exclusive = self.layers.exclusive();
-        self.lmdb.idle.lock().clear();
+        self.lmdb().idle.lock().clear();
         // The peer that was reading the export starts again.
         self.export.end();
         // SAFETY: no transaction is open.  Read transactions are created and dropped under the
         // lock, or were just dropped above, and the only write transaction, this thread's, has
         // ended.  `verify_records` and `matches_digest` take no lock, but run only while a single
-        // thread uses the database.
-        if let Err(e) = unsafe { self.lmdb.env.resize(larger) } {
+        // thread uses the database.  A compaction reads under `compaction`, which excludes commits.
+        if let Err(e) = unsafe { self.lmdb().env.resize(larger) } {
             // The old map is gone, and readers are waiting for it.
             fatal!(e, "metadata");
         }
@@ -196,24 +239,27 @@ impl Meta {
     /// short-lived.  A thread must not take a second view: a writer that arrives between the two
     /// would deadlock with it.
     pub fn read(&self) -> View<'_> {
-        View::new(&self.lmdb, Guard::Shared(self.layers.shared()), None)
+        let layers = self.layers.shared();
+        View::new(self.lmdb(), Guard::Shared(layers), None)
     }
 
     /// Returns the exclusive view through which apply changes the state.
     pub fn write(&self) -> WriteView<'_> {
-        WriteView::new(&self.lmdb, &self.bytes, self.layers.exclusive(), None)
+        let layers = self.layers.exclusive();
+        WriteView::new(self.lmdb(), &self.bytes, layers, None)
     }
 
     /// Like `read`, but also shows this node's operations that are acknowledged but not applied.
     pub fn read_speculative(&self) -> View<'_> {
-        View::new(&self.lmdb, Guard::Shared(self.layers.shared()), Some(0))
+        let layers = self.layers.shared();
+        View::new(self.lmdb(), Guard::Shared(layers), Some(0))
     }
 
     /// Returns an exclusive view for the predicted changes of an operation that is acknowledged
     /// before its commit.  They stay in memory.  `number` orders this node's such operations.
     pub fn speculate(&self, number: u64) -> WriteView<'_> {
         let layers = self.layers.exclusive();
-        WriteView::new(&self.lmdb, &self.bytes, layers, Some(number))
+        WriteView::new(self.lmdb(), &self.bytes, layers, Some(number))
     }
 
     /// Drops the predicted changes of the operations up to and including `number`: applied or lost.
@@ -221,28 +267,26 @@ impl Meta {
         self.layers.exclusive().speculative.forget(number);
     }
 
-    /// Estimates the space left for metadata.  A checkpoint copies every LMDB page that it changes,
-    /// so it needs free pages even if it adds nothing, besides those for the in-memory overlays.
     pub fn space(&self) -> MetaResult<MapSpace> {
         let view = self.read();
         let layers = view.layers();
         let frozen = layers.frozen.as_ref().map_or(0, |f| f.bytes);
         let overlay = layers.active.bytes + frozen;
-        let stat = self.lmdb.db.stat(view.txn()?)?;
+        let lmdb = self.lmdb();
+        let stat = lmdb.db.stat(view.txn()?)?;
         let page = u64::from(stat.page_size);
         let pages = stat.branch_pages + stat.leaf_pages + stat.overflow_pages;
-        let used = page * pages as u64;
-        let info = self.lmdb.env.info();
-        let file = match needs_write_map() {
+        let stored = page * pages as u64;
+        let info = lmdb.env.info();
+        let file = match lmdb.write_map {
             true => info.map_size as u64,
             false => page * (info.last_page_number as u64 + 1),
         };
-        let growth = (self.lmdb.map_size as u64).saturating_sub(file);
         Ok(MapSpace {
-            used: used + overlay as u64,
-            free: file.saturating_sub(used) + growth.min(OVERLAY_SLACK),
-            growth,
-            needed: used.min(COPY_ON_WRITE_MAX) + overlay as u64,
+            stored,
+            overlay: overlay as u64,
+            free: file.saturating_sub(stored),
+            growth: (lmdb.map_size as u64).saturating_sub(file),
         })
     }
 
@@ -264,7 +308,11 @@ impl Meta {
 
     /// For salvage: makes reading any of these keys an error, until the key is written.
     pub fn set_lost(&mut self, lost: pages::LostKeys) {
-        self.lmdb.lost = lost;
+        self.export.end();
+        match Arc::get_mut(&mut self.lmdb.write()) {
+            Some(lmdb) => lmdb.lost = lost,
+            None => fatalx!("metadata: database in use"),
+        }
     }
 
     /// Size of the changes since the last `freeze`.
@@ -315,25 +363,19 @@ impl Meta {
         let Some(frozen) = self.layers.shared().frozen.clone() else {
             return Ok(());
         };
-        self.export.end_if_expired(&self.lmdb);
-        let committed = self.commit(|txn| {
-            for (key, value) in &frozen.map {
-                // Check the neighbors first: next to a corrupt key, LMDB could insert the record at
-                // the wrong place and leave the old one.
-                let is_there = self.lmdb.find_unverified(txn, key)?.is_some();
-                match value {
-                    Some(value) => put(&self.lmdb.db, txn, key, value)?,
-                    None if is_there => drop(self.lmdb.db.delete(txn, key)?),
-                    None => {}
-                }
-            }
-            Ok(())
-        });
-        committed.inspect_err(|_| self.export.end())?;
+        self.export.end_if_expired();
+        let mut compaction = self.compaction.lock();
+        if let Err(e) = self.commit_changes(frozen.map.iter()) {
+            // Both take space that the next attempt may need.
+            self.export.end();
+            self.discard_copy(&mut compaction);
+            return Err(e);
+        }
+        self.update_copy(&mut compaction, &frozen.map);
         let mut layers = self.layers.exclusive();
         // `frozen` is the last reference, so the overlay is freed after the lock is released.
         layers.frozen = None;
-        self.lmdb.idle.lock().clear();
+        self.lmdb().idle.lock().clear();
         drop(layers);
         drop(frozen);
         Ok(())
@@ -343,7 +385,10 @@ impl Meta {
     /// state, for which apply must be paused between two entries.  Returns false if a peer is still
     /// reading another export.
     pub fn begin_export(&self, number: u64) -> MetaResult<bool> {
-        off_runtime(|| self.export.begin(&self.lmdb, &self.layers.shared(), number))
+        off_runtime(|| {
+            let layers = self.layers.shared();
+            self.export.begin(self.lmdb(), &layers, number)
+        })
     }
 
     /// Passes the exported records from key `from` on to `take`, in order, until it returns false.
@@ -354,19 +399,22 @@ impl Meta {
         from: &[u8],
         take: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> MetaResult<bool> {
-        self.export.read(&self.lmdb, number, from, take)
+        self.export.read(number, from, take)
     }
 
     /// Raises the alarm that an export does not match its digest: records are missing or stale.
     pub fn report_digest_mismatch(&self) -> MetaError {
-        self.lmdb.damaged(DIGEST, None)
+        self.lmdb().damaged(DIGEST, None)
     }
 
     /// Writes records, as exported by another node, durably to LMDB.
     pub fn import(&self, records: &[(&[u8], &[u8])]) -> MetaResult<()> {
+        let mut compaction = self.compaction.lock();
+        self.discard_copy(&mut compaction);
+        let lmdb = self.lmdb();
         self.commit(|txn| {
             for (key, value) in records {
-                put(&self.lmdb.db, txn, key, value)?;
+                put(&lmdb.db, txn, key, value)?;
             }
             Ok(())
         })
@@ -374,12 +422,12 @@ impl Meta {
 
     /// Reads all records of the last checkpoint, and fails at the first corrupt one.
     pub fn verify_records(&self) -> MetaResult<()> {
-        self.lmdb.verify_records()
+        self.lmdb().verify_records()
     }
 
     /// Verifies LMDB's page headers and free list.  Must not run during an LMDB commit.
     pub fn verify_structure(&self) -> MetaResult<()> {
-        let pages = pages::Pages::open(self.lmdb.path.parent().unwrap_or(Path::new("")))?;
+        let pages = pages::Pages::open(lmdb::dir_of(&self.lmdb().path))?;
         match pages.is_some_and(|pages| pages.has_valid_structure()) {
             true => Ok(()),
             false => Err(MetaError::Corrupt("database structure")),
@@ -389,18 +437,19 @@ impl Meta {
     /// Whether the records in LMDB add up to the saved digest, as they do after a complete import.
     pub fn matches_digest(&self) -> MetaResult<bool> {
         let sum = self.saved_digest();
-        Ok(sum.is_some() && sum == Some(self.lmdb.compute_digest()?))
+        Ok(sum.is_some() && sum == Some(self.lmdb().compute_digest()?))
     }
 
     /// Returns the value as of the last checkpoint, ignoring the overlays.
     pub fn get_checkpointed(&self, key: &[u8]) -> MetaResult<Option<Vec<u8>>> {
         let _no_resize = self.layers.shared();
-        let txn = self.lmdb.env.read_txn()?;
-        Ok(self.lmdb.find(&txn, key)?.map(<[u8]>::to_vec))
+        let lmdb = self.lmdb();
+        let txn = lmdb.env.read_txn()?;
+        Ok(lmdb.find(&txn, key)?.map(<[u8]>::to_vec))
     }
 
     /// Describes the corrupt records found since the start, if any.
     pub fn alarm(&self) -> Option<String> {
-        self.lmdb.alarm()
+        self.lmdb().alarm()
     }
 }

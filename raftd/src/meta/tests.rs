@@ -14,11 +14,10 @@
 
 //! Unit tests of the metadata store.
 
-use super::lmdb::{preallocate, HEAD};
+use super::lmdb::{preallocate, FILE, HEAD};
 use super::overlay::ENTRY_COST;
 use super::record::checksums;
 use super::*;
-use crate::util::Mutex;
 use crc32c::crc32c_append;
 use std::fs::{self, File};
 use std::io;
@@ -71,7 +70,7 @@ fn put(meta: &Meta, pairs: &str) {
     }
 }
 
-fn checkpoint(meta: &Meta) {
+pub(super) fn checkpoint(meta: &Meta) {
     assert!(meta.freeze());
     meta.commit_frozen().unwrap();
 }
@@ -327,7 +326,7 @@ fn space_usage_tracks_stored_data() {
     let (_dir, meta) = create("space", 64 * MIB);
     let left = |meta: &Meta| {
         let space = meta.space().unwrap();
-        (space.free + space.growth).saturating_sub(space.needed)
+        (space.free + space.growth).saturating_sub(space.overlay)
     };
     let empty = left(&meta);
     for n in 0..4000u32 {
@@ -471,16 +470,16 @@ fn preallocated_map() {
     let dir = Dir::new("prealloc");
     fs::create_dir(dir.0.join("new")).unwrap();
     fs::write(dir.0.join("new/data.mdb"), b"interrupted").unwrap();
-    assert_eq!(preallocate(&dir.0, 2 * MIB).unwrap(), 2 * MIB);
+    assert_eq!(preallocate(&dir.0.join(FILE), 2 * MIB).unwrap(), 2 * MIB);
     let stat = fs::metadata(dir.0.join("data.mdb")).unwrap();
     assert_eq!(stat.len(), 2 * MIB as u64);
     assert!(stat.blocks() * 512 >= 2 * MIB as u64);
-    assert_eq!(preallocate(&dir.0, 3 * MIB).unwrap(), 3 * MIB);
-    assert_eq!(preallocate(&dir.0, MIB).unwrap(), 3 * MIB);
+    assert_eq!(preallocate(&dir.0.join(FILE), 3 * MIB).unwrap(), 3 * MIB);
+    assert_eq!(preallocate(&dir.0.join(FILE), MIB).unwrap(), 3 * MIB);
     // Use a writable map, as on OpenBSD.
     let open = |size| Meta::open_as(&dir.0, size, true).unwrap();
     let meta = open(MIB);
-    assert_eq!(meta.lmdb.map_size, 3 * MIB);
+    assert_eq!(meta.lmdb().map_size, 3 * MIB);
     put(&meta, "a=3 b=2");
     checkpoint(&meta);
     drop(meta);
@@ -488,7 +487,7 @@ fn preallocated_map() {
     let file = File::options().write(true).open(dir.0.join("data.mdb"));
     let file = file.unwrap();
     file.write_all_at(&[0; 12_345], 3 * MIB as u64).unwrap();
-    assert_eq!(open(MIB).lmdb.map_size, 3 * MIB + HEAD);
+    assert_eq!(open(MIB).lmdb().map_size, 3 * MIB + HEAD);
     assert_eq!(all(&open(4 * MIB).read(), "", ""), "a=3 b=2");
     // The file was not truncated and has no hole.
     let stat = fs::metadata(dir.0.join("data.mdb")).unwrap();
@@ -500,10 +499,10 @@ fn preallocated_map() {
 #[test]
 fn a_writable_map_is_flushed_data_first() {
     let (dir, crashed) = (Dir::new("order"), Dir::new("order-crashed"));
-    let mut meta = Meta::open_as(&dir.0, MIB, true).unwrap();
+    let meta = Meta::open_as(&dir.0, MIB, true).unwrap();
     let images = Arc::new(Mutex::new(Vec::new()));
-    let (path, seen) = (meta.lmdb.path.clone(), images.clone());
-    meta.lmdb.flush = Arc::new(move || {
+    let (path, seen) = (meta.lmdb().path.clone(), images.clone());
+    Arc::get_mut(&mut meta.lmdb.write()).unwrap().flush = Arc::new(move || {
         seen.lock().push(fs::read(&path)?);
         Ok(())
     });
@@ -513,7 +512,7 @@ fn a_writable_map_is_flushed_data_first() {
         let records = all(&meta.read(), "", "");
         records
     };
-    let meta_pages = 2 * meta.lmdb.env.unnamed_database_stat().page_size as usize;
+    let meta_pages = 2 * meta.lmdb().env.unnamed_database_stat().page_size as usize;
     let check = |before: &str, after: &str| {
         let images = std::mem::take(&mut *images.lock());
         assert_eq!(images.len(), 2);
@@ -528,13 +527,15 @@ fn a_writable_map_is_flushed_data_first() {
     check("a=1", "a=1 b=2");
 
     // Neither a failed flush nor a missing one lets the meta page follow.
-    meta.lmdb.flush = Arc::new(|| Err(io::Error::from_raw_os_error(libc::ENOSPC)));
+    Arc::get_mut(&mut meta.lmdb.write()).unwrap().flush =
+        Arc::new(|| Err(io::Error::from_raw_os_error(libc::ENOSPC)));
     let e = meta.import(&[(b"c", b"3")]).unwrap_err();
     assert!(e.is_full_disk(false), "{e}");
-    let mut txn = meta.lmdb.env.write_txn().unwrap();
-    super::put(&meta.lmdb.db, &mut txn, b"c", b"3").unwrap();
+    let lmdb = meta.lmdb();
+    let mut txn = lmdb.env.write_txn().unwrap();
+    super::put(&meta.lmdb().db, &mut txn, b"c", b"3").unwrap();
     assert!(txn.commit().is_err());
-    assert_eq!(recovered(&fs::read(&meta.lmdb.path).unwrap()), "a=1 b=2");
+    assert_eq!(recovered(&fs::read(&meta.lmdb().path).unwrap()), "a=1 b=2");
 }
 
 /// The map grows up to its limit under concurrent readers, and fails cleanly on a full disk.
@@ -544,20 +545,20 @@ fn a_map_grows_with_use() {
     let dir = Dir::new("grows");
     let path = dir.0.join("data.mdb");
     let blocks = || fs::metadata(&path).unwrap().blocks() as usize * 512;
-    let mut meta = Meta::open_as(&dir.0, BOUND, true).unwrap();
-    assert_eq!(meta.lmdb.env.info().map_size, GROWTH_STEP);
+    let meta = Meta::open_as(&dir.0, BOUND, true).unwrap();
+    assert_eq!(meta.lmdb().env.info().map_size, GROWTH_STEP);
     assert!((GROWTH_STEP..2 * GROWTH_STEP).contains(&blocks()));
     many(&meta);
     let want = sum(&meta);
 
     assert!(meta.freeze());
     if Path::new("/dev/full").exists() {
-        meta.lmdb.path = PathBuf::from("/dev/full");
+        Arc::get_mut(&mut meta.lmdb.write()).unwrap().path = PathBuf::from("/dev/full");
         let e = meta.commit_frozen().unwrap_err();
         assert!(e.is_full_disk(false), "{e}");
         assert_eq!(sum(&meta), want);
     }
-    meta.lmdb.path = path.clone();
+    Arc::get_mut(&mut meta.lmdb.write()).unwrap().path = path.clone();
     std::thread::scope(|s| {
         let commit = s.spawn(|| meta.commit_frozen().unwrap());
         while !commit.is_finished() {
@@ -651,7 +652,7 @@ fn a_flipped_bit_in_the_magic_or_version_is_damage() {
 #[cfg(all(target_pointer_width = "64", target_endian = "little"))]
 fn corrupt_sizes_in_the_header_are_damage() {
     let (dir, meta) = create("sizes", MIB);
-    let page = meta.lmdb.env.unnamed_database_stat().page_size as usize;
+    let page = meta.lmdb().env.unnamed_database_stat().page_size as usize;
     drop(meta);
     let path = dir.0.join("data.mdb");
     let intact = fs::read(&path).unwrap();
@@ -718,7 +719,7 @@ fn corrupt_structure_is_found() {
     let path = dir.0.join("data.mdb");
     let (bytes, size) = (
         fs::read(&path).unwrap(),
-        meta.lmdb.env.unnamed_database_stat().page_size as usize,
+        meta.lmdb().env.unnamed_database_stat().page_size as usize,
     );
     let int = |at: usize| usize::from_ne_bytes(bytes[at..at + 8].try_into().unwrap());
     let header = if int(144) < int(size + 144) { size } else { 0 };
@@ -748,8 +749,8 @@ fn a_sync_that_bypasses_the_msync_wrapper_is_refused() {
     let verify = |write_map| {
         let dir = Dir::new(&format!("wrapper-{write_map}"));
         let meta = Meta::open_as(&dir.0, MIB, write_map).unwrap();
-        let sync = || meta.lmdb.env.force_sync().map_err(MetaError::from);
-        super::flush::verify_wrapper(&meta.lmdb.flush, sync)
+        let sync = || meta.lmdb().env.force_sync().map_err(MetaError::from);
+        super::flush::verify_wrapper(&meta.lmdb().flush, sync)
     };
     verify(true).unwrap();
     let e = verify(false).unwrap_err();

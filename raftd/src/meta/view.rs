@@ -30,6 +30,7 @@ use std::collections::btree_map;
 use std::iter::Peekable;
 use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
 
 pub(super) enum Guard<'m> {
     Shared(RwLockReadGuard<'m, Layers>),
@@ -38,7 +39,7 @@ pub(super) enum Guard<'m> {
 
 /// A consistent view of the store.  It holds the store's lock, and returns values without copying.
 pub struct View<'m> {
-    lmdb: &'m Lmdb,
+    lmdb: Arc<Lmdb>,
     txn: OnceCell<ReadTxn>,
     guard: Guard<'m>,
     /// If set, reads include the speculative overlay, and writes go there under this number.
@@ -46,7 +47,7 @@ pub struct View<'m> {
 }
 
 impl<'m> View<'m> {
-    pub(super) fn new(lmdb: &'m Lmdb, guard: Guard<'m>, speculative_op: Option<u64>) -> View<'m> {
+    pub(super) fn new(lmdb: Arc<Lmdb>, guard: Guard<'m>, speculative_op: Option<u64>) -> View<'m> {
         View {
             lmdb,
             txn: OnceCell::new(),
@@ -127,7 +128,7 @@ impl<'m> View<'m> {
             false => self.lmdb.db.range(txn, &bounds),
         };
         let lmdb = LmdbScan {
-            lmdb: self.lmdb,
+            lmdb: &self.lmdb,
             from: from.to_vec(),
             records: lmdb.map_err(|e| self.lmdb.damaged(from, Some(e)))?,
         };
@@ -135,7 +136,7 @@ impl<'m> View<'m> {
         let speculative = self.speculative_op.map(|_| &layers.speculative.map);
         let frozen = layers.frozen.as_ref();
         Ok(Scan {
-            lmdb: self.lmdb,
+            lmdb: &self.lmdb,
             speculative: speculative.map(|map| map.range(from..).peekable()),
             active: layers.active.map.range(from..).peekable(),
             frozen: frozen.map(|f| f.map.range(from..).peekable()),
@@ -207,7 +208,7 @@ impl<'m> Deref for WriteView<'m> {
 
 impl<'m> WriteView<'m> {
     pub(super) fn new(
-        lmdb: &'m Lmdb,
+        lmdb: Arc<Lmdb>,
         bytes: &'m AtomicUsize,
         layers: RwLockWriteGuard<'m, Layers>,
         speculative_op: Option<u64>,

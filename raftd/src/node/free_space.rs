@@ -19,7 +19,7 @@ use super::Node;
 use crate::fs::superblock::{self, Capacity, LOW_SPACE};
 use crate::fs::{capacity, quota};
 use crate::meta::{MetaResult, View};
-use crate::store::limits;
+use crate::store::reserves::{self, Use};
 use common::ctl::health::{CtlDisk, CtlProblem, Severity};
 use common::fs::{InodeNo, BLOCK};
 use std::io;
@@ -45,11 +45,11 @@ fn megabytes(free: u64, all: u64) -> String {
 impl Node {
     /// Measures the disk of the data directory.  This may wait for that disk.
     pub(super) fn disk(&self) -> io::Result<CtlDisk> {
-        let disk = self.consensus.store.data().free_space()?;
-        let reserve = limits::reserve(self.conf().reserve, disk.all);
+        let disk = self.consensus.store.data().free_space()?.disk;
+        let reserve = reserves::reserve(self.conf().reserve, disk.all);
         Ok(CtlDisk {
             bytes: disk.all,
-            bytes_free: disk.bytes.saturating_sub(reserve),
+            bytes_free: Use::FileData { reserve }.available(disk),
         })
     }
 }

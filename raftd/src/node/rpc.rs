@@ -265,6 +265,7 @@ mod tests {
             reserve: DEFAULTS.reserve,
             scrub_rate: 0,
             scrub_hours: None,
+            scrub_interval: DEFAULTS.scrub_interval,
             discover: Vec::new(),
             // Nothing listens on port 1.
             peers: vec![peer(1, addr.port()), peer(2, 1), peer(3, 1)],

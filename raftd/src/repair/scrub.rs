@@ -14,13 +14,12 @@
 
 //! Background scrub: reads file data, metadata and the log to find damage that no reader meets.
 //!
-//! Its rate and hours come from dfsd.conf.  It reports damaged blocks to blocks.rs; damaged
-//! metadata or log lead to a resync.  It also records checksums for blocks that have none.
+//! Its rate, hours and interval come from dfsd.conf.  It reports damaged blocks to blocks.rs;
+//! damaged metadata or log lead to a resync.  It also records checksums for blocks that have none.
 
 use super::blocks::{extent_len, RETRY_SOON};
 use super::{may_have_garbage, wait_replayed};
 use crate::env::clock::{sleep, unix_time, Instant};
-use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
@@ -29,12 +28,13 @@ use crate::fs::superblock;
 use crate::meta::digest::DigestSum;
 use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT};
 use crate::metrics::{SCRUB_BYTES, SCRUB_INODE, SCRUB_PASSES};
+use crate::store::datadir::scrub::{Progress, Stage};
 use crate::store::wal::{ScrubPos, SegmentId};
 use crate::store::Store;
 use common::checksum::{block_checksum, verify_blocks, UNKNOWN};
 use common::conf::Conf;
 use common::fs::{InodeNo, BLOCK};
-use common::log_warn;
+use common::{log_debug, log_warn};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,51 +49,142 @@ const TIME_SLICE: Duration = Duration::from_millis(1);
 const CHECKSUM_BYTES: usize = 256;
 /// Bytes of new checksums after which a checkpoint is requested.
 const UNSYNCED_MAX: usize = 4 << 20;
+/// The position within a pass is saved at this interval.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Attempts in one pass to read the metadata without being preempted.
+const METADATA_ATTEMPTS: usize = 6;
 
-/// Task: reads all file data, then the metadata and the Raft log, to find corruption, and repeats.
-/// It begins at a random inode, so that everything is covered even if raftd restarts often.
+/// Task: once per interval reads all file data, then the metadata and the Raft log, to find
+/// corruption.  After a restart it continues where it was.
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let (store, conf) = (&*store, &conf);
     wait_replayed(store).await;
     queue_placeholders(store).await;
-    let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next_ino(store).max(1)));
-    // Bytes of new checksums that await a checkpoint.
-    let mut unsynced = 0;
-    // The first pass is not complete: it skips the inodes before the random one.
-    let mut is_complete = false;
+    let progress = block_in_place(|| Progress::load(store.dir()));
+    let mut scrub = Scrub {
+        store,
+        conf,
+        progress,
+        saved: progress,
+        saved_at: Instant::now(),
+        unsynced: 0,
+    };
     loop {
         wait_for_schedule(conf).await;
-        if unsynced > UNSYNCED_MAX {
+        let interval = conf.borrow().scrub_interval;
+        scrub.progress = begin_if_due(scrub.progress, unix_time().as_secs(), interval);
+        while let Stage::Files(ino, extent) = scrub.progress.stage {
+            let next = scrub.files(ino, extent).await;
+            scrub.reach(next.map_or(Stage::MetadataAndLog, |ino| Stage::Files(ino, 0)));
+        }
+        SCRUB_INODE.set(u64::MAX);
+        if scrub.progress.stage == Stage::MetadataAndLog {
+            for _ in 0..METADATA_ATTEMPTS {
+                if scrub_metadata(store).await {
+                    break;
+                }
+                sleep(IDLE).await;
+            }
+            scrub_log(store, conf).await;
+            SCRUB_PASSES.add(1);
+        }
+        scrub.reach(Stage::Finished);
+        sleep(IDLE).await;
+    }
+}
+
+/// Begins a new pass if the last one began an `interval` before `now`, or as long after it, by a
+/// clock that was wrong.  The last one must have read all files, but not necessarily the metadata
+/// and the log: those have no saved position, so frequent restarts could prevent that forever.
+fn begin_if_due(last: Progress, now: u64, interval: Duration) -> Progress {
+    let is_due = last.began == 0 || now.abs_diff(last.began) >= interval.as_secs();
+    match is_due && !matches!(last.stage, Stage::Files(..)) {
+        true => Progress {
+            began: now,
+            stage: Stage::Files(InodeNo(0), 0),
+        },
+        false => last,
+    }
+}
+
+struct Scrub<'a> {
+    store: &'a Store,
+    conf: &'a watch::Receiver<Conf>,
+    progress: Progress,
+    saved: Progress,
+    saved_at: Instant,
+    /// Bytes of new checksums that await a checkpoint.
+    unsynced: usize,
+}
+
+impl Scrub<'_> {
+    /// Records the position, and from time to time saves it.
+    fn reach(&mut self, stage: Stage) {
+        self.progress.stage = stage;
+        if matches!(stage, Stage::Files(..)) && self.saved_at.elapsed() < SAVE_INTERVAL {
+            return;
+        }
+        let mut progress = self.progress;
+        if self.store.damage.count() > 0 {
+            // A restart empties the repair queue, so a new pass must then find the damage again.
+            progress.began = 0;
+        }
+        if progress != self.saved {
+            match block_in_place(|| progress.save(self.store.dir())) {
+                Ok(()) => self.saved = progress,
+                Err(e) => log_debug!("scrub: cannot save the position: {e}"),
+            }
+            self.saved_at = Instant::now();
+        }
+    }
+
+    /// Scrubs a batch of files, from that extent of inode `first` on.  Returns the next inode.
+    async fn files(&mut self, first: InodeNo, extent: u64) -> Option<InodeNo> {
+        let store = self.store;
+        wait_for_schedule(self.conf).await;
+        if self.unsynced > UNSYNCED_MAX {
             // On an idle node nothing else would trigger one.
             store.trigger_checkpoint();
-            unsynced = 0;
+            self.unsynced = 0;
         }
         // Files stored in their inode are not throttled below, so pause between batches.
         sleep(RETRY_SOON).await;
-        let Some(first) = from.filter(|_| !store.is_witness()) else {
-            from = Some(InodeNo(0));
-            SCRUB_INODE.set(u64::MAX);
-            scrub_metadata(store).await;
-            scrub_log(store, conf).await;
-            SCRUB_PASSES.add(u64::from(std::mem::replace(&mut is_complete, true)));
-            sleep(IDLE).await;
-            continue;
-        };
+        if store.is_witness() {
+            return None;
+        }
         let listed = block_in_place(|| inode::list(&store.meta().read(), first, INODES));
         let Ok(inodes) = listed else {
             // Skip the damaged records; `scrub_metadata` deals with them.
-            let next = first.0 + INODES as u64;
+            let next = first.0.checked_add(INODES as u64)?;
             let is_unused = (next_ino(store)..COPY_BIT).contains(&next);
-            from = Some(InodeNo(if is_unused { COPY_BIT } else { next }));
             sleep(RETRY).await;
-            continue;
+            return Some(InodeNo(if is_unused { COPY_BIT } else { next }));
         };
-        from = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
-        for (ino, inode) in inodes {
+        for (ino, inode) in &inodes {
             SCRUB_INODE.set(ino.0);
             if matches!(inode.contents, Contents::Backing { .. }) {
-                unsynced += scrub_file(store, conf, ino).await;
+                self.file(*ino, if *ino == first { extent } else { 0 })
+                    .await;
             }
+        }
+        inodes.last().map(|(last, _)| InodeNo(last.0 + 1))
+    }
+
+    /// Scrubs a file from extent `next` on, at the configured rate.
+    async fn file(&mut self, ino: InodeNo, mut next: u64) {
+        let store = self.store;
+        loop {
+            let found = extent::extents(&store.meta().read(), ino, next, 1);
+            let Some((extent, _)) = found.ok().and_then(|mut found| found.pop()) else {
+                return;
+            };
+            next = extent + 1;
+            let started = Instant::now();
+            // Ignore errors: the file may have been removed, and the next pass tries again.
+            let (bytes_read, new) = scrub_extent(store, ino, extent).await.unwrap_or_default();
+            self.unsynced += new;
+            self.reach(Stage::Files(ino, next));
+            throttle(self.conf, bytes_read, started).await;
         }
     }
 }
@@ -151,8 +242,8 @@ async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
 
 /// Reads every metadata record of the last checkpoint, which verifies its checksum, and compares
 /// the digest of all records with the stored one, which detects missing records.  Sleeps ten times
-/// as long as it reads.  Gives up if a peer needs the one read transaction (the export).
-async fn scrub_metadata(store: &Store) {
+/// as long as it reads.  False if it has lost the one read transaction (the export), as to a peer.
+async fn scrub_metadata(store: &Store) -> bool {
     let meta = store.meta();
     let (mut scan, mut is_open) = (MetaScan::default(), meta.begin_export(SCRUB_EXPORT));
     while let Ok(true) = is_open {
@@ -166,6 +257,7 @@ async fn scrub_metadata(store: &Store) {
     if matches!(is_open, Ok(true)) && scan.has_mismatch() {
         meta.report_digest_mismatch();
     }
+    !matches!(is_open, Ok(false))
 }
 
 /// The state of a scan over the records of one checkpoint.
@@ -205,23 +297,6 @@ impl MetaScan {
         let stored = self.digest.split_first_chunk();
         let stored = stored.filter(|(_, applied)| *applied == self.applied);
         stored.is_some_and(|(sum, _)| u64::from_be_bytes(*sum) != self.sum.0)
-    }
-}
-
-/// Scrubs a file at the configured rate.  Returns the approximate size of the checksums it added.
-async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -> usize {
-    let (mut next, mut unsynced) = (0, 0);
-    loop {
-        let found = extent::extents(&store.meta().read(), ino, next, 1);
-        let Some((extent, _)) = found.ok().and_then(|mut found| found.pop()) else {
-            return unsynced;
-        };
-        next = extent + 1;
-        let started = Instant::now();
-        // Ignore errors: the file may have been removed, and the next pass tries again.
-        let (bytes_read, new) = scrub_extent(store, ino, extent).await.unwrap_or_default();
-        unsynced += new;
-        throttle(conf, bytes_read, started).await;
     }
 }
 
@@ -297,7 +372,21 @@ async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u
 
 #[cfg(test)]
 mod tests {
-    use super::is_within;
+    use super::*;
+
+    #[test]
+    fn a_pass_begins_once_per_interval() {
+        let begins = |began, stage, now| {
+            let last = Progress { began, stage };
+            begin_if_due(last, now, Duration::from_secs(100)) != last
+        };
+        for stage in [Stage::Finished, Stage::MetadataAndLog] {
+            let found = [400, 499, 500, 599, 600].map(|now| begins(500, stage, now));
+            assert_eq!(found, [true, false, false, false, true]);
+            assert!(begins(0, stage, 1));
+        }
+        assert!(!begins(500, Stage::Files(InodeNo(9), 3), 9000));
+    }
 
     #[test]
     fn scrub_hours_may_span_midnight() {

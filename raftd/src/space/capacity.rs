@@ -24,12 +24,14 @@ use crate::fs::op::Op;
 use crate::fs::overwrite::{self, OverwriteLimits};
 use crate::fs::superblock::{self, Capacity};
 use crate::raft::Consensus;
-use crate::store::{limits, Store};
+use crate::store::reserves::{self, Usage};
+use crate::store::reserves::{PRESSURE_BEGINS, PRESSURE_ENDS, PRESSURE_MARGIN};
+use crate::store::Store;
 use common::conf::Conf;
 use common::fs::{NodeId, BLOCK};
-use common::log_warn;
+use common::log_warnx;
 use openraft::async_runtime::watch::WatchReceiver;
-use std::io;
+use std::error::Error;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -40,6 +42,8 @@ const CAPACITY_INTERVAL: Duration = Duration::from_secs(1);
 const HEADROOM_LOW: u64 = 2 << 30;
 const HEADROOM_SHARE: u64 = 8;
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// Attempts to measure the disk at a moment when its usage hardly changes.
+const ATTEMPTS: u32 = 3;
 /// Inexact measurements that are skipped in a row.
 const INEXACT_MAX: u32 = 3;
 /// The interval until this node has a session.  A new node's mounts wait for its first report.
@@ -65,17 +69,24 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     let (mut reported, mut proposed_pressure) = (None, None);
     let mut detector = PressureDetector::default();
     let mut overwrites = LimitReporter::default();
-    let mut log_to_come = u64::MAX;
+    let mut unallocated_log = u64::MAX;
     loop {
         let (session, start) = (consensus.proposer.session(), traffic(&consensus));
         // A new node is still creating its spare segments.  Later ones are mostly recycled.
-        log_to_come = log_to_come.min(consensus.store.log().unallocated());
+        if unallocated_log > 0 {
+            let now = block_in_place(|| consensus.store.log().unallocated());
+            unallocated_log = unallocated_log.min(now);
+        }
+        let reserve = conf.borrow().reserve;
         let disk = match session {
-            Some(_) => measure(&consensus, &conf, log_to_come).await,
+            Some(_) => {
+                let disk = block_in_place(|| measure(&consensus.store, reserve, unallocated_log));
+                disk.inspect_err(|e| log_warnx!("disk: {e}")).ok()
+            }
             None => None,
         };
         let step = disk.as_ref().and_then(Measurement::step);
-        if let Some(disk) = disk.as_ref().filter(|disk| disk.is_consistent) {
+        if let Some(disk) = disk.as_ref().filter(|disk| !disk.is_stalled) {
             for op in overwrites.report(&consensus, &disk.limits, disk.budget) {
                 consensus.submit(op, FOREVER).await;
             }
@@ -92,7 +103,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             // Report pressure before the capacity, and its end after it, so that the reduced
             // capacity never limits the cluster.
             ops.extend(mark.take_if(|_| active));
-            if disk.is_consistent && reported.is_none_or(|last| disk.is_worth_reporting(last)) {
+            if !disk.is_stalled && reported.is_none_or(|last| disk.is_worth_reporting(last)) {
                 reported = Some(disk.capacity);
                 ops.push(Op::Capacity {
                     node,
@@ -133,14 +144,18 @@ async fn until_written(consensus: &Consensus, due: u64) {
     }
 }
 
+type Measured<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
 struct Measurement {
     /// The space available to the file system, used and free.
     capacity: Capacity,
     /// The part of `capacity` that is neither used nor set aside.
     free: Capacity,
     reserve: u64,
-    /// Apply was paused between two entries, so the figures belong together.
-    is_consistent: bool,
+    /// The disk refuses a change, which stops apply.
+    is_stalled: bool,
+    /// Up to this many bytes are missing from `capacity` until a preallocation has ended.
+    preallocated: u64,
     /// Bytes of file data in the file system and its snapshots.
     file_bytes: u64,
     /// Bytes not used by other programs: file data, log, metadata, journals and free space.  None
@@ -170,8 +185,12 @@ impl Measurement {
         let moved = |reported: u64, now: u64, free: u64, step: u64| {
             reported.abs_diff(now) > step.max((reported / 50).min(free / 8))
         };
+        let dropped = reported.bytes.saturating_sub(now.bytes);
+        if (CAPACITY_STEP..=self.preallocated).contains(&dropped) {
+            return false;
+        }
         // With a larger error, one operation could need more than the reserve covers.
-        reported.bytes > now.bytes.saturating_add(self.reserve / 2)
+        dropped > self.reserve / 2
             || moved(reported.bytes, now.bytes, free.bytes, CAPACITY_STEP)
             || moved(reported.inodes, now.inodes, free.inodes, 1024)
     }
@@ -194,7 +213,7 @@ impl PressureDetector {
     /// Whether to skip a measurement: space is low, but the next checkpoint will free that of files
     /// being removed.  Only a few are skipped, because removals could continue indefinitely.
     fn should_wait(&mut self, disk: &Measurement, store: &Store) -> bool {
-        if disk.ours.is_some() || disk.free.bytes >= superblock::LOW_SPACE / 2 {
+        if disk.ours.is_some() || disk.free.bytes >= PRESSURE_BEGINS {
             self.inexact = 0;
             return false;
         }
@@ -207,7 +226,7 @@ impl PressureDetector {
 
     /// Whether other programs have filled the disk.  Pressure begins when it is nearly full and the
     /// space left to dfsd (`ours`) has fallen from its peak by more than the file data have grown.
-    /// It ends when apply is not stalled (`is_consistent`) and there is free space again, or
+    /// It ends when apply is not stalled and there is free space again, or
     /// `ours` is well above the value at which it began: new files may take the space at once.
     fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
         let mut ends_at = None;
@@ -220,87 +239,80 @@ impl PressureDetector {
             let most = most.saturating_sub(disk.budget.map_or(0, |_| copies));
             let (most, least) = (most.max(ours), least.min(disk.file_bytes));
             self.extremes = Some((most, least));
-            // The margin allows for the inexactness of both figures.
-            let begins_at =
-                most.saturating_sub(disk.file_bytes - least + superblock::LOW_SPACE / 4);
-            ends_at = (ours < begins_at).then_some(begins_at + superblock::LOW_SPACE / 8);
+            let begins_at = most.saturating_sub(disk.file_bytes - least + PRESSURE_MARGIN);
+            ends_at = (ours < begins_at).then_some(begins_at + PRESSURE_MARGIN / 2);
         }
         let free = disk.free.bytes;
         if was_active {
             let is_returned = self.ends_at.is_some() && disk.ours >= self.ends_at;
-            return !disk.is_consistent || free < superblock::LOW_SPACE && !is_returned;
+            return disk.is_stalled || free < PRESSURE_ENDS && !is_returned;
         }
-        self.ends_at = ends_at.filter(|_| free < superblock::LOW_SPACE / 2);
+        self.ends_at = ends_at.filter(|_| free < PRESSURE_BEGINS);
         self.ends_at.is_some()
     }
 }
 
-/// Measures the bytes and inodes that the local disk can hold for the file system: what it uses,
-/// plus the free space less the reserve, the room for copies of indirect writes, and the `log_to_come`
-/// bytes.
-async fn measure(
-    consensus: &Consensus,
-    conf: &watch::Receiver<Conf>,
-    log_to_come: u64,
-) -> Option<Measurement> {
-    let store = &consensus.store;
-    let is_cow = store.data().is_cow();
-    if is_cow {
-        // Do the slow part before apply is paused.  An error recurs below.
-        let _ = block_in_place(|| store.data().exact_free_space());
+/// Measures the disk, and repeats that if much was allocated or freed meanwhile.
+fn measure(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<Measurement> {
+    if store.data().is_cow() {
+        store.data().exact_free_space()?;
     }
-    // Pause apply: an entry's blocks are counted before they are written.
-    let between = store.between_entries().await;
-    let own_bytes = || store.overhead_bytes();
-    let measured = || {
-        let before = own_bytes()?;
-        // A segment is unlinked some time before its blocks are freed.
-        let is_freeing = store.log().stats().is_removing;
-        let disk = store.data().free_space()?;
-        io::Result::Ok((before, disk, !is_freeing && own_bytes()? == before))
-    };
-    let (before, disk, is_exact) = measured().inspect_err(|e| log_warn!(e, "disk")).ok()?;
-    let map = store.meta().space();
-    let map = map.inspect_err(|e| log_warn!(e, "metadata")).ok()?;
-    let totals = superblock::load(&store.meta().read()).ok()?;
-    let limits = overwrite::load(&store.meta().read()).ok()?;
-    let reserve = limits::reserve(conf.borrow().reserve, disk.all);
-    let indirect = store.log().indirect().bytes();
-    let kept = reserve.saturating_add(disk.reserve_deficit + indirect + log_to_come);
-    // Metadata may use half of the reserve, so that a full disk still takes new names.
-    let grows = map.growth.min(disk.bytes.saturating_sub(reserve / 2));
-    let metadata = map.free.saturating_add(grows).saturating_sub(map.needed);
-    // The records that are set aside need no inodes of the local file system.
-    let aside = totals.set_aside();
-    let records = disk.inodes.saturating_add(aside).min(metadata / BLOCK);
-    let free = Capacity {
-        bytes: disk.bytes.saturating_sub(kept + aside * BLOCK),
-        inodes: records.saturating_sub(aside),
-    };
-    // Any shortfall of the reserve reduces the capacity.
-    let bytes = totals.disk_blocks().saturating_mul(BLOCK);
-    let bytes = bytes.saturating_add(disk.bytes).saturating_sub(kept);
-    let inodes = totals.records().saturating_add(records);
-    let files = totals.data_blocks().saturating_mul(BLOCK);
-    let ours = files.saturating_add(before).saturating_add(disk.bytes);
-    Some(Measurement {
-        capacity: Capacity { bytes, inodes },
-        free,
-        reserve,
-        is_consistent: between.is_some(),
-        file_bytes: files,
-        ours: (is_exact && store.data().is_reclaimed()).then_some(ours),
-        written: store.data().written(),
-        budget: is_cow.then(|| overwrite_budget(disk.bytes.saturating_sub(indirect), reserve)),
-        limits,
-    })
+    let mut attempts = 1;
+    loop {
+        let (disk, error) = measure_once(store, reserve, unallocated_log)?;
+        if error <= CAPACITY_STEP || attempts == ATTEMPTS {
+            return Ok(disk);
+        }
+        attempts += 1;
+    }
 }
 
-/// How many bytes may be overwritten on a copy-on-write disk before its next report, given its
-/// `free` bytes.  Overwrites may use half of the `reserve` (the space kept free as a margin), so
-/// that a full file system can still be overwritten.  Half of the result is left to the log.
-fn overwrite_budget(free: u64, reserve: u64) -> u64 {
-    free.saturating_sub(reserve / 2) / 2
+/// Measures the disk while apply continues.  The usage is read before and after the free space, and
+/// the lower figure counts.  Also returns the bytes by which the capacity may thus be too low.
+fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(Measurement, u64)> {
+    let (meta, data) = (store.meta(), store.data());
+    // A segment or a database is unlinked some time before its blocks are freed.
+    let is_freeing =
+        || store.log().stats().is_removing || meta.is_freeing() || !data.is_reclaimed();
+    let overhead = store.overhead_bytes()?;
+    // Apply changes the usage and the backlog together, under the lock that this view holds.
+    let view = meta.read();
+    let (before, limits) = (superblock::load(&view)?, overwrite::load(&view)?);
+    let backlog = store.queues().backlog();
+    drop(view);
+    let (map, was_freeing) = (meta.space()?, backlog.is_freeing || is_freeing());
+    let local = data.free_space()?;
+    let after = superblock::load(&meta.read())?;
+    let drained = backlog.bytes.saturating_sub(store.queues().backlog().bytes);
+    let [first, last] = [before, after].map(|sup| sup.data_blocks().saturating_mul(BLOCK));
+    let usage = Usage {
+        disk: local.disk,
+        disk_inodes: local.inodes,
+        is_cow: data.is_cow(),
+        reserve: reserves::reserve(reserve, local.disk.all),
+        totals: if last < first { after } else { before },
+        backlog,
+        map,
+        indirect: store.log().indirect().bytes(),
+        unallocated_log,
+    };
+    let budget = reserves::budget(&usage);
+    let has_freed = was_freeing || last < first || is_freeing();
+    let is_exact = !has_freed && store.overhead_bytes()? == overhead;
+    let ours = first.saturating_add(overhead).saturating_add(local.bytes);
+    let disk = Measurement {
+        capacity: budget.capacity,
+        free: budget.free,
+        reserve: usage.reserve,
+        is_stalled: store.queues().failure().is_some(),
+        preallocated: backlog.preallocated,
+        file_bytes: last,
+        ours: is_exact.then_some(ours.saturating_sub(backlog.bytes)),
+        written: data.written(),
+        budget: budget.overwrites,
+        limits,
+    };
+    Ok((disk, first.abs_diff(last).saturating_add(drained)))
 }
 
 /// Decides when to propose the overwrite limits of fs/overwrite.rs.
@@ -381,7 +393,8 @@ mod tests {
                 capacity: capacity(0),
                 free: capacity(free),
                 reserve: 0,
-                is_consistent: true,
+                is_stalled: false,
+                preallocated: 0,
                 file_bytes: file_bytes * MIB,
                 ours: ours.map(|ours| ours * MIB),
                 written: 0,

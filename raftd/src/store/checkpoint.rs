@@ -57,6 +57,7 @@
 //! The log is then purged directly (`LogStore::release`), and openraft catches up by the same steps
 //! later.  Its automatic snapshots and purging must be off (raft/config.rs).
 
+use super::compactor::Compactor;
 use super::data::DirtyFiles;
 use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
@@ -272,10 +273,11 @@ impl Checkpoint {
 
 fn run(store: &Store) {
     let (mut last, mut result, mut released) = (Kind::Regular, true, Instant::now());
+    let mut compactor = Compactor::default();
     loop {
         // The last checkpoint may have put off the release of memory, failed, or left dead files.
         let is_pending = last == Kind::Background || !result || !store.data.is_reclaimed();
-        let (waiting, kind) = store.trigger.wait(is_pending);
+        let (waiting, kind) = store.trigger.wait(is_pending || compactor.is_pending);
         result = checkpoint(store, kind);
         last = kind;
         if result && (kind != Kind::Background || released.elapsed() >= INTERVAL) {
@@ -292,6 +294,11 @@ fn run(store: &Store) {
             store.trigger.end();
             return;
         }
+        compactor.run(store, |mut began| {
+            store.trigger.yield_disk(&mut began);
+            let state = store.trigger.state.lock();
+            !state.is_urgent() && !state.is_purge_due
+        });
     }
 }
 

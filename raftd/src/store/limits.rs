@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Default disk reserve and log limit, and the checks that a disk is large enough.
+//! The default log limit, and the checks that a disk is large enough.
 //!
 //! These limits are local.  The cluster sees them only in the capacity that the node reports.
 
@@ -22,11 +22,6 @@ use std::fmt;
 const MIB: u64 = 1 << 20;
 /// The size that the log reaches between two checkpoints under load, with its spare segments.
 const LOG: u64 = 384 * MIB;
-const RESERVE: (u64, u64) = (64 * MIB, 256 * MIB);
-const RESERVE_SHARE: u64 = 8;
-/// Apply stops writing below this many free bytes, or a 32nd of a small disk.  The rest is for
-/// checkpoints, the log and the administrator.
-const APPLY_RESERVE: u64 = 64 << 20;
 const LOG_LIMIT: (u64, u64) = (256 * MIB, 4096 * MIB);
 const LOG_LIMIT_SHARE: u64 = 4;
 
@@ -75,15 +70,6 @@ impl Disk {
     }
 }
 
-/// The reserve in bytes: `conf`, or if that is 0 the default for a disk of `all` bytes.
-pub fn reserve(conf: u64, all: u64) -> u64 {
-    let (least, most) = RESERVE;
-    match conf {
-        0 => (all / RESERVE_SHARE).clamp(least, most),
-        conf => conf,
-    }
-}
-
 /// The log limit in bytes: `conf`, or if that is 0 a default.  `capacity` is the smallest node's
 /// capacity for log and file system together, and `used` the part that the file system uses.  The
 /// default is all unused capacity beyond a quarter, and at least a quarter, within LOG_LIMIT.
@@ -97,13 +83,9 @@ pub fn log_limit(conf: u64, capacity: u64, used: u64) -> u64 {
     }
 }
 
-/// Free bytes at which apply stops writing, on a disk of that size.
-pub fn apply_reserve(all: u64) -> u64 {
-    APPLY_RESERVE.min(all / 32)
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::reserves::reserve;
     use super::*;
 
     const GIB: u64 = 1 << 30;

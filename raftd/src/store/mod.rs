@@ -41,11 +41,12 @@
 //! peers       pinned store ID and key of each peer                 datadir/known_peers.rs
 //! chain       certificates that prove this node's membership       datadir/certificate.rs
 //! wal/        log segments; markers and copies of indirect writes  wal/, indirect/
-//! meta/       LMDB: data.mdb, lock.mdb                             ../meta/
+//! meta/       LMDB: data.mdb, lock.mdb; a compacted copy           ../meta/
 //! data/XX/N   backing file of inode N                              data_path.rs
 //! spare/      OpenBSD: empty files; journals of new ones           ../env/file/inodes.rs
 //! spare.N/    OpenBSD: empty directories                           ../env/file/inodes/spares.rs
 //! tmp/        /tmp of the chroot: OpenBSD keeps LMDB's semaphores there
+//! scrub       the progress of the scrub                            datadir/scrub.rs
 //! resync      a resync is in progress                              datadir/resync.rs
 //! resync.history  the backing files that resyncs have changed      datadir/resync_history.rs
 //! forgot      the log or the database was lost                     datadir/quarantine.rs
@@ -60,6 +61,7 @@
 
 pub mod checkpoint;
 pub mod checksum;
+mod compactor;
 pub mod copy;
 mod cow;
 pub mod damage;
@@ -76,6 +78,7 @@ pub mod position;
 pub mod queue;
 mod replay_checksums;
 mod replay_zeros;
+pub mod reserves;
 pub mod salvage;
 pub mod state_machine;
 mod sweep;
@@ -214,7 +217,7 @@ impl StoreOptions {
             }
         } else {
             fits?;
-            let reserve = limits::reserve(conf.reserve, disk.all);
+            let reserve = reserves::reserve(conf.reserve, disk.all);
             disk.check_new(reserve)?;
         }
         Ok(StoreOptions {
@@ -455,6 +458,10 @@ impl Store {
     /// The node's key pair, in PKCS #8.
     pub fn key(&self) -> io::Result<Vec<u8>> {
         key::load(&self.dir)
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub fn known_peers(&self) -> &KnownPeers {

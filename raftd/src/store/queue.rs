@@ -30,6 +30,7 @@
 //! is done, everything else for that copy goes in the same queue.
 
 use super::checksum::Edges;
+use super::reserves::Backlog;
 use crate::env::clock::Instant;
 use crate::fs::payload::{Location, Payload};
 use crate::fs::DataOp;
@@ -74,16 +75,6 @@ pub(super) struct Job {
     pub edges: Option<Box<Edges>>,
 }
 
-/// By how much the disk lags behind the metadata.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Backlog {
-    /// Bytes and backing files that are counted as used, and not allocated yet.
-    pub bytes: u64,
-    pub files: u64,
-    /// Space that is counted as free may still be allocated.
-    pub is_freeing: bool,
-}
-
 /// Totals over a set of jobs.
 #[derive(Clone, Copy, Default)]
 struct Load {
@@ -91,6 +82,8 @@ struct Load {
     work: u64,
     memory: usize,
     allocates: u64,
+    preallocates: u64,
+    overwrites: u64,
     creates: u64,
     frees: u64,
 }
@@ -118,6 +111,8 @@ impl Load {
             // A queue's buffer may be half empty.
             memory: held + 2 * size_of::<Item>(),
             allocates: job.allocates,
+            preallocates: job.allocates * u64::from(matches!(job.op, DataOp::Reserve { .. })),
+            overwrites: len.saturating_sub(job.allocates),
             creates: creates.into(),
             frees: frees.into(),
         }
@@ -127,6 +122,8 @@ impl Load {
         self.work += other.work;
         self.memory += other.memory;
         self.allocates += other.allocates;
+        self.preallocates += other.preallocates;
+        self.overwrites += other.overwrites;
         self.creates += other.creates;
         self.frees += other.frees;
     }
@@ -135,6 +132,8 @@ impl Load {
         self.work -= other.work;
         self.memory -= other.memory;
         self.allocates -= other.allocates;
+        self.preallocates -= other.preallocates;
+        self.overwrites -= other.overwrites;
         self.creates -= other.creates;
         self.frees -= other.frees;
     }
@@ -383,6 +382,8 @@ impl Queues {
         Backlog {
             bytes: load.allocates,
             files: load.creates,
+            preallocated: load.preallocates,
+            overwritten: load.overwrites,
             is_freeing: load.frees > 0,
         }
     }

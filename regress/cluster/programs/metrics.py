@@ -143,7 +143,7 @@ backing = f"{CLUSTER}/n2/db/data/{ino % 256:02x}/{ino:x}"
 put(backing, b"corrupt")
 same([scrape(2)[f"dfsd_{key}_total"] for key in ("repairs", "scrub_bytes")], [0, 0])
 conf = f"{CLUSTER}/n2/conf"
-put(conf, get(conf).replace(b"scrub 0", b"scrub 1G"), os.O_TRUNC)
+put(conf, get(conf).replace(b"scrub 0", b"scrub 1G every 1s"), os.O_TRUNC)
 # A restart begins the scrub sooner than a reload.
 ctl("stop", 2)
 ctl("start", 2)

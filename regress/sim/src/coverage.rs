@@ -30,6 +30,7 @@ const PATHS: &[(&str, &str)] = &[
     ("declining leadership", "leadership declined"),
     ("checkpoint Some", "checkpoint"),
     ("purge up to", "log compaction"),
+    ("database compacted", "database compaction"),
     ("resync: complete", "resync"),
     (": repaired", "block repair"),
     ("log or metadata are lost", "rejoin after damage"),

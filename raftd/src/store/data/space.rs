@@ -15,9 +15,9 @@
 //! Accounts for the free space of the local disk, and keeps apply from using the reserve.
 
 use super::Data;
-use crate::env::file::fstatvfs;
+use crate::env::file::{fstatvfs, Disk};
 use crate::store::cow;
-use crate::store::limits::apply_reserve;
+use crate::store::reserves::Use;
 use common::sys::fskind::FsKind;
 use std::io;
 use std::path::Path;
@@ -35,11 +35,9 @@ const PREALLOCATED_MAX: u64 = 64 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreeSpace {
     pub bytes: u64,
-    /// Bytes by which the disk's free space falls short of the reserve.
-    pub reserve_deficit: u64,
     pub inodes: u64,
-    /// Total size of the local file system, in bytes.
-    pub all: u64,
+    /// The figures with that reserve included.
+    pub disk: Disk,
 }
 
 impl Data {
@@ -82,13 +80,12 @@ impl Data {
             let counted = self.counted.load(Ordering::Relaxed);
             free = free.saturating_sub(self.written().saturating_sub(counted));
         }
-        let reserve = apply_reserve(all);
+        let disk = Disk { free, all };
         Ok(FreeSpace {
-            bytes: free.saturating_sub(reserve),
-            reserve_deficit: reserve.saturating_sub(free),
+            bytes: Use::Apply.available(disk),
             // File systems that allocate inodes on demand report 0.
             inodes: if files == 0 { 1 << 32 } else { files_free },
-            all,
+            disk,
         })
     }
 

@@ -24,3 +24,4 @@ pub mod quarantine;
 pub mod recover;
 pub mod resync;
 pub mod resync_history;
+pub mod scrub;

@@ -51,6 +51,7 @@ use crate::env::file::fs::{self, File};
 use crate::env::file::inodes::{self, Ticket};
 use crate::env::file::{sync_dir, Disk, FileExt};
 use crate::env::tuning::Tunable;
+use crate::store::reserves::Use;
 use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};
 use common::log_debug;
@@ -69,8 +70,6 @@ pub const WRITE_MIN: usize = 60 << 10;
 const GROUP_MIN: u64 = 960 << 10;
 /// The limit of all ranges together.  Apply may have to copy this much before a truncation.
 const BYTES_MAX: u64 = 256 << 20;
-/// With less free space there might be none for those copies.
-const FREE_MIN: u64 = 4 * BYTES_MAX;
 /// The largest gap between the end of a file and a new range.
 const GAP_MAX: u64 = 64 << 20;
 /// The flush thread does not wait for a file that has been locked for this long.
@@ -207,7 +206,7 @@ impl IndirectWrites {
             && self.bytes() + bytes <= BYTES_MAX
             && !self.is_rewritten(ino)
             && !self.eligible_appends(ino, appends).is_empty()
-            && Disk::of(&self.data).is_ok_and(|disk| disk.free >= FREE_MIN);
+            && Disk::of(&self.data).is_ok_and(|disk| Use::Optimization.available(disk) > 0);
         let Some(guard) = is_worthwhile.then(|| self.try_lock_file(ino)).flatten() else {
             return Ok(Vec::new());
         };

@@ -26,7 +26,7 @@ use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{self, open_retrying, sync_dir, Disk, FileExt, MetadataExt};
 use crate::env::random::random_u64;
 use crate::store::cow::{self, lacks_nocow};
-use crate::store::limits::apply_reserve;
+use crate::store::reserves::Use;
 use crate::util::{ignore_missing, ByteReader, Condvar, Mutex};
 use common::sys::file::preallocate;
 use common::{log_info, log_warn};
@@ -52,12 +52,6 @@ const SPARES_SHARE: u64 = 16;
 const SPARES_OVER: usize = 2;
 /// Delay between creating two spares that are not needed yet.
 const REFILL_INTERVAL: Duration = Duration::from_secs(10);
-/// Bytes that such a spare must leave free.
-const REFILL_FREE_MIN: u64 = 1 << 30;
-/// A new segment must leave free the reserve of apply plus one part in this many of its own size:
-/// if apply stalled within an entry, no checkpoint could free the log.  On a copy-on-write file
-/// system it leaves its whole size, for overwrites that are already admitted.
-const MARGIN_SHARE: u64 = 4;
 /// Delay between attempts to create a spare on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
 /// Segments that are kept open for readers.  A lagging peer reads them one after another.
@@ -371,19 +365,16 @@ impl SegmentPool {
 
     /// Whether the disk has plenty of space for a spare segment that is not needed yet.
     fn has_space_to_refill(&self) -> bool {
-        let free = Disk::of(&self.files.dir).map_or(0, |disk| disk.free);
-        free >= REFILL_FREE_MIN.saturating_add(self.size)
+        Disk::of(&self.files.dir).is_ok_and(|disk| Use::Optimization.available(disk) >= self.size)
     }
 
-    /// Whether a new segment would leave the margin that MARGIN_SHARE describes.
+    /// Whether a new segment would leave enough space for apply.
     fn has_space_for_new(&self) -> bool {
         let Ok(disk) = cow::exact_space(&self.files.dir) else {
             return true;
         };
-        let is_cow = cow::is_cow(&self.files.dir);
-        let share = if is_cow { 1 } else { MARGIN_SHARE };
-        let least = apply_reserve(disk.all) + self.size / share;
-        disk.free >= least.saturating_add(self.size)
+        let (size, is_cow) = (self.size, cow::is_cow(&self.files.dir));
+        Use::Segment { size, is_cow }.available(disk) >= size
     }
 
     fn has_work(&self, spares: &Spares) -> bool {

@@ -70,6 +70,8 @@ impl Host {
             reserve: DEFAULTS.reserve,
             scrub_rate: *random::pick(&[DEFAULTS.scrub_rate, 256 << 10]),
             scrub_hours: None,
+            // Injected damage must be found within a run.
+            scrub_interval: Duration::from_secs(1),
             discover: Vec::new(),
             peers: Vec::new(),
             mounts: Vec::new(),

@@ -247,13 +247,14 @@ impl Kernel {
         } else if flags & libc::O_TRUNC != 0 {
             self.disk().truncate(ino, 0);
         }
-        if self.is_openbsd && path.ends_with("data.mdb") {
+        let suffix = path.extension().unwrap_or_default();
+        if self.is_openbsd && suffix == "mdb" && !path.ends_with("lock.mdb") {
             self.disk().file(ino).is_mapped = true;
         }
         let file = OpenFile {
             ino,
             is_synchronous: flags & libc::O_DSYNC != 0,
-            is_lmdb: path.extension().is_some_and(|suffix| suffix == "mdb"),
+            is_lmdb: suffix == "mdb" || suffix == "mdb-lock",
             data_dir: data_dir_of(path),
         };
         self.processes

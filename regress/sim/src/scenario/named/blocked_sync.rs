@@ -33,7 +33,7 @@ use common::snapshot::{join_ino, split_ino, OpenSnapshot};
 use raftd::env::file::inodes::Findings;
 use raftd::env::tuning::orders_allocation;
 use raftd::node::daemon::{check_store, open_store};
-use raftd::store::limits::apply_reserve;
+use raftd::store::reserves::Use;
 use std::fs;
 use std::io::Read;
 use std::os::unix::net::UnixStream;
@@ -236,7 +236,7 @@ fn resync_with_little_space(is_sparse: bool) {
     (1..=SIZE / step).for_each(|n| file.fill_at(n * step, BYTE));
     schedule_resync(host);
     block_sync(host, true);
-    let free = apply_reserve(disk::CAPACITY as u64) + SIZE * 3 / 2;
+    let free = Use::Apply.floor(disk::CAPACITY as u64) + SIZE * 3 / 2;
     let full = cluster.inject(FullDisk(host, free));
     cluster.heal(stop);
     if !is_sparse {

@@ -29,7 +29,7 @@ use common::ctl::CtlReq;
 use common::fs::BLOCK;
 use common::msg::{FsOp, FsRep};
 use common::snapshot::{join_ino, split_ino, OpenSnapshot};
-use raftd::metrics::REPAIRS;
+use raftd::metrics::{REPAIRS, SCRUB_BYTES, SCRUB_PASSES};
 use std::thread::sleep;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
@@ -38,6 +38,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     unverified_block_on_lagging_node,
     unverified_block_without_quorum,
     backup_waits_for_unverified_copy,
+    scrub_across_restarts,
     verify_lost_copy,
     verify_replaying_node,
 ];
@@ -75,6 +76,39 @@ fn power_loss_after_fetching_block() {
     if REPAIRS.get() > 1 {
         fail!("damage: host {host}: the checksum was durable before its block");
     }
+    cluster.finish();
+}
+
+/// Restarts neither keep the scrub from the end of a long file, nor make it repeat a pass.
+fn scrub_across_restarts() {
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let file = TestFile::create(&cluster, "file");
+    (1..12).for_each(|extent| file.fill_at(extent << 20, BYTE));
+    let restart = || cluster.heal(cluster.inject(Down(1, Kill)));
+    let stop = cluster.inject(Down(1, Stop));
+    // An extent takes a second, so no run of raftd reads the whole file.
+    cluster
+        .node(1)
+        .host
+        .edit_conf(|conf| (conf.scrub_rate, conf.scrub_interval) = (1 << 20, secs(200)));
+    sleep(secs(200));
+    // The first may be a pass that the stop has interrupted.
+    let passes = SCRUB_PASSES.get();
+    cluster.heal(stop);
+    let run = |times| {
+        for _ in 0..times {
+            sleep(secs(6));
+            restart();
+        }
+    };
+    run(14);
+    let (count, bytes) = (SCRUB_PASSES.get() - passes, SCRUB_BYTES.get());
+    run(3);
+    if !(1..=2).contains(&count) || SCRUB_BYTES.get() != bytes {
+        fail!("scenario: {count} passes, or the scrub has not ended");
+    }
+    sleep(secs(100));
+    await_that("next pass", || SCRUB_BYTES.get() > bytes);
     cluster.finish();
 }
 

@@ -19,6 +19,7 @@ use super::Scenario;
 use crate::coverage::has_rejoined_since;
 use crate::kernel::disk::{self, Area};
 use crate::kernel::inodes::block_sync;
+use crate::random::{pick, range};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
@@ -28,8 +29,10 @@ use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
 use common::fs::{Fallocate, FallocateMode, InodeNo, KillPriv, BLOCK};
 use common::msg::FsOp;
+use common::xattr::XattrMode;
 use raftd::env::tuning::orders_allocation;
 use raftd::fs::inode::getattr;
+use raftd::store::reserves::Use;
 use raftd::store::salvage::offline::OfflineStore;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -47,6 +50,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     power_loss_after_checkpoint,
     power_loss_after_killed_write,
     power_loss_before_replay,
+    outage_during_database_compaction,
     garbage_in_reserved_hole,
     garbage_on_resync_source,
     garbage_in_checksum_file,
@@ -190,6 +194,58 @@ fn power_loss_after_checkpoint() {
     for host in cluster.hosts() {
         cluster.inject(Down(host, PowerLoss));
     }
+    cluster.finish();
+}
+
+/// The only node loses nothing if it goes down while it compacts its database, or soon after.
+fn outage_during_database_compaction() {
+    const LEN: usize = 30_000;
+    let cluster = Cluster::form(Layout::static_peers(1));
+    let files = Vec::from_iter((0..60).map(|n| TestFile::create(&cluster, &format!("x{n}")).ino));
+    let (kept, removed) = files.split_at(4);
+    let must = |op: FsOp, data: &[u8]| {
+        let attempt = || call(&cluster, 1, op.clone(), data.into()).map_err(|e| format!("{e:?}"));
+        cluster.retry("attribute", attempt).1
+    };
+    let set = |ino, value: &[u8]| {
+        let (name, len) = (b"user.a".into(), value.len() as u32);
+        let (how, owner) = (XattrMode::Any, None);
+        must(
+            FsOp::Setxattr {
+                ino,
+                name,
+                len,
+                how,
+                owner,
+            },
+            value,
+        );
+    };
+    let path = |name| data_directory(1).join("meta").join(name);
+    let size = || fs::metadata(path("data.mdb")).expect("database").len();
+    for round in 1..=3 {
+        files.iter().for_each(|ino| set(*ino, &[round; LEN]));
+        cluster.heal(cluster.inject(Down(1, Stop)));
+        let before = size();
+        // The compaction waits for space.
+        let full = cluster.inject(FullDisk(
+            1,
+            Use::Compaction.floor(disk::CAPACITY as u64) - (8 << 20),
+        ));
+        removed.iter().for_each(|ino| set(*ino, b"short"));
+        cluster.heal(full);
+        await_that("copy", || path("copy0.mdb").exists());
+        sleep(ms(range(0..=30)));
+        cluster.heal(cluster.inject(Down(1, *pick(&[PowerLoss, PowerLoss, Kill, Stop]))));
+        for &ino in kept {
+            let name = b"user.a".into();
+            if must(FsOp::Getxattr { ino, name }, &[]) != [round; LEN] {
+                fail!("damage: inode {ino}: attribute lost");
+            }
+        }
+        await_that("smaller database", || size() < before / 2);
+    }
+    cluster.heal(cluster.inject(Down(1, PowerLoss)));
     cluster.finish();
 }
 
