@@ -69,6 +69,7 @@ dfsctl 1 quota -i 0 / || fail "quota"
 # --- corrupt on all nodes, so beyond repair
 ino=$(stat -c %i "$(mnt 1)/data")
 for n in $NODE_LIST; do
+	dfsctl "$n" get /data >/dev/null || fail "get"
 	printf xxxx | dd of="$CLUSTER/n$n/db/data/$(printf '%02x/%x' $((ino % 256)) "$ino")" \
 	    bs=1 seek=9000 conv=notrunc 2>/dev/null || fail "dd"
 done

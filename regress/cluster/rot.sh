@@ -50,6 +50,7 @@ printf 'odd' >>"$CLUSTER/large"
 for f in small large; do
 	put "$CLUSTER/$f" "$(mnt 1)/$f" || fail "write"
 	cmp "$CLUSTER/$f" "$(mnt 2)/$f" || fail "$f"
+	dfsctl 3 get "/$f" >/dev/null || fail "$f"
 done
 
 # Those who read have the file open, or open it.

@@ -89,6 +89,7 @@ flip 2 salvaged
 restart 2
 cmp "$CLUSTER/large" "$(mnt 2)/salvaged" || fail "after a flipped bit"
 make_file large unnamed
+dfsctl 2 get /unnamed >/dev/null || fail "get"
 ctl kill 2 || fail "kill"
 rm -r "$(db 2)/wal" || fail "rm"
 ctl start 2 2>/dev/null

@@ -79,6 +79,38 @@ fn a_stalled_queue_delays_no_other_and_leaves_its_payloads_in_the_log() {
 }
 
 #[test]
+fn apply_waits_at_the_memory_limit() {
+    let dir = Dir::new("queue");
+    let (mut node, store, _) = two_files(&dir.0);
+    let files = Vec::from_iter((0..60).map(|n| node.create(&n.to_string())));
+    let paused = Vec::from_iter(files.iter().map(|ino| pause(&node, &store, *ino)));
+    let writes = files
+        .iter()
+        .map(|ino| (write(*ino, WriteAt::End), vec![1; 900 << 10]));
+    let (from, to) = (node.end(), node.end() + 60);
+    let entries = Vec::from_iter(
+        (from..)
+            .zip(writes)
+            .map(|(index, (op, bytes))| normal(index, op, &bytes)),
+    );
+    node.append(entries.clone());
+    node.rt.block_on(async {
+        let mut apply = std::pin::pin!(node
+            .sm
+            .apply(stream::iter(entries.into_iter().map(|e| Ok((e, None))))));
+        while store.queues().memory() <= 32 << 20 {
+            assert!(tokio::time::timeout(Duration::from_millis(50), &mut apply)
+                .await
+                .is_err());
+        }
+        assert!(store.queues().memory() < 33 << 20);
+        drop(paused);
+        apply.await.unwrap();
+    });
+    assert_eq!(node.applied(), Some(to - 1));
+}
+
+#[test]
 fn a_checkpoint_includes_the_checksums_of_queued_writes() {
     let dir = Dir::new("queue");
     let (mut node, store, [slow, _]) = two_files(&dir.0);

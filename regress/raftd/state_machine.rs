@@ -992,7 +992,7 @@ fn full_disk_stalls_apply_until_space_is_freed() {
         assert!(alarm.contains(&format!("inode {ino}: ")), "{alarm}");
         // Readers know that the file lags.
         assert!(store.queues().has_jobs(ino));
-        // A partly applied entry is never checkpointed, and does not block shutdown.
+        // An entry with a failing job is never checkpointed, and does not block shutdown.
         let before = store.checkpointed().index();
         let checkpoint = Checkpoint::start(store.clone()).unwrap();
         let rt = tokio::runtime::Builder::new_current_thread().build();

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Slows the writers of a file whose queue on this node is long (store/queue.rs), and no others.
+//! Slows the writers of a file whose queue on this node is long (store/queue.rs).
 //!
 //! Their replies are held back until the disk has caught up.  The changes are committed, so that
 //! must cause no error: a reply waits for at most half of the time that its request has left.
@@ -34,6 +34,15 @@ pub(super) fn halfway_to(deadline: Instant) -> Instant {
 }
 
 impl Mounts {
+    pub(super) fn send_held_replies(&self, ino: InodeNo) {
+        // The lock keeps later replies behind these.
+        let mut held = self.held_replies.lock();
+        held.remove(&ino)
+            .into_iter()
+            .flatten()
+            .for_each(|reply| reply());
+    }
+
     /// The backing file of `ino`, if its queue is long.
     pub(super) fn long_queue(&self, ino: InodeNo) -> Option<InodeNo> {
         let queues = Some(self.store.queues()).filter(|queues| queues.may_be_long())?;
@@ -51,7 +60,7 @@ impl Client {
     }
 
     /// Calls `reply` for an applied mutation of `ino`: after those that are held back, and if it
-    /// `has_data`, once the file's queue is short.
+    /// `has_data`, after `wait_for_disk`.
     pub(super) fn reply_paced(
         self: Arc<Self>,
         (id, deadline): (ReqId, Instant),
@@ -60,23 +69,19 @@ impl Client {
         reply: impl FnOnce() + Send + 'static,
     ) {
         let must_wait = has_data && self.mounts.long_queue(ino).is_some();
-        let mut held = self.mounts.held_replies.lock();
         if !must_wait {
-            held.remove(&ino)
-                .into_iter()
-                .flatten()
-                .for_each(|earlier| earlier());
+            self.mounts.send_held_replies(ino);
             return reply();
         }
-        held.entry(ino).or_default().push(Box::new(reply));
-        drop(held);
+        self.mounts
+            .held_replies
+            .lock()
+            .entry(ino)
+            .or_default()
+            .push(Box::new(reply));
         spawn(async move {
             self.wait_for_disk(id, ino, halfway_to(deadline)).await;
-            let mut held = self.mounts.held_replies.lock();
-            held.remove(&ino)
-                .into_iter()
-                .flatten()
-                .for_each(|reply| reply());
+            self.mounts.send_held_replies(ino);
         });
     }
 }

@@ -56,7 +56,7 @@ pub(super) enum NoData {
         offset: u64,
         len: u64,
     },
-    /// The write that creates the backing file is acknowledged, but not applied.
+    /// A write that creates or extends the backing file is acknowledged, but not applied.
     Unapplied,
 }
 
@@ -117,13 +117,18 @@ impl Client {
         match *op {
             FsOp::Read { ino, offset, size } => {
                 let ino = self.to_global_ino(ino)?;
-                let (_, bytes) = self.read(ino, paused, |_| offset, size)?;
+                let (end, bytes) = self.read(ino, paused, |_| offset, size)?;
+                // The kernel fills a short read with zeros, although it may know a larger size by now.
+                if bytes.len() < (size as usize).min(IO_MAX) {
+                    self.check_size(ino, |latest| latest <= end.max(offset))?;
+                }
                 self.send_backing(ino);
                 Ok(data(bytes, bulk))
             }
             FsOp::LastByte { ino } => {
                 let ino = self.to_global_ino(ino)?;
                 let (size, bytes) = self.read(ino, paused, |size| size.saturating_sub(1), 1)?;
+                self.check_size(ino, |latest| latest >= size)?;
                 let last = bytes.first().copied().unwrap_or(0);
                 Ok(FsRep::LastByte { size, last })
             }
@@ -142,6 +147,18 @@ impl Client {
                 Ok(data(encode(size, &checksums), bulk))
             }
             _ => Err(FsError::Unsupported.into()),
+        }
+    }
+
+    /// Has a read repeated unless the latest size of its file `is_valid`.
+    fn check_size(&self, ino: InodeNo, is_valid: impl Fn(u64) -> bool) -> Result<(), NoData> {
+        let latest = inode::load(&self.mounts.view(), ino).map_err(fs_error)?;
+        if is_valid(latest.size()) || matches!(latest.contents, Contents::Inline(_)) {
+            return Ok(());
+        }
+        match self.mounts.applied_file(ino)? {
+            Some(file) if !is_valid(file.size) => Err(NoData::Changing(file.number)),
+            _ => Err(NoData::Unapplied),
         }
     }
 

@@ -336,6 +336,8 @@ impl Client {
                 }
             }
             if let Some(rest) = rest.filter(|rest| client.has_remainder(rest, &outcome)) {
+                file.into_iter()
+                    .for_each(|ino| client.mounts.send_held_replies(ino));
                 spawn(client.finish(id, rest, options, (index, outcome)));
                 return;
             }
@@ -350,7 +352,7 @@ impl Client {
                     true => client.reply_change(id, index, answer, &dirs),
                     false => client.reply_soon(id, index, answer),
                 }
-                // Only after the reply, which a request that waits for this mutation must not overtake.
+                // A request that waits for this mutation must not overtake the reply.
                 if let Some(ino) = mutation.pending {
                     client.mounts.remove_pending(ino);
                 }

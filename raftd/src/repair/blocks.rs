@@ -268,7 +268,7 @@ fn len_within(size: Option<u64>, extent: u64) -> u32 {
 }
 
 /// Repairs one extent: finds its bad blocks, and asks the peers in turn for copies.  Blocks that
-/// apply writes meanwhile (`damage.watch`) are left alone.  Those whose checksum is only in doubt
+/// a job writes meanwhile (`damage.watch`) are left alone.  Those whose checksum is only in doubt
 /// after a crash are accepted as they are if no peer exists, or none has offered a copy in time.
 async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome> {
     let (store, (ino, extent)) = (&consensus.store, at);
@@ -292,7 +292,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     let is_mismatch = |n: &&usize| !matches!(recorded(n), Some(BAD | UNVERIFIED));
     let mismatched = Vec::from_iter(local.suspect.iter().filter(is_mismatch));
     if !mismatched.is_empty() && !is_replaying(store) {
-        // A block that apply wrote while it was being read only seemed corrupt.
+        // A block that a job wrote while it was being read only seemed corrupt.
         let _paused = pause(store, ino).await?;
         let written = store.damage.written(at);
         if mismatched.iter().any(|n| !written.has(**n)) {

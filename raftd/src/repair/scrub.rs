@@ -327,7 +327,7 @@ fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
     })
 }
 
-/// Verifies one extent, unless apply writes it meanwhile; queues it for repair if damaged, and adds
+/// Verifies one extent, unless a job writes it meanwhile; queues it for repair if damaged, and adds
 /// missing checksums.  Returns the bytes read and the approximate size of the new checksums.
 async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
     let (at, len) = ((ino, extent), u64::from(extent_len(store, ino, extent)?));

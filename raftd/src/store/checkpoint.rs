@@ -14,7 +14,7 @@
 
 //! The checkpoint thread makes applied state durable, so that the log up to it can be purged.
 //!
-//! Apply and readers continue during a checkpoint.  An I/O error is fatal: after
+//! Apply and readers continue, except during the freeze.  An I/O error is fatal: after
 //! a failed sync the disk's contents are unknown, but the previous checkpoint and the log after it
 //! are intact.  The exception is a full disk in step 3, which changes nothing and is retried.
 //!
@@ -101,6 +101,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The longest that sync(2) delays a stop.
 const SYNC_GRACE: Duration = Duration::from_secs(1);
 
+/// The longest that a slow queue delays a stop.
+const QUEUE_GRACE: Duration = Duration::from_secs(5);
 /// Key of the list of dead files, which are unlinked after the checkpoint that commits it.
 const DEAD: &[u8] = b"!dead";
 
@@ -332,7 +334,7 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     let last_job = store.queues.last_seq();
     drop(at);
 
-    if !store.queues.wait_done(last_job) {
+    if !await_jobs(store, last_job) {
         store.meta.thaw();
         return false;
     }
@@ -370,6 +372,23 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     left.extend(unlink(store, &needed, kind));
     store.data.queue_unlink(left);
     true
+}
+
+/// Waits for the jobs up to `last`.  False if the disk refuses one, or raftd must stop.
+fn await_jobs(store: &Store, last: u64) -> bool {
+    let began = Instant::now();
+    let (mut freed_at, mut is_logged) = (began, false);
+    store.queues.wait_done(last, || {
+        // Other files must not wait for the space that this checkpoint would free.
+        if freed_at.elapsed() >= RETRY {
+            store.queues.retry_postponed(|| store.data.truncate_dead());
+            freed_at = Instant::now();
+        }
+        if began.elapsed() >= INTERVAL && !std::mem::replace(&mut is_logged, true) {
+            log_warnx!("checkpoint: waiting for a slow backing file");
+        }
+        began.elapsed() < QUEUE_GRACE || !store.trigger.state.lock().stop
+    })
 }
 
 /// On OpenBSD, waits for the sync(2) that new backing files need.  False if raftd stops meanwhile:

@@ -101,6 +101,17 @@ pub(super) struct Edges {
     is_new_damage: bool,
 }
 
+impl Edges {
+    /// The value to store for a block whose bytes have this checksum.  A corrupt block must never have
+    /// a valid one, which a checkpoint could make durable.
+    fn stored(&self, block: u64, checksum: u32) -> u32 {
+        let mut markers = self.markers.iter().flatten();
+        markers
+            .find(|(at, _)| *at == block)
+            .map_or(checksum, |(_, marker)| *marker)
+    }
+}
+
 impl Store {
     pub(super) fn checksum_table(&self) -> ChecksumTable<'_> {
         let (meta, data) = (&self.meta, &self.data);
@@ -228,6 +239,9 @@ impl Store {
             if let Err(e) = self.recreate_missing(op.ino(), old_size) {
                 log_warn!(e, "inode {}: cannot recreate the backing file", op.ino());
             }
+            self.missing_upto
+                .lock()
+                .insert(op.ino(), self.visible_index());
         }
         let changed = op.changed_range(len)?;
         let (ino, from, to) = (op.ino(), changed.start, changed.end);
@@ -289,19 +303,19 @@ impl Store {
         let Edges { from, to, .. } = edges;
         let (ino, table) = (op.ino(), self.checksum_table());
         match op {
-            DataOp::Write { offset, .. } => self.checksum_write(ino, *offset, bytes)?,
+            DataOp::Write { offset, .. } => self.checksum_write(ino, &edges, *offset, bytes)?,
             DataOp::Spill { contents, .. } => {
                 table.truncate_checksums(ino, contents.len() as u64)?;
-                self.checksum_write(ino, 0, contents)?;
+                self.checksum_write(ino, &edges, 0, contents)?;
             }
             DataOp::Truncate { size, .. } => {
                 table.truncate_checksums(ino, *size)?;
-                self.checksum_edge(ino, *size)?;
+                self.checksum_edge(ino, &edges, *size)?;
             }
             DataOp::Zero { .. } => {
                 table.clear_checksums(ino, from.div_ceil(BLOCK), to / BLOCK)?;
-                self.checksum_edge(ino, from)?;
-                self.checksum_edge(ino, to)?;
+                self.checksum_edge(ino, &edges, from)?;
+                self.checksum_edge(ino, &edges, to)?;
             }
             DataOp::Remove { .. } => {
                 let deleted = self.meta.write().delete(&key(ino));
@@ -326,7 +340,13 @@ impl Store {
     }
 
     /// Updates the checksums of the blocks touched by a write of `bytes` at `offset`.
-    fn checksum_write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn checksum_write(
+        &self,
+        ino: InodeNo,
+        edges: &Edges,
+        offset: u64,
+        bytes: &[u8],
+    ) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         let blocks = offset / BLOCK..end.div_ceil(BLOCK);
         let mut checksums = Vec::with_capacity((blocks.end - blocks.start) as usize);
@@ -336,20 +356,23 @@ impl Store {
             let whole = start.and_then(|start| bytes.get(start..start + BLOCK as usize));
             checksums.push(match whole {
                 Some(whole) => block_checksum(whole),
-                None => block_checksum(&self.data.read(ino, at, BLOCK as usize)?),
+                None => edges.stored(
+                    block,
+                    block_checksum(&self.data.read(ino, at, BLOCK as usize)?),
+                ),
             });
         }
         self.set_checksums(ino, blocks.start, &checksums)
     }
 
     /// Recomputes the checksum, if any, of the block that was partly zeroed at offset `at`.
-    fn checksum_edge(&self, ino: InodeNo, at: u64) -> io::Result<()> {
+    fn checksum_edge(&self, ino: InodeNo, edges: &Edges, at: u64) -> io::Result<()> {
         let block = at / BLOCK;
         if at.is_multiple_of(BLOCK) || self.checksums(ino, block, 1)?.first() <= Some(&UNKNOWN) {
             return Ok(());
         }
         let bytes = self.data.read(ino, block * BLOCK, BLOCK as usize)?;
-        self.set_checksums(ino, block, &[block_checksum(&bytes)])
+        self.set_checksums(ino, block, &[edges.stored(block, block_checksum(&bytes))])
     }
 }
 

@@ -62,7 +62,8 @@ impl Store {
         len: u64,
     ) -> io::Result<()> {
         let ahead_upto = self.resync_upto().max(self.lost_copies_upto);
-        let source = (index > ahead_upto).then_some((from, offset));
+        let missing_upto = self.missing_upto.lock().get(&from).copied();
+        let source = (index > ahead_upto && Some(index) > missing_upto).then_some((from, offset));
         let is_source_corrupt = self.checksum_table().copy(ino, source, len)?;
         self.damage.touch(ino, 0, len);
         let checksums = self.checksums(ino, 0, len.div_ceil(BLOCK))?;

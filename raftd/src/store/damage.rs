@@ -32,7 +32,7 @@ const FAILURES_MAX: u32 = 4;
 /// An inode, and the number of an extent (EXTENT_BYTES) within it.
 pub type ExtentId = (InodeNo, u64);
 
-/// A bitmap of the blocks of an extent that apply has written.
+/// A bitmap of the blocks of an extent that a job has written.
 #[derive(Clone, Copy, Default)]
 pub struct WrittenBlocks([u64; 4]);
 
@@ -89,7 +89,7 @@ impl SuspectExtent {
 #[derive(Default)]
 pub struct DamageMap {
     extents: Mutex<BTreeMap<ExtentId, SuspectExtent>>,
-    /// The extent that is being scrubbed, and whether apply has written to it meanwhile.
+    /// The extent that is being scrubbed, and whether a job has written to it meanwhile.
     scrubbed: Mutex<Option<(ExtentId, bool)>>,
     pub reported: Notify,
     /// Notified when an extent leaves the queue or proves unrepairable, for waiting reads.
@@ -165,13 +165,13 @@ impl DamageMap {
         extents.values().filter(|extent| extent.is_corrupt).count()
     }
 
-    /// Starts recording which blocks of the extent apply writes; see `written`.
+    /// Starts recording which blocks of the extent a job writes; see `written`.
     pub fn watch(&self, at: ExtentId) {
         let mut extents = self.extents.lock();
         extents.entry(at).or_insert_with(SuspectExtent::new).written = WrittenBlocks::default();
     }
 
-    /// The blocks that apply has written since `watch`, of which a copy from a peer is stale.
+    /// The blocks that a job has written since `watch`, of which a copy from a peer is stale.
     pub fn written(&self, at: ExtentId) -> WrittenBlocks {
         let extents = self.extents.lock();
         let extent = extents.get(&at);
@@ -215,7 +215,7 @@ impl DamageMap {
         scrubbed.is_some_and(|(_, is_written)| !is_written)
     }
 
-    /// Records that apply has changed bytes `from..to`, for a concurrent scrub or repair.
+    /// Records that a job has changed bytes `from..to`, for a concurrent scrub or repair.
     pub(super) fn touch(&self, ino: InodeNo, from: u64, to: u64) {
         let touched = (ino, from / EXTENT_BYTES)..=(ino, to / EXTENT_BYTES);
         if let Some((at, is_written)) = &mut *self.scrubbed.lock() {

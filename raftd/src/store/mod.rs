@@ -97,7 +97,7 @@ use crate::meta::{self, Meta, MetaError};
 use crate::util::Mutex;
 use checkpoint::Trigger;
 use common::conf::Conf;
-use common::fs::{FsError, NodeId};
+use common::fs::{FsError, InodeNo, NodeId};
 use common::{fatal, log_warn, log_warnx};
 use damage::DamageMap;
 use data::Data;
@@ -110,6 +110,7 @@ use limits::TooSmall;
 use log_store::LogStore;
 use open::Markers;
 use position::Position;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::{fmt, io};
@@ -282,6 +283,9 @@ pub struct Store {
     unreadable_journals: Mutex<Vec<Unreadable>>,
     /// A missing copy of an entry up to this one may have been in such a journal.  0 without any.
     lost_copies_upto: u64,
+    /// Each backing file that a job found missing, and the last entry that was applied by then.  Blocks
+    /// that those entries had freed are not marked as lost, so their copies cannot trust the file.
+    missing_upto: Mutex<BTreeMap<InodeNo, u64>>,
     _registration: Registration,
     /// The lock on the data directory.
     _lock: Flock<File>,
@@ -348,6 +352,7 @@ impl Store {
             alarm: Mutex::default(),
             unreadable_journals: Mutex::new(unreadable),
             lost_copies_upto: tail.map_or(0, |id| id.index),
+            missing_upto: Mutex::default(),
             _registration: registration,
             _lock: lock,
         })

@@ -31,7 +31,7 @@
 
 use super::checksum::Edges;
 use super::reserves::Backlog;
-use crate::env::clock::Instant;
+use crate::env::clock::{timeout, Instant};
 use crate::fs::payload::{Location, Payload};
 use crate::fs::DataOp;
 use crate::util::{Condvar, Mutex};
@@ -43,6 +43,8 @@ use tokio::sync::{oneshot, Notify};
 
 /// An idle worker looks for jobs after this time, so that a small write wakes no thread.
 const TICK: Duration = Duration::from_millis(10);
+/// Apply or a checkpoint starts a further worker if it has waited for this long.
+const STUCK_AFTER: Duration = Duration::from_millis(100);
 /// A worker is woken at once for this much work, in bytes.
 const WAKE_BYTES: u64 = 256 << 10;
 /// The most workers, and the most that are started for jobs that nobody awaits.
@@ -414,6 +416,7 @@ impl Queues {
     }
 
     async fn wait_until(&self, is_met: impl Fn(&State) -> bool) {
+        let mut most = BACKGROUND_MAX;
         loop {
             let progress = self.progress.notified();
             {
@@ -421,9 +424,11 @@ impl Queues {
                 if is_met(&state) {
                     return;
                 }
-                self.hurry(&mut state, BACKGROUND_MAX);
+                self.hurry(&mut state, most);
             }
-            progress.await;
+            most = timeout(STUCK_AFTER, progress)
+                .await
+                .map_or(WORKERS_MAX, |()| BACKGROUND_MAX);
         }
     }
 
@@ -431,17 +436,42 @@ impl Queues {
         self.state.lock().last_seq
     }
 
-    /// Blocks a checkpoint until the items up to `seq` are done.  False if the disk refuses a job.
-    pub(super) fn wait_done(&self, seq: u64) -> bool {
+    /// Blocks a checkpoint until the items up to `seq` are done.  False if the disk refuses a job, or
+    /// if `may_wait`, which is called regularly, returns false.
+    pub(super) fn wait_done(&self, seq: u64, mut may_wait: impl FnMut() -> bool) -> bool {
         let mut state = self.state.lock();
         state.checkpoint = Some(seq);
-        self.hurry(&mut state, BACKGROUND_MAX);
-        while !state.is_done(seq) && state.failures.is_empty() {
-            state = self.done.wait(state);
+        let mut goes_on = true;
+        while goes_on && !state.is_done(seq) && state.failures.is_empty() {
+            let is_stuck = state.taken_at.is_some_and(|at| at.elapsed() >= STUCK_AFTER);
+            self.hurry(
+                &mut state,
+                if is_stuck {
+                    WORKERS_MAX
+                } else {
+                    BACKGROUND_MAX
+                },
+            );
+            drop(self.done.wait_timeout(state, STUCK_AFTER));
+            goes_on = may_wait();
+            state = self.state.lock();
         }
         state.checkpoint = None;
         self.progress.notify_waiters();
         state.is_done(seq)
+    }
+
+    /// If jobs wait for space, calls `free`, and lets them try again.
+    pub(super) fn retry_postponed(&self, free: impl FnOnce()) {
+        if self.state.lock().postponed.is_empty() {
+            return;
+        }
+        free();
+        let mut state = self.state.lock();
+        while let Some((seq, key)) = state.postponed.pop_first() {
+            state.ready.insert((Priority::Background, seq), key);
+        }
+        self.hurry(&mut state, WORKERS_MAX);
     }
 
     /// `start` must have a new thread call `next` until that returns None.

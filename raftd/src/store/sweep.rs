@@ -57,7 +57,7 @@ impl Store {
             None => Some(self.data.discard(&guard, ino)?),
         };
         drop((guard, paused));
-        // This also syncs what apply has zeroed, which a replay would skip without the marker.
+        // This also syncs what a job has zeroed, which a replay would skip without the marker.
         if let Some(Err(e)) = changed.map(|changed| changed.sync_all()) {
             fatal!(e, "inode {ino}: fsync");
         }

@@ -229,7 +229,7 @@ does(1, "put", "/rot", data=data[:2 * MIB])
 def backing():
     paths = (f"{top}/{name}" for top, _, names in os.walk(f"{CLUSTER}/n2/db/data") for name in names)
     return [path for path in paths if os.path.getsize(path) == 2 * MIB]
-does(2, "ls", "/rot")
+does(2, "get", "/rot")
 with open(*backing(), "r+b") as file:
     file.seek(100)
     file.write(bytes([data[100] ^ 1]))

@@ -258,6 +258,7 @@ check(time.monotonic() - began > 3)
 ctl("heal")
 same(get(f"{C}/long"), b"short")
 same(hash(get(f"{S3}/long/long")), long)
+same(hash(get(f"{S2}/long/long")), long)
 
 # A corrupt block that only a snapshot has is repaired.
 def copies(node, data):

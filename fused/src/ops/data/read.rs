@@ -87,6 +87,14 @@ fn prefix(data: &[u8], want: u32) -> &[u8] {
 }
 
 impl State {
+    /// The size that the kernel has, or 0 if it may be due to a pending mutation.
+    fn settled_size(&mut self, ino: InodeNo) -> u64 {
+        match self.inodes.has_pending(ino) {
+            true => 0,
+            false => self.kernel_size(ino),
+        }
+    }
+
     fn tracks_atime(&self, mount: &Mount) -> bool {
         !mount.noatime && !mount.read_only && self.quorum
     }
@@ -281,6 +289,12 @@ impl Ops {
         // Anything beyond this was read only to verify the last block.
         let limit = read.fill.map_or(read.size, |_| READAHEAD_SIZE);
         let data = prefix(data, limit);
+        // A reply with a larger size can precede both the invalidation and the data.
+        if data.len() < limit as usize
+            && read.offset + (data.len() as u64) < lock(&self.state).settled_size(read.ino)
+        {
+            return self.fall_back_to_raftd(read);
+        }
         if let Some(fill_id) = read.fill {
             // There is no index.  If the inode has changed, its invalidation will discard the data.
             self.finish_readahead(read.ino, fill_id, read.offset, Some((data, u64::MAX)));
@@ -293,14 +307,6 @@ impl Ops {
         // extended the file, wait for it and retry once.
         let mut state = lock(&self.state);
         let ino = read.ino;
-        // A reply with a larger size can precede both the invalidation and the data.
-        if read.offset + (wanted.len() as u64) < state.kernel_size(ino)
-            && !state.inodes.has_pending(ino)
-        {
-            drop(state);
-            read.fill = None;
-            return self.fall_back_to_raftd(read);
-        }
         let active = state.inodes.if_active(ino);
         if read.is_retry || !active.is_some_and(|a| read.had_pending || a.pending.has_any()) {
             drop(state);

@@ -245,8 +245,11 @@ impl Client {
             let Err(ReadError::Unverified { file, extent }) = result else {
                 break;
             };
-            if file != paused.file && Instant::now() < until {
-                continue;
+            if file != paused.file {
+                match Instant::now() < until {
+                    true => continue,
+                    false => return Err(FsError::TimedOut),
+                }
             }
             store.damage.report((file, extent));
             drop(paused);

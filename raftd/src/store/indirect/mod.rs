@@ -68,7 +68,7 @@ pub const WRITE_MIN: usize = 60 << 10;
 /// The least bytes for one file in one group that justify an extra sync: a megabyte, less the ends
 /// that the kernel may send separately.
 const GROUP_MIN: u64 = 960 << 10;
-/// The limit of all ranges together.  Apply may have to copy this much before a truncation.
+/// The limit of all ranges together.  A job may have to copy this much before a truncation.
 const BYTES_MAX: u64 = 256 << 20;
 /// The largest gap between the end of a file and a new range.
 const GAP_MAX: u64 = 64 << 20;
