@@ -38,7 +38,7 @@ use crate::fs::{
 use crate::histogram::Latencies;
 use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
-use crate::snapshot::{BackupOp, ClusterId, OpenSnapshot, OpenedSnapshot};
+use crate::snapshot::{BackupOp, ClusterId, DataOwner, OpenSnapshot, OpenedSnapshot};
 use crate::transaction::{Abort, Transaction, TreePath};
 use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
@@ -289,9 +289,10 @@ pub enum FsOp {
         size: u32,
     },
     /// Fetches the file size and up to `count` checksums, starting at `block`.  Answered with Data
-    /// in the encoding of checksum.rs.
+    /// in the encoding of checksum.rs, or with Stale if the backing file is no longer `file`.
     Checksums {
         ino: InodeNo,
+        file: InodeNo,
         block: u64,
         count: u32,
     },
@@ -450,6 +451,13 @@ pub enum FsOp {
     GetattrLeased {
         ino: InodeNo,
     },
+    /// For dfsctl only.  Gives the empty file `ino` the data that `source`, without its slot, has
+    /// in the snapshot with this index.  Fails with Busy unless only snapshots have that data.
+    Adopt {
+        ino: InodeNo,
+        snapshot: u64,
+        source: InodeNo,
+    },
 }
 
 impl FsOp {
@@ -554,7 +562,7 @@ pub enum RaftdToFused {
     /// Asks for Invalidated once the kernel has processed all earlier invalidations.
     AwaitInvalidations { number: u64 },
     /// The inode's data is now in this backing file, which is open read-only.  [fd]
-    Backing { ino: InodeNo },
+    Backing { ino: InodeNo, file: InodeNo },
     /// Never sent; it keeps the positions of later variants.
     Revoke { ino: InodeNo },
     /// Whether there is a quorum.  Without one, fused fails requests that need it at once.
@@ -600,6 +608,8 @@ pub enum FsRep {
     /// data is inline, the descriptor limit is reached, or the inode is not a regular file.
     Opened {
         attr: Attr,
+        /// The number of the backing file, if there is a descriptor.
+        file: InodeNo,
         /// The checksums of the first blocks, if there is a descriptor.
         sums: Vec<u32>,
     },
@@ -633,6 +643,8 @@ pub enum FsRep {
     BirthTime(Option<Time>),
     /// The cluster whose archive was imported into a directory, if that is recorded.
     Origin(Option<ClusterId>),
+    /// None if a restore must copy the data.
+    DataOwner(Option<DataOwner>),
 }
 
 message!(FusedToRaftd, 5, {

@@ -142,6 +142,19 @@ pub enum BackupOp {
     },
     /// Offline only.  Answered with Data: the `CtlRep` records of `CtlReq::ShowSnapshots`.
     ShowSnapshots,
+    /// Answered with DataOwner.  `ino` is a file of a snapshot.
+    DataOwner { ino: InodeNo },
+}
+
+/// Who has the unchanged data of a file of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataOwner {
+    /// Only snapshots, so that a new file can adopt it.
+    Snapshots,
+    /// A removed file that may still be open.
+    Orphan,
+    /// A live file, which has no other data.
+    File { ino: InodeNo, nlink: u32 },
 }
 
 /// A part of a directory, in the order of the names.

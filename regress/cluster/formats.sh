@@ -39,6 +39,11 @@ must_list_snapshots() {
 	diff "$FIXTURES/$fixture.snapshots" "$CLUSTER/listing" ||
 	    fail "$fixture: node $1: the snapshots differ"
 }
+# What a restore brings back of the tree at this path.
+restorable() {
+	python3 -B "$FIXTURES/listing.py" "$1" |
+	    sed -E 's/ (ino|blocks)=[0-9]+//g; s/times=[^,]*,([^,]*),[^ ]*/\1/'
+}
 has_version() { dfsctl "$1" -j status | grep -q "\"version\":$2,\"newest_version\""; }
 must_be_sound() {
 	for n in $NODE_LIST; do
@@ -96,6 +101,18 @@ for n in $NODE_LIST; do
 	must_within "$LIMIT" is_serving "$n" "$CLUSTER/n$n/snap"
 	must_list_snapshots "$n"
 done
+if has_snapshots; then
+	must_within "$LIMIT" has_version 1 17
+	for name in checkpointed replayed; do
+		rm -r "$(mnt 1)/checkpointed" || fail "remove"
+		dfsctl 1 snapshot restore $name / || fail "$fixture: restore $name"
+		restorable "$CLUSTER/n1/snap/$name" >"$CLUSTER/expected"
+		restorable "$(mnt 1)" | diff "$CLUSTER/expected" - ||
+		    fail "$fixture: $name is not restored"
+	done
+	echo changed 1<>"$old/size70001" || fail "overwrite"
+	must_list_snapshots 1
+fi
 must_be_sound
 if [ "$NODES" -eq 1 ] || has_snapshots; then
 	exit 0

@@ -85,7 +85,7 @@ is_refused() {
 overwrite_next() { overwrite cut "$TRY"; }
 thrice is_refused overwrite_next 2>/dev/null
 # For the same reason, each truncation takes another file.
-truncate_next() { refused=cut.$TRY && truncate -s 0 "$(mnt 1)/$refused"; }
+truncate_next() { refused=cut.$TRY && truncate -s 1 "$(mnt 1)/$refused"; }
 thrice is_refused truncate_next 2>/dev/null
 [ "$(stat -c %s "$(mnt 1)/$refused")" -eq 4194304 ] || fail "a refused truncation has cut the file"
 rm "$(mnt 1)/unlinked" || fail "rm on a full disk"

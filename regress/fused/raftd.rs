@@ -447,7 +447,7 @@ impl MockRaftd {
         if let FsOp::Write { ino, .. } = op {
             if spills && state.spilled(ino) {
                 let fd = state.descriptor(ino);
-                self.send(&RaftdToFused::Backing { ino }, fd, &[]);
+                self.send(&RaftdToFused::Backing { ino, file: ino }, fd, &[]);
             }
         }
     }
@@ -714,7 +714,7 @@ impl MockRaftd {
             if let FsOp::Write { ino, .. } = op {
                 if state.spilled(ino) {
                     let fd = state.descriptor(ino);
-                    self.send(&RaftdToFused::Backing { ino }, fd, &[]);
+                    self.send(&RaftdToFused::Backing { ino, file: ino }, fd, &[]);
                 }
             }
         }
@@ -1510,7 +1510,11 @@ impl State {
                     Content::Backing(_) => inode.sums(0, CHECKSUMS_AT_OPEN),
                     _ => Vec::new(),
                 };
-                FsRep::Opened { attr, sums }
+                FsRep::Opened {
+                    file: attr.ino,
+                    attr,
+                    sums,
+                }
             }
             FsOp::Read { ino, offset, size } => {
                 let inode = self.get(*ino)?;
@@ -1588,7 +1592,9 @@ impl State {
             }
             FsOp::Fallocate { ino, what } => FsRep::Attr(self.fallocate(*ino, what)?),
             // The mock stores no checksums, and computes them on demand.
-            FsOp::Checksums { ino, block, count } => {
+            FsOp::Checksums {
+                ino, block, count, ..
+            } => {
                 let inode = self.get(*ino)?;
                 *bytes = checksum::encode(inode.attr.size, &inode.sums(*block, u64::from(*count)));
                 let len = bytes.len() as u32;

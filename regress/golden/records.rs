@@ -698,6 +698,35 @@ fn absences_and_users(log: &mut Log) {
     log.by(session, Op::Absent { session });
 }
 
+fn adoption(log: &mut Log) {
+    let s = log.start(1, 310);
+    let source = log.file(s, "emptied");
+    log.entry(Some(s), write(source, WriteAt::Offset(0)), &[1; 5000]);
+    let (name, kind, pin) = ("adopted".into(), SnapshotKind::Named, None);
+    let snapshot = log.leader(Op::TakeSnapshot { name, kind, pin });
+    let set = SetAttr {
+        size: Some(0),
+        ..SetAttr::default()
+    };
+    log.by(
+        s,
+        Op::Setattr {
+            ino: source,
+            set,
+            check: PermCheck::Kernel,
+        },
+    );
+    let ino = log.file(s, "restored");
+    log.by(
+        s,
+        Op::Adopt {
+            ino,
+            snapshot,
+            source,
+        },
+    );
+}
+
 fn script(log: &mut Log) {
     let (node, nonce, lease) = (NodeId(1), 1, LEASE);
     log.leader(Op::OpenSession { node, nonce, lease });
@@ -730,6 +759,7 @@ fn script(log: &mut Log) {
     identity(log);
     holds(log);
     absences_and_users(log);
+    adoption(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

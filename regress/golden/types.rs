@@ -94,6 +94,7 @@ fn stored_and_sent_to_peers() {
     types.check::<fs::session::SessionRecord>("Session");
     types.check::<fs::Delegation>("Delegation");
     types.check::<fs::inode::Inode>("Inode");
+    types.check::<fs::file::FileRecord>("FileRecord");
     types.check::<fs::lock::InodeLocks>("Locks");
     types.check::<fs::Member>("Member");
     types.check::<fs::member::ForcedRecovery>("Recovery");

@@ -39,6 +39,7 @@ use std::path::Path;
 use std::time::Duration;
 
 mod absence;
+mod adopt;
 mod delegation;
 mod dir;
 mod global_delegation;

@@ -25,7 +25,7 @@ const MIB: u64 = 1 << 20;
 /// The file ends within a block of its second extent.
 const SIZE: u64 = MIB + 20 * BLOCK + 100;
 
-fn take(name: &str) -> Op {
+pub fn take(name: &str) -> Op {
     Op::TakeSnapshot {
         name: name.into(),
         kind: SnapshotKind::Named,
@@ -321,14 +321,17 @@ fn entries_with_snapshots(seed: u64, range: std::ops::Range<u64>) -> Vec<Entry> 
 
 /// The data of all backing files, hidden ones included.
 fn file_data(node: &Node) -> BTreeMap<InodeNo, Vec<u8>> {
-    let inodes = inode::list(&node.store.meta().read(), InodeNo(0), usize::MAX).unwrap();
-    let read = |(ino, inode): (InodeNo, inode::Inode)| match inode.contents {
-        Contents::Backing { size, .. } => {
-            Some((ino, node.store.data().read(ino, 0, size as usize).unwrap()))
-        }
-        _ => None,
+    let page = raftd::fs::file::list(&node.store.meta().read(), InodeNo(0), usize::MAX).unwrap();
+    let read = |(file, inode): (InodeNo, inode::Inode)| {
+        (
+            file,
+            node.store
+                .data()
+                .read(file, 0, inode.size() as usize)
+                .unwrap(),
+        )
     };
-    inodes.into_iter().filter_map(read).collect()
+    page.files.into_iter().map(read).collect()
 }
 
 /// Runs each part of a log, takes a checkpoint or cuts the power after it, and compares the files
@@ -401,5 +404,41 @@ fn a_power_cut_after_each_step_of_taking_and_dropping() {
         let steps = steps.map(|(index, (op, bytes))| vec![normal(index, op, bytes)]);
         let parts = [head()].into_iter().chain(steps);
         assert_eq!(run_with_power_cuts(seed, parts), 2);
+    }
+}
+
+#[test]
+fn a_power_cut_after_each_step_of_emptying_and_restoring() {
+    let (old, at) = (Random::new(1).bytes(9 * BLOCK + 5), WriteAt::Offset(100));
+    let (snapshot, ino) = (FIRST + 4, InodeNo(3));
+    let steps: [(Op, &[u8]); 13] = [
+        (Op::SetClusterVersion(17), b""),
+        (create("f"), b""),
+        (create("g"), b""),
+        (write(INO, WriteAt::End), &old),
+        (take("s"), b""),
+        (write(INO, WriteAt::End), &old),
+        (resize(INO, 0), b""),
+        (write(INO, at), &old),
+        (
+            Op::Adopt {
+                ino,
+                snapshot,
+                source: INO,
+            },
+            b"",
+        ),
+        (write(ino, WriteAt::Offset(10 * BLOCK)), &old),
+        (write(ino, at), b"new"),
+        (Op::DropSnapshot { id: snapshot }, b""),
+        (Op::PurgeSnapshot, b""),
+    ];
+    for seed in 1..=2 {
+        let steps = (FIRST..).zip(steps.clone());
+        let steps = steps.map(|(index, (op, bytes))| vec![normal(index, op, bytes)]);
+        assert_eq!(
+            run_with_power_cuts(seed, [head()].into_iter().chain(steps)),
+            1
+        );
     }
 }

@@ -119,6 +119,31 @@ fn large_appends_bypass_the_log_without_a_copy() {
     assert!(node.read(ino) == want);
 }
 
+/// The first append to the restored file is aimed at a file of its own number.
+#[test]
+fn appends_and_sweeps_follow_a_change_of_owner() {
+    let (dir, mut node, emptied) = with_file();
+    let append = |node: &mut Node, ino, at: u64| {
+        node.op(write(ino, WriteAt::EndAt(at * MIB)), &bytes(at, MIB))
+            .unwrap()
+    };
+    append(&mut node, emptied, 0);
+    let restored = node.empty_and_restore(emptied);
+    append(&mut node, emptied, 0);
+    append(&mut node, restored, 1);
+    append(&mut node, restored, 2);
+    assert!(node.log.stats().payload < 4 * BLOCK);
+    assert_eq!(
+        node.store.data().file_size(restored).unwrap(),
+        Some(2 * MIB)
+    );
+    assert_eq!(count(&dir, "copy."), 0);
+    node.tidy(&dir);
+    assert!(node.read(emptied) == bytes(0, MIB));
+    assert!(node.read(restored) == [0, 1, 2].map(|at| bytes(at, MIB)).concat());
+    assert_eq!(backing_files(&dir.0).len(), 2);
+}
+
 #[test]
 fn disabled_until_allowed() {
     let dir = Dir::new("placed");

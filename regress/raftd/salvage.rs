@@ -129,7 +129,9 @@ fn files(node: &Node) -> Files {
             let bytes = match load(entry.ino).contents {
                 Contents::Inline(bytes) => bytes,
                 Contents::Backing { size, .. } => {
-                    let read = node.store.read_verified(entry.ino, 0, size as usize);
+                    let read =
+                        node.store
+                            .read_verified(load(entry.ino).file(entry.ino), 0, size as usize);
                     read.unwrap().expect("checksums")
                 }
                 _ => {
@@ -383,6 +385,70 @@ fn only_the_damaged_record_is_lost() {
     want.remove("/old/file4");
     assert!(got == want);
     assert!(report.contains("/old/file4: lost") && report.contains("/old/file3: owner, mode"));
+}
+
+/// /restored has adopted the first backing file of /emptied, and only a snapshot has that of /cut.
+/// The log cannot be replayed from its beginning.  Returns the first two inodes.
+fn changed_owners(dir: &Path) -> (Files, InodeNo, InodeNo) {
+    let mut node = Node::open(dir);
+    node.rt
+        .block_on(node.log.save_vote(&Vote::new(1, ME)))
+        .unwrap();
+    node.run(head());
+    let [emptied, cut] = ["emptied", "cut"].map(|name| node.create(name));
+    node.op(write(emptied, WriteAt::End), &[1; 9000]).unwrap();
+    node.op(write(cut, WriteAt::End), &[2; 9000]).unwrap();
+    let restored = node.empty_and_restore(emptied);
+    node.op(resize(cut, 0), b"").unwrap();
+    node.op(write(emptied, WriteAt::End), &[3; 5000]).unwrap();
+    node.checkpoint();
+    let want = files(&node);
+    drop(node);
+    damage_entry(dir, FIRST);
+    (want, emptied, restored)
+}
+
+#[test]
+fn lost_records_of_files_that_have_changed_their_owner() {
+    use raftd::meta::schema::{key, FILE};
+    let scratch = Scratch::new();
+    let (want, emptied, restored) = changed_owners(&scratch.node());
+    let [former, owner] = [emptied, restored].map(inode::inode_key);
+    let record = key(FILE, emptied.0);
+    for lost in [&[][..], &[record], &[owner], &[former], &[record, owner]] {
+        let dir = scratch.copy();
+        change(&dir.join("meta/data.mdb"), |bytes| {
+            for key in lost {
+                places(bytes, key).iter().for_each(|at| bytes[at + 3] ^= 1);
+            }
+        });
+        let (report, mut got) = salvaged(&dir);
+        if lost.len() == 2 {
+            let (path, bytes) = got.pop_last().unwrap();
+            assert!(path.starts_with("/lost+found/") && report.contains("/restored: lost"));
+            got.insert("/restored".into(), bytes);
+        }
+        assert!(got == want, "{lost:?}: {:?}", got.keys());
+        assert_eq!(report.contains("snapshot s: removed"), !lost.is_empty());
+        assert_eq!(backing_files(&dir).len(), 3 + usize::from(lost.is_empty()));
+    }
+}
+
+#[test]
+fn damage_to_an_adopted_file_is_reported_for_its_owner() {
+    let scratch = Scratch::new();
+    let (want, emptied, _) = changed_owners(&scratch.node());
+    for line in ["/restored: data is newer", "/restored: lost"] {
+        let dir = scratch.copy();
+        let path = &backing_files(&dir)[&emptied.0];
+        match line.ends_with("lost") {
+            true => fs::remove_file(path).unwrap(),
+            false => change(path, |bytes| bytes[5] ^= 1),
+        }
+        let (report, got) = salvaged(&dir);
+        assert!(report.contains(line) && report.contains("snapshot s: removed"));
+        assert!(!report.contains("/emptied") && got["/emptied"] == want["/emptied"]);
+    }
 }
 
 #[test]

@@ -315,7 +315,7 @@ fn a_long_truncation_is_prepared_in_steps() {
         start = after;
     }
     assert_eq!(m.kept().files, 16);
-    m.run(setattr(ino, size(0)), b"").unwrap();
+    m.run(setattr(ino, size(1)), b"").unwrap();
     assert_eq!(m.kept().files, 20);
     m.finish();
 }

@@ -16,9 +16,9 @@
 //! partial purges.  Backing files are simulated from the `DataOp`s.
 
 use super::*;
-use common::snapshot::SnapshotKind;
+use common::snapshot::{DataOwner, SnapshotKind};
 use raftd::fs::extent::{SearchResult, EXTENT_BYTES};
-use raftd::fs::{snapshot, xattr};
+use raftd::fs::{file, snapshot, xattr};
 
 /// The nonzero bytes of a file, by offset.
 type Data = BTreeMap<u64, u8>;
@@ -37,6 +37,7 @@ pub struct Model {
     session: SessionId,
     files: BTreeMap<InodeNo, Data>,
     copies: BTreeMap<u64, BTreeMap<InodeNo, File>>,
+    adoptions: u64,
 }
 
 fn nonzero(offset: u64, bytes: &[u8]) -> Data {
@@ -51,9 +52,13 @@ fn part(data: &Data, offset: u64, len: u64, to: u64) -> Data {
 
 impl Model {
     pub fn new() -> Model {
+        Model::of_version(17)
+    }
+
+    pub fn of_version(version: u16) -> Model {
         let mut t = Tree::new();
         t.op(Op::Trim).unwrap();
-        t.op(Op::SetClusterVersion(17)).unwrap();
+        t.op(Op::SetClusterVersion(version)).unwrap();
         let session = t.session(1, 1);
         let (files, copies) = Default::default();
         Model {
@@ -61,6 +66,7 @@ impl Model {
             session,
             files,
             copies,
+            adoptions: 0,
         }
     }
 
@@ -108,6 +114,31 @@ impl Model {
     pub fn write(&mut self, ino: InodeNo, offset: u64, bytes: &[u8]) -> Outcome {
         let (at, kill_priv) = (WriteAt::Offset(offset), KillPriv::No);
         self.run(Op::Write { ino, at, kill_priv }, bytes)
+    }
+
+    /// Lets the empty file `ino` adopt the data of `source`, and checks the result.
+    pub fn adopt(&mut self, ino: InodeNo, snapshot: u64, source: InodeNo) -> Outcome {
+        let owner = snapshot::data_owner(&self.t.meta.read(), snapshot, source).unwrap();
+        let files = self.files.len();
+        let outcome = self.run(
+            Op::Adopt {
+                ino,
+                snapshot,
+                source,
+            },
+            b"",
+        );
+        assert_eq!(outcome.is_ok(), owner == Some(DataOwner::Snapshots));
+        assert_eq!(self.files.len(), files);
+        self.adoptions += u64::from(outcome.is_ok());
+        let owner = match owner {
+            Some(DataOwner::Snapshots) => ino,
+            Some(DataOwner::File { ino, .. }) => ino,
+            _ => return outcome,
+        };
+        let (got, want) = (&self.live()[&owner], &self.copies[&snapshot][&source]);
+        assert!(got.attr.size == want.attr.size && got.data == want.data);
+        outcome
     }
 
     /// Frees all orphans.
@@ -159,7 +190,7 @@ impl Model {
                 },
                 data: match &inode.contents {
                     Contents::Inline(bytes) | Contents::Symlink(bytes) => nonzero(0, bytes),
-                    Contents::Backing { .. } => self.files[&ino].clone(),
+                    Contents::Backing { .. } => self.files[&inode.file(ino)].clone(),
                     _ => Data::new(),
                 },
                 xattrs: xattrs.collect(),
@@ -234,7 +265,7 @@ impl Model {
         }
     }
 
-    /// Checks the counters, and that exactly the inodes with a backing file have one.
+    /// Checks the counters, and that exactly the listed backing files exist.
     pub fn check_space(&mut self) {
         let before = dump(&self.t.meta.read());
         self.t.op(Op::Recount).unwrap();
@@ -243,9 +274,13 @@ impl Model {
         let snapshots = snapshot::list(&v).unwrap().into_iter();
         let sum: u64 = snapshots.map(|s| s.kept.size()).sum();
         assert_eq!(sum, superblock::load(&v).unwrap().snapshots.kept.size());
-        let inodes = inode::list(&v, ROOT, usize::MAX).unwrap().into_iter();
-        let backed = inodes.filter(|(_, i)| matches!(i.contents, Contents::Backing { .. }));
-        assert!(backed.map(|(ino, _)| ino).eq(self.files.keys().copied()));
+        let (mut listed, mut next) = (Vec::new(), Some(ROOT));
+        while let Some(from) = next {
+            let page = file::list(&v, from, 7).unwrap();
+            listed.extend(page.files.iter().map(|(file, _)| *file));
+            next = page.next;
+        }
+        assert!(listed.iter().eq(self.files.keys()));
     }
 
     /// Drops all snapshots, and checks that nothing is left of them.
@@ -262,6 +297,11 @@ impl Model {
         assert!(dump(&v).iter().all(|(key, _)| !b"SBUQD".contains(&key[0])));
         let inodes = inode::list(&v, ROOT, usize::MAX).unwrap();
         assert!(inodes.iter().all(|(_, inode)| !inode.is_hidden()));
+        let owners = inodes
+            .iter()
+            .filter(|(_, inode)| inode.other_file.is_some());
+        let records = v.range(&[], &[raftd::meta::schema::FILE]).unwrap();
+        assert_eq!(records.count(), owners.count());
     }
 }
 
@@ -275,6 +315,20 @@ fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
 fn offset(rng: &mut Rng) -> u64 {
     let within = pick(rng, &[0, 1530, BLOCK - 4, 300_000, EXTENT_BYTES - 4]);
     pick(rng, &[0, 0, 1, 2]) * EXTENT_BYTES + within + rng.below(8)
+}
+
+/// Tries to restore the files of a snapshot, until one is adopted and replaces `name`.
+fn restore(m: &mut Model, id: u64, name: &str) {
+    let (ino, mut sources) = (
+        m.create("new"),
+        Vec::from_iter(m.copies[&id].keys().copied()).into_iter(),
+    );
+    if sources.any(|source| m.adopt(ino, id, source).is_ok()) {
+        let _ = m.run(rename(ROOT, "new", ROOT, name), b"");
+    }
+    let _ = m.run(unlink(ROOT, "new"), b"");
+    m.run(Op::ReleaseOrphans { inodes: vec![ino] }, b"")
+        .unwrap();
 }
 
 fn random_step(m: &mut Model, rng: &mut Rng) {
@@ -291,7 +345,7 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
     let bytes = vec![1 + rng.below(255) as u8; 1 + rng.below(12) as usize];
     let (check, kill_priv) = (PermCheck::Kernel, KillPriv::No);
     let ids = Vec::from_iter(m.copies.keys().copied());
-    let op = match rng.below(45) {
+    let op = match rng.below(49) {
         0..=2 if inodes.iter().filter(|(_, i)| i.nlink > 0).count() < 9 => create(dir, name),
         3 if dirs.len() < 5 => mkdir(dir, name),
         4 => link(ino, dir, name),
@@ -349,6 +403,8 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
             return;
         }
         27 | 28 if !ids.is_empty() => return m.drop(pick(rng, &ids)),
+        45 | 46 if !ids.is_empty() => return restore(m, pick(rng, &ids), name),
+        47 | 48 => setattr(ino, size(0)),
         29..=31 => Op::PurgeSnapshot,
         n => {
             let at = match n {
@@ -364,7 +420,7 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
 #[test]
 fn snapshots_match_full_copies() {
     let seeds = std::env::var("SEEDS").map_or(20, |n| n.parse().unwrap());
-    let mut copies = 0;
+    let (mut copies, mut adoptions) = (0, 0);
     for seed in 0..seeds {
         println!("seed {seed}");
         let (mut m, mut rng) = (Model::new(), Rng(seed));
@@ -380,7 +436,9 @@ fn snapshots_match_full_copies() {
         }
         let sup = superblock::load(&m.t.meta.read()).unwrap();
         copies += sup.snapshots.copies;
+        adoptions += m.adoptions;
         m.finish();
     }
     assert!(copies > 20 * seeds, "only {copies} extents were copied");
+    assert!(adoptions > 3 * seeds, "only {adoptions} files were adopted");
 }

@@ -210,6 +210,25 @@ impl Node {
         }
     }
 
+    /// Takes the snapshot "s", empties `source`, and restores its data as the file "restored".
+    fn empty_and_restore(&mut self, source: InodeNo) -> InodeNo {
+        self.op(Op::SetClusterVersion(17), b"").unwrap();
+        let snapshot = self.end();
+        self.op(copy::take("s"), b"").unwrap();
+        self.op(resize(source, 0), b"").unwrap();
+        let ino = self.create("restored");
+        self.op(
+            Op::Adopt {
+                ino,
+                snapshot,
+                source,
+            },
+            b"",
+        )
+        .unwrap();
+        ino
+    }
+
     fn checkpoint(&self) {
         let checkpoint = Checkpoint::start(self.store.clone()).unwrap();
         assert!(self.rt.block_on(checkpoint.request()));
@@ -217,8 +236,9 @@ impl Node {
     }
 
     fn read(&self, ino: InodeNo) -> Vec<u8> {
-        let contents = inode::contents(&self.store.meta().read(), ino).unwrap();
-        match contents {
+        let inode = inode::load(&self.store.meta().read(), ino).unwrap();
+        let ino = inode.file(ino);
+        match inode.contents {
             Contents::Inline(bytes) => bytes,
             Contents::Backing { size, .. } => {
                 let bytes = self.store.data().read(ino, 0, size as usize + 1).unwrap();

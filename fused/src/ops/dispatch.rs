@@ -77,10 +77,10 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             lock(&ops.state).set_read_lease(until, except, fd);
         }
         RaftdToFused::AwaitInvalidations { number } => ops.await_invalidations(number),
-        RaftdToFused::Backing { ino } => {
+        RaftdToFused::Backing { ino, file } => {
             // The descriptor is missing if fused is at its limit.  Reads then go through raftd.
             if let Some(fd) = fd {
-                let backing = Backing::new(fd, None);
+                let backing = Backing::new(fd, file, None);
                 lock(&ops.state).inodes.set_backing(ino, backing);
             }
         }

@@ -23,7 +23,7 @@
 
 use crate::util::lock;
 use common::checksum::{self, UNKNOWN};
-use common::fs::BLOCK;
+use common::fs::{InodeNo, BLOCK};
 use common::msg::{CHECKSUMS_AT_OPEN, CHECKSUM_WINDOW};
 use common::sys::file::read_uncached;
 use std::collections::BTreeMap;
@@ -105,6 +105,8 @@ pub enum Verdict {
 
 pub struct Backing {
     file: File,
+    /// raftd's number for it.  The inode may have got another backing file since.
+    pub number: InodeNo,
     /// The cached windows of `CHECKSUM_WINDOW` blocks, by window number.
     checksums: Mutex<BTreeMap<u64, Checksums>>,
     /// Counts calls of `invalidate`.  Changed only with `checksums` locked.
@@ -113,9 +115,10 @@ pub struct Backing {
 
 impl Backing {
     /// `first` is the file size and the checksums of the first blocks, if raftd has sent them.
-    pub fn new(fd: OwnedFd, first: Option<(u64, Vec<u32>)>) -> Arc<Self> {
+    pub fn new(fd: OwnedFd, number: InodeNo, first: Option<(u64, Vec<u32>)>) -> Arc<Self> {
         let backing = Backing {
             file: File::from(fd),
+            number,
             checksums: Mutex::default(),
             changes: AtomicU64::new(0),
         };

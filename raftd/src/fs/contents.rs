@@ -20,6 +20,7 @@ use super::effects::{Change, DataOp, Reply};
 use super::error::OpResult;
 use super::execution::Execution;
 use super::extent::{self, Allocation, Freed};
+use super::file::FileNo;
 use super::inode::{self, Contents, Inode};
 use super::op::WriteAt;
 use super::payload::Payload;
@@ -99,6 +100,7 @@ impl Execution<'_, '_> {
         if let Contents::Backing { size, .. } = &mut inode.contents {
             *size = end.max(*size);
         }
+        let ino = inode.file(ino);
         self.effects.data.push(DataOp::Write { ino, offset });
         Ok(())
     }
@@ -150,10 +152,23 @@ impl Execution<'_, '_> {
 
     /// Truncates or extends a file that has, or now needs, a backing file.  Growth adds a hole.
     fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> OpResult<()> {
+        if new == 0 && self.leave_file(ino, inode)? {
+            return Ok(());
+        }
         let plan = self.plan(ino, inode, 0..0)?;
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(new..inode.size()), 0)?;
         self.allocate(ino, inode, &plan)?;
         self.make_copies(copies)?;
+        Ok(self.set_backing_size(inode.file(ino), inode, new)?)
+    }
+
+    /// Resizes the backing file `ino` of `inode`.  No snapshot may read what is cut off.
+    pub(super) fn set_backing_size(
+        &mut self,
+        ino: FileNo,
+        inode: &mut Inode,
+        new: u64,
+    ) -> MetaResult<()> {
         if let Contents::Backing { size, blocks } = &mut inode.contents {
             if new < *size {
                 let freed = self.free_beyond(ino, new)?;
@@ -173,7 +188,7 @@ impl Execution<'_, '_> {
         inode: &Inode,
         bytes: Range<u64>,
     ) -> MetaResult<Allocation> {
-        let mut plan = Allocation::new(ino);
+        let mut plan = Allocation::new(inode.file(ino));
         if let Contents::Inline(inline) = &inode.contents {
             plan.add(self.tx, 0..inline.len() as u64)?;
         }

@@ -202,6 +202,11 @@ impl Execution<'_, '_> {
             Op::SetSchedule(schedule) => done(self.set_schedule(*schedule)),
             Op::PurgeSnapshot => done(self.purge_snapshot()),
             Op::CopyExtents { ino, start, end } => done(self.copy_extents(*ino, *start..*end)),
+            Op::Adopt {
+                ino,
+                snapshot,
+                source,
+            } => self.adopt_file(*ino, *snapshot, *source),
             Op::FreeCopies { ino } => done(self.free_copies(*ino)),
             Op::SetClusterId(id) => done(self.set_cluster_id(*id, session)),
             Op::SetOrigin { dir, cluster } => done(self.set_origin(*dir, *cluster)),

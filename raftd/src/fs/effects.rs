@@ -114,7 +114,8 @@ pub enum Verdict {
 }
 
 /// A change to a backing file, to be made in order right after the metadata change.  Each but
-/// `Copy` is idempotent, so that it can be replayed after a crash.
+/// `Copy` is idempotent, so that it can be replayed after a crash.  The numbers are those of
+/// backing files; see `file`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataOp {
     /// Create the backing file with the formerly inline contents.
@@ -189,7 +190,7 @@ pub enum Change {
     Orphan { ino: InodeNo },
     /// The session has created a file without a name, and must release it unless it gets one.
     Staged { ino: InodeNo, session: SessionId },
-    /// The inode's contents have moved from the record to a backing file.
+    /// The inode has got a backing file, or another one.
     Spilled { ino: InodeNo },
     /// The inode no longer exists.
     Deleted { ino: InodeNo },

@@ -106,6 +106,7 @@ impl Execution<'_, '_> {
     fn punch(&mut self, ino: InodeNo, inode: &mut Inode, bytes: &Range<u64>) -> OpResult<()> {
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(bytes.clone()), 0)?;
         self.make_copies(copies)?;
+        let ino = inode.file(ino);
         let Contents::Backing { size, blocks } = &mut inode.contents else {
             return Err(MetaError::Corrupt("inode").into());
         };
@@ -138,6 +139,7 @@ impl Execution<'_, '_> {
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(cleared), plan.blocks)?;
         self.allocate(ino, inode, &plan)?;
         self.make_copies(copies)?;
+        let ino = inode.file(ino);
         if bytes.end > new {
             self.cancel_trim(ino)?;
         }

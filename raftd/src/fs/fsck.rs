@@ -21,6 +21,7 @@
 //! The caller first removes the snapshots that a loss affects (snapshots.rs).  The remaining
 //! snapshots get a version of each inode that is corrected, as after any change.
 
+pub mod files;
 pub mod snapshots;
 
 use super::dirent::{self, decode_listed, name_key, NameRecord, FIRST_COOKIE};
@@ -30,18 +31,18 @@ use super::inode::{self, kind_bits, Contents, Inode};
 use super::op::{Command, Op};
 use super::payload::Payload;
 use super::quota::Quota;
-use super::{apply, superblock, trim, Effects};
+use super::{apply, file, superblock, trim, Effects};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
     key, key2, BY_COOKIE, BY_NAME, EXTENT, INODE, QUOTA, QUOTA_SCAN, SUPERBLOCK, XATTR,
 };
 use crate::meta::{decode, number, Meta, MetaResult, WriteView};
-use common::fs::{Cookie, Cred, InodeNo, Time, TreeNo, BLOCK, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
+use common::fs::{Cookie, Cred, InodeNo, Time, TreeNo, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Tags of the records that are kept (see `meta::schema`).  All others are deleted.
-const DURABLE_TAGS: &[u8] = b"!sidcexqazjpbRSBUQTGDWIFM";
+const DURABLE_TAGS: &[u8] = b"!siYdcexqazjpbRSBUQTGDWIFM";
 /// Records that are read at a time, and bytes of changes that are kept in memory.
 const BATCH: usize = 1000;
 const OVERLAY_MAX: usize = 16 << 20;
@@ -116,7 +117,7 @@ fn put_inode(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<
 }
 
 /// Calls `each` for every inode.  No view is held during the call, so it may write.
-pub fn for_each_inode(
+fn for_each_inode(
     meta: &Meta,
     mut each: impl FnMut(InodeNo, Inode) -> MetaResult<()>,
 ) -> MetaResult<()> {
@@ -136,25 +137,12 @@ fn placeholder(kind: u32, time: Time) -> Inode {
     inode
 }
 
-/// Records that a file has a backing file of `size` bytes, creating its inode if that is lost.
-pub fn set_size(tx: &mut WriteView<'_>, ino: InodeNo, size: u64, time: Time) -> MetaResult<()> {
-    let mut inode = inode::get(tx, ino)?.unwrap_or(placeholder(S_IFREG, time));
-    inode.contents = Contents::Backing { size, blocks: 0 };
-    extent::free(tx, ino, size.div_ceil(BLOCK)..u64::MAX, usize::MAX)?;
-    put_inode(tx, ino, &inode)
-}
-
 /// Marks the blocks of this byte range as allocated.
 pub fn allocate(tx: &mut WriteView<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult<()> {
     let mut plan = Allocation::new(ino);
     plan.add(tx, bytes)?;
     plan.save(tx);
     Ok(())
-}
-
-/// Deletes an inode record.  `run` later deletes the records that refer to it.
-pub fn remove(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
-    inode::delete(tx, ino)
 }
 
 /// Restores a record from an unreferenced database page, whose age is unknown, unless a newer copy
@@ -239,7 +227,8 @@ struct Fsck<'a> {
 }
 
 /// Makes the metadata consistent, and adds each loss to `notes`.  `last` is the highest inode
-/// number of any backing file, which must not be reused.  Returns the orphans that it has deleted.
+/// number of any backing file, which must not be reused.  Deletes the orphans, and returns their
+/// backing files.
 pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaResult<Vec<InodeNo>> {
     for tag in (0..=u8::MAX).filter(|tag| !DURABLE_TAGS.contains(tag)) {
         for_each(meta, &[tag], |key, _| meta.write().delete(key))?;
@@ -273,7 +262,15 @@ pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaRes
     }
     let unlinked = fsck.adopt_unnamed()?;
     for_each_inode(meta, |ino, inode| fsck.count(ino, inode))?;
-    for (tag, at) in [(EXTENT, 1), (XATTR, 1), (QUOTA_SCAN, 9)] {
+    files::check_records(meta)?;
+    for_each(meta, &[EXTENT], |key, _| {
+        let mut tx = meta.write();
+        match file::get(&tx, InodeNo(number(key, 1)?))? {
+            Some(_) => Ok(()),
+            None => tx.delete(key),
+        }
+    })?;
+    for (tag, at) in [(XATTR, 1), (QUOTA_SCAN, 9)] {
         for_each(meta, &[tag], |key, _| {
             let mut tx = meta.write();
             match inode::get(&tx, InodeNo(number(key, at)?))? {
@@ -392,7 +389,8 @@ impl Fsck<'_> {
         tx.delete(&key2(BY_COOKIE, parent.0, cookie.0))
     }
 
-    /// Links nameless inodes into a new lost+found.  Deletes and returns those with link count 0.
+    /// Links nameless inodes into a new lost+found.  Deletes those with link count 0, and returns
+    /// their backing files.
     fn adopt_unnamed(&mut self) -> MetaResult<Vec<InodeNo>> {
         let (meta, mut unnamed, mut unlinked) = (self.meta, Vec::new(), Vec::new());
         for_each_inode(meta, |ino, inode| {
@@ -410,8 +408,9 @@ impl Fsck<'_> {
             Ok(())
         })?;
         let mut tx = meta.write();
-        for ino in &unlinked {
-            inode::delete(&mut tx, *ino)?;
+        for ino in &mut unlinked {
+            let file = file::of(&tx, *ino)?;
+            inode::delete(&mut tx, std::mem::replace(ino, file))?;
         }
         if unnamed.is_empty() {
             return Ok(unlinked);
@@ -454,7 +453,7 @@ impl Fsck<'_> {
             new.nlink = self.links.get(&ino).copied().unwrap_or(1);
         }
         match &mut new.contents {
-            Contents::Backing { blocks, .. } => *blocks = extent::count(&tx, ino)?,
+            Contents::Backing { blocks, .. } => *blocks = extent::count(&tx, old.file(ino))?,
             Contents::Directory { entries, .. } => {
                 let dir = self.dirs.remove(&ino).unwrap_or_default();
                 if dir.entries + dir.removed < *entries {

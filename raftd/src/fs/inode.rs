@@ -13,7 +13,8 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Inode records.  A record is an `Inode`, followed by its `Birth` if it has one, and by its
-//! generation unless that is 0.
+//! generation unless that is 0.  If it has an `other_file`, `OTHER_FILE` and that number
+//! come first.
 
 use super::error::OpResult;
 use crate::meta::schema::{key, INODE};
@@ -26,6 +27,9 @@ use serde::{Deserialize, Serialize};
 
 /// The cluster version from which new inodes have a `Birth`.
 pub const BIRTH_SINCE: u16 = 16;
+
+/// No other record begins like this, because it would be a mode of more than 21 bits.
+const OTHER_FILE: [u8; 3] = [0xff; 3];
 
 pub fn inode_key(ino: InodeNo) -> [u8; 9] {
     key(INODE, ino.0)
@@ -54,6 +58,9 @@ pub struct Inode {
     /// See `identity`.
     #[serde(skip)]
     pub generation: u32,
+    /// The number of its backing file, if that is not its own; see `file`.
+    #[serde(skip)]
+    pub other_file: Option<InodeNo>,
 }
 
 /// When and how an inode was created.
@@ -101,13 +108,21 @@ impl Inode {
             tree: TreeNo::NONE,
             birth: None,
             generation: 0,
+            other_file: None,
         }
     }
 
     /// Decodes an inode record.
     pub fn decode(value: &[u8]) -> MetaResult<Inode> {
+        let (other_file, value) = match value.strip_prefix(&OTHER_FILE) {
+            Some(rest) => {
+                postcard::take_from_bytes(rest).map_err(|_| MetaError::Corrupt("inode"))?
+            }
+            None => (None, value),
+        };
         let decoded = postcard::take_from_bytes::<Inode>(value);
         let (mut inode, rest) = decoded.map_err(|_| MetaError::Corrupt("inode"))?;
+        inode.other_file = other_file;
         if !rest.is_empty() {
             let decoded = postcard::take_from_bytes(rest);
             let (birth, rest) = decoded.map_err(|_| MetaError::Corrupt("inode"))?;
@@ -131,6 +146,16 @@ impl Inode {
 
     pub fn is_hidden(&self) -> bool {
         self.mode == 0
+    }
+
+    /// The number of the backing file that this inode, whose number is `ino`, has or would get.
+    pub fn file(&self, ino: InodeNo) -> InodeNo {
+        self.other_file.unwrap_or(ino)
+    }
+
+    /// Like `file`, but None if it has no backing file.
+    pub fn backing(&self, ino: InodeNo) -> Option<InodeNo> {
+        matches!(self.contents, Contents::Backing { .. }).then(|| self.file(ino))
     }
 
     pub fn kind(&self) -> u32 {
@@ -247,11 +272,23 @@ pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> MetaResult<Inode> {
 
 /// Stores an inode.  A change that snapshots must not see needs `Execution::put_inode` instead.
 pub(super) fn put(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
+    match inode.other_file {
+        None => put_after(tx, ino, (), inode),
+        file => put_after(tx, ino, (OTHER_FILE, file), inode),
+    }
+}
+
+fn put_after(
+    tx: &mut WriteView<'_>,
+    ino: InodeNo,
+    prefix: impl Serialize,
+    inode: &Inode,
+) -> MetaResult<()> {
     let key = &inode_key(ino);
     match (&inode.birth, inode.generation) {
-        (None, _) => tx.save(key, inode, "inode"),
-        (Some(birth), 0) => tx.save(key, &(inode, birth), "inode"),
-        (Some(birth), generation) => tx.save(key, &(inode, birth, generation), "inode"),
+        (None, _) => tx.save(key, &(prefix, inode), "inode"),
+        (Some(birth), 0) => tx.save(key, &(prefix, inode, birth), "inode"),
+        (Some(birth), generation) => tx.save(key, &(prefix, inode, birth, generation), "inode"),
     }
 }
 

@@ -36,7 +36,7 @@
 //! | execution | `apply`, `dispatch`, `execution`, `effects`, `error` |
 //! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction` |
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
-//! | file data | `contents`, `fallocate`, `extent`, `trim` |
+//! | file data | `contents`, `file`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
@@ -61,6 +61,7 @@ mod error;
 mod execution;
 pub mod extent;
 pub mod fallocate;
+pub mod file;
 pub mod footprint;
 pub mod fsck;
 pub mod identity;

@@ -398,7 +398,8 @@ pub enum Op {
     DropEarly(Vec<u64>),
     /// Ends the alarm about snapshots that were dropped early.
     DismissDrops,
-    /// Frees some of the copies that `CopyExtents` has made and no change has needed.
+    /// Frees some of the copies that `CopyExtents` has made and no change has needed.  `ino` is the
+    /// number of the backing file.
     FreeCopies {
         ino: InodeNo,
     },
@@ -429,6 +430,13 @@ pub enum Op {
     SetMinFree {
         bytes: Option<u64>,
         inodes: Option<u64>,
+    },
+    /// Gives the empty file `ino` the backing file that `source` has in a snapshot.  Fails with
+    /// `Busy` unless that is unchanged and only snapshots have it.
+    Adopt {
+        ino: InodeNo,
+        snapshot: u64,
+        source: InodeNo,
     },
 }
 
@@ -463,6 +471,7 @@ impl Op {
                 | Op::DropQuota { .. }
                 | Op::ScanQuota { .. }
                 | Op::Fallocate { .. }
+                | Op::Adopt { .. }
                 | Op::Speculative { .. }
                 | Op::Batch { .. }
                 | Op::Group { .. }
@@ -547,6 +556,7 @@ impl Op {
             | Op::Write { ino, .. }
             | Op::Fallocate { ino, .. }
             | Op::SetXattr { ino, .. }
+            | Op::Adopt { ino, .. }
             | Op::RemoveXattr { ino, .. } => vec![*ino],
             // An atime update is not worth a conflict.
             Op::UpdateAtime { .. } => Vec::new(),

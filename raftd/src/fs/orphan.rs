@@ -154,10 +154,8 @@ impl Execution<'_, '_> {
     fn free(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         inode::delete(self.tx, ino)?;
         match inode.contents {
-            Contents::Backing { blocks, .. } if self.has_versions(ino)? => {
-                self.sup.used_blocks = self.decrement(self.sup.used_blocks, blocks);
-                self.charge(inode.tree, -(blocks as i64), 0)?;
-                self.hide(ino, inode)?;
+            Contents::Backing { .. } if inode.other_file.is_some() || self.has_versions(ino)? => {
+                self.disown(inode.file(ino), inode)?;
             }
             Contents::Backing { blocks, .. } => {
                 let freed = self.free_beyond(ino, 0)?;

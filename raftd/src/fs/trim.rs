@@ -24,6 +24,7 @@
 
 use super::execution::Execution;
 use super::extent::{self, Freed};
+use super::file::{self, FileNo};
 use super::inode::{self, Contents};
 use crate::meta::schema::{key, TRIM};
 use crate::meta::{MetaResult, View};
@@ -39,7 +40,7 @@ pub fn is_due(v: &View<'_>) -> MetaResult<bool> {
 
 /// Whether the file has extents that are waiting to be freed.
 pub fn has_leftover(v: &View<'_>, ino: InodeNo) -> MetaResult<bool> {
-    Ok(v.get(&key(TRIM, ino.0))?.is_some())
+    Ok(v.get(&key(TRIM, file::of(v, ino)?.0))?.is_some())
 }
 
 /// Whether freeing is incremental.  The first `Op::Trim` enables it, so old logs replay unchanged.
@@ -87,8 +88,8 @@ impl Execution<'_, '_> {
     }
 
     /// Frees more of the extents beyond the end of a truncated file, or of a deleted one.
-    fn trim_file(&mut self, ino: InodeNo) -> MetaResult<()> {
-        let Some(mut inode) = inode::get(self.tx, ino)? else {
+    fn trim_file(&mut self, ino: FileNo) -> MetaResult<()> {
+        let Some(mut inode) = file::get(self.tx, ino)? else {
             let freed = self.free_beyond(ino, 0)?;
             // The blocks were already released when the inode was deleted.
             return self.release_blocks(TreeNo::NONE, &Freed { blocks: 0, ..freed });
@@ -102,6 +103,7 @@ impl Execution<'_, '_> {
             *blocks = self.blocks_left(ino, *blocks, &freed)?;
         }
         self.release_blocks(inode.tree, &freed)?;
+        let ino = file::owner(self.tx, ino)?.unwrap_or(ino);
         inode::put(self.tx, ino, &inode)?;
         if freed.all {
             self.inode_changed(ino, None);

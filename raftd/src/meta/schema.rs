@@ -36,7 +36,7 @@ pub const LAST_APPLIED: &[u8] = b"!last_applied";
 pub const MEMBERSHIP: &[u8] = b"!membership";
 /// The state digest, 8 bytes big-endian, then the value of `LAST_APPLIED` that it belongs to.
 pub const DIGEST: &[u8] = b"!digest";
-/// `ino:8`: block checksums of a file.  They can be recomputed if they are damaged.
+/// `file:8`: block checksums of a file.  They can be recomputed if they are damaged.
 pub const BLOCK_CHECKSUMS: &[u8] = b"!c";
 
 // Files and directories.
@@ -44,13 +44,15 @@ pub const BLOCK_CHECKSUMS: &[u8] = b"!c";
 /// The `Superblock`; then its `SnapshotTotals`, if a snapshot was ever taken.
 pub const SUPERBLOCK: u8 = b's';
 /// `ino:8`: an `Inode`; then its `Birth`, if it was created at cluster version 16 or later; then
-/// its generation, if the cluster had an identity.
+/// its generation, if the cluster had an identity.  See `fs::inode` for a possible prefix.
 pub const INODE: u8 = b'i';
+/// `file:8`: the `FileRecord` of a backing file that the inode of its number does not describe.
+pub const FILE: u8 = b'Y';
 /// `parent:8 name`: a directory entry as `NameRecord`, for lookup.
 pub const BY_NAME: u8 = b'd';
 /// `parent:8 cookie:8`: a directory entry as `CookieRecord`, for readdir.
 pub const BY_COOKIE: u8 = b'c';
-/// `ino:8 extent:8`: four big-endian 64-bit words, never all zero.  Bit n % 64 of word n / 64
+/// `file:8 extent:8`: four big-endian 64-bit words, never all zero.  Bit n % 64 of word n / 64
 /// is set if 4 KiB block n of this 1 MiB extent is allocated.
 pub const EXTENT: u8 = b'e';
 /// `ino:8 name`: the raw value of an extended attribute.
@@ -59,7 +61,7 @@ pub const XATTR: u8 = b'x';
 pub const ORPHAN: u8 = b'o';
 /// The inode number at which `Op::ReapOrphans` continues.
 pub const REAP: &[u8] = b"g";
-/// Alone, a flag: incremental trimming is enabled.  With `ino:8`, a flag: the file has
+/// Alone, a flag: incremental trimming is enabled.  With `file:8`, a flag: the file has
 /// extents beyond its end, or was deleted and still has extents.
 pub const TRIM: u8 = b'z';
 
@@ -82,7 +84,7 @@ pub const GRACES: &[u8] = b"G";
 pub const HOLDS: u8 = b'D';
 /// The `EarlyDrops`, if there are any.
 pub const EARLY_DROPS: &[u8] = b"W";
-/// `ino:8`: the `AdvanceCopies` of a file.
+/// `file:8`: the `AdvanceCopies` of a file.
 pub const ADVANCE_COPIES: u8 = b'C';
 
 // Space accounting.

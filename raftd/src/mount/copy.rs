@@ -23,12 +23,9 @@ use super::speculate::MutationRequest;
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::Instant;
 use crate::env::task::block_in_place;
-use crate::fs::extent::EXTENT_BYTES;
-use crate::fs::inode::Contents;
+use crate::fs::file;
 use crate::fs::op::{Op, WriteAt};
-use crate::fs::snapshot::{self, Tree};
-use crate::fs::{superblock, OpResult};
-use crate::meta::View;
+use crate::fs::snapshot::{self, ADOPTION_SINCE};
 use crate::store::fs_error;
 use common::ctl::Wait;
 use common::fs::{FallocateMode, FsError, InodeNo, FILE_MAX};
@@ -52,22 +49,6 @@ fn cleared_by(op: &Op) -> Option<(InodeNo, Range<u64>)> {
         }
         _ => None,
     }
-}
-
-/// Whether the newest snapshot reads from the live backing file in an extent that `bytes` changes.
-/// Fails with `Stale` if it does not have the file.
-fn is_shared(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> OpResult<bool> {
-    let newest = superblock::load(v)?.snapshots.newest;
-    let tree = Tree::open(v, newest.ok_or(FsError::Stale)?)?;
-    if let Contents::Backing { .. } = tree.inode(ino)?.contents {
-        for extent in bytes.start / EXTENT_BYTES..bytes.end.div_ceil(EXTENT_BYTES) {
-            let at = tree.locate(ino, extent)?;
-            if at.is_some_and(|at| at.ino == ino && bytes.start < at.offset + at.len) {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
 }
 
 impl Mounts {
@@ -96,13 +77,18 @@ impl Mounts {
             return false;
         };
         let bytes = *at..at.saturating_add(len as u64);
-        is_shared(&self.store.meta().read(), *ino, bytes).unwrap_or(false)
+        snapshot::write_needs_copy(&self.store.meta().read(), *ino, bytes).unwrap_or(false)
     }
 }
 
 impl Client {
     /// Whether `op` needs more copies than one entry should make.
     pub(super) fn needs_copy_steps(&self, op: &Op) -> bool {
+        // An emptied file leaves its backing file to the snapshots.
+        let empties = matches!(op, Op::Setattr { set, .. } if set.size == Some(0));
+        if empties && self.mounts.store.cluster_version() >= ADOPTION_SINCE {
+            return false;
+        }
         cleared_by(op).is_some_and(|(ino, bytes)| self.step_end(ino, bytes).is_some())
     }
 
@@ -121,6 +107,7 @@ impl Client {
         let copied = self.copy_in_steps(request, ino, bytes).await;
         // Without a step of its own, any copies are those of another request.
         let has_filled = copied == Err(FsError::NoSpace) && request.deadline != deadline;
+        let ino = file::of(&self.mounts.store.meta().read(), ino).map_err(fs_error)?;
         // In other cases, and if this fails too, the leader frees them later (space/gc.rs).
         let has_copies = || snapshot::has_advance_copies(&self.mounts.store.meta().read(), ino);
         while has_filled && has_copies().unwrap_or(false) {

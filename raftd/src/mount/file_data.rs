@@ -74,7 +74,7 @@ impl Mounts {
         let inode = inode::get(&self.store.meta().read(), ino).map_err(fs_error)?;
         let file = inode.filter(|inode| matches!(inode.contents, Contents::Backing { .. }));
         Ok(file.map(|inode| AppliedFile {
-            number: ino,
+            number: inode.file(ino),
             size: inode.size(),
             version: inode.data_version,
         }))
@@ -132,9 +132,19 @@ impl Client {
                 let last = bytes.first().copied().unwrap_or(0);
                 Ok(FsRep::LastByte { size, last })
             }
-            FsOp::Checksums { ino, block, count } => {
+            FsOp::Checksums {
+                ino,
+                file: wanted,
+                block,
+                count,
+            } => {
                 let ino = self.to_global_ino(ino)?;
                 let read = |file, size| {
+                    // The inode has left the file of which fused has a descriptor.
+                    if file != wanted {
+                        self.owe_backing(ino);
+                        return Err(FsError::Stale.into());
+                    }
                     Ok((
                         size,
                         self.checksums(ino, (file, size), block, count.into())?,
@@ -309,9 +319,10 @@ impl Client {
         Ok(checksums)
     }
 
-    /// For the reply to an open: a read-only descriptor of the backing file, and the checksums of
-    /// its first blocks.  Without them fused reads through raftd, so an open waits for no queue.
-    pub(super) fn open_backing(&self, attr: &Attr) -> Option<(OwnedFd, Vec<u32>)> {
+    /// For the reply to an open: a read-only descriptor of the backing file, its number, and the
+    /// checksums of its first blocks.  Without them fused reads through raftd, so an open waits for
+    /// no queue.
+    pub(super) fn open_backing(&self, attr: &Attr) -> Option<(OwnedFd, (InodeNo, Vec<u32>))> {
         if !attr.is_file() || !self.reads_directly() {
             return None;
         }
@@ -327,7 +338,10 @@ impl Client {
                 .or(Err(FsError::Io))?;
             Ok((
                 fd,
-                self.checksums(attr.ino, (file, size), 0, CHECKSUMS_AT_OPEN)?,
+                (
+                    file,
+                    self.checksums(attr.ino, (file, size), 0, CHECKSUMS_AT_OPEN)?,
+                ),
             ))
         };
         let opened = self.mounts.read_file(attr.ino, None, open);
@@ -346,7 +360,10 @@ impl Client {
         let local = self.to_local_ino(ino).filter(|_| is_owed)?;
         let file = self.mounts.applied_file(ino).ok()??;
         let fd = off_runtime(|| self.mounts.store.data().open_read(file.number)).ok()?;
-        let msg = RaftdToFused::Backing { ino: local };
+        let msg = RaftdToFused::Backing {
+            ino: local,
+            file: file.number,
+        };
         self.control.send(&msg, Some(fd), Bytes::new());
         Some(())
     }

@@ -19,7 +19,7 @@ use super::Client;
 use crate::env::clock::{sleep, Instant};
 use crate::fs::extent::{self, SearchResult};
 use crate::fs::op::Op;
-use crate::fs::{fallocate, inode, trim, Outcome, Reply};
+use crate::fs::{fallocate, file, inode, trim, Outcome, Reply};
 use crate::raft::proposer::ProposeOptions;
 use bytes::Bytes;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, ReqId, BLOCK};
@@ -135,7 +135,8 @@ impl Client {
             return Some(what);
         }
         let meta = self.mounts.store.meta().read();
-        let found = extent::find_data(&meta, ino, what.offset / BLOCK, trim::STEP);
+        let find = |file| extent::find_data(&meta, file, what.offset / BLOCK, trim::STEP);
+        let found = file::of(&meta, ino).and_then(find);
         let offset = match found {
             Ok(SearchResult::Found(block) | SearchResult::Paused(block)) => block * BLOCK,
             Ok(SearchResult::NotFound) => return None,

@@ -207,12 +207,12 @@ impl Client {
     /// descriptor of its backing file and the checksums of the first blocks.
     fn reply_opened(&self, id: ReqId, index: u64, attr: Attr) {
         self.confirm(attr.ino);
-        let (fd, sums) = self.open_backing(&attr).unzip();
-        let (attr, sums) = (self.to_local_attr(attr), sums.unwrap_or_default());
+        let (fd, rest) = self.open_backing(&attr).unzip();
+        let (attr, (file, sums)) = (self.to_local_attr(attr), rest.unwrap_or_default());
         let reply = self.reply_msg(
             id,
             index,
-            Ok(FsRep::Opened { attr, sums }),
+            Ok(FsRep::Opened { attr, file, sums }),
             Vec::new(),
             CacheGrant::default(),
         );

@@ -352,7 +352,9 @@ impl Client {
     /// Searches up to `SEEK_STEP` extents from block `from` on; also returns the file's size.
     fn search(&self, ino: InodeNo, from: u64, hole: bool) -> OpResult<(u64, SearchResult)> {
         let reader = self.mounts.view();
-        Ok(match inode::contents(&reader, ino)? {
+        let inode = inode::load(&reader, ino)?;
+        let ino = inode.file(ino);
+        Ok(match inode.contents {
             // An inline file has no holes.
             Contents::Inline(bytes) if hole => (bytes.len() as u64, SearchResult::NotFound),
             Contents::Inline(bytes) => (bytes.len() as u64, SearchResult::Found(from)),

@@ -64,8 +64,8 @@ struct Predicted {
     id: ReqId,
     outcome: Outcome,
     loss_path: LossPath,
-    /// The backing file that it writes to.  The bytes are there only after the apply, so fused gets
-    /// the final reply then.
+    /// The inode whose backing file it writes to.  The bytes are there only after the apply, so
+    /// fused gets the final reply then.
     written: Option<InodeNo>,
     paced: Option<PacedBytes>,
 }
@@ -268,7 +268,10 @@ impl Client {
             self.mounts.delegations.created(dir, name, attr);
         }
         let has_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
-        let written = effects.data.iter().find(|op| has_data(op)).map(DataOp::ino);
+        let written = cmd
+            .op
+            .written_file()
+            .filter(|_| effects.data.iter().any(has_data));
         if let (Some(ino), Ok(Reply::Written { attr: to, .. })) = (written, &outcome) {
             self.mounts.add_pending(ino, |attr| attr.clone_from(to));
         }

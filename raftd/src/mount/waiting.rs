@@ -161,6 +161,7 @@ pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
         FsOp::OpenSnapshot(_) | FsOp::SnapshotQuotas { .. } => ("snapshot", InodeNo::ROOT),
         FsOp::Backup(_) => ("snapshot", InodeNo::ROOT),
         FsOp::ListTree { dir, .. } => ("readdir", dir),
+        FsOp::Adopt { ino, .. } => ("write", ino),
         FsOp::SetQuota { ino, .. } => ("quota", ino),
         FsOp::Transaction(_) => ("txn", InodeNo::ROOT),
         FsOp::Release { .. } | FsOp::Accessed { .. } => return None,

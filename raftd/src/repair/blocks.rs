@@ -29,7 +29,7 @@ use crate::env::clock::{sleep, timeout_at};
 use crate::env::file::is_unreadable;
 use crate::env::task::block_in_place;
 use crate::fs::extent::EXTENT_BYTES;
-use crate::fs::inode::{self, Contents};
+use crate::fs::file;
 use crate::fs::payload::Payload;
 use crate::fs::snapshot::is_copy;
 use crate::metrics::{REPAIRS, REPAIR_FAILURES};
@@ -253,12 +253,8 @@ fn examine(store: &Store, (ino, extent): ExtentId, len: u32) -> io::Result<Local
 
 /// The number of bytes that a file has in extent number `extent`; 0 if it has no backing file.
 pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
-    let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
-    let size = match inode.map(|inode| inode.contents) {
-        Some(Contents::Backing { size, .. }) => size,
-        _ => 0,
-    };
-    Ok(len_within(Some(size), extent))
+    let size = file::size(&store.meta().read(), ino).map_err(io::Error::other)?;
+    Ok(len_within(size, extent))
 }
 
 fn len_within(size: Option<u64>, extent: u64) -> u32 {

@@ -23,14 +23,14 @@ use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
 use crate::env::tuning::Tunable;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
-use crate::fs::inode::{self, Contents};
+use crate::fs::file;
 use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
 use crate::meta::{Meta, MetaError};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::checksum::in_record;
-use crate::store::copy::hidden_note;
+use crate::store::copy::describe;
 use crate::store::data::Unregistered;
 use crate::store::datadir::resync_history::ResyncHistory;
 use crate::store::{position, Store};
@@ -285,9 +285,9 @@ impl<'a> DataTransfer<'a> {
             data.remove_new_copy(dir)?;
             for ino in data.inodes(dir)? {
                 let ino = ino?;
-                let inode = inode::get(&self.new.read(), ino).map_err(io::Error::other)?;
-                match inode.map(|inode| inode.contents) {
-                    Some(Contents::Backing { size, .. }) => data.shorten(ino, size)?,
+                let size = file::size(&self.new.read(), ino).map_err(io::Error::other)?;
+                match size {
+                    Some(size) => data.shorten(ino, size)?,
                     // This node has overwritten its source, which an empty file tells the replay.
                     _ if ino >= next_copy => data.truncate(ino, 0)?,
                     _ => self.dead.extend(data.forget(ino)),
@@ -372,18 +372,15 @@ impl<'a> DataTransfer<'a> {
     /// Compares a batch of the new inodes, starting at `from`, with the old metadata, and
     /// queues the files whose data must be fetched.  Unchanged files keep their data and checksums.
     fn find_stale_files(&mut self, from: InodeNo) -> Result<(), MetaError> {
-        let inodes = inode::list(&self.new.read(), from, INODES)?;
-        self.next = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
+        let page = file::list(&self.new.read(), from, INODES)?;
+        self.next = page.next;
         let old = self.store.meta().read();
-        let (mut files, mut blocks_same, mut same) = (0, 0, Vec::new());
-        for (ino, inode) in inodes {
-            let Contents::Backing { size, blocks } = inode.contents else {
-                files += 1;
-                continue;
-            };
+        let (mut files, mut blocks_same, mut same) = (page.others, 0, Vec::new());
+        for (ino, inode) in page.files {
+            let (size, blocks) = (inode.size(), inode.contents_blocks());
             // If the old inode is unreadable, the file counts as stale.
-            let (had_file, is_same) = match inode::get(&old, ino) {
-                Ok(Some(was)) if matches!(was.contents, Contents::Backing { .. }) => {
+            let (had_file, is_same) = match file::get(&old, ino) {
+                Ok(Some(was)) => {
                     let has_version = was.data_version == inode.data_version;
                     (true, has_version && was.contents == inode.contents)
                 }
@@ -546,7 +543,7 @@ impl<'a> DataTransfer<'a> {
         let lost = checksums.iter().filter(|sum| **sum == BAD).count();
         // On a replaying peer, a block may merely hold a write that this node will replay too.
         if lost > 0 && !self.is_source_replaying {
-            let file = format!("inode {ino}{}", hidden_note(&self.new, ino));
+            let file = describe(&self.new, ino);
             log_warnx!(
                 "{file}: {lost} blocks from {from} on: corrupt on all nodes: restore the file"
             );

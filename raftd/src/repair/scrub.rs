@@ -22,9 +22,9 @@ use super::{may_have_garbage, wait_replayed};
 use crate::env::clock::{sleep, unix_time, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, EXTENT_BYTES};
-use crate::fs::inode::{self, Contents};
 use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
+use crate::fs::{file, inode};
 use crate::meta::digest::DigestSum;
 use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT};
 use crate::metrics::{SCRUB_BYTES, SCRUB_INODE, SCRUB_PASSES};
@@ -152,22 +152,19 @@ impl Scrub<'_> {
         if store.is_witness() {
             return None;
         }
-        let listed = block_in_place(|| inode::list(&store.meta().read(), first, INODES));
-        let Ok(inodes) = listed else {
+        let listed = block_in_place(|| file::list(&store.meta().read(), first, INODES));
+        let Ok(page) = listed else {
             // Skip the damaged records; `scrub_metadata` deals with them.
             let next = first.0.checked_add(INODES as u64)?;
             let is_unused = (next_ino(store)..COPY_BIT).contains(&next);
             sleep(RETRY).await;
             return Some(InodeNo(if is_unused { COPY_BIT } else { next }));
         };
-        for (ino, inode) in &inodes {
+        for (ino, _) in page.files {
             SCRUB_INODE.set(ino.0);
-            if matches!(inode.contents, Contents::Backing { .. }) {
-                self.file(*ino, if *ino == first { extent } else { 0 })
-                    .await;
-            }
+            self.file(ino, if ino == first { extent } else { 0 }).await;
         }
-        inodes.last().map(|(last, _)| InodeNo(last.0 + 1))
+        page.next.inspect(|next| SCRUB_INODE.set(next.0 - 1))
     }
 
     /// Scrubs a file from extent `next` on, at the configured rate.

@@ -36,7 +36,7 @@ use crate::env::clock::{sleep, Instant};
 use crate::env::random::random_u64;
 use crate::env::task::spawn_blocking;
 use crate::fs::extent::{extent_at, EXTENT_BYTES};
-use crate::fs::inode::{self, Contents};
+use crate::fs::file;
 use crate::fs::path;
 use crate::meta::digest::DigestSum;
 use crate::meta::schema::{
@@ -262,11 +262,8 @@ fn extents(
         let (ino, extent) = extent_at(record)?;
         let size = match file {
             Some((last, size)) if last == ino => size,
-            _ => match inode::get(&v, ino).map(|inode| Some(inode?.contents)) {
-                Ok(Some(Contents::Backing { size, .. })) => size,
-                // Removed and not yet trimmed, or damaged.
-                _ => 0,
-            },
+            // It may be removed and not yet trimmed, or damaged.
+            _ => file::size(&v, ino).ok().flatten().unwrap_or(0),
         };
         file = Some((ino, size));
         let offset = extent.saturating_mul(EXTENT_BYTES);
@@ -366,14 +363,17 @@ impl Verify {
     async fn send_differences(&self) {
         let store = self.consensus.store.clone();
         let differences = self.recorded.values();
-        let inodes = differences.filter_map(|(key, _)| inode_of(key)).collect();
+        let inodes = differences
+            .filter_map(|(key, _)| owner_of(&store, key))
+            .collect();
         let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
         let paths = paths.await.unwrap_or_default();
         for (key, nodes) in self.recorded.values() {
             let (nodes, what) = (nodes.clone(), describe_key(&self.consensus.store, key));
             let reply = CtlRep::Difference(CtlDifference { nodes, what });
             let _ = self.client.send(reply).await;
-            if let Some(path) = inode_of(key).and_then(|ino| paths.get(&ino)) {
+            if let Some(path) = owner_of(&self.consensus.store, key).and_then(|ino| paths.get(&ino))
+            {
                 let path = String::from_utf8_lossy(path.get(..PATH_MAX).unwrap_or(path));
                 let _ = self.client.send(CtlRep::Path(path.into())).await;
             }
@@ -638,6 +638,15 @@ fn minority(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
     let max = sums.values().find(|sum| 2 * count(sum) > sums.len());
     let minority = sums.iter().filter(|(_, sum)| Some(*sum) != max);
     minority.map(|(node, _)| *node).collect()
+}
+
+/// The inode whose path is shown for a key.  Data and extents go by the number of the backing file.
+fn owner_of(store: &Store, key: &[u8]) -> Option<InodeNo> {
+    let number = inode_of(key)?;
+    match key.first() {
+        Some(&(CONTENTS | EXTENT)) => file::owner(&store.meta().read(), number).ok()?,
+        _ => Some(number),
+    }
 }
 
 /// Names the record or the byte range that a key stands for, for messages.

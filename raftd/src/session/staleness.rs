@@ -20,6 +20,7 @@
 
 use crate::env::clock::boottime;
 use crate::fs::batch;
+use crate::fs::file::{self, FileNo};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::meta::Meta;
@@ -66,6 +67,8 @@ pub struct Uncertain {
     /// The transactions among the entries.  They name paths, so `resolve` finds their inodes.
     transactions: Vec<Op>,
     resolved: OnceLock<InodeSet>,
+    /// One of the entries gives some backing file a new owner, who may have written to it.
+    has_adoption: bool,
 }
 
 impl Uncertain {
@@ -78,6 +81,12 @@ impl Uncertain {
             }
             all
         });
+    }
+
+    /// Whether the entries may have changed this backing file.
+    pub fn contains_file(&self, meta: &Meta, file: FileNo) -> bool {
+        let owner = file::owner(&meta.read(), file);
+        self.has_adoption || owner.map_or(true, |owner| owner.is_some_and(|ino| self.contains(ino)))
     }
 
     pub fn contains(&self, ino: InodeNo) -> bool {
@@ -102,6 +111,7 @@ pub async fn uncertain_inodes(log: &LogStore) -> io::Result<Uncertain> {
     while let Some(entry) = entries.try_next().await? {
         if let EntryPayload::Normal(cmd) = entry.payload {
             for op in batch::ops(&cmd.op) {
+                uncertain.has_adoption |= matches!(op, Op::Adopt { .. });
                 match op {
                     Op::Transaction(_) => uncertain.transactions.push(op),
                     op => uncertain.inodes.extend(op.inodes()),

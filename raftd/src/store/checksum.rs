@@ -38,7 +38,7 @@ use super::data_path::checksum_file;
 use super::Store;
 use crate::env::file::is_unreadable;
 use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES};
-use crate::fs::inode::{self, Contents};
+use crate::fs::file;
 use crate::fs::snapshot::is_copy;
 use crate::fs::DataOp;
 use crate::meta::{Meta, MetaError, View, BLOCK_CHECKSUMS};
@@ -75,14 +75,11 @@ fn record<'v>(v: &'v View<'_>, ino: InodeNo) -> io::Result<Option<Cow<'v, [u8]>>
 
 /// The size of a backing file in blocks.  An UNVERIFIED block beyond it would never be repaired.
 fn block_count(v: &View<'_>, ino: InodeNo) -> u64 {
-    match inode::get(v, ino)
+    file::size(v, ino)
         .ok()
         .flatten()
-        .map(|inode| inode.contents)
-    {
-        Some(Contents::Backing { size, .. }) => size.div_ceil(BLOCK),
-        _ => 0,
-    }
+        .unwrap_or(0)
+        .div_ceil(BLOCK)
 }
 
 fn decode_sum(bytes: &[u8]) -> u32 {
@@ -182,8 +179,7 @@ impl Store {
         if !self.data.is_missing(ino) {
             return Ok(());
         }
-        let inode = inode::get(&self.meta.read(), ino).map_err(io::Error::other)?;
-        let Some(Contents::Backing { size, .. }) = inode.map(|inode| inode.contents) else {
+        let Some(size) = file::size(&self.meta.read(), ino).map_err(io::Error::other)? else {
             return Ok(());
         };
         let size = size.min(size_max);

@@ -32,24 +32,26 @@
 use super::checksum::ChecksumTable;
 use super::Store;
 use crate::env::file::is_unreadable;
-use crate::fs::inode;
+use crate::fs::file;
 use crate::meta::Meta;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use std::io;
 
-/// The text that follows the number of a hidden inode in a message; empty for other inodes.
-pub fn hidden_note(meta: &Meta, ino: InodeNo) -> &'static str {
-    match inode::get(&meta.read(), ino) {
-        Ok(Some(inode)) if inode.is_hidden() => " (kept for a snapshot)",
-        _ => "",
+/// Names a backing file in a message, by its owner.  A hidden one has no path, so the name says
+/// what it is for.
+pub fn describe(meta: &Meta, file: InodeNo) -> String {
+    let v = meta.read();
+    match (file::get(&v, file), file::owner(&v, file)) {
+        (Ok(Some(inode)), _) if inode.is_hidden() => format!("inode {file} (kept for a snapshot)"),
+        (_, Ok(Some(ino))) if ino != file => format!("inode {ino} (backing file {file})"),
+        _ => format!("inode {file}"),
     }
 }
 
 impl Store {
-    /// Names an inode in a message.  A hidden one has no path, so the name says what it is for.
     pub fn describe(&self, ino: InodeNo) -> String {
-        format!("inode {ino}{}", hidden_note(&self.meta, ino))
+        describe(&self.meta, ino)
     }
 
     /// Makes the copy `ino` for entry `index`, and queues it for repair if it needs one.

@@ -17,7 +17,7 @@
 use super::queue::Pause;
 use super::Store;
 use crate::env::clock::{timeout_at, Instant};
-use crate::fs::inode::{self, Contents};
+use crate::fs::file;
 use common::fs::InodeNo;
 use futures_util::FutureExt;
 use std::io;
@@ -53,13 +53,7 @@ impl Store {
     fn request_pause(&self, file: InodeNo) -> io::Result<PausedFile<'_>> {
         // Apply queues its jobs under this lock.
         let v = self.meta.read();
-        let size = match inode::get(&v, file)
-            .map_err(io::Error::other)?
-            .map(|inode| inode.contents)
-        {
-            Some(Contents::Backing { size, .. }) => Some(size),
-            _ => None,
-        };
+        let size = file::size(&v, file).map_err(io::Error::other)?;
         Ok(PausedFile {
             file,
             size,

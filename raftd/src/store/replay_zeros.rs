@@ -24,7 +24,7 @@
 
 use crate::fs::extent::{self, EXTENT_BLOCKS};
 use crate::fs::op::{Command, Op, WriteAt};
-use crate::fs::DataOp;
+use crate::fs::{file, DataOp};
 use crate::meta::{MetaResult, View};
 use common::fs::BLOCK;
 use std::ops::Range;
@@ -49,6 +49,7 @@ pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> 
     };
     let before = (start - start % DISK_BLOCK) / BLOCK..start.div_ceil(BLOCK);
     let after = before.end.max(end / BLOCK)..limit / BLOCK;
+    let ino = file::of(v, ino)?;
     for block in before.chain(after) {
         if extent::bitmap(v, ino, block / EXTENT_BLOCKS)?.has(block % EXTENT_BLOCKS) {
             continue;

@@ -317,6 +317,9 @@ impl Applier {
         let holes = may_have_garbage.then(|| replay_zeros::holes_beside(&tx, cmd));
         let holes = holes.transpose()?;
         let (verdict, mut effects, old_size) = fs::apply::apply_step(&mut tx, index, step)?;
+        if let Some((ino, op)) = cmd.op.written_file().zip(effects.data.last()) {
+            store.log.indirect().note_file(ino, op.ino());
+        }
         if let Some(log_id) = ends {
             tx.save(meta::LAST_APPLIED, &log_id, "last applied")?;
         }

@@ -353,16 +353,15 @@ for percent in (50, 80, 97):
             drop(name)
     verify()
 
-# A removed tree that does not fit is refused.  The stated need is tight, and is enough.
+# A copy of a tree that does not fit is refused.  The stated need is tight, and is enough.
 start_over()
 source, data = daily(), len(DIRECTORIES) * sum(SIZES)
-shutil.rmtree(f"{A}/t")
 leave_free(data // 2)
-same(restore([source, "/t"]), (1, None))
-refusal = attempt(1, "snapshot", "restore", "-n", source, "/t").stderr
+same(restore([source, "/t", "/t/copy"]), (1, None))
+refusal = attempt(1, "snapshot", "restore", "-n", source, "/t", "/t/copy").stderr
 need = int(re.search(rb"needs up to \S+ \((\d+) bytes", refusal)[1])
 check(data < need < data * 1.05 + SEGMENT, refusal)
 leave_free(need + MIB)
 eventually(lambda: min(space()[1], disk_free()) >= need)
-same(restore([source, "/t"])[0], 0)
+same(restore([source, "/t", "/t/copy"])[0], 0)
 print(dict(outcomes))

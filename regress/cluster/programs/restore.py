@@ -301,6 +301,9 @@ os.mkdir(f"{A}/many")
 for number in range(60):
     put(f"{A}/many/{number:02}", os.urandom(MIB // 2))
 take("many")
+# Overwritten files are copied, which leaves time for the kill.
+for number in range(0, 60, 2):
+    put(f"{A}/many/{number:02}", b"changed")
 shutil.rmtree(f"{A}/many")
 with subprocess.Popen(command(1, "snapshot", "restore", "many", "/many"),
                       stdout=subprocess.PIPE) as killed:

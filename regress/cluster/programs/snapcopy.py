@@ -60,7 +60,7 @@ check(64 < free_extents() < extents, free_extents(), extents)
 # A truncation that cannot finish takes no space.
 def kept():
     return json.loads(does(1, "-j", "show", "snapshots"))["kept_bytes"]
-fails(errno.ENOSPC, os.truncate, path, 0)
+fails(errno.ENOSPC, os.truncate, path, 1)
 check(kept() < MIB, kept())
 
 fd, written = os.open(path, os.O_WRONLY), 0
@@ -75,8 +75,7 @@ os.close(fd)
 want = b"n" * written + b"o" * (extents - written)
 same(first_bytes(path), want)
 
-fails(errno.ENOSPC, os.truncate, path, 0)
-fails(errno.ENOSPC, os.open, path, os.O_WRONLY | os.O_TRUNC)
+fails(errno.ENOSPC, os.truncate, path, 1)
 same(subprocess.run(["fallocate", "-p", "-l", "1G", path], capture_output=True,
                     check=False).returncode, 1)
 same(first_bytes(path), want)

@@ -34,7 +34,8 @@ tracer = subprocess.Popen(["strace", "-f", "-o", "/dev/null", "-p", raftd,
                           stderr=subprocess.PIPE)
 try:
     check(b"attached" in tracer.stderr.readline())
-    put(f"{CLUSTER}/n1/hasty/file", b"short", os.O_TRUNC)
+    os.truncate(f"{CLUSTER}/n1/hasty/file", 1)
+    put(f"{CLUSTER}/n1/hasty/file", b"short")
 finally:
     tracer.terminate()
     tracer.wait()

@@ -193,9 +193,9 @@ impl Ops {
     /// Handles raftd's response to OPEN.  With `needs_name`, an unlinked file gives ESTALE.
     fn on_opened(&self, call: OpenCall, needs_name: bool, response: Response<'_>) {
         let (ino, index) = (call.ino, response.index);
-        let (attr, sums) = match response.result {
-            Ok(FsRep::Opened { attr, sums }) => (attr, sums),
-            Ok(rep) => (attr_of(rep), Vec::new()),
+        let (attr, file, sums) = match response.result {
+            Ok(FsRep::Opened { attr, file, sums }) => (attr, file, sums),
+            Ok(rep) => (attr_of(rep), ino, Vec::new()),
             Err(FsError::Busy) => return (call.reply)(Err(Errno::ETXTBSY)),
             Err(e) => return (call.reply)(Err(errno(e))),
         };
@@ -207,7 +207,7 @@ impl Ops {
         let is_stale =
             state.changes.inode_changed_since(ino, index) || index < state.data.changed_index;
         let first = (!is_stale).then_some((attr.size, sums));
-        let backing = response.fd.map(|fd| Backing::new(fd, first));
+        let backing = response.fd.map(|fd| Backing::new(fd, file, first));
         let file = OpenedFile {
             attr,
             index,

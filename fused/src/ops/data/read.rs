@@ -334,6 +334,7 @@ impl Ops {
         let changes = read.backing.changes();
         let op = FsOp::Checksums {
             ino: read.ino,
+            file: read.backing.number,
             block,
             count: count as u32,
         };

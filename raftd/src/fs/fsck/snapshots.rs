@@ -18,13 +18,13 @@
 //! "unchanged".  So after the loss of any record of a file, no snapshot can be trusted, and
 //! `remove_all` is the only choice.  Otherwise the state machine removes snapshots one by one.
 
-use super::{execute, flush, for_each, for_each_inode};
+use super::{execute, files, flush, for_each, for_each_inode};
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::snapshot::{self, is_copy, Snapshot, Tree, COPY_BIT};
-use crate::fs::{inode, orphan, superblock, DataOp, Effects, OpError};
+use crate::fs::{file, inode, orphan, superblock, DataOp, Effects, OpError};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
-    key, BY_COOKIE, BY_NAME, EXTENT, HOLDS, INODE, ORPHAN, QUOTA, SESSION, SNAPSHOT,
+    key, BY_COOKIE, BY_NAME, EXTENT, FILE, HOLDS, INODE, ORPHAN, QUOTA, SESSION, SNAPSHOT,
     SNAPSHOT_QUOTAS, SUPERBLOCK, TRIM, VERSION, VERSIONS_OF, XATTR,
 };
 use crate::meta::{number, Meta, MetaResult, View};
@@ -33,8 +33,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const OWN_TAGS: [u8; 4] = [SNAPSHOT, SNAPSHOT_QUOTAS, VERSION, VERSIONS_OF];
 /// The records of the live tree that snapshots read, or that hiding a file needs.
-const SHARED_TAGS: [u8; 9] = [
-    SUPERBLOCK, INODE, BY_NAME, BY_COOKIE, EXTENT, XATTR, ORPHAN, TRIM, QUOTA,
+const SHARED_TAGS: [u8; 10] = [
+    SUPERBLOCK, INODE, FILE, BY_NAME, BY_COOKIE, EXTENT, XATTR, ORPHAN, TRIM, QUOTA,
 ];
 
 /// What is wrong with a backing file.
@@ -50,7 +50,7 @@ pub fn depend_on(lost: &LostKeys) -> bool {
     tags.any(|tag| lost.intersects(&[*tag], &[*tag]))
 }
 
-/// Deletes all snapshots, whatever is left of them.  Returns the hidden inodes that it has deleted.
+/// Deletes all snapshots, whatever is left of them.  Returns the files that only they had.
 pub fn remove_all(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
     for tag in OWN_TAGS.into_iter().chain([HOLDS]) {
         for_each(meta, &[tag], |key, _| meta.write().delete(key))?;
@@ -63,6 +63,7 @@ pub fn remove_all(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
         hidden.push(ino);
         inode::delete(&mut meta.write(), ino)
     })?;
+    hidden.extend(files::rebuild_records(meta)?);
     let mut tx = meta.write();
     if let Some(mut sup) = superblock::find(&tx)? {
         sup.snapshots.newest = None;
@@ -126,20 +127,26 @@ pub fn affected(v: &View<'_>, damage: &BTreeMap<InodeNo, Damage>) -> MetaResult<
     }
     let is_affected = |snapshot: Snapshot| {
         let tree = Tree::of(v, snapshot);
-        let shows = |file: InodeNo, damage: &Damage| match (sources.get(&file), damage) {
-            (Some(&(ino, extent)), _) => {
-                Ok(tree.locate(ino, extent)?.is_some_and(|at| at.ino == file))
-            }
-            // Its name is removed, even if the snapshot needs none of its data.
-            (None, Damage::Missing) => tree.inode(file).map(|_| true),
-            (None, Damage::Blocks(offsets)) => shows_blocks(&tree, file, offsets),
-        };
-        for (file, damage) in damage {
-            match shows(*file, damage) {
-                Ok(true) => return Ok(true),
-                // The snapshot does not have that inode.
-                Ok(false) | Err(OpError::Fs(_)) => {}
-                Err(OpError::Meta(e)) => return Err(e),
+        for (damaged, damage) in damage {
+            let source = sources.get(damaged);
+            let file = source.map_or(*damaged, |(file, _)| *file);
+            let owner = file::owner(v, file)?;
+            let shows = |ino| match (tree.inode(ino)?.file(ino) == file, source, damage) {
+                // Its name is removed, even if the snapshot needs none of its data.
+                (has_file, None, Damage::Missing) => Ok(has_file || owner == Some(ino)),
+                (false, ..) => Ok(false),
+                (true, Some((_, extent)), _) => Ok(tree
+                    .locate(ino, *extent)?
+                    .is_some_and(|at| at.ino == *damaged)),
+                (true, None, Damage::Blocks(offsets)) => shows_blocks(&tree, ino, offsets),
+            };
+            for ino in file::owners(v, file)? {
+                match shows(ino) {
+                    Ok(true) => return Ok(true),
+                    // The snapshot does not have that inode.
+                    Ok(false) | Err(OpError::Fs(_)) => {}
+                    Err(OpError::Meta(e)) => return Err(e),
+                }
             }
         }
         Ok(false)

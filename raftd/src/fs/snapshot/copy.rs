@@ -21,6 +21,7 @@ use super::version;
 use super::{referenced, Overwrite, Snapshot};
 use crate::fs::execution::Execution;
 use crate::fs::extent::{self, Bitmap, EXTENT_BYTES};
+use crate::fs::file::{self, FileNo};
 use crate::fs::inode::{self, inode_key, Contents, Inode};
 use crate::fs::superblock::{self, Superblock};
 use crate::fs::{DataOp, OpResult};
@@ -44,7 +45,7 @@ pub fn is_copy(ino: InodeNo) -> bool {
 /// The versions of extents that an operation needs, computed before it changes anything.
 #[derive(Default)]
 pub(in crate::fs) struct Copies {
-    ino: InodeNo,
+    ino: FileNo,
     snapshot: u64,
     extents: Vec<OldExtent>,
     /// None if they are made in advance.
@@ -83,7 +84,7 @@ pub fn next_to_copy(
     let copies = plan(
         v,
         &newest,
-        (ino, &inode),
+        (inode.file(ino), &inode),
         Overwrite::Clear(bytes),
         count + 1,
     )?;
@@ -100,7 +101,7 @@ pub fn fits_copies(meta: &Meta, ino: InodeNo, mut bytes: Range<u64>) -> OpResult
             return Ok(());
         };
         let (newest, change) = (referenced(v, newest)?, Overwrite::Clear(bytes.clone()));
-        let copies = plan(v, &newest, (ino, &inode), change, SLICE)?;
+        let copies = plan(v, &newest, (inode.file(ino), &inode), change, SLICE)?;
         let Some(last) = copies.extents.last() else {
             return Ok(());
         };
@@ -116,26 +117,66 @@ fn check_space(sup: &Superblock, copies: u64, blocks: u64) -> Result<(), FsError
     sup.check_records(2 * copies)
 }
 
-/// The largest size of the file in those snapshots up to `id` that have no older version of this
-/// extent.  It can exceed the size in snapshot `id`, if a hole was cut off in between.
-pub(super) fn visible_size(v: &View<'_>, ino: InodeNo, extent: u64, id: u64) -> MetaResult<u64> {
-    let older = version::last_before(v, &key2(EXTENT, ino.0, extent), id)?;
-    let mut size = 0;
-    for item in version::since(v, &inode_key(ino), older.map_or(0, |id| id + 1))? {
-        let (version_id, old) = item?;
-        size = size.max(version::backing_size(old)?);
-        if version_id >= id {
-            return Ok(size);
+/// Whether writing `bytes` of the inode `ino` needs a copy.
+pub fn write_needs_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> OpResult<bool> {
+    let inode = inode::load(v, ino)?;
+    Ok(needs_copy(
+        v,
+        (inode.file(ino), &inode),
+        Overwrite::Write(bytes),
+    )?)
+}
+
+pub(super) fn needs_copy(
+    v: &View<'_>,
+    file: (FileNo, &Inode),
+    change: Overwrite,
+) -> MetaResult<bool> {
+    let Some(newest) = superblock::load(v)?.snapshots.newest else {
+        return Ok(false);
+    };
+    Ok(plan(v, &referenced(v, newest)?, file, change, 1)?.size().0 > 0)
+}
+
+/// The largest size of the file in those snapshots up to `last` that have no older version of this
+/// extent.  It can exceed the size in `last`, if a hole was cut off in between or the file has
+/// changed its owner.
+pub(super) fn visible_size(
+    v: &View<'_>,
+    file: FileNo,
+    extent: u64,
+    last: &Snapshot,
+) -> MetaResult<u64> {
+    let older = version::last_before(v, &key2(EXTENT, file.0, extent), last.id)?;
+    size_until(v, file, older.map_or(0, |id| id + 1), last)
+}
+
+/// The largest size of the file in the snapshots from the ID `first` up to `last`.
+pub(super) fn size_until(
+    v: &View<'_>,
+    file: FileNo,
+    first: u64,
+    last: &Snapshot,
+) -> MetaResult<u64> {
+    let (mut size, owners) = (None, file::owners(v, file)?.into_iter());
+    'owners: for ino in owners.filter(|ino| !last.unborn.contains(*ino)) {
+        for item in version::since(v, &inode_key(ino), first)? {
+            let (id, old) = item?;
+            size = size.max(version::backing_size(file, ino, old)?);
+            if id >= last.id {
+                continue 'owners;
+            }
         }
+        size = size.max(version::backing_size(file, ino, v.get(&inode_key(ino))?)?);
     }
-    Ok(size.max(version::backing_size(v.get(&inode_key(ino))?)?))
+    Ok(size.unwrap_or(0))
 }
 
 /// Finds up to `max` extents that need a version before `change`.
 fn plan(
     v: &View<'_>,
     newest: &Snapshot,
-    (ino, inode): (InodeNo, &Inode),
+    (ino, inode): (FileNo, &Inode),
     change: Overwrite,
     max: usize,
 ) -> MetaResult<Copies> {
@@ -154,7 +195,7 @@ fn plan(
         if version::first(v, &key2(EXTENT, ino.0, number), newest.id)?.is_some() {
             return Ok(None);
         }
-        let visible = visible_size(v, ino, number, newest.id)?;
+        let visible = visible_size(v, ino, number, newest)?;
         if start.max(base) >= visible {
             return Ok(None);
         }
@@ -198,12 +239,12 @@ impl Execution<'_, '_> {
         change: Overwrite,
         more: u64,
     ) -> OpResult<Copies> {
-        self.plan_at_most((ino, inode), change, more, usize::MAX)
+        self.plan_at_most((inode.file(ino), inode), change, more, usize::MAX)
     }
 
     fn plan_at_most(
         &self,
-        file: (InodeNo, &Inode),
+        file: (FileNo, &Inode),
         change: Overwrite,
         more: u64,
         max: usize,
@@ -254,9 +295,10 @@ impl Execution<'_, '_> {
 
     pub(in crate::fs) fn copy_extents(&mut self, ino: InodeNo, bytes: Range<u64>) -> OpResult<()> {
         let inode = inode::load(self.tx, ino)?;
-        let copies = self.plan_at_most((ino, &inode), Overwrite::Clear(bytes), 0, STEP)?;
+        let copies =
+            self.plan_at_most((inode.file(ino), &inode), Overwrite::Clear(bytes), 0, STEP)?;
         if !copies.extents.is_empty() {
-            self.note_advance_copies(ino, InodeNo(COPY_BIT | self.sup.snapshots.copies))?;
+            self.note_advance_copies(copies.ino, InodeNo(COPY_BIT | self.sup.snapshots.copies))?;
         }
         let change = None;
         Ok(self.make_copies(Copies { change, ..copies })?)

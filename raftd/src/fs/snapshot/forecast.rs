@@ -14,14 +14,15 @@
 
 //! Predicts how much space dropping snapshots would free.
 
-use super::kept::{hidden_cost, owner, version_cost};
+use super::copy::size_until;
+use super::kept::{file_of, hidden_cost, keeper, version_cost};
 use super::purge::is_read;
 use super::{version, Snapshot};
-use crate::fs::inode;
+use crate::fs::file;
 use crate::fs::superblock::Kept;
-use crate::meta::schema::{key, INODE, VERSIONS_OF};
+use crate::meta::schema::{key, VERSIONS_OF};
 use crate::meta::{number, Meta, MetaResult, View};
-use common::fs::{InodeNo, BLOCK};
+use common::fs::BLOCK;
 
 /// The versions that are examined with one view, which delays apply.
 const SLICE: usize = 128;
@@ -82,14 +83,13 @@ fn needed_by(v: &View<'_>, heir: &Snapshot, record: &[u8], id: u64) -> MetaResul
         true => version_cost(v, record, old)?,
         false => Kept::default(),
     };
-    let ino = InodeNo(number(record, 1)?);
-    if record.first() != Some(&INODE) || heir.unborn.contains(ino) {
+    let Some(file) = file_of(record, old)?.filter(|file| !heir.unborn.contains(*file)) else {
         return Ok(needed);
-    }
-    if let Some(hidden) = inode::get(v, ino)?.filter(|inode| inode.is_hidden()) {
-        if owner(v, ino)? == id {
-            // A file that has grown since is cut to the size that `heir` reads.
-            let size = version::backing_size(version::find(v, record, heir.id)?.value())?;
+    };
+    if let Some(hidden) = file::get(v, file)?.filter(|inode| inode.is_hidden()) {
+        if keeper(v, file)? == id {
+            // A file that has grown since is cut to the size that the remaining snapshots read.
+            let size = size_until(v, file, 0, heir)?;
             let mut cost = hidden_cost(&hidden);
             cost.blocks = cost.blocks.min(size.div_ceil(BLOCK));
             needed.add(cost);

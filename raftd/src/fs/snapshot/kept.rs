@@ -17,6 +17,7 @@
 use super::version::{self, Old};
 use super::{is_copy, list, put, referenced};
 use crate::fs::execution::Execution;
+use crate::fs::file::{self, FileNo};
 use crate::fs::inode::{self, inode_key, Inode};
 use crate::fs::superblock::Kept;
 use crate::fs::DataOp;
@@ -27,6 +28,8 @@ use std::collections::BTreeMap;
 
 /// The database's overhead for the two records of a version, in bytes.
 const OVERHEAD: usize = 64;
+/// The files that a recount lists at a time.
+const PAGE: usize = 1000;
 
 /// The space of a version and, for an extent, of its copy.
 pub(super) fn version_cost(v: &View<'_>, record: &[u8], old: Old<'_>) -> MetaResult<Kept> {
@@ -49,10 +52,37 @@ pub(super) fn hidden_cost(inode: &Inode) -> Kept {
     }
 }
 
-/// The snapshot that is charged for a deleted file.
-pub(super) fn owner(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
-    let last = version::last_before(v, &inode_key(ino), u64::MAX)?;
+/// A version of the inode `ino` that has a certain backing file.
+struct Reference {
+    ino: InodeNo,
+    id: u64,
+    size: u64,
+}
+
+fn references(v: &View<'_>, file: FileNo) -> MetaResult<Vec<Reference>> {
+    let mut all = Vec::new();
+    for ino in file::owners(v, file)? {
+        for item in version::since(v, &inode_key(ino), 0)? {
+            let (id, old) = item?;
+            let size = version::backing_size(file, ino, old)?;
+            all.extend(size.map(|size| Reference { ino, id, size }));
+        }
+    }
+    Ok(all)
+}
+
+/// The snapshot that is charged for a hidden file.
+pub(super) fn keeper(v: &View<'_>, file: FileNo) -> MetaResult<u64> {
+    let last = references(v, file)?.iter().map(|it| it.id).max();
     last.ok_or(MetaError::Corrupt("hidden inode"))
+}
+
+/// The backing file that a version of `record` has or would get, if it is an inode.
+pub(super) fn file_of(record: &[u8], old: Old<'_>) -> MetaResult<Option<FileNo>> {
+    match old.filter(|_| record.first() == Some(&INODE)) {
+        Some(old) => Ok(Some(Inode::decode(old)?.file(InodeNo(number(record, 1)?)))),
+        None => Ok(None),
+    }
 }
 
 impl Execution<'_, '_> {
@@ -72,19 +102,38 @@ impl Execution<'_, '_> {
         Ok(has_snapshots && version::first(self.tx, &inode_key(ino), 0)?.is_some())
     }
 
-    /// Keeps as much of a deleted file as the versions of its inode need, and charges that.  The
-    /// blocks of `inode` must not be charged to anything.
-    pub(in crate::fs) fn hide(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
-        let mut needed = 0;
-        for item in version::since(self.tx, &inode_key(ino), 0)? {
-            needed = version::backing_size(item?.1)?.max(needed);
-        }
+    /// Takes its backing file from `inode`, and keeps what snapshots need of it.
+    pub(in crate::fs) fn disown(&mut self, file: FileNo, inode: &Inode) -> MetaResult<()> {
+        let blocks = inode.contents_blocks();
+        self.sup.used_blocks = self.decrement(self.sup.used_blocks, blocks);
+        self.charge(inode.tree, -(blocks as i64), 0)?;
+        self.hide(file, inode)?;
+        self.forget_owners(file)
+    }
+
+    /// Forgets the former owners of a file that no snapshot shows with it.
+    pub(super) fn forget_owners(&mut self, file: FileNo) -> MetaResult<()> {
+        let Some(mut record) = file::record(self.tx, file)? else {
+            return Ok(());
+        };
+        let all = references(self.tx, file)?;
+        record
+            .former
+            .retain(|ino| all.iter().any(|it| it.ino == *ino));
+        file::put_record(self.tx, file, &record)
+    }
+
+    /// Keeps as much of a file without an owner as the versions of inodes need, and charges that.
+    /// The blocks of `inode` must not be charged to anything.
+    pub(in crate::fs) fn hide(&mut self, ino: FileNo, inode: &Inode) -> MetaResult<()> {
+        let sizes = references(self.tx, ino)?.into_iter().map(|it| it.size);
+        let needed = sizes.max().unwrap_or(0);
         let size = inode.size().min(needed.next_multiple_of(BLOCK));
         let freed = self.free_beyond(ino, size)?;
         self.sup.extents = self.decrement(self.sup.extents, freed.extents);
         if size == 0 {
             self.effects.data.push(DataOp::Remove { ino });
-            return inode::delete(self.tx, ino);
+            return file::put_hidden(self.tx, ino, None);
         }
         let is_cut = size < inode.size();
         if is_cut {
@@ -92,13 +141,13 @@ impl Execution<'_, '_> {
         }
         let blocks = self.blocks_left(ino, inode.contents_blocks(), &freed)?;
         let hidden = Inode::hidden(size, blocks, inode.data_version + u64::from(is_cut));
-        inode::put(self.tx, ino, &hidden)?;
-        self.charge_kept(owner(self.tx, ino)?, hidden_cost(&hidden))
+        file::put_hidden(self.tx, ino, Some(&hidden))?;
+        self.charge_kept(keeper(self.tx, ino)?, hidden_cost(&hidden))
     }
 
     /// Takes back the charge of `hide`, so that it can be called again.
-    pub(in crate::fs) fn uncharge_hidden(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
-        self.uncharge_kept(owner(self.tx, ino)?, hidden_cost(inode))
+    pub(in crate::fs) fn uncharge_hidden(&mut self, ino: FileNo, inode: &Inode) -> MetaResult<()> {
+        self.uncharge_kept(keeper(self.tx, ino)?, hidden_cost(inode))
     }
 
     fn charge_kept(&mut self, id: u64, more: Kept) -> MetaResult<()> {
@@ -132,12 +181,13 @@ impl Execution<'_, '_> {
             let cost = version_cost(self.tx, record, old)?;
             kept.entry(id).or_default().add(cost);
         }
-        if !snapshots.is_empty() {
-            for item in self.tx.range(&[], &[INODE])? {
-                let (key, value) = item?;
-                let (ino, inode) = (InodeNo(number(key, 1)?), Inode::decode(value)?);
+        let mut next = (!snapshots.is_empty()).then_some(InodeNo(0));
+        while let Some(from) = next {
+            let page = file::list(self.tx, from, PAGE)?;
+            next = page.next;
+            for (ino, inode) in page.files {
                 if inode.is_hidden() && !is_copy(ino) {
-                    let id = owner(self.tx, ino)?;
+                    let id = keeper(self.tx, ino)?;
                     kept.entry(id).or_default().add(hidden_cost(&inode));
                 }
             }

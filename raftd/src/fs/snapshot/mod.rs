@@ -23,7 +23,7 @@
 //! | any, to an inline file | the version of the inode |
 //! | append | nothing: the snapshot reads only up to its own size |
 //! | overwrite, truncate, punch | a *copy* of each extent, made once per snapshot |
-//! | delete | the backing file itself |
+//! | delete, truncate to 0 | the backing file itself |
 //!
 //! Copies and deleted files are *hidden inodes*.  Resync, scrub and repair treat them like any file.
 //!
@@ -31,7 +31,7 @@
 //!
 //! - The ID of each version is that of a `Snapshot` record, which is charged for it.
 //! - A copy has exactly one version that names it.  A deleted file stays hidden while a version of
-//!   its inode needs data, and is charged to the newest of those versions.
+//!   an owner needs data, and is charged to the newest of those versions.
 //! - A snapshot protects every inode that existed when it was taken, even an orphan that it cannot
 //!   reach.  An older snapshot may have a name for that orphan, and read the same versions.
 //!   Freeing an orphan saves no version, so a snapshot must not lead a reader to one.
@@ -46,9 +46,11 @@
 //! | `hold`, `early_drop` | keeping snapshots from being dropped; dropping them for lack of space |
 //! | `advance` | freeing the copies of a truncation that has failed |
 //! | `preserve`, `copy` | saving versions of records; of extents |
+//! | `adopt` | backing files that change their owner |
 //! | `kept`, `purge` | hidden inodes and space accounting; freeing dropped snapshots |
 //! | `forecast` | how much space dropping would free |
 
+mod adopt;
 mod advance;
 mod copy;
 mod early_drop;
@@ -61,8 +63,9 @@ mod purge;
 mod tree;
 mod version;
 
+pub use adopt::{data_owner, ADOPTION_SINCE};
 pub use advance::{advance_copies, has_advance_copies, AdvanceCopies};
-pub use copy::{fits_copies, is_copy, next_to_copy, COPY_BIT};
+pub use copy::{fits_copies, is_copy, next_to_copy, write_needs_copy, COPY_BIT};
 pub use early_drop::{early_drops, grace, graces_of_droppable, EarlyDrops};
 pub use forecast::{freed_by, kept_by};
 pub use hold::{holds, Holds};

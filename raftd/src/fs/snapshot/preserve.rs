@@ -35,6 +35,7 @@ impl Execution<'_, '_> {
             Op::Setattr { ino, .. }
             | Op::Write { ino, .. }
             | Op::Fallocate { ino, .. }
+            | Op::Adopt { ino, .. }
             | Op::SetXattr { ino, .. }
             | Op::RemoveXattr { ino, .. } => {
                 !referenced(self.tx, id)?.unborn.contains(ino)

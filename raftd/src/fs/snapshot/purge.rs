@@ -18,14 +18,15 @@
 //! file data moves, and the work is proportional to what changed after the dropped snapshot.
 
 use super::copy::visible_size;
+use super::kept::file_of;
 use super::version::{self, Old};
 use super::{list, put, referenced, Snapshot, Tree};
 use crate::fs::dirent::NameRecord;
 use crate::fs::execution::Execution;
 use crate::fs::extent::EXTENT_BYTES;
-use crate::fs::inode;
+use crate::fs::file;
 use crate::meta::schema::{
-    key, BY_COOKIE, BY_NAME, EXTENT, INODE, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF,
+    key, BY_COOKIE, BY_NAME, EXTENT, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF,
 };
 use crate::meta::{decode, number, MetaError, MetaResult, View};
 use common::fs::{Cookie, InodeNo};
@@ -49,7 +50,7 @@ pub(super) fn is_read(
         BY_COOKIE => Cookie(number(record, 9)?),
         EXTENT => {
             let extent = number(record, 9)?;
-            return Ok(extent * EXTENT_BYTES < visible_size(v, ino, extent, snapshot.id)?);
+            return Ok(extent * EXTENT_BYTES < visible_size(v, ino, extent, snapshot)?);
         }
         _ => return Ok(true),
     };
@@ -96,13 +97,11 @@ impl Execution<'_, '_> {
             Some(it) if is_read(self.tx, it, (record, id, old))? => Some(it.id),
             _ => None,
         };
-        let ino = InodeNo(number(record, 1)?);
-        let hidden = match tag {
-            Some(INODE) => inode::get(self.tx, ino)?.filter(|inode| inode.is_hidden()),
-            _ => None,
-        };
-        if let Some(inode) = &hidden {
-            self.uncharge_hidden(ino, inode)?;
+        let file = file_of(record, old)?;
+        let found = file.map(|file| file::get(self.tx, file)).transpose()?;
+        let hidden = file.zip(found.flatten().filter(|inode| inode.is_hidden()));
+        if let Some((file, inode)) = &hidden {
+            self.uncharge_hidden(*file, inode)?;
         }
         self.remove_version(record, id, old)?;
         if let Some(heir) = heir {
@@ -110,6 +109,9 @@ impl Execution<'_, '_> {
         } else if let Some(copy) = version::copy_of(old.filter(|_| tag == Some(EXTENT)))? {
             self.delete_copy(copy)?;
         }
-        hidden.map_or(Ok(()), |inode| self.hide(ino, &inode))
+        if let Some((file, inode)) = &hidden {
+            self.hide(*file, inode)?;
+        }
+        file.map_or(Ok(()), |file| self.forget_owners(file))
     }
 }

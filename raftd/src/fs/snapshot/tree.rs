@@ -18,6 +18,7 @@ use super::version::{self, Found};
 use super::{get, quotas, Snapshot};
 use crate::fs::dirent::{decode_listed, entry_cost, name_key, NameRecord, DOT, DOTDOT};
 use crate::fs::extent::{self, SearchResult, EXTENT_BLOCKS, EXTENT_BYTES};
+use crate::fs::file;
 use crate::fs::inode::{self, kind_bits, Contents, Inode};
 use crate::fs::xattr::xattr_key;
 use crate::fs::{OpError, OpResult};
@@ -38,7 +39,7 @@ pub struct Tree<'v, 'm> {
     snapshot: Option<Snapshot>,
 }
 
-/// Where the data of an extent is: `len` bytes at `offset` in the backing file of `ino`.  The rest
+/// Where the data of an extent is: `len` bytes at `offset` in the backing file `ino`.  The rest
 /// of the extent reads as zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location {
@@ -220,7 +221,8 @@ impl<'v, 'm> Tree<'v, 'm> {
     /// the file itself, apply may change it at any time: locate it again after reading.
     pub fn locate(&self, ino: InodeNo, extent: u64) -> OpResult<Option<Location>> {
         let base = extent.saturating_mul(EXTENT_BYTES);
-        let wanted = self.inode(ino)?.size().saturating_sub(base);
+        let inode = self.inode(ino)?;
+        let (ino, wanted) = (inode.file(ino), inode.size().saturating_sub(base));
         let (ino, offset) = match version::find(self.v, &key2(EXTENT, ino.0, extent), self.id())? {
             Found::Live(Some(_)) => (ino, base),
             Found::Live(None) => return Ok(None),
@@ -230,7 +232,7 @@ impl<'v, 'm> Tree<'v, 'm> {
             },
         };
         // A file is freed if the snapshots have copies of all its data, but may leave records.
-        let stored = inode::get(self.v, ino)?.map_or(0, |inode| inode.size());
+        let stored = file::size(self.v, ino)?.unwrap_or(0);
         let len = wanted.min(stored.saturating_sub(offset)).min(EXTENT_BYTES);
         Ok((len > 0).then_some(Location { ino, offset, len }))
     }
@@ -238,6 +240,7 @@ impl<'v, 'm> Tree<'v, 'm> {
     /// Finds the first hole or the first data at or after block `from` of a file with a backing
     /// file, in at most `max` extents.  The result may lie beyond the end of the file.
     pub fn seek(&self, ino: InodeNo, from: u64, max: usize, hole: bool) -> OpResult<SearchResult> {
+        let ino = self.inode(ino)?.file(ino);
         let (v, first) = (self.v, key2(EXTENT, ino.0, from / EXTENT_BLOCKS));
         let bitmaps = version::range(v, &first, &key(EXTENT, ino.0), self.id())?.map(|item| {
             let (key, found) = item?;

@@ -23,7 +23,8 @@
 //!
 //! Names contain no NUL, so the versions of one record are adjacent, and sort as their records do.
 
-use crate::fs::inode::{inode_key, Contents, Inode};
+use crate::fs::file::FileNo;
+use crate::fs::inode::{inode_key, Inode};
 use crate::meta::schema::{key, VERSION, VERSIONS_OF};
 use crate::meta::{number, MetaError, MetaResult, View, WriteView};
 use common::fs::InodeNo;
@@ -156,13 +157,12 @@ pub(super) fn inode(v: &View<'_>, ino: InodeNo, id: u64) -> MetaResult<Option<In
     value.map(Inode::decode).transpose()
 }
 
-/// The bytes of its backing file that this inode record needs.
-pub(super) fn backing_size(inode: Old<'_>) -> MetaResult<u64> {
+/// The bytes of `file` that this record of the inode `ino` needs; None without that file.
+pub(super) fn backing_size(file: FileNo, ino: InodeNo, inode: Old<'_>) -> MetaResult<Option<u64>> {
     let inode = inode.map(Inode::decode).transpose()?;
-    Ok(match inode.map(|inode| inode.contents) {
-        Some(Contents::Backing { size, .. }) => size,
-        _ => 0,
-    })
+    Ok(inode
+        .filter(|it| it.backing(ino) == Some(file))
+        .map(|it| it.size()))
 }
 
 /// The copy that the version of an extent names; None for a hole.

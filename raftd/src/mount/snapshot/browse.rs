@@ -73,7 +73,11 @@ impl Client {
             } => {
                 let (attr, sums) = (self.getattr_shown(ino)?, Vec::new());
                 self.opened(ino);
-                FsRep::Opened { attr, sums }
+                FsRep::Opened {
+                    file: attr.ino,
+                    attr,
+                    sums,
+                }
             }
             FsOp::Readdir {
                 ino: TOP, after, ..

@@ -87,6 +87,7 @@ pub fn answer(source: &impl Source, op: &FsOp) -> Answer {
             let origin = identity::origin(&source.meta().read(), split_ino(dir).1);
             FsRep::Origin(origin.map_err(reader::read_error)?)
         }
+        FsOp::Backup(BackupOp::DataOwner { ino }) => FsRep::DataOwner(of(ino).data_owner()?),
         _ => return Err(FsError::Unsupported.into()),
     };
     Ok((reply, bulk))
@@ -124,7 +125,8 @@ impl Source for Client {
 
     fn read_verified(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
         // The file may have been overwritten by an entry whose copy the metadata does not show yet.
-        if Client::is_uncertain(self, ino) {
+        let is_recovered = *self.mounts.recovered.borrow();
+        if !is_recovered && self.mounts.dirty.uncertain.contains_file(self.meta(), ino) {
             return Err(io::Error::other(
                 "changed just before the restart: needs a quorum",
             ));
@@ -168,7 +170,9 @@ impl Client {
                 return reply(wait(self.open_snapshot(id, which, deadline)))
             }
             FsOp::Backup(_) if !self.is_dfsctl() => return reply(Err(FsError::NoPermission)),
-            FsOp::Backup(op) if !matches!(op, BackupOp::Origin { .. }) => {
+            FsOp::Backup(op)
+                if !matches!(op, BackupOp::Origin { .. } | BackupOp::DataOwner { .. }) =>
+            {
                 return reply(wait(self.commit_backup_op(op, deadline)))
             }
             op => op,

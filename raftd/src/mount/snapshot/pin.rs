@@ -93,7 +93,9 @@ impl Client {
             },
             BackupOp::EndRestore { to } => Op::EndRestore { to: bounded(to) },
             BackupOp::SetOrigin { dir, cluster } => Op::SetOrigin { dir, cluster },
-            BackupOp::Origin { .. } | BackupOp::ShowSnapshots => return Err(FsError::Invalid),
+            BackupOp::Origin { .. } | BackupOp::DataOwner { .. } | BackupOp::ShowSnapshots => {
+                return Err(FsError::Invalid)
+            }
         };
         if self.mounts.store.cluster_version() < identity::SINCE {
             return Err(FsError::Unsupported);

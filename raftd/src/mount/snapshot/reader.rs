@@ -27,7 +27,7 @@ use crate::mount::read::{seek_with, SEEK_STEP};
 use crate::store::fs_error;
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, IO_MAX};
 use common::log_warn;
-use common::snapshot::{join_ino, split_ino, TreeQuota};
+use common::snapshot::{join_ino, split_ino, DataOwner, TreeQuota};
 use std::io;
 
 /// The metadata and the backing files that a reader uses.
@@ -153,6 +153,12 @@ impl<'s, S: Source> Reader<'s, S> {
             let names = tree.xattrs(self.ino)?.into_iter().map(|(name, _)| name);
             Ok(names.flat_map(|name| [name, b"\0"].concat()).collect())
         })
+    }
+
+    pub fn data_owner(&self) -> Result<Option<DataOwner>, FsError> {
+        let v = self.source.meta().read();
+        let id = self.id(&v).map_err(read_error)?.ok_or(FsError::Invalid)?;
+        snapshot::data_owner(&v, id, self.ino).map_err(read_error)
     }
 
     /// The quotas of the inode's tree.

@@ -74,6 +74,8 @@ const BYTES_MAX: u64 = 256 << 20;
 const GAP_MAX: u64 = 64 << 20;
 /// The flush thread does not wait for a file that has been locked for this long.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
+/// The most entries of `IndirectState::other_files`.
+const OTHER_FILES_MAX: usize = 1024;
 pub(super) const MARK: &str = "file.";
 
 /// The payload of entry `index`, and the file offset at which it is expected.
@@ -107,6 +109,9 @@ pub struct IndirectWrites {
 #[derive(Default)]
 struct IndirectState {
     marked: BTreeMap<InodeNo, MarkedFile>,
+    /// The backing files of recently written inodes, where their numbers differ.  The log must not
+    /// wait for the metadata, and a wrong guess only wastes a write.
+    other_files: BTreeMap<InodeNo, InodeNo>,
     copies: Vec<(PathBuf, Weak<SavedCopy>)>,
     /// The files that have a `FileGuard` and since when, and the number of threads that wait.
     locked: BTreeMap<InodeNo, Instant>,
@@ -192,6 +197,17 @@ impl IndirectWrites {
         self.applied.fetch_max(index, Ordering::Relaxed);
     }
 
+    /// Notes the backing file of an inode that apply has just written, or emptied.
+    pub(super) fn note_file(&self, ino: InodeNo, file: InodeNo) {
+        if file != ino {
+            let files = &mut self.state.lock().other_files;
+            if files.len() >= OTHER_FILES_MAX {
+                files.clear();
+            }
+            files.insert(ino, file);
+        }
+    }
+
     /// Durably writes large `appends` straight to the backing file of `ino`, so that the log needs
     /// only a reference, if that is worth an extra sync.  Returns the written range or None for
     /// each, or an empty vector if all must go into the log.  An error is a failed sync, and fatal.
@@ -200,6 +216,13 @@ impl IndirectWrites {
         ino: InodeNo,
         appends: &[IndirectAppend<'_>],
     ) -> io::Result<Vec<Option<Arc<IndirectRange>>>> {
+        let ino = self
+            .state
+            .lock()
+            .other_files
+            .get(&ino)
+            .copied()
+            .unwrap_or(ino);
         let bytes: u64 = appends.iter().map(|a| a.bytes.len() as u64).sum();
         let is_worthwhile = bytes >= Tunable::IndirectGroupMin.or(GROUP_MIN)
             && self.is_allowed.load(Ordering::Relaxed)

@@ -25,6 +25,7 @@ use super::Salvage;
 use crate::env::file::fs::File;
 use crate::env::file::is_unreadable;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
+use crate::fs::file::{self, FileNo};
 use crate::fs::fsck::{self, Subject};
 use crate::fs::inode::{self, Contents, Inode};
 use crate::fs::snapshot::is_copy;
@@ -36,6 +37,7 @@ use common::fs::{InodeNo, BLOCK};
 use common::sys::file::next_data;
 use std::io;
 
+const INODE_LOST: &str = "owner, mode and times lost";
 const DIFFERS: &str = "data is newer or corrupt, kept as found";
 
 /// The inode numbers of all backing files.  An offline export does not restore a lost subdirectory.
@@ -56,6 +58,7 @@ impl Salvage<'_> {
     pub(super) fn match_files(&mut self) -> Result<InodeNo, MetaError> {
         let highest = self.dead.iter().rfind(|ino| !is_copy(**ino));
         let mut highest = highest.copied().unwrap_or(InodeNo::ROOT);
+        let mut ownerless = Vec::new();
         for ino in backing_files(self.data) {
             let ino = ino?;
             if is_copy(ino) {
@@ -63,15 +66,23 @@ impl Salvage<'_> {
                 self.dead.insert(ino);
             } else if self.data.exists(ino) {
                 highest = highest.max(ino);
-                self.adopt(ino)?;
+                ownerless.extend(self.find_owner(ino)?.map(|len| (ino, len)));
             }
         }
         let meta = self.meta;
-        fsck::for_each_inode(meta, |ino, inode| match inode.contents {
-            Contents::Backing { .. } if inode.nlink > 0 || inode.is_hidden() => {
-                self.check(ino, &inode)
+        if !ownerless.is_empty() {
+            highest = highest.max(fsck::files::last_ino(meta)?);
+        }
+        for file in ownerless {
+            highest.0 += 1;
+            self.notes.insert((Subject::Inode(highest), INODE_LOST));
+            fsck::files::set_file(&mut meta.write(), highest, file, self.time)?;
+        }
+        fsck::files::for_each_file(meta, |ino, inode| {
+            match inode.nlink > 0 || inode.is_hidden() {
+                true => self.check(ino, &inode),
+                false => Ok(()),
             }
-            _ => Ok(()),
         })?;
         Ok(highest)
     }
@@ -125,21 +136,28 @@ impl Salvage<'_> {
     /// Handles a backing file whose inode has inline data, or is lost but not known to be removed.
     /// The file wins: the inode is created or drops its inline data, takes the file's length, and
     /// is reported.  A file that is empty or has only unapplied writes is queued in `dead`.
-    fn adopt(&mut self, ino: InodeNo) -> Result<(), MetaError> {
+    /// Returns the length of a file that needs a new inode, because its own has another file.
+    fn find_owner(&mut self, file: FileNo) -> Result<Option<u64>, MetaError> {
+        if file::get(&self.meta.read(), file)?.is_some() {
+            return Ok(None);
+        }
+        let (owner, (_, len)) = (file::owner(&self.meta.read(), file)?, self.open(file)?);
+        let Some(ino) = owner.filter(|_| len > 0 && !self.has_surplus(file)) else {
+            self.dead.insert(file);
+            return Ok(None);
+        };
         let inode = inode::get(&self.meta.read(), ino)?;
         let what = match inode.map(|inode| inode.contents) {
-            None if self.dead.contains(&ino) => return Ok(()),
-            None => "owner, mode and times lost",
             Some(Contents::Inline(_)) => DIFFERS,
-            Some(_) => return Ok(()),
+            // An outdated hidden inode does not count against the record of a later owner.
+            _ if ino == file && self.dead.contains(&file) => return Ok(None),
+            None => INODE_LOST,
+            Some(Contents::Backing { .. }) => return Ok(Some(len)),
+            Some(_) => return Ok(None),
         };
-        let (_, len) = self.open(ino)?;
-        if len == 0 || self.has_surplus(ino) {
-            self.dead.insert(ino);
-            return Ok(());
-        }
         self.notes.insert((Subject::Inode(ino), what));
-        fsck::set_size(&mut self.meta.write(), ino, len, self.time)
+        fsck::files::set_file(&mut self.meta.write(), ino, (file, len), self.time)?;
+        Ok(None)
     }
 
     /// Compares an inode with its backing file, which wins.  If the file is missing, deletes the
@@ -151,7 +169,7 @@ impl Salvage<'_> {
         let (file, found) = match self.open(ino) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 self.dead.insert(ino);
-                return fsck::remove(&mut self.meta.write(), ino);
+                return fsck::files::remove(&mut self.meta.write(), ino);
             }
             opened => opened?,
         };
@@ -163,9 +181,10 @@ impl Salvage<'_> {
         if len != found {
             self.data.truncate(ino, len)?;
         }
+        let owner = file::owner(&self.meta.read(), ino)?.unwrap_or(ino);
         let mut differs = len != inode.size();
         if differs {
-            fsck::set_size(&mut self.meta.write(), ino, len, self.time)?;
+            fsck::files::set_file(&mut self.meta.write(), owner, (ino, len), self.time)?;
         }
         self.checksums.truncate_checksums(ino, len)?;
         self.for_each_extent(ino, &file, len, |extent, bitmap| {
@@ -173,7 +192,7 @@ impl Salvage<'_> {
             Ok(())
         })?;
         if differs && !inode.is_hidden() {
-            self.notes.insert((Subject::Inode(ino), DIFFERS));
+            self.notes.insert((Subject::Inode(owner), DIFFERS));
         }
         Ok(())
     }

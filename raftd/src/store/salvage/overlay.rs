@@ -19,7 +19,7 @@
 //! are read from a backing file, so it does not matter how far the node had applied the log.
 
 use crate::env::file::is_unreadable;
-use crate::fs::inode::{inode_key, Contents, Inode};
+use crate::fs::file;
 use crate::fs::DataOp;
 use crate::meta::MetaResult;
 use crate::store::checksum::ChecksumTable;
@@ -174,12 +174,8 @@ impl DataOverlay {
             Entry::Occupied(known) => return Ok(known.into_mut()),
             Entry::Vacant(vacant) => vacant,
         };
-        let record = disk.meta.get_checkpointed(&inode_key(ino))?;
-        let inode = record.map(|record| Inode::decode(&record));
-        let size = match inode.transpose()?.map(|inode| inode.contents) {
-            Some(Contents::Backing { size, .. }) => size,
-            _ => 0,
-        };
+        let inode = file::get_from(ino, |key| disk.meta.get_checkpointed(key))?;
+        let size = inode.map_or(0, |inode| inode.size());
         Ok(vacant.insert(Pieces::of(Source::File(ino), size)))
     }
 

@@ -185,6 +185,7 @@ impl Salvage<'_> {
                 Op::Write { ino, .. }
                 | Op::Setattr { ino, .. }
                 | Op::Fallocate { ino, .. }
+                | Op::Adopt { ino, .. }
                 | Op::SetXattr { ino, .. }
                 | Op::RemoveXattr { ino, .. }
                 | Op::SetQuota { ino, .. }

@@ -31,7 +31,6 @@ use crate::env::file::is_unreadable;
 use crate::fs::extent::{Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::fsck::snapshots::{self, Damage};
 use crate::fs::fsck::{self, Subject};
-use crate::fs::inode::Contents;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, is_copy};
 use crate::fs::superblock;
@@ -137,10 +136,8 @@ impl Salvage<'_> {
     /// Verifies all backing files without changing them.  A dry run looks only for missing ones.
     fn find_damage(&self) -> MetaResult<BTreeMap<InodeNo, Damage>> {
         let mut damage = BTreeMap::new();
-        fsck::for_each_inode(self.meta, |ino, inode| {
-            let Contents::Backing { size, .. } = inode.contents else {
-                return Ok(());
-            };
+        fsck::files::for_each_file(self.meta, |ino, inode| {
+            let size = inode.size();
             if !self.data.exists(ino) {
                 if self.may_write || !self.spilled.contains(&ino) {
                     damage.insert(ino, Damage::Missing);

@@ -41,6 +41,8 @@ pub enum FileOp {
     /// An append, and the offset that it has reported.
     Append(Run, Option<u64>),
     Truncate(u64),
+    /// The empty file gets these data from a snapshot.
+    Adopt(File),
     Size(u64),
     Read(File),
 }
@@ -99,6 +101,7 @@ impl Model for File {
             FileOp::Append(_, Some(offset)) if offset != self.size() => None,
             FileOp::Append(run, _) => Some(self.written(run, self.size())),
             FileOp::Truncate(size) => Some(self.resized(size)),
+            FileOp::Adopt(ref data) => (self.size() == 0).then(|| data.clone()),
             FileOp::Size(size) => (size == self.size()).then(|| self.clone()),
             FileOp::Read(ref data) => (data == self).then(|| self.clone()),
         }

@@ -31,6 +31,7 @@ mod locks;
 mod mix;
 mod names;
 mod pacer;
+mod restores;
 mod snapshots;
 mod targeted;
 mod transactions;

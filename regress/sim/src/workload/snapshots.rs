@@ -34,7 +34,7 @@ use common::ctl::snapshot::SnapshotState;
 use common::ctl::{CtlRep, CtlReq, CtlResult};
 use common::fs::{Attr, InodeNo};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{decode, split_ino, OpenSnapshot, Schedule, TreePage};
+use common::snapshot::{decode, split_ino, OpenSnapshot, OpenedSnapshot, Schedule, TreePage};
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
 
@@ -42,7 +42,7 @@ use std::sync::{Arc, MutexGuard};
 const PERIOD: u64 = 2;
 
 /// The attributes and data of each path.
-type Contents = BTreeMap<String, (Attr, File)>;
+pub type Contents = BTreeMap<String, (Attr, File)>;
 
 /// The start of a command, and its end if it has succeeded.
 type Interval = (Moment, Option<Moment>);
@@ -74,7 +74,8 @@ impl Workload {
     /// Runs a random snapshot command.
     pub(super) fn use_snapshots(&self, host: &Arc<Host>) -> Result {
         let names = self.list_snapshots(host)?;
-        match below(10) {
+        match below(14) {
+            10.. => self.dfsctl(host, |caller| caller.restore(&names)),
             0 => {
                 let (period, keep) = (PERIOD, range(0..=2) as u32);
                 let request = CtlReq::SetSchedule(Schedule { period, keep }, None);
@@ -162,6 +163,14 @@ impl Workload {
 
 impl Caller<'_> {
     fn read_snapshot(&mut self, which: OpenSnapshot) -> Result {
+        self.open_snapshot(which).map(drop)
+    }
+
+    /// Reads and checks a snapshot, which stays pinned.
+    pub(super) fn open_snapshot(
+        &mut self,
+        which: OpenSnapshot,
+    ) -> Result<(OpenedSnapshot, Arc<Contents>)> {
         let start = now();
         let FsRep::Snapshot(snapshot) = self.call(FsOp::OpenSnapshot(which.clone()))? else {
             fail!("protocol: reply without a snapshot");
@@ -189,7 +198,7 @@ impl Caller<'_> {
         if let Some((start, end)) = take.filter(|_| Arc::ptr_eq(&first, &contents)) {
             self.record_snapshot(name, &contents, (start, end.or(Some(opened))));
         }
-        Ok(())
+        Ok((*snapshot, contents))
     }
 
     fn read_directory(&self, dir: InodeNo, path: &str, contents: &mut Contents) -> Result {

@@ -17,6 +17,7 @@
 //! | module    | job                                                        |
 //! | --------- | ---------------------------------------------------------- |
 //! | `decide`  | which live files can stay                                  |
+//! | `owner`   | which data need not be copied                              |
 //! | `plan`    | what the restore will allocate, free and destroy           |
 //! | `cost`    | the space that each change takes                           |
 //! | `space`   | whether the plan fits, and in which order                  |
@@ -33,6 +34,7 @@ mod cost;
 mod decide;
 mod execute;
 mod notice;
+mod owner;
 mod plan;
 mod space;
 mod status;

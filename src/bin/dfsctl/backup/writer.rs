@@ -33,7 +33,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 /// Limits on the unfinished steps.  A link of 10 Mbit/s must commit them within raftd's timeout.
-const STEPS_MAX: usize = 3072;
+pub const STEPS_MAX: usize = 3072;
 const BYTES_MAX: usize = 12 << 20;
 /// The bytes of entries that a removal holds for each level of directories.
 const LISTING_BYTES: u32 = 4096;
@@ -281,6 +281,17 @@ impl Writer {
             })?;
         }
         Ok(())
+    }
+
+    /// Gives a new file the data of `source` in a snapshot, which only snapshots may have.
+    pub fn adopt(&mut self, file: &Handle, snapshot: u64, source: InodeNo) -> Outcome {
+        self.queue([file], When::AllExist, 0, move |[ino]| {
+            only(FsOp::Adopt {
+                ino,
+                snapshot,
+                source,
+            })
+        })
     }
 
     /// Gives the inode exactly this metadata, after its earlier steps.  A new file needs its

@@ -15,21 +15,23 @@
 //! Scripted tests of the space that snapshots keep.
 
 use super::blocked_sync::{expect_in_snapshot, take_snapshot};
-use super::test_file::{await_that, TestFile, BYTE, OFFSET};
+use super::test_file::{await_that, call, schedule_resync, TestFile, BYTE, OFFSET};
 use super::Scenario;
-use crate::client::Client;
+use crate::client::{Client, Error};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::Down;
-use crate::scenario::fault::Outage::{Kill, PowerLoss};
+use crate::scenario::fault::Outage::{Kill, PowerLoss, Stop};
 use crate::scenario::formation::Layout;
 use crate::scenario::secs;
+use crate::workload::{attr_of, setattr};
 use common::ctl::{CtlRep, CtlReq};
-use common::fs::SetAttr;
-use common::msg::FsOp;
+use common::fs::{FsError, InodeNo, SetAttr, S_IFREG};
+use common::msg::{FsOp, FsRep};
+use common::snapshot::OpenSnapshot;
 use raftd::fs::extent::EXTENT_BYTES;
 use std::thread::sleep;
 
-pub const SCENARIOS: &[Scenario] = scenarios![interrupted_truncation,];
+pub const SCENARIOS: &[Scenario] = scenarios![interrupted_truncation, change_of_owner,];
 
 /// raftd is killed while it makes the copies for a truncation.  They are freed, and the snapshot
 /// still has the data after a power loss and an overwrite.
@@ -67,6 +69,64 @@ fn interrupted_truncation() {
     cluster.heal(cluster.inject(Down(1, PowerLoss)));
     file.fill(!BYTE);
     expect_in_snapshot(&cluster, file.ino);
+    cluster.finish();
+}
+
+/// A file is emptied and restored while a node is down.  Resync and repair find both backing files,
+/// and a descriptor of the old one gets no checksums for the inode that has left it.
+fn change_of_owner() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let mut file = TestFile::create(&cluster, "file");
+    take_snapshot(&cluster);
+    let (leader, source) = (cluster.leader(), file.ino);
+    let (absent, ask) = (leader % 3 + 1, |op| {
+        call(&cluster, leader, op, Vec::new()).map(|(reply, _)| reply)
+    });
+    file.corrupt_block(leader);
+    let down = cluster.inject(Down(absent, Stop));
+    ask(setattr(source, Some(0))).expect("truncate");
+    file.write();
+    let outdated = FsOp::Checksums {
+        ino: source,
+        file: source,
+        block: 0,
+        count: 1,
+    };
+    assert_eq!(ask(outdated), Err(Error::Fs(FsError::Stale)));
+    let Ok(FsRep::Snapshot(backup)) =
+        ask(FsOp::OpenSnapshot(OpenSnapshot::Existing("backup".into())))
+    else {
+        fail!("scenario: no snapshot");
+    };
+    let mknod = FsOp::Mknod {
+        parent: InodeNo::ROOT,
+        name: "restored".into(),
+        mode: S_IFREG,
+        umask: 0,
+        rdev: 0,
+    };
+    let (ino, snapshot) = (attr_of(ask(mknod).expect("mknod")).ino, backup.index);
+    ask(FsOp::Adopt {
+        ino,
+        snapshot,
+        source,
+    })
+    .expect("adopt");
+    // The first resync fetches the new file, and the second must keep both.
+    let mut down = Some(down);
+    for _ in 0..2 {
+        let down = down
+            .take()
+            .unwrap_or_else(|| cluster.inject(Down(absent, Stop)));
+        schedule_resync(absent);
+        cluster.heal(down);
+        for (host, ino) in [(leader, ino), (absent, source), (absent, ino)] {
+            file.ino = ino;
+            file.expect_readable(host);
+        }
+    }
+    file.fill(!BYTE);
+    expect_in_snapshot(&cluster, source);
     cluster.finish();
 }
 

@@ -15,16 +15,20 @@
 //! Decides whether a live file can stand for a file of the snapshot.
 //!
 //! A restored file is a new inode, so inode numbers and data versions prove equality only until
-//! the first restore.  After it, files of the same size and time are compared.
+//! the first restore.  After it, files of the same size and time are compared, unless the live one
+//! has adopted the data of the other.
 
+use super::owner;
 use crate::backup::tree::Node;
 use crate::backup::writer::is_zero;
 use crate::files::reader::Reader;
 use crate::files::report::Outcome;
 use crate::files::session::Session;
 use common::fs::BLOCK;
+use common::snapshot::DataOwner;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
@@ -127,6 +131,11 @@ impl Decider {
 
 /// Whether two files of the same size have the same data.
 fn compare(session: &mut Session, old: &Node, new: &Node) -> Outcome<bool> {
+    let mut patience = Duration::ZERO;
+    let owner = owner::find(session, new, &mut patience)?;
+    if matches!(owner, Some(DataOwner::File { ino, .. }) if ino.0 == old.ino()) {
+        return Ok(true);
+    }
     let (mut old, mut new) = (Blocks::new(session, old)?, Blocks::new(session, new)?);
     loop {
         let block = old.next(session)?;

@@ -14,8 +14,13 @@
 
 //! The changes of a restore.  A first pass removes names, so that their quota is free for the
 //! second, which writes.  Existing directories are kept, since mounts and programs may be in them.
+//!
+//! A file that was renamed is *parked* before that: a link in a temporary directory, to which only
+//! root has access, keeps it until it has its old names again.
 
 use super::decide::{Decider, Verdict};
+use super::owner::{self, POLL_INTERVAL, RELEASE_TIMEOUT};
+use super::plan::Move;
 use super::space::Order;
 use super::{join, prefix, quotas_of, Job, Place, Quotas};
 use crate::backup::diff::{Pair, Step, Walk};
@@ -27,17 +32,15 @@ use crate::files::session::Session;
 use common::fs::{FsError, InodeNo, S_IFLNK, S_IFREG};
 use common::log_warnx;
 use common::msg::{FsOp, FsRep};
+use common::snapshot::{split_ino, DataOwner};
 use common::transaction::TreePath;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// The most temporary names between two waits for the writer.
 const BATCH: usize = 2048;
-/// Nodes release a removed file within a moment, unless a program has it open.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 struct Restore<'a> {
     session: &'a mut Session,
@@ -54,6 +57,12 @@ struct Restore<'a> {
     temporary: Vec<(Handle, Vec<u8>)>,
     /// The copies of files with several names that `decider` does not know yet, by source inode.
     copies: HashMap<u64, Handle>,
+    /// The name of the directories for parked files, and each of them by the directory that has it.
+    parking_name: Vec<u8>,
+    parking: HashMap<u64, InodeNo>,
+    /// The source inodes of the parked files that do not have their attributes yet.
+    parked: HashSet<u64>,
+    patience: Duration,
     progress: Progress,
     bytes: u64,
 }
@@ -85,6 +94,10 @@ pub fn execute(
         recreated: Vec::new(),
         temporary: Vec::new(),
         copies: HashMap::new(),
+        parking_name: format!(".dfsd-restore-{:016x}", before.index).into(),
+        parking: HashMap::new(),
+        parked: HashSet::new(),
+        patience: RELEASE_TIMEOUT,
         progress: Progress::new(escape(&job.to.0), None),
         bytes: 0,
     };
@@ -116,6 +129,11 @@ impl Restore<'_> {
         for count in self.job.missing_parents(place) {
             parent = self.create_parent(&parent, &prefix(&self.job.to, count))?;
         }
+        self.writer.set_label(escape(&self.job.to.0));
+        for moved in std::mem::take(&mut self.order.moves) {
+            self.park(moved)?;
+        }
+        self.flush()?;
         if place.found.is_some() {
             self.remove_extra(&parent, place)?;
         }
@@ -151,6 +169,58 @@ impl Restore<'_> {
             .rename(&new, (dir, &temporary), (dir, name), false)?;
         self.flush()?;
         Ok(new)
+    }
+
+    /// Parks a file, unless it has changed since the plan.
+    fn park(&mut self, moved: Move) -> Outcome {
+        let Move {
+            source,
+            ino,
+            nlink,
+            top,
+        } = moved;
+        if owner::ask(self.session, source)? != Some(DataOwner::File { ino, nlink }) {
+            return Ok(());
+        }
+        let Some(dir) = self.parking_dir(top)? else {
+            // Its data is free once the first pass has removed it.
+            self.order.adoptions.insert(source);
+            return Ok(());
+        };
+        let source = split_ino(source).1 .0;
+        self.decider.take(ino.0);
+        self.decider.link(source, ino.0);
+        self.parked.insert(source);
+        self.writer
+            .link(&ino.into(), &dir.into(), ino.to_string().as_bytes())
+    }
+
+    /// The directory for parked files in `top`.  None if there is no space or quota for it.
+    fn parking_dir(&mut self, top: u64) -> Outcome<Option<InodeNo>> {
+        if !self.parking.contains_key(&top) {
+            let mkdir = FsOp::Mkdir {
+                parent: InodeNo(top),
+                name: self.parking_name.clone(),
+                mode: 0o700,
+                umask: 0,
+            };
+            if let Ok(FsRep::Entry { attr, .. }) = self.writer.call(mkdir)? {
+                self.parking.insert(top, attr.ino);
+            }
+        }
+        Ok(self.parking.get(&top).copied())
+    }
+
+    /// Removes the directory for parked files from `top`.  Returns whether there was one.
+    fn unpark(&mut self, top: u64) -> Outcome<bool> {
+        let Some(&dir) = self.parking.get(&top) else {
+            return Ok(false);
+        };
+        self.writer.flush()?;
+        self.writer
+            .remove(&InodeNo(top).into(), &self.parking_name, dir, true)?;
+        self.writer.flush()?;
+        Ok(self.parking.remove(&top).is_some())
     }
 
     fn remove_extra(&mut self, parent: &Handle, place: &Place) -> Outcome {
@@ -281,7 +351,10 @@ impl Restore<'_> {
     fn leave(&mut self, level: &Level, walk: &Walk, old: Option<&Node>, new: &Node) -> Outcome {
         self.name(walk);
         let is_equal = match old {
-            Some(old) => self.decider.decide(self.session, old, new)? == Verdict::Keep,
+            Some(old) => {
+                !self.unpark(old.ino())?
+                    && self.decider.decide(self.session, old, new)? == Verdict::Keep
+            }
             None => false,
         };
         if !is_equal || level.is_touched {
@@ -345,6 +418,9 @@ impl Restore<'_> {
             .linked(node.ino())
             .map(|ino| InodeNo(ino).into());
         if let Some(file) = known.or_else(|| self.copies.get(&node.ino()).cloned()) {
+            if self.parked.remove(&node.ino()) {
+                self.writer.set_metadata(&file, &metadata(node), None)?;
+            }
             self.writer.link(&file, dir, name)?;
             return Ok(file);
         }
@@ -359,9 +435,13 @@ impl Restore<'_> {
             S_IFLNK => Kind::Symlink(node.target.clone()),
             _ => Kind::Special { kind, rdev },
         };
+        let adopts = self.may_adopt(node)?;
         let file = self.writer.create(dir, name, kind)?;
         let size = node.attr.is_file().then_some(node.attr.size);
-        if size.is_some() {
+        if adopts {
+            self.writer
+                .adopt(&file, self.job.snapshot.index, InodeNo(node.ino()))?;
+        } else if size.is_some() {
             let at_source = |f: Failure| f.at(escape(&join(&self.job.from, walk.path())));
             let mut reader = node.reader(self.session).map_err(at_source)?;
             while let Some((offset, data)) = reader.next(self.session).map_err(at_source)? {
@@ -375,6 +455,11 @@ impl Restore<'_> {
             self.copies.insert(node.ino(), file.clone());
         }
         Ok(file)
+    }
+
+    fn may_adopt(&mut self, node: &Node) -> Outcome<bool> {
+        Ok(self.order.adoptions.remove(&node.attr.ino)
+            && owner::find(self.session, node, &mut self.patience)? == Some(DataOwner::Snapshots))
     }
 
     /// Links the original inode of `node` again, if that has lost a name but still has its data.
@@ -424,6 +509,9 @@ impl Restore<'_> {
         for (dir, name) in std::mem::take(&mut self.temporary) {
             // The directory may never have been created.
             let _ = self.remove_if_present(&dir, &name);
+        }
+        for top in Vec::from_iter(self.parking.keys().copied()) {
+            self.unpark(top)?;
         }
         self.writer.publish()
     }

@@ -69,7 +69,7 @@ pub fn confirm(job: &Job, plan: &Plan) -> Outcome {
     ))
 }
 
-/// Adds advice to a failure after the first change.  Undoing also copies, so it is no remedy for
+/// Adds advice to a failure after the first change.  Undoing may copy too, so it is no remedy for
 /// a lack of space or quota.
 pub fn incomplete(failure: Failure, job: &Job, before: &Tree) -> Failure {
     let (Failure::Error(text) | Failure::Condition(text) | Failure::Unknown(text)) = failure else {

@@ -15,7 +15,7 @@
 //! Predicts what `execute` will allocate, free and destroy.  It changes nothing.
 
 use super::decide::{Decider, Verdict};
-use super::{cost, join, prefix, quotas_of, Job, Place};
+use super::{cost, join, owner, prefix, quotas_of, Job, Place};
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::Node;
 use crate::files::escape;
@@ -24,13 +24,17 @@ use crate::files::session::Session;
 use common::ctl::{CtlLock, CtlQuota};
 use common::fs::InodeNo;
 use common::msg::{FsOp, FsRep};
+use common::snapshot::DataOwner;
 use common::xattr::{ACL_ACCESS, ACL_DEFAULT};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Duration;
 
 /// The index in `Plan::quotas` of the quota of the entire file system, which covers every file.
 pub const GLOBAL: usize = 0;
 /// The most locked files that are named.
 const LOCKED_MAX: usize = 20;
+/// A removed file that is not released within this time is planned as a copy.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Plan {
@@ -39,6 +43,9 @@ pub struct Plan {
     pub allocations: Vec<Allocation>,
     /// The inodes that lose their last name in the first pass.
     pub removals: Vec<Release>,
+    pub moves: Vec<Move>,
+    /// Some data must be copied only because a removed file is not released yet.
+    pub has_orphans: bool,
     /// The bytes of metadata that belong to no allocation.
     pub versions: u64,
     pub removed: Tally,
@@ -60,12 +67,36 @@ pub struct Allocation {
     /// Data blocks.  Until `is_exact`, this includes those of zeros, which are not written.
     pub data: u64,
     pub is_exact: bool,
+    pub transfer: Transfer,
     /// The quota for inline data and attributes.
     pub inline: u64,
     /// Without `cost::data_metadata`.
     pub metadata: u64,
     /// The inode that loses its last name by this change.
     pub release: Option<Release>,
+}
+
+/// How a new file gets its data.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Transfer {
+    #[default]
+    Copy,
+    /// It takes over what only snapshots have, which needs quota but no space.
+    Adopt,
+    /// Likewise, once all nodes have released a file that the first pass removes.
+    AdoptRemoved,
+}
+
+/// A live inode that has the data of a file of the snapshot, and loses all its names.  It gets the
+/// names of that file instead.
+#[derive(Clone, Copy)]
+pub struct Move {
+    /// The inode in the snapshot, with its slot.
+    pub source: InodeNo,
+    pub ino: InodeNo,
+    pub nlink: u32,
+    /// A live directory above its first new name, and in the same quota.
+    pub top: u64,
 }
 
 /// A live inode that leaves its quota, once all nodes have released it.
@@ -110,6 +141,8 @@ struct Relink {
 #[derive(Clone, Copy, Default)]
 struct Level {
     quota: usize,
+    /// The outermost restored directory of that quota, if it is live.
+    top: Option<u64>,
     /// The length of the default ACL, which new inodes have until they get their own attributes.
     inherited: usize,
     /// Whether its entries change.
@@ -130,6 +163,9 @@ pub struct Planner<'a> {
     copies: HashMap<u64, usize>,
     /// The quota of each kept live inode that has several names in the snapshot.
     kept: HashMap<u64, usize>,
+    /// The allocations whose data a live inode has.  Whether that keeps a name is known only later.
+    candidates: Vec<(usize, Move)>,
+    patience: Duration,
 }
 
 impl Tally {
@@ -146,6 +182,7 @@ impl Level {
         let acl = live.xattrs.iter().find(|(name, _)| name == ACL_DEFAULT);
         Level {
             quota: self.quota,
+            top: self.top,
             inherited: acl.map_or(0, |(_, value)| value.len()),
             is_touched: false,
         }
@@ -185,6 +222,8 @@ impl<'a> Planner<'a> {
             relinks: HashMap::new(),
             copies: HashMap::new(),
             kept: HashMap::new(),
+            candidates: Vec::new(),
+            patience: PATIENCE,
         }
     }
 
@@ -210,6 +249,7 @@ impl<'a> Planner<'a> {
             }
         }
         self.confirm_relinks();
+        self.confirm_moves();
         self.assign_releases();
         Ok(self.plan)
     }
@@ -258,6 +298,9 @@ impl<'a> Planner<'a> {
             (Some(old), new) if old.attr.is_dir() => {
                 let mut inner = level.enter(old);
                 inner.quota = self.quota_at(path).unwrap_or(level.quota);
+                if level.top.is_none() || inner.quota != level.quota {
+                    inner.top = Some(old.ino());
+                }
                 match new {
                     Some(new) if cost::xattrs(new) > cost::xattrs(old) => {
                         self.adjust(inner.quota, old, new)
@@ -348,7 +391,28 @@ impl<'a> Planner<'a> {
         } else if new.attr.nlink > 1 {
             self.copies.insert(new.ino(), level.quota);
         }
-        Ok(copy(level, new))
+        let mut allocation = copy(level, new);
+        match (
+            owner::find(self.session, new, &mut self.patience)?,
+            level.top,
+        ) {
+            (Some(DataOwner::Snapshots), _) => allocation.transfer = Transfer::Adopt,
+            (Some(DataOwner::Orphan), _) => self.plan.has_orphans = true,
+            (Some(DataOwner::File { ino, nlink }), Some(top)) => {
+                let (at, source) = (self.plan.allocations.len(), new.attr.ino);
+                self.candidates.push((
+                    at,
+                    Move {
+                        source,
+                        ino,
+                        nlink,
+                        top,
+                    },
+                ));
+            }
+            _ => {}
+        }
+        Ok(allocation)
     }
 
     /// The link count of the original inode of `node`, if `execute` may link that again.
@@ -428,6 +492,34 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Saves the copies of those files whose data is in a live inode that loses all its names.
+    fn confirm_moves(&mut self) {
+        let mut tops = HashSet::new();
+        for (at, moved) in &self.candidates {
+            let ino = moved.ino.0;
+            let lost = self
+                .unlinked
+                .get(&ino)
+                .filter(|it| it.removed + it.replaced >= it.nlink);
+            let (Some(lost), Some(allocation)) = (lost, self.plan.allocations.get_mut(*at)) else {
+                continue;
+            };
+            let is_locked = self.locks.contains_key(&ino);
+            if lost.release.quota == allocation.quota {
+                // It has a further name for a while, in a temporary directory below `top`.
+                (allocation.inodes, allocation.data) = (0, 0);
+                allocation.metadata += u64::from(tops.insert(moved.top)) * cost::LINK + cost::LINK;
+                self.plan.locked.retain(|(_, lock)| lock.ino != moved.ino);
+                self.plan.locked_count -= usize::from(is_locked);
+                self.plan.moves.push(*moved);
+                self.unlinked.remove(&ino);
+            } else if lost.replaced == 0 && !is_locked {
+                // No link can cross the boundary of a quota.
+                allocation.transfer = Transfer::AdoptRemoved;
+            }
+        }
+    }
+
     /// Credits the inodes that lose all their names.  A locked file is open, and is not freed.
     fn assign_releases(&mut self) {
         for (ino, lost) in &self.unlinked {
@@ -452,6 +544,7 @@ fn copy(level: Level, node: &Node) -> Allocation {
         inodes: 1,
         data: cost::data(node),
         is_exact: false,
+        transfer: Transfer::Copy,
         inline: cost::inline_data(node) + xattrs,
         metadata: cost::inode(node) + cost::extra_records(xattrs),
         release: None,

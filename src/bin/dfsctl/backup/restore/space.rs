@@ -18,9 +18,9 @@
 //! only when all nodes have released it.  So under a tight quota the restore waits for that, and
 //! if that is not enough, it removes some files before it writes their replacements.
 
-use super::plan::{Allocation, Plan, Release, GLOBAL};
+use super::plan::{Allocation, Move, Plan, Release, Transfer, GLOBAL};
 use super::{cost, status, Job};
-use crate::backup::writer::data_runs;
+use crate::backup::writer::{data_runs, STEPS_MAX};
 use crate::files::escape;
 use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome};
@@ -40,13 +40,16 @@ const SETTLE: Duration = Duration::from_secs(2);
 const SETTLE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How `execute` stays within the quotas.
+/// How `execute` stays within the free space and the quotas.
 #[derive(Default)]
 pub struct Order {
     /// The live inodes that are removed in the first pass, although they are to be replaced.
     pub early: HashSet<u64>,
     /// The live inodes that must be freed before each inode of the snapshot is restored.
     pub waits: HashMap<InodeNo, Vec<u64>>,
+    /// The inodes of the snapshot whose data is not to be copied.
+    pub adoptions: HashSet<InodeNo>,
+    pub moves: Vec<Move>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -140,7 +143,9 @@ fn discount_zeros(session: &mut Session, plan: &mut Plan, shortage: &Shortage) -
     let (quota, Unit::Bytes) = shortage.limit else {
         return Ok(false);
     };
-    let is_unread = |a: &&mut Allocation| !a.is_exact && covers(quota.unwrap_or(GLOBAL), a.quota);
+    let is_unread = |a: &&mut Allocation| {
+        !a.is_exact && quota.map_or(a.transfer == Transfer::Copy, |quota| covers(quota, a.quota))
+    };
     let files = Vec::from_iter(plan.allocations.iter_mut().filter(is_unread));
     let weight = |file: &Allocation| match quota {
         Some(_) => i128::from(file.data),
@@ -157,6 +162,10 @@ fn discount_zeros(session: &mut Session, plan: &mut Plan, shortage: &Shortage) -
         let Some(data) = nonzero_bytes(session, file, most)? else {
             break;
         };
+        // Only a copy leaves the zeros out.
+        if data < file.data {
+            file.transfer = Transfer::Copy;
+        }
         (file.data, file.is_exact) = (data.min(file.data), true);
         (unread, excess) = (unread - before, excess - (before - weight(file)));
         if excess <= 0 {
@@ -245,6 +254,9 @@ impl Balances {
     /// A quota that has too little left for `allocation`.
     fn lacking(&self, allocation: &Allocation) -> Option<usize> {
         let (bytes, inodes) = charge(allocation);
+        // raftd checks no quota for an adoption, so the file that it replaces can stay until then.
+        let is_checked = allocation.transfer != Transfer::Adopt || allocation.inline > 0;
+        let bytes = if is_checked { bytes } else { 0 };
         let is_short = |left: &(i128, i128)| bytes > left.0.max(0) || inodes > left.1.max(0);
         let mut quotas = [allocation.quota, GLOBAL].into_iter();
         quotas.find(|quota| self.0.get(*quota).is_some_and(is_short))
@@ -264,6 +276,14 @@ impl Budget<'_> {
         (allocation.release.as_ref()).filter(|_| self.absent.is_none())
     }
 
+    fn adopts(&self, allocation: &Allocation) -> bool {
+        match allocation.transfer {
+            Transfer::Copy => false,
+            Transfer::Adopt => true,
+            Transfer::AdoptRemoved => self.absent.is_none(),
+        }
+    }
+
     fn shortage(&self) -> Option<Shortage> {
         let shortage = self.quota_shortage();
         shortage.or_else(|| self.disk_shortage(self.removals().len()))
@@ -277,10 +297,15 @@ impl Budget<'_> {
         }
         // One record is for the undo snapshot itself.
         let (mut data, mut metadata) = (0, i128::from(self.plan.versions + cost::RECORD));
+        let mut adopted = 0usize;
         for file in &self.plan.allocations {
-            data += i128::from(file.data);
-            metadata += i128::from(file.metadata + cost::data_metadata(file.size, file.data));
+            let copied = if self.adopts(file) { 0 } else { file.data };
+            adopted += usize::from(self.adopts(file));
+            data += i128::from(copied);
+            metadata += i128::from(file.metadata + cost::data_metadata(file.size, copied));
         }
+        // An adoption frees the record of a hidden file, but only after its inode was created.
+        metadata -= adopted.saturating_sub(STEPS_MAX) as i128 * i128::from(cost::RECORD);
         let metadata = (metadata - freed as i128 * i128::from(cost::RESERVE)).max(1);
         let bytes = if data > 0 { data + metadata } else { 0 };
         let records = (metadata - 1) / i128::from(cost::RECORD) + 1;
@@ -316,6 +341,9 @@ impl Budget<'_> {
     /// Waits and removes early only where an allocation needs it.  There must be no `shortage`.
     fn order(&self) -> Order {
         let (mut order, allocations) = (Order::default(), &self.plan.allocations);
+        order.moves.clone_from(&self.plan.moves);
+        let adoptions = allocations.iter().filter(|it| self.adopts(it));
+        order.adoptions = adoptions.map(|it| it.source).collect();
         // The balances now, and once the `pending` inodes are freed.
         let mut now = Balances::new(&self.plan.quotas);
         let (mut later, mut pending) = (now.clone(), self.removals().to_vec());
@@ -369,9 +397,13 @@ impl Budget<'_> {
         };
         let figures = format!("the restore needs up to {need}{log}, but {free} are free");
         let Some(quota) = quota.and_then(|quota| self.plan.quotas.get(quota)) else {
+            let release = match self.plan.has_orphans {
+                true => "close the removed files and start all nodes, ",
+                false => "",
+            };
             return Failure::Error(format!(
-                "{}: no space left: {figures}: nothing was changed: restore a part of it, or copy \
-                 the files out with dfsctl export -f {}",
+                "{}: no space left: {figures}: nothing was changed: {release}restore a part of it, \
+                 or copy the files out with dfsctl export -f {}",
                 escape(&job.to.0),
                 job.snapshot.name
             ));

@@ -1,0 +1,219 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Backing files that change their owner, in the state machine.
+
+use super::snapshot_model::Model;
+use super::*;
+use raftd::fs::apply::speculate;
+use raftd::fs::extent::EXTENT_BYTES;
+use raftd::fs::inode_set::InodeSet;
+use raftd::fs::{file, snapshot, trim};
+
+const PAGE: [u8; BLOCK as usize] = [7; BLOCK as usize];
+
+/// Creates the file "f" with one block, and takes a snapshot.
+fn saved_file(m: &mut Model) -> (InodeNo, u64) {
+    let ino = m.create("f");
+    m.write(ino, 0, &PAGE).unwrap();
+    (ino, m.take())
+}
+
+fn remove(m: &mut Model) {
+    m.run(unlink(ROOT, "f"), b"").unwrap();
+    m.release();
+}
+
+fn totals(m: &Model) -> superblock::Superblock {
+    superblock::load(&m.t.meta.read()).unwrap()
+}
+
+#[test]
+fn emptying_a_file_copies_nothing() {
+    for (version, copies) in [(16, 1), (17, 0)] {
+        let mut m = Model::of_version(version);
+        let (ino, _) = saved_file(&mut m);
+        m.write(ino, BLOCK, &PAGE).unwrap();
+        m.run(setattr(ino, size(0)), b"").unwrap();
+        assert_eq!((m.kept().blocks, m.t.used_blocks()), (1, 0));
+        m.write(ino, 0, b"new").unwrap();
+        assert_eq!(totals(&m).snapshots.copies, copies);
+        m.finish();
+    }
+}
+
+#[test]
+fn only_an_unchanged_file_without_an_owner_is_adopted() {
+    let mut m = Model::of_version(16);
+    let (old, overwritten) = saved_file(&mut m);
+    m.write(old, 0, b"new").unwrap();
+    let shorter = m.take();
+    m.write(old, BLOCK, b"more").unwrap();
+    let (snapshot, new, second) = (m.take(), m.create("new"), m.create("second"));
+    remove(&mut m);
+    assert_eq!(m.adopt(new, snapshot, old), Err(FsError::Busy));
+    m.t.op(Op::SetClusterVersion(17)).unwrap();
+    for id in [overwritten, shorter] {
+        assert_eq!(m.adopt(new, id, old), Err(FsError::Busy));
+    }
+    m.adopt(new, snapshot, old).unwrap();
+    assert_eq!(m.adopt(second, snapshot, old), Err(FsError::Busy));
+    for ino in [ROOT, new] {
+        assert_eq!(
+            m.run(
+                Op::Adopt {
+                    ino,
+                    snapshot,
+                    source: old
+                },
+                b""
+            ),
+            Err(FsError::Invalid)
+        );
+    }
+    m.run(unlink(ROOT, "new"), b"").unwrap();
+    assert_eq!(
+        m.adopt(second, snapshot, old),
+        Err(FsError::Busy),
+        "it may be open"
+    );
+    m.finish();
+}
+
+/// No snapshot has the new inode, and the newest does not have the old one either.
+#[test]
+fn a_write_to_a_restored_file_leaves_the_snapshot_alone() {
+    let mut m = Model::new();
+    let (old, id) = saved_file(&mut m);
+    remove(&mut m);
+    let (undo, ino) = (m.take(), m.create("f"));
+    m.adopt(ino, id, old).unwrap();
+    assert_eq!((m.kept().blocks, m.t.used_blocks()), (0, 1));
+
+    // Its copy may fail, so it is neither acknowledged early nor predicted.
+    assert!(snapshot::write_needs_copy(&m.t.meta.read(), ino, 0..3).unwrap());
+    let (at, kill_priv) = (WriteAt::Offset(0), KillPriv::No);
+    let mut cmd = by(SessionId(1), 1, 0, Op::Write { ino, at, kill_priv });
+    cmd.payload = Payload::new(Bytes::from_static(b"new"));
+    let predicted = speculate(&mut m.t.meta.speculate(1), &cmd, SessionId(1));
+    assert_eq!(predicted.unwrap().0, Err(FsError::NoSpace));
+
+    m.write(ino, 0, b"new").unwrap();
+    m.compare();
+    m.drop(undo);
+    m.purge();
+    m.finish();
+}
+
+#[test]
+fn an_adoption_waits_for_a_delegation() {
+    let mut m = Model::new();
+    let (source, snapshot) = saved_file(&mut m);
+    remove(&mut m);
+    let (ino, holder, other) = (m.create("f"), m.t.session(2, 1), m.t.session(3, 1));
+    let scope = InodeSet::of([ino]);
+    m.t.apply(&by(holder, 1, 0, Op::AcquirePartial { scope }));
+    let (verdict, _) = m.t.apply(&by(
+        other,
+        1,
+        0,
+        Op::Adopt {
+            ino,
+            snapshot,
+            source,
+        },
+    ));
+    assert_eq!(verdict, Verdict::Blocked { by: vec![holder] });
+}
+
+#[test]
+fn an_adoption_is_charged_even_beyond_the_quota() {
+    let mut m = Model::new();
+    let dir = attr_of(m.run(mkdir(ROOT, "d"), b"")).ino;
+    let (bytes, inodes) = (Some(BLOCK), None);
+    m.run(
+        Op::SetQuota {
+            ino: dir,
+            bytes,
+            inodes,
+        },
+        b"",
+    )
+    .unwrap();
+    let [old, new] = ["old", "new"].map(|name| attr_of(m.run(create(dir, name), b"")).ino);
+    m.write(old, 0, &PAGE).unwrap();
+    let id = m.take();
+    m.run(setattr(old, size(0)), b"").unwrap();
+    m.write(old, 0, &PAGE).unwrap();
+    m.adopt(new, id, old).unwrap();
+    m.run(setattr(old, size(0)), b"").unwrap();
+    assert_eq!(m.write(old, 0, &PAGE), Err(FsError::Quota));
+    m.finish();
+}
+
+#[test]
+fn leftover_extents_pass_to_the_new_owner() {
+    let mut m = Model::new();
+    let (old, id) = saved_file(&mut m);
+    for extent in 1..1100 {
+        m.write(old, extent * EXTENT_BYTES, b"later").unwrap();
+    }
+    m.run(setattr(old, size(0)), b"").unwrap();
+    let new = m.create("new");
+    m.adopt(new, id, old).unwrap();
+    assert!(trim::has_leftover(&m.t.meta.read(), new).unwrap());
+    m.run(Op::Trim, b"").unwrap();
+    assert_eq!((m.t.used_blocks(), m.t.attr(new).blocks * 512), (1, BLOCK));
+    m.finish();
+}
+
+/// A resync keeps a file whose data version is the same, and shortage.rs relies on the forecast.
+#[test]
+fn a_file_that_is_restored_again_and_again() {
+    let mut m = Model::new();
+    let (old, id) = saved_file(&mut m);
+    let version = |m: &Model| {
+        file::get(&m.t.meta.read(), old)
+            .unwrap()
+            .unwrap()
+            .data_version
+    };
+    remove(&mut m);
+    for _ in 0..3 {
+        let (before, new) = (version(&m), m.create("f"));
+        m.adopt(new, id, old).unwrap();
+        m.take();
+        remove(&mut m);
+        assert!(version(&m) > before);
+    }
+    let all = snapshot::list(&m.t.meta.read()).unwrap();
+    assert_eq!(all[3].kept.blocks, 1);
+    let freed = snapshot::freed_by(&m.t.meta, &all[0], &all[1..]).unwrap();
+    assert_eq!(freed.blocks, 0);
+    m.finish();
+}
+
+#[test]
+fn removing_restored_files_takes_no_more_versions() {
+    let mut m = Model::new();
+    let (old, id) = saved_file(&mut m);
+    remove(&mut m);
+    let (first, new) = (m.kept().bytes, m.create("f"));
+    m.adopt(new, id, old).unwrap();
+    m.take();
+    remove(&mut m);
+    // The number of the file, within the margin of `removal_reserve`.
+    assert!(m.kept().bytes <= 2 * first + 16);
+    m.finish();
+}

@@ -1,0 +1,62 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Finds out who has the data of a file of the snapshot, so that it need not be copied.
+
+use super::cost;
+use crate::backup::tree::Node;
+use crate::files::report::Outcome;
+use crate::files::session::{unexpected_reply, Session};
+use common::fs::InodeNo;
+use common::msg::{FsOp, FsRep};
+use common::snapshot::{BackupOp, DataOwner};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// Nodes release a removed file within a moment, unless a program has it open.
+pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// `ino` has its slot.  None if the data must be copied.
+pub fn ask(session: &mut Session, ino: InodeNo) -> Outcome<Option<DataOwner>> {
+    match session.call(FsOp::Backup(BackupOp::DataOwner { ino }))? {
+        Ok(FsRep::DataOwner(owner)) => Ok(owner),
+        Ok(_) => Err(unexpected_reply()),
+        // Copying reports the error, with the path.
+        Err(_) => Ok(None),
+    }
+}
+
+/// Like `ask`, but waits up to `patience` for the release of a removed file.  After waiting in vain
+/// it sets that to zero, so that many open files take no longer than one.
+pub fn find(
+    session: &mut Session,
+    node: &Node,
+    patience: &mut Duration,
+) -> Outcome<Option<DataOwner>> {
+    if cost::data(node) == 0 {
+        return Ok(None);
+    }
+    let start = Instant::now();
+    loop {
+        match ask(session, node.attr.ino)? {
+            Some(DataOwner::Orphan) if start.elapsed() < *patience => sleep(POLL_INTERVAL),
+            Some(DataOwner::Orphan) => {
+                *patience = Duration::ZERO;
+                return Ok(Some(DataOwner::Orphan));
+            }
+            owner => return Ok(owner),
+        }
+    }
+}
