@@ -81,7 +81,7 @@ restart
 is_repaired resync || fail "the resync has skipped it"
 
 rm "$(backing scrub)" || fail "rm"
-sed 's/^scrub 0$/scrub 1G/' "$(ctl conf 3)" >"$CLUSTER/conf" || fail "conf"
+sed 's/^scrub 0$/scrub 1G every 1s/' "$(ctl conf 3)" >"$CLUSTER/conf" || fail "conf"
 cat "$CLUSTER/conf" >"$(ctl conf 3)"
 ctl stop 3 || fail "stop"
 restart

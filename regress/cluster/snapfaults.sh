@@ -200,7 +200,7 @@ for finder in reader verify scrub; do
 	verify)	dfsctl 1 verify >"$CLUSTER/said" && fail "verify finds nothing"
 		grep -q "^node 2: inode [0-9]\{19\} (kept for a snapshot): contents" "$CLUSTER/said" ||
 		    fail "$(cat "$CLUSTER/said")" ;;
-	scrub)	sed -i 's/^scrub 0$/scrub 1G/' "$(ctl conf 2)"
+	scrub)	sed -i 's/^scrub 0$/scrub 1G every 1s/' "$(ctl conf 2)"
 		ctl stop 2 || fail "stop"
 		restart 2 ;;
 	esac

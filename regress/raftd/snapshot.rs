@@ -309,7 +309,7 @@ fn a_long_truncation_is_prepared_in_steps() {
     }
     m.take();
     let (mut start, end) = (0, u64::MAX);
-    let next = |m: &Model, start| snapshot::next_to_copy(&m.t.meta.read(), ino, start..end, 8);
+    let next = |m: &Model, start| snapshot::next_to_copy(&m.t.meta.read(), ino, start..end);
     while let Some(after) = next(&m, start).unwrap() {
         m.run(Op::CopyExtents { ino, start, end }, b"").unwrap();
         start = after;

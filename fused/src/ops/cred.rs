@@ -74,7 +74,11 @@ impl Ops {
     /// The IDs for a request that has no calling thread: those of the user who has opened `fh`.
     pub fn opener_cred(&self, fh: Fh) -> Cred {
         let uid = lock(&self.state).handles.user(fh);
-        uid.map_or(UNKNOWN, |uid| Cred { uid, ..UNKNOWN })
+        // The previous release saved no user, and had no reserve.
+        Cred {
+            uid: uid.unwrap_or(0),
+            ..UNKNOWN
+        }
     }
 
     /// The IDs of a writing thread.  When space is low, they decide whether it gets the reserve.

@@ -17,13 +17,13 @@
 //!
 //! ```text
 //! class             on one inode   in the file system
-//! users                     1024                65536
-//! root                      1152                73728
-//! dfsctl and hooks          1280                81920
+//! users                     1024                73728
+//! root                      1152                81920
+//! dfsctl and hooks          1280                90112
 //! ```
 //!
-//! Also, no user has more locks than remain free of the 65536: the first gets half at most, and the
-//! next half of the rest.  Below cluster version `SINCE`, only the first row applies, to everyone.
+//! Also, a user must leave free an eighth as many locks as that user has: the first gets 65536 at
+//! most.  Below cluster version `SINCE`, the limits for everyone are 1024 and 65536.
 
 use super::member;
 use crate::meta::schema::{key, LOCK_COUNT, USER_LOCK_COUNT};
@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 
 /// The first cluster version in which locks have a user.
 pub const SINCE: u16 = 17;
-/// The limits for users.
+/// The limits for one user.
 pub const INODE_MAX: usize = 1024;
 pub const LOCKS_MAX: u64 = 1 << 16;
 
@@ -45,14 +45,15 @@ pub(super) enum Class {
 
 /// Whether `class` may add `more` locks to an inode that has `on_inode`.
 pub(super) fn admits(v: &View<'_>, class: Class, on_inode: usize, more: u64) -> MetaResult<bool> {
-    let (eighths, left_free) = match class {
-        Class::User(uid) => (8, count(v, &user_key(uid))? + more),
-        _ if member::cluster_version(v)? < SINCE => (8, 0),
-        Class::Root => (9, 0),
-        Class::Command => (10, 0),
+    // The limits are in eighths.
+    let (per_inode, total, left_free) = match class {
+        Class::User(uid) => (8, 9, (count(v, &user_key(uid))? + more) / 8),
+        _ if member::cluster_version(v)? < SINCE => (8, 8, 0),
+        Class::Root => (9, 10, 0),
+        Class::Command => (10, 11, 0),
     };
-    Ok(on_inode as u64 + more <= INODE_MAX as u64 / 8 * eighths
-        && count(v, LOCK_COUNT)? + more + left_free <= LOCKS_MAX / 8 * eighths)
+    Ok(on_inode as u64 + more <= INODE_MAX as u64 / 8 * per_inode
+        && count(v, LOCK_COUNT)? + more + left_free <= LOCKS_MAX / 8 * total)
 }
 
 /// Updates the counts for a change to an inode, given the user of each lock `before` and `now`.

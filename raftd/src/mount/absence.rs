@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 
 /// How long a stop waits for the commit of its absence.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an open on a `dirty` mount waits for the end of an absence, before it does without.
+/// How long a reader on a `dirty` mount waits for the end of an absence, before it does without.
 const DIRTY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most orphans that are given up and not yet freed here.
 const GIVEN_UP_MAX: usize = 1 << 20;
@@ -64,16 +64,20 @@ impl Mounts {
 
     /// Returns those `orphans` of log index `index` that are unused here, and never opens them.
     pub fn give_up_orphans(&self, index: u64, mut orphans: Vec<InodeNo>) -> Vec<InodeNo> {
-        let clients = self.all();
-        // A file is open from its creation, which this node may not have applied yet.
-        if !self.knows_open_files() || clients.iter().any(|client| client.is_creating()) {
+        let (clients, applied) = (self.all(), *self.applied.borrow());
+        // A `dirty` mount goes on opening the files of its stale state.
+        if !self.knows_open_files() || clients.iter().any(|client| client.conf.dirty) {
             return Vec::new();
         }
-        // It may be a new file that will get a name, or a working directory.
+        // A file is open from its creation, which this node may not have applied yet.
+        let is_creating = clients.iter().any(|client| client.is_creating());
+        // It may be a new file that will get a name.  Only regular files need an OPEN to be in use.
         let must_keep = |ino| {
             let is_known = || clients.iter().any(|client| client.known.lock().has(ino));
             let attr = inode::getattr(&self.view(), ino);
-            attr.is_ok_and(|attr| attr.nlink == 0 || (attr.is_dir() && is_known()))
+            attr.map_or(is_creating, |attr| {
+                attr.nlink == 0 || (!attr.is_file() && is_known())
+            })
         };
         orphans.truncate(orphan::BATCH_MAX);
         orphans.retain(|ino| !must_keep(*ino));
@@ -81,7 +85,9 @@ impl Mounts {
         let mut given_up = self.absence.given_up.lock();
         orphans.retain(|ino| !self.has_open(*ino));
         // During the search a mount may have been detached, or this node may have caught up.
-        let is_valid = self.knows_open_files() && *self.applied.borrow() < index;
+        let is_valid = self.knows_open_files()
+            && *self.applied.borrow() < index
+            && (!is_creating || self.store.visible_index() == applied);
         if !is_valid || given_up.len() + orphans.len() > GIVEN_UP_MAX {
             return Vec::new();
         }
@@ -92,7 +98,12 @@ impl Mounts {
 
 impl Client {
     /// Waits until a removal of `ino` would keep it for this node.
-    pub(super) async fn wait_present(&self, ino: InodeNo, deadline: Instant) -> FsResult<()> {
+    pub(super) async fn wait_present(
+        &self,
+        ino: InodeNo,
+        write: bool,
+        deadline: Instant,
+    ) -> FsResult<()> {
         let mounts = &self.mounts;
         let covers = |session| absence::covers(&mounts.view(), session, ino).is_ok_and(|is| is);
         let is_covered = || mounts.proposer.session().is_some_and(covers);
@@ -101,7 +112,7 @@ impl Client {
         }
         let mut applied = mounts.applied.clone();
         let ended = async { while is_covered() && applied.changed().await.is_ok() {} };
-        if !self.conf.dirty {
+        if write || !self.conf.dirty {
             return timeout_at(deadline, ended).await.or(Err(FsError::TimedOut));
         }
         if *mounts.quorum.borrow() {
@@ -111,12 +122,11 @@ impl Client {
     }
 
     /// Whether `ino` is removed, and may be freed despite the handle that the caller has counted.
-    /// A `dirty` mount accepts that for a file that `is_linked` in its stale state.
     pub(super) fn is_forfeited(&self, ino: InodeNo, is_linked: bool) -> bool {
         let mounts = &self.mounts;
         let is_given_up = mounts.absence.given_up.lock().contains(&ino);
         if is_linked {
-            return is_given_up && !self.conf.dirty;
+            return is_given_up;
         }
         let holders = orphan::holders(&mounts.view(), ino).ok().flatten();
         let holders = holders.zip(mounts.proposer.session());

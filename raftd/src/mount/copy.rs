@@ -35,9 +35,6 @@ use std::sync::atomic::Ordering;
 
 /// How often the copies for one mutation are made.  Each new snapshot needs its own.
 const PASSES_MAX: usize = 3;
-/// The share of the mount's timeout that one copy may take on a busy disk.  A step reports no
-/// progress until all its flushes are done, so a mount with a short timeout takes smaller steps.
-const SECONDS_PER_COPY: u64 = 3;
 
 /// The file and the bytes that `op` cuts off or zeroes.
 fn cleared_by(op: &Op) -> Option<(InodeNo, Range<u64>)> {
@@ -94,8 +91,7 @@ impl Client {
 
     /// Where the next step ends, if clearing `bytes` needs one.  Apply reports an error.
     fn step_end(&self, ino: InodeNo, bytes: Range<u64>) -> Option<u64> {
-        let count = (self.conf.timeout.as_secs() / SECONDS_PER_COPY) as usize;
-        snapshot::next_to_copy(&self.mounts.store.meta().read(), ino, bytes, count).ok()?
+        snapshot::next_to_copy(&self.mounts.store.meta().read(), ino, bytes).ok()?
     }
 
     /// Commits copies until the mutation needs only a few more.  Fails at once if all do not fit.
@@ -150,7 +146,7 @@ impl Client {
             }
         }
         match self.needs_copy_steps(&request.op) {
-            // All copies in one entry would stall every node.
+            // All copies in one entry would fill the file's queue.
             true => Err(FsError::Busy),
             false => Ok(()),
         }

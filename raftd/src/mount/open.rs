@@ -118,7 +118,7 @@ impl Client {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {
             let ino = lookup(&self.mounts.view(), parent, name)?.ino;
-            self.wait_present(ino, deadline).await?;
+            self.wait_present(ino, false, deadline).await?;
             let was_open = self.opened(ino);
             if !was_open && self.is_forfeited(ino, true) {
                 // Its removal was committed after the caller's barrier.
@@ -166,7 +166,7 @@ impl Client {
             if looked_up != LookedUp::Current {
                 self.pass_barrier(id, &InodeSet::of([ino]), until).await?;
             }
-            self.wait_present(ino, until).await?;
+            self.wait_present(ino, write, until).await?;
             if write {
                 self.check_not_running(ino).await?;
             }

@@ -192,6 +192,12 @@ fn describe(req: &CtlReq, conf: &Conf) -> Option<(&'static str, String)> {
     })
 }
 
+/// The options -b and -i, each followed by a space.
+fn amounts(bytes: Option<u64>, inodes: Option<u64>) -> String {
+    let option = |name, n: Option<u64>| n.map_or(String::new(), |n| format!("{name} {n} "));
+    option("-b", bytes) + &option("-i", inodes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,10 +209,4 @@ mod tests {
         assert_eq!(loggable(&text), format!("[hidden]: /{checksum}\\n[hidden]"));
         assert!(loggable(&"\u{1b}".repeat(5000)).len() <= TEXT_MAX);
     }
-}
-
-/// The options -b and -i, each followed by a space.
-fn amounts(bytes: Option<u64>, inodes: Option<u64>) -> String {
-    let option = |name, n: Option<u64>| n.map_or(String::new(), |n| format!("{name} {n} "));
-    option("-b", bytes) + &option("-i", inodes)
 }

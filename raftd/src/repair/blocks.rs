@@ -36,6 +36,7 @@ use crate::metrics::{REPAIRS, REPAIR_FAILURES};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::damage::ExtentId;
+use crate::store::datadir::scrub::Progress;
 use crate::store::pause::PausedFile;
 use crate::store::Store;
 use crate::util::invalid;
@@ -91,7 +92,7 @@ pub fn is_being_fetched(store: &Store, at: ExtentId) -> bool {
 pub async fn run(consensus: Consensus) {
     wait_replayed(&consensus.store).await;
     let damage = &consensus.store.damage;
-    let mut last = None;
+    let (mut last, mut has_failed) = (None, false);
     loop {
         let at @ (ino, extent) = match damage.next(last) {
             Ok(at) => at,
@@ -118,10 +119,24 @@ pub async fn run(consensus: Consensus) {
             Err(e) => {
                 log_debug!("inode {ino}: megabyte {extent}: {e}");
                 REPAIR_FAILURES.add(1);
+                if !std::mem::replace(&mut has_failed, true) {
+                    block_in_place(|| scrub_after_restart(&consensus.store));
+                }
                 damage.postpone(at);
                 sleep(RETRY_SOON).await;
             }
         }
+    }
+}
+
+/// A restart empties the repair queue, so the scrub must then find the damage again.
+fn scrub_after_restart(store: &Store) {
+    let progress = Progress {
+        began: 0,
+        ..Progress::load(store.dir())
+    };
+    if let Err(e) = progress.save(store.dir()) {
+        log_debug!("scrub: cannot save the position: {e}");
     }
 }
 

@@ -26,7 +26,7 @@ old = os.urandom(9 << 20)
 put(f"{A}/file", old)
 does(1, "snapshot", "take", "old")
 
-# A copy takes three flushes, so eight copies in one entry would take 3.6 seconds.
+# A copy takes three flushes, so the eight copies of one entry take longer than the timeout.
 raftd = re.search(rb"raftd (\d+)", pids_of(1))[1]
 tracer = subprocess.Popen(["strace", "-f", "-o", "/dev/null", "-p", raftd,
                            "-e", "trace=fdatasync,fsync",

@@ -23,7 +23,7 @@ use crate::state::backing::Backing;
 use crate::state::handle::Handle;
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{Attr, Fh, FsError, InodeNo};
+use common::fs::{Attr, Cred, Fh, FsError, InodeNo};
 use common::msg::{FsOp, FsRep, LookedUp};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
@@ -47,6 +47,7 @@ pub struct OpenOut {
 /// An OPEN request of thread `pid`.
 struct OpenCall {
     pid: u32,
+    cred: Cred,
     ino: InodeNo,
     flags: i32,
     reply: Reply<OpenOut>,
@@ -122,6 +123,7 @@ impl Ops {
         let mut state = lock(&self.state);
         let call = OpenCall {
             pid,
+            cred,
             ino,
             flags,
             reply,
@@ -224,6 +226,7 @@ impl Ops {
     fn finish_open(&self, mut state: Locked, call: OpenCall, file: OpenedFile, ticket: Ticket) {
         let OpenCall {
             pid,
+            cred,
             ino,
             flags,
             reply,
@@ -257,7 +260,7 @@ impl Ops {
                 ops.release(opened.fh);
                 return reply(Err(e));
             }
-            ops.protect_program((ino, opened.fh), pid, flags, move || reply(Ok(opened)));
+            ops.protect_program((ino, opened.fh), cred, flags, move || reply(Ok(opened)));
         };
         // Other handles may be filling the page cache.  The resulting invalidations can make Linux
         // discard the size that it fetches, so `sync_size` pushes it.

@@ -22,7 +22,7 @@ use crate::ops::{Ops, Response};
 use crate::state::access::FMODE_EXEC;
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{Fh, InodeNo};
+use common::fs::{Cred, Fh, InodeNo};
 use common::lock::{LockKind, LockRange};
 use common::msg::FsOp;
 
@@ -34,7 +34,7 @@ impl Ops {
     pub(in crate::ops) fn protect_program(
         &self,
         (ino, fh): (InodeNo, Fh),
-        pid: u32,
+        cred: Cred,
         flags: i32,
         then: impl FnOnce() + Send + 'static,
     ) {
@@ -72,7 +72,6 @@ impl Ops {
             drop(state);
             then();
         };
-        let cred = self.current_cred(pid);
         let send = move |ops: &Ops| {
             ops.request_until(ops.fallback_deadline(true), cred, op, done);
         };

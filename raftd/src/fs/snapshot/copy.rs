@@ -67,15 +67,9 @@ struct OldExtent {
     bitmap: Bitmap,
 }
 
-/// The end of the part of `bytes` that needs the first `count` copies, if clearing `bytes` needs
-/// more than that.  `count` is limited to what one `Op::CopyExtents` can handle.
-pub fn next_to_copy(
-    v: &View<'_>,
-    ino: InodeNo,
-    bytes: Range<u64>,
-    count: usize,
-) -> MetaResult<Option<u64>> {
-    let count = count.clamp(1, STEP);
+/// The end of the part of `bytes` that one `Op::CopyExtents` can handle, if clearing `bytes` needs
+/// more copies than that.
+pub fn next_to_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult<Option<u64>> {
     let (Some(newest), Some(inode)) = (superblock::load(v)?.snapshots.newest, inode::get(v, ino)?)
     else {
         return Ok(None);
@@ -86,9 +80,9 @@ pub fn next_to_copy(
         &newest,
         (inode.file(ino), &inode),
         Overwrite::Clear(bytes),
-        count + 1,
+        STEP + 1,
     )?;
-    Ok(copies.extents.get(count).map(|e| e.number * EXTENT_BYTES))
+    Ok(copies.extents.get(STEP).map(|e| e.number * EXTENT_BYTES))
 }
 
 /// Fails with `NoSpace` unless all copies that clearing `bytes` needs have space now.
