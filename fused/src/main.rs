@@ -28,7 +28,7 @@
 //! state is concurrent with the change, and may take effect before it, as on a local file system.
 //! So fused need not know which system call it serves.  It only keeps a removed inode for the
 //! calls that have found it (`ops::names`).  Sizes, times and data are not leased but invalidated
-//! (`ops::coherence`).
+//! (`ops::coherence`).  One exception keeps mounts attached (`ops::names::follow`).
 //!
 //! # Modules
 //!
@@ -63,7 +63,7 @@
 //!    is anything on a `strict` mount (`ops::coherence`).
 //! 5. A lookup is counted before the kernel gets the reply, and an invalidation of a counted inode
 //!    is retried until the kernel finds it.  So no invalidation is lost (`kernel::notify`).
-//! 6. Only the two notifier threads send invalidations, because the kernel can block one until a
+//! 6. Only the notifier threads send invalidations, because the kernel can block one until a
 //!    request is answered (`kernel::raw`).
 //! 7. OPEN replies after the invalidations of its inode have reached the kernel.  
 //! 8. No mutation is sent from a read-only mount or without a quorum (`ops::request`).
@@ -192,6 +192,7 @@ fn main() {
     let nofile =
         raise_nofile(NOFILE).unwrap_or_else(|e| fatal!(e, "cannot raise the open file limit"));
     let processes = Processes::open();
+    let mountinfo = File::open("/proc/self/mountinfo");
     let sockets = kernel::Sockets::new().unwrap_or_else(|e| fatal!(e, "socketpair"));
     if let Err(e) = drop_privileges(Path::new(CHROOT), debug) {
         fatal!(e, "fused");
@@ -227,6 +228,7 @@ fn main() {
     let readers = kernel::reader_count(&setup.device);
     let lookups = setup.lookups.map(File::from);
     let ops = Ops::new(setup.mount, backing_max, readers, processes, lookups);
+    let _ = mountinfo.map(|it| ops.mountinfo.set(it.into()));
     let take_over = |facts| ops.take_over(facts, !kernel::is_openbsd(readers));
     if let Some(Err(e)) = inheritance.as_ref().map(take_over) {
         refuse_takeover(&point, &e);

@@ -125,6 +125,7 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     handover::save_init(config);
     // Ask for each feature separately, since the kernel may lack some.  FUSE_ATOMIC_O_TRUNC is left
     // out: it would truncate a file before the kernel checks whether it is being executed.
+    // So is FUSE_ASYNC_DIO: the parts of a large append would arrive together, and be reordered.
     let wanted = [
         InitFlags::FUSE_PARALLEL_DIROPS,
         InitFlags::FUSE_DO_READDIRPLUS,

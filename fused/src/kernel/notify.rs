@@ -25,8 +25,11 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// Probes for optional notifications and starts one thread for inodes and one for names.  Each can
-/// block in the kernel: the first on a page under I/O, the second on a locked directory.
+/// The threads for each queue of inodes.  Fewer files than this with slow I/O delay no other.
+const INODE_THREADS: usize = 4;
+
+/// Probes for optional notifications and starts the threads.  Each can block in the kernel.  Those
+/// that wait for the lock of an inode are separate, since its holder may wait for an invalidation.
 pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     match prune(raw, &[]) {
         Ok(()) => ops.can_prune.store(true, Ordering::Relaxed),
@@ -38,7 +41,13 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
             notify(&ops, &raw);
         });
     };
-    start("inodes", notify_inode);
+    for _ in 0..INODE_THREADS {
+        start("inodes", notify_inode);
+        start("inodes", |ops, raw| {
+            let pass = |ino| drop(inval_entry(raw, ino, NO_NAME));
+            ops.resume_replies(ops.invalidations.pass_inode_lock(pass));
+        });
+    }
     start("entries", notify_entry);
 }
 
@@ -46,7 +55,11 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
 /// known inode means that the kernel is still instantiating it, so the invalidation is retried.
 fn notify_inode(ops: &Ops, raw: &File) {
     let (ino, inval) = ops.invalidations.next_inode();
-    let mut result = inval_inode(raw, ino, inval.data);
+    let mut result = match inval.data {
+        Some(from) => (ops.invalidations.skip_page_reads(ino, from).into_iter())
+            .try_for_each(|range| inval_inode(raw, ino, Some(range))),
+        None => inval_inode(raw, ino, None),
+    };
     if let (Ok(()), Some((size, last))) = (&result, inval.eof) {
         result = store_last_byte(raw, ino, size, last);
     }
@@ -76,7 +89,7 @@ fn notify_entry(ops: &Ops, raw: &File) {
         EntryWork::Entry { parent, name, lost } => {
             ops.update_dentry(parent, &name, lost, drop_name, expire_name);
             if ops.take_listed(parent) {
-                let _ = inval_inode(raw, parent, Some(0));
+                let _ = inval_inode(raw, parent, Some(0..u64::MAX));
             }
         }
     }

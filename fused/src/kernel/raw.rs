@@ -46,6 +46,7 @@ use common::fs::{InodeNo, BLOCK};
 use fuser::ReplyDirectoryPlus;
 use std::fs::File;
 use std::io::{self, IoSlice, Write as _};
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 /// The smallest READDIR buffer of any kernel.
@@ -127,7 +128,7 @@ fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     out.resize(out.len().next_multiple_of(8), 0);
 }
 
-/// Whether this thread is one of the two that may send invalidations (invariant 6 in main.rs).
+/// Whether this thread may send invalidations (invariant 6 in main.rs).
 fn is_notifier() -> bool {
     matches!(std::thread::current().name(), Some("inodes" | "entries"))
 }
@@ -142,12 +143,13 @@ fn send(mut raw: &File, code: i32, unique: u64, body: &[u8]) -> io::Result<()> {
     raw.write_vectored(&message).map(drop)
 }
 
-/// Invalidates the attributes of `ino` and, if `data` is an offset, its pages from there on.
-pub(super) fn inval_inode(raw: &File, ino: InodeNo, data: Option<u64>) -> io::Result<()> {
+/// Invalidates the attributes of `ino` and the pages in `data`.  A length of 0 means all.
+pub(super) fn inval_inode(raw: &File, ino: InodeNo, data: Option<Range<u64>>) -> io::Result<()> {
     debug_assert!(is_notifier());
-    let offset = data.map_or(-1, |from| i64::try_from(from).unwrap_or(0));
+    let signed = |bytes| i64::try_from(bytes).unwrap_or(0);
+    let (offset, len) = data.map_or((-1, 0), |it| (signed(it.start), signed(it.end - it.start)));
     let mut body = Vec::with_capacity(24);
-    put_u64(&mut body, &[ino.0, offset as u64, 0]);
+    put_u64(&mut body, &[ino.0, offset as u64, len as u64]);
     send(raw, NOTIFY_INVAL_INODE, 0, &body)
 }
 
@@ -162,7 +164,7 @@ pub(super) fn store_last_byte(raw: &File, ino: InodeNo, size: u64, last: u8) -> 
     body.push(last);
     send(raw, NOTIFY_STORE, 0, &body)?;
     // Drop that page again: the byte may have changed meanwhile.
-    inval_inode(raw, ino, Some(at))
+    inval_inode(raw, ino, Some(at..u64::MAX))
 }
 
 /// Drops a dentry, and detaches the file systems that are mounted at or below it.

@@ -41,7 +41,7 @@ use super::{negotiate, relay};
 use crate::ops::abandon::Changed;
 use crate::ops::data::{OpenOut, WriteIn};
 use crate::ops::interrupt::CallKind;
-use crate::ops::{Caller, DataReply, Ops, Reply};
+use crate::ops::{Caller, Ops, Reply};
 use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
 use common::histogram::RequestClass as Class;
 use common::lock::{LockInfo, LockKind, LockRange};
@@ -275,24 +275,13 @@ impl Filesystem for Device {
         reply: ReplyData,
     ) {
         let at = file_pos(ino, fh, offset);
+        let (ops, cred, reply) = (&self.ops, self.cred(req), data_reply(Class::Read, reply));
         // Linux sends a lock owner only with direct reads.
-        let buffered = lock_owner.is_none();
-        let kind = match buffered {
-            true => CallKind::PageRead,
-            false => CallKind::Read,
-        };
-        let (ops, reply) = (self.ops.clone(), data_reply(Class::Read, reply));
-        let reply: DataReply = match buffered {
-            false => reply,
-            true => Box::new(move |result| {
-                if let Some(data) = result.ok().filter(|data| data.len() < size as usize) {
-                    ops.note_short_read(at.ino, at.offset + data.len() as u64);
-                }
-                reply(result);
-            }),
-        };
-        let reply = self.ops.interruptible_data(call(req), kind, reply);
-        self.ops.read(self.cred(req), at, size, buffered, reply);
+        if lock_owner.is_none() {
+            return ops.read_pages(call(req), cred, (at, size), reply);
+        }
+        let reply = ops.interruptible_data(call(req), CallKind::Read, reply);
+        ops.read(cred, at, size, false, reply);
     }
 
     /// `mapped` is writeback from the page cache; `kills` says that set-ID bits must be cleared.  A

@@ -19,6 +19,7 @@ use super::data::OpenOut;
 use super::interrupt::{Call, CallKind};
 use super::names::{EntryOut, ReaddirOut};
 use super::{AttrOut, Dentry, Ops, Reply};
+use crate::state::access::Access;
 use crate::util::lock;
 use common::fs::{Fh, FsError, InodeNo, Statfs, Time};
 use common::lock::LockInfo;
@@ -37,8 +38,12 @@ impl Outcome for Statfs {}
 impl Outcome for Option<LockInfo> {}
 
 impl Outcome for AttrOut {
-    /// The attributes are on record as known to the kernel.
+    /// The attributes are on record as known to the kernel, which may have any older permissions.
     fn discard(self, ops: &Ops) {
+        if let Some(cache) = lock(&ops.state).inodes.kernel_cache(self.attr.ino) {
+            let (mode, uid, gid) = (0o777, 0, 0);
+            cache.add_old_access(self.attr.ino, Access { mode, uid, gid });
+        }
         ops.invalidate_inode(self.attr.ino, None);
     }
 }

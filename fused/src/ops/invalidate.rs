@@ -15,13 +15,14 @@
 //! Applies invalidations to the kernel's cache or fused's own, and defers replies until the kernel
 //! has received them.  `data` is the offset from which file data is stale, if any is.
 
-use super::{OnResume, Ops, State, Ticket};
+use super::interrupt::{Call, CallKind};
+use super::{DataReply, FilePos, OnResume, Ops, State, Ticket};
 use crate::state::kernel_cache::SETTLE_TIME;
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::InodeNo;
+use common::fs::{Cred, InodeNo};
 use common::msg::FusedToRaftd;
-use std::sync::atomic::Ordering;
+use std::sync::{atomic::Ordering, Arc};
 use std::time::Instant;
 
 impl Ops {
@@ -129,12 +130,28 @@ impl Ops {
         }
     }
 
-    /// Calls `then` once all dentry and inode invalidations queued so far have reached the kernel.
-    pub(super) fn after_queues_notified(&self, ticket: Ticket, then: impl OnResume) {
-        let id = self.defer_reply(&mut lock(&self.state), ticket, then);
-        if !self.invalidations.defer_for_all(id) {
-            self.resume_reply(id);
-        }
+    /// Handles a READ into the page cache.  If an invalidation has skipped it, it is repeated, but
+    /// only once: further invalidations wait, so that it ends although the file keeps changing.
+    pub fn read_pages(self: &Arc<Self>, call: Call, cred: Cred, of: (FilePos, u32), to: DataReply) {
+        let (ops, (at, size)) = (self.clone(), of);
+        let range = at.offset..at.offset.saturating_add(size.into());
+        lock(&self.invalidations.page_reads).insert(call.id, (at.ino, range, false));
+        let end = move |ops: &Ops| lock(&ops.invalidations.page_reads).remove(&call.id);
+        let reply: DataReply = Box::new(move |result| {
+            // A signal can end the request before the read.
+            end(&ops);
+            if let Some(data) = result.ok().filter(|data| data.len() < size as usize) {
+                ops.note_short_read(at.ino, at.offset + data.len() as u64);
+            }
+            to(result);
+        });
+        let reply = self.interruptible_data(call, CallKind::PageRead, reply);
+        let ops = self.clone();
+        let first: DataReply = Box::new(move |result| match end(&ops) {
+            Some((_, _, true)) if result.is_ok() => ops.read(cred, at, size, true, reply),
+            _ => reply(result),
+        });
+        self.read(cred, at, size, true, first);
     }
 
     /// Asks the kernel to evict some inodes if it knows too many.

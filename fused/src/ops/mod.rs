@@ -63,7 +63,7 @@ use nix::errno::Errno;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 /// A callback that sends the reply to the kernel.
@@ -225,6 +225,8 @@ pub struct Ops {
     calls: Arc<Calls>,
     /// Access to /proc, where it exists.
     processes: Option<Processes>,
+    /// /proc/self/mountinfo, as seen from outside the chroot.
+    pub mountinfo: OnceLock<Mutex<File>>,
     recent_creds: Mutex<cred::RecentCreds>,
     reads: ReadQueue<BackingRead>,
     pub invalidations: Invalidations,
@@ -270,6 +272,7 @@ impl Ops {
             open_parents_used: Condvar::new(),
             calls: Arc::default(),
             processes,
+            mountinfo: OnceLock::new(),
             recent_creds: Mutex::default(),
             reads: ReadQueue::default(),
             invalidations: Invalidations::default(),

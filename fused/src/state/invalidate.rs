@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The queues of invalidations for Linux, one for inodes and one for names, and the replies that
-//! wait for them.  The threads in kernel/notify.rs empty the queues.
+//! The queues of notifications for Linux, and the replies that wait for them.  The threads in
+//! kernel/notify.rs empty the queues.
 //!
 //! An invalidation can block in the kernel on a request that waits for raftd.  So the threads that
 //! read the device or raftd only enqueue, which never blocks.  Entries with the same key are
@@ -23,6 +23,7 @@ use crate::util::{lock, wait, wait_timeout};
 use common::fs::{InodeNo, ReqId};
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
+use std::ops::Range;
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
@@ -31,13 +32,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// The largest batch of inodes to prune at once, so that name invalidations are not held up.
 const PRUNE_BATCH_MAX: usize = 1024;
 
-/// A FIFO queue that merges entries with the same key.
+/// A FIFO queue that merges entries with the same key, and gives a key to one thread at a time.
 #[derive(Default)]
 struct Coalescing<K, V> {
     map: HashMap<K, V>,
-    order: VecDeque<K>,
-    /// The number of entries popped so far.
-    taken: u64,
+    /// The keys, numbered by `pushed`.
+    order: VecDeque<(K, u64)>,
+    /// Those that are popped, but not done.
+    active: HashMap<K, u64>,
+    pushed: u64,
+    /// Deferred replies, each of which waits for all entries below a number.
+    waiters: VecDeque<(u64, ReqId)>,
 }
 
 impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
@@ -45,7 +50,8 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
         match self.map.get_mut(&key) {
             Some(old) => merge(old, value),
             None => {
-                self.order.push_back(key.clone());
+                self.order.push_back((key.clone(), self.pushed));
+                self.pushed += 1;
                 self.map.insert(key, value);
             }
         }
@@ -53,15 +59,26 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
     }
 
     fn pop(&mut self) -> Option<(K, V)> {
-        let key = self.order.pop_front()?;
-        let value = self.map.remove(&key)?;
-        self.taken += 1;
-        Some((key, value))
+        let mut keys = self.order.iter();
+        let at = keys.position(|(key, _)| !self.active.contains_key(key))?;
+        let (key, number) = self.order.remove(at)?;
+        self.active.insert(key.clone(), number);
+        self.map.remove_entry(&key)
     }
 
-    /// The value that `taken` will have when all current entries have been popped.
-    fn last(&self) -> u64 {
-        self.taken + self.order.len() as u64
+    /// Makes reply `id` wait for the current entries.  Returns false if there are none.
+    fn defer(&mut self, id: ReqId) -> bool {
+        let is_busy = self.len() + self.active.len() > 0;
+        self.waiters.extend(is_busy.then_some((self.pushed, id)));
+        is_busy
+    }
+
+    /// Removes and returns the replies whose entries are all done.
+    fn passed(&mut self) -> Vec<ReqId> {
+        let next = self.order.front().map_or(self.pushed, |first| first.1);
+        let oldest = self.active.values().copied().fold(next, u64::min);
+        let ready = self.waiters.partition_point(|(end, _)| *end <= oldest);
+        self.waiters.drain(..ready).map(|(_, id)| id).collect()
     }
 
     fn len(&self) -> usize {
@@ -81,26 +98,10 @@ pub struct InodeInval {
 #[derive(Default)]
 struct InodeQueue {
     queue: Coalescing<InodeNo, InodeInval>,
-    /// The inode that the notifier is sending now.
-    active: Option<InodeNo>,
     /// How many entries at the end of the queue are retries.
     retries: usize,
     /// Replies that wait until their inode has left the queue.
     deferred: HashMap<InodeNo, Vec<ReqId>>,
-    /// Replies that wait for everything that was queued before them.
-    waiters: Waiters,
-}
-
-/// Deferred replies, each with the value of `Coalescing::taken` that it waits for.
-type Waiters = VecDeque<(u64, ReqId)>;
-
-/// Removes and returns the replies that may resume now that `taken` entries have left the queue.
-fn passed(waiters: &mut Waiters, taken: u64) -> Vec<ReqId> {
-    let ready = waiters
-        .iter()
-        .take_while(|(last, _)| *last <= taken)
-        .count();
-    waiters.drain(..ready).map(|(_, id)| id).collect()
 }
 
 impl InodeQueue {
@@ -113,7 +114,7 @@ impl InodeQueue {
     }
 
     fn is_queued(&self, ino: InodeNo) -> bool {
-        self.active == Some(ino) || self.queue.map.contains_key(&ino)
+        self.queue.active.contains_key(&ino) || self.queue.map.contains_key(&ino)
     }
 }
 
@@ -123,9 +124,6 @@ struct EntryQueue {
     queue: Coalescing<(InodeNo, Vec<u8>), Vec<InodeNo>>,
     /// The number of inodes to examine for pruning.
     prune: usize,
-    /// The notifier is sending an invalidation now.
-    active: bool,
-    waiters: Waiters,
 }
 
 /// A task for the notifier of names.
@@ -151,9 +149,50 @@ pub struct Invalidations {
     inode_ready: Condvar,
     entries: Mutex<EntryQueue>,
     entry_ready: Condvar,
+    /// Replies that wait until the kernel's lock of an inode has been free.
+    inode_locks: Mutex<Coalescing<InodeNo, Vec<ReqId>>>,
+    inode_lock_ready: Condvar,
+    /// The unanswered READs into the page cache, by the kernel's ID.  Their pages are locked and
+    /// empty, so an invalidation need not wait for them.  It sets the flag to have them repeated.
+    pub page_reads: Mutex<HashMap<u64, (InodeNo, Range<u64>, bool)>>,
 }
 
 impl Invalidations {
+    /// Returns the ranges of `ino` from offset `from` that no READ has locked (see `page_reads`).
+    pub fn skip_page_reads(&self, ino: InodeNo, mut from: u64) -> Vec<Range<u64>> {
+        let (mut reads, mut ranges) = (lock(&self.page_reads), Vec::new());
+        let mut reads = Vec::from_iter(reads.values_mut().filter(|r| r.0 == ino && r.1.end > from));
+        reads.sort_by_key(|(_, range, _)| range.start);
+        for (_, range, must_repeat) in reads {
+            ranges.extend((from < range.start).then_some(from..range.start));
+            (from, *must_repeat) = (from.max(range.end), true);
+        }
+        ranges.push(from..u64::MAX);
+        ranges
+    }
+
+    pub fn defer_for_inode_lock(&self, ino: InodeNo, id: ReqId) {
+        lock(&self.inode_locks).push(ino, vec![id], |old, new| old.extend(new));
+        self.inode_lock_ready.notify_one();
+    }
+
+    /// Blocks until replies wait for the lock of an inode, and calls `pass` on it.  Returns those
+    /// that need not also wait for its queued invalidation.
+    pub fn pass_inode_lock(&self, pass: impl Fn(InodeNo)) -> Vec<ReqId> {
+        let mut queue = lock(&self.inode_locks);
+        loop {
+            if let Some((ino, deferred)) = queue.pop() {
+                drop(queue);
+                pass(ino);
+                lock(&self.inode_locks).active.remove(&ino);
+                // Either wait resumes a reply.  The first does not end while `ino` keeps changing.
+                let waits = |id| self.defer_for_inode(ino, id) && self.defer_for_all(id);
+                return deferred.into_iter().filter(|id| !waits(*id)).collect();
+            }
+            queue = wait(&self.inode_lock_ready, queue);
+        }
+    }
+
     /// Queues an invalidation of the attributes of `ino`, and of its pages from offset `data`.
     pub fn push_inode(&self, ino: InodeNo, data: Option<u64>) {
         self.push_inval(ino, InodeInval { data, eof: None });
@@ -200,36 +239,18 @@ impl Invalidations {
     /// Makes reply `id` wait until the dentry invalidations queued now, and after them the inode
     /// invalidations, have reached the kernel.  Returns false if there are none.
     pub fn defer_for_all(&self, id: ReqId) -> bool {
-        let mut entries = lock(&self.entries);
-        if entries.active || entries.queue.len() > 0 {
-            let last = entries.queue.last();
-            entries.waiters.push_back((last, id));
-            return true;
-        }
-        drop(entries);
-        self.defer_for_inodes(id)
-    }
-
-    /// Makes reply `id` wait for the inode invalidations queued now.  False if there are none.
-    fn defer_for_inodes(&self, id: ReqId) -> bool {
-        let mut inodes = lock(&self.inodes);
-        let queued = inodes.active.is_some() || inodes.queue.len() > 0;
-        if queued {
-            let last = inodes.queue.last();
-            inodes.waiters.push_back((last, id));
-        }
-        queued
+        let is_deferred = lock(&self.entries).queue.defer(id);
+        is_deferred || lock(&self.inodes).queue.defer(id)
     }
 
     /// Records that the notifier has sent a dentry invalidation, and returns the deferred replies
     /// to resume.  Those that must still wait for inode invalidations move to that queue.
     pub fn entry_done(&self) -> Vec<ReqId> {
         let mut entries = lock(&self.entries);
-        entries.active = false;
-        let taken = entries.queue.taken;
-        let passed = passed(&mut entries.waiters, taken);
+        entries.queue.active.clear();
+        let passed = entries.queue.passed();
         drop(entries);
-        let ready = |id: &ReqId| !self.defer_for_inodes(*id);
+        let ready = |id: &ReqId| !lock(&self.inodes).queue.defer(*id);
         passed.into_iter().filter(ready).collect()
     }
 
@@ -241,9 +262,8 @@ impl Invalidations {
                 inodes = wait_timeout(&self.inode_ready, inodes, RETRY_DELAY);
                 inodes.retries = 0;
             }
-            if let Some((ino, inval)) = inodes.queue.pop() {
-                inodes.active = Some(ino);
-                return (ino, inval);
+            if let Some(next) = inodes.queue.pop() {
+                return next;
             }
             inodes = wait(&self.inode_ready, inodes);
         }
@@ -252,15 +272,14 @@ impl Invalidations {
     /// Completes or requeues the invalidation from `next_inode`.  Returns the replies to resume.
     pub fn inode_done(&self, ino: InodeNo, inval: InodeInval, must_retry: bool) -> Vec<ReqId> {
         let mut inodes = lock(&self.inodes);
-        inodes.active = None;
+        inodes.queue.active.remove(&ino);
         if must_retry {
             inodes.push(ino, inval);
             inodes.retries += 1;
         } else {
             inodes.retries = 0;
         }
-        let taken = inodes.queue.taken;
-        let mut ready = passed(&mut inodes.waiters, taken);
+        let mut ready = inodes.queue.passed();
         if !inodes.is_queued(ino) {
             ready.extend(inodes.deferred.remove(&ino).unwrap_or_default());
         }
@@ -272,7 +291,6 @@ impl Invalidations {
         let mut entries = lock(&self.entries);
         loop {
             if let Some(((parent, name), lost)) = entries.queue.pop() {
-                entries.active = true;
                 return match name.is_empty() {
                     true => EntryWork::Owner(parent),
                     false => EntryWork::Entry { parent, name, lost },
@@ -307,6 +325,8 @@ mod tests {
         assert_eq!(queue.pop(), Some(("a", 11)));
         queue.push("a", 5, sum);
         assert_eq!(queue.pop(), Some(("b", 2)));
+        assert_eq!(queue.pop(), None, "another thread has it");
+        queue.active.clear();
         assert_eq!(queue.pop(), Some(("a", 5)));
         assert_eq!(queue.pop(), None);
     }

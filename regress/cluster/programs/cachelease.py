@@ -17,6 +17,8 @@
 import contextlib
 import errno
 import os
+import re
+import signal
 import subprocess
 import sys
 import threading
@@ -25,7 +27,7 @@ from functools import partial
 from pathlib import Path
 
 import uring
-from lockers import ctl, dfsctl, leader
+from lockers import ctl, dfsctl, leader, pids_of
 from nodes import MOUNTS, eventually, fails, get, nobody, put, same
 
 other = leader()
@@ -142,6 +144,41 @@ def revoked_while_written():
         os.close(fd)
 
 
+def revoked_by_a_killed_caller():
+    """The kernel never gets the reply that has the new mode."""
+    paths = [f"{here}/killed{number}" for number in range(6)]
+    for path in paths:
+        put(path, b"x", mode=0o644)
+    fds = [os.open(path, os.O_WRONLY) for path in paths]
+    raftd = int(re.search(rb"raftd (\d+)", pids_of(node))[1])
+    callers = []
+    os.kill(raftd, signal.SIGSTOP)
+    try:
+        for fd in fds:
+            callers.append(os.fork())
+            if callers[-1] == 0:
+                try:
+                    os.fchmod(fd, 0o600)
+                finally:
+                    os._exit(1)
+            eventually(lambda: Path(f"/proc/{callers[-1]}/stat").read_text().split()[2] == "S")
+        for pid in callers:
+            os.kill(pid, signal.SIGKILL)
+        for pid in callers:
+            # Its exit may wait for raftd, but its call has ended once it has no memory.
+            eventually(lambda pid=pid: not Path(f"/proc/{pid}/cmdline").read_bytes())
+    finally:
+        os.kill(raftd, signal.SIGCONT)
+    for path, fd, pid in zip(paths, fds, callers, strict=True):
+        os.waitpid(pid, 0)
+        os.fsync(fd)
+        with repeating(partial(os.pwrite, fd, b"x", 0)):
+            # The signal can arrive before fused has read the request.
+            if os.stat(path.replace(here, there)).st_mode & 0o777 == 0o600:
+                nobody(partial(fails, errno.EACCES, get, path))
+        os.close(fd)
+
+
 def capabilities_while_written():
     """A capability still overrides the new mode, but not from a foreign user namespace."""
     def succeeds(capability, *command):
@@ -188,6 +225,7 @@ def replaced_during_restarts():
 
 
 revoked_while_written()
+revoked_by_a_killed_caller()
 revoked_across_a_restart()
 capabilities_while_written()
 replaced_during_restarts()

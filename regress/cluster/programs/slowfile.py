@@ -41,6 +41,8 @@ for fd in locked:
 direct = [os.open(f"{CLUSTER}/n{node}/hasty/slow", os.O_RDWR | os.O_DIRECT) for node in (1, 2, 3)]
 for fd in direct:
     same(os.pread(fd, len(OLD), 0), OLD)
+buffered, other = (os.open(f"{MOUNTS[2]}/{name}", os.O_RDONLY) for name in ("slow", "other"))
+os.posix_fadvise(buffered, 0, 0, os.POSIX_FADV_RANDOM)
 
 
 def stall(node):
@@ -58,17 +60,26 @@ def use_other_file():
         put(f"{writer}/other", data, os.O_TRUNC | os.O_SYNC)
         for reader in MOUNTS:
             check(get(f"{reader}/other") == data, writer, reader)
+        fcntl.flock(other, fcntl.LOCK_EX)
+        check(os.pread(other, len(data), 0) == data, writer)
+        fcntl.flock(other, fcntl.LOCK_UN)
 
 
 tracers, pool = [], ThreadPoolExecutor()
 try:
     for node in (1, 2, 3):
         stall(node)
+    os.pwrite(direct[0], b"i" * len(NEW), 0)
+    os.fsync(direct[0])
+    use_other_file()
+    # This reader keeps a page locked while another node changes it again.
+    stuck = pool.submit(os.pread, buffered, 4096, 4096)
+    for fd in direct:
+        fails(errno.EIO, os.pread, fd, len(OLD), 0)
     os.pwrite(direct[0], NEW, 0)
     os.fsync(direct[0])
     use_other_file()
-    for fd in direct:
-        fails(errno.EIO, os.pread, fd, len(OLD), 0)
+    check(not stuck.done(), "the buffered reader has not waited")
     os.truncate(f"{A}/slow", len(NEW))
     reader = pool.submit(lambda: get(f"{MOUNTS[1]}/slow")[:len(NEW)])
     writer = pool.submit(put, f"{A}/slow", NEW * 8192)
@@ -82,6 +93,7 @@ finally:
     for tracer in tracers:
         tracer.terminate()
         tracer.wait()
+same(stuck.result(), NEW[:4096])
 same(reader.result(), NEW)
 writer.result()
 for fd in locked:

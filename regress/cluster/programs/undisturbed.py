@@ -17,6 +17,7 @@
 import fcntl
 import os
 import subprocess
+import threading
 
 from nodes import (
     RENAME_EXCHANGE,
@@ -33,8 +34,6 @@ from nodes import (
 )
 
 CLONE_NEWNS = 0x20000
-same(libc.unshare(CLONE_NEWNS), 0)
-subprocess.run(["mount", "--make-rprivate", "/"], check=True)
 A = os.path.realpath(A)
 os.chmod(A, 0o755)
 put(f"{A}/lock", b"")
@@ -57,6 +56,38 @@ def undisturbed(site, what):
     same(os.getcwd(), f"{A}/{site}/cwd", what)
 
 
+def use(path, started, done):
+    while not done.is_set():
+        os.access(path, os.F_OK)
+        started.set()
+
+
+def move_in_use(old, new):
+    started, done = threading.Event(), threading.Event()
+    user = threading.Thread(target=use, args=(f"{A}/{old}/cache/mark", started, done), daemon=True)
+    user.start()
+    started.wait()
+    os.rename(f"{B}/{old}", f"{B}/{new}")
+    arrive()
+    done.set()
+    user.join()
+    check(there(f"{A}/{new}/cache/mark"), "unmounted", old)
+    check(not there(f"{A}/{old}"), "still there", old)
+
+
+# A mount in the namespace of dfsd follows even while its old path is in use.
+os.makedirs(f"{A}/busy 0/cache")
+same(libc.mount(b"none", f"{A}/busy 0/cache".encode(), b"tmpfs", 0, None), 0)
+try:
+    put(f"{A}/busy 0/cache/mark", b"")
+    for n in range(5):
+        move_in_use(f"busy {n}", f"busy {n + 1}")
+finally:
+    for name in os.listdir(A):
+        libc.umount(f"{A}/{name}/cache".encode())
+
+same(libc.unshare(CLONE_NEWNS), 0)
+subprocess.run(["mount", "--make-rprivate", "/"], check=True)
 for name in ("top/site/cache", "top/site/cwd", "top/other", "top/empty"):
     os.makedirs(f"{A}/{name}")
 put(f"{A}/top/file", b"x")

@@ -18,7 +18,7 @@
 use crate::ops::errno::errno;
 use crate::ops::request::unexpected_response;
 use crate::ops::{Locked, OnResume, Ops, Response, State, Ticket};
-use crate::state::invalidate::{InodeInval, NO_NAME};
+use crate::state::invalidate::InodeInval;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
 use common::msg::{FsOp, FsRep};
@@ -126,41 +126,26 @@ impl Ops {
         self.resume_replies(deferred.unwrap_or_default());
     }
 
-    /// Calls `then` once all invalidations of `ino`, even a postponed one, have reached the kernel.
-    fn after_stale_pages(&self, ino: InodeNo, ticket: Ticket, then: impl OnResume) {
-        let mut state = lock(&self.state);
-        if !state.data.stale_page_waiters.contains_key(&ino) {
-            drop(state);
-            return self.after_inode_notified(ino, ticket, then);
-        }
-        let id = self.defer_reply(&mut state, ticket, move |ops, done| match done {
-            Ok(()) => ops.after_inode_notified(ino, ticket, then),
-            Err(e) => then(ops, Err(e)),
-        });
-        let waiters = state.data.stale_page_waiters.entry(ino);
-        waiters.or_default().push(id);
-    }
-
     /// Calls `then` once the kernel has dropped all inodes, pages and names that are stale now.
     pub(in crate::ops) fn after_all_invalidated(&self, ticket: Ticket, then: impl OnResume) {
         let stale = Vec::from_iter(lock(&self.state).data.stale_page_waiters.keys().copied());
-        self.after_stale_pages_of(stale, ticket, Box::new(then));
+        self.after_stale_pages(stale, ticket, Box::new(then));
     }
 
     /// Waits for the postponed page invalidation of each `stale` inode, then for both queues.
-    fn after_stale_pages_of(
-        &self,
-        mut stale: Vec<InodeNo>,
-        ticket: Ticket,
-        then: Box<dyn OnResume>,
-    ) {
-        let Some(ino) = stale.pop() else {
-            return self.after_queues_notified(ticket, then);
-        };
-        self.after_stale_pages(ino, ticket, move |ops, done| match done {
-            Ok(()) => ops.after_stale_pages_of(stale, ticket, then),
-            Err(e) => then(ops, Err(e)),
+    fn after_stale_pages(&self, mut stale: Vec<InodeNo>, ticket: Ticket, then: Box<dyn OnResume>) {
+        let (mut state, ino) = (lock(&self.state), stale.pop());
+        let id = self.defer_reply(&mut state, ticket, move |ops, done| match done {
+            Ok(()) if ino.is_some() => ops.after_stale_pages(stale, ticket, then),
+            done => then(ops, done),
         });
+        if let Some(waiters) = ino.and_then(|ino| state.data.stale_page_waiters.get_mut(&ino)) {
+            return waiters.push(id);
+        }
+        drop(state);
+        if ino.is_some() || !self.invalidations.defer_for_all(id) {
+            self.resume_reply(id);
+        }
     }
 
     /// Calls `then` once the kernel's size of `ino`, which thread `pid` has opened or locked, is at
@@ -221,15 +206,14 @@ impl Ops {
                     ops.drop_cached_inode(&mut state, ino, Some(min_size.saturating_sub(1)));
                 }
             }
-            drop(state);
             // A running SETATTR holds the inode lock until the kernel has applied its reply, which
             // may have an outdated size.  Invalidating a name below the inode waits for that lock.
-            ops.invalidations.push_entry(ino, NO_NAME, None);
-            ops.after_queues_notified(ticket, move |ops, done| match done {
+            let id = ops.defer_reply(&mut state, ticket, move |ops, done| match done {
                 Ok(()) if grown => ops.push_eof(pid, ino, ticket, then),
                 Ok(()) => ops.begin_size_check(pid, ino, ticket, then),
                 Err(e) => then(ops, Err(e)),
             });
+            ops.invalidations.defer_for_inode_lock(ino, id);
         });
     }
 

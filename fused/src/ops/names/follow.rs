@@ -29,6 +29,7 @@ use crate::util::lock;
 use common::fs::{Cred, InodeNo};
 use common::lookup::STALE;
 use common::msg::{FsOp, FsRep};
+use std::io::{BufRead, BufReader, Seek};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -110,6 +111,7 @@ impl Ops {
             let Some(path) = self.current_path(ino) else {
                 break;
             };
+            self.stop_lookups(ino);
             if let Walked::Stale { dir, name, ino } = self.walk_cached(&path) {
                 self.vacate(&dir, name, ino, &drop_name)?;
                 continue;
@@ -121,6 +123,32 @@ impl Ops {
             }
         }
         Ok(())
+    }
+
+    /// Finds a mount at or below the directory `ino`, in the mount namespace of dfsd.
+    pub(super) fn find_mount(&self, ino: InodeNo) -> Option<Vec<u8>> {
+        lock(&self.state).inodes.is_dir(ino).then_some(())?;
+        let dir = self.cached_path(self.mount.point.as_os_str().as_encoded_bytes(), ino)?;
+        let dir = Vec::from_iter(dir.into_iter().flat_map(|byte| match byte {
+            b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
+            _ => vec![byte],
+        }));
+        let mut table = lock(self.mountinfo.get()?);
+        table.rewind().ok()?;
+        let lines = BufReader::new(&*table).split(b'\n');
+        lines.map_while(Result::ok).find(|line| {
+            let point = line.split(|byte| *byte == b' ').nth(4).unwrap_or_default();
+            matches!(point.strip_prefix(&*dir), Some([] | [b'/', ..]))
+        })
+    }
+
+    /// Gives the old name a TTL, and lets its lookups arrive.  One that fails after the move still
+    /// detaches the mounts, and fused cannot tell it from a new one, which must fail.
+    fn stop_lookups(&self, ino: InodeNo) {
+        if self.find_mount(ino).is_some() {
+            self.look_up_cached(ino);
+            std::thread::sleep(RETRY_DELAY);
+        }
     }
 
     /// Queues the invalidation of `name`, which `ino` has lost, again after `RETRY_DELAY`.
@@ -155,6 +183,7 @@ impl Ops {
                 return Ok(());
             }
             Some(_) => {
+                self.stop_lookups(ino);
                 let alias = format!(".dfsd-moving-{ino}").into_bytes();
                 lock(&self.state).names.lookup_process.alias = Some((alias.clone(), ino));
                 let moved = self.look_up(&join(dir, &alias));
@@ -233,10 +262,12 @@ impl Ops {
 
     /// Looks `ino` up by the path at which the kernel has last found it.
     fn look_up_cached(&self, ino: InodeNo) {
+        let _ = self.cached_path(b".", ino).map(|path| self.look_up(&path));
+    }
+
+    fn cached_path(&self, root: &[u8], ino: InodeNo) -> Option<Vec<u8>> {
         let upward = Vec::from_iter(lock(&self.state).names.dentries.upward(ino).cloned());
-        if upward.last().map_or(ino, |top| top.0) == InodeNo::ROOT {
-            let down = upward.iter().rev();
-            let _ = self.look_up(&down.fold(b".".to_vec(), |dir, (_, name)| join(&dir, name)));
-        }
+        let path = (upward.iter()).rfold(root.to_vec(), |dir, (_, name)| join(&dir, name));
+        (upward.last().map_or(ino, |top| top.0) == InodeNo::ROOT).then_some(path)
     }
 }

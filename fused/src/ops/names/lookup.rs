@@ -19,7 +19,7 @@ use crate::ops::request::attr_of;
 use crate::ops::{AsOf, AttrOut, Caller, Dentry, Ops, Reply};
 use crate::state::access::EXECUTE;
 use crate::state::ttl::Ttl;
-use crate::state::CacheMode;
+use crate::state::{CacheMode, SHORT_TTL};
 use crate::util::lock;
 use common::fs::{check_name, Attr, FsError, InodeNo};
 use common::msg::FsOp;
@@ -103,8 +103,8 @@ impl Ops {
         }
     }
 
-    /// Serves the lookup process (follow.rs).  A name that the kernel has `cached` is confirmed,
-    /// without a TTL: if a later rename has removed it, a refusal would detach the mounts below.
+    /// Confirms a name that the kernel has `cached`, since a refusal would detach the mounts below.
+    /// Only a stale one with known mounts gets a TTL, which ends when follow.rs moves or drops it.
     fn lookup_to_follow(&self, lookup: Lookup, cached: Option<InodeNo>) {
         let Some(ino) = cached else {
             return self.begin_lookup(lookup);
@@ -117,6 +117,7 @@ impl Ops {
                 Err(FsError::Stale) => return ops.begin_lookup(lookup),
                 Err(e) => return ops.reply_unanswered(lookup, errno(e)),
             };
+            let has_mounts = !ops.mount.strict && ops.find_mount(ino).is_some();
             let mut state = lock(&ops.state);
             let (names, at) = (&state.names, Dentry::new(lookup.parent, &lookup.name));
             if names.target(at.parent, at.name).is_none() && names.followed(at).is_some() {
@@ -124,9 +125,13 @@ impl Ops {
                 drop(state);
                 return ops.reply_found(lookup, attr, as_of);
             }
-            let out = state.attr_out_of_lookup(attr, as_of);
+            let dentry = names.dentries.get(at.parent, at.name);
+            let mut entry = EntryOut::from(state.attr_out_of_lookup(attr, as_of));
+            if has_mounts && dentry.is_some_and(|it| it.is_stale) {
+                entry.entry_ttl = Ttl::after(SHORT_TTL);
+            }
             drop(state);
-            (lookup.reply)(Ok(out.into()));
+            (lookup.reply)(Ok(entry));
         });
     }
 
@@ -135,6 +140,7 @@ impl Ops {
     fn request_lookup(&self, mut lookup: Lookup, is_leased: bool) {
         let (Caller { cred, pid }, began) = (lookup.caller, Instant::now());
         let (parent, name) = (lookup.parent, lookup.name.clone());
+        let cached = lock(&self.state).names.target(parent, &name);
         let op = match is_leased {
             true => FsOp::LookupLeased { parent, name },
             false => FsOp::Lookup { parent, name },
@@ -151,8 +157,14 @@ impl Ops {
                 Err(_) => (),
             }
             let has_changed = state.changes.name_changed_since(parent, at.name, index);
+            let dentry = state.names.dentries.get(parent, at.name);
+            let lost = cached.filter(|ino| dentry.is_none_or(|it| it.is_stale || it.ino != *ino));
             drop(state);
             match found {
+                _ if lookup.tries > 0 && lost.and_then(|ino| ops.find_mount(ino)).is_some() => {
+                    lookup.tries -= 1;
+                    ops.lookup_to_follow(lookup, lost);
+                }
                 Ok(_) if has_changed && lookup.tries > 0 => {
                     lookup.tries -= 1;
                     ops.request_lookup(lookup, is_leased);
