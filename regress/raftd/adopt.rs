@@ -217,3 +217,43 @@ fn removing_restored_files_takes_no_more_versions() {
     assert!(m.kept().bytes <= 2 * first + 16);
     m.finish();
 }
+
+/// The hidden inode ends with a whole block, of which no snapshot reads the rest.
+#[test]
+fn a_later_snapshot_does_not_prevent_an_adoption() {
+    let mut m = Model::new();
+    let old = m.create("f");
+    m.write(old, 0, &PAGE[..3000]).unwrap();
+    let id = m.take();
+    m.write(old, 3000, &PAGE).unwrap();
+    remove(&mut m);
+    m.take();
+    let new = m.create("f");
+    m.adopt(new, id, old).unwrap();
+    m.compare();
+    m.finish();
+}
+
+#[test]
+fn a_salvage_prefers_the_recorded_owner_to_an_outdated_orphan() {
+    use raftd::fs::{fsck, inode::inode_key};
+    let mut m = Model::new();
+    let (old, id) = saved_file(&mut m);
+    m.run(unlink(ROOT, "f"), b"").unwrap();
+    let stray =
+        m.t.meta
+            .read()
+            .get(&inode_key(old))
+            .unwrap()
+            .unwrap()
+            .to_vec();
+    m.release();
+    let new = m.create("f");
+    m.adopt(new, id, old).unwrap();
+    m.t.meta.write().put(&inode_key(old), stray);
+    m.t.meta.write().delete(&inode_key(new)).unwrap();
+    assert_eq!(fsck::snapshots::remove_all(&m.t.meta).unwrap(), []);
+    let v = m.t.meta.read();
+    assert_eq!(file::owner(&v, old).unwrap(), Some(new));
+    assert_eq!(v.get(&inode_key(old)).unwrap(), None);
+}

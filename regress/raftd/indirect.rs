@@ -145,6 +145,22 @@ fn appends_and_sweeps_follow_a_change_of_owner() {
 }
 
 #[test]
+fn appends_find_an_adopted_file_after_a_restart() {
+    let (dir, mut node, emptied) = with_file();
+    node.op(write(emptied, WriteAt::End), &bytes(0, BLOCK))
+        .unwrap();
+    let restored = node.empty_and_restore(emptied);
+    node.tidy(&dir);
+    drop(node);
+    let mut node = Node::open(&dir.0);
+    node.store.set_cluster_version(17).unwrap();
+    node.op(write(restored, WriteAt::EndAt(BLOCK)), &bytes(1, MIB))
+        .unwrap();
+    assert_eq!((count(&dir, "file."), backing_files(&dir.0).len()), (1, 2));
+    assert!(node.read(restored) == [bytes(0, BLOCK), bytes(1, MIB)].concat());
+}
+
+#[test]
 fn disabled_until_allowed() {
     let dir = Dir::new("placed");
     let mut node = Node::open(&dir.0);

@@ -122,6 +122,16 @@ pub fn owner(v: &View<'_>, file: FileNo) -> MetaResult<Option<InodeNo>> {
     Ok(record(v, file)?.map_or(Some(file), |record| record.owner()))
 }
 
+/// The owned files among the first `limit` that have a record, each after its owner.
+pub fn owned(v: &View<'_>, limit: usize) -> MetaResult<Vec<(InodeNo, FileNo)>> {
+    let mut all = Vec::new();
+    for item in v.load_range(&[], &[FILE], InodeNo, "file")?.take(limit) {
+        let (file, record): (_, FileRecord) = item?;
+        all.extend(record.owner().map(|ino| (ino, file)));
+    }
+    Ok(all)
+}
+
 /// The inodes that may have the file, in the live tree or in a snapshot.
 pub(super) fn owners(v: &View<'_>, file: FileNo) -> MetaResult<Vec<InodeNo>> {
     Ok(record(v, file)?.map_or_else(|| vec![file], FileRecord::into_owners))

@@ -319,6 +319,11 @@ impl Store {
         if found.resync != Some(Resync::Begun) {
             log.indirect().set_applied(position.index().unwrap_or(0));
         }
+        // These are only hints, and a corrupt record raises its own alarm.
+        let owned = crate::fs::file::owned(&meta.read(), indirect::OTHER_FILES_MAX);
+        for (ino, file) in owned.unwrap_or_default() {
+            log.indirect().note_file(ino, file);
+        }
         match checkpoint::load_dead(&meta) {
             Ok(dead) => data.queue_unlink(dead),
             // The next resync reclaims their space.

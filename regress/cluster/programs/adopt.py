@@ -17,6 +17,7 @@
 import glob
 import io
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -34,9 +35,9 @@ def make(path, size=MIB):
         file.write(os.urandom(HEAD))
         os.posix_fallocate(file.fileno(), 0, size)
 
-def tree():
+def tree(top=""):
     found = {}
-    for at, _, names in os.walk(A):
+    for at, _, names in os.walk(A + top):
         found[at] = os.stat(at).st_mtime_ns
         for path in (f"{at}/{name}" for name in names):
             with open(path, "rb", buffering=0) as file:
@@ -65,6 +66,75 @@ def survives(mistake):
     restore(name, "/")
     same(tree(), good, name)
     same(stored() - before, set(), name)
+
+def begin(node, *words):
+    return subprocess.Popen(command(node, "snapshot", "restore", *words), stdin=subprocess.DEVNULL,
+                            stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+
+def saved(name, sizes):
+    """Creates a directory with these files, and a snapshot of the same name."""
+    for path, size in sizes.items():
+        os.makedirs(os.path.dirname(f"{A}/{name}/{path}"), exist_ok=True)
+        put(f"{A}/{name}/{path}", os.urandom(size))
+    does(1, "snapshot", "take", name)
+    return tree(f"/{name}")
+
+# A restored file gets its attributes back.
+good = saved("mode", {"f": HEAD})
+shutil.rmtree(f"{A}/mode")
+restore("mode", "/mode")
+os.utime(f"{A}/mode/f")
+os.chmod(f"{A}/mode/f", 0o777)
+restore("mode", "/mode")
+same(tree("/mode"), good)
+
+# A name outside the destination stays, as a file of its own.
+os.rename(f"{A}/mode", f"{A}/mode.old")
+other = tree("/mode.old")
+restore("mode", "/mode")
+same((tree("/mode"), tree("/mode.old")), (good, other))
+
+# An adoption overdraws the quota only after the earlier writes.
+good = saved("bytes", {"a/small": 100, "box": 100 << 10})
+does(1, "quota", "-b", "150K", "/bytes")
+shutil.rmtree(f"{A}/bytes/a")
+put(f"{A}/bytes/box", os.urandom(100 << 10), os.O_TRUNC)
+restore("bytes", "/bytes")
+same(tree("/bytes"), good)
+
+# The quota has no inode for a directory of parked files.
+good = saved("inodes", {"a": HEAD, "b": HEAD})
+does(1, "quota", "-i", "3", "/inodes")
+os.unlink(f"{A}/inodes/a")
+os.rename(f"{A}/inodes/b", f"{A}/inodes/c")
+before = stored()
+restore("inodes", "/inodes")
+same((tree("/inodes"), stored() - before), (good, set()))
+
+# Of two restores that want the same data, one copies it.
+good = saved("race", {f"{n % 3}/{n}": HEAD for n in range(30)})
+shutil.rmtree(f"{A}/race")
+restore("-n", "race", "/race")
+for n, process in [(n, begin(1, "race", "/race", f"/race{n}")) for n in (1, 2)]:
+    errors = process.communicate()[1]
+    same(process.returncode, 0, errors)
+    same({p.replace(f"/race{n}", "/race"): v for p, v in tree(f"/race{n}").items()}, good)
+    shutil.rmtree(f"{A}/race{n}")
+
+# A restore of one file, as if it had been killed before its rename.  The quota forbids a copy.
+def logged_names():
+    logs = map(get, glob.glob(f"{CLUSTER}/n1/db/wal/*"))
+    return {name for log in logs for name in re.findall(rb"\.dfsd-restore-[0-9a-f]{16}", log)}
+good, known = saved("killed", {"f": HEAD}), logged_names()
+os.unlink(f"{A}/killed/f")
+restore("killed", "/killed/f")
+[temporary] = logged_names() - known
+os.rename(f"{A}/killed/f", f"{A}/killed/{temporary.decode()}")
+os.chmod(f"{A}/killed/{temporary.decode()}", 0o600)
+does(1, "quota", "-b", "12K", "/killed")
+restore("killed", "/killed/f")
+same(os.listdir(f"{A}/killed"), ["f"])
+same(tree("/killed")[f"{A}/killed/f"], good[f"{A}/killed/f"])
 
 for directory in ("www", "other", "mail"):
     os.mkdir(f"{A}/{directory}")
@@ -112,6 +182,15 @@ with open(f"{A}/www/3", "rb") as kept:
         for old, new in (("0", "x"), ("10", "0"), ("x", "10")):
             os.rename(f"{A}/other/{old}", f"{A}/other/{new}")
     same(os.fstat(kept.fileno()).st_ino, os.stat(f"{A}/www/3").st_ino)
+
+# No link leads out of a quota, so the restore removes the file and waits until it is closed.
+good, before = tree(), stored()
+os.rename(f"{A}/mail", f"{A}/mail.old")
+with open(f"{A}/mail.old/box", "rb"):
+    process = begin(1, "renamed", "/")
+    check(any(b"close that file" in line for line in process.stderr))
+errors = process.communicate()[1]
+same((process.returncode, tree(), stored() - before), (0, good, set()), errors)
 
 # Open files follow the inode to its new backing file, while the old one gets another owner.
 os.mkdir(f"{A}/d")

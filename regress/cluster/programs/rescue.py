@@ -70,6 +70,10 @@ def scan(root, known=digests):
             found.add((key[0], known[key]))
     return found
 
+def inodes():
+    """The live names with their inode numbers.  A restore that copies nothing changes only these."""
+    return {(e.path, e.inode()) for at, _, _ in os.walk(A) for e in os.scandir(at)}
+
 def digest(data):
     return hashlib.sha1(data).hexdigest()
 
@@ -246,8 +250,10 @@ def restore(words, victim=None):
     if name not in before.snapshots:
         return 1, None
     log, free, real, blocks = log_files(), space()[1], disk_free(), os.statvfs(A).f_bfree
+    names = inodes()
     status, output, errors = run(rng.choice((1, 2)), ["snapshot", "restore", *words], victim,
-                                 lambda: os.statvfs(A).f_bfree < blocks - 16, stdout=subprocess.PIPE)
+                                 lambda: os.statvfs(A).f_bfree < blocks - 16 or inodes() != names,
+                                 stdout=subprocess.PIPE)
     after = State()
     if status == 0:
         same(below(after.live, to), below(files_of(before.snapshots[name]), source), words)
@@ -288,7 +294,8 @@ def export(victim):
     if status == 0:
         outcomes["exported"] += 1
         with tarfile.open(archive) as tar:
-            members = [m for m in tar if (m.isfile() or m.islnk()) and ".dfsd-restore-" not in m.name]
+            members = [m for m in tar if (m.isfile() or m.islnk())
+                       and not os.path.basename(m.name).startswith(".dfsd-restore-")]
             found = {(m.name.removeprefix("."), digest(tar.extractfile(m).read())) for m in members}
         check(below(files, top) <= found, words)
         does(1, "import", "-n", data=get(archive))
@@ -361,6 +368,9 @@ same(restore([source, "/t", "/t/copy"]), (1, None))
 refusal = attempt(1, "snapshot", "restore", "-n", source, "/t", "/t/copy").stderr
 need = int(re.search(rb"needs up to \S+ \((\d+) bytes", refusal)[1])
 check(data < need < data * 1.05 + SEGMENT, refusal)
+os.rename(f"{A}/t", f"{A}/t.old")
+check(b"move the renamed files back" in attempt(1, "snapshot", "restore", source, "/t").stderr)
+os.rename(f"{A}/t.old", f"{A}/t")
 leave_free(need + MIB)
 eventually(lambda: min(space()[1], disk_free()) >= need)
 same(restore([source, "/t", "/t/copy"])[0], 0)

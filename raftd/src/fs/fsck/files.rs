@@ -111,6 +111,8 @@ fn claim(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
     match file::get(tx, file)? {
         Some(rival) if rival.data_version > data_version => return inode::delete(tx, ino),
         Some(_) => remove(tx, file)?,
+        // The record names an owner whose inode is lost, and which gets a new one later.
+        None if file::record(tx, file)?.is_some() => return inode::delete(tx, ino),
         None => {}
     }
     match file == ino {

@@ -132,6 +132,14 @@ pub(super) fn needs_copy(
     Ok(plan(v, &referenced(v, newest)?, file, change, 1)?.size().0 > 0)
 }
 
+/// Whether the size of a hidden inode counts.  It is rounded up, and no snapshot shows it, but a
+/// purge must keep the same versions as nodes of cluster version 16 do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hidden {
+    Counted,
+    Ignored,
+}
+
 /// The largest size of the file in those snapshots up to `last` that have no older version of this
 /// extent.  It can exceed the size in `last`, if a hole was cut off in between or the file has
 /// changed its owner.
@@ -140,9 +148,10 @@ pub(super) fn visible_size(
     file: FileNo,
     extent: u64,
     last: &Snapshot,
+    hidden: Hidden,
 ) -> MetaResult<u64> {
     let older = version::last_before(v, &key2(EXTENT, file.0, extent), last.id)?;
-    size_until(v, file, older.map_or(0, |id| id + 1), last)
+    size_until(v, file, older.map_or(0, |id| id + 1), last, hidden)
 }
 
 /// The largest size of the file in the snapshots from the ID `first` up to `last`.
@@ -151,6 +160,7 @@ pub(super) fn size_until(
     file: FileNo,
     first: u64,
     last: &Snapshot,
+    hidden: Hidden,
 ) -> MetaResult<u64> {
     let (mut size, owners) = (None, file::owners(v, file)?.into_iter());
     'owners: for ino in owners.filter(|ino| !last.unborn.contains(*ino)) {
@@ -161,7 +171,9 @@ pub(super) fn size_until(
                 continue 'owners;
             }
         }
-        size = size.max(version::backing_size(file, ino, v.get(&inode_key(ino))?)?);
+        let live = inode::get(v, ino)?.filter(|it| it.backing(ino) == Some(file));
+        let live = live.filter(|it| hidden == Hidden::Counted || !it.is_hidden());
+        size = size.max(live.map(|it| it.size()));
     }
     Ok(size.unwrap_or(0))
 }
@@ -189,7 +201,7 @@ fn plan(
         if version::first(v, &key2(EXTENT, ino.0, number), newest.id)?.is_some() {
             return Ok(None);
         }
-        let visible = visible_size(v, ino, number, newest)?;
+        let visible = visible_size(v, ino, number, newest, Hidden::Ignored)?;
         if start.max(base) >= visible {
             return Ok(None);
         }

@@ -14,7 +14,7 @@
 
 //! Predicts how much space dropping snapshots would free.
 
-use super::copy::size_until;
+use super::copy::{size_until, Hidden};
 use super::kept::{file_of, hidden_cost, keeper, version_cost};
 use super::purge::is_read;
 use super::{version, Snapshot};
@@ -89,7 +89,7 @@ fn needed_by(v: &View<'_>, heir: &Snapshot, record: &[u8], id: u64) -> MetaResul
     if let Some(hidden) = file::get(v, file)?.filter(|inode| inode.is_hidden()) {
         if keeper(v, file)? == id {
             // A file that has grown since is cut to the size that the remaining snapshots read.
-            let size = size_until(v, file, 0, heir)?;
+            let size = size_until(v, file, 0, heir, Hidden::Ignored)?;
             let mut cost = hidden_cost(&hidden);
             cost.blocks = cost.blocks.min(size.div_ceil(BLOCK));
             needed.add(cost);

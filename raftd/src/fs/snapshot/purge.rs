@@ -17,7 +17,7 @@
 //! Each version passes to the previous snapshot if that one reads it, and is deleted otherwise.  No
 //! file data moves, and the work is proportional to what changed after the dropped snapshot.
 
-use super::copy::visible_size;
+use super::copy::{visible_size, Hidden};
 use super::kept::file_of;
 use super::version::{self, Old};
 use super::{list, put, referenced, Snapshot, Tree};
@@ -50,7 +50,8 @@ pub(super) fn is_read(
         BY_COOKIE => Cookie(number(record, 9)?),
         EXTENT => {
             let extent = number(record, 9)?;
-            return Ok(extent * EXTENT_BYTES < visible_size(v, ino, extent, snapshot)?);
+            let size = visible_size(v, ino, extent, snapshot, Hidden::Counted)?;
+            return Ok(extent * EXTENT_BYTES < size);
         }
         _ => return Ok(true),
     };

@@ -75,7 +75,7 @@ const GAP_MAX: u64 = 64 << 20;
 /// The flush thread does not wait for a file that has been locked for this long.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 /// The most entries of `IndirectState::other_files`.
-const OTHER_FILES_MAX: usize = 1024;
+pub(super) const OTHER_FILES_MAX: usize = 16384;
 pub(super) const MARK: &str = "file.";
 
 /// The payload of entry `index`, and the file offset at which it is expected.
@@ -109,7 +109,7 @@ pub struct IndirectWrites {
 #[derive(Default)]
 struct IndirectState {
     marked: BTreeMap<InodeNo, MarkedFile>,
-    /// The backing files of recently written inodes, where their numbers differ.  The log must not
+    /// The backing files of some inodes, where their numbers differ.  The log must not
     /// wait for the metadata, and a wrong guess only wastes a write.
     other_files: BTreeMap<InodeNo, InodeNo>,
     copies: Vec<(PathBuf, Weak<SavedCopy>)>,
@@ -197,12 +197,12 @@ impl IndirectWrites {
         self.applied.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Notes the backing file of an inode that apply has just written, or emptied.
+    /// Notes the backing file of an inode: at startup, and when apply has written or emptied it.
     pub(super) fn note_file(&self, ino: InodeNo, file: InodeNo) {
         if file != ino {
             let files = &mut self.state.lock().other_files;
             if files.len() >= OTHER_FILES_MAX {
-                files.clear();
+                files.pop_first();
             }
             files.insert(ino, file);
         }

@@ -58,6 +58,7 @@ use decide::{Decider, Verdict};
 use plan::{Plan, Planner};
 use std::collections::HashMap;
 use std::ffi::OsString;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -240,6 +241,13 @@ impl Job {
             (plain.attr.mode, plain.attr.mtime) = (0o755, self.snapshot.time);
             plain
         })
+    }
+
+    /// The name under which `node` is prepared before it gets `name`.  It is the same in every run.
+    fn temporary_name(&self, name: &[u8], node: &Node) -> Vec<u8> {
+        let mut hasher = DefaultHasher::new();
+        (self.snapshot.index, node.ino(), name).hash(&mut hasher);
+        format!(".dfsd-restore-{:016x}", hasher.finish()).into_bytes()
     }
 
     /// Whether a name of `node` may be restored as a link to its original inode.

@@ -50,6 +50,8 @@ struct Inode {
     is_new: bool,
     has_inherited_acl: bool,
     has_metadata: bool,
+    /// The number of its `adopt` step, unless that has found the data taken.
+    adoption: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -121,6 +123,11 @@ impl From<InodeNo> for Handle {
 }
 
 impl Handle {
+    /// After `flush`: whether `adopt` has given the file its data.
+    pub fn has_adopted(&self) -> bool {
+        self.0.borrow().adoption.is_some()
+    }
+
     fn ino(&self) -> Option<InodeNo> {
         self.0.borrow().ino
     }
@@ -283,8 +290,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives a new file the data of `source` in a snapshot, which only snapshots may have.
+    /// Gives a new file the data of `source` in a snapshot, if only snapshots have it.
     pub fn adopt(&mut self, file: &Handle, snapshot: u64, source: InodeNo) -> Outcome {
+        file.0.borrow_mut().adoption = Some(self.last_number + 1);
         self.queue([file], When::AllExist, 0, move |[ino]| {
             only(FsOp::Adopt {
                 ino,
@@ -573,6 +581,10 @@ impl Writer {
                 Ok(())
             }
             (Ok(_), _) => Ok(()),
+            (Err(FsError::Busy), Some(file)) if file.0.borrow().adoption == Some(step.number) => {
+                file.0.borrow_mut().adoption = None;
+                Ok(())
+            }
             (Err(e), _) => {
                 self.has_failed = true;
                 Err(Failure::error(e).at(&step.label))

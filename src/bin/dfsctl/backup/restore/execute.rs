@@ -19,13 +19,13 @@
 //! root has access, keeps it until it has its old names again.
 
 use super::decide::{Decider, Verdict};
-use super::owner::{self, POLL_INTERVAL, RELEASE_TIMEOUT};
+use super::owner::{self, PATIENCE, POLL_INTERVAL, RELEASE_TIMEOUT};
 use super::plan::Move;
 use super::space::Order;
 use super::{join, prefix, quotas_of, Job, Place, Quotas};
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::{Node, Tree};
-use crate::backup::writer::{Handle, Kind, Metadata, Writer};
+use crate::backup::writer::{Entries, Handle, Kind, Metadata, Writer};
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::Session;
@@ -35,7 +35,7 @@ use common::msg::{FsOp, FsRep};
 use common::snapshot::{split_ino, DataOwner};
 use common::transaction::TreePath;
 use std::collections::{HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::rc::Rc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -62,9 +62,32 @@ struct Restore<'a> {
     parking: HashMap<u64, InodeNo>,
     /// The source inodes of the parked files that do not have their attributes yet.
     parked: HashSet<u64>,
+    /// The source inodes that were adopted since the last `flush`, and the changes that wait for
+    /// it, each with its label.
+    adopting: HashSet<u64>,
+    deferred: Vec<(Rc<str>, Change)>,
     patience: Duration,
     progress: Progress,
     bytes: u64,
+}
+
+/// A change that may have to wait for the result of an adoption: another restore can take the data
+/// first, and then it is copied.
+enum Change {
+    /// Gives a new file the data and attributes of `node`, which is at `path` in the snapshot.
+    Fill {
+        file: Handle,
+        node: Box<Node>,
+        path: Vec<u8>,
+    },
+    Rename {
+        file: Handle,
+        dir: Handle,
+        from: Vec<u8>,
+        to: Vec<u8>,
+        replaces: bool,
+    },
+    SetMetadata(Handle, Metadata),
 }
 
 /// A live directory that the walk is in.
@@ -97,7 +120,9 @@ pub fn execute(
         parking_name: format!(".dfsd-restore-{:016x}", before.index).into(),
         parking: HashMap::new(),
         parked: HashSet::new(),
-        patience: RELEASE_TIMEOUT,
+        adopting: HashSet::new(),
+        deferred: Vec::new(),
+        patience: RELEASE_TIMEOUT - PATIENCE,
         progress: Progress::new(escape(&job.to.0), None),
         bytes: 0,
     };
@@ -138,6 +163,7 @@ impl Restore<'_> {
             self.remove_extra(&parent, place)?;
         }
         self.write_missing(parent, place)?;
+        self.flush()?;
         // Last, since a quota may be below the usage, and hard links cannot cross its boundary.
         for (dir, from, to) in std::mem::take(&mut self.recreated) {
             self.set_quota(&dir, &from, &to)?;
@@ -331,20 +357,85 @@ impl Restore<'_> {
             (_, Some(new)) => (new, Verdict::Replace),
         };
         match (verdict, &pair.old) {
+            // `decider` takes a parked file for restored, but it may have had this name all along.
+            (Verdict::Keep, Some(old)) if self.parked.remove(&new.ino()) => {
+                self.writer.set_metadata(&live(old), &metadata(new), None)?
+            }
             (Verdict::Keep, _) => {}
             (Verdict::Adjust, Some(old)) => {
                 self.writer.set_metadata(&live(old), &metadata(new), None)?
             }
             (_, old) => {
                 level.is_touched = true;
-                let dir = &level.dir;
-                let temporary = self.temporary_name(dir, &name, new, walk.path().is_empty())?;
-                let file = self.prepare(dir, &temporary, new, walk)?;
-                self.writer
-                    .rename(&file, (dir, &temporary), (dir, &name), old.is_some())?;
+                let (dir, to, replaces) = (level.dir.clone(), name, old.is_some());
+                let (file, from) = self.temporary_file(&dir, &to, new, walk)?;
+                let rename = Change::Rename {
+                    file,
+                    dir,
+                    from,
+                    to,
+                    replaces,
+                };
+                self.submit(rename, self.adopting.contains(&new.ino()))?;
             }
         }
         Ok(None)
+    }
+
+    /// Returns the file that is to get `name`, and its temporary name.
+    fn temporary_file(
+        &mut self,
+        dir: &Handle,
+        name: &[u8],
+        node: &Node,
+        walk: &Walk,
+    ) -> Outcome<(Handle, Vec<u8>)> {
+        let is_outside = walk.path().is_empty();
+        if is_outside {
+            if let Some(file) = owner::leftover(self.session, self.job, node)?.map(Handle::from) {
+                self.writer.set_metadata(&file, &metadata(node), None)?;
+                return Ok((file, self.job.temporary_name(name, node)));
+            }
+        }
+        let temporary = self.temporary_name(dir, name, node, is_outside)?;
+        Ok((self.prepare(dir, &temporary, node, walk)?, temporary))
+    }
+
+    fn submit(&mut self, change: Change, is_deferred: bool) -> Outcome {
+        if is_deferred {
+            self.deferred.push((self.writer.label(), change));
+            return Ok(());
+        }
+        match change {
+            Change::Fill { file, node, path } => {
+                let size = node.attr.is_file().then_some(node.attr.size);
+                if size.is_some() && !file.has_adopted() {
+                    self.copy_data(&file, &node, &path)?;
+                }
+                self.writer.set_metadata(&file, &metadata(&node), size)
+            }
+            Change::Rename {
+                file,
+                dir,
+                from,
+                to,
+                replaces,
+            } => self
+                .writer
+                .rename(&file, (&dir, &from), (&dir, &to), replaces),
+            Change::SetMetadata(dir, to) => self.writer.set_metadata(&dir, &to, None),
+        }
+    }
+
+    fn copy_data(&mut self, file: &Handle, node: &Node, path: &[u8]) -> Outcome {
+        let at_source = |failure: Failure| failure.at(escape(path));
+        let mut reader = node.reader(self.session).map_err(at_source)?;
+        while let Some((offset, data)) = reader.next(self.session).map_err(at_source)? {
+            self.writer.write(file, offset, data)?;
+            self.bytes += data.len() as u64;
+            self.progress.update(self.bytes);
+        }
+        Ok(())
     }
 
     /// A directory gets its attributes last, since its entries change its time.
@@ -358,7 +449,11 @@ impl Restore<'_> {
             None => false,
         };
         if !is_equal || level.is_touched {
-            self.writer.set_metadata(&level.dir, &metadata(new), None)?;
+            if self.deferred.len() >= BATCH {
+                self.flush()?;
+            }
+            let change = Change::SetMetadata(level.dir.clone(), metadata(new));
+            self.submit(change, !self.deferred.is_empty())?;
         }
         let [from, to] = [&self.job.from, &self.job.to].map(|top| join(top, walk.path()));
         // Another inode may be the work of an interrupted restore.
@@ -388,8 +483,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Returns the name under which `node` is prepared, which is the same in every run.  The first
-    /// pass has removed what an earlier run has left, except `is_outside` the restored directory.
+    /// Returns the unused name under which `node` is prepared.  The first pass has removed what an
+    /// earlier run has left, except `is_outside` the restored directory.
     fn temporary_name(
         &mut self,
         dir: &Handle,
@@ -400,9 +495,7 @@ impl Restore<'_> {
         if self.temporary.len() >= BATCH {
             self.flush()?;
         }
-        let mut hasher = DefaultHasher::new();
-        (self.job.snapshot.index, node.ino(), name).hash(&mut hasher);
-        let temporary = format!(".dfsd-restore-{:016x}", hasher.finish()).into_bytes();
+        let temporary = self.job.temporary_name(name, node);
         if is_outside {
             self.remove_if_present(dir, &temporary)?;
             self.flush()?;
@@ -437,20 +530,17 @@ impl Restore<'_> {
         };
         let adopts = self.may_adopt(node)?;
         let file = self.writer.create(dir, name, kind)?;
-        let size = node.attr.is_file().then_some(node.attr.size);
         if adopts {
             self.writer
                 .adopt(&file, self.job.snapshot.index, InodeNo(node.ino()))?;
-        } else if size.is_some() {
-            let at_source = |f: Failure| f.at(escape(&join(&self.job.from, walk.path())));
-            let mut reader = node.reader(self.session).map_err(at_source)?;
-            while let Some((offset, data)) = reader.next(self.session).map_err(at_source)? {
-                self.writer.write(&file, offset, data)?;
-                self.bytes += data.len() as u64;
-                self.progress.update(self.bytes);
-            }
+            self.adopting.insert(node.ino());
         }
-        self.writer.set_metadata(&file, &metadata(node), size)?;
+        let fill = Change::Fill {
+            file: file.clone(),
+            node: node.clone().into(),
+            path: join(&self.job.from, walk.path()),
+        };
+        self.submit(fill, adopts)?;
         if node.attr.nlink > 1 {
             self.copies.insert(node.ino(), file.clone());
         }
@@ -458,8 +548,19 @@ impl Restore<'_> {
     }
 
     fn may_adopt(&mut self, node: &Node) -> Outcome<bool> {
-        Ok(self.order.adoptions.remove(&node.attr.ino)
-            && owner::find(self.session, node, &mut self.patience)? == Some(DataOwner::Snapshots))
+        if !self.order.adoptions.remove(&node.attr.ino) {
+            return Ok(false);
+        }
+        let mut found = owner::find(self.session, node, &mut self.patience.min(PATIENCE))?;
+        if found == Some(DataOwner::Orphan) && !self.patience.is_zero() {
+            log_warnx!(
+                "dfsctl: {}: waiting for the removed file that has its data: close that file in \
+                 all programs, or it is copied; if the copy fails, close it and repeat the restore",
+                self.writer.label()
+            );
+            found = owner::find(self.session, node, &mut self.patience)?;
+        }
+        Ok(found == Some(DataOwner::Snapshots))
     }
 
     /// Links the original inode of `node` again, if that has lost a name but still has its data.
@@ -489,6 +590,14 @@ impl Restore<'_> {
     /// Waits until all changes are committed.
     fn flush(&mut self) -> Outcome {
         self.writer.flush()?;
+        let current = self.writer.label();
+        for (label, change) in std::mem::take(&mut self.deferred) {
+            self.writer.set_label(label);
+            self.submit(change, false)?;
+        }
+        self.writer.set_label(current);
+        self.writer.flush()?;
+        self.adopting.clear();
         self.temporary.clear();
         for (source, file) in self.copies.drain() {
             self.decider.link(source, self.writer.resolve(&file)?.0);
@@ -503,15 +612,31 @@ impl Restore<'_> {
         }
     }
 
-    /// Removes the temporary files after a failure.
+    /// Whether a file has no other name than that in `dir`.
+    fn has_last_name(&mut self, dir: InodeNo) -> Outcome<bool> {
+        let mut entries = Entries::of(dir);
+        while let Some(entry) = entries.next(&mut self.writer)? {
+            let attr = self.writer.lookup(&dir.into(), &entry.name)?;
+            if attr.is_some_and(|attr| attr.nlink == 1) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Removes the temporary files after a failure.  Files that are still parked stay for the next
+    /// run, since programs may have them open.
     fn clean_up(&mut self) -> Outcome {
         self.writer.abandon();
         for (dir, name) in std::mem::take(&mut self.temporary) {
             // The directory may never have been created.
             let _ = self.remove_if_present(&dir, &name);
         }
-        for top in Vec::from_iter(self.parking.keys().copied()) {
-            self.unpark(top)?;
+        self.writer.flush()?;
+        for (top, dir) in self.parking.clone() {
+            if !self.has_last_name(dir)? {
+                self.unpark(top)?;
+            }
         }
         self.writer.publish()
     }

@@ -14,18 +14,21 @@
 
 //! Finds out who has the data of a file of the snapshot, so that it need not be copied.
 
-use super::cost;
-use crate::backup::tree::Node;
+use super::{cost, join, prefix, Job};
+use crate::backup::tree::{Node, Tree};
 use crate::files::report::Outcome;
 use crate::files::session::{unexpected_reply, Session};
 use common::fs::InodeNo;
 use common::msg::{FsOp, FsRep};
 use common::snapshot::{BackupOp, DataOwner};
+use common::transaction::TreePath;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Nodes release a removed file within a moment, unless a program has it open.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The plan waits only this long for a release, and a longer wait is announced.
+pub const PATIENCE: Duration = Duration::from_secs(5);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `ino` has its slot.  None if the data must be copied.
@@ -36,6 +39,19 @@ pub fn ask(session: &mut Session, ino: InodeNo) -> Outcome<Option<DataOwner>> {
         // Copying reports the error, with the path.
         Err(_) => Ok(None),
     }
+}
+
+/// The temporary file of an interrupted restore of the single file `node`, if it has adopted the
+/// data.  It lies beside the destination, where no walk finds it.
+pub fn leftover(session: &mut Session, job: &Job, node: &Node) -> Outcome<Option<InodeNo>> {
+    let mut patience = Duration::ZERO;
+    let Some(DataOwner::File { ino, nlink: 1 }) = find(session, node, &mut patience)? else {
+        return Ok(None);
+    };
+    let name = job.temporary_name(job.to.names().last().unwrap_or_default(), node);
+    let dir = prefix(&job.to, job.depth().saturating_sub(1));
+    let found = Tree::live().find(session, &TreePath(join(&dir, &name)))?;
+    Ok(found.is_some_and(|it| it.ino() == ino.0).then_some(ino))
 }
 
 /// Like `ask`, but waits up to `patience` for the release of a removed file.  After waiting in vain

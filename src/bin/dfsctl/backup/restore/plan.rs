@@ -33,8 +33,6 @@ use std::time::Duration;
 pub const GLOBAL: usize = 0;
 /// The most locked files that are named.
 const LOCKED_MAX: usize = 20;
-/// A removed file that is not released within this time is planned as a copy.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Plan {
@@ -46,6 +44,8 @@ pub struct Plan {
     pub moves: Vec<Move>,
     /// Some data must be copied only because a removed file is not released yet.
     pub has_orphans: bool,
+    /// Likewise, because a file was moved out of the destination.
+    pub has_moved_out: bool,
     /// The bytes of metadata that belong to no allocation.
     pub versions: u64,
     pub removed: Tally,
@@ -165,6 +165,8 @@ pub struct Planner<'a> {
     kept: HashMap<u64, usize>,
     /// The allocations whose data a live inode has.  Whether that keeps a name is known only later.
     candidates: Vec<(usize, Move)>,
+    /// Each such allocation with that inode, even if there is no directory to park it in.
+    owners: Vec<(usize, u64)>,
     patience: Duration,
 }
 
@@ -223,7 +225,8 @@ impl<'a> Planner<'a> {
             copies: HashMap::new(),
             kept: HashMap::new(),
             candidates: Vec::new(),
-            patience: PATIENCE,
+            owners: Vec::new(),
+            patience: owner::PATIENCE,
         }
     }
 
@@ -249,6 +252,11 @@ impl<'a> Planner<'a> {
             }
         }
         self.confirm_relinks();
+        self.plan.has_moved_out = self.job.from == self.job.to
+            && self.owners.iter().any(|(at, ino)| {
+                let has_data = self.plan.allocations.get(*at).is_some_and(|it| it.data > 0);
+                has_data && !self.unlinked.contains_key(ino)
+            });
         self.confirm_moves();
         self.assign_releases();
         Ok(self.plan)
@@ -392,25 +400,25 @@ impl<'a> Planner<'a> {
             self.copies.insert(new.ino(), level.quota);
         }
         let mut allocation = copy(level, new);
-        match (
-            owner::find(self.session, new, &mut self.patience)?,
-            level.top,
-        ) {
-            (Some(DataOwner::Snapshots), _) => allocation.transfer = Transfer::Adopt,
-            (Some(DataOwner::Orphan), _) => self.plan.has_orphans = true,
-            (Some(DataOwner::File { ino, nlink }), Some(top)) => {
+        if path == self.job.to.0 && owner::leftover(self.session, self.job, new)?.is_some() {
+            (allocation.inodes, allocation.data) = (0, 0);
+            return Ok(allocation);
+        }
+        match owner::find(self.session, new, &mut self.patience)? {
+            Some(DataOwner::Snapshots) => allocation.transfer = Transfer::Adopt,
+            Some(DataOwner::Orphan) => self.plan.has_orphans = true,
+            Some(DataOwner::File { ino, nlink }) => {
                 let (at, source) = (self.plan.allocations.len(), new.attr.ino);
-                self.candidates.push((
-                    at,
-                    Move {
-                        source,
-                        ino,
-                        nlink,
-                        top,
-                    },
-                ));
+                let moved = level.top.map(|top| Move {
+                    source,
+                    ino,
+                    nlink,
+                    top,
+                });
+                self.candidates.extend(moved.map(|moved| (at, moved)));
+                self.owners.push((at, ino.0));
             }
-            _ => {}
+            None => {}
         }
         Ok(allocation)
     }
@@ -492,20 +500,48 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// The quotas that have an inode to spare for the directory of parked files.  It exists from
+    /// before the first removal until the end, so no freed inode counts.
+    fn quotas_with_parking(&self) -> HashSet<usize> {
+        let fits = |quota: usize, need: u64| {
+            self.plan.quotas.get(quota).is_some_and(|it| {
+                let free = it.limit_inodes.saturating_sub(it.used_inodes);
+                it.limit_inodes == 0 || (!it.counting && need <= free)
+            })
+        };
+        // For each quota, the new inodes, and how many of them parking saves.
+        let mut counts: HashMap<usize, (u64, u64)> = HashMap::new();
+        for allocation in &self.plan.allocations {
+            counts.entry(allocation.quota).or_default().0 += allocation.inodes;
+        }
+        for (at, moved) in &self.candidates {
+            let quota = self.unlinked.get(&moved.ino.0).map(|it| it.release.quota);
+            let allocation = self.plan.allocations.get(*at);
+            if let Some(allocation) = allocation.filter(|it| Some(it.quota) == quota) {
+                counts.entry(allocation.quota).or_default().1 += allocation.inodes;
+            }
+        }
+        let mut total: u64 = counts.values().map(|(new, _)| new).sum();
+        counts.retain(|quota, (new, saved)| *saved > 0 && fits(*quota, *new - *saved + 1));
+        total -= counts.values().map(|(_, saved)| saved - 1).sum::<u64>();
+        counts.into_keys().filter(|_| fits(GLOBAL, total)).collect()
+    }
+
     /// Saves the copies of those files whose data is in a live inode that loses all its names.
     fn confirm_moves(&mut self) {
-        let mut tops = HashSet::new();
+        self.candidates.retain(|(_, moved)| {
+            let lost = self.unlinked.get(&moved.ino.0);
+            lost.is_some_and(|it| it.removed + it.replaced >= it.nlink)
+        });
+        let (mut tops, with_parking) = (HashSet::new(), self.quotas_with_parking());
         for (at, moved) in &self.candidates {
             let ino = moved.ino.0;
-            let lost = self
-                .unlinked
-                .get(&ino)
-                .filter(|it| it.removed + it.replaced >= it.nlink);
+            let lost = self.unlinked.get(&ino);
             let (Some(lost), Some(allocation)) = (lost, self.plan.allocations.get_mut(*at)) else {
                 continue;
             };
             let is_locked = self.locks.contains_key(&ino);
-            if lost.release.quota == allocation.quota {
+            if lost.release.quota == allocation.quota && with_parking.contains(&allocation.quota) {
                 // It has a further name for a while, in a temporary directory below `top`.
                 (allocation.inodes, allocation.data) = (0, 0);
                 allocation.metadata += u64::from(tops.insert(moved.top)) * cost::LINK + cost::LINK;
@@ -514,7 +550,7 @@ impl<'a> Planner<'a> {
                 self.plan.moves.push(*moved);
                 self.unlinked.remove(&ino);
             } else if lost.replaced == 0 && !is_locked {
-                // No link can cross the boundary of a quota.
+                // No link can cross the boundary of a quota.  Whether the file is open is unknown.
                 allocation.transfer = Transfer::AdoptRemoved;
             }
         }

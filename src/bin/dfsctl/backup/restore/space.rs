@@ -45,7 +45,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Order {
     /// The live inodes that are removed in the first pass, although they are to be replaced.
     pub early: HashSet<u64>,
-    /// The live inodes that must be freed before each inode of the snapshot is restored.
+    /// The live inodes that must be freed before each inode of the snapshot is restored.  Even
+    /// with none, the earlier changes must be committed first.
     pub waits: HashMap<InodeNo, Vec<u64>>,
     /// The inodes of the snapshot whose data is not to be copied.
     pub adoptions: HashSet<InodeNo>,
@@ -205,6 +206,14 @@ fn charge(allocation: &Allocation) -> (i128, i128) {
     (bytes, allocation.inodes.into())
 }
 
+/// raftd checks no quota for an adoption, so the file that it replaces can stay until then.
+fn checked_bytes(allocation: &Allocation) -> i128 {
+    match allocation.transfer == Transfer::Adopt && allocation.inline == 0 {
+        true => 0,
+        false => charge(allocation).0,
+    }
+}
+
 impl Shortage {
     /// None if there is none.  Adding nothing succeeds even beyond a limit.
     fn new(limit: Limit, need: i128, free: i128) -> Option<Shortage> {
@@ -253,12 +262,15 @@ impl Balances {
 
     /// A quota that has too little left for `allocation`.
     fn lacking(&self, allocation: &Allocation) -> Option<usize> {
-        let (bytes, inodes) = charge(allocation);
-        // raftd checks no quota for an adoption, so the file that it replaces can stay until then.
-        let is_checked = allocation.transfer != Transfer::Adopt || allocation.inline > 0;
-        let bytes = if is_checked { bytes } else { 0 };
+        self.short_of(
+            allocation.quota,
+            (checked_bytes(allocation), allocation.inodes.into()),
+        )
+    }
+
+    fn short_of(&self, quota: usize, (bytes, inodes): (i128, i128)) -> Option<usize> {
         let is_short = |left: &(i128, i128)| bytes > left.0.max(0) || inodes > left.1.max(0);
-        let mut quotas = [allocation.quota, GLOBAL].into_iter();
+        let mut quotas = [quota, GLOBAL].into_iter();
         quotas.find(|quota| self.0.get(*quota).is_some_and(is_short))
     }
 }
@@ -351,6 +363,7 @@ impl Budget<'_> {
         let mut needs_reserves = self.disk_shortage(0).is_some();
         // For each quota, the next allocation whose old file may be removed early.
         let mut cursors: HashMap<usize, usize> = HashMap::new();
+        let mut has_writes = false;
         for (at, allocation) in allocations.iter().enumerate() {
             while let Some(quota) = later.lacking(allocation) {
                 let cursor = cursors.entry(quota).or_default();
@@ -370,6 +383,12 @@ impl Budget<'_> {
                 waits.extend(pending.drain(..).map(|release| release.ino));
                 now = later.clone();
             }
+            // An adoption that overdraws a quota must not overtake the writes that still fit.
+            let overdraws = now.short_of(allocation.quota, charge(allocation)).is_some();
+            if overdraws && std::mem::take(&mut has_writes) {
+                order.waits.entry(allocation.source).or_default();
+            }
+            has_writes |= checked_bytes(allocation) > 0;
             now.debit(allocation);
             later.debit(allocation);
             let release = self.release(allocation);
@@ -401,9 +420,13 @@ impl Budget<'_> {
                 true => "close the removed files and start all nodes, ",
                 false => "",
             };
+            let rename = match self.plan.has_moved_out {
+                true => "move the renamed files back, ",
+                false => "",
+            };
             return Failure::Error(format!(
-                "{}: no space left: {figures}: nothing was changed: {release}restore a part of it, \
-                 or copy the files out with dfsctl export -f {}",
+                "{}: no space left: {figures}: nothing was changed: {release}{rename}restore a \
+                 part of it, or copy the files out with dfsctl export -f {}",
                 escape(&job.to.0),
                 job.snapshot.name
             ));
