@@ -26,6 +26,7 @@ import json
 import os
 import random
 import re
+import select
 import shlex
 import shutil
 import signal
@@ -69,10 +70,6 @@ def scan(root, known=digests):
                 known[key] = digest(get(path))
             found.add((key[0], known[key]))
     return found
-
-def inodes():
-    """The live names with their inode numbers.  A restore that copies nothing changes only these."""
-    return {(e.path, e.inode()) for at, _, _ in os.walk(A) for e in os.scandir(at)}
 
 def digest(data):
     return hashlib.sha1(data).hexdigest()
@@ -228,7 +225,7 @@ def run(node, words, victim, has_begun, **streams):
     pids = dict(line.split() for line in pids_of(victim).splitlines()) if victim in (1, 2) else {}
     with subprocess.Popen(command(node, *words), stderr=subprocess.PIPE, **streams) as process:
         if victim:
-            eventually(lambda: process.poll() is not None or has_begun(), words)
+            eventually(lambda: process.poll() is not None or has_begun(process), words)
         if victim == "dfsctl":
             process.kill()
         elif victim:
@@ -249,11 +246,15 @@ def restore(words, victim=None):
     to, before = (rest or [source])[0], State()
     if name not in before.snapshots:
         return 1, None
-    log, free, real, blocks = log_files(), space()[1], disk_free(), os.statvfs(A).f_bfree
-    names = inodes()
+    log, free, real, start = log_files(), space()[1], disk_free(), os.statvfs(A)
+    def has_begun(process):
+        # The undo command precedes the first change.  An adoption takes an inode, but no blocks.
+        if not select.select([process.stdout], [], [], 0)[0]:
+            return False
+        now = os.statvfs(A)
+        return now.f_bfree < start.f_bfree - 16 or now.f_ffree != start.f_ffree
     status, output, errors = run(rng.choice((1, 2)), ["snapshot", "restore", *words], victim,
-                                 lambda: os.statvfs(A).f_bfree < blocks - 16 or inodes() != names,
-                                 stdout=subprocess.PIPE)
+                                 has_begun, stdout=subprocess.PIPE)
     after = State()
     if status == 0:
         same(below(after.live, to), below(files_of(before.snapshots[name]), source), words)
@@ -289,7 +290,7 @@ def export(victim):
     top = rng.choice(["/t", *(f"/t/{directory}" for directory in DIRECTORIES)])
     with open(archive, "wb") as file:
         words = ["export", *(["-f", name] if name else []), top]
-        status = run(2, words, victim, lambda: os.path.getsize(archive), stdout=file)[0]
+        status = run(2, words, victim, lambda _: os.path.getsize(archive), stdout=file)[0]
     check(status == 0 or victim or not below(files, top) or name not in snapshots(), words)
     if status == 0:
         outcomes["exported"] += 1
