@@ -169,6 +169,7 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Unlock { .. } => "unlock",
         FsOp::TestLock { .. } => "test lock",
         FsOp::Stage { .. }
+        | FsOp::Adopt { .. }
         | FsOp::Transaction(_)
         | FsOp::OpenSnapshot(_)
         | FsOp::ListTree { .. }
@@ -1613,6 +1614,7 @@ impl State {
             FsOp::Tmpfile { .. } | FsOp::DirPath { .. } => return Err(FsError::Unsupported),
             FsOp::BirthTime { .. } => FsRep::BirthTime(None),
             FsOp::Stage { .. }
+            | FsOp::Adopt { .. }
             | FsOp::Transaction(_)
             | FsOp::OpenSnapshot(_)
             | FsOp::ListTree { .. }
