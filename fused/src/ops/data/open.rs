@@ -268,7 +268,7 @@ impl Ops {
         // discard the size that it fetches, so `sync_size` pushes it.
         let active = state.inodes.if_active(ino);
         let is_shared = active.is_some_and(|active| active.opens > 1);
-        let needs_size = is_shared || !opened.direct;
+        let needs_size = state.cache_mode == CacheMode::Kernel && (is_shared || !opened.direct);
         drop(state);
         match needs_size {
             true => self.sync_size(pid, ino, ticket, then),
