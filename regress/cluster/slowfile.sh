@@ -19,7 +19,8 @@
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 command -v strace >/dev/null || skip "no strace"
-cluster_up 3
+# The calls that are meant to wait must outlast the test.
+cluster_up 3 -o "timeout 600"
 for n in $NODE_LIST; do
 	mount_more "$n" "$CLUSTER/n$n/hasty" "timeout 3"
 done

@@ -126,6 +126,9 @@ struct EntryQueue {
     prune: usize,
 }
 
+/// The inode and the bytes of a READ, and whether it must be repeated.
+type PageRead = (InodeNo, Range<u64>, bool);
+
 /// A task for the notifier of names.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EntryWork {
@@ -154,7 +157,7 @@ pub struct Invalidations {
     inode_lock_ready: Condvar,
     /// The unanswered READs into the page cache, by the kernel's ID.  Their pages are locked and
     /// empty, so an invalidation need not wait for them.  It sets the flag to have them repeated.
-    pub page_reads: Mutex<HashMap<u64, (InodeNo, Range<u64>, bool)>>,
+    pub page_reads: Mutex<HashMap<u64, PageRead>>,
 }
 
 impl Invalidations {

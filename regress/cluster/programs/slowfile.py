@@ -22,7 +22,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 from lockers import leader, pids_of
-from nodes import CLUSTER, MOUNTS, A, check, everywhere, fails, get, put, same
+from nodes import CLUSTER, MOUNTS, A, check, eventually, everywhere, fails, get, put, same
 
 OLD, NEW = b"o" * 8192, b"n" * 8192
 CALLS = "pwrite64,ftruncate,fallocate"
@@ -80,13 +80,17 @@ try:
     os.fsync(direct[0])
     use_other_file()
     check(not stuck.done(), "the buffered reader has not waited")
-    os.truncate(f"{A}/slow", len(NEW))
+    # The truncation of a large hole makes the queue long.
+    os.truncate(f"{A}/slow", 1 << 30)
+    cutter = pool.submit(os.truncate, f"{A}/slow", len(NEW))
+    eventually(lambda: os.stat(f"{MOUNTS[2]}/slow").st_size == len(NEW))
     reader = pool.submit(lambda: get(f"{MOUNTS[1]}/slow")[:len(NEW)])
-    writer = pool.submit(put, f"{A}/slow", NEW * 8192)
+    writer = pool.submit(put, f"{MOUNTS[2]}/slow", NEW * 8, os.O_APPEND)
     # With this fourth timeout, the stall has outlasted the lease of the locks.
     fails(errno.EIO, os.pread, direct[0], len(OLD), 0)
     use_other_file()
     check(not reader.done(), "the reader has not waited")
+    check(not cutter.done(), "the truncation has not waited")
     check(not writer.done(), "the writer has not waited")
     same(leader(), lead)
 finally:
@@ -95,8 +99,9 @@ finally:
         tracer.wait()
 same(stuck.result(), NEW[:4096])
 same(reader.result(), NEW)
+cutter.result()
 writer.result()
 for fd in locked:
     os.write(fd, b"x")
     os.fsync(fd)
-check(get(f"{MOUNTS[2]}/slow") == NEW * 8192)
+check(get(f"{MOUNTS[2]}/slow") == NEW * 9)
