@@ -313,7 +313,7 @@ impl Data {
     }
 
     /// Makes `contents` the entire file, when an inode's inline data moves to a backing file.  On
-    /// FFS, notes that a replay rewrites the file completely, which spares later writes a sync.
+    /// FFS, notes that a replay rewrites the file completely, which spares most writes a sync.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
         self.account_write(contents.len() as u64)?;
         let (guard, file) = (self.indirect.lock_file(ino), self.open_dirty(ino, true)?);
@@ -503,9 +503,9 @@ impl Data {
         }
         let is_spilled = || self.files.lock().dirty.spilled.contains(&ino);
         if is_spilled() {
-            let result = change()?;
+            let (result, has_moved) = ffs::watch_fragment(file, change)?;
             // A checkpoint may just have taken the spill out of the next replay.
-            if !is_spilled() {
+            if has_moved || !is_spilled() {
                 file.sync_data()?;
             }
             return Ok(result);

@@ -26,8 +26,13 @@
 //! | behind the end, after an append   | FFS assumes that they are zeros    | write zeros  |
 //!
 //! fsync(2) writes the data before the inode.  ../replay_zeros.rs covers a crash before it.
+//!
+//! A moved fragment is free at once, while the inode on the disk still points to it.  If another
+//! file takes it, fsck(8) finds a duplicate block and stops the boot.  So the move is synced even
+//! in a file that a replay rewrites completely.
 
 use crate::env::file::fs::File;
+use crate::env::file::fs::Metadata;
 use crate::env::file::{FileExt, MetadataExt};
 use std::io;
 use std::ops::Range;
@@ -54,10 +59,27 @@ pub fn guard<T>(
         }
     }
     let result = change()?;
-    let has_fragment = len % block != 0 && len < DIRECT_BLOCKS * block;
-    let is_replayable = bytes.start == len && !has_fragment;
+    let is_replayable = bytes.start == len && !has_fragment(&before);
     let must_sync = !is_replayable && file.metadata()?.blocks() > before.blocks();
     Ok((result, must_sync))
+}
+
+/// Runs `change`, and also returns whether that may have moved the file's fragment.
+pub fn watch_fragment<T>(
+    file: &File,
+    change: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(T, bool)> {
+    let before = file.metadata()?;
+    let result = change()?;
+    Ok((
+        result,
+        has_fragment(&before) && file.metadata()?.blocks() > before.blocks(),
+    ))
+}
+
+fn has_fragment(file: &Metadata) -> bool {
+    let block = file.blksize().max(1);
+    !file.len().is_multiple_of(block) && file.len() < DIRECT_BLOCKS * block
 }
 
 #[cfg(test)]
@@ -96,5 +118,15 @@ mod tests {
         assert_eq!(contents[..10], [7; 10]);
         assert!(contents[10..].iter().all(|byte| *byte == 0));
         assert_eq!(file.metadata().unwrap().len(), 2 * block);
+
+        let moves = |at: u64| {
+            watch_fragment(&file, || file.write_all_at(&[7], at))
+                .unwrap()
+                .1
+        };
+        assert_eq!(
+            [2 * block, 2 * block + 1, 3 * block].map(moves),
+            [false, false, true]
+        );
     }
 }
