@@ -546,6 +546,8 @@ fn page_cache_survives_close() {
     assert!(read(b"theirs"));
     assert!(!read(b"theirs"));
     m.raftd.write("f", 0, b"change");
+    // Direct I/O is used until the kernel has confirmed the new size.
+    assert!(read(b"change"));
     assert!(read(b"change"));
     wait_until("the pages are used again", || !read(b"change"));
     let f = OpenOptions::new().write(true).open(m.path("f")).unwrap();

@@ -25,10 +25,12 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::ops::Range;
 use std::sync::{Condvar, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The pause before retrying inodes that the kernel is still instantiating.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
+/// The longest that an invalidation waits for a READ of its pages.
+const SLOW_READ: Duration = Duration::from_millis(200);
 /// The largest batch of inodes to prune at once, so that name invalidations are not held up.
 const PRUNE_BATCH_MAX: usize = 1024;
 
@@ -161,10 +163,20 @@ pub struct Invalidations {
 }
 
 impl Invalidations {
-    /// Returns the ranges of `ino` from offset `from` that no READ has locked (see `page_reads`).
+    /// Returns the ranges of `ino` from offset `from` that no slow READ has locked (see `page_reads`).
+    /// Others get time to finish: after a truncation, the kernel pads a repeated READ with zeros.
     pub fn skip_page_reads(&self, ino: InodeNo, mut from: u64) -> Vec<Range<u64>> {
-        let (mut reads, mut ranges) = (lock(&self.page_reads), Vec::new());
-        let mut reads = Vec::from_iter(reads.values_mut().filter(|r| r.0 == ino && r.1.end > from));
+        let (mut all, mut ranges) = (lock(&self.page_reads), Vec::new());
+        let within = all.iter().filter(|(_, r)| r.0 == ino && r.1.end > from);
+        let (ids, began) = (Vec::from_iter(within.map(|(id, _)| *id)), Instant::now());
+        while began.elapsed() < SLOW_READ && ids.iter().any(|id| all.get(id).is_some_and(|r| !r.2))
+        {
+            drop(all);
+            std::thread::sleep(RETRY_DELAY);
+            all = lock(&self.page_reads);
+        }
+        let slow = all.iter_mut().filter(|(id, _)| ids.contains(id));
+        let mut reads = Vec::from_iter(slow.map(|(_, read)| read));
         reads.sort_by_key(|(_, range, _)| range.start);
         for (_, range, must_repeat) in reads {
             ranges.extend((from < range.start).then_some(from..range.start));

@@ -20,10 +20,10 @@
 //!
 //! - It invalidates only what the kernel may have cached.
 //! - A remote change makes the inode *uncacheable*.  Its attributes get a zero TTL, so further
-//!   changes need no invalidation, and a write-only open gets direct I/O, which ignores the size.
+//!   changes need no invalidation, and it is opened for direct I/O, which ignores the cached size.
 //! - The inode is cacheable again once the kernel has certainly accepted newer attributes.  A reply
 //!   that is discarded after that does no harm: the cached attributes are new enough.
-//! - Stale pages of other handles must still be invalidated.  So a larger size is pushed to the
+//! - Stale pages of older handles must still be invalidated.  So a larger size is pushed to the
 //!   kernel before an open or a lock returns.  A smaller size needs a GETATTR, so the thread begins
 //!   a *size check*, which postpones page invalidations until it has asked, for 100 ms at most.
 //!

@@ -60,12 +60,10 @@ impl State {
         // Use direct I/O where a stale file size in the kernel would do harm: for appends, after a
         // remote change, and with O_DIRECT, where Linux truncates to that size if a write fails.
         let inode = self.inodes.get_or_new(ino);
-        // A reader gets the size pushed instead: with direct I/O, io_uring repeats a short read.
-        let reads = flags & libc::O_ACCMODE != libc::O_WRONLY;
-        let uncacheable = inode.kernel_cache.is_uncacheable() && !reads;
-        // The same holds where direct I/O would prevent a mapping.  A pushed size
+        let uncacheable = inode.kernel_cache.is_uncacheable();
+        // Where that would prevent a mapping, the size is pushed to the kernel instead.  That
         // cannot keep an append whole, because the page cache splits it.
-        let may_map = self.data.cannot_map_direct && reads;
+        let may_map = self.data.cannot_map_direct && flags & libc::O_ACCMODE != libc::O_WRONLY;
         let appends = flags & libc::O_APPEND != 0 && (write || !may_map);
         let direct = self.strict || appends || (!may_map && (flags & O_DIRECT != 0 || uncacheable));
         inode.active().opens += 1;
@@ -268,7 +266,8 @@ impl Ops {
         // discard the size that it fetches, so `sync_size` pushes it.
         let active = state.inodes.if_active(ino);
         let is_shared = active.is_some_and(|active| active.opens > 1);
-        let needs_size = state.cache_mode == CacheMode::Kernel && (is_shared || !opened.direct);
+        let needs_size = is_shared || (state.data.cannot_map_direct && !opened.direct);
+        let needs_size = needs_size && state.cache_mode == CacheMode::Kernel;
         drop(state);
         match needs_size {
             true => self.sync_size(pid, ino, ticket, then),
