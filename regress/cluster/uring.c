@@ -226,9 +226,16 @@ transfer(int opcode, int fd, uintptr_t buf, size_t len)
 	return done;
 }
 
+/* With direct I/O, the kernel repeats a read that crosses the end of the file. */
 ssize_t
 read(int fd, void *buf, size_t len)
 {
+	off_t off = lseek(fd, 0, SEEK_CUR);
+	struct stat st;
+
+	if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_size > off &&
+	    (size_t)(st.st_size - off) < len)
+		len = st.st_size - off;
 	return transfer(IORING_OP_READ, fd, PTR(buf), len);
 }
 
