@@ -22,7 +22,18 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 from lockers import leader, pids_of
-from nodes import CLUSTER, MOUNTS, A, check, eventually, everywhere, fails, get, put, same
+from nodes import (
+    CLUSTER,
+    MOUNTS,
+    A,
+    check,
+    eventually,
+    everywhere,
+    fails,
+    get,
+    put,
+    same,
+)
 
 OLD, NEW = b"o" * 8192, b"n" * 8192
 CALLS = "pwrite64,ftruncate,fallocate"
