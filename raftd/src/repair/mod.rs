@@ -71,6 +71,14 @@ fn applied_index(store: &Store) -> u64 {
 
 /// Waits for the queue of a backing file, and keeps the file from changing.  Fails after a timeout.
 async fn pause(store: &Store, file: InodeNo) -> io::Result<PausedFile<'_>> {
+    // A peer should not wait for a node whose disk is full.
+    if let Some(alarm) = store
+        .queues()
+        .failure()
+        .filter(|_| store.queues().has_jobs(file))
+    {
+        return Err(io::Error::other(alarm));
+    }
     store.pause_file(file, Instant::now() + APPLY_TIMEOUT).await
 }
 

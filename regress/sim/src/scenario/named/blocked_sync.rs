@@ -409,6 +409,8 @@ fn full_journal_during_blocked_sync() {
         block_sync(1, true);
         let full = cluster.inject(FullDisk(1, OFFSET + 8 * BLOCK));
         _ = file.try_fill(1, OFFSET, !BYTE);
+        // The reply does not wait for the copy.
+        std::thread::sleep(secs(5));
         if !orders_allocation() && (is_overwritten() || !has_journal(1)) {
             fail!("damage: inode {}: no wait for a full journal", file.ino);
         }
