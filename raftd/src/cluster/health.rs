@@ -43,7 +43,7 @@ const FLUSH_LAG_MAX: Duration = Duration::from_secs(1);
 /// The lower limit for a lag that every entry has had for `LASTING_AFTER`.
 const LASTING_LAG_MAX: Duration = Duration::from_millis(300);
 const LASTING_AFTER: Duration = Duration::from_secs(5);
-/// A leader whose flush lag reaches this limit counts as stalled.
+/// A leader whose flush lag, or wait for backing files, reaches this limit counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 const HEALTHY_AFTER: Duration = Duration::from_secs(10);
 /// Without a leader for this long, no healthy node can be elected.
@@ -233,6 +233,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
             false => has_disk_pressure(consensus).then_some(DISK_PRESSURE),
         };
         *health.alarm.lock() = cause.filter(|cause| *cause != WITNESS);
+        let is_delayed = store.queues().apply_delay() >= STALLED_AFTER;
+        let cause = cause.or(is_delayed.then_some("disk: apply waits for slow backing files"));
         let is_distant = latency.is_high_latency(peers.has_high_latency(), frame::traffic(), now);
         let cause = cause.or(is_distant.then_some("network: high latency to the other voters"));
         // Without a healthy voter this node must stay eligible: the leader may have a worse fault.

@@ -197,6 +197,8 @@ struct State {
     workers: usize,
     busy: usize,
     taken_at: Option<Instant>,
+    /// The first and the last time of apply's current series of waits.
+    apply_waits: Option<(Instant, Instant)>,
 }
 
 impl State {
@@ -218,6 +220,11 @@ impl State {
     fn written_upto(&self) -> u64 {
         let first = self.fronts.values().next();
         first.map_or(self.applied, |index| index.saturating_sub(1))
+    }
+
+    fn apply_waits_since(&self) -> Option<Instant> {
+        let (first, last) = self.apply_waits?;
+        (last.elapsed() < 3 * STUCK_AFTER).then_some(first)
     }
 
     fn has_awaited_job(&self) -> bool {
@@ -395,6 +402,12 @@ impl Queues {
         self.state.lock().load.memory
     }
 
+    /// For how long the queues have held up apply, in a replay or at a limit on memory.
+    pub fn apply_delay(&self) -> Duration {
+        let since = self.state.lock().apply_waits_since();
+        since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// The alarm of the oldest job that the disk refuses.
     pub fn failure(&self) -> Option<String> {
         self.state.lock().failures.values().next().cloned()
@@ -424,6 +437,8 @@ impl Queues {
                 if is_met(&state) {
                     return;
                 }
+                let now = Instant::now();
+                state.apply_waits = Some((state.apply_waits_since().unwrap_or(now), now));
                 self.hurry(&mut state, most);
             }
             most = timeout(STUCK_AFTER, progress)
