@@ -146,7 +146,7 @@ pub enum BackupOp {
     DataOwner { ino: InodeNo },
 }
 
-/// Who has the unchanged data of a file of a snapshot.
+/// The owner of the unchanged data of a file of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataOwner {
     /// Only snapshots, so that a new file can adopt it.

@@ -62,7 +62,7 @@ pub type LockDone = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;
 /// `Locks::loss_acked` once no write made under those locks is in flight.
 pub type OnLoss = Box<dyn Fn(InodeNo, u64) -> bool + Send + Sync>;
 
-/// Who asks for a lock.
+/// The requester of a lock.
 #[derive(Clone, Copy)]
 pub struct Requester {
     /// The ID of the client.

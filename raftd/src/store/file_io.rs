@@ -17,7 +17,7 @@
 //! A local disk error is never the result of an operation: the job is retried until it succeeds.
 //!
 //! The cluster gives out space in the order of the log.  A job that overtakes others could take
-//! space that an earlier one needs before it frees it again, and that one would wait for ever.
+//! space that an earlier job needs temporarily, and the earlier job would never finish.
 //! So while the disk cannot hold all queued jobs, those that allocate run in order.
 
 use super::queue::{Job, Ticket};

@@ -78,7 +78,7 @@ fn is_overwritten(v: &View<'_>, file: FileNo, size: u64, id: u64) -> MetaResult<
     Ok(false)
 }
 
-/// Who has the data of `source` in snapshot `id`; None if a restore must copy it.
+/// The owner of the data of `source` in snapshot `id`; None if a restore must copy it.
 pub fn data_owner(v: &View<'_>, id: u64, source: InodeNo) -> OpResult<Option<DataOwner>> {
     let Some(Intact { file, size, now }) = find_intact(v, id, source)? else {
         return Ok(None);
