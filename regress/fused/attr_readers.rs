@@ -45,7 +45,7 @@ fn check_overlap(m: &Mount, file: &File, change: impl FnOnce()) {
         m.raftd.wait_asked("getattr", asked + 1);
         let second = s.spawn(|| (state(), state()));
         m.raftd.wait_asked("getattr", asked + 2);
-        m.raftd.respond_to_oldest();
+        m.raftd.respond_to_oldest("getattr");
         let old = first.join().unwrap();
         change();
         m.raftd.respond_late();

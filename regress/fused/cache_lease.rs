@@ -120,7 +120,7 @@ fn a_file_removed_after_its_lookup_still_opens() {
             let opening = s.spawn(|| m.open("f", OFlag::O_RDONLY, 0));
             for op in ["getattr", "lookup"] {
                 m.raftd.wait_asked(op, 1);
-                m.raftd.respond_to_oldest();
+                m.raftd.respond_to_oldest(op);
             }
             // Linux checks the file's permissions before it sends OPEN.
             m.raftd.wait_asked("getattr", 2);

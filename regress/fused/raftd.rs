@@ -534,10 +534,11 @@ impl MockRaftd {
         }
     }
 
-    /// Responds to the oldest of the requests that were ignored.
-    pub fn respond_to_oldest(&self) {
+    /// Responds to the oldest ignored request of this kind.  A release may arrive at any time.
+    pub fn respond_to_oldest(&self, kind: &str) {
         let mut state = self.state();
-        let Change { id, op, data } = state.lost.remove(0);
+        let oldest = state.lost.iter().position(|it| name_of(&it.op) == kind);
+        let Change { id, op, data } = state.lost.remove(oldest.unwrap());
         self.perform(&mut state, id, Cred::default(), op, data);
     }
 

@@ -109,10 +109,15 @@ def changes_orphans(d):
     os.unlink(f"{d}/pipe")
     os.rmdir(f"{d}/dir")
     end = time.monotonic() + LIMIT
+    gap, changed = 0.01, 0
     for n in range(1 << 30):
         mkfile(f"{d}/{n}")
+        # Each change renews the pipe's pin, so the gaps grow until the pin ends in one.
+        if time.monotonic() < changed + gap:
+            continue
+        gap, changed = 2 * gap, time.monotonic()
         try:
-            for fd in fds:
+            for fd in fds * 10:
                 os.utime(fd)
                 os.chmod(fd, 0o700)
         except OSError as e:

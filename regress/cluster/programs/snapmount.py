@@ -245,11 +245,17 @@ take("race")
 processes(4, race)
 
 # A long truncation copies in many entries, and outlasts the timeout.  The write after it stays.
+# With 8 extents in an entry, it needs 24 round trips of 140 ms.
+EXTENTS = 24 * 8
+def sample(path):
+    with open(path, "rb") as file:
+        starts = (os.pread(file.fileno(), 100, extent * MIB) for extent in range(EXTENTS))
+        return hash((file.read(32 * MIB), *starts))
 put(f"{A}/long", old)
 with open(f"{A}/long", "r+b", buffering=0) as file:
-    for extent in range(12, 32):
+    for extent in range(12, EXTENTS):
         os.pwrite(file.fileno(), b"sparse", extent * MIB)
-long = hash(get(f"{A}/long"))
+long = sample(f"{A}/long")
 take("long")
 ctl("far", 140, 1)
 began = time.monotonic()
@@ -258,8 +264,8 @@ put(f"{CLUSTER}/n1/hasty/long", b"short")
 check(time.monotonic() - began > 3)
 ctl("heal")
 same(get(f"{C}/long"), b"short")
-same(hash(get(f"{S3}/long/long")), long)
-same(hash(get(f"{S2}/long/long")), long)
+same(sample(f"{S3}/long/long"), long)
+same(sample(f"{S2}/long/long"), long)
 
 # A corrupt block that only a snapshot has is repaired.
 def copies(node, data):
