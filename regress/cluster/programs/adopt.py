@@ -14,6 +14,7 @@
 
 """adopt.py: the checks of adopt.sh, run by nodes.py."""
 
+import contextlib
 import glob
 import io
 import os
@@ -41,13 +42,19 @@ def tree(top=""):
         found[at] = os.stat(at).st_mtime_ns
         for path in (f"{at}/{name}" for name in names):
             with open(path, "rb", buffering=0) as file:
+                # A read from the page cache would not wait for the file's queue.
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 stat = os.fstat(file.fileno())
                 found[path] = stat.st_size, stat.st_mode, stat.st_nlink, hash(file.read(HEAD))
     return found
 
 def stored():
     """The backing files that have data, each with the time of its last write."""
-    stats = {path: os.stat(path) for path in glob.glob(f"{CLUSTER}/n1/db/data/*/*")}
+    stats = {}
+    for path in glob.glob(f"{CLUSTER}/n1/db/data/*/*"):
+        # A checkpoint may be unlinking dead files.
+        with contextlib.suppress(FileNotFoundError):
+            stats[path] = os.stat(path)
     return {(path, stat.st_mtime_ns) for path, stat in stats.items() if stat.st_size}
 
 def restore(*words):
