@@ -20,6 +20,7 @@ import subprocess
 from files import does, used
 from lockers import ctl
 from nodes import CLUSTER, A, C, eventually, everywhere, get, put, same, write
+from restarts import make_leader
 
 DATA = os.urandom(20_000)
 
@@ -51,7 +52,7 @@ def saves_take_no_space():
 def held():
     """A file that is open on node 3, which is not the leader."""
     eventually(lambda: inodes() == 2)
-    does(1, "transfer", "1")
+    make_leader(1)
     put(f"{A}/held", DATA)
     everywhere("held")
     return os.open(f"{C}/held", os.O_RDWR)
