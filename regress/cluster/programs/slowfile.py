@@ -41,6 +41,9 @@ CALLS = "pwrite64,ftruncate,fallocate"
 put(f"{A}/slow", OLD * 4)
 put(f"{A}/other", OLD)
 everywhere("other")
+# Open these before any read: after the atime update, an open may get direct I/O.
+buffered, other = (os.open(f"{MOUNTS[2]}/{name}", os.O_RDONLY) for name in ("slow", "other"))
+os.posix_fadvise(buffered, 0, 0, os.POSIX_FADV_RANDOM)
 for mount in MOUNTS:
     same(get(f"{mount}/slow"), OLD * 4)
 lead = leader()
@@ -52,8 +55,6 @@ for fd in locked:
 direct = [os.open(f"{CLUSTER}/n{node}/hasty/slow", os.O_RDWR | os.O_DIRECT) for node in (1, 2, 3)]
 for fd in direct:
     same(os.pread(fd, len(OLD), 0), OLD)
-buffered, other = (os.open(f"{MOUNTS[2]}/{name}", os.O_RDONLY) for name in ("slow", "other"))
-os.posix_fadvise(buffered, 0, 0, os.POSIX_FADV_RANDOM)
 
 
 def stall(node):
