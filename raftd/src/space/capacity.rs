@@ -186,7 +186,8 @@ impl Measurement {
             reported.abs_diff(now) > step.max((reported / 50).min(free / 8))
         };
         let dropped = reported.bytes.saturating_sub(now.bytes);
-        if (CAPACITY_STEP..=self.preallocated).contains(&dropped) {
+        let explained = CAPACITY_STEP..=self.preallocated.saturating_add(self.reserve / 2);
+        if self.preallocated > 0 && explained.contains(&dropped) {
             return false;
         }
         // With a larger error, one operation could need more than the reserve covers.
@@ -305,7 +306,10 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         free: budget.free,
         reserve: usage.reserve,
         is_stalled: store.queues().failure().is_some(),
-        preallocated: backlog.preallocated,
+        preallocated: match backlog.preallocated {
+            0 => 0,
+            bytes => bytes.saturating_add(local.unsynced),
+        },
         file_bytes: last,
         ours: is_exact.then_some(ours.saturating_sub(backlog.bytes)),
         written: data.written(),
@@ -380,26 +384,51 @@ impl LimitReporter {
 mod tests {
     use super::*;
 
+    const MIB: u64 = 1 << 20;
+
+    fn capacity(mib: u64) -> Capacity {
+        Capacity {
+            bytes: mib * MIB,
+            inodes: 9,
+        }
+    }
+
+    fn with_free(mib: u64) -> Measurement {
+        Measurement {
+            capacity: capacity(mib),
+            free: capacity(mib),
+            reserve: 64 * MIB,
+            is_stalled: false,
+            preallocated: 0,
+            file_bytes: 0,
+            ours: None,
+            written: 0,
+            budget: None,
+            limits: OverwriteLimits::default(),
+        }
+    }
+
+    #[test]
+    fn a_preallocation_in_progress_is_no_loss_of_capacity() {
+        let is_reported = |mib: u64, dropped: u64| {
+            let disk = Measurement {
+                preallocated: mib * MIB,
+                ..with_free(1000)
+            };
+            disk.is_worth_reporting(capacity(1000 + dropped))
+        };
+        assert!(!is_reported(512, 512) && !is_reported(512, 513));
+        assert!(is_reported(512, 600) && is_reported(0, 30));
+    }
+
     #[test]
     fn pressure_comes_from_other_programs() {
-        const MIB: u64 = 1 << 20;
         let mut detector = PressureDetector::default();
         let mut active = |free, ours: Option<u64>, file_bytes, was_active| {
-            let capacity = |mib| Capacity {
-                bytes: mib * MIB,
-                inodes: 9,
-            };
             let disk = Measurement {
-                capacity: capacity(0),
-                free: capacity(free),
-                reserve: 0,
-                is_stalled: false,
-                preallocated: 0,
                 file_bytes: file_bytes * MIB,
                 ours: ours.map(|ours| ours * MIB),
-                written: 0,
-                budget: None,
-                limits: OverwriteLimits::default(),
+                ..with_free(free)
             };
             detector.has_pressure(&disk, was_active)
         };

@@ -38,6 +38,8 @@ pub struct FreeSpace {
     pub inodes: u64,
     /// The figures with that reserve included.
     pub disk: Disk,
+    /// The bytes that were subtracted although the disk may count them as used already.
+    pub unsynced: u64,
 }
 
 impl Data {
@@ -75,17 +77,17 @@ impl Data {
         let (files, files_free) = (st.files() as u64, st.files_available() as u64);
         #[allow(clippy::unnecessary_cast)]
         let bytes = |n: libc::fsblkcnt_t| (n as u64).saturating_mul(st.fragment_size() as u64);
-        let (all, mut free) = (bytes(st.blocks()), bytes(st.blocks_available()));
-        if self.is_cow() {
-            let counted = self.counted.load(Ordering::Relaxed);
-            free = free.saturating_sub(self.written().saturating_sub(counted));
-        }
+        let counted = self.counted.load(Ordering::Relaxed);
+        let unsynced = u64::from(self.is_cow()) * self.written().saturating_sub(counted);
+        let all = bytes(st.blocks());
+        let free = bytes(st.blocks_available()).saturating_sub(unsynced);
         let disk = Disk { free, all };
         Ok(FreeSpace {
             bytes: Use::Apply.available(disk),
             // File systems that allocate inodes on demand report 0.
             inodes: if files == 0 { 1 << 32 } else { files_free },
             disk,
+            unsynced,
         })
     }
 
