@@ -74,7 +74,7 @@ impl Workload {
     /// Runs a random snapshot command.
     pub(super) fn use_snapshots(&self, host: &Arc<Host>) -> Result {
         let names = self.list_snapshots(host)?;
-        match below(14) {
+        match below(18) {
             10.. => self.dfsctl(host, |caller| caller.restore(&names)),
             0 => {
                 let (period, keep) = (PERIOD, range(0..=2) as u32);
