@@ -14,6 +14,8 @@
 
 """files.py: runs the file commands of dfsctl, for programs that nodes.py runs."""
 
+import contextlib
+import glob
 import json
 import os
 import subprocess
@@ -71,3 +73,14 @@ def inodes(top):
     """The inode number of each path below a directory."""
     paths = (os.path.join(at, name) for at, dirs, files in os.walk(top) for name in dirs + files)
     return {os.path.relpath(path, top): os.lstat(path).st_ino for path in paths}
+
+
+def stored_as(node, data):
+    """The node's backing files that contain exactly this."""
+    found = []
+    for path in glob.glob(f"{CLUSTER}/n{node}/db/data/*/*"):
+        # A checkpoint may be unlinking dead files.
+        with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
+            if os.fstat(file.fileno()).st_size == len(data) and file.read() == data:
+                found.append(path)
+    return found

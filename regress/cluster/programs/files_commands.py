@@ -22,7 +22,7 @@ import stat
 import subprocess
 import sys
 
-from files import does, listing, local, refuses, used, version
+from files import does, listing, local, refuses, stored_as, used, version
 from lockers import BIN, ctl, dfsctl, pids_of
 from nodes import CLUSTER, A, B, C, check, eventually, get, mkfile, put, same
 
@@ -226,11 +226,8 @@ check(re.search(rb"/big: [0-9.]+M, [0-9.]+[KMG]/s", os.read(master, 4096)))
 
 # Corrupt data is repaired, not delivered.
 does(1, "put", "/rot", data=data[:2 * MIB])
-def backing():
-    paths = (f"{top}/{name}" for top, _, names in os.walk(f"{CLUSTER}/n2/db/data") for name in names)
-    return [path for path in paths if os.path.getsize(path) == 2 * MIB]
 does(2, "get", "/rot")
-with open(*backing(), "r+b") as file:
+with open(*stored_as(2, data[:2 * MIB]), "r+b") as file:
     file.seek(100)
     file.write(bytes([data[100] ^ 1]))
 check(does(2, "get", "/rot") == data[:2 * MIB])

@@ -14,16 +14,16 @@
 
 """frozen.py: the checks of frozen.sh, run by nodes.py."""
 
-import os
 import subprocess
 
 from lockers import pids_of
 from nodes import CLUSTER, A, B, C, Filler, check, get, put, same
+from restarts import make_leader
 
 db = f"{CLUSTER}/n1/db"
 pids = pids_of(1)
 for n in range(3):
-    subprocess.check_output([os.environ["BIN"] + "/dfsctl", "-s", f"{CLUSTER}/n2/dfsd.sock", "transfer", "2"])
+    make_leader(2)
     filler = Filler(f"{A}/{n}")
     subprocess.check_call(["fsfreeze", "-f", db])
     try:

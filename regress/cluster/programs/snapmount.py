@@ -27,7 +27,7 @@ import subprocess
 import sys
 import time
 
-from files import does
+from files import does, stored_as
 from lockers import ctl, dfsctl, leader, pids_of, shown
 from nodes import (
     CLUSTER,
@@ -268,11 +268,7 @@ same(sample(f"{S3}/long/long"), long)
 same(sample(f"{S2}/long/long"), long)
 
 # A corrupt block that only a snapshot has is repaired.
-def copies(node, data):
-    top = f"{CLUSTER}/n{node}/db/data"
-    paths = (f"{where}/{name}" for where, _, names in os.walk(top) for name in names)
-    return [path for path in paths if os.path.getsize(path) == len(data) and get(path) == data]
-rotten = copies(2, old[:MIB])
+rotten = stored_as(2, old[:MIB])
 check(rotten)
 for path in rotten:
     overwrite(path, 100, bytes([old[100] ^ 1]))
