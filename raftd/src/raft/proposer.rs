@@ -212,7 +212,7 @@ impl Proposer {
             Ok(ops) => Permit {
                 _ops: ops,
                 _bytes: bytes,
-                _bulk: bulk,
+                bulk,
             },
             Err(e) => fatalx!("proposal window: {e}"),
         }
@@ -237,7 +237,7 @@ impl Proposer {
         Some(Permit {
             _ops: ops,
             _bytes: bytes,
-            _bulk: bulk,
+            bulk,
         })
     }
 
@@ -500,7 +500,7 @@ impl Proposer {
         let (resolved, last, now) = {
             let mut window = self.window.lock();
             if window.session != Some(origin.session) {
-                return;
+                return self.bulk.count_foreign(applied.payload_len);
             }
             let now = Instant::now();
             window.clock = (applied.time, now);
@@ -521,7 +521,10 @@ impl Proposer {
         }
         for (mut pending, outcome) in resolved {
             if let Some(done) = pending.done.take() {
-                COMMIT.record(now.saturating_duration_since(pending.queued));
+                let latency = now.saturating_duration_since(pending.queued);
+                COMMIT.record(latency);
+                let bulk = pending.permit.as_ref().and_then(|it| it.bulk.as_ref());
+                self.bulk.committed(bulk, latency);
                 done(applied.index, outcome);
             }
         }

@@ -72,6 +72,7 @@ pub struct Applied {
     pub changes: Vec<Change>,
     /// See `Op::is_self_contained`.
     pub is_self_contained: bool,
+    pub payload_len: u32,
 }
 
 /// Receives the outcome of each entry.  It must never block.
@@ -210,6 +211,7 @@ impl Applier {
                 self.save_position(entry.log_id, Some(&cursor.membership));
             }
             EntryPayload::Normal(cmd) => {
+                applied.payload_len = cmd.payload.len;
                 bytes += u64::from(cmd.payload.len);
                 is_purge = matches!(cmd.op, Op::PurgeSnapshot);
                 let is_only_voter = cursor.membership.voter_ids().count() < 2;

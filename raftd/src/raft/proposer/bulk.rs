@@ -17,6 +17,9 @@
 //! Every other proposal waits behind that data, in the links and in the logs.  So the limit is what
 //! the cluster commits in the time of a lone write, plus `QUEUE_TIME`.  As in TCP Vegas, each commit
 //! gives an estimate: the bytes that were in flight with it, scaled by its latency.
+//!
+//! A write that has waited behind the data of other nodes is not alone.  If it counted as such, the
+//! nodes would raise each other's limits.
 
 use crate::env::clock::Instant;
 use crate::util::Mutex;
@@ -43,33 +46,56 @@ pub(super) struct BulkWindow {
 struct Meter {
     in_flight: usize,
     limit: usize,
-    /// The latency of the last write that found the window empty, or any lower one since.
+    /// The latency of the last lone write, or any lower one since.
     unloaded: Duration,
+    /// The lowest latency of any commit, which stands in until a write is alone.
+    shortest: Option<Duration>,
+    /// The bytes of other nodes that have been applied.
+    foreign: u64,
+}
+
+/// An admitted write: its bytes, those in flight before it, and `Meter::foreign` at that time.
+#[derive(Clone, Copy)]
+struct Write {
+    len: usize,
+    behind: usize,
+    foreign: u64,
 }
 
 /// The bytes of one proposal, which are in flight until this is dropped.
 pub(super) struct BulkPermit {
     window: Arc<BulkWindow>,
-    len: usize,
-    /// The bytes that were in flight before it.
-    behind: usize,
+    write: Write,
     since: Instant,
 }
 
 impl Meter {
-    /// Returns the bytes that precede the write.  It may exceed the limit, which probes for more.
-    fn admit(&mut self, len: usize) -> Option<usize> {
+    /// The write may exceed the limit, which probes for more.
+    fn admit(&mut self, len: usize) -> Option<Write> {
         let behind = Some(self.in_flight).filter(|bytes| *bytes < self.limit.max(LIMIT_MIN))?;
         self.in_flight += len;
-        Some(behind)
+        Some(Write {
+            len,
+            behind,
+            foreign: self.foreign,
+        })
     }
 
-    fn complete(&mut self, len: usize, behind: usize, latency: Duration) {
-        self.in_flight -= len;
-        if behind == 0 || latency < self.unloaded {
+    fn adjust(
+        &mut self,
+        Write {
+            len,
+            behind,
+            foreign,
+        }: Write,
+        latency: Duration,
+    ) {
+        let was_alone = behind == 0 && self.foreign - foreign <= len as u64 / 2;
+        if was_alone || latency < self.unloaded {
             self.unloaded = latency;
         }
-        let target = self.unloaded + QUEUE_TIME.max(self.unloaded / 2);
+        let unloaded = self.unloaded.max(self.shortest.unwrap_or_default());
+        let target = unloaded + QUEUE_TIME.max(unloaded / 2);
         let fits = (behind + len) as u128 * target.as_micros() / latency.as_micros().max(1);
         let fits = fits.min(LIMIT_MAX as u128) as usize;
         self.limit = match latency <= target {
@@ -96,12 +122,26 @@ impl BulkWindow {
         self.admit(len)
     }
 
+    /// Records the commit of any proposal of this node.  A permit that is only dropped, as after a
+    /// refusal, says nothing about the cluster's speed.
+    pub fn committed(&self, permit: Option<&BulkPermit>, latency: Duration) {
+        let mut meter = self.meter.lock();
+        meter.shortest = Some(meter.shortest.map_or(latency, |old| old.min(latency)));
+        if let Some(permit) = permit {
+            meter.adjust(permit.write, permit.since.elapsed());
+        }
+    }
+
+    /// Records the commit of another node's payload.
+    pub fn count_foreign(&self, len: u32) {
+        self.meter.lock().foreign += u64::from(len);
+    }
+
     fn admit(self: &Arc<Self>, len: usize) -> Option<BulkPermit> {
-        let behind = self.meter.lock().admit(len)?;
+        let write = self.meter.lock().admit(len)?;
         Some(BulkPermit {
             window: self.clone(),
-            len,
-            behind,
+            write,
             since: Instant::now(),
         })
     }
@@ -109,11 +149,7 @@ impl BulkWindow {
 
 impl Drop for BulkPermit {
     fn drop(&mut self) {
-        let latency = self.since.elapsed();
-        self.window
-            .meter
-            .lock()
-            .complete(self.len, self.behind, latency);
+        self.window.meter.lock().in_flight -= self.write.len;
         self.window.released.notify_one();
     }
 }
@@ -123,24 +159,30 @@ mod tests {
     use super::*;
     use std::collections::VecDeque;
 
-    const LEN: usize = 128 << 10;
-
     /// Writes through a link that takes `each` per write, and then `delay`.  Returns the longest
     /// wait for the link and the share of the time in which it was busy, after a warm-up.
-    fn run(meter: &mut Meter, each: Duration, delay: Duration) -> (Duration, f64) {
+    fn run(meters: &mut [Meter], len: usize, each: Duration, delay: Duration) -> (Duration, f64) {
         let [mut now, mut free_at, mut longest, mut warm_at] = [Duration::ZERO; 4];
         let mut sent = VecDeque::new();
         for n in 0.. {
-            while let Some(behind) = (n < 2000).then(|| meter.admit(LEN)).flatten() {
-                longest = longest.max(free_at.saturating_sub(now));
-                free_at = free_at.max(now) + each;
-                sent.push_back((behind, now, free_at + delay));
+            for (node, meter) in meters.iter_mut().enumerate() {
+                while let Some(write) = (n < 2000).then(|| meter.admit(len)).flatten() {
+                    longest = longest.max(free_at.saturating_sub(now));
+                    free_at = free_at.max(now) + each;
+                    sent.push_back((node, write, now, free_at + delay));
+                }
             }
-            let Some((behind, since, done)) = sent.pop_front() else {
+            let Some((writer, write, since, done)) = sent.pop_front() else {
                 return (longest, (each * (n - 500)).div_duration_f64(now - warm_at));
             };
             now = done;
-            meter.complete(LEN, behind, done - since);
+            meters[writer].adjust(write, done - since);
+            for (node, meter) in meters.iter_mut().enumerate() {
+                match node == writer {
+                    true => meter.in_flight -= len,
+                    false => meter.foreign += len as u64,
+                }
+            }
             if n == 500 {
                 (longest, warm_at) = (Duration::ZERO, now);
             }
@@ -150,14 +192,33 @@ mod tests {
 
     #[test]
     fn the_link_stays_busy_and_its_queue_short() {
-        let (mut meter, ms) = (Meter::default(), Duration::from_millis);
+        let (mut meter, ms) = ([Meter::default()], Duration::from_millis);
         for (each, delay) in [(1, 1), (10, 1), (100, 20), (5, 150), (2, 10)] {
-            let (longest, busy) = run(&mut meter, ms(each), ms(delay));
+            let (longest, busy) = run(&mut meter, 128 << 10, ms(each), ms(delay));
             let allowed = QUEUE_TIME.max(ms(each + delay) / 2) + ms(each);
             assert!(
                 longest <= allowed && busy > 0.99,
                 "{each} {delay}: {longest:?} {busy}"
             );
         }
+    }
+
+    #[test]
+    fn nodes_do_not_raise_each_others_limits() {
+        let ms = Duration::from_millis;
+        let mut meters = [(); 3].map(|()| Meter {
+            shortest: Some(ms(5)),
+            ..Meter::default()
+        });
+        let (longest, busy) = run(&mut meters, 1 << 20, ms(80), ms(5));
+        assert!(longest <= 3 * ms(80) && busy > 0.99, "{longest:?} {busy}");
+    }
+
+    #[test]
+    fn an_unused_permit_leaves_the_limit() {
+        let window = Arc::<BulkWindow>::default();
+        drop(window.try_acquire(LIMIT_MIN).unwrap());
+        let _held = window.try_acquire(LIMIT_MIN).unwrap();
+        assert!(window.try_acquire(LIMIT_MIN).is_none());
     }
 }

@@ -52,7 +52,7 @@ pub struct ClientId(pub u64);
 pub struct Permit {
     pub(super) _ops: OwnedSemaphorePermit,
     pub(super) _bytes: Option<OwnedSemaphorePermit>,
-    pub(super) _bulk: Option<super::bulk::BulkPermit>,
+    pub(super) bulk: Option<super::bulk::BulkPermit>,
 }
 
 /// What is known of an operation that is acknowledged before its commit.
