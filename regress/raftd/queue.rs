@@ -84,10 +84,19 @@ fn apply_waits_at_the_memory_limit() {
     let (mut node, store, _) = two_files(&dir.0);
     let files = Vec::from_iter((0..60).map(|n| node.create(&n.to_string())));
     let paused = Vec::from_iter(files.iter().map(|ino| pause(&node, &store, *ino)));
-    let writes = files
-        .iter()
-        .map(|ino| (write(*ino, WriteAt::End), vec![1; 900 << 10]));
-    let (from, to) = (node.end(), node.end() + 60);
+    // Payloads alone do not reach it, but they slow their writers.
+    for _ in 0..2 {
+        assert!(!store.queues().is_long(files[0]));
+        queue(
+            &mut node,
+            files
+                .iter()
+                .map(|ino| (write(*ino, WriteAt::End), vec![1; 600 << 10])),
+        );
+    }
+    assert!(store.queues().is_long(files[0]) && store.queues().memory() < 25 << 20);
+    let writes = (0..40_000).map(|_| (write(files[0], WriteAt::End), vec![1]));
+    let (from, to) = (node.end(), node.end() + 40_000);
     let entries = Vec::from_iter(
         (from..)
             .zip(writes)

@@ -18,7 +18,7 @@
 //! threads (file_io.rs) execute the jobs later, so a backing file may lag behind its metadata.
 //! The queues are not durable: the log is their redo journal.
 //!
-//! | Who | Waits for |
+//! | Waiter | Waits for |
 //! | --- | --- |
 //! | a reader, repair, scrub | the file's queue, by a `Pause`, if it `has_jobs` |
 //! | a writer on this node | the file's queue, if it `is_long` |
@@ -52,10 +52,14 @@ const WORKERS_MAX: usize = 32;
 const BACKGROUND_MAX: usize = 4;
 /// A queue with more work than this, in bytes, slows its writers.
 const LONG_BYTES: u64 = 16 << 20;
+/// While all queues together have more work than the first, the second makes a queue long.
+const ALL_LONG_BYTES: u64 = 64 << 20;
+const SHARED_LONG_BYTES: u64 = 64 << 10;
 /// A copy takes three flushes, so it counts this many times its length.
 const COPY_WEIGHT: u64 = 4;
-/// A queue that takes more memory than this leaves further payloads in the log.
+/// Beyond this much memory, in one queue or in all, further payloads stay in the log.
 const PAYLOADS_MAX: usize = 1 << 20;
+const ALL_PAYLOADS_MAX: usize = 24 << 20;
 /// Apply waits while all queues together take more memory than this.
 const MEMORY_MAX: usize = 32 << 20;
 /// Apply waits while a queue delays a checkpoint and the metadata overlay is larger than this.
@@ -197,8 +201,8 @@ struct State {
     workers: usize,
     busy: usize,
     taken_at: Option<Instant>,
-    /// The first and the last time of apply's current series of waits.
-    apply_waits: Option<(Instant, Instant)>,
+    /// By how much apply has lately waited longer than it has run, and the end of its last wait.
+    apply_delay: Option<(Duration, Instant)>,
 }
 
 impl State {
@@ -222,9 +226,12 @@ impl State {
         first.map_or(self.applied, |index| index.saturating_sub(1))
     }
 
-    fn apply_waits_since(&self) -> Option<Instant> {
-        let (first, last) = self.apply_waits?;
-        (last.elapsed() < 3 * STUCK_AFTER).then_some(first)
+    fn apply_delay_at(&self, time: Instant) -> Duration {
+        let (delay, last) = self.apply_delay.unwrap_or((Duration::ZERO, time));
+        match time.saturating_duration_since(last) {
+            ran if ran < 3 * STUCK_AFTER => delay.saturating_sub(ran),
+            _ => Duration::ZERO,
+        }
     }
 
     fn has_awaited_job(&self) -> bool {
@@ -378,7 +385,9 @@ impl Queues {
 
     /// Whether the writers of the file should wait for its queue.
     pub fn is_long(&self, file: InodeNo) -> bool {
-        self.state.lock().load_of(file).work > LONG_BYTES
+        let state = self.state.lock();
+        let work = state.load_of(file).work;
+        work > LONG_BYTES || work > SHARED_LONG_BYTES && state.load.work > ALL_LONG_BYTES
     }
 
     /// False if no queue `is_long`.
@@ -404,8 +413,7 @@ impl Queues {
 
     /// For how long the queues have held up apply, in a replay or at a limit on memory.
     pub fn apply_delay(&self) -> Duration {
-        let since = self.state.lock().apply_waits_since();
-        since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.state.lock().apply_delay_at(Instant::now())
     }
 
     /// The alarm of the oldest job that the disk refuses.
@@ -437,13 +445,14 @@ impl Queues {
                 if is_met(&state) {
                     return;
                 }
-                let now = Instant::now();
-                state.apply_waits = Some((state.apply_waits_since().unwrap_or(now), now));
                 self.hurry(&mut state, most);
             }
+            let began = Instant::now();
             most = timeout(STUCK_AFTER, progress)
                 .await
                 .map_or(WORKERS_MAX, |()| BACKGROUND_MAX);
+            let (mut state, now) = (self.state.lock(), Instant::now());
+            state.apply_delay = Some((state.apply_delay_at(began) + (now - began), now));
         }
     }
 
@@ -503,7 +512,9 @@ impl Queues {
             _ => state.queue_of(file),
         };
         if let Location::Memory(bytes) = &job.payload.at {
-            job.payload.at = match state.load_of(key).memory + bytes.len() > PAYLOADS_MAX {
+            let is_full = state.load_of(key).memory + bytes.len() > PAYLOADS_MAX
+                || state.load.memory + bytes.len() > ALL_PAYLOADS_MAX;
+            job.payload.at = match is_full {
                 true => Location::Nowhere,
                 // A slice would keep the entire message in memory.
                 false => Location::Memory(Bytes::copy_from_slice(bytes)),
