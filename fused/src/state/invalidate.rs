@@ -175,8 +175,12 @@ impl Invalidations {
             std::thread::sleep(RETRY_DELAY);
             all = lock(&self.page_reads);
         }
-        let slow = all.iter_mut().filter(|(id, _)| ids.contains(id));
-        let mut reads = Vec::from_iter(slow.map(|(_, read)| read));
+        // A READ that has arrived meanwhile waits behind a slow one.
+        let is_slow = ids.iter().any(|id| all.contains_key(id));
+        let slow = all
+            .values_mut()
+            .filter(|r| is_slow && r.0 == ino && r.1.end > from);
+        let mut reads = Vec::from_iter(slow);
         reads.sort_by_key(|(_, range, _)| range.start);
         for (_, range, must_repeat) in reads {
             ranges.extend((from < range.start).then_some(from..range.start));
