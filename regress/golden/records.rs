@@ -696,6 +696,7 @@ fn absences_and_users(log: &mut Log) {
     let inodes = vec![ino];
     log.leader(Op::ReleaseOrphansOf { session, inodes });
     log.by(session, Op::Absent { session });
+    log.by(session, Op::AlwaysPresent);
 }
 
 fn adoption(log: &mut Log) {

@@ -57,6 +57,23 @@ fn an_absent_node_holds_only_older_files() {
 }
 
 #[test]
+fn an_exempt_node_holds_new_files_until_it_stops() {
+    let mut t = Tree::new();
+    let (a, b) = (t.session(1, 1), t.session(2, 1));
+    let absent = || Op::Absent { session: b };
+    t.op(absent()).unwrap();
+    for op in [Op::AlwaysPresent, Op::Present, create(ROOT, "own")] {
+        propose(&mut t, b, op).unwrap();
+        assert_eq!(t.effects(absent()).changes, []);
+        t.make(create(ROOT, "new"));
+        assert_eq!(remove(&mut t, "new"), [a, b]);
+    }
+    propose(&mut t, b, absent()).unwrap();
+    assert_eq!(remove(&mut t, "own"), [a]);
+    check_invariants(&t.meta);
+}
+
+#[test]
 fn a_stopped_node_holds_nothing_but_limits_the_capacity() {
     let mut t = Tree::new();
     let (a, b) = (t.session(1, 1), t.session(2, 1));
@@ -82,7 +99,7 @@ fn a_stopped_node_holds_nothing_but_limits_the_capacity() {
 
     t.session(2, 2);
     t.op(absent()).unwrap();
-    assert!(!raftd::fs::absence::is_absent(&t.meta.read(), b).unwrap());
+    assert!(!raftd::fs::absence::has_record(&t.meta.read(), b).unwrap());
     check_invariants(&t.meta);
 }
 

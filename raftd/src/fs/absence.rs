@@ -27,6 +27,9 @@
 //! record, and then does not open it until its `Op::Present` has deleted the record
 //! (mount/absence.rs).  So does any mutation by the session, which may create an open file.
 //!
+//! A `dirty` mount opens files without that wait.  Its session therefore has a permanent record
+//! without inodes (`Op::AlwaysPresent`), which only its own stop replaces.
+//!
 //! Unlike an evicted session, an absent one keeps its open files, and its node's capacity counts.
 
 use super::effects::Change;
@@ -41,14 +44,19 @@ use common::fs::{FsError, InodeNo, SessionId};
 /// The first cluster version with absent sessions.
 pub const SINCE: u16 = 17;
 
-pub fn is_absent(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
+/// Whether the session is absent, or exempt from that.
+pub fn has_record(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.get(&key(ABSENT, session.0))?.is_some())
 }
 
 /// Whether `ino` would be freed after its removal without regard to `session`.
 pub fn covers(v: &View<'_>, session: SessionId, ino: InodeNo) -> MetaResult<bool> {
-    let inodes: Option<InodeSet> = v.load(&key(ABSENT, session.0), "absence")?;
-    Ok(inodes.is_some_and(|inodes| inodes.contains(ino)))
+    Ok(inodes(v, session)?.contains(ino))
+}
+
+fn inodes(v: &View<'_>, session: SessionId) -> MetaResult<InodeSet> {
+    Ok(v.load(&key(ABSENT, session.0), "absence")?
+        .unwrap_or_default())
 }
 
 /// Those of `sessions` that may have `ino` open.
@@ -67,10 +75,14 @@ pub(super) fn possible_holders(
 }
 
 pub(super) fn end(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
-    match is_absent(tx, session)? {
-        true => tx.delete(&key(ABSENT, session.0)),
-        false => Ok(()),
+    match inodes(tx, session)?.is_empty() {
+        true => Ok(()),
+        false => tx.delete(&key(ABSENT, session.0)),
     }
+}
+
+pub(super) fn exempt(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
+    tx.save(&key(ABSENT, session.0), &InodeSet::default(), "absence")
 }
 
 impl Execution<'_, '_> {
@@ -86,7 +98,7 @@ impl Execution<'_, '_> {
                 self.restart_reaping()?;
                 InodeSet::all()
             }
-            None if is_absent(self.tx, session)? => return Ok(()),
+            None if has_record(self.tx, session)? => return Ok(()),
             None if session::session(self.tx, session)?.is_none() => return Ok(()),
             None => {
                 self.notify(Change::SessionAbsent { session });

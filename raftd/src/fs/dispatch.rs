@@ -118,6 +118,7 @@ impl Execution<'_, '_> {
             Op::ReleaseOrphans { inodes } => done(self.release(inodes, proposer?)),
             Op::ReleaseOrphansOf { session, inodes } => done(self.release(inodes, *session)),
             Op::Absent { session: absent } => done(self.begin_absence(*absent, session)),
+            Op::AlwaysPresent => done(absence::exempt(self.tx, proposer?)),
             Op::Present => done(absence::end(self.tx, proposer?)),
             Op::SetMinFree { bytes, inodes } => done(minfree::set(self.tx, *bytes, *inodes)),
             Op::Create {

@@ -438,6 +438,8 @@ pub enum Op {
         snapshot: u64,
         source: InodeNo,
     },
+    /// `Present`, and the leader cannot declare that session absent any more.
+    AlwaysPresent,
 }
 
 impl Op {
@@ -497,6 +499,7 @@ impl Op {
                 | Op::ReleaseOrphansOf { .. }
                 | Op::Absent { .. }
                 | Op::Present
+                | Op::AlwaysPresent
                 | Op::ReapOrphans { .. }
                 | Op::Trim
                 | Op::PurgeSnapshot
@@ -529,8 +532,8 @@ impl Op {
             // The caller examines the operations inside them.
             Op::Speculative { .. } | Op::Batch { .. } | Op::Group { .. } => vec![],
             Op::ReleaseOrphans { .. } | Op::ReapOrphans { .. } => vec![],
-            Op::Absent { .. } | Op::Present | Op::ReleaseOrphansOf { .. } => vec![],
-            Op::SetMinFree { .. } => vec![],
+            Op::Absent { .. } | Op::Present | Op::AlwaysPresent => vec![],
+            Op::ReleaseOrphansOf { .. } | Op::SetMinFree { .. } => vec![],
             Op::TakeSnapshot { .. } | Op::DropSnapshot { .. } | Op::PinSnapshot { .. } => vec![],
             Op::SetSchedule(_) | Op::PurgeSnapshot | Op::CopyExtents { .. } => vec![],
             Op::SetClusterId(_) | Op::SetOrigin { .. } | Op::FreeCopies { .. } => vec![],

@@ -112,7 +112,7 @@ pub const SESSION: u8 = b't';
 pub const REPLY: u8 = b'r';
 /// `session:8`: the `NodeId` of an evicted session.
 pub const EVICTED: u8 = b'y';
-/// `session:8`: the `InodeSet` that an absent session cannot have open.
+/// `session:8`: the `InodeSet` that an absent session cannot have open; empty if it is exempt.
 pub const ABSENT: u8 = b'A';
 /// The session that has the global delegation, and the log index of the grant.
 pub const GLOBAL_DELEGATION: &[u8] = b"H";

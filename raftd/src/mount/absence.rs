@@ -29,25 +29,32 @@ use tokio::sync::Notify;
 
 /// How long a stop waits for the commit of its absence.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a reader on a `dirty` mount waits for the end of an absence, before it does without.
+/// How long a reader waits for the end of an absence during which its `dirty` mount was added.
 const DIRTY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most orphans that are given up and not yet freed here.
 const GIVEN_UP_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Absence {
-    /// This node has applied the start of its absence.
-    pub begun: Notify,
+    /// This node has applied the start of its absence, or may need an exemption.
+    pub must_report: Notify,
     /// The orphans that the leader may release in this node's name.  Here they may still be linked.
     pub given_up: Mutex<HashSet<InodeNo>>,
 }
 
 impl Mounts {
-    /// Task: ends each absence of this node's session.
+    /// Task: ends each absence of this node's session, and exempts one that has a `dirty` mount.
     pub(super) async fn report_presence(self: Arc<Self>) {
         loop {
-            self.absence.begun.notified().await;
-            let _ = self.proposer.commit(Op::Present, NO_DEADLINE).await;
+            self.absence.must_report.notified().await;
+            self.wait_session().await;
+            let op = match self.all().iter().any(|client| client.conf.dirty) {
+                true => Op::AlwaysPresent,
+                false => Op::Present,
+            };
+            if self.store.cluster_version() >= absence::SINCE {
+                let _ = self.proposer.commit(op, NO_DEADLINE).await;
+            }
         }
     }
 

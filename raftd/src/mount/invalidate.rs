@@ -51,7 +51,10 @@ impl Mounts {
                     self.evicted.send_replace(true);
                 }
                 Change::SessionAbsent { session } if self.proposer.session() == Some(*session) => {
-                    self.absence.begun.notify_one();
+                    self.absence.must_report.notify_one();
+                }
+                Change::ClusterVersion(_) if all.iter().any(|client| client.conf.dirty) => {
+                    self.absence.must_report.notify_one();
                 }
                 Change::Miscounted => log_warnx!("metadata: a usage counter is wrong: recounting"),
                 Change::Recounted => log_info!("metadata: usage recounted"),

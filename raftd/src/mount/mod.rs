@@ -326,6 +326,9 @@ impl Mounts {
         let (control, control_reader) = Channel::new(control);
         let (bulk, bulk_reader) = Channel::new(bulk);
         let client = self.add_client(conf, [control, bulk], Peer::Fused(key));
+        if client.conf.dirty {
+            self.absence.must_report.notify_one();
+        }
         if client.conf.ahead {
             self.delegations.enable();
         }

@@ -81,7 +81,7 @@ impl Mounts {
         }
     }
 
-    async fn wait_session(&self) -> SessionId {
+    pub(super) async fn wait_session(&self) -> SessionId {
         let mut applied = self.applied.clone();
         loop {
             if let Some(session) = self.proposer.session() {
@@ -108,9 +108,9 @@ impl Mounts {
             .proposer
             .commit(Op::ReleaseDelegation { session }, NO_DEADLINE)
             .await;
-        let is_absent = absence::is_absent(&self.store.meta().read(), session);
-        if is_absent.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
-            self.absence.begun.notify_one();
+        let may_be_absent = absence::has_record(&self.store.meta().read(), session);
+        if may_be_absent.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
+            self.absence.must_report.notify_one();
         }
         self.commands.inherit(session).await;
         let orphans = orphan::list(&self.store.meta().read());

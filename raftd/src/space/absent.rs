@@ -86,7 +86,7 @@ async fn check(consensus: &Consensus, before: &Lags) -> MetaResult<Lags> {
             next: InodeNo(0),
         });
         if lag.since.elapsed() >= ABSENT_AFTER {
-            if !absence::is_absent(&meta.read(), session)? {
+            if !absence::has_record(&meta.read(), session)? {
                 log_debug!("node {node}: absent: new files are not kept for it");
                 submit_ops(&consensus.raft, &consensus.leases, [Op::Absent { session }]).await;
             }
