@@ -257,3 +257,62 @@ fn a_salvage_prefers_the_recorded_owner_to_an_outdated_orphan() {
     assert_eq!(file::owner(&v, old).unwrap(), Some(new));
     assert_eq!(v.get(&inode_key(old)).unwrap(), None);
 }
+
+#[test]
+fn a_salvage_removes_only_files_without_an_owner() {
+    let mut m = Model::new();
+    let emptied = m.create("emptied");
+    m.write(emptied, 0, &PAGE).unwrap();
+    let (old, id) = saved_file(&mut m);
+    m.run(setattr(emptied, size(0)), b"").unwrap();
+    remove(&mut m);
+    let new = m.create("f");
+    m.adopt(new, id, old).unwrap();
+    let dead = raftd::fs::fsck::snapshots::remove_all(&m.t.meta).unwrap();
+    assert_eq!(dead, [emptied]);
+    assert_eq!(file::size(&m.t.meta.read(), old).unwrap(), Some(BLOCK));
+}
+
+/// No inode has the number of the second file, and each version of the inode keeps only one file.
+#[test]
+fn each_file_of_an_emptied_inode_has_its_own_snapshots() {
+    let mut m = Model::new();
+    let (ino, first) = saved_file(&mut m);
+    m.run(setattr(ino, size(0)), b"").unwrap();
+    m.write(ino, 0, &[8; BLOCK as usize]).unwrap();
+    m.take();
+    m.write(ino, 0, b"new").unwrap();
+    m.compare();
+    assert_eq!(m.kept().blocks, 2);
+    m.drop(first);
+    m.purge();
+    assert_eq!(m.kept().blocks, 1);
+    m.finish();
+}
+
+#[test]
+fn the_removal_reserve_covers_restored_files() {
+    let mut m = Model::new();
+    let names = Vec::from_iter((0..32).map(|n| format!("f{n}")));
+    let remove_all = |m: &mut Model| {
+        for name in &names {
+            m.run(unlink(ROOT, name), b"").unwrap();
+        }
+        m.release();
+    };
+    let sources = Vec::from_iter(names.iter().map(|name| m.create(name)));
+    for source in &sources {
+        m.write(*source, 0, &PAGE).unwrap();
+    }
+    let id = m.take();
+    remove_all(&mut m);
+    for (name, source) in names.iter().zip(sources) {
+        let ino = m.create(name);
+        m.adopt(ino, id, source).unwrap();
+    }
+    m.take();
+    let before = totals(&m);
+    remove_all(&mut m);
+    assert!(totals(&m).records() <= before.records() + before.set_aside());
+    m.finish();
+}

@@ -452,6 +452,31 @@ fn damage_to_an_adopted_file_is_reported_for_its_owner() {
 }
 
 #[test]
+fn logged_writes_reach_files_that_have_changed_their_owner() {
+    let scratch = Scratch::new();
+    let dir = scratch.node();
+    history(&dir, 0, 0);
+    let mut node = Node::open(&dir);
+    let emptied = node.create("emptied");
+    node.op(write(emptied, WriteAt::End), &[1; 9000]).unwrap();
+    let restored = node.empty_and_restore(emptied);
+    node.checkpoint();
+    let paths = backing_files(&dir).into_values();
+    let durable = Vec::from_iter(paths.map(|path| (fs::read(&path).unwrap(), path)));
+    node.op(write(emptied, WriteAt::End), &[2; 5000]).unwrap();
+    node.op(write(restored, WriteAt::End), &[3; 5000]).unwrap();
+    let want = files(&node);
+    drop(node);
+    // As after a power cut, only the log has the last two writes.
+    for (bytes, path) in durable {
+        fs::write(path, bytes).unwrap();
+    }
+    damage_entry(&dir, FIRST);
+    let (report, got) = salvaged(&dir);
+    assert!(got == want && !report.contains("snapshot s: removed"));
+}
+
+#[test]
 fn random_database_damage() {
     let scratch = Scratch::new();
     history(&scratch.node(), 150, 0);
