@@ -95,8 +95,12 @@ fn apply_waits_at_the_memory_limit() {
         );
     }
     assert!(store.queues().is_long(files[0]) && store.queues().memory() < 25 << 20);
-    let writes = (0..40_000).map(|_| (write(files[0], WriteAt::End), vec![1]));
-    let (from, to) = (node.end(), node.end() + 40_000);
+    let small = || (write(files[0], WriteAt::End), vec![1]);
+    let before = store.queues().memory();
+    queue(&mut node, [small()]);
+    let count = ((34 << 20) - before) / (store.queues().memory() - before);
+    let writes = (0..count).map(|_| small());
+    let (from, to) = (node.end(), node.end() + count as u64);
     let entries = Vec::from_iter(
         (from..)
             .zip(writes)
