@@ -175,7 +175,7 @@ impl Invalidations {
             std::thread::sleep(RETRY_DELAY);
             all = lock(&self.page_reads);
         }
-        // A READ that has arrived meanwhile waits behind a slow one.
+        // A READ that has arrived meanwhile waits behind a slow one, so it is skipped too.
         let is_slow = ids.iter().any(|id| all.contains_key(id));
         let slow = all
             .values_mut()

@@ -43,7 +43,7 @@ const FLUSH_LAG_MAX: Duration = Duration::from_secs(1);
 /// The lower limit for a lag that every entry has had for `LASTING_AFTER`.
 const LASTING_LAG_MAX: Duration = Duration::from_millis(300);
 const LASTING_AFTER: Duration = Duration::from_secs(5);
-/// A flush lag of this length is a stall, and so long a wait for backing files is unhealthy.
+/// The flush lag that counts as a stall, and the apply delay that makes a node unhealthy.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 const HEALTHY_AFTER: Duration = Duration::from_secs(10);
 /// Without a leader for this long, no healthy node can be elected.

@@ -27,7 +27,7 @@
 //! record, and then does not open it until its `Op::Present` has deleted the record
 //! (mount/absence.rs).  So does any mutation by the session, which may create an open file.
 //!
-//! A `dirty` mount opens files without that wait.  Its session therefore has a permanent record
+//! A `dirty` mount opens files without that wait.  Its session is therefore exempt: it has a record
 //! without inodes (`Op::AlwaysPresent`), which only its own stop replaces.
 //!
 //! Unlike an evicted session, an absent one keeps its open files, and its node's capacity counts.

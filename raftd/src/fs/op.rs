@@ -438,7 +438,7 @@ pub enum Op {
         snapshot: u64,
         source: InodeNo,
     },
-    /// `Present`, and the leader cannot declare that session absent any more.
+    /// Ends the proposing session's absence, and keeps the leader from declaring another.
     AlwaysPresent,
 }
 

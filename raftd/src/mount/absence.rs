@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 
 /// How long a stop waits for the commit of its absence.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a reader waits for the end of an absence during which its `dirty` mount was added.
+/// If a `dirty` mount is added during an absence, its readers wait at most this long for the end.
 const DIRTY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most orphans that are given up and not yet freed here.
 const GIVEN_UP_MAX: usize = 1 << 20;

@@ -497,7 +497,7 @@ impl Proposer {
             }
             return;
         };
-        let (resolved, last, now) = {
+        let (resolved, last, route, now) = {
             let mut window = self.window.lock();
             if window.session != Some(origin.session) {
                 return self.bulk.count_foreign(applied.payload_len);
@@ -506,7 +506,8 @@ impl Proposer {
             window.clock = (applied.time, now);
             let verdicts = (origin.seq..=u64::MAX).zip(&applied.verdicts);
             let resolved = verdicts.filter_map(|(seq, verdict)| window.resolve(seq, verdict));
-            (resolved.collect::<Vec<_>>(), window.first - 1, now)
+            let resolved = Vec::from_iter(resolved);
+            (resolved, window.first - 1, window.rewinds, now)
         };
         // An operation that is not resolved may have to be resent.
         if resolved.len() < applied.verdicts.len().max(1) {
@@ -523,8 +524,8 @@ impl Proposer {
             if let Some(done) = pending.done.take() {
                 let latency = now.saturating_duration_since(pending.queued);
                 COMMIT.record(latency);
-                let bulk = pending.permit.as_ref().and_then(|it| it.bulk.as_ref());
-                self.bulk.committed(bulk, latency);
+                let bulk = pending.permit.as_mut().and_then(|it| it.bulk.as_mut());
+                self.bulk.committed(bulk, route, latency);
                 done(applied.index, outcome);
             }
         }

@@ -52,7 +52,7 @@ const WORKERS_MAX: usize = 32;
 const BACKGROUND_MAX: usize = 4;
 /// A queue with more work than this, in bytes, slows its writers.
 const LONG_BYTES: u64 = 16 << 20;
-/// While all queues together have more work than the first, the second makes a queue long.
+/// Above `ALL_LONG_BYTES` in total, a queue is long from `SHARED_LONG_BYTES` on.
 const ALL_LONG_BYTES: u64 = 64 << 20;
 const SHARED_LONG_BYTES: u64 = 64 << 10;
 /// A copy takes three flushes, so it counts this many times its length.
@@ -201,7 +201,7 @@ struct State {
     workers: usize,
     busy: usize,
     taken_at: Option<Instant>,
-    /// By how much apply has lately waited longer than it has run, and the end of its last wait.
+    /// Apply's recent waiting time minus its running time, and the end of its last wait.
     apply_delay: Option<(Duration, Instant)>,
 }
 
@@ -232,6 +232,16 @@ impl State {
             ran if ran < 3 * STUCK_AFTER => delay.saturating_sub(ran),
             _ => Duration::ZERO,
         }
+    }
+
+    /// Whether the disk is behind with many files.  A few stalled ones do not suffice.
+    fn is_congested(&self) -> bool {
+        let mut sum = 0;
+        let exceeds = |queue: &Queue| {
+            sum += queue.load.work.min(LONG_BYTES);
+            sum > ALL_LONG_BYTES
+        };
+        self.load.work > ALL_LONG_BYTES && self.queues.values().any(exceeds)
     }
 
     fn has_awaited_job(&self) -> bool {
@@ -387,7 +397,7 @@ impl Queues {
     pub fn is_long(&self, file: InodeNo) -> bool {
         let state = self.state.lock();
         let work = state.load_of(file).work;
-        work > LONG_BYTES || work > SHARED_LONG_BYTES && state.load.work > ALL_LONG_BYTES
+        work > LONG_BYTES || work > SHARED_LONG_BYTES && state.is_congested()
     }
 
     /// False if no queue `is_long`.

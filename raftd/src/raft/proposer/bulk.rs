@@ -48,8 +48,9 @@ struct Meter {
     limit: usize,
     /// The latency of the last lone write, or any lower one since.
     unloaded: Duration,
-    /// The lowest latency of any commit, which stands in until a write is alone.
+    /// The lowest latency of any commit on the current route: a lower bound for `unloaded`.
     shortest: Option<Duration>,
+    route: u64,
     /// The bytes of other nodes that have been applied.
     foreign: u64,
 }
@@ -66,6 +67,7 @@ struct Write {
 pub(super) struct BulkPermit {
     window: Arc<BulkWindow>,
     write: Write,
+    is_committed: bool,
     since: Instant,
 }
 
@@ -81,17 +83,12 @@ impl Meter {
         })
     }
 
-    fn adjust(
-        &mut self,
-        Write {
-            len,
-            behind,
-            foreign,
-        }: Write,
-        latency: Duration,
-    ) {
-        let was_alone = behind == 0 && self.foreign - foreign <= len as u64 / 2;
-        if was_alone || latency < self.unloaded {
+    /// A write that was refused or has expired can only lower the limit.
+    fn complete(&mut self, write: Write, latency: Duration, is_committed: bool) {
+        let (len, behind) = (write.len, write.behind);
+        self.in_flight -= len;
+        let was_alone = behind == 0 && self.foreign - write.foreign <= len as u64 / 2;
+        if is_committed && (was_alone || latency < self.unloaded) {
             self.unloaded = latency;
         }
         let unloaded = self.unloaded.max(self.shortest.unwrap_or_default());
@@ -99,7 +96,8 @@ impl Meter {
         let fits = (behind + len) as u128 * target.as_micros() / latency.as_micros().max(1);
         let fits = fits.min(LIMIT_MAX as u128) as usize;
         self.limit = match latency <= target {
-            true => self.limit.max(fits),
+            true if is_committed => self.limit.max(fits),
+            true => self.limit,
             // One slow flush should not close the window.
             false => self.limit.min((3 * self.limit + fits) / 4),
         };
@@ -122,13 +120,13 @@ impl BulkWindow {
         self.admit(len)
     }
 
-    /// Records the commit of any proposal of this node.  A permit that is only dropped, as after a
-    /// refusal, says nothing about the cluster's speed.
-    pub fn committed(&self, permit: Option<&BulkPermit>, latency: Duration) {
+    /// Records the commit of any proposal of this node.  `route` changes with the leader.
+    pub fn committed(&self, permit: Option<&mut BulkPermit>, route: u64, latency: Duration) {
         let mut meter = self.meter.lock();
-        meter.shortest = Some(meter.shortest.map_or(latency, |old| old.min(latency)));
+        let old = meter.shortest.filter(|_| meter.route == route);
+        (meter.shortest, meter.route) = (Some(old.unwrap_or(latency).min(latency)), route);
         if let Some(permit) = permit {
-            meter.adjust(permit.write, permit.since.elapsed());
+            permit.is_committed = true;
         }
     }
 
@@ -142,6 +140,7 @@ impl BulkWindow {
         Some(BulkPermit {
             window: self.clone(),
             write,
+            is_committed: false,
             since: Instant::now(),
         })
     }
@@ -149,7 +148,10 @@ impl BulkWindow {
 
 impl Drop for BulkPermit {
     fn drop(&mut self) {
-        self.window.meter.lock().in_flight -= self.write.len;
+        let (meter, latency) = (&self.window.meter, self.since.elapsed());
+        meter
+            .lock()
+            .complete(self.write, latency, self.is_committed);
         self.window.released.notify_one();
     }
 }
@@ -176,10 +178,9 @@ mod tests {
                 return (longest, (each * (n - 500)).div_duration_f64(now - warm_at));
             };
             now = done;
-            meters[writer].adjust(write, done - since);
             for (node, meter) in meters.iter_mut().enumerate() {
                 match node == writer {
-                    true => meter.in_flight -= len,
+                    true => meter.complete(write, done - since, true),
                     false => meter.foreign += len as u64,
                 }
             }

@@ -30,7 +30,7 @@
 //! A moved fragment is free at once, while the inode on the disk still points to it.  If another
 //! file takes it, fsck(8) finds a duplicate block and stops the boot.  So the move is synced even
 //! in a file that a replay rewrites completely.  Another queue can still take the fragment during
-//! that fsync(2), but does harm only if its own, later one finishes first.
+//! that fsync(2), but does harm only if that queue's fsync(2) finishes first.
 
 use crate::env::file::fs::File;
 use crate::env::file::fs::Metadata;

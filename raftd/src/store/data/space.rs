@@ -38,7 +38,7 @@ pub struct FreeSpace {
     pub inodes: u64,
     /// The figures with that reserve included.
     pub disk: Disk,
-    /// The bytes that were subtracted although the disk may count them as used already.
+    /// Unsynced bytes that were subtracted from the free space, and may be missing from it twice.
     pub unsynced: u64,
 }
 
