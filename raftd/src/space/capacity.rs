@@ -91,13 +91,16 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
                 consensus.submit(op, FOREVER).await;
             }
         }
-        if let Some(disk) = disk.filter(|disk| !detector.should_wait(disk, &consensus.store)) {
+        if let Some(mut disk) = disk.filter(|disk| !detector.should_wait(disk, &consensus.store)) {
             // Prefer a proposal that is not applied yet: apply may be stalled.  Otherwise use the
             // state, which a proposal of the previous raftd can still change.
             let applied = capacity::has_disk_pressure(&consensus.store.meta().read(), node);
             let applied = applied.unwrap_or(false);
             let was_active = proposed_pressure.unwrap_or(applied);
             let active = detector.has_pressure(&disk, was_active);
+            if let Some(last) = reported {
+                disk.discount_preallocation(last);
+            }
             let mut mark = (active != was_active).then_some(Op::DiskPressure { node, active });
             let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), disk.capacity);
             // Report pressure before the capacity, and its end after it, so that the reduced
@@ -159,7 +162,7 @@ struct Measurement {
     /// Bytes of file data in the file system and its snapshots.
     file_bytes: u64,
     /// Bytes not used by other programs: file data, log, metadata, journals and free space.  None
-    /// while backing files or log segments are being removed.
+    /// while backing files or log segments are being removed, or space is being preallocated.
     ours: Option<u64>,
     /// Bytes written to backing files since the start; see `Data::written`.
     written: u64,
@@ -177,6 +180,12 @@ impl Measurement {
         Some((low.min()? / HEADROOM_SHARE).max(1 << 20))
     }
 
+    /// Ignores as much of a drop from the `reported` capacity as a preallocation may have caused.
+    fn discount_preallocation(&mut self, reported: Capacity) {
+        let dropped = reported.bytes.saturating_sub(self.capacity.bytes);
+        self.capacity.bytes += dropped.min(self.preallocated);
+    }
+
     /// Whether the capacity differs enough from the `reported` one to be worth a log entry: by more
     /// than a fixed step, and by more than 1/50 of it or 1/8 of the free space, whichever is less.
     /// A drop by half of the `reserve`, the space kept free as a margin, always does.
@@ -186,10 +195,6 @@ impl Measurement {
             reported.abs_diff(now) > step.max((reported / 50).min(free / 8))
         };
         let dropped = reported.bytes.saturating_sub(now.bytes);
-        let explained = CAPACITY_STEP..=self.preallocated.saturating_add(self.reserve / 2);
-        if self.preallocated > 0 && explained.contains(&dropped) {
-            return false;
-        }
         // With a larger error, one operation could need more than the reserve covers.
         dropped > self.reserve / 2
             || moved(reported.bytes, now.bytes, free.bytes, CAPACITY_STEP)
@@ -299,7 +304,7 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     };
     let budget = reserves::budget(&usage);
     let has_freed = was_freeing || last < first || is_freeing();
-    let is_exact = !has_freed && store.overhead_bytes()? == overhead;
+    let is_exact = !has_freed && backlog.preallocated == 0 && store.overhead_bytes()? == overhead;
     let ours = first.saturating_add(overhead).saturating_add(local.bytes);
     let disk = Measurement {
         capacity: budget.capacity,
@@ -410,15 +415,16 @@ mod tests {
 
     #[test]
     fn a_preallocation_in_progress_is_no_loss_of_capacity() {
-        let is_reported = |mib: u64, dropped: u64| {
-            let disk = Measurement {
+        let loss = |mib: u64, dropped: u64| {
+            let mut disk = Measurement {
                 preallocated: mib * MIB,
                 ..with_free(1000)
             };
-            disk.is_worth_reporting(capacity(1000 + dropped))
+            disk.discount_preallocation(capacity(1000 + dropped));
+            1000 + dropped - disk.capacity.bytes / MIB
         };
-        assert!(!is_reported(512, 512) && !is_reported(512, 513));
-        assert!(is_reported(512, 600) && is_reported(0, 30));
+        assert_eq!([loss(512, 0), loss(512, 100), loss(512, 512)], [0; 3]);
+        assert_eq!([loss(1024, 1216), loss(0, 30)], [192, 30]);
     }
 
     #[test]
