@@ -97,7 +97,7 @@ pub const BULK_BUF: usize = 4 << 20;
 /// fused reports up to this many reads of backing files, once they have taken this long.
 pub const DISK_READS_MAX: usize = 64;
 pub const DISK_READ_INTERVAL: Duration = Duration::from_millis(100);
-/// The length of a node's read lease, and so the longest that a mount's share of it lasts.
+/// The length of a read lease near the leader.  A distant node's is longer.
 pub const READ_LEASE: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

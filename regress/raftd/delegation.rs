@@ -338,16 +338,21 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
             },
             None => entry.cmd.op.clone(),
         };
-        let is_own = entry.cmd.origin.unwrap().session == reader && op.is_self_contained();
+        let by_reader = entry.cmd.origin.unwrap().session == reader;
+        let is_own = by_reader && op.is_self_contained();
         let ops = Vec::from_iter((!is_own).then_some(&op));
-        let may = busy.note_proposed(&leader.t.meta, &ops, now);
+        let may = busy.note_proposed(&leader.t.meta, &ops, by_reader, now);
         leases.retain(|except| except.covers(&may));
-        let touched = InodeSet::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
+        let mut touched = InodeSet::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
         let new = superblock::load(&follower.t.meta.read()).unwrap().next_ino;
         let is_predicted = |ino: &InodeNo| {
             let scope = InodeSet::of([*ino]);
             op.may_change(&follower.t.meta.read(), &scope).unwrap()
         };
+        if by_reader && op.is_checked_by_proposer() && !touched.is_all() {
+            assert!(op.dirs().iter().all(is_predicted));
+            touched.subtract(&InodeSet::of(op.dirs()));
+        }
         let modified = InodeSet::modified(&follower.t.meta.read(), &op).unwrap();
         let candidates = modified.inodes().chain([new]);
         let predicted = Vec::from_iter(candidates.filter(|ino| is_own && is_predicted(ino)));

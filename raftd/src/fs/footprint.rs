@@ -100,8 +100,13 @@ impl Op {
         self.creates() || removes || writes
     }
 
-    /// Whether this self-contained operation, which is not a group, may change or create an inode
-    /// in `scope` in the state `v`.
+    /// Whether its proposer checks it with `may_change` before it reads under a read lease.
+    pub fn is_checked_by_proposer(&self) -> bool {
+        self.is_self_contained() || matches!(self, Op::Rename { .. } | Op::Link { .. })
+    }
+
+    /// Whether this operation, which is not a group, may change or create an inode in `scope` in
+    /// the state `v`.  For a rename, that is certain only for its directories.
     pub fn may_change(&self, v: &View<'_>, scope: &InodeSet) -> MetaResult<bool> {
         if let Op::Write { ino, .. } | Op::Setattr { ino, .. } = self {
             return Ok(scope.contains(*ino));

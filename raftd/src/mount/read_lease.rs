@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Shares this node's read lease (raft/read_lease.rs) with fused, which then opens unchanged files
+//! Shares this node's read lease (raft/read_lease/) with fused, which then opens unchanged files
 //! and reports missing names without a request.
 
 use super::Client;

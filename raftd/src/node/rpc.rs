@@ -164,6 +164,7 @@ async fn route(
         | PeerMsg::Pong(_)
         | PeerMsg::ReadIndexRep(_)
         | PeerMsg::ReadLease { .. }
+        | PeerMsg::TimedReadLease { .. }
         | PeerMsg::ReadLeaseRevoked
         | PeerMsg::CacheLease { .. }
         | PeerMsg::CacheLeaseNarrowed

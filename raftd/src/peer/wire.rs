@@ -33,7 +33,7 @@
 //!          read leases that a follower's own operations do not revoke, Commit
 //!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
 //!          the locks of commands pass to a node's next session; cache leases; absent sessions,
-//!          the users of locks, minfree
+//!          the users of locks, minfree; TimedReadLease
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -151,7 +151,7 @@ pub enum PeerMsg {
     },
     /// The log index by which those operations are committed.
     RecallRep(u64),
-    /// A ReadIndex that also asks for a read lease (raft/read_lease.rs).
+    /// A ReadIndex that also asks for a read lease (raft/read_lease/).
     ReadIndexWithLease,
     /// A ReadIndexRep that also grants a read lease for all inodes not in `except`.
     ReadLease {
@@ -214,6 +214,13 @@ pub enum PeerMsg {
         orphans: Vec<InodeNo>,
     },
     OrphansGivenUp(Vec<InodeNo>),
+    /// Since version 17: a ReadLease that lasts for `length` from the request.
+    TimedReadLease {
+        index: u64,
+        id: LeaseId,
+        except: InodeSet,
+        length: Duration,
+    },
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

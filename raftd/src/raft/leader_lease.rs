@@ -24,9 +24,11 @@ use super::read_lease::{GrantedLeases, HeldLease};
 use crate::env::clock::{boottime, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
+use crate::fs::op::Op;
 use crate::peer::Peers;
 use crate::util::Mutex;
 use common::fs::NodeId;
+use futures_util::future::join;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -94,17 +96,22 @@ impl Leases {
         })
     }
 
-    /// See `GrantedCacheLeases::narrow`.
-    pub async fn narrow_caches(
-        &self,
-        raft: &Raft,
-        from: Option<NodeId>,
-        scope: &CacheScope,
-    ) -> bool {
-        let (peers, held) = (&self.peers, &self.cache_held);
-        self.cache_granted
-            .narrow(raft, peers, held, from, scope)
-            .await
+    /// Returns when no read lease or cache lease covers what `ops` of node `from` may change.  The
+    /// caller must log them without a further wait.  Without `from`, no node's lease is exempt.
+    pub async fn revoke_for(&self, raft: &Raft, from: Option<NodeId>, ops: &[&Op]) {
+        let (peers, cached) = (&self.peers, CacheScope::changed_by_all(ops));
+        loop {
+            self.granted.tick(raft);
+            let reads = self
+                .granted
+                .revoke(peers, &self.held, from.unwrap_or(peers.me.node), ops);
+            let caches = self
+                .cache_granted
+                .narrow(raft, peers, &self.cache_held, from, &cached);
+            if join(reads, caches).await == (false, false) {
+                return;
+            }
+        }
     }
 
     /// Excludes the write delegations of other nodes from this node's cache lease.  Each includes

@@ -430,15 +430,15 @@ impl Proposer {
         submit(&self.raft, &self.leases, self.leases.peers.me.node, batch).await
     }
 
-    /// Whether a pending self-contained operation may change an inode in `scope`.  The leader does
-    /// not revoke this node's read lease for those.  Do not call while holding a metadata view.
+    /// Whether a pending operation may change an inode in `scope` without revoking this node's read
+    /// lease.  Do not call while holding a metadata view.
     pub fn may_change(&self, scope: &InodeSet) -> bool {
         let (window, meta) = (self.window.lock(), self.leases.peers.me.store.meta());
         let v = LazyCell::new(|| meta.read());
         let may_change = |pending: &Pending| match &pending.op {
             // A filler or an abandoned operation: the original may still be executed.
             op if pending.is_filler || *op == Op::Nop => true,
-            op => op.is_self_contained() && op.may_change(&v, scope).unwrap_or(true),
+            op => op.is_checked_by_proposer() && op.may_change(&v, scope).unwrap_or(true),
         };
         // Until the session is open, proposals of the previous raftd may still be executed.
         window.session.is_none() || window.pending.iter().any(may_change)

@@ -23,10 +23,13 @@
 //! answers at once while its lease holds, and otherwise after a round of heartbeats.
 //!
 //! A follower has one request in flight, which serves all callers that arrived before it was sent.
-//! A read lease (read_lease.rs) avoids most requests.
+//! Renewals are sent beside it, so that no caller waits for one.  A read lease (read_lease/) avoids
+//! most requests.
 
-use super::cache_lease::{self, HeldCacheLease};
-use super::config::{Raft, HEARTBEAT, LEASE};
+mod renewal;
+
+use super::cache_lease::HeldCacheLease;
+use super::config::{Raft, HEARTBEAT, LEASE, OVERHANG};
 use super::leader_lease::Leases;
 use super::proposer::{ClientId, Proposer};
 use super::read_lease::{self, HeldLease, LogProgress, SharedLease};
@@ -56,10 +59,10 @@ const LEASE_SLACK: Duration = Duration::from_millis(100);
 
 // The leader's lease ends in time even if its clock is a tenth slower than a voter's.
 const _: () = assert!(LEASE.as_millis() < 10 * LEASE_SLACK.as_millis());
-// A read lease ends before the leader lease, even if it is granted just before the next heartbeat
-// is acknowledged.  Otherwise `grant_read_lease` would refuse on a healthy leader.
+// The shortest read lease ends before the leader lease, even if it is granted just before the next
+// heartbeat is acknowledged.  Otherwise a healthy leader could not grant itself one.
 const _: () = assert!(
-    HEARTBEAT.as_millis() + read_lease::RTT_MAX.as_millis() + read_lease::LENGTH.as_millis()
+    HEARTBEAT.as_millis() + read_lease::OLD_RTT_MAX.as_millis() + read_lease::LENGTH.as_millis()
         < LEASE.as_millis() - LEASE_SLACK.as_millis()
 );
 // A confirmation survives a lost heartbeat.
@@ -78,61 +81,25 @@ pub struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Starts the tasks that send the ReadIndex requests and renew the cache lease.
+    /// Starts the task that sends the ReadIndex requests.
     pub fn start(raft: Raft, leases: Arc<Leases>, applied: watch::Receiver<u64>) -> ReadIndex {
         let (waiters, queue) = mpsc::unbounded_channel();
         spawn(request_loop(raft.clone(), leases.clone(), queue));
-        let barrier = ReadIndex {
+        ReadIndex {
             raft,
             leases,
             applied,
             waiters,
-        };
-        spawn(barrier.clone().renew_cache_lease());
-        barrier
+        }
+    }
+
+    /// A copy with requests of its own, which delay no caller of this one.
+    pub fn separate(&self) -> ReadIndex {
+        ReadIndex::start(self.raft.clone(), self.leases.clone(), self.applied.clone())
     }
 
     pub fn cache_lease(&self) -> &Arc<HeldCacheLease> {
         &self.leases.cache_held
-    }
-
-    /// Task: renews the cache lease while it is in use.
-    async fn renew_cache_lease(self) {
-        loop {
-            self.cache_lease().wanted.notified().await;
-            if self.peers().me.store.cluster_version() >= cache_lease::SINCE {
-                self.request_cache_lease().await;
-            }
-            sleep(RETRY).await;
-        }
-    }
-
-    async fn request_cache_lease(&self) -> Option<()> {
-        let (asked, leader) = (self.cache_lease().begin_request()?, self.leader()?);
-        // This node may have applied a delegation before the leader has.
-        self.leases.exclude_delegated();
-        let reply = match leader == self.peers().me.node {
-            true => grant_cache_lease(&self.raft, &self.leases, leader)?,
-            false => {
-                let link = self.peers().control(leader).ok()?;
-                link.call(PeerMsg::RequestCacheLease, LEASE).await.ok()?
-            }
-        };
-        let PeerMsg::CacheLease {
-            index,
-            length,
-            except,
-        } = reply
-        else {
-            return None;
-        };
-        let length = length.min(LEASE + cache_lease::OVERHANG);
-        // The old lease serves until the new one can.
-        self.wait_applied(index, Instant::now() + length)
-            .await
-            .ok()?;
-        self.cache_lease().accept(asked + length, index, &except);
-        Some(())
     }
 
     pub fn leader(&self) -> Option<NodeId> {
@@ -182,7 +149,7 @@ impl ReadIndex {
         if !held.is_worth_sharing() {
             return None;
         }
-        if !held.is_valid() && held.is_read_heavy() && self.raft.is_leader() {
+        if !held.is_valid() && self.raft.is_leader() {
             self.grant_own_lease();
         }
         // In this order: an operation that is queued after the share is created revokes it.
@@ -207,9 +174,11 @@ impl ReadIndex {
         if me.store.is_resyncing() {
             return None;
         }
-        let (id, except) = grant_read_lease(&self.raft, leases, me.node)?;
+        let (id, except, length) = grant_read_lease(&self.raft, leases, me.node)?;
         leases.raise_acked_index(me.store.log().commit_index());
-        leases.held.accept(id, leases.acked_index(), except, asked);
+        leases
+            .held
+            .accept(id, leases.acked_index(), except, asked + length);
         Some(())
     }
 
@@ -287,8 +256,7 @@ async fn request_loop(
     }
 }
 
-/// Asks the leader, which may be this node, for a read index; None if no leader can answer now.  A
-/// read-heavy follower also asks for a read lease.
+/// Asks the leader, which may be this node, for a read index; None if no leader can answer now.
 async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let Some(leader) = leader else {
@@ -298,17 +266,8 @@ async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
         return Ok(read_index(raft, leases).await);
     }
     let leader = leases.peers.control(leader)?;
-    let request = match leases.held.is_read_heavy() {
-        true => PeerMsg::ReadIndexWithLease,
-        false => PeerMsg::ReadIndex,
-    };
-    let asked = boottime()?;
-    match leader.call(request, REQUEST_TIMEOUT).await? {
+    match leader.call(PeerMsg::ReadIndex, REQUEST_TIMEOUT).await? {
         PeerMsg::ReadIndexRep(index) => Ok(index),
-        PeerMsg::ReadLease { index, id, except } => {
-            leases.held.accept(id, index, except, asked);
-            Ok(Some(index))
-        }
         _ => Err(io::ErrorKind::InvalidData.into()),
     }
 }
@@ -320,21 +279,32 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
     let reader = reader.filter(|_| index.is_some());
     let lease = reader.and_then(|node| grant_read_lease(raft, leases, node));
     match lease {
-        Some((id, except)) => {
+        Some((id, except, length)) => {
             // Read the index again: the lease must cover what was acknowledged before its grant.
             let index = leases.acked_index();
-            PeerMsg::ReadLease { index, id, except }
+            match length {
+                read_lease::LENGTH => PeerMsg::ReadLease { index, id, except },
+                _ => PeerMsg::TimedReadLease {
+                    index,
+                    id,
+                    except,
+                    length,
+                },
+            }
         }
         None => PeerMsg::ReadIndexRep(index),
     }
 }
 
-/// On the leader: grants `node` a read lease, and returns its ID and the inodes that it
-/// excludes.  None if leadership is not certain for that long, or the follower is distant.
-fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
-    // The read lease must end before the leader lease does.
-    let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - read_lease::LENGTH;
-    let is_safe = !leases.was_suspended() && confirmed_at(raft, leases).is_some_and(is_safe);
+/// On the leader: grants `node` a read lease, and returns its ID, the inodes that it excludes, and
+/// its length.
+fn grant_read_lease(
+    raft: &Raft,
+    leases: &Leases,
+    node: NodeId,
+) -> Option<(LeaseId, InodeSet, Duration)> {
+    let left = (LEASE - LEASE_SLACK).checked_sub(confirmed_at(raft, leases)?.elapsed())?;
+    let length = read_lease_length(&leases.peers, node, left)?;
     let (term, log) = {
         let m = raft.metrics();
         let m = m.borrow_watched();
@@ -342,14 +312,27 @@ fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(Lease
         let logged = m.last_log_index.unwrap_or(0);
         (m.current_term, LogProgress { logged, applied })
     };
-    // Writers would wait too long for the revocation of a distant follower's lease.
-    let is_near = |rtt: Duration| rtt < read_lease::RTT_MAX;
-    let view = leases.peers.view(node).filter(|view| view.up);
-    let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
-    let is_near = is_near || node == leases.peers.me.node;
-    let may_grant = is_safe && is_near && !leases.began_transfer(term);
+    if leases.was_suspended() || leases.began_transfer(term) {
+        return None;
+    }
     let meta = leases.peers.me.store.meta();
-    may_grant.then(|| leases.granted.grant(meta, node, term, log))?
+    let (id, except) = leases.granted.grant(meta, node, term, log, length)?;
+    Some((id, except, length))
+}
+
+/// The length of a read lease for `node`, if that much is `left` of the leader lease.  None if it
+/// would be unsafe, or over when it arrives.
+fn read_lease_length(peers: &Peers, node: NodeId, left: Duration) -> Option<Duration> {
+    let shortest = Some(read_lease::LENGTH).filter(|length| *length < left);
+    if node == peers.me.node {
+        return shortest;
+    }
+    let rtt = peers.view(node).filter(|view| view.up)?.round_trip?;
+    if peers.me.store.cluster_version() < read_lease::TIMED_SINCE {
+        return shortest.filter(|_| rtt < read_lease::OLD_RTT_MAX);
+    }
+    // One round trip for this lease to arrive, and one for the next.
+    Some((read_lease::LENGTH + 2 * rtt).min(left + OVERHANG)).filter(|length| *length > rtt)
 }
 
 /// On the leader: grants `node` a cache lease, unless the leader lease has ended.
@@ -365,7 +348,7 @@ pub fn grant_cache_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<P
     if is_void || !is_member || leases.peers.me.store.is_resyncing() {
         return None;
     }
-    let length = left + cache_lease::OVERHANG;
+    let length = left + OVERHANG;
     let except = leases
         .cache_granted
         .grant(raft, &leases.peers, node, length)?;

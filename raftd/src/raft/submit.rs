@@ -17,7 +17,6 @@
 use super::config::{Raft, HEARTBEAT, LEASE};
 use super::leader_lease::Leases;
 use crate::env::clock::{now, sleep, timeout};
-use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::{Command, Op};
 use crate::fs::payload::Payload;
 use crate::peer::wire::Proposal;
@@ -56,17 +55,7 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
     }
     if batch.iter().any(|p| p.op.is_visible()) {
         let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
-        let cached = CacheScope::changed_by_all(&ops);
-        // Both kinds of lease assume that no wait lies between their last check and the log.
-        loop {
-            leases
-                .granted
-                .revoke_for(peers, &leases.held, from, &ops)
-                .await;
-            if !leases.narrow_caches(raft, Some(from), &cached).await {
-                break;
-            }
-        }
+        leases.revoke_for(raft, Some(from), &ops).await;
         // The leader lease may have expired during the revocation.
         if !may_write(raft) {
             return false;

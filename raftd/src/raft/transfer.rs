@@ -23,8 +23,7 @@ use super::config::Raft;
 use super::Consensus;
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::task::spawn;
-use crate::fs::cache_scope::CacheScope;
-use crate::fs::inode_set::InodeSet;
+use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
 use crate::store::types::LogId;
@@ -78,9 +77,8 @@ async fn transfer(consensus: Consensus, to: Target) -> bool {
     };
     // The target will not wait for the leases of this term to end, so end them.
     leases.void_for_transfer(raft.metrics().borrow_watched().current_term);
-    let everything = CacheScope::both(InodeSet::all());
-    while leases.narrow_caches(raft, None, &everything).await {}
-    leases.granted.revoke_all(peers, &leases.held).await;
+    // This operation only stands for a change to any inode.
+    leases.revoke_for(raft, None, &[&Op::AcquireGlobal]).await;
     if raft.trigger().transfer_leader(target).await.is_err() {
         return false;
     }

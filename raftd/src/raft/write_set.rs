@@ -15,7 +15,7 @@
 //! A write set: the inodes that the leader excludes from one follower's read leases.  It contains
 //! those that logged but unapplied entries may change, delegated ones, and recently changed ones,
 //! which are likely to change again.  The follower's own self-contained operations are left out
-//! (read_lease.rs).
+//! (read_lease/), and so are the directories of its own renames and links.
 //!
 //! Inodes are collected in periods.  A closed one is dropped once APPEND_TIME_MAX has passed since
 //! its last proposal, so that all its entries are in the log, and those entries are applied.
@@ -102,7 +102,14 @@ impl WriteSet {
 
     /// Before `ops` are logged: adds the inodes that they may change to the write set, and returns
     /// them.  Any change also adds all unallocated inode numbers, for the files that it may create.
-    pub fn note_proposed(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> InodeSet {
+    /// With `are_own`, the follower has proposed them.
+    pub fn note_proposed(
+        &mut self,
+        meta: &Meta,
+        ops: &[&Op],
+        are_own: bool,
+        now: Instant,
+    ) -> InodeSet {
         if ops.is_empty() {
             return InodeSet::default();
         }
@@ -113,7 +120,10 @@ impl WriteSet {
         let v = meta.read();
         let mut changed = InodeSet::default();
         let mut note = |op: &Op| {
-            if let Some(scope) = may_change(&v, op) {
+            if let Some(mut scope) = may_change(&v, op) {
+                if are_own && op.is_checked_by_proposer() && !scope.is_all() {
+                    scope.subtract(&InodeSet::of(op.dirs()));
+                }
                 changed.add(&scope);
                 changed.add(&self.unallocated);
             }
@@ -143,10 +153,17 @@ impl WriteSet {
             Err(_) => true,
         };
         self.scope.add(&self.unallocated);
+        // A directory whose entries have changed has no new name itself.
+        let parents = InodeSet::of(changes.iter().filter_map(|change| match change {
+            Change::Entry { parent, .. } => Some(*parent),
+            _ => None,
+        }));
         for change in changes {
             match change {
                 Change::Delegated(granted) => self.add(&granted.scope),
-                Change::Inode { ino, .. } => self.add(&InodeSet::of([*ino])),
+                Change::Inode { ino, .. } if !parents.contains(*ino) => {
+                    self.add(&InodeSet::of([*ino]))
+                }
                 Change::Entry { lost, .. } if lost.is_some_and(has_moved) => {
                     self.add(&InodeSet::all());
                 }

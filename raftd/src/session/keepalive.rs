@@ -74,6 +74,7 @@ pub async fn probe(
     quorum: watch::Sender<bool>,
     (settled, recovered): (watch::Receiver<bool>, watch::Sender<bool>),
 ) {
+    let read_barrier = read_barrier.separate();
     let mut last = Instant::now();
     let mut applied = read_barrier.last_applied();
     // The oldest read index that is not applied yet, and when it was asked for.

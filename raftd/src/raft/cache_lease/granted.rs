@@ -18,7 +18,7 @@
 //! second at least, since the same directory is likely to change again.  A node's own changes are
 //! not excluded from its lease, because it applies them before it acknowledges them.
 
-use super::{HeldCacheLease, OVERHANG, SINCE};
+use super::{HeldCacheLease, SINCE};
 use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
@@ -26,7 +26,7 @@ use crate::fs::{delegation, revoked, session};
 use crate::meta::{MetaResult, View};
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
-use crate::raft::config::{Raft, LEASE};
+use crate::raft::config::{with_drift, Raft, LEASE, OVERHANG};
 use crate::raft::write_set::APPEND_TIME_MAX;
 use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
@@ -67,11 +67,6 @@ struct Period {
     changes: BTreeMap<Option<NodeId>, CacheScope>,
     /// An upper bound on the indexes of its entries.
     last: u64,
-}
-
-/// How long a lease of `length` can last on a clock that is a tenth slower.
-fn with_drift(length: Duration) -> Duration {
-    length + length / 9
 }
 
 impl Default for GrantedCacheLeases {

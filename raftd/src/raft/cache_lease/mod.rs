@@ -27,8 +27,8 @@
 //! A TTL is never taken back, so a change waits for no kernel and no fused.  An invalidation would
 //! need the lock of a directory, and Linux can apply an earlier reply after it.
 //!
-//! Unlike a read lease (read_lease.rs), a cache lease says nothing about data, sizes, times or
-//! missing names.  Writes and creates therefore leave it in force, and distant nodes get one too.
+//! Unlike a read lease (../read_lease/), a cache lease says nothing about data, sizes, times or
+//! missing names.  Writes and creates therefore leave it in force.
 //! It is renewed only while it is in use.  Without one, a kernel gets no TTL, and each of its
 //! requests for a name or permission needs a read barrier or a read lease.
 
@@ -37,10 +37,6 @@ mod held;
 
 pub use granted::{delegated_to_others, GrantedCacheLeases};
 pub use held::{HeldCacheLease, LocalChange};
-use std::time::Duration;
 
 /// The first cluster version in which every possible leader honours these leases.
 pub const SINCE: u16 = 17;
-/// A lease outlasts the leader lease by this much, or little of it would reach a distant node.  A
-/// new leader assumes for as long that every node has one.
-pub const OVERHANG: Duration = Duration::from_millis(200);

@@ -86,7 +86,7 @@ fn has_lost_session(file: &Handle) -> bool {
         return true;
     }
     let replies = ctl::request(&file.client.host, CtlReq::ShowSummary, DFSCTL_TIMEOUT);
-    let evicted = coverage::evicted_since(file.opened.time.saturating_sub(read_lease::LENGTH));
+    let evicted = coverage::evicted_since(file.opened.time.saturating_sub(read_lease::LENGTH_MAX));
     match replies.unwrap_or_default().first() {
         Some(CtlRep::Summary(summary)) => evicted.contains(&summary.node),
         _ => !evicted.is_empty(),
