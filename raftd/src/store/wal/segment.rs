@@ -497,7 +497,8 @@ impl SegmentPool {
         let file = file::inodes::create(new, 0o600)?;
         // Otherwise XFS speculatively reserves up to the same size again beyond the growing file.
         preallocate(&file, 0, self.size).unwrap_or(Ok(()))?;
-        let zeros = vec![0; self.size.min(1 << 20) as usize];
+        // Larger writes make Linux cache the file in larger folios, which slow down each flush.
+        let zeros = vec![0; self.size.min(64 << 10) as usize];
         let mut at = 0;
         while at < self.size {
             if self.spares.lock().closed {
