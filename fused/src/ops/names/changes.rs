@@ -107,7 +107,10 @@ impl Ops {
         if let Some(ino) = lost.filter(|_| is_older) {
             dentries.set_stale(parent, name, ino, true);
         }
-        if known {
+        // In a busy directory, the kernel has mostly neither the name nor a listing.
+        let has_name = lost.is_some() || dentries.get(parent, name).is_some();
+        let has_listing = state.inodes.get(parent).is_some_and(|dir| dir.listed);
+        if known && (has_name || has_listing) {
             self.invalidations.push_entry(parent, name, lost);
         }
     }
