@@ -124,7 +124,6 @@ async fn route(
         }
         PeerMsg::RequestCacheLease => {
             let lease = grant_cache_lease(&node.consensus.raft, &node.consensus.leases, peer);
-            peers.activity(peer).note_read();
             lease.unwrap_or(PeerMsg::Refused)
         }
         PeerMsg::Members => PeerMsg::MembersRep(membership::current_members(&node.consensus)),

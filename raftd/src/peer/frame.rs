@@ -41,6 +41,8 @@ use std::time::Duration;
 use tokio::io::{split, AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 const HEADER_LEN: usize = 12;
+/// Most heads fit in this many bytes.
+const HEAD_USUAL: usize = 244;
 /// Large enough for a full batch of entries with long names or link targets.
 const HEAD_MAX: usize = 8 << 20;
 /// HEAD_MAX for a caller that is not known as a member.  A full chain of certificates fits.
@@ -123,19 +125,16 @@ impl Conn {
                 buf: BytesMut::with_capacity(16 << 10),
                 is_member: true,
             },
-            writer: FrameWriter { half: writer },
+            writer: FrameWriter {
+                half: writer,
+                unsent: Bytes::new(),
+            },
             peer,
             store,
             key: session.key,
             version,
             incarnation: Incarnation::default(),
         }
-    }
-
-    /// Resets the connection, so that the kernel does not deliver unsent data after an outage.
-    pub fn abort(self) {
-        let stream = self.reader.half.unsplit(self.writer.half);
-        let _ = stream.get_ref().0.get_ref().set_zero_linger();
     }
 }
 
@@ -146,6 +145,12 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
+    /// Resets the connection, so that the kernel does not deliver unsent data after an outage.
+    pub fn abort(self, writer: FrameWriter) {
+        let stream = self.half.unsplit(writer.half);
+        let _ = stream.get_ref().0.get_ref().set_zero_linger();
+    }
+
     /// Accepts only small frames without payloads from now on, for a caller that is not a member.
     pub fn restrict(&mut self) {
         self.is_member = false;
@@ -257,45 +262,70 @@ fn attach_payloads(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
 
 pub struct FrameWriter {
     pub(crate) half: WriteHalf<TlsStream>,
+    /// The rest of the frame from `stage`.
+    unsent: Bytes,
 }
 
 impl FrameWriter {
     /// Sends one frame: header, encoded message, raw payloads.  Small payloads share one write.
     pub async fn write(&mut self, id: RequestId, mut msg: PeerMsg) -> io::Result<()> {
-        let mut buf = vec![0; HEADER_LEN];
-        buf = postcard::to_extend(&msg, buf).map_err(|e| invalid(format!("frame: {e}")))?;
-        let head_len = buf.len() - HEADER_LEN;
-        let payloads = load_payloads(&mut msg)?;
-        let total: usize = payloads.iter().map(Bytes::len).sum();
-        if head_len > HEAD_MAX || total > PAYLOAD_MAX {
-            return Err(invalid("frame: too large"));
-        }
-        buf[..4].copy_from_slice(&(head_len as u32).to_le_bytes());
-        buf[4..8].copy_from_slice(&(total as u32).to_le_bytes());
-        buf[8..HEADER_LEN].copy_from_slice(&id.0.to_le_bytes());
-        if total <= COALESCE_MAX {
-            payloads.iter().for_each(|p| buf.extend_from_slice(p));
-            self.send(&buf).await?;
-        } else {
-            self.send(&buf).await?;
-            for payload in &payloads {
-                self.send(payload).await?;
-            }
+        self.half.write_all_buf(&mut self.unsent).await?;
+        let (head, payloads) = encode(id, &mut msg)?;
+        self.half.write_all(&head).await?;
+        for payload in payloads {
+            self.half.write_all(&payload).await?;
         }
         self.half.flush().await
     }
 
-    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.half.write_all(bytes).await?;
-        TRAFFIC.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        Ok(())
+    /// Takes a frame for `flush` to send.  False if it is large, or another one is still unsent.
+    pub fn stage(&mut self, id: RequestId, msg: &mut PeerMsg) -> bool {
+        let payloads = msg.payloads();
+        let total: usize = payloads.iter().map(|p| p.len as usize).sum();
+        if !self.unsent.is_empty() || total > COALESCE_MAX || payloads.iter().any(is_on_disk) {
+            return false;
+        }
+        encode(id, msg)
+            .map(|(frame, _)| self.unsent = frame.into())
+            .is_ok()
     }
+
+    /// Sends the staged frame.  Cancel safe.
+    pub async fn flush(&mut self) -> io::Result<()> {
+        self.half.write_all_buf(&mut self.unsent).await?;
+        self.half.flush().await
+    }
+}
+
+/// Returns a frame, and its payloads separately if they exceed COALESCE_MAX.
+fn encode(id: RequestId, msg: &mut PeerMsg) -> io::Result<(Vec<u8>, Vec<Bytes>)> {
+    let mut payloads = load_payloads(msg)?;
+    let total: usize = payloads.iter().map(Bytes::len).sum();
+    let copied = if total <= COALESCE_MAX { total } else { 0 };
+    let mut buf = Vec::with_capacity(HEADER_LEN + HEAD_USUAL + copied);
+    buf.resize(HEADER_LEN, 0);
+    buf = postcard::to_extend(&msg, buf).map_err(|e| invalid(format!("frame: {e}")))?;
+    let head_len = buf.len() - HEADER_LEN;
+    if head_len > HEAD_MAX || total > PAYLOAD_MAX {
+        return Err(invalid("frame: too large"));
+    }
+    buf[..4].copy_from_slice(&(head_len as u32).to_le_bytes());
+    buf[4..8].copy_from_slice(&(total as u32).to_le_bytes());
+    buf[8..HEADER_LEN].copy_from_slice(&id.0.to_le_bytes());
+    TRAFFIC.fetch_add((buf.len() + total) as u64, Ordering::Relaxed);
+    if copied > 0 {
+        payloads.drain(..).for_each(|p| buf.extend_from_slice(&p));
+    }
+    Ok((buf, payloads))
+}
+
+fn is_on_disk(payload: &&mut Payload) -> bool {
+    matches!(payload.at, Location::Log { .. })
 }
 
 /// The bytes of a message's payloads, read back from the log where needed.
 fn load_payloads(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
     let payloads = msg.payloads();
-    let is_on_disk = |p: &&mut Payload| matches!(p.at, Location::Log { .. });
     let nonempty = payloads.iter().filter(|p| p.len > 0);
     let read = || nonempty.map(|p| p.bytes()).collect();
     match payloads.iter().any(is_on_disk) {

@@ -29,21 +29,20 @@
 //! entries  messages with payloads: appends, proposals, resync data
 //! ```
 
-use super::frame::Conn;
+use super::frame::{Conn, FrameReader};
+use super::outgoing::{lost, Outgoing, Request};
 use super::refusal::Refusal;
 use super::server::{IDLE_MAX, KEEP_ALIVE};
 use super::wire::{PeerMsg, RequestId};
 use super::Peers;
-use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::clock::{sleep, tick, timeout, Instant};
 use crate::env::random::random_u64;
 use crate::env::task::spawn;
-use crate::store::datadir::known_peers::KnownPeers;
-use crate::util::Mutex;
 use common::fs::NodeId;
 use common::log_debug;
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -56,8 +55,6 @@ pub(super) const RETRY_MAX: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(2);
 /// An idle link pings this often, or the peer would close the connection (server.rs).
 const IDLE_PING: Duration = Duration::from_secs(2);
-/// At this many unanswered requests, those that their callers have abandoned are dropped.
-const WAITING_MAX: usize = 1024;
 /// The most requests that can be queued for the connection.
 const QUEUE: usize = 4;
 
@@ -69,12 +66,8 @@ const _: () = assert!(2 * IDLE_PING.as_millis() < IDLE_MAX.as_millis());
 /// Sends requests to one peer over one connection, in order, and matches the replies to them.
 pub struct Link {
     requests: mpsc::Sender<Request>,
+    outgoing: Arc<Outgoing>,
     state: watch::Receiver<State>,
-}
-
-struct Request {
-    msg: PeerMsg,
-    answer: Option<oneshot::Sender<PeerMsg>>,
 }
 
 struct State {
@@ -84,10 +77,6 @@ struct State {
     losses: u64,
 }
 
-fn lost() -> io::Error {
-    io::ErrorKind::ConnectionReset.into()
-}
-
 impl Link {
     /// Starts the task that maintains the connection.  It ends when the link is dropped.
     pub fn open(peers: Arc<Peers>, to: NodeId) -> Arc<Link> {
@@ -95,8 +84,13 @@ impl Link {
         let cause = io::Error::new(io::ErrorKind::NotConnected, "not connected yet");
         let down = Some(cause);
         let (state_tx, state) = watch::channel(State { down, losses: 0 });
-        spawn(maintain(peers, to, taken, state_tx));
-        Arc::new(Link { requests, state })
+        let outgoing = Arc::<Outgoing>::default();
+        spawn(maintain(peers, to, taken, outgoing.clone(), state_tx));
+        Arc::new(Link {
+            requests,
+            outgoing,
+            state,
+        })
     }
 
     /// Succeeds if the link is connected; otherwise the error gives the reason.
@@ -118,16 +112,19 @@ impl Link {
         let _ = state.wait_for(|state| state.down.is_none()).await;
     }
 
-    async fn queue(&self, request: Request) -> io::Result<()> {
+    async fn queue(&self, mut request: Request) -> io::Result<()> {
         self.check()?;
-        self.requests.send(request).await.map_err(|_| lost())
+        if !self.outgoing.try_write(&mut request) {
+            request.queued = Some(self.outgoing.queued.clone());
+            self.requests.send(request).await.map_err(|_| lost())?;
+        }
+        Ok(())
     }
 
     /// Queues a request.  The receiver yields the reply, or fails if the connection is lost first.
     pub async fn request(&self, msg: PeerMsg) -> io::Result<oneshot::Receiver<PeerMsg>> {
         let (tx, rx) = oneshot::channel();
-        let answer = Some(tx);
-        self.queue(Request { msg, answer }).await?;
+        self.queue(Request::new(msg, Some(tx))).await?;
         Ok(rx)
     }
 
@@ -139,8 +136,7 @@ impl Link {
 
     /// Queues a one-way message, to which the peer replies only to refuse it.
     pub async fn send(&self, msg: PeerMsg) -> io::Result<()> {
-        let answer = None;
-        self.queue(Request { msg, answer }).await
+        self.queue(Request::new(msg, None)).await
     }
 
     /// A counter that changes whenever a one-way message may have been lost or refused.
@@ -168,6 +164,7 @@ async fn maintain(
     peers: Arc<Peers>,
     to: NodeId,
     mut requests: mpsc::Receiver<Request>,
+    outgoing: Arc<Outgoing>,
     state: watch::Sender<State>,
 ) {
     let mut pause = RETRY_MIN;
@@ -175,13 +172,24 @@ async fn maintain(
     loop {
         let started = Instant::now();
         let e = match peers.connect(to, CONNECT_TIMEOUT).await {
-            Ok(mut conn) => {
+            Ok(Conn {
+                mut reader,
+                writer,
+                peer,
+                store,
+                key,
+                ..
+            }) => {
                 pause = RETRY_MIN;
                 logged.clear();
+                let own = peers.me.store.clone();
+                let is_trusted = move || !own.known_peers().is_revoked(peer, store, key);
+                outgoing.open(writer, is_trusted).await;
                 state.send_modify(|state| state.down = None);
-                let known_peers = peers.me.store.known_peers();
-                let Err(e) = exchange(&mut conn, &mut requests, &state, known_peers).await;
-                conn.abort();
+                let Err(e) = exchange(&mut reader, &mut requests, &outgoing, &state).await;
+                if let Some(writer) = outgoing.close().await {
+                    reader.abort(writer);
+                }
                 e
             }
             Err(e) => e,
@@ -206,53 +214,21 @@ async fn maintain(
     }
 }
 
-type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
-
 /// Writes requests and delivers replies until the connection fails or falls silent, or the peer is
-/// no longer trusted.  Pings the peer when the link is idle.  NotLeader refuses a one-way
-/// message, and counts as a loss.
+/// no longer trusted.  NotLeader refuses a one-way message, and counts as a loss.
 async fn exchange(
-    conn: &mut Conn,
+    reader: &mut FrameReader,
     requests: &mut mpsc::Receiver<Request>,
+    outgoing: &Outgoing,
     state: &watch::Sender<State>,
-    known_peers: &KnownPeers,
 ) -> io::Result<Infallible> {
-    let (peer, store, key) = (conn.peer, conn.store, conn.key);
-    let (reader, writer) = (&mut conn.reader, &mut conn.writer);
-    let waiting = Mutex::<Waiting>::default();
-    let write = async {
-        let mut id = RequestId::KEEP_ALIVE;
-        loop {
-            let request = match timeout(IDLE_PING, requests.recv()).await {
-                Ok(request) => request.ok_or_else(lost)?,
-                Err(_) => Request {
-                    msg: PeerMsg::Ping,
-                    answer: None,
-                },
-            };
-            if known_peers.is_revoked(peer, store, key) {
-                return Err(lost());
-            }
-            id = id.next();
-            if let Some(answer) = request.answer {
-                let mut waiting = waiting.lock();
-                if waiting.len() >= WAITING_MAX {
-                    // A peer may never answer a request that its caller has abandoned.
-                    waiting.retain(|_, answer| !answer.is_closed());
-                }
-                waiting.insert(id, answer);
-            }
-            writer.write(id, request.msg).await?;
-        }
-    };
     let read = async {
         loop {
             let (id, msg) = reader.read_within(SILENCE, || {}).await?.ok_or_else(lost)?;
             if id == RequestId::KEEP_ALIVE {
                 continue;
             }
-            let answer = waiting.lock().remove(&id);
-            match answer {
+            match outgoing.take_answer(id) {
                 Some(answer) => drop(answer.send(msg)),
                 None if matches!(msg, PeerMsg::NotLeader) => {
                     state.send_modify(|state| state.losses += 1);
@@ -262,7 +238,27 @@ async fn exchange(
         }
     };
     tokio::select! {
-        end = write => end,
+        end = write_requests(requests, outgoing) => end,
         end = read => end,
+    }
+}
+
+/// Writes what the callers could not write themselves, and pings the peer when the link is idle.
+async fn write_requests(
+    requests: &mut mpsc::Receiver<Request>,
+    outgoing: &Outgoing,
+) -> io::Result<Infallible> {
+    let (mut due, mut last) = (pin!(tick(IDLE_PING / 2)), None);
+    loop {
+        tokio::select! {
+            request = requests.recv() => outgoing.write(request.ok_or_else(lost)?).await?,
+            () = outgoing.unflushed.notified() => outgoing.flush().await?,
+            () = &mut due => {
+                due.set(tick(IDLE_PING / 2));
+                if std::mem::replace(&mut last, outgoing.last().await) == last {
+                    outgoing.write(Request::new(PeerMsg::Ping, None)).await?;
+                }
+            }
+        }
     }
 }

@@ -36,6 +36,7 @@ mod diagnose;
 pub mod frame;
 pub mod handshake;
 pub mod link;
+mod outgoing;
 mod ping;
 mod refusal;
 mod rollback;
@@ -108,6 +109,8 @@ struct Peer {
     pongs_since_pinged: u32,
     /// Moving average of the round-trip times of pings.
     round_trip: Option<Duration>,
+    /// The shortest of the recent ones, which load hardly affects.
+    shortest_trip: Option<Duration>,
     /// The peer's own round-trip time to a quorum, as last reported.
     quorum_rtt: Option<Duration>,
     /// The last index of the peer's log, as last reported.
@@ -390,6 +393,7 @@ impl Peer {
             since: Instant::now(),
             pongs_since_pinged: 0,
             round_trip: None,
+            shortest_trip: None,
             quorum_rtt: None,
             last_index: 0,
             applied: 0,

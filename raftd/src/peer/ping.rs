@@ -109,6 +109,8 @@ impl Peers {
                 // Capping the old average lets one late pong be forgotten quickly.
                 let last = peer.round_trip.unwrap_or(took);
                 peer.round_trip = Some((3 * last.min(4 * took) + took) / 4);
+                let shortest = peer.shortest_trip.map_or(took, |last| last + last / 16);
+                peer.shortest_trip = Some(shortest.min(took));
                 peer.note_applied(pong);
                 peer.resync = pong.resync;
                 let first = self.me.store.log().first_index();
@@ -203,6 +205,14 @@ impl Peers {
         let is_unfit = |p: &Peer| p.is_voter && p.up && !p.is_fit_to_lead();
         let table = self.table.lock();
         table.iter().any(|(other, p)| *other != id && is_unfit(p))
+    }
+
+    /// Whether the network lets a majority of several voters answer within `limit`.
+    pub fn has_quorum_within(&self, limit: Duration) -> bool {
+        let table = self.table.lock();
+        let others = table.values().filter(|p| p.links.is_some() && p.is_voter);
+        let is_near = |p: &&Peer| p.up && p.shortest_trip.is_some_and(|rtt| rtt < limit);
+        others.clone().filter(is_near).count() >= others.count().div_ceil(2).max(1)
     }
 
     /// The round-trip time within which a majority of the voters, counting this node, answers.

@@ -19,6 +19,7 @@ use super::config::Raft;
 use super::leader_lease::Leases;
 use super::proposer::Proposer;
 use super::{heartbeat, read_index, submit, vote_guard, Consensus};
+use super::{read_lease, round};
 use crate::env::clock::timeout;
 use crate::env::task::spawn;
 use crate::peer::server::{Accepted, REPLY_MAX};
@@ -31,7 +32,9 @@ use futures_util::{stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use std::collections::{BTreeSet, VecDeque};
+use std::future::{poll_fn, Future};
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -47,6 +50,8 @@ pub struct Inbound {
     proposer: Arc<Proposer>,
     pub conn: Accepted,
     appends: Option<AppendStream>,
+    /// No request was waiting when the last one arrived.
+    was_idle: bool,
 }
 
 impl Inbound {
@@ -57,6 +62,7 @@ impl Inbound {
             proposer: consensus.proposer,
             conn,
             appends: None,
+            was_idle: false,
         }
     }
 
@@ -71,7 +77,14 @@ impl Inbound {
                 self.leases.note_leader_contact();
             }
         };
-        self.conn.read(on_partial).await
+        let mut read = pin!(self.conn.read(on_partial));
+        self.was_idle = false;
+        poll_fn(|cx| {
+            let polled = read.as_mut().poll(cx);
+            self.was_idle |= polled.is_pending();
+            polled
+        })
+        .await
     }
 
     /// Serves an AppendEntries RPC without entries; further requests do not wait for the reply.
@@ -158,7 +171,10 @@ impl Inbound {
                 true => read_index::answer(&raft, &leases, wants_lease.then_some(peer)).await,
                 false => PeerMsg::ReadIndexRep(None),
             };
-            leases.peers.activity(peer).note_read();
+            // No caller waits for a renewal.  Older versions ask for a lease along with a read.
+            if !wants_lease || leases.peers.me.store.cluster_version() < read_lease::TIMED_SINCE {
+                leases.peers.activity(peer).note_read();
+            }
             Some(answer)
         };
         self.conn.reply_later(id, answer).await
@@ -177,6 +193,11 @@ impl Inbound {
         let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
         let activity = self.leases.peers.activity(self.conn.peer);
         activity.note_proposal(session);
+        // The batches that arrive meanwhile follow without a wait.
+        let (peers, bytes) = (&self.leases.peers, submit::payload_bytes(&batch));
+        if self.was_idle && self.leases.rounds.must_hold(peers, bytes) {
+            round::wait(&self.raft, peers).await;
+        }
         match submit::submit(&self.raft, &self.leases, self.conn.peer, batch).await {
             true => Ok(()),
             false => self.conn.reply(id, PeerMsg::NotLeader).await,

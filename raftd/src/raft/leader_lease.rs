@@ -21,6 +21,7 @@
 use super::cache_lease::{delegated_to_others, GrantedCacheLeases, HeldCacheLease};
 use super::config::{Raft, LEASE};
 use super::read_lease::{GrantedLeases, HeldLease};
+use super::round::Rounds;
 use crate::env::clock::{boottime, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
@@ -51,6 +52,7 @@ pub struct Leases {
     pub held: HeldLease,
     pub cache_granted: GrantedCacheLeases,
     pub cache_held: Arc<HeldCacheLease>,
+    pub(super) rounds: Rounds,
     /// The highest index that this node has applied, or has reported to a follower as committed.
     /// While this node leads, no caller anywhere has been acknowledged beyond it.
     acked_index: AtomicU64,
@@ -79,6 +81,7 @@ impl Leases {
             held: HeldLease::default(),
             cache_granted: GrantedCacheLeases::default(),
             cache_held: Arc::default(),
+            rounds: Rounds::default(),
             acked_index: AtomicU64::new(0),
             transfer_term: AtomicU64::new(0),
             transferring: tokio::sync::Mutex::default(),

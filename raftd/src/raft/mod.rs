@@ -21,6 +21,7 @@
 //! inbound, heartbeat  incoming Raft RPCs and their validation
 //! vote_guard          no vote from a new or rolled-back data directory
 //! proposer, submit    a write: queued here, sent to the leader, appended there
+//! round               holds small proposals on the leader, so that they share a commit
 //! read_index          a read: waits until the leader's read index is applied here
 //! leader_lease        lets the leader answer that without a round of heartbeats
 //! read_lease          lets a node and its mounts skip that wait, except for inodes in write_set
@@ -41,6 +42,7 @@ pub mod network;
 pub mod proposer;
 pub mod read_index;
 pub mod read_lease;
+mod round;
 pub mod submit;
 pub mod transfer;
 pub mod vote_guard;

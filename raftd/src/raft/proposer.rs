@@ -42,31 +42,29 @@ pub mod journal;
 mod resume;
 mod send;
 mod speculative;
+mod timer;
 mod window;
 
 use super::config::Raft;
 use super::leader_lease::Leases;
-use super::submit::submit;
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{Change, Outcome};
 use crate::metrics::COMMIT;
-use crate::peer::wire::Proposal;
 use crate::store::state_machine::Applied;
 use crate::util::Mutex;
 use bytes::Bytes;
 use common::fs::{FsError, SessionId};
 use common::{fatalx, log_info};
-use futures_util::FutureExt;
 use journal::{Journal, RequestKey};
 use std::cell::LazyCell;
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 use std::time::Duration;
+pub use timer::BatchTimer;
 use tokio::sync::{oneshot, watch, Notify, Semaphore};
-use tokio::task::unconstrained;
 use window::{concat, Pending, Window};
 pub use window::{ClientId, Done, Permit, Speculative};
 
@@ -319,12 +317,14 @@ impl Proposer {
             let until = now + delay.time;
             if window.delay_until.is_none_or(|other| other > until) {
                 window.delay_until = Some(until);
-                // Wake the task so that it sets its timer.
-                self.wake.notify_one();
+                if window.timers == 0 {
+                    drop(window);
+                    self.wake.notify_one();
+                }
             }
             return;
         }
-        self.send_now(&mut window);
+        self.send_now(window);
     }
 
     /// Sends all queued operations, waits until they are applied, and returns the last one's index.
@@ -396,38 +396,10 @@ impl Proposer {
 
     /// Sends the operations that are being held back for batching, because a caller now waits.
     pub fn flush_batch(&self) {
-        let mut window = self.window.lock();
+        let window = self.window.lock();
         if window.delay_until.is_some() {
-            self.send_now(&mut window);
+            self.send_now(window);
         }
-    }
-
-    /// Ends the batching delay, and wakes the sending task.  On the leader (`window.local`) it
-    /// first tries to append the unsent operations itself, which saves a task switch, unless the
-    /// task is in the middle of a batch.  If this node no longer leads, the task resends.
-    ///
-    /// This reads metadata under the window lock, so never propose while holding a metadata view.
-    fn send_now(&self, window: &mut Window) {
-        window.delay_until = None;
-        let (batch, last) = match window.local && !window.sending {
-            true => window.batch(),
-            false => (Vec::new(), None),
-        };
-        // If tokio's task budget interrupted this, the sending task would submit the batch again.
-        let taken = unconstrained(self.submit_locally(batch));
-        match last {
-            Some(seq) if taken.now_or_never() == Some(true) => {
-                window.sent = seq;
-                if seq < window.last() {
-                    self.wake.notify_one();
-                }
-            }
-            _ => self.wake.notify_one(),
-        }
-    }
-
-    async fn submit_locally(&self, batch: Vec<Proposal>) -> bool {
-        submit(&self.raft, &self.leases, self.leases.peers.me.node, batch).await
     }
 
     /// Whether a pending operation may change an inode in `scope` without revoking this node's read

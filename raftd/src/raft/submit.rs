@@ -47,20 +47,21 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
         if !await_lease(raft).await {
             return false;
         }
-        if log.queued_bytes() <= QUEUE_BYTES {
+        if log.queued_bytes() > QUEUE_BYTES {
+            // A leader whose disk stays slow transfers leadership (cluster/health.rs).
+            let _ = timeout(RETRY, flushed.changed()).await;
+            continue;
+        }
+        if batch.iter().any(|p| p.op.is_visible()) {
+            let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
+            leases.revoke_for(raft, Some(from), &ops).await;
+        }
+        // The leader lease may have expired during a revocation.
+        if may_write(raft) {
             break;
         }
-        // A leader whose disk stays slow transfers leadership (cluster/health.rs).
-        let _ = timeout(RETRY, flushed.changed()).await;
     }
-    if batch.iter().any(|p| p.op.is_visible()) {
-        let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
-        leases.revoke_for(raft, Some(from), &ops).await;
-        // The leader lease may have expired during the revocation.
-        if !may_write(raft) {
-            return false;
-        }
-    }
+    leases.rounds.note_batch(peers, payload_bytes(&batch));
     for p in batch {
         let command = Command {
             origin: p.origin,
@@ -73,6 +74,10 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
         }
     }
     true
+}
+
+pub(super) fn payload_bytes(batch: &[Proposal]) -> usize {
+    batch.iter().map(|p| p.payload.len as usize).sum()
 }
 
 /// Appends operations to the log outside any session; false if this node is not the leader.

@@ -14,20 +14,24 @@
 
 //! The task that sends the pending operations to the leader.
 
-use super::window::Stall;
-use super::Proposer;
+use super::window::{Stall, Window};
+use super::{Proposer, DELAY};
 use crate::env::clock::{sleep, sleep_until, tick, timeout, Instant};
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Proposal};
-use crate::raft::submit::may_write;
+use crate::raft::round;
+use crate::raft::submit::{may_write, submit};
+use crate::util::MutexGuard;
 use common::fs::{FsError, NodeId};
 use common::log_debug;
+use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::unconstrained;
 
 /// How often the sending task checks deadlines when it is idle.
 const TICK: Duration = Duration::from_millis(200);
@@ -154,12 +158,16 @@ impl Proposer {
                     return Route::Local { term: new_term };
                 }
                 match self.leases.peers.entries(to) {
-                    Ok(link) => Route::Remote {
-                        term: new_term,
-                        to,
-                        losses: link.losses(),
-                        link,
-                    },
+                    Ok(link) => {
+                        let losses = link.losses();
+                        self.window.lock().link = Some(link.clone());
+                        Route::Remote {
+                            term: new_term,
+                            to,
+                            losses,
+                            link,
+                        }
+                    }
                     Err(e) => {
                         log_debug!("leader {to}: {e}");
                         Route::None
@@ -181,14 +189,25 @@ impl Proposer {
             self.window.lock().delay_until = None;
             return Ok(false);
         }
+        if matches!(route, Route::Local { .. }) && self.must_hold(&self.window.lock()) {
+            round::wait(&self.raft, &self.leases.peers).await;
+        }
         let (mut batch, mut last, rewinds) = {
             let mut window = self.window.lock();
+            if window.sending {
+                // `send_now` wakes this task for what it leaves unsent.
+                window.delay_until = None;
+                return Ok(false);
+            }
             if window.is_delayed() {
                 return Ok(false);
             }
             window.delay_until = None;
             let (batch, last) = window.batch();
-            window.sending = !batch.is_empty();
+            if batch.is_empty() && window.session.is_some() {
+                return Ok(false);
+            }
+            window.sending = true;
             (batch, last, window.rewinds)
         };
         let _sending = Sending(self);
@@ -227,6 +246,52 @@ impl Proposer {
             }
         }
         Ok(last.is_some())
+    }
+
+    /// Ends the batching delay.  Tries to send the unsent operations on this thread, which saves a
+    /// wake-up, and otherwise leaves them to the task.  If the route is outdated, the task resends.
+    ///
+    /// This reads metadata, so never propose while holding a metadata view.
+    pub(super) fn send_now(&self, mut window: MutexGuard<'_, Window>) {
+        window.delay_until = None;
+        // Behind other operations, the wait for the task makes the batch larger.
+        let link = window.link.clone().filter(|_| window.sent < window.first);
+        let may_send =
+            (window.local && !self.must_hold(&window) || link.is_some()) && !window.sending;
+        let Some((batch, Some(last))) = may_send.then(|| window.batch()) else {
+            drop(window);
+            return self.wake.notify_one();
+        };
+        let rewinds = window.rewinds;
+        window.sending = true;
+        drop(window);
+        let send = async {
+            match link {
+                Some(link) => link.send(PeerMsg::Propose(batch)).await.is_ok(),
+                None => self.submit_locally(batch).await,
+            }
+        };
+        // If tokio's task budget interrupted this, the task would send the batch again.
+        let is_sent = unconstrained(send).now_or_never() == Some(true);
+        let mut window = self.window.lock();
+        window.sending = false;
+        if is_sent && window.rewinds == rewinds {
+            window.sent = window.sent.max(last);
+        }
+        if window.sent < window.last() {
+            drop(window);
+            self.wake.notify_one();
+        }
+    }
+
+    /// On the leader: whether there are operations that should wait for the round in flight.
+    fn must_hold(&self, window: &Window) -> bool {
+        let (ops, bytes) = window.unsent(DELAY.ops);
+        (1..DELAY.ops).contains(&ops) && self.leases.rounds.must_hold(&self.leases.peers, bytes)
+    }
+
+    async fn submit_locally(&self, batch: Vec<Proposal>) -> bool {
+        submit(&self.raft, &self.leases, self.leases.peers.me.node, batch).await
     }
 
     fn open_session(&self) -> Proposal {

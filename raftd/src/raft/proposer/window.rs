@@ -20,10 +20,12 @@ use crate::env::tuning::Tunable;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{batch, Outcome, Verdict};
+use crate::peer::link::Link;
 use crate::peer::wire::Proposal;
 use common::fatalx;
 use common::fs::{FsError, InodeNo, SessionId, Time};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -92,7 +94,9 @@ pub struct Window {
     pub sent: u64,
     /// This node is the leader, and no operation is in flight on an older route.
     pub local: bool,
-    /// The sending task has taken a batch and not finished sending it.
+    /// The same for a remote leader: the link to it.
+    pub link: Option<Arc<Link>>,
+    /// The sending task or a caller has taken a batch and not finished sending it.
     pub sending: bool,
     /// The seq from which the last Gap verdict asked for a resend.
     pub gap: Option<u64>,
@@ -106,6 +110,8 @@ pub struct Window {
     pub last_time: Time,
     /// The time until which unsent operations that no caller awaits are held back.
     pub delay_until: Option<Instant>,
+    /// The number of threads that end that delay in place of the sending task (timer.rs).
+    pub timers: usize,
     /// Incremented whenever `sent` is set back, so that a send in progress does not advance it.
     pub rewinds: u64,
     pub journal: Journal,
@@ -121,6 +127,8 @@ impl Window {
             pending: VecDeque::new(),
             sent: 0,
             local: false,
+            link: None,
+            timers: 0,
             sending: false,
             gap: None,
             probe: None,
@@ -191,6 +199,7 @@ impl Window {
     pub fn rewind(&mut self) {
         self.sent = self.first - 1;
         self.local = false;
+        self.link = None;
         self.gap = None;
         self.probe = None;
         self.rewinds += 1;

@@ -69,6 +69,10 @@ impl ReadIndex {
         if !except.is_empty() {
             self.cache_lease().wanted.notify_one();
         }
+        // The old lease serves until the new one can.
+        self.wait_applied(index, Instant::now() + length)
+            .await
+            .ok()?;
         self.held_lease().accept(id, index, except, asked + length);
         Some(())
     }

@@ -101,6 +101,7 @@ impl GrantedLeases {
             let elected = Instant::now().max(self.started + LEASE);
             for (&node, _) in m.membership_config.nodes() {
                 // The previous leader, which has probably failed, was last a follower much earlier.
+                // No other leader of its term can have committed an entry, and so granted a lease.
                 let followed_until = match table.known_leader {
                     Some((last, at)) if (last.node_id, last.term + 1) == (node, term) => {
                         elected.min(at + LEASE)
@@ -181,9 +182,11 @@ impl GrantedLeases {
         let _guard = self.revoking.lock().await;
         let (leases, began) = (self.conflicting(peers, from, ops), Instant::now());
         // A node that renames files gains as much from a new lease as the revocation costs it.
-        let only_renames = ops.iter().all(|op| op.is_checked_by_proposer());
+        let renames = ops
+            .iter()
+            .any(|op| matches!(op, Op::Rename { .. } | Op::Link { .. }));
         let pause = |node: NodeId, length: Duration| {
-            let (mut table, pauses) = (self.table.lock(), node != from || !only_renames);
+            let (mut table, pauses) = (self.table.lock(), node != from || !renames);
             if let Some(reader) = table.readers.get_mut(&node).filter(|_| pauses) {
                 reader.paused_until = began + length.clamp(LENGTH, PAUSE_MAX);
             }

@@ -1,0 +1,151 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The writing half of a link's connection, and the requests that await their replies.
+//!
+//! The link's task writes the queued requests.  While there are none, a caller writes a small one
+//! itself, which saves a task switch, or a wake-up of the runtime if it is another thread.
+
+use super::frame::FrameWriter;
+use super::wire::{PeerMsg, RequestId};
+use crate::util::Mutex;
+use futures_util::FutureExt;
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::{oneshot, Notify};
+
+/// At this many unanswered requests, those that their callers have abandoned are dropped.
+const WAITING_MAX: usize = 1024;
+
+type Answer = oneshot::Sender<PeerMsg>;
+
+pub(super) struct Request {
+    msg: PeerMsg,
+    answer: Option<Answer>,
+    pub queued: Option<Arc<()>>,
+}
+
+impl Request {
+    pub fn new(msg: PeerMsg, answer: Option<Answer>) -> Request {
+        Request {
+            msg,
+            answer,
+            queued: None,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Outgoing {
+    open: tokio::sync::Mutex<Option<Open>>,
+    waiting: Mutex<HashMap<RequestId, Answer>>,
+    /// Each queued request has a reference, so that no caller overtakes it.
+    pub queued: Arc<()>,
+    /// The socket has not taken all of a caller's frame, so the task must `flush`.
+    pub unflushed: Notify,
+}
+
+struct Open {
+    writer: FrameWriter,
+    last: RequestId,
+    /// A write has failed or was cancelled, perhaps within its frame.
+    is_torn: bool,
+    is_trusted: Box<dyn Fn() -> bool + Send>,
+}
+
+pub(super) fn lost() -> io::Error {
+    io::ErrorKind::ConnectionReset.into()
+}
+
+impl Outgoing {
+    /// Begins to use a connection, for as long as its peer `is_trusted`.
+    pub async fn open(&self, writer: FrameWriter, is_trusted: impl Fn() -> bool + Send + 'static) {
+        *self.open.lock().await = Some(Open {
+            writer,
+            last: RequestId::KEEP_ALIVE,
+            is_torn: false,
+            is_trusted: Box::new(is_trusted),
+        });
+    }
+
+    /// Stops using the connection, and fails the unanswered requests.
+    pub async fn close(&self) -> Option<FrameWriter> {
+        let open = self.open.lock().await.take();
+        self.waiting.lock().clear();
+        Some(open?.writer)
+    }
+
+    /// Writes `request` without waiting.  False if it must be queued instead.
+    pub fn try_write(&self, request: &mut Request) -> bool {
+        let Ok(mut open) = self.open.try_lock() else {
+            return false;
+        };
+        let is_idle = Arc::strong_count(&self.queued) == 1;
+        let Some(open) = open
+            .as_mut()
+            .filter(|open| is_idle && !open.is_torn && (open.is_trusted)())
+        else {
+            return false;
+        };
+        if !open.writer.stage(open.last.next(), &mut request.msg) {
+            return false;
+        }
+        self.register(open, request.answer.take());
+        if !matches!(open.writer.flush().now_or_never(), Some(Ok(()))) {
+            self.unflushed.notify_one();
+        }
+        true
+    }
+
+    pub async fn write(&self, request: Request) -> io::Result<()> {
+        let mut open = self.open.lock().await;
+        let open = open
+            .as_mut()
+            .filter(|open| (open.is_trusted)())
+            .ok_or_else(lost)?;
+        self.register(open, request.answer);
+        open.is_torn = true;
+        open.writer.write(open.last, request.msg).await?;
+        open.is_torn = false;
+        Ok(())
+    }
+
+    pub async fn flush(&self) -> io::Result<()> {
+        let mut open = self.open.lock().await;
+        open.as_mut().ok_or_else(lost)?.writer.flush().await
+    }
+
+    /// The ID of the last request on this connection.
+    pub async fn last(&self) -> Option<RequestId> {
+        Some(self.open.lock().await.as_ref()?.last)
+    }
+
+    pub fn take_answer(&self, id: RequestId) -> Option<Answer> {
+        self.waiting.lock().remove(&id)
+    }
+
+    /// Takes the next ID, and keeps `answer` under it.
+    fn register(&self, open: &mut Open, answer: Option<Answer>) {
+        open.last = open.last.next();
+        if let Some(answer) = answer {
+            let mut waiting = self.waiting.lock();
+            if waiting.len() >= WAITING_MAX {
+                // A peer may never answer a request that its caller has abandoned.
+                waiting.retain(|_, answer| !answer.is_closed());
+            }
+            waiting.insert(open.last, answer);
+        }
+    }
+}
