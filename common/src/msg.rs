@@ -594,6 +594,8 @@ pub enum RaftdToFused {
         until: Duration,
         except: Vec<Range<u64>>,
     },
+    /// The attributes of a directory as of log `index`, after its invalidations.
+    DirAttr { attr: Attr, index: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -688,6 +690,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::SnapshotSlot { .. } => "IMSG_FS_SNAPSHOT_SLOT",
     RaftdToFused::Lease { .. } => "IMSG_FS_LEASE",
     RaftdToFused::ReadLease { .. } => "IMSG_FS_READ_LEASE",
+    RaftdToFused::DirAttr { .. } => "IMSG_FS_DIR_ATTR",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -167,11 +167,7 @@ impl State {
         self.drop_cached(op, index);
         self.attrs.note_mutation(op, index);
         for attr in dirs {
-            match self.cache_mode {
-                CacheMode::Fused => drop(self.attr_out(attr, index)),
-                CacheMode::Kernel if self.changes.inode_changed_since(attr.ino, index) => (),
-                CacheMode::Kernel => self.inodes.cache_unsent(&attr, index),
-            }
+            self.cache_dir_attr(attr, index);
         }
         // fused does not always know which file a name referred to.
         if !matches!(
@@ -179,6 +175,15 @@ impl State {
             FsOp::Create { .. } | FsOp::Mkdir { .. } | FsOp::Symlink { .. }
         ) {
             self.data.invalidate_all(index);
+        }
+    }
+
+    /// Keeps the attributes of a directory as of log `index`, for the next GETATTR.
+    pub(super) fn cache_dir_attr(&mut self, attr: Attr, index: u64) {
+        match self.cache_mode {
+            CacheMode::Fused => drop(self.attr_out(attr, index)),
+            CacheMode::Kernel if self.changes.inode_changed_since(attr.ino, index) => (),
+            CacheMode::Kernel => self.inodes.cache_unsent(&attr, index),
         }
     }
 

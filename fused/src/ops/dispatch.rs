@@ -64,6 +64,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             lost,
             index,
         } => ops.inval_entry(parent, &name, lost, index),
+        RaftdToFused::DirAttr { attr, index } => lock(&ops.state).cache_dir_attr(attr, index),
         RaftdToFused::LowSpace(low_space) => lock(&ops.state).data.set_low_space(low_space),
         RaftdToFused::HasSnapshots(has_any) => lock(&ops.state).data.set_has_snapshots(has_any),
         RaftdToFused::Progress { id } => lock(&ops.state).inflight.postpone(id, ops.deadline()),

@@ -131,6 +131,12 @@ impl Client {
         dir: Option<InodeNo>,
     ) {
         let cache = self.cache_grant(dir, &result, index);
+        match &result {
+            Ok(FsRep::Attr(attr)) if attr.is_dir() && !cache.access.is_zero() => {
+                self.used_dirs.note(attr.ino)
+            }
+            _ => {}
+        }
         self.push(&self.reply_msg(id, index, result, Vec::new(), cache));
     }
 

@@ -14,10 +14,14 @@
 
 //! One socket to a fused process.  A dedicated thread reads it; any task or thread writes.  A
 //! malformed message closes the socket: it is a bug or an attack.
+//!
+//! Each write wakes a thread of fused, so messages that are not urgent wait for the next one.  Their
+//! order never changes.
 
 use crate::env::clock::sleep;
 use crate::env::task::{spawn, spawn_blocking};
 use crate::util::Mutex;
+use common::fs::InodeNo;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::log_warnx;
 use common::msg::{FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
@@ -30,14 +34,26 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// How long a message that no caller waits for is held back, to be sent together with another.
-/// Each separate write wakes a thread of fused.
 const COALESCE_DELAY: Duration = Duration::from_millis(1);
 /// With this many bytes queued, fused has stopped reading, and the socket is closed.
 const QUEUE_MAX: usize = 64 << 20;
 
+/// Limits on the inodes whose invalidations are held back, and on the bytes of those.
+const INVALIDATED_MAX: usize = 32;
+const HELD_BYTES: usize = 16 << 10;
+
+/// Something that fused or the kernel can cache again only after a reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Cached {
+    Inode(InodeNo),
+    Listing(InodeNo),
+}
+
 pub struct Channel {
     socket: Arc<OwnedFd>,
     writer: Mutex<ImsgWriter<RaftdToFused>>,
+    /// What was invalidated since fused was last sent anything to cache.  Locked after `writer`.
+    invalidated: Mutex<Vec<Cached>>,
     /// Wakes `drain`, because messages are queued.
     wake: Notify,
     soon: AtomicBool,
@@ -59,6 +75,7 @@ impl Channel {
             socket: reader.socket(),
             writer: Mutex::new(writer),
             wake: Notify::new(),
+            invalidated: Mutex::default(),
             soon: AtomicBool::new(false),
             has_queued: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
@@ -71,6 +88,7 @@ impl Channel {
     /// background task writes the remainder.  If fused lets too much pile up, the socket is closed.
     pub fn send(&self, msg: &RaftdToFused, fd: Option<OwnedFd>, bulk: bytes::Bytes) {
         let mut writer = self.writer.lock();
+        self.invalidated.lock().clear();
         let composed = match bulk.is_empty() {
             true => writer.compose(msg, 0, fd, &[]),
             false => writer.compose_owned(msg, 0, fd, bulk),
@@ -83,6 +101,7 @@ impl Channel {
     }
 
     fn write(&self, writer: &mut ImsgWriter<RaftdToFused>) {
+        self.has_queued.store(false, Ordering::SeqCst);
         let full = writer.queued_bytes() > QUEUE_MAX;
         match writer.write() {
             Ok(true) => {}
@@ -92,29 +111,53 @@ impl Channel {
         }
     }
 
-    fn compose(&self, msg: &RaftdToFused) {
-        if let Err(e) = self.writer.lock().compose(msg, 0, None, &[]) {
-            log_warnx!("fused: {e}");
-        }
-    }
-
     /// Queues a message to go with the next one, or with `flush`, which the caller must call.
     pub fn queue(&self, msg: &RaftdToFused) {
-        self.compose(msg);
+        compose(&mut self.writer.lock(), msg);
         self.has_queued.store(true, Ordering::SeqCst);
     }
 
     /// Sends the messages from `queue` in one write, which wakes fused once.
     pub fn flush(&self) {
-        if self.has_queued.swap(false, Ordering::SeqCst) {
+        if self.has_queued.load(Ordering::SeqCst) {
             self.write(&mut self.writer.lock());
         }
     }
 
-    /// Queues a message to go with the next one, or after `COALESCE_DELAY`.
-    pub fn send_soon(&self, msg: &RaftdToFused) {
-        self.compose(msg);
-        if !self.soon.swap(true, Ordering::Relaxed) {
+    /// Queues an invalidation like `queue`.  If it repeats an earlier one, fused has nothing
+    /// to drop, and it is held back until the next message: a reply may be older than the change.
+    pub fn queue_invalidation(&self, of: Cached, msg: &RaftdToFused) {
+        let mut writer = self.writer.lock();
+        compose(&mut writer, msg);
+        let mut invalidated = self.invalidated.lock();
+        let is_repeated = invalidated.contains(&of);
+        if !is_repeated && invalidated.len() < INVALIDATED_MAX {
+            invalidated.push(of);
+        }
+        if !is_repeated || writer.queued_bytes() > HELD_BYTES {
+            self.has_queued.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Like `queue`, for a message that fused may cache.
+    pub fn queue_reply(&self, msg: &RaftdToFused) {
+        let mut writer = self.writer.lock();
+        compose(&mut writer, msg);
+        self.invalidated.lock().clear();
+        self.has_queued.store(true, Ordering::SeqCst);
+    }
+
+    /// Call it on the control channel before a reply on the other.
+    pub fn note_bulk_reply(&self) {
+        let mut writer = self.writer.lock();
+        if !std::mem::take(&mut *self.invalidated.lock()).is_empty() {
+            self.write(&mut writer);
+        }
+    }
+
+    /// Sends the queued messages after `COALESCE_DELAY`, unless another one takes them along.
+    pub fn flush_soon(&self) {
+        if self.has_queued.load(Ordering::SeqCst) && !self.soon.swap(true, Ordering::Relaxed) {
             self.wake.notify_one();
         }
     }
@@ -155,5 +198,11 @@ impl Channel {
         let _ = self.writer.lock().shutdown();
         self.is_closed.store(true, Ordering::SeqCst);
         self.wake.notify_one();
+    }
+}
+
+fn compose(writer: &mut ImsgWriter<RaftdToFused>, msg: &RaftdToFused) {
+    if let Err(e) = writer.compose(msg, 0, None, &[]) {
+        log_warnx!("fused: {e}");
     }
 }

@@ -22,11 +22,12 @@ use super::request::Request;
 use super::{Client, FsResult};
 use crate::env::task::spawn_thread;
 use crate::fs::{dirent, inode};
+use crate::raft::proposer::BatchTimer;
 use crate::store::fs_error;
 use bytes::Bytes;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
-use common::imsg::{Imsg, ImsgError};
-use common::msg::{CacheGrant, ChannelKind, FsRep, FusedToRaftd, RaftdToFused};
+use common::imsg::{Imsg, ImsgError, ReadStatus};
+use common::msg::{CacheGrant, ChannelKind, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::{log_debug, log_warnx};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -69,10 +70,29 @@ impl Client {
         if channel == ChannelKind::Bulk && !self.is_dfsctl() && !self.is_ready() {
             return Ok(());
         }
-        while let Some(imsg) = reader.recv_blocking()? {
-            self.dispatch(imsg, channel);
+        // On other channels, and under a write delegation, a request may block this thread.
+        let may_time = channel == ChannelKind::Control && !self.is_dfsctl() && !self.conf.ahead;
+        let mut timer = None;
+        loop {
+            while let Some(imsg) = reader.get()? {
+                let may_be_delayed = matches!(
+                    imsg.msg,
+                    FusedToRaftd::Req {
+                        op: FsOp::Write { .. } | FsOp::Setattr { .. },
+                        ..
+                    }
+                );
+                if may_time && may_be_delayed {
+                    timer.get_or_insert_with(|| BatchTimer::new(&self.mounts.proposer));
+                }
+                self.dispatch(imsg, channel);
+            }
+            let left = timer.as_ref().and_then(BatchTimer::poll);
+            timer.take_if(|_| left.is_none());
+            if reader.wait_readable(left)? && reader.read()? == ReadStatus::Closed {
+                return reader.get().map(drop);
+            }
         }
-        Ok(())
     }
 
     fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
@@ -224,16 +244,22 @@ impl Client {
         self.reply_with(id, index, result, Bytes::new());
     }
 
-    /// Replies without urgency, to a request that the kernel already considers complete.
-    pub(super) fn reply_soon(&self, id: ReqId, index: u64, result: FsResult) {
+    /// Replies to a pending mutation of `ino`, which the kernel already considers complete.  That is
+    /// not urgent, unless an fsync or a close waits for it.
+    pub(super) fn reply_pending(&self, id: ReqId, ino: InodeNo, index: u64, result: FsResult) {
         let reply = self.reply_msg(id, index, result, Vec::new(), CacheGrant::default());
-        self.control.send_soon(&reply);
+        self.control.queue_reply(&reply);
+        self.mounts.remove_pending(ino);
+        self.control.flush_soon();
     }
 
     /// Replies with the bytes of a `Data` result attached, which go on the bulk channel.
     pub(super) fn reply_with(&self, id: ReqId, index: u64, result: FsResult, bulk: Bytes) {
         let channel = match &result {
-            Ok(FsRep::Data { .. }) => &self.bulk,
+            Ok(FsRep::Data { .. }) => {
+                self.control.note_bulk_reply();
+                &self.bulk
+            }
             _ => &self.control,
         };
         channel.send(

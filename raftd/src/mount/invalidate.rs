@@ -14,6 +14,7 @@
 
 //! Keeps the caches of fused and the kernel current: invalidations and quorum changes.
 
+use super::channel::Cached;
 use super::{Client, Mounts};
 use crate::env::clock::{tick, timeout_at, Instant};
 use crate::fs::Change;
@@ -76,7 +77,12 @@ impl Mounts {
                 _ => {}
             }
         }
-        all.iter().for_each(|client| client.control.flush());
+        for client in all {
+            if from != Some(client.id) {
+                client.queue_dir_attrs(applied);
+            }
+            client.control.flush();
+        }
     }
 
     /// Waits until every mount has processed the invalidations sent so far, by sending each a
@@ -165,11 +171,15 @@ impl Client {
         let is_known = |ino| self.known.lock().has(ino);
         let known = |ino| self.to_local_ino(ino).filter(|_| is_known(ino));
         match change {
-            Change::Inode { ino, data } if !own => {
-                if let Some(ino) = known(*ino) {
+            Change::Inode { ino: global, data } if !own => {
+                if let Some(ino) = known(*global) {
                     let data = *data;
-                    self.control
-                        .queue(&RaftdToFused::InvalInode { ino, data, index });
+                    let msg = RaftdToFused::InvalInode { ino, data, index };
+                    // The data of an open file can be read from a cache without any request.
+                    match self.has_open(*global) {
+                        true => self.control.queue(&msg),
+                        false => self.control.queue_invalidation(Cached::Inode(ino), &msg),
+                    }
                 }
             }
             Change::Owner { ino } if !own => {
@@ -179,14 +189,21 @@ impl Client {
             }
             Change::Entry { parent, name, lost } if !own => {
                 if let Some(parent) = known(*parent) {
+                    let is_cached = lost.is_some_and(is_known);
                     let lost = lost.and_then(|ino| self.to_local_ino(ino));
                     let name = name.clone();
-                    self.control.queue(&RaftdToFused::InvalEntry {
+                    let msg = RaftdToFused::InvalEntry {
                         parent,
                         name,
                         lost,
                         index,
-                    });
+                    };
+                    match is_cached {
+                        true => self.control.queue(&msg),
+                        false => self
+                            .control
+                            .queue_invalidation(Cached::Listing(parent), &msg),
+                    }
                 }
             }
             Change::Spilled { ino } => self.owe_backing(*ino),

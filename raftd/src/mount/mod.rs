@@ -41,6 +41,7 @@
 //! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
 //! | `invalidate`, `known` | cache invalidation; the inodes that need them |
+//! | `dir_attrs` | attributes that follow the invalidation of a directory |
 //! | `lock`, `closed_locks` | file locks; waiting for those of closed files to be released |
 //! | `atime`, `low_space` | access times; writes when space is low |
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
@@ -54,6 +55,7 @@ mod client;
 mod closed_locks;
 mod copy;
 mod dfsctl;
+mod dir_attrs;
 mod dir_path;
 mod file_data;
 mod file_handle;
@@ -207,6 +209,7 @@ pub struct Client {
     root: AtomicU64,
     open: Mutex<HashMap<InodeNo, OpenCount>>,
     known: Mutex<KnownInodes>,
+    used_dirs: dir_attrs::UsedDirs,
     subtree_files: SubtreeFiles,
     /// The unanswered mutations that make a cached name or permission wrong.
     local_changes: Mutex<HashMap<ReqId, LocalChange>>,
@@ -382,6 +385,7 @@ impl Mounts {
             root: AtomicU64::new(root),
             open: Mutex::new(HashMap::new()),
             known: Mutex::new(known),
+            used_dirs: dir_attrs::UsedDirs::default(),
             subtree_files: SubtreeFiles::default(),
             local_changes: Mutex::default(),
             invalidated: watch::Sender::new(0),

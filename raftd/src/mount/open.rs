@@ -47,6 +47,14 @@ impl Client {
             return self.reply(id, self.applied(), Ok(FsRep::Speculative));
         }
         let client = self.clone();
+        // A speculative mutation has no deadline.
+        if let (Ok(ino), false) = (
+            self.to_global_ino(ino),
+            self.mounts.delegations.is_enabled(),
+        ) {
+            let reply = move || client.reply(id, client.applied(), Ok(FsRep::Done));
+            return self.mounts.after_pending(ino, reply);
+        }
         run_or_spawn(async move {
             let synced = match client.to_global_ino(ino) {
                 Ok(ino) if flushes => client.fsync(id, ino, until).await,

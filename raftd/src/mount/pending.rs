@@ -32,6 +32,8 @@ pub(super) struct PendingMutations {
     resolved: watch::Sender<u64>,
     /// The attributes that the inode will have after all of them.
     attr: Option<Attr>,
+    /// Callbacks, each with the number of the mutation that it waits for.
+    callbacks: Vec<(u64, Box<dyn FnOnce() + Send>)>,
 }
 
 impl Client {
@@ -54,6 +56,7 @@ impl Mounts {
         let mut pending = self.pending.lock();
         let entry = pending.entry(ino).or_insert_with(|| PendingMutations {
             count: 0,
+            callbacks: Vec::new(),
             last: 0,
             resolved: watch::Sender::new(0),
             attr: inode::getattr(&self.view(), ino).ok(),
@@ -72,11 +75,18 @@ impl Mounts {
         if let Some(entry) = pending.get_mut(&ino) {
             debug_assert!(entry.count > 0 && entry.last >= u64::from(entry.count));
             entry.count -= 1;
-            let left = u64::from(entry.count);
-            entry.resolved.send_replace(entry.last - left);
+            let resolved = entry.last - u64::from(entry.count);
+            entry.resolved.send_replace(resolved);
+            let due = Vec::from_iter(
+                entry
+                    .callbacks
+                    .extract_if(.., |(last, _)| *last <= resolved),
+            );
             if entry.count == 0 {
                 pending.remove(&ino);
             }
+            drop(pending);
+            due.into_iter().for_each(|(_, then)| then());
         }
     }
 
@@ -97,6 +107,18 @@ impl Mounts {
 
     pub(super) fn has_pending(&self, ino: InodeNo) -> bool {
         self.pending.lock().contains_key(&ino)
+    }
+
+    /// Like `wait_pending`, but without a task.  Only the deadlines of the mutations limit the wait.
+    pub(super) fn after_pending(&self, ino: InodeNo, then: impl FnOnce() + Send + 'static) {
+        let mut pending = self.pending.lock();
+        let Some(entry) = pending.get_mut(&ino) else {
+            drop(pending);
+            return then();
+        };
+        entry.callbacks.push((entry.last, Box::new(then)));
+        drop(pending);
+        self.proposer.flush_batch();
     }
 
     /// Waits until the mutations of `ino` that this node has accepted so far are applied or have

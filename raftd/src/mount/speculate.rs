@@ -352,8 +352,7 @@ impl Client {
                 self.mounts.invalidate(index);
             }
             if let Some(ino) = predicted.written {
-                self.reply_soon(predicted.id, index, self.to_reply(outcome, false));
-                self.mounts.remove_pending(ino);
+                self.reply_pending(predicted.id, ino, index, self.to_reply(outcome, false));
             }
         })
     }

@@ -349,10 +349,10 @@ impl Client {
             let paced = file.map(|ino| (client.clone(), ino, has_data && outcome.is_ok()));
             let reply = move || {
                 let answer = client.to_reply(outcome, request.opens);
-                match awaited {
-                    true => client.reply_change(id, index, answer, &dirs),
-                    false => client.reply_soon(id, index, answer),
+                if let Some(ino) = mutation.pending.filter(|_| !awaited) {
+                    return client.reply_pending(id, ino, index, answer);
                 }
+                client.reply_change(id, index, answer, &dirs);
                 // A request that waits for this mutation must not overtake the reply.
                 if let Some(ino) = mutation.pending {
                     client.mounts.remove_pending(ino);
