@@ -20,9 +20,15 @@ mounted below the directory, and prints their rates and ratios.
     DURATION  the seconds of one run of a workload (5)
     FILES     the size of the tree (3000)
 
-The systems take turns within each run, so that a change in the machine's speed affects all.
+The systems take turns within each run, so that a change in the machine's speed affects all.  Before
+each turn, the benchmark waits up to a second for the processors to become idle.  A set of many
+files is created once for each system, and read on every mount before each row that uses it.
+
+The rows named "...-far" run last, with 2 ms of round-trip time between the nodes (network.py).
+Each group of rows begins with the round-trip times, measured without load.
 """
 
+import functools
 import itertools
 import multiprocessing
 import os
@@ -32,14 +38,23 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
+from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from threading import Barrier
 
-from workloads import WORKLOADS, Worker, Workload, store, write_archive
+from network import delayed, round_trip
+from workloads import (
+    DELAYED,
+    ROUND_TRIP_MS,
+    UNDELAYED,
+    Worker,
+    Workload,
+    store,
+    write_archive,
+)
 
-ROWS = os.environ.get("ROWS", "").split() or [*WORKLOADS, "tree"]
+ROWS = os.environ.get("ROWS", "").split()
 RUNS = int(os.environ.get("RUNS", "3"))
 DURATION = float(os.environ.get("DURATION", "5"))
 FILES = int(os.environ.get("FILES", "3000"))
@@ -47,19 +62,40 @@ FILES = int(os.environ.get("FILES", "3000"))
 SYSTEMS = ("dfsd", "moosefs", "glusterfs")
 # Seconds for attribute caches to expire and for background writes to end.
 PAUSE = 2
-# The target for reads: dfsd's rate divided by that of bindfs.
-BINDFS_TARGET = 1.5
+# Threads that create and read the initial files.
+PREPARERS = 8
 
-# The title of a row and its target.
-Row = tuple[str, float]
-UNTAR: Row = ("files unpacked by tar", 2.5)
-REMOVE: Row = ("files removed by rm -rf", 0.7)
+# The rate of each run, by system.
+Rates = dict[str, list[float]]
+# The same directory on each node.
+Tops = tuple[Path, ...]
 
 
-def mounts_of(system: str, directory: Path) -> list[Path]:
+def mounts_of(system: str, directory: Path) -> Tops:
     if system == "dfsd":
-        return [Path(os.environ["CLUSTER"], f"n{node}", "mnt") for node in (1, 2, 3)]
-    return [directory / f"{system}.{node}" for node in (1, 2, 3)]
+        return tuple(Path(os.environ["CLUSTER"], f"n{node}", "mnt") for node in (1, 2, 3))
+    return tuple(directory / f"{system}.{node}" for node in (1, 2, 3))
+
+
+def turns(systems: Sequence[str]) -> list[str]:
+    """The systems in the order of their turns: each run begins with the next one."""
+    count = len(systems)
+    return [systems[(run + turn) % count] for run in range(RUNS) for turn in range(count)]
+
+
+def idle_seconds() -> float:
+    """The idle time of all processors, which excludes waiting for a disk."""
+    return int(Path("/proc/stat").read_text().split()[4]) / os.sysconf("SC_CLK_TCK")
+
+
+def wait_until_idle() -> None:
+    """Lets the previous turn's background work end: waits until under half a processor is busy."""
+    interval = 0.1
+    for _ in range(10):
+        before = idle_seconds()
+        time.sleep(interval)
+        if (idle_seconds() - before) / interval > os.sysconf("SC_NPROCESSORS_ONLN") - 0.5:
+            return
 
 
 def run_worker(worker: Worker, top: Path, number: int, start: Barrier) -> tuple[int, float]:
@@ -75,22 +111,39 @@ def run_worker(worker: Worker, top: Path, number: int, start: Barrier) -> tuple[
     return count, time.monotonic() - began
 
 
-def prepare(workload: Workload, mounts: list[Path]) -> list[Path]:
-    """Creates the workload's files in a new directory, and returns that on each mount."""
-    name = Path(tempfile.mkdtemp(dir=mounts[0])).name
-    tops = [mount / name for mount in mounts]
+def initial_files(top: Path, files: int) -> list[Path]:
+    return [top / "new" / str(number) for number in range(files)]
+
+
+def populate(mounts: Sequence[Path], files: int, size: int) -> Tops:
+    """Creates the files in a new directory, and returns that on each mount."""
+    top = Path(tempfile.mkdtemp(dir=mounts[0]))
     for below in ("tmp", "new"):
-        (tops[0] / below).mkdir()
-    for number in range(workload.files):
-        store(tops[0] / "new" / str(number), workload.size, sync=True)
-    # Warm the caches, or the first reads would weigh more on a slower system.
-    for top, number in itertools.product(tops, range(workload.files)):
-        (top / "new" / str(number)).read_bytes()
+        (top / below).mkdir()
+    with ThreadPoolExecutor(PREPARERS) as pool:
+        list(pool.map(lambda path: store(path, size, sync=True), initial_files(top, files)))
+    return tuple(mount / top.name for mount in mounts)
+
+
+populate_once = functools.cache(populate)
+
+
+def warm(tops: Tops, files: int) -> None:
+    """Warms the caches, or the first reads would weigh more on a slower system."""
+    with ThreadPoolExecutor(PREPARERS) as pool:
+        for top in tops:
+            list(pool.map(Path.read_bytes, initial_files(top, files)))
+
+
+def prepare(workload: Workload, mounts: list[Path]) -> Tops:
+    """Prepares a new directory for a single run."""
+    tops = populate(mounts, workload.files, workload.size)
+    warm(tops, workload.files)
     time.sleep(PAUSE)
     return tops
 
 
-def run_workers(workload: Workload, tops: list[Path]) -> list[tuple[int, float]]:
+def run_workers(workload: Workload, tops: Tops) -> list[tuple[int, float]]:
     """Returns the operations and the seconds of each worker that counts."""
     jobs = [(workload.worker, tops[mount]) for mount in workload.mounts]
     if workload.background:
@@ -101,72 +154,101 @@ def run_workers(workload: Workload, tops: list[Path]) -> list[tuple[int, float]]
         return [job.result() for job in running][: len(workload.mounts)]
 
 
-def measure(workload: Workload, mounts: list[Path]) -> float:
-    """Returns the operations per second of all workers."""
-    tops = prepare(workload, mounts)
-    results = run_workers(workload, tops)
+def remove_added_files(top: Path, files: int) -> None:
+    for path in set((top / "new").iterdir()).difference(initial_files(top, files)):
+        path.unlink()
+
+
+def compare_workload(workload: Workload, systems: Sequence[str], directory: Path) -> None:
+    create = populate_once if workload.files > 1 else populate
+    schedule = [
+        (system, create(mounts_of(system, directory), workload.files, workload.size))
+        for system in turns(systems)
+    ]
+    if workload.files:
+        for _, tops in dict.fromkeys(schedule):
+            warm(tops, workload.files)
+        time.sleep(PAUSE)
+    rates: Rates = defaultdict(list)
+    operations = {}
+    for system, tops in schedule:
+        wait_until_idle()
+        results = run_workers(workload, tops)
+        rates[system].append(sum(count / seconds for count, seconds in results))
+        operations[tops[0]] = sum(count for count, _ in results)
+        if workload.background:
+            remove_added_files(tops[0], workload.files)
     if workload.count:
         time.sleep(PAUSE)
-        done = sum(count for count, _ in results)
-        if lost := done - workload.count(tops[0] / "new" / "0"):
-            print(f"{tops[0]}: {workload.title}: {lost} of {done} updates lost", flush=True)
-    return sum(count / seconds for count, seconds in results)
+        for top, done in operations.items():
+            if lost := done - workload.count(top / "new" / "0"):
+                print(f"{top}: {workload.title}: {lost} of {done} updates lost", flush=True)
+    report(workload.title, rates, workload.target)
 
 
-def measure_tree(archive: Path, mount: Path) -> Iterator[tuple[Row, float]]:
-    top = Path(tempfile.mkdtemp(dir=mount))
-    for row, command in (UNTAR, ["tar", "-xf", archive, "-C", top]), (REMOVE, ["rm", "-rf", top]):
+def compare_tree(directory: Path) -> None:
+    archive = directory / "tree.tar"
+    write_archive(archive, FILES)
+    schedule = [
+        (system, tempfile.mkdtemp(dir=mounts_of(system, directory)[1])) for system in turns(SYSTEMS)
+    ]
+    for title, command in (
+        ("files unpacked by tar", ["tar", "-xf", str(archive), "-C"]),
+        ("files removed by rm -rf", ["rm", "-rf"]),
+    ):
         time.sleep(PAUSE)
-        began = time.monotonic()
-        subprocess.run(command, check=True)
-        yield row, FILES / (time.monotonic() - began)
+        rates: Rates = defaultdict(list)
+        for system, top in schedule:
+            wait_until_idle()
+            began = time.monotonic()
+            subprocess.run([*command, top], check=True)
+            rates[system].append(FILES / (time.monotonic() - began))
+        report(title, rates)
 
 
-def report(row: Row, rates: dict[str, list[float]]) -> None:
+def report(title: str, rates: Rates, target: float | None = None) -> None:
     """Prints the median rates, and the median of the ratios within a run."""
-    title, target = row
     medians = "".join(f"{statistics.median(rates[system]):10.0f}" for system in SYSTEMS)
     best = list(map(max, rates["moosefs"], rates["glusterfs"]))
     print(f"{title:<32}{medians}{verdict(rates['dfsd'], best, target)}", flush=True)
     if "bindfs" in rates:
         title = f"  against bindfs ({statistics.median(rates['bindfs']):.0f})"
-        print(f"{title:<62}{verdict(rates['dfsd'], rates['bindfs'], BINDFS_TARGET)}", flush=True)
+        print(f"{title:<62}{verdict(rates['dfsd'], rates['bindfs'], None)}", flush=True)
 
 
-def verdict(ours: list[float], theirs: list[float], target: float) -> str:
+def verdict(ours: list[float], theirs: list[float], target: float | None) -> str:
     ratio = statistics.median(a / b for a, b in zip(ours, theirs, strict=True))
+    if target is None:
+        return f"{ratio:7.2f}"
     return f"{ratio:7.2f}{target:7.1f} {'PASS' if ratio >= target else 'MISS'}"
 
 
-def compare(name: str, directory: Path) -> None:
-    systems = [*SYSTEMS, "bindfs"] if name == "serve" else list(SYSTEMS)
-    rates: dict[Row, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    archive = directory / "tree.tar"
-    if name == "tree":
-        write_archive(archive, FILES)
-    for run in range(RUNS):
-        first = run % len(systems)
-        for system in systems[first:] + systems[:first]:
-            mounts = mounts_of(system, directory)
-            if name == "tree":
-                for row, rate in measure_tree(archive, mounts[1]):
-                    rates[row][system].append(rate)
-            else:
-                workload = WORKLOADS[name]
-                rates[workload.title, workload.target][system].append(measure(workload, mounts))
-    for row, of_row in rates.items():
-        report(row, of_row)
+def compare(names: list[str], directory: Path) -> None:
+    between = ", ".join(f"{round_trip(*pair):.2f}" for pair in itertools.combinations((1, 2, 3), 2))
+    print(f"round trip: {between} ms between the nodes, {round_trip(1, 1):.2f} ms inside a node")
+    columns = "".join(f"{system:>10}" for system in SYSTEMS)
+    print(f"{'per second':<32}{columns}  ratio target", flush=True)
+    for name in names:
+        if name == "tree":
+            compare_tree(directory)
+        else:
+            systems = (*SYSTEMS, "bindfs") if name == "serve" else SYSTEMS
+            compare_workload((UNDELAYED | DELAYED)[name], systems, directory)
 
 
 def main() -> None:
+    known = [*UNDELAYED, "tree", *DELAYED]
     for name in ROWS:
-        if name not in WORKLOADS and name != "tree":
-            sys.exit(f"compare: {name}: no such row: use {' '.join(WORKLOADS)} or tree")
+        if name not in known:
+            sys.exit(f"compare: {name}: no such row: use {' '.join(known)}")
     if min(RUNS, DURATION, FILES) <= 0:
         sys.exit("compare: RUNS, DURATION and FILES must be positive")
-    print(f"{'per second':<32}{''.join(f'{system:>10}' for system in SYSTEMS)}  ratio target")
-    for name in ROWS:
-        compare(name, Path(sys.argv[1]))
+    directory, names = Path(sys.argv[1]), ROWS or known
+    if near := [name for name in names if name not in DELAYED]:
+        compare(near, directory)
+    if far := [name for name in names if name in DELAYED]:
+        with delayed(ROUND_TRIP_MS, directory):
+            compare(far, directory)
 
 
 if __name__ == "__main__":

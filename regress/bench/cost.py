@@ -13,7 +13,8 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 """cost.py: runs the workloads of compare.py on the cluster in $CLUSTER, and prints what one
-operation costs, summed over all nodes.  It reads the same variables as compare.py.
+operation costs, summed over all nodes.  It reads the same variables as compare.py, but runs the
+rows with 16 writers only if ROWS names them, and has no rows with a delay.
 
     cpu       microseconds of processor time in raftd and fused
     wakeups   times that one of their threads went to sleep
@@ -21,6 +22,9 @@ operation costs, summed over all nodes.  It reads the same variables as compare.
     packets   packets that the nodes have sent
     entries   log entries, counted once
     flushes   flushes of a log
+
+perf(1) also counts the wakeups.  Without it they come from /proc, which omits threads that end
+during the measurement, as those of tokio's blocking pool can.
 """
 
 import json
@@ -32,15 +36,18 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from subprocess import PIPE
 
 from compare import FILES, ROWS, prepare, run_workers
-from workloads import WORKLOADS, write_archive
+from workloads import UNDELAYED, WORKLOADS, write_archive
 
 CLUSTER = Path(os.environ["CLUSTER"])
 NODES = sorted(CLUSTER.glob("n[0-9]"))
 COLUMNS = ("cpu", "wakeups", "syscalls", "packets", "entries", "flushes")
+EVENTS = {"wakeups": "sched:sched_switch", "syscalls": "raw_syscalls:sys_enter"}
 
 
 def pids(node: Path, *names: str) -> list[str]:
@@ -50,7 +57,7 @@ def pids(node: Path, *names: str) -> list[str]:
 
 def show_log(node: Path) -> dict[str, int]:
     dfsctl = Path(os.environ["BIN"], "dfsctl")
-    command = [dfsctl, "-s", node / "dfsd.sock", "-j", "show", "log"]
+    command: list[str | Path] = [dfsctl, "-s", node / "dfsd.sock", "-j", "show", "log"]
     return json.loads(subprocess.check_output(command))
 
 
@@ -65,13 +72,8 @@ def cpu_seconds(nodes: list[Path]) -> float:
 
 
 def read_counters() -> Counter[str]:
-    """A thread that ends takes its wakeups with it, but raftd's and fused's rarely do."""
     counts = Counter(cpu=round(1_000_000 * cpu_seconds(NODES)))
     for node in NODES:
-        for pid in pids(node, "raftd", "fused"):
-            for status in Path(f"/proc/{pid}/task").glob("*/status"):
-                words = status.read_text().split()
-                counts["wakeups"] += int(words[words.index("voluntary_ctxt_switches:") + 1])
         words = Path(f"/proc/{pids(node, 'raftd')[0]}/net/dev").read_text().split()
         counts["packets"] += int(words[words.index("eth0:") + 10])
         log = show_log(node)
@@ -80,32 +82,61 @@ def read_counters() -> Counter[str]:
     return counts
 
 
-def count_syscalls() -> subprocess.Popen[str] | None:
-    if not shutil.which("perf"):
-        return None
-    targets = ",".join(pid for node in NODES for pid in pids(node, "raftd", "fused"))
-    command = ["perf", "stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", targets]
-    perf = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
-    # perf gives no sign when it has attached.
-    time.sleep(0.3)
-    return perf
+def daemons() -> list[str]:
+    return [pid for node in NODES for pid in pids(node, "raftd", "fused")]
+
+
+def wakeups_by_thread() -> Counter[str]:
+    counts: Counter[str] = Counter()
+    for pid in daemons():
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                words = (thread / "status").read_text().split()
+                counts[thread.name] = int(words[words.index("voluntary_ctxt_switches:") + 1])
+    return counts
+
+
+@contextmanager
+def count_by_proc(counts: Counter[str]) -> Iterator[None]:
+    before = wakeups_by_thread()
+    yield
+    counts["wakeups"] = (wakeups_by_thread() - before).total()
+
+
+@contextmanager
+def count_by_perf(counts: Counter[str]) -> Iterator[None]:
+    command = ["perf", "stat", "-x,", "--control", "fd:0,1", "-p", ",".join(daemons())]
+    # The low byte of the state is 0 for a thread that was preempted.
+    command += ["-e", EVENTS["wakeups"], "--filter", "prev_state & 255", "-e", EVENTS["syscalls"]]
+    with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as perf:
+        try:
+            # perf replies when it has attached.
+            print("ping", file=perf.stdin, flush=True)
+            if not (perf.stdout and perf.stdout.readline()):
+                sys.exit(f"cost: perf: {perf.communicate()[1]}")
+            yield
+        finally:
+            perf.send_signal(signal.SIGINT)
+        lines = perf.communicate()[1].splitlines()
+    for column, event in EVENTS.items():
+        (value,) = (line.split(",")[0] for line in lines if f",{event}," in line)
+        counts[column] = int(value)
 
 
 def report(title: str, work: Callable[[], tuple[int, float]]) -> None:
     """`work` returns the number of its operations, and their rate."""
-    perf, before = count_syscalls(), read_counters()
-    operations, rate = work()
-    counts = read_counters() - before
-    if perf:
-        perf.send_signal(signal.SIGINT)
-        counts["syscalls"] = int(perf.communicate()[1].split(",")[0])
+    counts: Counter[str] = Counter()
+    with count_by_perf(counts) if shutil.which("perf") else count_by_proc(counts):
+        before = read_counters()
+        operations, rate = work()
+        counts.update(read_counters() - before)
     each = (counts[column] / operations for column in COLUMNS)
     cells = "".join(f"{value:9.{0 if value >= 100 else 2}f}" for value in each)
     print(f"{title:<16}{rate:8.0f}{cells}", flush=True)
 
 
 def report_workload(name: str) -> None:
-    workload = WORKLOADS[name]
+    workload = UNDELAYED[name]
     tops = prepare(workload, [node / "mnt" for node in NODES])
 
     def work() -> tuple[int, float]:
@@ -134,10 +165,10 @@ def report_tree() -> None:
 
 def main() -> None:
     for name in ROWS:
-        if name not in WORKLOADS and name != "tree":
-            sys.exit(f"cost: {name}: no such row: use {' '.join(WORKLOADS)} or tree")
+        if name not in UNDELAYED and name != "tree":
+            sys.exit(f"cost: {name}: no such row: use {' '.join(UNDELAYED)} or tree")
     print(f"{'':<16}{'a second':>8}{''.join(f'{column:>9}' for column in COLUMNS)}")
-    for name in ROWS:
+    for name in ROWS or [*WORKLOADS, "tree"]:
         if name == "tree":
             report_tree()
         else:

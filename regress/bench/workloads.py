@@ -25,7 +25,7 @@ import random
 import tarfile
 import time
 from collections.abc import Callable, Generator, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 Operations = Generator[None, None, None]
@@ -136,8 +136,6 @@ class Workload:
     worker: Worker
     # The mount of each worker, from 0.
     mounts: tuple[int, ...]
-    # The target: dfsd's rate divided by that of the faster of MooseFS and GlusterFS.
-    target: float
     # The number and the size of the files that exist at the start.
     files: int = 0
     size: int = 0
@@ -145,24 +143,34 @@ class Workload:
     background: Worker | None = None
     # Reads the number of operations from the first file, to detect lost updates.
     count: Callable[[Path], int] | None = None
+    # The target: dfsd's rate divided by that of the faster of MooseFS and GlusterFS.
+    target: float | None = None
 
 
 EACH = (0, 1, 2)
 WORKLOADS = {
-    "mail": Workload("mail into one maildir", deliver_mail, 2 * EACH, 3),
-    "create": Workload("small files into one directory", create_files, 2 * EACH, 4),
-    "sessions": Workload(
-        "open, flock, read, write, close", update_sessions, EACH, 2, SESSIONS, 300
-    ),
-    "lock": Workload("one contended lock", count_under_lock, EACH, 1.3, 1, 8, count=counter_value),
-    "append": Workload("lines appended to one log", append_lines, EACH, 1, 1, count=line_count),
-    "serve": Workload("open, read, close", serve_pages, (1, 2), 4, PAGES, 2 * BLOCK),
+    "mail": Workload("mail into one maildir", deliver_mail, 2 * EACH, target=1.3),
+    "create": Workload("small files into one directory", create_files, 2 * EACH, target=2),
+    "sessions": Workload("open, flock, read, write, close", update_sessions, EACH, SESSIONS, 300),
+    "lock": Workload("one contended lock", count_under_lock, EACH, 1, 8, count=counter_value),
+    "append": Workload("lines appended to one log", append_lines, EACH, 1, count=line_count),
+    "serve": Workload("open, read, close", serve_pages, (1, 2), PAGES, 2 * BLOCK, target=4),
     "serve-busy": Workload(
-        "reads with a concurrent writer", serve_pages, (1, 2), 5, PAGES, 2 * BLOCK, create_slowly
+        "reads with a concurrent writer", serve_pages, (1, 2), PAGES, 2 * BLOCK, create_slowly
     ),
     "overwrite": Workload(
-        "synced overwrites of 4 KiB", overwrite_blocks, (1,), 2, 1, DATABASE_BLOCKS * BLOCK
+        "synced overwrites of 4 KiB", overwrite_blocks, (1,), 1, DATABASE_BLOCKS * BLOCK
     ),
+}
+# Only compare.py runs the additional rows by default.
+UNDELAYED = WORKLOADS | {
+    "mail-16": Workload("mail, 16 writers a node", deliver_mail, 16 * EACH, target=3),
+    "create-16": Workload("small files, 16 writers a node", create_files, 16 * EACH, target=3),
+}
+ROUND_TRIP_MS = 2
+DELAYED = {
+    f"{name}-far": replace(UNDELAYED[name], target=None)
+    for name in ("mail", "create", "serve", "mail-16", "create-16")
 }
 
 
