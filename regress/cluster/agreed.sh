@@ -313,12 +313,20 @@ class Round:
         self.name, self.node = name, node
         self.here = f"{MOUNTS[node - 1]}/{name}"
         self.others = [str(n) for n in range(1, 4) if n != node]
+        self.spare = f"{self.here}/spare"
         self.pids = []
         self.ready, self.gate, self.begun, self.over = (os.pipe() for _ in range(4))
 
+    def suspend_read_leases(self):
+        """A leader would log nothing while it waits for the leases of its paused followers.  For
+        a second after a directory is renamed, they get no read lease, nor a cache lease with it."""
+        old, self.spare = self.spare, self.spare + "x"
+        os.rename(old, self.spare)
+
     def prepare(self):
-        os.mkdir(self.here)
+        os.makedirs(self.spare)
         for call, _ in CALLS:
+            self.suspend_read_leases()
             own = f"{self.here}/{call.__name__}"
             os.mkdir(own)
             os.mkdir(f"{own}/d")
@@ -375,6 +383,7 @@ class Round:
 
     def hang(self):
         """Returns what the node was meanwhile."""
+        self.suspend_read_leases()
         ctl("pause", *self.others)
         os.write(self.gate[1], b"g" * len(CALLS))
         self.hear(self.begun)

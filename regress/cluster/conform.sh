@@ -14,8 +14,8 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # conform.sh [option ...]: runs regress/conform on three nodes, once for each round-trip time
-# in DELAYS.  Without delay, busy followers get read leases.  With 30 ms they get none, and
-# races are frequent.  The options go to the program; without any, a short selection runs.
+# in DELAYS.  With 30 ms, races are frequent.  The options go to the program; without any,
+# a short selection runs.
 # On OpenBSD this needs neither python3 nor perl.  URING=yes calls through io_uring.
 
 # shellcheck source=regress/lib.sh
@@ -88,7 +88,7 @@ quick_near() {
 	    return $rare_rc
 }
 
-# The remaining checks, and the busy ones again, now without leases.
+# The remaining checks, and the busy ones again, which now revoke each other's leases.
 quick_far() {
 	conform -r 1 -n 6 -j 12 -x /rare -x dotdot-300 -x dotdot-60 -x outage -x groups -x snapshot
 }

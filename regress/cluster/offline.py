@@ -96,6 +96,8 @@ def churn(directory, seed):
 def write_alone(text, path, *followers):
     """Stops the processes of the followers, and writes before the leader notices that."""
     fd = os.open(path, os.O_WRONLY)
+    # This excludes the file from the followers' read leases, for which the write would wait.
+    os.utime(fd)
     for pid in followers:
         os.kill(int(pid), signal.SIGSTOP)
     threads = [Path(name) for pid in followers for name in glob.glob(f"/proc/{pid}/task/*/stat")]

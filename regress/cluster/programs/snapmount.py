@@ -298,10 +298,11 @@ eventually(lambda: listed_count() == count - 2)
 
 # Without a quorum, also after a crash.  Only data that the end of the log may have changed fail.
 put(f"{A}/last", old[:MIB])
-take("last")
 alone = leader()
 snap, peers = SNAPS[alone - 1], [node for node in (1, 2, 3) if node != alone]
 raftds = [int(re.search(rb"raftd (\d+)", pids_of(node))[1]) for node in peers]
+# For a second after this, no peer has a read lease that would keep the write out of the log.
+take("last")
 fd = os.open(f"{MOUNTS[alone - 1]}/last", os.O_WRONLY)
 for pid in raftds:
     os.kill(pid, signal.SIGSTOP)

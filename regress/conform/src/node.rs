@@ -12,8 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! One mount, and how often its node reads.  A follower gets a read lease at 16 reads a second,
-//! and then answers from its cache; otherwise each read passes a barrier.
+//! One mount, and how often its node reads.  At 16 reads a second raftd shares its read lease with
+//! fused, which then answers from its cache.  At any rate, the lease excludes what another node has
+//! just changed, so the read that follows such a change passes a barrier.
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -41,7 +42,7 @@ impl Node {
         }
     }
 
-    /// Delays the caller so that all threads together read too rarely for a lease.
+    /// Delays the caller so that all threads together read too rarely for a shared lease.
     pub fn pace(&self) {
         // On OpenBSD each component of a path is a read.
         let interval = Duration::from_millis(if is_openbsd() { 600 } else { 125 });

@@ -42,7 +42,7 @@ pub struct Run<'a> {
     pub progress: &'a Progress,
     /// The name of the check's directory.
     pub dir_name: String,
-    /// Whether the nodes must read too rarely for a lease.
+    /// Whether the nodes must read too rarely for a shared lease.
     pub rare: bool,
     /// Whether nothing else may run beside an attempt.
     pub alone: bool,

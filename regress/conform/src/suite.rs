@@ -29,7 +29,7 @@ use std::time::{Duration, SystemTime};
 
 /// The pause of the reader that keeps a node busy: well above 16 reads a second.
 const BUSY_INTERVAL: Duration = Duration::from_millis(15);
-/// Enough reads for a node to ask for a lease, and to get it.
+/// Enough reads for a node to get a lease, and to share it with fused.
 const READS_FOR_LEASE: usize = 40;
 const DESCRIPTORS: u64 = 1024;
 const BUSY_FILE: &str = "busy";
@@ -124,7 +124,7 @@ impl Suite<'_> {
                 .filter(|check| check.load == load)
                 .collect::<Vec<_>>()
         };
-        // First, while no node has a lease from another check.
+        // First, while no mount has a shared lease from another check.
         self.run_group(&with(Load::Rare));
         self.run_busy(&with(Load::Busy));
         self.run_group(&with(Load::Any));

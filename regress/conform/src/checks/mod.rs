@@ -31,9 +31,9 @@ use crate::run::Run;
 #[derive(Clone, Copy, PartialEq)]
 pub enum Load {
     Any,
-    /// Often enough for a read lease, if the leader is near.
+    /// Often enough for raftd to share its read lease with fused.
     Busy,
-    /// Too rarely for a read lease.
+    /// Too rarely for that, so each open reaches raftd.
     Rare,
 }
 

@@ -35,7 +35,7 @@ pub fn checks() -> Vec<Check> {
             replace,
         )
     };
-    // The writer is not paced, and would give its node a lease during other checks.
+    // The writer is not paced, and would give its mount a shared lease during other checks.
     vec![check().under(Load::Rare).alone(), check().under(Load::Busy)]
 }
 

@@ -14,7 +14,8 @@
 
 //! Scripted tests of block repair and of dfsctl verify.
 
-use super::test_file::{await_that, stop_with_uncommitted_entry, TestFile, BYTE, OFFSET};
+use super::test_file::{await_that, stop_with_uncommitted_entry, suspend_read_leases};
+use super::test_file::{TestFile, BYTE, OFFSET};
 use super::Scenario;
 use crate::client::Client;
 use crate::kernel::disk;
@@ -146,6 +147,7 @@ fn unverified_block_without_quorum() {
     let file = TestFile::create(&cluster, "file");
     let leader = cluster.leader();
     let [follower, third, fourth] = [0, 1, 2].map(|n| (leader + n) % 4 + 1);
+    suspend_read_leases(&cluster);
     cluster.inject(Down(third, Kill));
     cluster.inject(Down(fourth, Kill));
     let stops = stop_with_uncommitted_entry(&cluster, leader, follower);

@@ -293,7 +293,8 @@ fn suspend_before_first_read() {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     let old = cluster.node(cluster.leader());
-    sleep(secs(3));
+    // For a minute the followers renew their read leases, which would use the new leader's lease.
+    sleep(secs(63));
     // A transfer by dfsctl would end with a read barrier on the new leader.
     cluster.inject(Down(old.index(), Stop));
     let new = cluster.retry("election", || {

@@ -14,7 +14,7 @@
 
 //! Scripted tests of what the clients of raftd see.
 
-use super::test_file::{call, TestFile, OFFSET};
+use super::test_file::{call, suspend_read_leases, TestFile, OFFSET};
 use super::Scenario;
 use crate::client::{Client, Error, Reply};
 use crate::scenario::cluster::Cluster;
@@ -238,6 +238,7 @@ fn stalled_delegation_holder() {
     cluster.retry("snapshot", || leader.command(take.clone()));
     let holder = cluster.node(leader.index() % 3 + 1);
     let (mount, dir) = new_directory_ahead(&cluster, &holder);
+    suspend_read_leases(&cluster);
     cluster.inject(FullDisk(holder.index(), 0));
     cluster.inject(Delay(around(holder.index()), ms(15)));
     let create = |number: u64| create(dir, number.to_string().into());

@@ -15,7 +15,7 @@
 //! Scripted tests of resyncs, and of the snapshot data that a node must fetch after one.
 
 use super::test_file::{await_that, data_directory, schedule_resync, stop_with_uncommitted_entry};
-use super::test_file::{TestFile, BYTE};
+use super::test_file::{suspend_read_leases, TestFile, BYTE};
 use super::Scenario;
 use crate::coverage::damage_report;
 use crate::kernel::now;
@@ -99,6 +99,7 @@ fn resync_from_replaying_sources(damage: fn(&TestFile, usize)) {
     let lag = cluster.inject(Down(resyncing, Stop));
     file.write();
     file.expect_readable(follower);
+    suspend_read_leases(&cluster);
     cluster.inject(Down(absent, Kill));
     let stops = stop_with_uncommitted_entry(&cluster, leader, follower);
     damage(&file, leader);
@@ -216,6 +217,7 @@ fn resync_again_from_lagging_source(interrupt: Option<fn(&Cluster, usize)>) {
     let slow = cluster.inject(SlowDisk(host, ms(300)));
     cluster.heal(stop);
     await_that("resync", || RESYNCS_SERVED.get() > 0);
+    suspend_read_leases(&cluster);
     let lag = early_lag.unwrap_or_else(cut_off_lagging);
     let take = CtlReq::TakeSnapshot("backup".into());
     cluster.retry("snapshot", || leader.command(take.clone()));
@@ -292,8 +294,7 @@ fn conflict_in_compacted_log() {
     }
     cluster.expect_liveness();
     let former = cluster.node(cluster.leader());
-    // A read lease would hold back the writes.
-    sleep(secs(3));
+    suspend_read_leases(&cluster);
     let last_shared = cluster.retry("log", || former.log()).last;
     let cut = cluster.inject(Cut(around(former.index())));
     scope(|threads| {

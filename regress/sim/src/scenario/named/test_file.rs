@@ -153,6 +153,11 @@ impl<'a> TestFile<'a> {
     }
 }
 
+/// Commits an entry that affects all inodes.  For a second, no read lease then delays a change.
+pub fn suspend_read_leases(cluster: &Cluster) {
+    cluster.retry("commit", || cluster.node(cluster.leader()).commit());
+}
+
 /// Appends an entry on a leader that has lost its quorum, and stops it and its follower.
 pub fn stop_with_uncommitted_entry(
     cluster: &Cluster,
@@ -161,6 +166,10 @@ pub fn stop_with_uncommitted_entry(
 ) -> [FaultId; 2] {
     let request = CtlReq::DropQuota("/".into());
     _ = cluster.node(leader).query(request, ms(100));
+    await_that("uncommitted entry", || {
+        let log = cluster.node(leader).log();
+        log.is_ok_and(|log| log.last > log.committed)
+    });
     [leader, follower].map(|host| cluster.inject(Down(host, Stop)))
 }
 
