@@ -21,7 +21,7 @@ use super::{choose, ms, secs, subset};
 use crate::kernel::disk::{wait_for_sync, Area, FileSet, Io};
 use crate::kernel::now;
 use crate::random::{below, chance, millis, pick, range, shuffle};
-use crate::report::count;
+use crate::report::{add, count};
 use raftd::session::expiry::dead_after;
 use std::sync::Arc;
 use std::thread::sleep;
@@ -52,6 +52,7 @@ const STEPS: &[Step] = &[
     Schedule::reset,
     Schedule::dead_connections,
     Schedule::delay,
+    Schedule::far_holder,
     Schedule::slow_disk,
     Schedule::slow_files,
     Schedule::full_disk,
@@ -231,6 +232,30 @@ impl Schedule {
             let latency = *pick(&[millis(2, allowed), millis(allowed, 1500)]);
             self.begin(Fault::Delay(links, latency));
         }
+    }
+
+    /// Keeps a follower distant until it can have a long read lease, and then cuts it off.
+    fn far_holder(&mut self, _: usize) {
+        let leader = self.leader();
+        let Some(host) = choose(self.others(leader)) else {
+            return;
+        };
+        let latency = millis(15, LINK_LATENCY_MAX.as_millis() as u64);
+        let delay = self.cluster.inject(Fault::Delay(around(host), latency));
+        let node = self.cluster.node(host);
+        self.wait(secs(2));
+        let before = node.log();
+        self.cluster.work(millis(200, 1000));
+        if let (Ok(before), Ok(after)) = (before, node.log()) {
+            let reads = after.unasked.saturating_sub(before.unasked);
+            add("raftd: read under a distant read lease", reads);
+        }
+        self.begin(Fault::Cut(around(host)));
+        self.cluster.heal(delay);
+        if chance(0.5) {
+            self.kill_raftd(leader);
+        }
+        self.cluster.workload.burst();
     }
 
     fn reset(&mut self, host: usize) {

@@ -34,7 +34,7 @@ pub enum Action {
     /// Uses a directory that another host is filling.
     Visit,
     Lock,
-    /// Reads often enough to obtain a read lease.
+    /// Reads often enough to obtain a share of the read lease.
     ReadHeavily,
     /// Resolves paths through the kernel's cache for a few seconds.
     ReadCached,

@@ -28,7 +28,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 const OPEN_MAX: usize = 3;
-/// raftd asks for a read lease after this many reads in a second.
+/// raftd shares its read lease with fused after this many reads in a second.
 const READ_HEAVY: u64 = 16;
 
 struct Worker<'a> {

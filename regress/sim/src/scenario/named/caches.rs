@@ -65,7 +65,7 @@ struct Test {
 }
 
 /// `id` must differ from those of the workload's mounts.
-fn add_mount(cluster: &Cluster, host: usize, id: u32) -> Arc<Client> {
+pub fn add_mount(cluster: &Cluster, host: usize, id: u32) -> Arc<Client> {
     let node = cluster.node(host);
     let mut mount = Mount::new(MountId(id), format!("/mnt{id}").into());
     (mount.ahead, mount.timeout) = (false, secs(5));

@@ -31,6 +31,7 @@ mod leadership;
 mod members;
 mod mounts;
 mod queues;
+mod read_leases;
 mod resync;
 mod snapshots;
 mod test_file;
@@ -42,12 +43,13 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 11] = [
+    let lists: [&[Scenario]; 12] = [
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
         mounts::SCENARIOS,
         caches::SCENARIOS,
+        read_leases::SCENARIOS,
         disks::SCENARIOS,
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,

@@ -1,0 +1,85 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+"""roundtrips.py: the checks of roundtrips.sh, run by nodes.py.
+
+On a busy machine a lease can lapse, and housekeeping adds log entries.  Each call is therefore
+repeated until it has reached its counts once."""
+
+import itertools
+import json
+import os
+import re
+import subprocess
+import time
+
+from lockers import dfsctl, leader
+from nodes import C, eventually, get, mkfile, put
+
+# Keeps the node below the rate at which it shares its lease with fused, whose reads count as
+# unasked but not as barriers.
+PAUSE = 0.5
+NAMES = (f"{C}/{n}" for n in itertools.count())
+
+
+def counts():
+    """Node 3's read barriers, those of them under its lease, and its applied log entries."""
+    metrics = subprocess.check_output(dfsctl(3, "show", "metrics"), text=True)
+    barriers = int(re.search(r"^dfsd_barrier_seconds_count\S* (\d+)", metrics, re.MULTILINE)[1])
+    log = json.loads(subprocess.check_output(dfsctl(3, "-j", "show", "log")))
+    return barriers, log["unasked"], log["applied"]
+
+
+def costs(what, want_entries, call, *args):
+    time.sleep(PAUSE)
+    before = counts()
+    call(*args)
+    barriers, unasked, entries = (new - old for new, old in zip(counts(), before))
+    print(f"{what}: {barriers} barriers, {unasked} under the lease, {entries} log entries")
+    return barriers == unasked and entries == want_entries and leader() != 3
+
+
+def new_file():
+    path = next(NAMES)
+    mkfile(path)
+    return path
+
+
+def create(path):
+    os.close(os.open(path, os.O_WRONLY | os.O_CREAT))
+
+
+def unlink_is_cheap():
+    # The second link avoids the entries that free the inode.
+    path = new_file()
+    os.link(path, next(NAMES))
+    # The lease excludes a linked inode for up to two seconds.
+    time.sleep(2)
+    return costs("unlink", 1, os.unlink, path)
+
+
+def rename_is_cheap():
+    # Likewise for new inodes after an earlier attempt.
+    path = new_file()
+    time.sleep(2)
+    return costs("rename", 1, os.rename, path, next(NAMES))
+
+
+put(f"{C}/file", b"data")
+eventually(lambda: costs("open", 0, get, f"{C}/file"))
+eventually(lambda: costs("create", 1, create, next(NAMES)))
+eventually(lambda: costs("mkdir", 1, os.mkdir, next(NAMES)))
+eventually(lambda: costs("chmod", 1, os.chmod, new_file(), 0o600))
+eventually(unlink_is_cheap)
+eventually(rename_is_cheap)
