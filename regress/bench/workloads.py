@@ -61,6 +61,12 @@ def create_files(top: Path, worker: int) -> Operations:
         yield
 
 
+def create_apart(top: Path, worker: int) -> Operations:
+    """Linux lets only one writer of a mount create a name in a directory at a time."""
+    (top / str(worker) / "new").mkdir(parents=True)
+    yield from create_files(top / str(worker), worker)
+
+
 def create_slowly(top: Path, worker: int) -> Operations:
     """Creates files at a rate that all systems reach, so that their readers face the same load."""
     due = time.monotonic()
@@ -166,11 +172,12 @@ WORKLOADS = {
 UNDELAYED = WORKLOADS | {
     "mail-16": Workload("mail, 16 writers a node", deliver_mail, 16 * EACH, target=3),
     "create-16": Workload("small files, 16 writers a node", create_files, 16 * EACH, target=3),
+    "apart-16": Workload("the same, a directory each", create_apart, 16 * EACH),
 }
 ROUND_TRIP_MS = 2
 DELAYED = {
     f"{name}-far": replace(UNDELAYED[name], target=None)
-    for name in ("mail", "create", "serve", "mail-16", "create-16")
+    for name in ("mail", "create", "serve", "mail-16", "create-16", "apart-16")
 }
 
 
