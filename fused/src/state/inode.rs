@@ -117,8 +117,8 @@ pub struct Inode<W> {
     last_ctime: Time,
     /// The ctime at the last read that was reported to raftd.
     reported_ctime: Option<Time>,
-    /// fused's own cache, and whether it may still be served.  On OpenBSD it has the attributes last
-    /// sent; on Linux, those of a directory after a change of its entries.
+    /// fused's own cache, and whether it may still be served.  On OpenBSD it has the newest
+    /// attributes; on Linux, those of a directory after a change of its entries.
     last_attr: Option<Box<Attr>>,
     attr_valid: bool,
     /// OpenBSD: the kernel has sent a GETATTR since its last FORGET.

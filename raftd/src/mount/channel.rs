@@ -147,7 +147,7 @@ impl Channel {
         self.has_queued.store(true, Ordering::SeqCst);
     }
 
-    /// Call it on the control channel before a reply on the other.
+    /// Call it on the control channel before a reply on the other, such as an ACL.
     pub fn note_bulk_reply(&self) {
         let mut writer = self.writer.lock();
         if !std::mem::take(&mut *self.invalidated.lock()).is_empty() {

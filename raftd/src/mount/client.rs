@@ -70,7 +70,8 @@ impl Client {
         if channel == ChannelKind::Bulk && !self.is_dfsctl() && !self.is_ready() {
             return Ok(());
         }
-        // On other channels, and under a write delegation, a request may block this thread.
+        // On other channels, and under a write delegation, requests often block this thread.  If
+        // one does so here, the tick of the sending task ends the delay.
         let may_time = channel == ChannelKind::Control && !self.is_dfsctl() && !self.conf.ahead;
         let mut timer = None;
         loop {

@@ -35,9 +35,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// Opens are still cached this long after a lease has expired, since another is likely to follow.
 const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 
-// raftd learns of the reads under a share before it ends, and so asks for another lease.
+// raftd learns of the reads under a share before it ends, and so shares the next lease too.
 const _: () = assert!(SWEEP_INTERVAL.as_millis() < READ_LEASE.as_millis());
-// Caching continues while the leader pauses its grants for one lease after a revocation.
+// On a nearby node, caching continues while the leader pauses its grants after a revocation.
 const _: () = assert!(READ_LEASE.as_millis() < RENEWAL_WAIT.as_millis());
 
 impl State {

@@ -110,7 +110,7 @@ impl Proposer {
         }
     }
 
-    /// Sleeps until the batching delay ends or, if there is none, until the next tick.
+    /// Sleeps until the present batching delay ends or, if there is none, until the next tick.
     async fn pause(&self) {
         let delay = self.window.lock().delay_until;
         match delay {
