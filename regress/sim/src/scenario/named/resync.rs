@@ -298,6 +298,9 @@ fn conflict_in_compacted_log() {
     let last_shared = cluster.retry("log", || former.log()).last;
     let cut = cluster.inject(Cut(around(former.index())));
     scope(|threads| {
+        // Behind a large write, the leader does not hold small ones and join them (raft/round.rs).
+        threads.spawn(|| file.try_write(former.index(), 0, vec![BYTE; 64 << 10]));
+        sleep(ms(3));
         for _ in 0..120 {
             threads.spawn(|| file.try_fill(former.index(), 0, BYTE));
             sleep(ms(3));
