@@ -43,6 +43,8 @@ scenarios![
     a_pending_write_causes_no_short_read,
     small_files_grow_into_backing_files,
     readdir_does_not_wait_for_pending_writes,
+    dir_attr_answers_getattr_until_invalidated,
+    a_remote_create_invalidates_the_listing,
 ];
 
 /// Stops the background threads when dropped, also if the test fails.
@@ -72,6 +74,47 @@ fn open_sees_what_was_written_before(c: &impl Client) {
             let bytes = c.get(&name).unwrap();
             assert!(bytes == vec![i; size], "round {i}: {:?}", bytes.first());
         }
+    }
+}
+
+fn dir_attr_answers_getattr_until_invalidated(c: &impl Client) {
+    let raftd = c.raftd();
+    raftd.mkdir("d");
+    // Keeps the inode in the kernel.
+    let dir = c.open("d", READ, 0).unwrap();
+    let stat = || {
+        raftd.await_invalidations();
+        let before = raftd.asked("getattr");
+        let (mtime, want) = (c.fstat(&dir).unwrap().mtime, raftd.attr("d").mtime);
+        assert_eq!(mtime, (want.sec, i64::from(want.nsec)));
+        raftd.asked("getattr") - before
+    };
+    stat();
+    raftd.create("d/a", b"");
+    raftd.send_dir_attr("d");
+    assert_eq!(stat(), 0, "requests after DirAttr");
+
+    raftd.create("d/b", b"");
+    raftd.send_dir_attr("d");
+    raftd.create("d/c", b"");
+    assert!(stat() > 0, "no request after the invalidation");
+    c.close(dir).unwrap();
+}
+
+/// The kernel has never seen the new name, so only the listing calls for a notification.
+fn a_remote_create_invalidates_the_listing(c: &impl Client) {
+    c.mkdir("d", 0o755).unwrap();
+    let mut want = Vec::new();
+    assert!(c.names("d").is_empty());
+    for name in ["a", "b", "c"] {
+        let path = format!("d/{name}");
+        c.raftd().create_quietly(&path, b"");
+        c.raftd().inval_new_name(&path);
+        c.raftd().await_invalidations();
+        want.push(name);
+        let mut names = c.names("d");
+        names.sort();
+        assert_eq!(names, want);
     }
 }
 

@@ -876,6 +876,26 @@ impl MockRaftd {
         self.wait_state("the invalidations", |s| s.invalidated >= number);
     }
 
+    /// Sends the current attributes of a directory, as raftd does after its invalidations.
+    pub fn send_dir_attr(&self, path: &str) {
+        let attr = self.attr(path);
+        let index = self.state().index;
+        self.send(&RaftdToFused::DirAttr { attr, index }, None, &[]);
+    }
+
+    /// Invalidates a new name, but not the inode of its directory.
+    pub fn inval_new_name(&self, path: &str) {
+        let (parent, name) = self.split(path);
+        let (lost, index) = (None, self.state().index);
+        let inval = RaftdToFused::InvalEntry {
+            parent,
+            name,
+            lost,
+            index,
+        };
+        self.send(&inval, None, &[]);
+    }
+
     pub fn inval_all(&self) {
         let index = self.state().index;
         self.send(&RaftdToFused::InvalAll { index }, None, &[]);

@@ -206,3 +206,107 @@ fn compose(writer: &mut ImsgWriter<RaftdToFused>, msg: &RaftdToFused) {
         log_warnx!("fused: {e}");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::fs::Attr;
+    use common::imsg::ReadStatus;
+    use common::msg::CONTROL_BUF;
+    use common::sys::socket::{set_bufs, socketpair};
+
+    const INO: InodeNo = InodeNo::ROOT;
+
+    /// A channel and fused's end of it.  The log index identifies each message.
+    struct Pair {
+        channel: Arc<Channel>,
+        fused: Imsgbuf<FusedToRaftd, RaftdToFused>,
+    }
+
+    impl Pair {
+        /// Sends invalidation 1, and holds 2.  `drain` never runs, so only the test writes.
+        fn with_held() -> Pair {
+            let runtime = tokio::runtime::Builder::new_current_thread().build();
+            let runtime = runtime.expect("runtime");
+            let _entered = runtime.enter();
+            let (ours, theirs) = socketpair().expect("socketpair");
+            for end in [&ours, &theirs] {
+                set_bufs(end.as_fd(), CONTROL_BUF).expect("buffers");
+            }
+            let mut pair = Pair {
+                channel: Channel::new(ours).0,
+                fused: Imsgbuf::new(theirs, FUSED_FRAME_MAX),
+            };
+            assert_eq!(pair.invalidate(1), [1]);
+            assert!(pair.invalidate(2).is_empty());
+            pair
+        }
+
+        /// Invalidates INO, and returns what fused receives.
+        fn invalidate(&mut self, index: u64) -> Vec<u64> {
+            let (ino, data) = (INO, None);
+            let msg = RaftdToFused::InvalInode { ino, data, index };
+            self.channel.queue_invalidation(Cached::Inode(ino), &msg);
+            self.channel.flush();
+            self.received()
+        }
+
+        fn received(&mut self) -> Vec<u64> {
+            while self.fused.read().expect("read") == ReadStatus::Data {}
+            std::iter::from_fn(|| self.fused.get().expect("message"))
+                .map(|imsg| match imsg.msg {
+                    RaftdToFused::InvalInode { index, .. }
+                    | RaftdToFused::DirAttr { index, .. } => index,
+                    _ => panic!("another message"),
+                })
+                .collect()
+        }
+    }
+
+    /// The channel treats this like any reply.
+    fn reply(index: u64) -> RaftdToFused {
+        let attr = Attr::default();
+        RaftdToFused::DirAttr { attr, index }
+    }
+
+    #[test]
+    fn a_held_invalidation_precedes_the_next_reply() {
+        let mut pair = Pair::with_held();
+        pair.channel.send(&reply(3), None, bytes::Bytes::new());
+        assert_eq!(pair.received(), [2, 3]);
+        assert_eq!(pair.invalidate(4), [4], "urgent again");
+    }
+
+    #[test]
+    fn a_held_invalidation_precedes_a_queued_reply() {
+        let mut pair = Pair::with_held();
+        pair.channel.queue_reply(&reply(3));
+        pair.channel.flush();
+        assert_eq!(pair.received(), [2, 3]);
+        assert_eq!(pair.invalidate(4), [4], "urgent again");
+    }
+
+    #[test]
+    fn a_bulk_reply_releases_a_held_invalidation() {
+        let mut pair = Pair::with_held();
+        pair.channel.note_bulk_reply();
+        assert_eq!(pair.received(), [2]);
+        assert_eq!(pair.invalidate(3), [3], "urgent again");
+    }
+
+    #[test]
+    fn the_byte_limit_releases_held_invalidations() {
+        let mut pair = Pair::with_held();
+        for index in 3..HELD_BYTES as u64 {
+            let held = pair.channel.writer.lock().queued_bytes();
+            assert!(held <= HELD_BYTES);
+            let received = pair.invalidate(index);
+            if !received.is_empty() {
+                assert!(held > HELD_BYTES / 2, "released at {held} bytes");
+                assert_eq!(received, Vec::from_iter(2..=index));
+                return;
+            }
+        }
+        panic!("never released");
+    }
+}

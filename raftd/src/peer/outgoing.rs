@@ -149,3 +149,109 @@ impl Outgoing {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::op::Op;
+    use crate::fs::payload::Payload;
+    use crate::peer::frame::FrameReader;
+    use crate::peer::handshake::tests::{greet, me, run};
+    use crate::peer::wire::Proposal;
+    use bytes::Bytes;
+    use common::fs::NodeId;
+    use tokio::io::AsyncWriteExt;
+    use tokio::task::unconstrained;
+
+    async fn pair(is_trusted: bool) -> (Outgoing, FrameReader) {
+        let (client, server) = greet(&me(1), NodeId(2), &me(2)).await;
+        let (outgoing, writer) = (Outgoing::default(), client.expect("connect").writer);
+        outgoing.open(writer, move || is_trusted).await;
+        (outgoing, server.expect("accept").reader)
+    }
+
+    /// Small enough for `try_write`.
+    fn payload(n: u32) -> Bytes {
+        Bytes::from(n.to_le_bytes().repeat(1000))
+    }
+
+    fn request(n: u32) -> Request {
+        let proposal = Proposal {
+            origin: None,
+            op: Op::Nop,
+            payload: Payload::new(payload(n)),
+        };
+        Request::new(PeerMsg::Propose(vec![proposal]), None)
+    }
+
+    /// Reads to the end of the connection, which must have exactly the requests 1 to `last`.
+    async fn expect_requests(mut peer: FrameReader, last: u32) {
+        for n in 1..=last {
+            let Some((id, PeerMsg::Propose(batch))) = peer.read().await.expect("read") else {
+                panic!("request {n} is missing");
+            };
+            assert_eq!(id, RequestId(n));
+            assert_eq!(batch[0].payload.bytes().expect("bytes"), payload(n));
+        }
+        assert!(peer.read().await.expect("end").is_none());
+    }
+
+    async fn shut_down(outgoing: &Outgoing) -> FrameWriter {
+        let mut writer = outgoing.close().await.expect("writer");
+        writer.half.shutdown().await.expect("shutdown");
+        writer
+    }
+
+    #[test]
+    fn frames_stay_whole_when_the_socket_fills() {
+        // Either the next request or a flush completes the last frame.
+        for has_next in [false, true] {
+            run(async {
+                let (outgoing, peer) = pair(true).await;
+                // The socket must stop the writes, rather than tokio's task budget.
+                let last = unconstrained(async {
+                    let mut last = 0;
+                    while outgoing.try_write(&mut request(last + 1)) {
+                        last += 1;
+                    }
+                    last
+                })
+                .await;
+                assert!(outgoing.unflushed.notified().now_or_never().is_some());
+                let finish = async {
+                    match has_next {
+                        true => outgoing.write(request(last + 1)).await.expect("write"),
+                        false => outgoing.flush().await.expect("flush"),
+                    }
+                    shut_down(&outgoing).await
+                };
+                tokio::join!(finish, expect_requests(peer, last + u32::from(has_next)));
+            });
+        }
+    }
+
+    #[test]
+    fn no_caller_overtakes_a_queued_request() {
+        run(async {
+            let (outgoing, peer) = pair(true).await;
+            let (mut first, mut second) = (request(1), request(2));
+            first.queued = Some(outgoing.queued.clone());
+            assert!(!outgoing.try_write(&mut second));
+            outgoing.write(first).await.expect("write");
+            assert!(outgoing.try_write(&mut second));
+            outgoing.flush().await.expect("flush");
+            tokio::join!(shut_down(&outgoing), expect_requests(peer, 2));
+        });
+    }
+
+    #[test]
+    fn an_untrusted_peer_gets_nothing() {
+        run(async {
+            let (outgoing, peer) = pair(false).await;
+            assert!(!outgoing.try_write(&mut request(1)));
+            assert!(outgoing.write(request(1)).await.is_err());
+            outgoing.flush().await.expect("flush");
+            tokio::join!(shut_down(&outgoing), expect_requests(peer, 0));
+        });
+    }
+}
