@@ -34,7 +34,7 @@ pub mod inodes;
 pub mod net;
 mod poll;
 pub mod process;
-mod sched;
+pub mod sched;
 mod socket;
 
 use crate::intercept::{self, direct, Call, Outcome, Real, ThreadId};

@@ -270,6 +270,11 @@ pub fn preempt() {
     }
 }
 
+/// For a scenario that measures time.
+pub fn disable_preemption() {
+    with(|k| k.sched.preemption = 0.0);
+}
+
 pub fn futex_wait(word: &AtomicU32, expected: u32, timeout: Timeout) -> Outcome {
     if word.load(Ordering::Relaxed) != expected {
         return Err(libc::EAGAIN);

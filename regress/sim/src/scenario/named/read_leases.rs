@@ -19,7 +19,7 @@ use super::caches::add_mount;
 use super::mounts::call_mount;
 use super::Scenario;
 use crate::client::{Client, Error};
-use crate::kernel::now;
+use crate::kernel::{now, sched};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::{around, one_way};
@@ -214,6 +214,7 @@ impl Test {
     /// Runs `round` with each round-trip time between all nodes.
     fn each_distance(&self, mut round: impl FnMut(Duration)) {
         let leader = self.cluster.leader();
+        sched::disable_preemption();
         for rtt in [ms(2), ms(40), FAR] {
             self.cluster.inject(Delay(one_way(&HOSTS, &HOSTS), rtt / 2));
             sleep(SETTLE_TIME);
@@ -299,6 +300,9 @@ fn round_trips_of_changes() {
         test.add_file(leader, &format!("from{number}"));
         (number, test.add_file(leader, &format!("old{number}")))
     }));
+    // The other follower must stop renewing its lease, whose revocation would add a round trip.
+    sleep(secs(60));
+    test.resolve(host, Kernel::Linux, "missing");
     test.each_distance(|rtt| {
         for kernel in KERNELS {
             let time = |names: &[&str], op: FsOp| test.time_change(host, kernel, names, op);

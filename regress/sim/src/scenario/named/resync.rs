@@ -23,7 +23,7 @@ use crate::random::{chance, range};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
-use crate::scenario::fault::{around, between, FaultId};
+use crate::scenario::fault::{around, between, one_way, FaultId};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::checksum::{BAD, UNVERIFIED};
@@ -288,6 +288,8 @@ fn block_left_by_resync() {
 fn conflict_in_compacted_log() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
+    // With a near quorum, the leader would hold the writes and join them (raft/round.rs).
+    cluster.inject(Delay(one_way(&[1, 2, 3], &[1, 2, 3]), ms(1)));
     for node in cluster.nodes() {
         node.host.edit_conf(|conf| conf.log_limit = 1);
         cluster.heal(cluster.inject(Down(node.index(), Stop)));
@@ -298,9 +300,6 @@ fn conflict_in_compacted_log() {
     let last_shared = cluster.retry("log", || former.log()).last;
     let cut = cluster.inject(Cut(around(former.index())));
     scope(|threads| {
-        // Behind a large write, the leader does not hold small ones and join them (raft/round.rs).
-        threads.spawn(|| file.try_write(former.index(), 0, vec![BYTE; 64 << 10]));
-        sleep(ms(3));
         for _ in 0..120 {
             threads.spawn(|| file.try_fill(former.index(), 0, BYTE));
             sleep(ms(3));

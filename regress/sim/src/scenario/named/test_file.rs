@@ -99,19 +99,15 @@ impl<'a> TestFile<'a> {
 
     /// Writes one block through `host`.
     pub fn try_fill(&self, host: usize, offset: u64, byte: u8) -> Attempt {
-        self.try_write(host, offset, vec![byte; BLOCK as usize])
-    }
-
-    pub fn try_write(&self, host: usize, offset: u64, data: Vec<u8>) -> Attempt {
         let op = FsOp::Write {
             ino: self.ino,
             offset,
-            len: data.len() as u32,
+            len: BLOCK as u32,
             append: false,
             kill_priv: KillPriv::No,
             sync: true,
         };
-        let reply = call(self.cluster, host, op, data);
+        let reply = call(self.cluster, host, op, vec![byte; BLOCK as usize]);
         reply.map(drop).map_err(|e| format!("{e:?}"))
     }
 
