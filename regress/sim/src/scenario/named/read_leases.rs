@@ -301,6 +301,8 @@ fn round_trips_of_changes() {
         (number, test.add_file(leader, &format!("old{number}")))
     }));
     // The other follower must stop renewing its lease, whose revocation would add a round trip.
+    // Meanwhile the leader learns that its quorum is not near (raft/round.rs).
+    test.cluster.inject(Delay(one_way(&HOSTS, &HOSTS), ms(1)));
     sleep(secs(60));
     test.resolve(host, Kernel::Linux, "missing");
     test.each_distance(|rtt| {
