@@ -94,7 +94,7 @@ pub struct Window {
     pub sent: u64,
     /// This node is the leader, and no operation is in flight on an older route.
     pub local: bool,
-    /// The same for a remote leader: the link to it.
+    /// The link to a remote leader, if no operation is in flight on an older route.
     pub link: Option<Arc<Link>>,
     /// The sending task or a caller has taken a batch and not finished sending it.
     pub sending: bool,

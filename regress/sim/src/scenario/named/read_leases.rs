@@ -226,7 +226,7 @@ impl Test {
         self.cluster.finish();
     }
 
-    /// Moves `host` far from the others, and returns when it opens `name` under a lease.
+    /// Moves `host` far from its peers, and returns when it opens `name` under a lease.
     fn make_far_holder(&self, host: usize, name: &str) {
         self.cluster.inject(Delay(around(host), FAR / 2));
         sleep(SETTLE_TIME);
