@@ -51,7 +51,7 @@ HELPERDIR =	/sbin
 SBIN =		dfsd dfsctl mount_dfs
 LIBEXEC =	raftd fused
 MAN5 =		dfsd.conf.5
-MAN7 =		dfs.7
+MAN7 =		dfs.7 dfs-backup.7
 MAN8 =		dfsctl.8 dfsd.8 fused.8 mount_dfs.8 raftd.8
 
 # Files name PREFIX as it is by default.
