@@ -851,6 +851,10 @@ fn help_and_version() {
     }
     assert_eq!(run(&["-h", "le"]), run(&["--help", "leave"]));
     assert!(run(&["snapshot", "-h"]).contains("\n  snapshot drop name "));
+    for topic in ["export", "snapshot"] {
+        assert!(run(&["help", topic]).contains("\nSee dfs-backup(7)."));
+    }
+    assert!(run(&["help", "leave"]).contains("\nSee dfsctl(8)."));
     let version = concat!("dfsctl ", env!("CARGO_PKG_VERSION"), "\n");
     assert_eq!(run(&["-V"]), version);
 }

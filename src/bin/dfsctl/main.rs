@@ -196,7 +196,7 @@ fn run_logged(
 /// Describes the command that `topic` names, or else lists all commands.
 fn help(topic: &[OsString]) -> ExitCode {
     if let Some(text) = parser::describe(topic) {
-        return succeed(&format!("{text}\nSee dfsctl(8)."));
+        return succeed(&text);
     }
     let footer = "Commands may be abbreviated.  For one command, use -h after it.  See dfsctl(8).";
     succeed(&format!("{USAGE}\n\n{}\n{footer}", parser::list_commands()))

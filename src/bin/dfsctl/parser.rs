@@ -242,7 +242,7 @@ pub fn describe(words: &[OsString]) -> Option<String> {
             return Some(format!("usage: dfsctl {prefix}{synopsis}\n{details}"));
         };
         (table, prefix) = (next, format!("{prefix}{} ", keyword.word()));
-        let commands = list(&prefix, table);
+        let commands = list(&prefix, table) + usage::reference(&prefix);
         text = Some(format!("usage: dfsctl {prefix}command ...\n\n{commands}"));
     }
     text

@@ -178,5 +178,14 @@ Check and compare the data on the disks of all nodes."),
 /// The lines about the command `name`, after an empty one.
 pub fn details(name: &str) -> Option<String> {
     let (_, asks, text) = DETAILS.iter().find(|(command, ..)| *command == name)?;
-    Some(format!("{text}\n{}", if *asks { YES } else { "" }))
+    let yes = if *asks { YES } else { "" };
+    Some(format!("{text}\n{yes}{}", reference(name)))
+}
+
+/// An empty line, and the manual page for the command or group of commands `name`.
+pub fn reference(name: &str) -> &'static str {
+    match name.contains("snapshot") || matches!(name, "export" | "import" | "mirror") {
+        true => "\nSee dfs-backup(7).",
+        false => "\nSee dfsctl(8).",
+    }
 }
