@@ -198,6 +198,7 @@ fn main() {
         daemon::daemon().unwrap_or_else(|e| fatal!(e, "daemon"));
     }
     log_info!("startup");
+    let conf = config::with_default_name(conf);
 
     let signals = Signals::new(&parent::SIGNALS);
     let signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));

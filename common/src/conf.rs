@@ -95,6 +95,8 @@ pub struct Conf {
     pub cluster: String,
     /// The ID of this node, which is one of `peers`; 0 if there are no peer statements.
     pub node: NodeId,
+    /// The name of this node; empty if it has none.  A running dfsd fills in the default.
+    pub name: String,
     /// Where peers reach this node; may be the unspecified address.
     pub listen: SocketAddr,
     pub data: PathBuf,
@@ -283,6 +285,7 @@ mod tests {
         let conf = Conf {
             cluster: "prod".into(),
             node: NodeId(65535),
+            name: "web1".into(),
             listen: "[2001:db8::1]:7400".parse().unwrap(),
             data: DEFAULTS.data.into(),
             socket: DEFAULTS.socket.into(),

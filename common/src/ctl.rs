@@ -32,6 +32,7 @@ use crate::conf::MountId;
 use crate::fs::{as_bytes, FsError, InodeNo, MinFree, NodeId};
 use crate::imsg::message;
 use crate::lock::{LockKind, LockRange};
+use crate::node_name::NodeName;
 use crate::snapshot::{Grace, Schedule};
 use serde::{Deserialize, Serialize};
 use std::ffi::{OsStr, OsString};
@@ -153,6 +154,9 @@ pub enum CtlReq {
         bytes: Option<u64>,
         inodes: Option<u64>,
     },
+    /// Answered with a Name for each present or former member that has one.  Other replies that
+    /// refer to nodes have these records too, but only this one waits until they are current.
+    ShowNames,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -205,6 +209,7 @@ impl CtlReq {
             self,
             CtlReq::ShowSummary
                 | CtlReq::ShowPeers
+                | CtlReq::ShowNames
                 | CtlReq::ShowMounts
                 | CtlReq::ShowLog
                 | CtlReq::ShowQuota(..)
@@ -260,6 +265,7 @@ pub enum CtlRep {
     Schedule(snapshot::CtlSchedule),
     SnapshotTotals(snapshot::CtlSnapshotTotals),
     MinFree(MinFree),
+    Name(NodeName),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -620,6 +626,7 @@ message!(CtlReq, 7, {
     CtlReq::Audit(..) => "IMSG_CTL_AUDIT",
     CtlReq::ShowMinFree => "IMSG_CTL_SHOW_MINFREE",
     CtlReq::SetMinFree { .. } => "IMSG_CTL_SET_MINFREE",
+    CtlReq::ShowNames => "IMSG_CTL_SHOW_NAME",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -653,4 +660,5 @@ message!(CtlRep, 8, {
     CtlRep::Schedule(..) => "IMSG_CTL_SHOW_SCHEDULE",
     CtlRep::SnapshotTotals(..) => "IMSG_CTL_SNAPSHOT_TOTALS",
     CtlRep::MinFree(..) => "IMSG_CTL_SHOW_MINFREE",
+    CtlRep::Name(..) => "IMSG_CTL_SHOW_NAME",
 });

@@ -141,9 +141,12 @@ pub enum ParentToHook {
         name: String,
         event: HookEvent,
         command: HookCommand,
+        node_name: String,
     },
     /// A reload has changed or removed the hook: exit without reporting a loss of the quorum.
     Retire,
+    /// A reload has renamed the node.
+    NodeName(String),
 }
 
 /// The parent reads nothing from a hook process, which runs as an arbitrary user.
@@ -172,6 +175,7 @@ pub enum HookToRaftd {
 message!(ParentToHook, 20, {
     ParentToHook::Startup { .. } => "IMSG_STARTUP",
     ParentToHook::Retire => "IMSG_HOOK_RETIRE",
+    ParentToHook::NodeName(..) => "IMSG_HOOK_NODE_NAME",
 }, fd: ParentToHook::Startup { .. });
 
 impl Message for HookToParent {

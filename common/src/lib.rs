@@ -29,6 +29,7 @@
 //! | `transaction`         | conditions and changes that are committed together          |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
 //! | `identity`            | the identity of a cluster                                   |
+//! | `node_name`           | the names of nodes                                          |
 //! | `checksum`            | checksums of file data blocks                               |
 //! | `histogram`           | latency histograms, and the classes of requests             |
 //! | `proc`                | starting and reaping children, dropping privileges          |
@@ -69,6 +70,7 @@ pub mod lock;
 pub mod log;
 pub mod lookup;
 pub mod msg;
+pub mod node_name;
 pub mod proc;
 pub mod snapshot;
 #[allow(unsafe_code)]

@@ -127,9 +127,9 @@ echo 2 >"$M/slow" || fail "write"
 becomes who runs 1
 has id "$(id nobody)" || fail "id: $(cat "$OUT/id")"
 got=$(grep -vE '^(_|PWD|OLDPWD|SHLVL|RANDOM)=' "$OUT/env" |
-    sed -E 's/^(DFSD_INDEX|HOME|PATH)=.+/\1/' | LC_ALL=C sort | xargs)
-want="DFSD_ALARM=0 DFSD_HOOK=who DFSD_INDEX DFSD_LEADER=1 DFSD_QUORUM=1 HOME LOGNAME=nobody PATH"
-[ "$got" = "$want SHELL=/bin/sh USER=nobody" ] || fail "environment: $got"
+    sed -E 's/^(DFSD_INDEX|DFSD_NODE_NAME|HOME|PATH)=.+/\1/' | LC_ALL=C sort | xargs)
+want="DFSD_ALARM=0 DFSD_HOOK=who DFSD_INDEX DFSD_LEADER=1 DFSD_NODE_NAME DFSD_QUORUM=1 HOME"
+[ "$got" = "$want LOGNAME=nobody PATH SHELL=/bin/sh USER=nobody" ] || fail "environment: $got"
 if [ -d /proc/self ]; then
 	# ls has opened the last one.
 	[ "$(xargs <"$OUT/fds")" = "0 1 2 3" ] || fail "descriptors: $(xargs <"$OUT/fds")"

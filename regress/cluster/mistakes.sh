@@ -197,7 +197,7 @@ runs 4 join -w "$token"
 said_nothing
 rm "$(mnt 1)/large" || fail "rm"
 runs 4 leave
-said_only "node 5 is to leave the cluster permanently"
+said_only "node 5 (.*) is to leave the cluster permanently"
 
 echo "token for a lost node"
 ctl kill 3 || fail "kill"

@@ -22,6 +22,7 @@
 mod built;
 mod health;
 mod lock;
+mod names;
 mod restart;
 
 use common::conf::MountId;

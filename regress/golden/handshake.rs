@@ -121,6 +121,7 @@ async fn hello_and_frames() {
     let conf = Conf {
         cluster: "test".into(),
         node: NodeId(2),
+        name: String::new(),
         ..sample("").unwrap().0
     };
     let store = Arc::new(crate::files::store(&dir.0));

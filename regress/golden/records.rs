@@ -761,6 +761,7 @@ fn script(log: &mut Log) {
     holds(log);
     absences_and_users(log);
     adoption(log);
+    log.leader(Op::SetNodeName(node, "web1".into()));
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

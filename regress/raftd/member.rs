@@ -17,7 +17,7 @@
 use super::*;
 use common::ctl::MemberRole as Role;
 use raftd::fs::op::{Identity, TokenHash};
-use raftd::fs::{member, replace};
+use raftd::fs::{member, node_name, replace};
 use FsError::{Exists, NotFound, NotOwner, Stale};
 
 const TOKEN: TokenHash = [7; 32];
@@ -55,6 +55,31 @@ fn role(t: &Tree, node: u64) -> Option<Role> {
 fn set(node: u64, role: Role) -> Op {
     let node = NodeId(node);
     Op::SetRole { node, role }
+}
+
+#[test]
+fn a_name_can_change_and_outlasts_its_member() {
+    let mut t = Tree::new();
+    let rename = |node, name: &str| Op::SetNodeName(NodeId(node), name.into());
+    let names = |t: &Tree| Vec::from_iter(node_name::list(&t.meta.read()).unwrap().into_values());
+    invite(&mut t, TOKEN);
+    t.op(join(TOKEN, 1)).unwrap();
+    // Node 2 is not in the member table.
+    for (node, name) in [(1, "old"), (1, "web"), (2, "web")] {
+        t.op(rename(node, name)).unwrap();
+    }
+    for op in [
+        rename(1, "a\nb"),
+        rename(1, &"x".repeat(64)),
+        rename(0, "a"),
+    ] {
+        assert_eq!(t.op(op), Err(FsError::Invalid));
+    }
+    assert_eq!(names(&t), ["web", "web"]);
+    t.op(rename(2, "")).unwrap();
+    t.op(set(1, Role::Leaving)).unwrap();
+    t.op(set(1, Role::Removed)).unwrap();
+    assert_eq!(names(&t), ["web"]);
 }
 
 #[test]

@@ -29,6 +29,7 @@ use std::time::Duration;
 pub struct Draft {
     pub cluster: String,
     pub node: Option<(NodeId, Location)>,
+    pub name: String,
     pub listen: Option<(IpAddr, Option<u16>)>,
     pub data: Option<(PathBuf, Location)>,
     pub socket: Option<(PathBuf, Location)>,
@@ -157,6 +158,7 @@ pub fn finish(p: &mut Parser, file: &Path, draft: Draft) -> Option<Conf> {
     Some(Conf {
         cluster: draft.cluster,
         node,
+        name: draft.name,
         listen,
         data,
         socket,

@@ -23,6 +23,7 @@ use super::value::show;
 use common::conf::{self, Mount, MountId, Peer, SnapshotAccess, Source, DEFAULTS};
 use common::ctl::snapshot::Period;
 use common::fs::NodeId;
+use common::node_name;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -55,6 +56,7 @@ pub const STATEMENTS: &[Rule<Draft>] = &[
         Ok(())
     }),
     many("mount", mount),
+    one("name", name).unreserved(),
     one("node", |p, draft, at| {
         draft.node = Some((NodeId(p.number("node", conf::NODE_RANGE, at)?), at.clone()));
         Ok(())
@@ -142,6 +144,13 @@ fn cluster(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
         return Err(p.error(at, format!("cluster {}: {rule}", show(&name))));
     }
     draft.cluster = name;
+    Ok(())
+}
+
+fn name(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    let name = p.text("name", conf::LABEL_MAX, at)?;
+    node_name::check(&name).map_err(|rule| p.error(at, format!("name {}: {rule}", show(&name))))?;
+    draft.name = name;
     Ok(())
 }
 

@@ -31,7 +31,7 @@ pub use file::read_secret;
 pub use print::print_config;
 
 use common::conf::Conf;
-use common::log;
+use common::{log, log_warnx, node_name, sys};
 use std::path::Path;
 
 /// Reads the configuration, with the command line's `macros`.  Logs all errors; returns the first.
@@ -57,4 +57,17 @@ pub fn load(path: &Path, macros: &[(String, String)]) -> Result<Conf, String> {
         check::warn(&conf);
     }
     Ok(conf)
+}
+
+/// Names the node after its host, unless dfsd.conf names it.  `load` does not, so that the output
+/// of dfsd -nv can be copied to another machine.
+pub fn with_default_name(mut conf: Conf) -> Conf {
+    if conf.name.is_empty() {
+        let host = sys::host::name();
+        match node_name::from_host(&host) {
+            Some(name) => conf.name = name,
+            None => log_warnx!("host name \"{host}\": not a node name: add \"name\" to dfsd.conf"),
+        }
+    }
+    conf
 }

@@ -28,6 +28,9 @@ pub fn print_config(conf: &Conf) -> String {
     if !conf.peers.is_empty() {
         out += &format!("node {}\n", conf.node);
     }
+    if !conf.name.is_empty() {
+        out += &format!("name {}\n", quote(&conf.name));
+    }
     out += &format!("listen on {}\n", addr(conf.listen));
     out += &format!("data {}\n", path(&conf.data));
     out += &format!("socket {}\n", path(&conf.socket));

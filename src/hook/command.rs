@@ -63,7 +63,7 @@ impl Shell {
         })
     }
 
-    pub fn start(&self, vars: &HookVars) -> io::Result<Job> {
+    pub fn start(&self, vars: &HookVars, node_name: &str) -> io::Result<Job> {
         let numbers = [
             ("DFSD_ALARM", Some(vars.alarm.into())),
             ("DFSD_INDEX", Some(vars.index)),
@@ -76,6 +76,7 @@ impl Shell {
         let mut command = shell(&self.line);
         command
             .envs(self.environment.iter().cloned())
+            .env("DFSD_NODE_NAME", node_name)
             .envs(numbers.into_iter().filter_map(as_text))
             .stdin(self.null.try_clone()?)
             .stdout(writer.try_clone()?)

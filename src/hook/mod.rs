@@ -58,6 +58,7 @@ enum End {
 
 struct HookProcess {
     name: String,
+    node_name: String,
     shell: Shell,
     signals: Signals,
     parent: Imsgbuf<HookToParent, ParentToHook>,
@@ -89,6 +90,7 @@ pub fn main() -> ! {
         name,
         event,
         command,
+        node_name,
     } = imsg.msg
     else {
         fatalx!("hook: unexpected {}", imsg.msg.name());
@@ -100,6 +102,7 @@ pub fn main() -> ! {
     pledge("stdio proc exec").unwrap_or_else(|e| fatal!(e, "pledge"));
     let mut process = HookProcess {
         name,
+        node_name,
         shell,
         signals,
         parent,
@@ -173,14 +176,14 @@ impl HookProcess {
     }
 
     fn dispatch(&mut self) {
-        if self.end.is_some() {
-            return;
+        while self.end.is_none() {
+            match receive(&mut self.parent) {
+                Ok(None) => break,
+                Ok(Some(ParentToHook::NodeName(name))) => self.node_name = name,
+                Ok(Some(_)) => self.end = Some(End::Retired),
+                Err(_) => self.end = Some(End::Stopped),
+            }
         }
-        self.end = match receive(&mut self.parent) {
-            Ok(None) => None,
-            Ok(Some(_)) => Some(End::Retired),
-            Err(_) => Some(End::Stopped),
-        };
         while self.end.is_none() {
             match receive(&mut self.raftd) {
                 Ok(None) => return,
@@ -202,7 +205,7 @@ impl HookProcess {
     /// Runs the command once, and logs the result.
     fn run(&mut self, vars: HookVars, timeout: Duration) -> HookResult {
         log_debug!("hook {}: running", self.name);
-        let job = self.shell.start(&vars);
+        let job = self.shell.start(&vars, &self.node_name);
         let result = job.and_then(|job| self.supervise(job, timeout, vars.fence.is_some()));
         let name = &self.name;
         match result {

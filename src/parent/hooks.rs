@@ -69,6 +69,7 @@ impl HookSlot {
     fn spawn(
         &mut self,
         raftd: &mut Child<ParentToRaftd, RaftdToParent>,
+        node_name: &str,
         debug: bool,
     ) -> Result<(), String> {
         self.start = Instant::now();
@@ -82,6 +83,7 @@ impl HookSlot {
             name: rule.name.clone(),
             event: rule.event,
             command: self.hook.command.clone(),
+            node_name: node_name.into(),
         };
         raftd.send(ParentToRaftd::HookFd { rule, timeout, pid }, Some(ours));
         self.process.insert(process?).send(startup, Some(theirs));
@@ -151,10 +153,17 @@ impl Parent {
         let now = Instant::now();
         let is_due = |slot: &&mut HookSlot| slot.process.is_none() && slot.start <= now;
         for slot in self.hooks.iter_mut().filter(is_due) {
-            if let Err(e) = slot.spawn(&mut self.raftd, self.options.debug) {
+            if let Err(e) = slot.spawn(&mut self.raftd, &self.conf.name, self.options.debug) {
                 log_warnx!("hook {}: {e}", slot.hook.rule.name);
                 slot.back_off();
             }
+        }
+    }
+
+    /// Tells the hook processes the new name of this node.  That causes no run.
+    pub fn send_name_to_hooks(&mut self) {
+        for process in self.hooks.iter_mut().filter_map(|s| s.process.as_mut()) {
+            process.send(ParentToHook::NodeName(self.conf.name.clone()), None);
         }
     }
 

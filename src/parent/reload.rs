@@ -58,6 +58,9 @@ impl Parent {
             }
         };
         let old = std::mem::replace(&mut self.conf, conf);
+        if old.name != self.conf.name {
+            self.send_name_to_hooks();
+        }
         self.send_config();
         let mounts = self.reload_mounts(&old.mounts);
         self.reloads.push(Reload {
@@ -71,7 +74,7 @@ impl Parent {
     /// Rereads dfsd.conf, keeping the IDs of existing mounts.  Fails if a change needs a restart.
     fn new_config(&mut self) -> Result<Conf, String> {
         let (file, macros) = (&self.options.file, &self.options.macros);
-        let mut conf = config::load(file, macros)?;
+        let mut conf = config::with_default_name(config::load(file, macros)?);
         if let Some(what) = needs_restart(&self.conf, &conf) {
             let cause = format!("{what} cannot change: restart dfsd");
             log_warnx!("reload: {cause}");

@@ -37,6 +37,7 @@ pub mod fault;
 pub mod file;
 pub mod fskind;
 pub mod groups;
+pub mod host;
 #[cfg(target_os = "linux")]
 mod landlock;
 pub mod lookup;

@@ -21,7 +21,7 @@ use super::lock::LockOwner;
 use super::op::Op;
 use super::payload::Payload;
 use super::superblock::Capacity;
-use super::{absence, capacity, minfree, overwrite, revoked};
+use super::{absence, capacity, minfree, node_name, overwrite, revoked};
 use common::fs::{FsError, SessionId};
 
 /// Gives the reply `Done` to an operation that has no result of its own.
@@ -93,6 +93,7 @@ impl Execution<'_, '_> {
             } => done(self.join(token, *identity, *role, *min_id)),
             Op::UpdateMember { node, identity } => done(self.update_member(*node, *identity)),
             Op::SetRole { node, role } => done(self.set_role(*node, *role)),
+            Op::SetNodeName(node, name) => done(node_name::set(self.tx, *node, name)),
             Op::Recover { node, last, lost } => done(self.recover(*node, *last, lost)),
             Op::Rejoin {
                 node,

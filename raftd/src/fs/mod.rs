@@ -41,7 +41,7 @@
 //! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
-//! | cluster membership | `member`, `token`, `replace`, `identity` |
+//! | cluster membership | `member`, `node_name`, `token`, `replace`, `identity` |
 //! | offline repair | `fsck` |
 
 #![forbid(unsafe_code)]
@@ -72,6 +72,7 @@ pub mod lock_limit;
 pub mod member;
 pub mod minfree;
 mod namespace;
+pub mod node_name;
 pub mod op;
 pub mod orphan;
 pub mod overwrite;

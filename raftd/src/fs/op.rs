@@ -440,6 +440,8 @@ pub enum Op {
     },
     /// Ends the proposing session's absence, and keeps the leader from declaring another.
     AlwaysPresent,
+    /// An empty name removes the previous one.
+    SetNodeName(NodeId, String),
 }
 
 impl Op {
@@ -526,7 +528,7 @@ impl Op {
             Op::OverwriteLimit { .. } | Op::Recount | Op::SetClusterVersion(_) => vec![],
             Op::AddToken { .. } | Op::Join { .. } | Op::Rejoin { .. } => vec![],
             Op::AddSuccessorToken { .. } | Op::RevokeToken { .. } => vec![],
-            Op::ReplaceStore { .. } | Op::Recover { .. } => vec![],
+            Op::ReplaceStore { .. } | Op::Recover { .. } | Op::SetNodeName(..) => vec![],
             Op::UpdateMember { .. } | Op::SetRole { .. } | Op::EvictSession { .. } => vec![],
             Op::AcquireGlobal | Op::AcquirePartial { .. } | Op::ReleaseDelegation { .. } => vec![],
             // The caller examines the operations inside them.

@@ -142,6 +142,8 @@ pub const USER_LOCK_COUNT: u8 = b'L';
 
 /// `node:8`: a `Member`.
 pub const MEMBER: u8 = b'p';
+/// `node:8`: the name of a present or former member.
+pub const NODE_NAME: u8 = b'Z';
 /// `hash:32`: the `TokenRecord` of a join token.
 pub const TOKEN: u8 = b'h';
 /// `hash:32`: the `TokenNote` of a join token, if it has one.

@@ -173,13 +173,23 @@ impl Control {
                 }
                 CtlReq::AttachFiles => self.attach_files(client.passed.take()),
                 CtlReq::RestartResult => self.restart_result(client).await,
-                _ if req.is_show() => match self.show(req).await {
-                    Ok(records) => records.into_iter().chain([CtlRep::End]).collect(),
-                    Err(result) => vec![CtlRep::Result(result)],
-                },
+                _ if req.is_show() => self.show_with_names(req).await,
                 _ => self.execute_and_warn(self.entry(client, &req), req).await,
             };
             client.send(reps).await?;
+        }
+    }
+
+    /// The whole reply to a request that changes nothing.
+    async fn show_with_names(&self, req: CtlReq) -> Vec<CtlRep> {
+        let (shown, names) = tokio::join!(self.show(req.clone()), self.local.names_for(&req));
+        match shown {
+            Ok(records) => records
+                .into_iter()
+                .chain(names)
+                .chain([CtlRep::End])
+                .collect(),
+            Err(result) => vec![CtlRep::Result(result)],
         }
     }
 
@@ -196,6 +206,7 @@ impl Control {
             }
             CtlReq::ShowHealth => local.show_health().await,
             CtlReq::ShowPeers => peers(),
+            CtlReq::ShowNames => local.show_names().await.map_err(CtlResult::Refused)?,
             CtlReq::ShowMounts => mounts(),
             CtlReq::ShowLog => vec![CtlRep::Log(local.show_log())],
             CtlReq::ShowLocks => records(local.show_locks(), CtlRep::Lock),
@@ -441,6 +452,8 @@ impl Control {
         let Ok(_permit) = self.verifying.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
         };
+        let names = self.local.names_for(&CtlReq::Verify).await;
+        client.send(names).await?;
         let (tx, mut records) = mpsc::channel(16);
         let mut work = JoinSet::new();
         let (consensus, differences) = (&self.local.consensus, &self.local.differences);
@@ -507,6 +520,7 @@ fn needs_cluster(req: &CtlReq) -> bool {
         req,
         CtlReq::CreateToken(_)
             | CtlReq::ShowTokens
+            | CtlReq::ShowNames
             | CtlReq::RevokeToken(_)
             | CtlReq::Leave
             | CtlReq::Remove(_)

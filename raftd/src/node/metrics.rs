@@ -199,6 +199,12 @@ impl Node {
     }
 
     fn peer_metrics(&self, out: &mut Exposition) {
+        for node in self.names().unwrap_or_default().members() {
+            out.gauge("dfsd_node_info", "The name of a member.")
+                .label("node", node.id)
+                .label("name", &node.name)
+                .set(1);
+        }
         let peers = self.show_peers().into_iter();
         for peer in peers.filter(|peer| peer.state != PeerState::ThisNode) {
             out.gauge("dfsd_peer_up", "The peer answers.")

@@ -23,6 +23,7 @@
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
 //! | `lock_client`, `minfree` | serve dfsctl lock and dfsctl minfree |
+//! | `names` | publishes the name of this node, and reads those of all nodes |
 //! | `snapshot` | the snapshot commands, and the problems of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
@@ -40,6 +41,7 @@ mod hooks;
 mod lock_client;
 mod metrics;
 mod minfree;
+mod names;
 pub mod parent;
 mod prometheus;
 mod report;
@@ -66,6 +68,7 @@ use crate::util::Mutex;
 use common::conf::{Conf, MountId};
 use common::fs::{FsError, InodeNo};
 use common::msg::MountKey;
+use common::node_name::NodeNames;
 use common::{log_warn, log_warnx};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -92,6 +95,7 @@ pub struct Node {
     differences: Arc<verify::Differences>,
     collectors: metrics::Collectors,
     checks: report::Checks,
+    name_reader: report::SharedJob<NodeNames>,
     schedules: Arc<Mutex<ScheduleStatus>>,
     hooks: Arc<hooks::Hooks>,
 }

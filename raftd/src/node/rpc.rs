@@ -256,6 +256,7 @@ mod tests {
         Conf {
             cluster: "test".into(),
             node: NodeId(1),
+            name: String::new(),
             listen: addr,
             data: DEFAULTS.data.into(),
             socket: DEFAULTS.socket.into(),

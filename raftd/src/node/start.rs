@@ -193,6 +193,7 @@ impl Node {
             differences: Arc::default(),
             collectors: Default::default(),
             checks: Default::default(),
+            name_reader: Default::default(),
             schedules: Arc::default(),
             reload_warning: Default::default(),
             hooks,
@@ -219,6 +220,7 @@ impl Node {
         spawn(health::watch_contact(consensus(), self.health.clone()));
         if !is_resyncing {
             spawn(version::raise_to_lowest(consensus()));
+            spawn(self.clone().publish_name());
             spawn(blocks::run(consensus()));
             spawn(scrub::scrub(consensus().store, conf()));
             spawn(verify::recheck(consensus(), self.differences.clone()));

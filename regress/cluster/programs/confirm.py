@@ -175,7 +175,7 @@ logged(1, f"snapshot release {scheduled[0]}: ok")
 
 print("members")
 before = peers()
-declined(3, "le", "node 3 is to leave the cluster permanently.* 2 voters would remain")
+declined(3, "le", r"node 3 \(\S+\) is to leave the cluster permanently.* 2 voters would remain")
 declined(1, "d 3", r"node 3 \(.*\) is to lose its vote; 2 voters would remain")
 declined(1, "address 3 127.0.0.1 1", "address of node 3 .* 127.0.0.1:1")
 with open(f"{A}/file"):

@@ -24,6 +24,7 @@ use common::ctl::{
 };
 use common::fs::MinFree;
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
+use common::node_name::NodeNames;
 use common::sys::pledge::pledge;
 use common::{fatal, log_warnx};
 use std::io;
@@ -47,6 +48,7 @@ pub enum Reply {
 pub struct Records {
     pub summary: Option<CtlSummary>,
     pub peers: Vec<CtlPeer>,
+    pub names: NodeNames,
     pub mounts: Vec<CtlMount>,
     pub log: Option<CtlLog>,
     pub minfree: MinFree,
@@ -135,6 +137,7 @@ impl Records {
         match rep {
             CtlRep::Summary(summary) => self.summary = Some(summary),
             CtlRep::Peer(peer) => self.peers.push(peer),
+            CtlRep::Name(name) => self.names.0.push(name),
             CtlRep::Mount(mount) => self.mounts.push(mount),
             CtlRep::Log(log) => self.log = Some(log),
             CtlRep::MinFree(minfree) => self.minfree = minfree,

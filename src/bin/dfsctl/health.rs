@@ -16,7 +16,7 @@
 
 use crate::client::{self, restrict, Records, Reply};
 use crate::json;
-use crate::output::{duration, size};
+use crate::output::{duration, legend, size};
 use crate::watchdog::Watchdog;
 use common::ctl::health::{CtlProblem, Severity};
 use common::ctl::CtlReq;
@@ -137,9 +137,13 @@ impl Health {
             true => json::health(status, &self.summary, &self.records),
             false => {
                 let first = format!("DFSD {}: {}", status.to_uppercase(), self.summary);
+                // As a notice, the legend has the fields of a problem.
+                let names = legend(self.records.names.members()).filter(|_| self.code != 0);
+                let names = names.map(|text| format!("{}: cluster: {text}", Severity::Notice));
                 let lines = [first]
                     .into_iter()
-                    .chain(self.records.problems.iter().map(line));
+                    .chain(self.records.problems.iter().map(line))
+                    .chain(names);
                 // To a monitoring system, a bar begins the performance data.
                 let printable = |line: String| escape(&line).replace('|', r"\u{7c}") + "\n";
                 lines.map(printable).collect()

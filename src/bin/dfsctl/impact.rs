@@ -22,6 +22,7 @@ use crate::output::{count, duration, limit, size};
 use common::ctl::snapshot::{CtlSnapshot, Period, SnapshotState, Utc};
 use common::ctl::{CtlMount, CtlPeer, CtlReq, MemberRole, PeerState};
 use common::fs::NodeId;
+use common::node_name::NodeNames;
 use common::snapshot::Schedule;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -54,7 +55,7 @@ struct Node<'a>(&'a Path);
 
 /// A member, as far as it is known.
 struct Member {
-    /// Such as "node 3 (192.0.2.3:7400, down for 00:00:41)".
+    /// Such as "node 3 (web3, 192.0.2.3:7400, down for 00:00:41)".
     name: String,
     peer: Option<CtlPeer>,
     /// Such as "; 2 voters would remain", or empty.
@@ -78,7 +79,9 @@ impl Node<'_> {
     /// None if there certainly is no such member.
     fn member(&self, id: NodeId) -> Option<Member> {
         let find = |peers: &[CtlPeer]| peers.iter().find(|peer| peer.id == id).cloned();
-        let mut peers = self.show(CtlReq::ShowPeers).unwrap_or_default().peers;
+        let Records {
+            mut peers, names, ..
+        } = self.show(CtlReq::ShowPeers).unwrap_or_default();
         // Only the summary tells whether this node is current, but it waits for the peers.
         if !peers.is_empty() && find(&peers).is_none() {
             let status = self.show(CtlReq::ShowSummary).unwrap_or_default();
@@ -88,12 +91,19 @@ impl Node<'_> {
             peers = status.peers;
         }
         let peer = find(&peers);
+        let called = names
+            .get(id)
+            .map_or(String::new(), |name| format!("{name}, "));
         let name = match &peer {
-            None => format!("node {id}"),
+            None => label(id, &names),
             Some(p) if p.state == PeerState::Down => {
-                format!("node {id} ({}, down for {})", p.addr, duration(p.since))
+                format!(
+                    "node {id} ({called}{}, down for {})",
+                    p.addr,
+                    duration(p.since)
+                )
             }
-            Some(p) => format!("node {id} ({}, {})", p.addr, p.state),
+            Some(p) => format!("node {id} ({called}{}, {})", p.addr, p.state),
         };
         let remaining = remaining_voters(&peers, id);
         Some(Member {
@@ -120,10 +130,10 @@ impl Node<'_> {
     }
 
     fn leave(&self) -> String {
-        let peers = self.show(CtlReq::ShowPeers).unwrap_or_default().peers;
+        let Records { peers, names, .. } = self.show(CtlReq::ShowPeers).unwrap_or_default();
         let own = peers.iter().find(|peer| peer.state == PeerState::ThisNode);
         let remaining = own.map(|own| remaining_voters(&peers, own.id));
-        let name = own.map_or("this node".into(), |own| format!("node {}", own.id));
+        let name = own.map_or("this node".into(), |own| label(own.id, &names));
         let mounts = open_files(&self.mounts()).map(|open| format!(", detaching {open}"));
         format!(
             "{name} is to leave the cluster permanently{}: {REJOIN}{}",
@@ -226,6 +236,14 @@ impl Node<'_> {
         let mut surplus = surplus(&records, period, keep);
         surplus.retain(|s| !s.is_held);
         dropping(&surplus)
+    }
+}
+
+/// Such as "node 3 (web3)".
+fn label(id: NodeId, names: &NodeNames) -> String {
+    match names.get(id) {
+        Some(name) => format!("node {id} ({name})"),
+        None => format!("node {id}"),
     }
 }
 

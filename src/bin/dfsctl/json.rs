@@ -25,48 +25,74 @@ use common::ctl::{
     CtlSummary, CtlSync, PeerState, Role,
 };
 use common::fs::NodeId;
+use common::node_name::{NodeName, NodeNames};
 use common::text::is_unprintable;
 use std::fmt::Display;
 
 /// Formats the reply to `req` as one object on one line.
 pub fn format(req: &CtlReq, records: &Records) -> String {
+    let names = &records.names;
     let reply = object(|o| match req {
-        CtlReq::ShowPeers => o.list("peers", &records.peers, peer),
+        CtlReq::ShowNames => o.list("names", &names.0, name_record),
+        CtlReq::ShowPeers => peers(o, records),
         CtlReq::ShowMounts => o.list("mounts", &records.mounts, mount),
         CtlReq::ShowQuota(_) => o.list("quotas", &records.quotas, quota),
         CtlReq::ShowMinFree => {
             o.plain("bytes", records.minfree.bytes);
             o.plain("inodes", records.minfree.inodes);
         }
-        CtlReq::ShowLocks => o.list("locks", &records.locks, lock),
+        CtlReq::ShowLocks => o.list("locks", &records.locks, |o, l| {
+            lock(o, l);
+            o.node_name("node_name", names, Some(l.node));
+        }),
         CtlReq::ShowHooks => o.list("hooks", &records.hooks, hook),
         CtlReq::ShowSnapshots => {
             o.list("snapshots", &records.snapshots, snapshot);
             o.list("schedules", &records.schedules, schedule);
             snapshot_totals(o, &records.snapshot_totals.unwrap_or_default());
         }
-        CtlReq::Verify => verify(o, records),
-        CtlReq::ShowSync => o.list("syncs", &records.syncs, sync),
-        CtlReq::ShowTokens => o.list("tokens", &records.tokens, token),
-        CtlReq::ShowRecoveries => o.list("recoveries", &records.recoveries, recovery),
+        CtlReq::Verify => {
+            verify(o, records);
+            all_names(o, names);
+        }
+        CtlReq::ShowSync => o.list("syncs", &records.syncs, |o, s| {
+            sync(o, s);
+            o.node_name("node_name", names, Some(s.node));
+        }),
+        CtlReq::ShowTokens => o.list("tokens", &records.tokens, |o, t| {
+            token(o, t);
+            o.node_name("replaces_name", names, t.replaces);
+        }),
+        CtlReq::ShowRecoveries => {
+            o.list("recoveries", &records.recoveries, recovery);
+            all_names(o, names);
+        }
         CtlReq::ShowDiscovery => o.list("sources", &records.sources, source),
         CtlReq::ShowRequests => {
-            o.list("requests", &records.requests, request);
+            o.list("requests", &records.requests, |o, r| {
+                request(o, r);
+                o.node_name("node_name", names, r.wait.node());
+            });
             o.plain("omitted", records.omitted);
         }
         CtlReq::ShowLog => records.log.iter().for_each(|l| log(o, l)),
         _ => {
             records.summary.iter().for_each(|s| summary(o, s));
-            o.list("peers", &records.peers, peer);
+            peers(o, records);
             o.list("mounts", &records.mounts, mount);
             let with_alarms = |n: &CtlNode| {
                 let alarms = array(&alarms(records, n), quoted);
                 object(|o| {
                     node(o, n);
                     o.nullable("alarms", n.has_reported.then_some(alarms));
+                    o.node_name("name", names, Some(n.id));
                 })
             };
             o.plain("nodes", array(&records.nodes, with_alarms));
+            if let Some(s) = &records.summary {
+                o.node_name("node_name", names, Some(s.node));
+                o.node_name("leader_name", names, s.leader);
+            }
         }
     });
     reply + "\n"
@@ -74,11 +100,18 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
 
 /// Formats the result of dfsctl health as one object on one line.
 pub fn health(status: &str, summary: &str, records: &Records) -> String {
+    let names = &records.names;
     let reply = object(|o| {
         o.string("status", &status);
         o.string("summary", &summary);
-        o.list("nodes", &records.nodes, node);
-        o.list("problems", &records.problems, problem);
+        o.list("nodes", &records.nodes, |o, n| {
+            node(o, n);
+            o.node_name("name", names, Some(n.id));
+        });
+        o.list("problems", &records.problems, |o, p| {
+            problem(o, p);
+            o.node_name("node_name", names, p.node);
+        });
         let totals = records.snapshot_totals.as_ref();
         o.nullable(
             "snapshots",
@@ -86,6 +119,26 @@ pub fn health(status: &str, summary: &str, records: &Records) -> String {
         );
     });
     reply + "\n"
+}
+
+fn peers(o: &mut Object, records: &Records) {
+    o.list("peers", &records.peers, |o, p| {
+        peer(o, p);
+        o.node_name("name", &records.names, Some(p.id));
+    });
+}
+
+/// For the replies that have arrays of node IDs.
+fn all_names(o: &mut Object, names: &NodeNames) {
+    if !names.0.is_empty() {
+        o.list("names", &names.0, name_record);
+    }
+}
+
+fn name_record(o: &mut Object, n: &NodeName) {
+    o.plain("id", n.id);
+    o.string("name", &n.name);
+    o.plain("removed", n.is_removed);
 }
 
 fn node(o: &mut Object, n: &CtlNode) {
@@ -297,8 +350,15 @@ impl Object {
         self.plain(name, quoted(value));
     }
 
+    /// Adds the name of `node`, if it is known.
+    pub fn node_name(&mut self, key: &str, names: &NodeNames, node: Option<NodeId>) {
+        if let Some(name) = node.and_then(|id| names.get(id)) {
+            self.string(key, &name);
+        }
+    }
+
     /// Adds an array with an object for each record.
-    fn list<T>(&mut self, name: &str, records: &[T], fields: fn(&mut Object, &T)) {
+    fn list<T>(&mut self, name: &str, records: &[T], fields: impl Fn(&mut Object, &T)) {
         self.plain(name, array(records, |record| object(|o| fields(o, record))));
     }
 }

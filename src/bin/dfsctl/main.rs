@@ -19,6 +19,7 @@
 //! | ---------------- | --------------------------------------------- |
 //! | `parser`         | the command tables, abbreviations and help    |
 //! | `flags`, `usage` | the options -h and -y; the text for -h        |
+//! | `resolve`        | the node ID for a name                        |
 //! | `confirm`        | the question before something is destroyed    |
 //! | `impact`         | what a control request would destroy          |
 //! | `audit`          | having raftd log the file and backup commands |
@@ -46,6 +47,7 @@ mod json;
 mod lock;
 mod output;
 mod parser;
+mod resolve;
 mod restart;
 mod usage;
 mod watchdog;
@@ -69,7 +71,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use watchdog::Watchdog;
 
-const USAGE: &str = "usage: dfsctl [-hjVy] [-D directory | -s socket] command [argument ...]";
+const USAGE: &str = "usage: dfsctl [-hjNVy] [-D directory | -s socket] command [argument ...]";
 
 const RECOVER_WARNING: &str = "
 Use this only if a majority of the nodes is permanently lost.  This node becomes
@@ -88,8 +90,8 @@ fn main() -> ExitCode {
     log::log_init("dfsctl", true, false);
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     let (mut socket, mut directory, mut as_json) = (None, None, false);
-    let mut flags = Flags::default();
-    let Some(args) = getopt(args.clone(), "D:hjs:Vy") else {
+    let (mut flags, mut with_names) = (Flags::default(), false);
+    let Some(args) = getopt(args.clone(), "D:hjNs:Vy") else {
         if let Some(topic) = args.split(|arg| arg == "--help").nth(1) {
             return help(topic);
         }
@@ -101,6 +103,7 @@ fn main() -> ExitCode {
             'D' => directory = Some(PathBuf::from(value)),
             'h' => return help(&args.operands),
             'j' => as_json = true,
+            'N' => with_names = true,
             'V' => return succeed(concat!("dfsctl ", env!("CARGO_PKG_VERSION"))),
             'y' => flags.is_confirmed = true,
             _ => socket = Some(PathBuf::from(value)),
@@ -139,7 +142,7 @@ fn main() -> ExitCode {
         }
         (Command::Request(req @ CtlReq::ShowSnapshots), Some(directory)) => {
             let records = backup::read_snapshots(&directory);
-            return exit_status(records.map(|records| show(&req, &records, as_json)));
+            return exit_status(records.map(|records| show(&req, &records, as_json, with_names)));
         }
         (_, Some(_)) => return usage_error(&"-D: this command needs a running dfsd"),
         (Command::Backup(command, words), _) => {
@@ -154,6 +157,7 @@ fn main() -> ExitCode {
         (Command::Request(CtlReq::ShowHealth), _) => return health::main(&socket, as_json),
         (Command::Request(CtlReq::Restart), _) => return restart::main(&socket),
         (Command::Request(req), _) => req,
+        (Command::ByName(req, name), _) => resolve::request(req, &name, &socket),
         (Command::Lock(words), _) => return lock::main(&words, &socket),
         (Command::Recover, _) => confirm_recovery(&socket),
     };
@@ -166,7 +170,7 @@ fn main() -> ExitCode {
         CtlReq::RevokeToken(_) => "revoke".into(),
         _ => args.operands.join(OsStr::new(" ")),
     };
-    run(&req, &socket, as_json, &words.to_string_lossy())
+    run(&req, &socket, as_json, with_names, &words.to_string_lossy())
 }
 
 /// The exit status after a usage error.  To a monitoring system, 1 would mean a warning.
@@ -202,10 +206,10 @@ fn help(topic: &[OsString]) -> ExitCode {
     succeed(&format!("{USAGE}\n\n{}\n{footer}", parser::list_commands()))
 }
 
-fn show(req: &CtlReq, records: &Records, as_json: bool) {
+fn show(req: &CtlReq, records: &Records, as_json: bool, with_names: bool) {
     print(&match as_json {
         true => json::format(req, records),
-        false => output::columns(req, records),
+        false => output::columns(req, records, with_names),
     });
 }
 
@@ -223,7 +227,7 @@ fn confirm_recovery(socket: &Path) -> CtlReq {
     let reply = client::request(&mut connection, &req, |_| ());
     drop(watchdog);
     match reply {
-        Ok(Reply::Records(records)) => print(&output::columns(&req, &records)),
+        Ok(Reply::Records(records)) => print(&output::columns(&req, &records, true)),
         Ok(_) => fatalx!("{name}: closed by dfsd: see the log"),
         Err(e) => fatal!(e, "{name}"),
     }
@@ -236,7 +240,7 @@ fn confirm_recovery(socket: &Path) -> CtlReq {
 }
 
 /// Sends `req` and prints the reply.  An error message begins with `command`.
-fn run(req: &CtlReq, socket: &Path, as_json: bool, command: &str) -> ExitCode {
+fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &str) -> ExitCode {
     let name = socket.display();
     // raftd refuses any change by another user.
     let notice = is_root().then(|| impact::describe(req, socket)).flatten();
@@ -268,7 +272,7 @@ fn run(req: &CtlReq, socket: &Path, as_json: bool, command: &str) -> ExitCode {
             if records.verified.is_some() {
                 show_progress("");
             }
-            show(req, &records, as_json);
+            show(req, &records, as_json, with_names);
             ExitCode::from(u8::from(!is_healthy(req, &records)))
         }
     }

@@ -28,6 +28,7 @@ use common::ctl::{
 use common::fatal;
 use common::fs::{MinFree, NodeId};
 use common::lock::LockRange;
+use common::node_name::{NodeName, NodeNames};
 use common::snapshot::Grace;
 use common::text::is_unprintable;
 use std::io::{self, IsTerminal, Write};
@@ -35,10 +36,14 @@ use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 use Align::{Left, Right};
 
-/// Formats the reply to `req` as complete lines.
-pub fn columns(req: &CtlReq, records: &Records) -> String {
+/// Formats the reply to `req` as complete lines.  Scripts count the lines of a table, and its
+/// fields from both ends, so tables have the names of nodes only `with_names`.
+pub fn columns(req: &CtlReq, records: &Records, with_names: bool) -> String {
+    let names = with_names.then_some(&records.names);
+    let peers = || node_table(PEERS, &records.peers, names, |p| Some(p.id));
     match req {
-        CtlReq::ShowPeers => table(PEERS, &records.peers),
+        CtlReq::ShowPeers => peers(),
+        CtlReq::ShowNames => table(NAMES, &records.names.0),
         CtlReq::ShowMounts => table(MOUNTS, &records.mounts),
         CtlReq::ShowLog => match records.log.as_slice() {
             [] => String::new(),
@@ -46,26 +51,33 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
         },
         CtlReq::ShowQuota(_) => table(QUOTAS, &records.quotas),
         CtlReq::ShowMinFree => table(MINFREE, &[records.minfree]),
-        CtlReq::ShowLocks => table(LOCKS, &records.locks),
+        CtlReq::ShowLocks => node_table(LOCKS, &records.locks, names, |l| Some(l.node)),
         CtlReq::ShowHooks => table(HOOKS, &records.hooks),
         CtlReq::ShowSnapshots => snapshots(records),
-        CtlReq::Verify => verify(records),
-        CtlReq::ShowSync => table(SYNCS, &records.syncs),
-        CtlReq::ShowTokens => table(TOKENS, &records.tokens),
-        CtlReq::ShowRecoveries => recoveries(&records.recoveries),
+        CtlReq::Verify => verify(records, with_names),
+        CtlReq::ShowSync => node_table(SYNCS, &records.syncs, names, |s| Some(s.node)),
+        CtlReq::ShowTokens => node_table(TOKENS, &records.tokens, names, |t| t.replaces),
+        CtlReq::ShowRecoveries => {
+            let legend = names.and_then(|names| legend(names.0.iter()));
+            recoveries(&records.recoveries) + &as_line(legend)
+        }
         CtlReq::ShowDiscovery => records.sources.iter().map(source).collect(),
         CtlReq::ShowMetrics => records.metrics.iter().map(|l| visible(l) + "\n").collect(),
-        CtlReq::ShowRequests => match records.omitted {
-            0 => table(REQUESTS, &records.requests),
-            n => table(REQUESTS, &records.requests) + &format!("and {n} more\n"),
-        },
+        CtlReq::ShowRequests => {
+            let out = node_table(REQUESTS, &records.requests, names, |r| r.wait.node());
+            match records.omitted {
+                0 => out,
+                n => out + &format!("and {n} more\n"),
+            }
+        }
         _ => {
             let mut out = records.summary.as_ref().map(summary).unwrap_or_default();
-            out += &table(PEERS, &records.peers);
+            out += &peers();
             if !records.mounts.is_empty() {
                 out += &table(MOUNTS, &records.mounts);
             }
-            out + &disks_and_alarms(records)
+            let legend = legend(records.names.members()).filter(|_| !with_names);
+            out + &disks_and_alarms(records, names) + &as_line(legend)
         }
     }
 }
@@ -100,7 +112,7 @@ fn summary(s: &CtlSummary) -> String {
 }
 
 /// Formats the last table of dfsctl status: a line for each node, or for each of its alarms.
-fn disks_and_alarms(records: &Records) -> String {
+fn disks_and_alarms(records: &Records, names: Option<&NodeNames>) -> String {
     let mut rows = Vec::new();
     for node in &records.nodes {
         let mut alarms = alarms(records, node);
@@ -111,7 +123,7 @@ fn disks_and_alarms(records: &Records) -> String {
     }
     match rows.is_empty() {
         true => String::new(),
-        false => table(NODES, &rows),
+        false => node_table(NODES, &rows, names, |(n, _)| Some(n.id)),
     }
 }
 
@@ -159,6 +171,47 @@ fn table<T>(columns: &[Column<T>], records: &[T]) -> String {
     };
     line(None) + &records.iter().map(Some).map(line).collect::<String>()
 }
+
+/// Like `table`.  With `names`, a first column has the name of each record's `node`.
+fn node_table<T>(
+    columns: &[Column<T>],
+    records: &[T],
+    names: Option<&NodeNames>,
+    node: fn(&T) -> Option<NodeId>,
+) -> String {
+    let text = table(columns, records);
+    let Some(names) = names else {
+        return text;
+    };
+    let name = |record: &T| or_dash(node(record).and_then(|id| names.get(id)).map(visible));
+    let mut cells = vec!["Name".to_string()];
+    cells.extend(records.iter().map(name));
+    let width = cells.iter().map(String::len).fold(0, usize::max);
+    let mut out = String::new();
+    for (cell, line) in cells.iter().zip(text.lines()) {
+        out += &format!("{cell:<width$} {line}\n");
+    }
+    out
+}
+
+/// Such as "names: 1=web1 2=web2", in which no field looks like a node ID or a state.  None if
+/// there are no `nodes`.
+pub fn legend<'a>(nodes: impl Iterator<Item = &'a NodeName>) -> Option<String> {
+    let pairs = Vec::from_iter(nodes.map(|n| format!("{}={}", n.id, visible(&n.name))));
+    (!pairs.is_empty()).then(|| format!("names: {}", pairs.join(" ")))
+}
+
+fn as_line(text: Option<String>) -> String {
+    text.map_or(String::new(), |text| text + "\n")
+}
+
+const NAMES: &[Column<NodeName>] = &[
+    ("Node", Right(5), |n| n.id.to_string()),
+    ("Name", Left(20), |n| visible(&n.name)),
+    ("State", Left(0), |n| {
+        if n.is_removed { "removed" } else { "member" }.into()
+    }),
+];
 
 const PEERS: &[Column<CtlPeer>] = &[
     ("  Node", Left(6), |p| match p.role {
@@ -364,7 +417,7 @@ fn source(s: &CtlSource) -> String {
 }
 
 /// Formats the result of comparing the nodes' data: each difference, what was skipped, and a total.
-fn verify(records: &Records) -> String {
+fn verify(records: &Records, with_names: bool) -> String {
     let mut out = String::new();
     for (d, path) in &records.differing {
         out += &format!("node {}: {}\n", nodes(&d.nodes), visible(&d.what));
@@ -381,6 +434,9 @@ fn verify(records: &Records) -> String {
     if v.changing > 0 {
         let count = v.changing;
         out += &format!("{count} skipped: kept changing during the comparison\n");
+    }
+    if with_names || !records.differing.is_empty() || !v.missing.is_empty() {
+        out += &as_line(legend(records.names.members()));
     }
     let differing = match records.differing.len() {
         0 => "nothing differs".into(),

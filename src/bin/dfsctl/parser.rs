@@ -22,6 +22,7 @@ use common::ctl::{CtlPath, CtlReq, MemberRole};
 use common::fs::NodeId;
 use common::getopt::getopt;
 use common::log::reason;
+use common::node_name;
 use common::snapshot::{is_valid_name, Grace, Schedule};
 use common::text::{escape, parse_size};
 use std::ffi::{OsStr, OsString};
@@ -41,6 +42,8 @@ const NAME_RULE: &str =
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
     Request(CtlReq),
+    /// A request whose node ID is yet to be replaced by that of the node with this name.
+    ByName(CtlReq, String),
     /// With the words that name the command to describe.
     Help(Vec<OsString>),
     /// With the arguments, which lock.rs parses.
@@ -63,10 +66,14 @@ struct Keyword {
 /// first.  A released group never changes, so that its abbreviations keep their meaning.
 type Table = &'static [&'static [Keyword]];
 
+type ParseFn = fn(&[OsString]) -> Result<CtlReq, Invalid>;
+
 enum Action {
     /// Takes no arguments.
     Send(CtlReq),
-    Parse(fn(&[OsString]) -> Result<CtlReq, Invalid>),
+    Parse(ParseFn),
+    /// The first argument is a node ID, for which the user may give a name.
+    OnNode(ParseFn),
     /// Another keyword follows.
     Next(Table),
     Help,
@@ -76,7 +83,7 @@ enum Action {
     Recover,
 }
 
-use Action::{Backup, Files, Help, Lock, Next, Parse, Recover, Send};
+use Action::{Backup, Files, Help, Lock, Next, OnNode, Parse, Recover, Send};
 
 const fn keyword(synopsis: &'static str, about: &'static str, action: Action) -> Keyword {
     Keyword {
@@ -114,21 +121,21 @@ const MAIN: Table = &[
         keyword("stop", "unmount and stop dfsd", Send(CtlReq::Stop)),
     ],
     &[
-        keyword("address node address [port]", "change the address of a node", Parse(address)),
-        keyword("demote node", "make a voter a learner", Parse(|w| set_voter(w, false))),
+        keyword("address node address [port]", "change the address of a node", OnNode(address)),
+        keyword("demote node", "make a voter a learner", OnNode(|w| set_voter(w, false))),
         keyword(INIT, "create a cluster on this node", Parse(init)),
         keyword(JOIN, "join (-l: learner, -w: witness)", Parse(join)),
         keyword("leave", "remove this node from the cluster", Send(CtlReq::Leave)),
-        keyword("promote node", "make a learner a voter", Parse(|w| set_voter(w, true))),
+        keyword("promote node", "make a learner a voter", OnNode(|w| set_voter(w, true))),
         keyword("recover", "continue alone after loss of quorum", Recover),
         keyword("remove node", "remove a node that is down",
-            Parse(|w| node(w).map(CtlReq::Remove))),
+            OnNode(|w| node(w).map(CtlReq::Remove))),
         keyword("replace node", "readmit a peer that lost its disk",
-            Parse(|w| node(w).map(CtlReq::Replace))),
+            OnNode(|w| node(w).map(CtlReq::Replace))),
         keyword("token [node]", "print a join token (removing node)",
-            Parse(|w| optional_node(w).map(CtlReq::CreateToken))),
+            OnNode(|w| optional_node(w).map(CtlReq::CreateToken))),
         keyword("transfer [node]", "move leadership to another node",
-            Parse(|w| optional_node(w).map(CtlReq::Transfer))),
+            OnNode(|w| optional_node(w).map(CtlReq::Transfer))),
         keyword("verify", "compare the data of all nodes", Send(CtlReq::Verify)),
     ],
     &[
@@ -185,7 +192,7 @@ const SHOW: Table = &[
         keyword("tokens", "list the valid join tokens", Send(CtlReq::ShowTokens)),
     ],
     // Not released yet: new words go here.
-    &[],
+    &[keyword("names", "list the names of the nodes", Send(CtlReq::ShowNames))],
 ];
 
 /// The part of a synopsis after the word "snapshot".
@@ -319,6 +326,7 @@ pub fn parse(mut words: &[OsString], flags: &mut Flags) -> Result<Command, Inval
         _ if flags.wants_help => Ok(Command::Help(name)),
         (Help | Next(_), _) => Ok(Command::Help(words)),
         (Parse(parse), _) => parse(&words).map(Command::Request),
+        (OnNode(parse), _) => on_node(*parse, words),
         (Lock, _) => Ok(Command::Lock(words)),
         (Files(command), _) => Ok(Command::Files(*command, words)),
         (Backup(command), _) => Ok(Command::Backup(*command, words)),
@@ -358,7 +366,23 @@ fn number(words: &[OsString]) -> Result<u64, Invalid> {
 }
 
 fn node(words: &[OsString]) -> Result<NodeId, Invalid> {
-    number(words).map(NodeId)
+    match words {
+        [] => Err(missing("node")),
+        [word] => value(word, "not the ID or name of a node").map(NodeId),
+        [_, word, ..] => Err(superfluous(word)),
+    }
+}
+
+/// Parses arguments that may begin with the name of a node, so that all usage errors are found
+/// before raftd is asked for its ID.
+fn on_node(parse: ParseFn, mut words: Vec<OsString>) -> Result<Command, Invalid> {
+    let name = match words.first_mut() {
+        Some(word) if node_name::check(&word.to_string_lossy()).is_ok() => {
+            std::mem::replace(word, OsString::from("0"))
+        }
+        _ => return parse(&words).map(Command::Request),
+    };
+    parse(&words).map(|req| Command::ByName(req, name.to_string_lossy().into()))
 }
 
 fn optional_node(words: &[OsString]) -> Result<Option<NodeId>, Invalid> {

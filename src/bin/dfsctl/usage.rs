@@ -120,6 +120,9 @@ Show the indexes and the size of the Raft log on this node."),
 Print the metrics of this node in the text format of Prometheus."),
     ("show mounts", false, "
 List the configured mounts, with their open files and states."),
+    ("show names", false, "
+List the names of present and former members.  Commands accept a name in place
+of a node ID.  \"dfsctl -N show ...\" adds the names to the other tables."),
     ("show peers", false, "
 List the members of the cluster, with their node IDs, roles and states."),
     ("show recoveries", false, "
@@ -165,7 +168,7 @@ Detach all mounts and stop dfsd.  Open files do not work again after the next
 start; \"restart\" keeps them."),
     ("token", true, "
 Print a token with which one new node can join within an hour.
-With a node ID, first remove that node permanently.  It must be down."),
+With a node ID or name, first remove that node permanently.  It must be down."),
     ("transfer", false, "
 Transfer the leadership to the given node, or to any suitable voter."),
     ("txn", true, "

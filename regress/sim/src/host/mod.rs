@@ -61,6 +61,7 @@ impl Host {
         let conf = Conf {
             cluster: String::new(),
             node: NodeId(0),
+            name: format!("host{index}"),
             listen: (net::address(index), DEFAULTS.port).into(),
             data: DEFAULTS.data.into(),
             socket: format!("dfsd.{index}.sock").into(),

@@ -1,0 +1,98 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The names of nodes in the output of dfsctl.  cluster/nodenames.sh tests them as arguments.
+
+use super::{dfsctl, health, locks, peers, status, summary, syncs, text, Socket};
+use common::ctl::CtlRep;
+use common::fs::NodeId;
+use common::node_name::NodeName;
+use std::path::Path;
+
+const LEGEND: &str = "names: 1=web1 2=db\n";
+
+fn with_names(records: &[CtlRep]) -> Vec<CtlRep> {
+    let names = [(1, "web1", false), (2, "db", false), (9, "old", true)];
+    let names = names.map(|(id, name, is_removed)| {
+        CtlRep::Name(NodeName {
+            id: NodeId(id),
+            name: name.into(),
+            is_removed,
+        })
+    });
+    [names.as_slice(), records].concat()
+}
+
+fn output(socket: &Socket, command: &str, records: &[CtlRep]) -> String {
+    let (args, mut reply) = (Vec::from_iter(command.split(' ')), records.to_vec());
+    if reply.last() != Some(&CtlRep::End) {
+        reply.push(CtlRep::End);
+    }
+    let (_, out) = socket.serve(&mut dfsctl(&socket.0, &args), &[&reply]);
+    text(&out.stdout)
+}
+
+#[test]
+fn released_lines_do_not_change() {
+    let socket = Socket::new("names-lines");
+    let notice = format!("notice: cluster: {LEGEND}");
+    let problems = [health::nodes(), health::alarms()].concat();
+    for (command, records, added) in [
+        ("show peers", peers(), ""),
+        ("show locks", locks(), ""),
+        ("show sync", syncs(), ""),
+        ("status", status(summary()), LEGEND),
+        ("health", health::nodes(), ""),
+        ("health", problems, notice.as_str()),
+    ] {
+        let want = output(&socket, command, &records) + added;
+        assert_eq!(output(&socket, command, &with_names(&records)), want);
+    }
+}
+
+#[test]
+fn columns_and_keys() {
+    let socket = Socket::new("names-columns");
+    for (command, records, want) in [
+        ("-N show peers", peers(), "\ndb   *    2 192.0.2.2 "),
+        ("-N show peers", peers(), "\n-         3 192.0.2.3 "),
+        ("-N show locks", locks(), "\nweb1      48001 "),
+        ("-j show peers", peers(), r#""voter","name":"db"}"#),
+        ("-j show locks", locks(), r#"true,"node_name":"web1"}"#),
+        ("-j status", status(summary()), r#""leader_name":"db"}"#),
+        ("-j show names", Vec::new(), r#""old","removed":true}"#),
+    ] {
+        let got = output(&socket, command, &with_names(&records));
+        assert!(got.contains(want), "{command}: {got}");
+    }
+}
+
+#[test]
+fn usage_errors_need_no_daemon() {
+    for (command, want) in [
+        ("token witness", "witness: not the ID or name of a node\n"),
+        ("to -w", "-w: not the ID or name of a node\n"),
+        (
+            "address 192.0.2.1",
+            "192.0.2.1: not the ID or name of a node\n",
+        ),
+        ("address web1", "missing argument: address\n"),
+        ("remove web1 db", "superfluous argument: db\n"),
+    ] {
+        let args = Vec::from_iter(command.split(' '));
+        let out = dfsctl(Path::new("/nonexistent"), &args).output().unwrap();
+        assert_eq!(text(&out.stderr), want);
+        assert_eq!(out.status.code(), Some(1));
+    }
+}
