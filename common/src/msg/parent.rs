@@ -22,6 +22,7 @@ use crate::imsg::message;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant, reason = "these messages are rare")]
 pub enum ParentToRaftd {
     /// Begins a configuration, which takes effect at ReconfEnd.  Its `peers` and `mounts` are
     /// empty, and follow as messages of their own.
