@@ -91,8 +91,30 @@ fn output_and_exit_status() {
 }
 
 #[test]
+fn performance_data() {
+    let socket = Socket::new("performance");
+    let records = &[nodes(), alarms(), vec![CtlRep::End]].concat();
+    let mut command = dfsctl(&socket.0, &["health", "-pt", "60"]);
+    let (_, out) = socket.serve(&mut command, &[records]);
+    assert_eq!(out.status.code(), Some(1));
+    let want = "DFSD WARNING: 0 critical, 2 warning, 2 of 3 nodes reporting | \
+                critical=0 warning=2 reporting=2;;;0;3 \
+                free_1=63963136000B;;;0;107374182400 free_2=536870912B;;;0;107374182400";
+    let printed = text(&out.stdout);
+    assert_eq!(printed.lines().next(), Some(want));
+    assert_eq!(printed.matches('|').count(), 1);
+}
+
+#[test]
 fn usage_errors_are_unknown() {
-    for args in [["health", "now"], ["hea", "-j"], ["-x", "health"]] {
+    for args in [
+        ["health", "now"],
+        ["hea", "-j"],
+        ["hea", "-t"],
+        ["hea", "-t3"],
+        ["hea", "-tx"],
+        ["-x", "health"],
+    ] {
         let out = dfsctl(Path::new("/nonexistent"), &args).output();
         assert_eq!(out.expect("run").status.code(), Some(3), "{args:?}");
     }

@@ -86,7 +86,10 @@ does(1, "rm", "-c", version(1, "/c"), "/c")
 refuses(2, "does not exist", 1, "put", "-c", first, "/c")
 # These would never end if the whole input were read first.
 refuses(2, "exists", 1, "put", "-x", "/f", "/dev/zero")
-refuses(1, "/none/f: not found", 1, "put", "/none/f", "/dev/zero")
+NO_DIRECTORY = "/none/f: not found: create the directory /none first"
+refuses(1, NO_DIRECTORY, 1, "put", "/none/f", "/dev/zero")
+refuses(1, NO_DIRECTORY, 1, "put", "/none/f")
+refuses(1, NO_DIRECTORY, 1, "txn", data=b"mkdir /none/f\ncommit\n")
 
 # A transaction with each kind of step.
 one, big = local("one", b"1"), local("big file", os.urandom(3 * MIB))

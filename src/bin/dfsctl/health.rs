@@ -21,15 +21,22 @@ use crate::watchdog::Watchdog;
 use common::ctl::health::{CtlProblem, Severity};
 use common::ctl::CtlReq;
 use common::fs::NodeId;
+use common::getopt::getopt;
 use common::log::reason;
 use common::text::escape;
+use std::ffi::OsString;
 use std::io::{self, Write};
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+pub const SYNOPSIS: &str = "health [-p] [-t seconds]";
+
 /// raftd answers within 3.5 seconds, even if its peers do not.
 const LIMIT: Duration = Duration::from_millis(4500);
+/// The seconds of -t.  With less, a peer that is down would make raftd appear to hang.
+const LIMIT_RANGE: RangeInclusive<u64> = 4..=3600;
 
 /// The exit status when the health of the cluster could not be determined.
 pub const UNKNOWN: u8 = 3;
@@ -43,16 +50,51 @@ struct Health {
     records: Records,
 }
 
-pub fn main(socket: &Path, as_json: bool) -> ExitCode {
+#[derive(Clone, Copy)]
+struct Options {
+    as_json: bool,
+    has_performance_data: bool,
+    limit: Duration,
+}
+
+fn parse(words: Vec<OsString>, as_json: bool) -> Result<Options, String> {
+    let args = getopt(words, "pt:").filter(|args| args.operands.is_empty());
+    let args = args.ok_or_else(|| format!("usage: dfsctl {SYNOPSIS}"))?;
+    let mut options = Options {
+        as_json,
+        has_performance_data: false,
+        limit: LIMIT,
+    };
+    for (option, value) in args.options {
+        match (option, value.to_string_lossy().parse::<u64>()) {
+            ('p', _) => options.has_performance_data = true,
+            (_, Ok(n)) if LIMIT_RANGE.contains(&n) => options.limit = Duration::from_secs(n),
+            _ => {
+                let (low, high) = LIMIT_RANGE.into_inner();
+                return Err(format!("-t: not a number of seconds from {low} to {high}"));
+            }
+        }
+    }
+    Ok(options)
+}
+
+pub fn main(words: Vec<OsString>, socket: &Path, as_json: bool) -> ExitCode {
+    let options = match parse(words, as_json) {
+        Ok(options) => options,
+        Err(e) => {
+            eprintln!("{e}");
+            return ExitCode::from(UNKNOWN);
+        }
+    };
     let name = socket.display().to_string();
-    let watchdog = Watchdog::start(LIMIT, move || {
+    let watchdog = Watchdog::start(options.limit, move || {
         let remedy = "check the disk of the data directory and the log, or restart dfsd";
         let health = Health::unserved("hung", "raftd does not answer", &name, remedy);
-        std::process::exit(health.print(as_json).into());
+        std::process::exit(health.print(options).into());
     });
     let health = query(socket);
     drop(watchdog);
-    ExitCode::from(health.print(as_json))
+    ExitCode::from(health.print(options))
 }
 
 fn query(socket: &Path) -> Health {
@@ -131,9 +173,9 @@ impl Health {
     }
 
     /// Returns the exit status.
-    fn print(&self, as_json: bool) -> u8 {
+    fn print(&self, options: Options) -> u8 {
         let status = STATUS[usize::from(self.code)];
-        let text = match as_json {
+        let text = match options.as_json {
             true => json::health(status, &self.summary, &self.records),
             false => {
                 let first = format!("DFSD {}: {}", status.to_uppercase(), self.summary);
@@ -146,7 +188,11 @@ impl Health {
                     .chain(names);
                 // To a monitoring system, a bar begins the performance data.
                 let printable = |line: String| escape(&line).replace('|', r"\u{7c}") + "\n";
-                lines.map(printable).collect()
+                let text: String = lines.map(printable).collect();
+                match options.has_performance_data && !self.records.nodes.is_empty() {
+                    true => text.replacen('\n', &performance_data(&self.records), 1),
+                    false => text,
+                }
             }
         };
         let mut out = io::stdout().lock();
@@ -158,6 +204,27 @@ impl Health {
             _ => self.code,
         }
     }
+}
+
+/// The end of the first line for -p, in the format of the Monitoring Plugins.
+fn performance_data(records: &Records) -> String {
+    let (nodes, problems) = (&records.nodes, &records.problems);
+    let count = |severity| problems.iter().filter(|p| p.severity == severity).count();
+    let mut text = format!(
+        " | critical={} warning={} reporting={};;;0;{}",
+        count(Severity::Critical),
+        count(Severity::Warning),
+        nodes.iter().filter(|node| node.has_reported).count(),
+        nodes.len()
+    );
+    for (id, disk) in nodes.iter().filter_map(|node| Some((node.id, node.disk?))) {
+        text += &format!(" free_{id}={}B;;;0;{}", disk.bytes_free, disk.bytes);
+    }
+    if let Some(totals) = records.snapshot_totals {
+        text += &format!(" snapshots_kept={}B", totals.kept_bytes);
+        text.extend(totals.age.map(|age| format!(" snapshot_age={age}s")));
+    }
+    text + "\n"
 }
 
 fn line(p: &CtlProblem) -> String {

@@ -154,7 +154,7 @@ fn main() -> ExitCode {
             let run = || files::main(command, &words, &socket, as_json);
             return run_logged(command.audited(), &words, &socket, run);
         }
-        (Command::Request(CtlReq::ShowHealth), _) => return health::main(&socket, as_json),
+        (Command::Health(words), _) => return health::main(words, &socket, as_json),
         (Command::Request(CtlReq::Restart), _) => return restart::main(&socket),
         (Command::Request(req), _) => req,
         (Command::ByName(req, name), _) => resolve::request(req, &name, &socket),

@@ -15,7 +15,7 @@
 //! The commands of dfsctl(8): their tables, their help, and the parsing of their arguments.
 
 use crate::flags::{Flags, Tail};
-use crate::{backup, files, usage};
+use crate::{backup, files, health, usage};
 use common::conf::DEFAULTS;
 use common::ctl::snapshot::Period;
 use common::ctl::{CtlPath, CtlReq, MemberRole};
@@ -53,6 +53,8 @@ pub enum Command {
     /// With the arguments, which the modules of backup/ parse.
     Backup(backup::Command, Vec<OsString>),
     Recover,
+    /// With the arguments, which health.rs parses.
+    Health(Vec<OsString>),
 }
 
 struct Keyword {
@@ -76,6 +78,7 @@ enum Action {
     OnNode(ParseFn),
     /// Another keyword follows.
     Next(Table),
+    Health,
     Help,
     Lock,
     Files(files::Command),
@@ -83,7 +86,7 @@ enum Action {
     Recover,
 }
 
-use Action::{Backup, Files, Help, Lock, Next, OnNode, Parse, Recover, Send};
+use Action::{Backup, Files, Health, Help, Lock, Next, OnNode, Parse, Recover, Send};
 
 const fn keyword(synopsis: &'static str, about: &'static str, action: Action) -> Keyword {
     Keyword {
@@ -141,7 +144,7 @@ const MAIN: Table = &[
     &[
         keyword(backup::EXPORT, "write a pax archive to stdout", Backup(backup::Command::Export)),
         keyword(files::GET, "copy a file to stdout", Files(files::Command::Get)),
-        keyword("health", "list the problems of the cluster", Send(CtlReq::ShowHealth)),
+        keyword(health::SYNOPSIS, "list the problems of the cluster", Health),
         keyword("help [command]", "show this list, or a command's usage", Help),
         keyword(backup::IMPORT, "read a pax archive from stdin", Backup(backup::Command::Import)),
         keyword(files::LS, "list files (-l: with versions)", Files(files::Command::Ls)),
@@ -325,6 +328,7 @@ pub fn parse(mut words: &[OsString], flags: &mut Flags) -> Result<Command, Inval
         (Help, Some(_)) => Ok(Command::Help(words)),
         _ if flags.wants_help => Ok(Command::Help(name)),
         (Help | Next(_), _) => Ok(Command::Help(words)),
+        (Health, _) => Ok(Command::Health(words)),
         (Parse(parse), _) => parse(&words).map(Command::Request),
         (OnNode(parse), _) => on_node(*parse, words),
         (Lock, _) => Ok(Command::Lock(words)),

@@ -37,7 +37,9 @@ Copy a file to standard output.
   -v           print its file version on standard error"),
     ("health", false, "
 List the problems of the entire cluster, each with its remedy.
-Exit status: 0 ok, 1 warning, 2 critical, 3 unknown."),
+Exit status: 0 ok, 1 warning, 2 critical, 3 unknown.
+  -p           add performance data to the first line
+  -t seconds   wait this long for raftd instead of 4.5 seconds"),
     ("help", false, "
 List the commands, or describe one.  So does -h or --help after a command."),
     ("import", true, "

@@ -239,7 +239,9 @@ impl<'a> Upload<'a> {
         }
         if self.plan.steps.len() == 1 {
             let path = self.session.tree_path(&item.path);
-            self.session.check_parent(&path).map_err(|f| f.at(item))?;
+            self.session
+                .check_parent(&path)
+                .map_err(|f| not_created(f, item))?;
         }
         Ok(())
     }
@@ -299,7 +301,8 @@ impl<'a> Upload<'a> {
                 let item = self.plan.steps.get(number as usize)?;
                 match &item.what {
                     Action::Rename { to, .. } => refused(error).at(format_args!("{item} to {to}")),
-                    _ => refused(error).at(item),
+                    Action::Remove => refused(error).at(item),
+                    Action::Put(..) | Action::Mkdir(_) => not_created(refused(error), item),
                 }
             }
             Abort::Symlink { number } => {
@@ -318,6 +321,19 @@ impl<'a> Upload<'a> {
                 Failure::Condition(format!("condition failed: {state}")).at(item)
             }
         })
+    }
+}
+
+/// The failure of a step that creates a name.  Only its directory can be missing.
+fn not_created(failure: Failure, item: &Item<Action>) -> Failure {
+    match item.path.as_path().parent() {
+        Some(dir) if failure == Failure::error(FsError::NotFound) => {
+            let dir = dir.display();
+            Failure::Error(format!(
+                "{item}: not found: create the directory {dir} first"
+            ))
+        }
+        _ => failure.at(item),
     }
 }
 
