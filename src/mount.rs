@@ -25,6 +25,7 @@ use common::sys::mount::{self, MountEntry, MountFlags, FSTYPE};
 use common::sys::poll::{self, PollFlags};
 use common::sys::process::fork_call;
 use common::sys::socket::socketpair;
+use std::num::NonZeroU32;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -35,6 +36,9 @@ pub use common::sys::mount::detaches_dead;
 /// The most mounts that `detach` removes from one point, so that it always terminates.
 const STACKED_MAX: u32 = 64;
 const STATFS_INTERVAL: Duration = Duration::from_millis(1);
+/// Linux applies these sysctls to each new mount, and fused cannot opt out.
+const REQUEST_TIMEOUTS: [&str; 2] = ["default_request_timeout", "max_request_timeout"];
+const FUSE_SYSCTLS: &str = "/proc/sys/fs/fuse";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mounted {
@@ -109,7 +113,22 @@ fn mount_on(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> 
     let source = format!("{cluster}:{}", m.subtree.display());
     // OpenBSD records the path as given, and `top_mount` searches for the resolved one.
     let point = resolve_parent(&m.point)?;
+    for warning in timeout_warnings(|name| fs::read_to_string(Path::new(FUSE_SYSCTLS).join(name))) {
+        log_warnx!("mount {}: warning: {warning}", m.point.display());
+    }
     mount::fuse_mount(device, &source, &point, flags, IO_MAX as u32)
+}
+
+/// Describes each request timeout that is set.  `read` returns the value of a sysctl.
+fn timeout_warnings(read: impl Fn(&str) -> io::Result<String>) -> Vec<String> {
+    let warning = |name: &str| {
+        let seconds: NonZeroU32 = read(name).ok()?.trim().parse().ok()?;
+        Some(format!(
+            "a wait of {seconds} s, as for a lock, aborts the mount: \
+             set fs.fuse.{name} to 0 and mount again"
+        ))
+    };
+    REQUEST_TIMEOUTS.into_iter().filter_map(warning).collect()
 }
 
 /// Replaces a dead mount, or mounts on top of it where it cannot be unmounted (OpenBSD).
@@ -192,5 +211,20 @@ pub fn abort(point: &Path) -> io::Result<()> {
     match top_mount(point)? {
         Mounted::Dfsd => mount::abort(point),
         Mounted::Nothing | Mounted::Other => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_timeouts_are_reported() {
+        assert!(timeout_warnings(|_| Err(io::ErrorKind::NotFound.into())).is_empty());
+        for set in REQUEST_TIMEOUTS {
+            let found = timeout_warnings(|name| Ok(format!("{}\n", u8::from(name == set))));
+            assert_eq!(found.len(), 1);
+            assert!(found[0].contains(set));
+        }
     }
 }

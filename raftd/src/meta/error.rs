@@ -44,6 +44,10 @@ pub enum MetaError {
         cause: Option<heed::Error>,
     },
     Io(io::Error),
+    /// A resource limit forbids a map of this many bytes.
+    NoAddressSpace {
+        map_size: usize,
+    },
 }
 
 impl MetaError {
@@ -102,6 +106,11 @@ impl fmt::Display for MetaError {
                 None => write!(f, "metadata: {}: wrong checksum", describe(key)),
             },
             MetaError::Io(e) => write!(f, "metadata: {e}"),
+            MetaError::NoAddressSpace { map_size } => write!(
+                f,
+                "metadata: cannot map {} MiB of address space: lift the memory limits (ulimit -a)",
+                map_size >> 20
+            ),
         }
     }
 }

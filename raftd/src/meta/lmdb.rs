@@ -309,7 +309,13 @@ pub(super) fn open_env(
     }
     // SAFETY: the file must not change under the map.  The data directory is on a local disk, and
     // raftd owns and locks it; LMDB has its own lock too.
-    Ok(unsafe { options.open(path) }?)
+    let opened = unsafe { options.open(path) };
+    opened.map_err(|e| match e {
+        heed::Error::Io(e) if e.raw_os_error() == Some(libc::ENOMEM) => {
+            MetaError::NoAddressSpace { map_size }
+        }
+        e => e.into(),
+    })
 }
 
 /// Opens an existing environment without writing to any file, not even to the lock file.
