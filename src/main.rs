@@ -168,7 +168,7 @@ fn main() {
         Mode::Serve => inherit(&mut options),
         _ => None,
     };
-    let Ok(conf) = config::load(&options.file, &options.macros) else {
+    let Ok(mut conf) = config::load(&options.file, &options.macros) else {
         std::process::exit(1);
     };
     if let Mode::ConfigTest = mode {
@@ -201,7 +201,10 @@ fn main() {
     let conf = config::with_default_name(conf);
 
     let signals = Signals::new(&parent::SIGNALS);
-    let signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));
+    let mut signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));
+    if inherited.is_none() && parent::address::is_awaited() {
+        parent::address::wait(&options, &mut conf, &mut signals);
+    }
     match Parent::start(options, conf, user, inherited) {
         Ok(parent) => parent.run(signals),
         Err(e) => fatalx!("{e}"),

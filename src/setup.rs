@@ -25,7 +25,7 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{chown, DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{chown, lchown, DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -50,7 +50,8 @@ pub fn check_running(path: &Path) -> Result<(), String> {
 
 /// Creates the control socket, replacing a stale one.  It listens at once, so that an early client
 /// waits for raftd and a second dfsd detects the first.
-pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
+pub fn control_socket(conf: &Conf) -> Result<OwnedFd, String> {
+    let path = conf.socket.as_path();
     check_running(path)?;
     let describe = |what: &str, e: io::Error| format!("{what}: {}: {}", path.display(), reason(&e));
     match fs::symlink_metadata(path) {
@@ -62,11 +63,18 @@ pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
         Err(_) => (),
     }
     let fd = bind::unix(path, 0o600).map_err(|e| describe("bind", e))?;
-    chown(path, Some(0), Some(WHEEL)).map_err(|e| describe("chown", e))?;
+    set_socket_group(conf)?;
     let mode = fs::Permissions::from_mode(0o660);
     fs::set_permissions(path, mode).map_err(|e| describe("chmod", e))?;
     socket::listen(&fd).map_err(|e| describe("listen", e))?;
     Ok(fd)
+}
+
+/// Gives the control socket to root and the configured group.
+pub fn set_socket_group(conf: &Conf) -> Result<(), String> {
+    let gid = conf.socket_group.as_ref().map_or(WHEEL, |group| group.gid);
+    lchown(&conf.socket, Some(0), Some(gid))
+        .map_err(|e| format!("chown: {}: {}", conf.socket.display(), reason(&e)))
 }
 
 /// The name that shared memory has for a moment, on a system where it is a file.

@@ -101,6 +101,9 @@ pub struct Conf {
     pub listen: SocketAddr,
     pub data: PathBuf,
     pub socket: PathBuf,
+    /// Only in the parent: the group that may connect to `socket`; None: wheel.
+    #[serde(skip)]
+    pub socket_group: Option<Group>,
     /// How long this node keeps its file locks without hearing from the leader; whole seconds.
     pub lock_lease: Duration,
     /// Bytes of Raft log retained for a peer that is down; 0: derived from the disk sizes.
@@ -134,6 +137,13 @@ impl Conf {
     pub fn mount(&self, id: MountId) -> Option<&Mount> {
         self.mounts.iter().find(|m| m.id == id)
     }
+}
+
+/// A group of this machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Group {
+    pub name: String,
+    pub gid: u32,
 }
 
 /// The cluster secret from dfsd.key, which static peers share.
@@ -289,6 +299,7 @@ mod tests {
             listen: "[2001:db8::1]:7400".parse().unwrap(),
             data: DEFAULTS.data.into(),
             socket: DEFAULTS.socket.into(),
+            socket_group: None,
             lock_lease: DEFAULTS.lock_lease,
             log_limit: DEFAULTS.log_limit,
             log_slow: DEFAULTS.log_slow,

@@ -250,6 +250,27 @@ fn man_page_defaults() {
 }
 
 #[test]
+fn socket_group() {
+    let dir = Dir::new("group");
+    for (text, path) in [("", DEFAULTS.socket), ("socket /s\n", "/s")] {
+        dir.put("conf", format!("socket group daemon\n{text}"));
+        let want = format!("\nsocket \"{path}\"\nsocket group \"daemon\"\n");
+        assert!(prints(&dir, "conf", &[]).contains(&want));
+    }
+    for (rest, error) in [
+        ("", "expected a string"),
+        ("no-such-group", "no such group"),
+        ("daemon\nsocket group daemon", "already set at line 1"),
+    ] {
+        dir.put("conf", format!("socket group {rest}\n"));
+        assert!(complains(&dir, "conf", &[]).contains(error), "{rest}");
+    }
+    // Earlier releases accept these macros.
+    dir.put("conf", "group = a\nsocket_group = b\n");
+    assert!(!prints(&dir, "conf", &[]).contains("group"));
+}
+
+#[test]
 fn configtest_says_ok() {
     let dir = Dir::new("ok");
     dir.put("dfsd.conf", good(""));

@@ -284,6 +284,21 @@ fn listen_address_is_not_local() {
     let why = io::Error::from_raw_os_error(libc::EADDRNOTAVAIL);
     let want = format!("bind: 192.0.2.1:{}: {}", dir.port, reason(&why));
     assert_eq!(dir.error(), want);
+
+    let start_waiting = || {
+        let mut command = dir.dfsd_with(&dir.path);
+        command.env("DFSD_WAIT_ADDRESS", "1");
+        let mut dfsd = dir::Running::start(command);
+        dfsd.wait_for("no interface has this address");
+        dfsd
+    };
+    let mut stopped = start_waiting();
+    stopped.signal("TERM");
+    assert_eq!(stopped.wait().code(), Some(0));
+    let mut corrected = start_waiting();
+    dir.put("conf", &dir.conf());
+    corrected.signal("HUP");
+    corrected.wait_for("exec: ");
 }
 
 #[test]

@@ -16,7 +16,7 @@
 
 use super::parser::{Location, Parser};
 use super::print;
-use common::conf::{self, Conf, Mount, Peer, Source, DEFAULTS};
+use common::conf::{self, Conf, Group, Mount, Peer, Source, DEFAULTS};
 use common::fs::NodeId;
 use common::hook::Hook;
 use common::log_warnx;
@@ -33,6 +33,7 @@ pub struct Draft {
     pub listen: Option<(IpAddr, Option<u16>)>,
     pub data: Option<(PathBuf, Location)>,
     pub socket: Option<(PathBuf, Location)>,
+    pub socket_group: Option<Group>,
     pub lock_lease: Option<Duration>,
     pub log_limit: Option<u64>,
     pub log_slow: Option<Duration>,
@@ -162,6 +163,7 @@ pub fn finish(p: &mut Parser, file: &Path, draft: Draft) -> Option<Conf> {
         listen,
         data,
         socket,
+        socket_group: draft.socket_group,
         lock_lease: draft.lock_lease.unwrap_or(DEFAULTS.lock_lease),
         log_limit: draft.log_limit.unwrap_or(DEFAULTS.log_limit),
         log_slow: draft.log_slow.unwrap_or(DEFAULTS.log_slow),

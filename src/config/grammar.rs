@@ -20,10 +20,12 @@ use super::lex::Kind;
 use super::parser::{lookup, many, one, Keywords, Location, Parsed, Parser, Rule};
 use super::print;
 use super::value::show;
-use common::conf::{self, Mount, MountId, Peer, SnapshotAccess, Source, DEFAULTS};
+use common::conf::{self, Group, Mount, MountId, Peer, SnapshotAccess, Source, DEFAULTS};
 use common::ctl::snapshot::Period;
 use common::fs::NodeId;
+use common::log::reason;
 use common::node_name;
+use common::sys::privilege;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -71,6 +73,7 @@ pub const STATEMENTS: &[Rule<Draft>] = &[
         draft.socket = Some((p.path("socket", conf::SOCKET_PATH_MAX, at)?, at.clone()));
         Ok(())
     }),
+    one("socket group", socket_group).unreserved(),
 ];
 
 #[derive(Default)]
@@ -152,6 +155,19 @@ fn name(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     node_name::check(&name).map_err(|rule| p.error(at, format!("name {}: {rule}", show(&name))))?;
     draft.name = name;
     Ok(())
+}
+
+fn socket_group(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    let name = p.text("socket group", conf::LABEL_MAX, at)?;
+    let cause = match privilege::group(&name) {
+        Ok(Some(gid)) => {
+            draft.socket_group = Some(Group { name, gid });
+            return Ok(());
+        }
+        Ok(None) => "no such group".into(),
+        Err(e) => reason(&e),
+    };
+    Err(p.error(at, format!("socket group {}: {cause}", show(&name))))
 }
 
 /// Parses `scrub size [from hour to hour] [every period]`: background checksum verification.

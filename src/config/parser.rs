@@ -30,7 +30,7 @@ pub type Parsed<T> = Result<T, Reported>;
 /// Parses the arguments of a statement or option into a `T`.
 type Action<T> = fn(&mut Parser, &mut T, &Location) -> Parsed<()>;
 
-/// A statement, or an option of a block.  The first word of its name is unique in its table.
+/// A statement, or an option of a block.
 pub struct Rule<T: 'static> {
     name: &'static str,
     repeats: bool,

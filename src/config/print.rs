@@ -34,6 +34,9 @@ pub fn print_config(conf: &Conf) -> String {
     out += &format!("listen on {}\n", addr(conf.listen));
     out += &format!("data {}\n", path(&conf.data));
     out += &format!("socket {}\n", path(&conf.socket));
+    if let Some(group) = &conf.socket_group {
+        out += &format!("socket group {}\n", quote(&group.name));
+    }
     out += &format!("lock lease {}\n", conf.lock_lease.as_secs());
     // 0 stands for the default, which depends on the disk.
     for (name, bytes) in [("log limit", conf.log_limit), ("reserve", conf.reserve)] {

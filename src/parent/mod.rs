@@ -16,6 +16,7 @@
 //!
 //! | module               | job                                                        |
 //! | -------------------- | ---------------------------------------------------------- |
+//! | `address`            | waiting at boot for the listen address                     |
 //! | `raftd`, `report`    | messages from raftd; telling it about the mounts           |
 //! | `respawn`            | starting raftd, and starting it again                      |
 //! | `slot`, `mounts`     | the state of a mount; attaching and detaching it           |
@@ -26,6 +27,7 @@
 //! | `restart_check`      | asking the installed dfsd whether it could start           |
 //! | `preflight`          | answering that question                                    |
 
+pub mod address;
 mod fused;
 mod hooks;
 mod inherit;
@@ -348,7 +350,7 @@ impl Parent {
         }
         // The control socket has closed with raftd.  A new one keeps the next dfsd from starting
         // during the last runs of the hooks.
-        let listen = || setup::control_socket(&self.conf.socket);
+        let listen = || setup::control_socket(&self.conf);
         let socket = self.awaits_hooks().then(listen).transpose();
         self.finish_hooks();
         match &socket {

@@ -17,7 +17,7 @@
 
 use super::slot::Slot;
 use super::{Parent, Stop};
-use crate::config;
+use crate::{config, setup};
 use common::conf::{Conf, Mount, MountId};
 use common::ctl::CtlResult;
 use common::{log_info, log_warnx};
@@ -79,6 +79,10 @@ impl Parent {
             let cause = format!("{what} cannot change: restart dfsd");
             log_warnx!("reload: {cause}");
             return Err(cause);
+        }
+        // This takes effect at once, so it is the last step that may fail.
+        if conf.socket_group != self.conf.socket_group {
+            setup::set_socket_group(&conf).inspect_err(|e| log_warnx!("reload: {e}"))?;
         }
         keep_ids(&self.conf.mounts, &mut conf.mounts, &mut self.next_mount);
         Ok(conf)

@@ -58,7 +58,7 @@ pub fn raftd_descriptors(
     control: Option<OwnedFd>,
 ) -> Result<Messages, String> {
     let listener = setup::listener(conf.listen)?;
-    let control = control.map_or_else(|| setup::control_socket(&conf.socket), Ok)?;
+    let control = control.map_or_else(|| setup::control_socket(conf), Ok)?;
     let mut messages = vec![
         (ParentToRaftd::Listener, Some(listener)),
         (ParentToRaftd::ControlFd, Some(control)),
@@ -136,7 +136,7 @@ impl Parent {
         let mut control = None;
         if !pause.is_zero() {
             // On failure, the next start tries again and logs the error.
-            control = setup::control_socket(&self.conf.socket).ok();
+            control = setup::control_socket(&self.conf).ok();
         }
         let start_at = Instant::now() + pause;
         self.raftd_state = RaftdState::Down { start_at, control };

@@ -260,6 +260,7 @@ mod tests {
             listen: addr,
             data: DEFAULTS.data.into(),
             socket: DEFAULTS.socket.into(),
+            socket_group: None,
             lock_lease: DEFAULTS.lock_lease,
             log_limit: DEFAULTS.log_limit,
             log_slow: DEFAULTS.log_slow,

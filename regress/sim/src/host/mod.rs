@@ -65,6 +65,7 @@ impl Host {
             listen: (net::address(index), DEFAULTS.port).into(),
             data: DEFAULTS.data.into(),
             socket: format!("dfsd.{index}.sock").into(),
+            socket_group: None,
             lock_lease: DEFAULTS.lock_lease,
             log_limit: crate::tuning::log_limit(),
             log_slow: DEFAULTS.log_slow,
