@@ -46,6 +46,7 @@ RCDIR =		/etc/rc.d
 LOGINDIR =	/etc/login.conf.d
 # Linux.  The last is where mount(8) looks for a helper.
 UNITDIR =	/etc/systemd/system
+RESTARTDIR =	/etc/needrestart/restart.d
 HELPERDIR =	/sbin
 
 SBIN =		dfsd dfsctl mount_dfs
@@ -113,12 +114,17 @@ install-OpenBSD:
 
 install-Linux:
 	@umask 022; set -e; \
-	install -d -m 755 ${DESTDIR}${UNITDIR} ${DESTDIR}${HELPERDIR}; \
+	install -d -m 755 ${DESTDIR}${UNITDIR} ${DESTDIR}${HELPERDIR} \
+	    ${DESTDIR}${RESTARTDIR}; \
+	to=${DESTDIR}${LIBEXECDIR}/unitctl; \
+	rm -f $$to; ${FILL} systemd/unitctl >$$to; chmod 755 $$to; \
+	to=${DESTDIR}${RESTARTDIR}/dfsd.service; \
+	rm -f $$to; ${FILL} needrestart/dfsd.service >$$to; chmod 755 $$to; \
 	to=${DESTDIR}${UNITDIR}/dfsd.service; \
 	rm -f $$to; ${FILL} systemd/dfsd.service >$$to; chmod 644 $$to; \
 	ln -sf ${SBINDIR}/mount_dfs ${DESTDIR}${HELPERDIR}/mount.dfs
 
-uninstall: uninstall-common uninstall-${SYSTEM}
+uninstall: uninstall-${SYSTEM} uninstall-common
 
 # Of the directories only those that are dfsd's own, unless something else
 # has been put there.
@@ -138,6 +144,7 @@ uninstall-OpenBSD:
 
 uninstall-Linux:
 	@rm -f ${DESTDIR}${UNITDIR}/dfsd.service \
+	    ${DESTDIR}${RESTARTDIR}/dfsd.service ${DESTDIR}${LIBEXECDIR}/unitctl \
 	    ${DESTDIR}${HELPERDIR}/mount.dfs
 
 deb:

@@ -20,8 +20,8 @@ RUN =	python3 ./run
 RUN_IN_MEMORY =	TMPFS=$${TMPFS:-yes} $(RUN)
 
 # The checks that need no build, and all others that the script "checks" runs.
-STATIC =	lint fmt man semantics walls
-BUILDING =	clippy install before openbsd fuzz packages-cargo packages-deb
+STATIC =	lint fmt debian man semantics walls
+BUILDING =	clippy install before openbsd fuzz packages-cargo packages-deb packages-upgrade
 
 # Prints the scripts that "make test" runs: one for each subject.
 QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
@@ -108,7 +108,7 @@ sim:
 	@sh sim/run || [ $$? -eq 77 ]
 
 packages: packages-cargo
-	@PROFILE=release $(MAKE) packages-deb
+	@PROFILE=release $(MAKE) packages-upgrade
 
 cluster: setup before
 	@sh cluster/run

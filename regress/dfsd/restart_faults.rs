@@ -257,13 +257,16 @@ fn debian_postinst() {
         return;
     };
     let path = node.dir.path.to_str().expect("UTF-8");
-    node.dir
-        .put("default", &format!("DFSD_FLAGS='-f {path}/conf'\n"));
+    let unitctl = include_str!("../../etc/systemd/unitctl").replace("/usr/local/sbin", path);
+    node.install("unitctl", &unitctl);
     let script = include_str!("../../etc/debian/postinst")
         .replace("/run/systemd/system", path)
-        .replace("/etc/default/dfsd", &format!("{path}/default"));
+        .replace("/usr/libexec/dfsd", path)
+        .replace("/usr/sbin", path);
     node.install("getent", "exit 0");
-    node.install("systemctl", "echo $1; exit 0");
+    let pid = node.dfsd.pid();
+    let systemctl = format!("[ $1 = show ] && echo {pid} || echo $1; exit 0");
+    node.install("systemctl", &systemctl);
     // The default socket may belong to a real dfsd.
     node.install("dfsctl", "[ $1 = -s ] || exit 1");
     let configure = || {
