@@ -198,13 +198,13 @@ fn main() {
         daemon::daemon().unwrap_or_else(|e| fatal!(e, "daemon"));
     }
     log_info!("startup");
-    let conf = config::with_default_name(conf);
 
     let signals = Signals::new(&parent::SIGNALS);
     let mut signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));
     if inherited.is_none() && parent::address::is_awaited() {
         parent::address::wait(&options, &mut conf, &mut signals);
     }
+    let conf = config::with_default_name(conf);
     match Parent::start(options, conf, user, inherited) {
         Ok(parent) => parent.run(signals),
         Err(e) => fatalx!("{e}"),
