@@ -29,7 +29,7 @@ pub mod snapshot;
 pub use self::attach::{CtlAttach, Restriction};
 pub use self::requests::{CtlRequest, Wait};
 use crate::conf::MountId;
-use crate::fs::{as_bytes, FsError, InodeNo, MinFree, NodeId};
+use crate::fs::{as_bytes, FsError, InodeNo, MinFree, MountRoot, NodeId};
 use crate::imsg::message;
 use crate::lock::{LockKind, LockRange};
 use crate::node_name::NodeName;
@@ -266,6 +266,8 @@ pub enum CtlRep {
     SnapshotTotals(snapshot::CtlSnapshotTotals),
     MinFree(MinFree),
     Name(NodeName),
+    /// After AttachFiles: the directory that a subtree mount shows; None if fused has not said.
+    MountRoot(MountId, Option<MountRoot>),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -661,4 +663,5 @@ message!(CtlRep, 8, {
     CtlRep::SnapshotTotals(..) => "IMSG_CTL_SNAPSHOT_TOTALS",
     CtlRep::MinFree(..) => "IMSG_CTL_SHOW_MINFREE",
     CtlRep::Name(..) => "IMSG_CTL_SHOW_NAME",
+    CtlRep::MountRoot(..) => "IMSG_CTL_MOUNT_ROOT",
 });

@@ -145,6 +145,21 @@ impl Attr {
     }
 }
 
+/// The directory that a subtree mount shows, by its global inode number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MountRoot {
+    pub ino: InodeNo,
+    pub generation: u32,
+}
+
+impl MountRoot {
+    /// None unless `attr` is a directory that has not been removed.
+    pub fn of(attr: &Attr) -> Option<MountRoot> {
+        let (ino, generation) = (attr.ino, attr.generation);
+        (attr.is_dir() && attr.nlink > 0).then_some(MountRoot { ino, generation })
+    }
+}
+
 /// The age at which the access time is updated even if the inode has not changed.
 const ATIME_SECONDS: i64 = 86400;
 

@@ -27,13 +27,15 @@
 //!   dfsctl --FusedToRaftd--> raftd    for files, over one channel; see CtlReq::AttachFiles
 //! ```
 
+mod claim;
 mod parent;
 
+pub use claim::{Claim, MountKey};
 pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
 
 use crate::fs::{
-    Attr, Cookie, Cred, Dirent, Fallocate, FsError, InodeNo, KillPriv, ReqId, SetAttr, Statfs,
-    Time, IO_MAX,
+    Attr, Cookie, Cred, Dirent, Fallocate, FsError, InodeNo, KillPriv, MountRoot, ReqId, SetAttr,
+    Statfs, Time, IO_MAX,
 };
 use crate::histogram::Latencies;
 use crate::imsg::message;
@@ -52,36 +54,6 @@ pub enum ChannelKind {
     Control,
     /// Large writes from fused, and Data replies from raftd.
     Bulk,
-}
-
-/// Identifies one kernel mount for as long as it lives, across restarts of all processes.  It is
-/// the mount's ID in the lock table, where the numbers from 2^63 on belong to dfsctl and hooks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct MountKey(pub u64);
-
-impl MountKey {
-    pub const FIRST: MountKey = MountKey(1 << 32);
-}
-
-/// Something that a mount got before it connected, and still relies on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Claim {
-    /// The kernel knows the inode.
-    Known(InodeNo),
-    /// The inode has this many pins.
-    Pinned(InodeNo, u32),
-    /// The owner has requested locks on the inode, and with `holds` relies on at least one.
-    Lock {
-        ino: InodeNo,
-        owner: u64,
-        holds: bool,
-    },
-    /// Repeats `RaftdToFused::SnapshotSlot`.
-    SnapshotSlot { slot: u16, id: u64 },
-    /// fused has yet to answer this LockLost, so writes made under the lock may follow.
-    LostLock { ino: InodeNo, owner: u64 },
-    /// The owner's Unlock was sent behind writes that are still unanswered, and need the lock.
-    Unlocking { ino: InodeNo, owner: u64 },
 }
 
 /// Largest frame between parent and children.
@@ -596,6 +568,8 @@ pub enum RaftdToFused {
     },
     /// The attributes of a directory as of log `index`, after its invalidations.
     DirAttr { attr: Attr, index: u64 },
+    /// The subtree mount now shows this directory.
+    Root(MountRoot),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -691,6 +665,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Lease { .. } => "IMSG_FS_LEASE",
     RaftdToFused::ReadLease { .. } => "IMSG_FS_READ_LEASE",
     RaftdToFused::DirAttr { .. } => "IMSG_FS_DIR_ATTR",
+    RaftdToFused::Root(..) => "IMSG_FS_ROOT",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -73,6 +73,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::InvalAll { index } => ops.inval_all(index),
         RaftdToFused::Resumed { index } => ops.on_resumed(index),
         RaftdToFused::SnapshotSlot { slot, id } => lock(&ops.state).set_snapshot_slot(slot, id),
+        RaftdToFused::Root(root) => lock(&ops.state).set_root(root),
         RaftdToFused::Lease { until } => lock(&ops.state).locks.set_lease(until),
         RaftdToFused::ReadLease { until, except } => {
             lock(&ops.state).set_read_lease(until, except, fd);

@@ -34,7 +34,7 @@
 
 use super::access::Access;
 use crate::util::lock;
-use common::fs::{Fh, FsError, InodeNo};
+use common::fs::{Fh, FsError, InodeNo, MountRoot};
 use common::lock::LockRange;
 use common::log_warnx;
 use serde::{Deserialize, Serialize};
@@ -185,6 +185,8 @@ pub enum Fact<'a> {
         fh: Fh,
         uid: u32,
     },
+    /// The directory that a subtree mount shows.
+    Root(MountRoot),
 }
 
 /// A fact without effect, because no handle has that number.
@@ -284,6 +286,7 @@ impl Fact<'_> {
             | Fact::Appending { .. }
             | Fact::EndOfFile { .. }
             | Fact::HandleUser { .. }
+            | Fact::Root(..)
             | Fact::Request { .. } => postcard::to_slice(&(SKIPPED, self), buffer),
             _ => postcard::to_slice(self, buffer),
         };

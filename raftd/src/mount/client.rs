@@ -21,16 +21,14 @@ use super::channel::Reader;
 use super::request::Request;
 use super::{Client, FsResult};
 use crate::env::task::spawn_thread;
-use crate::fs::{dirent, inode};
+use crate::fs::inode;
 use crate::raft::proposer::BatchTimer;
-use crate::store::fs_error;
 use bytes::Bytes;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::imsg::{Imsg, ImsgError, ReadStatus};
 use common::msg::{CacheGrant, ChannelKind, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::{log_debug, log_warnx};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -174,29 +172,6 @@ impl Client {
     pub(super) fn root(&self) -> Option<InodeNo> {
         let root = self.root.load(Ordering::SeqCst);
         (root != 0).then_some(InodeNo(root))
-    }
-
-    /// Resolves the directory that this mount exports, and stores it as the mount's root.  If that
-    /// is a change, the kernel's caches are invalidated.
-    fn find_root(&self) -> FsResult<InodeNo> {
-        let meta = self.mounts.store.meta();
-        let path = self.conf.subtree.as_os_str().as_bytes();
-        let root = dirent::walk(&meta.read(), InodeNo::ROOT, path).map_err(fs_error)?;
-        self.known.lock().add(root);
-        let was = self.root.swap(root.0, Ordering::SeqCst);
-        // Check again: a removal before the root was set would have gone unnoticed.
-        let attr = inode::getattr(&meta.read(), root).map_err(fs_error);
-        if !matches!(&attr, Ok(attr) if attr.nlink > 0) {
-            self.root.store(0, Ordering::SeqCst);
-            let damage = attr.err().filter(|e| *e == FsError::Io);
-            return Err(damage.unwrap_or(FsError::NotFound));
-        }
-        // Another thread may have set it already.
-        if was != root.0 {
-            let index = self.applied();
-            self.push(&RaftdToFused::InvalAll { index });
-        }
-        Ok(root)
     }
 
     /// Maps the mount's inode number to the global one.  They differ only for the root.

@@ -59,6 +59,8 @@ impl Mounts {
         let old = live
             .get_mut(&key)
             .and_then(|latest| latest.replace(client.clone()));
+        let root = old.as_ref().and_then(|old| *old.last_root.lock());
+        *client.last_root.lock() = root;
         *client.predecessor.lock() = old.map(|old| old.finished.subscribe());
     }
 

@@ -26,6 +26,7 @@
 //! | --- | --- |
 //! | `channel`, `client` | the sockets to one fused; dispatch, replies, inode numbers |
 //! | `session`, `live`, `resume` | what survives a restart of raftd or fused |
+//! | `subtree` | the directory that a mount shows |
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `request` | routes each request, once this node may serve it |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
@@ -80,12 +81,12 @@ mod session;
 mod slow_log;
 pub mod snapshot;
 mod speculate;
+pub mod subtree;
 mod waiting;
 mod write;
 
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
-use crate::fs::{dirent, OpError};
 use crate::meta::View;
 use crate::raft::cache_lease::LocalChange;
 use crate::raft::proposer::{ClientId, Proposer};
@@ -102,7 +103,7 @@ use channel::Channel;
 use closed_locks::UnlockQueries;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
-use common::fs::{FsError, InodeNo, ReqId};
+use common::fs::{FsError, InodeNo, MountRoot, ReqId};
 use common::msg::{ChannelKind, FsRep, MountKey, RaftdToFused};
 use file_handle::SubtreeFiles;
 use known::KnownInodes;
@@ -119,7 +120,6 @@ use slow_log::SlowLog;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::{watch, Notify, OwnedSemaphorePermit};
@@ -207,6 +207,10 @@ pub struct Client {
     bulk: Arc<Channel>,
     /// The inode number of the mount's root directory; 0 while that is not known.
     root: AtomicU64,
+    /// The root of a subtree mount as last found or claimed.  It may have been removed since.
+    last_root: Mutex<Option<MountRoot>>,
+    /// The path at which a renamed root was last found.
+    moved_to: Mutex<Vec<u8>>,
     open: Mutex<HashMap<InodeNo, OpenCount>>,
     known: Mutex<KnownInodes>,
     used_dirs: dir_attrs::UsedDirs,
@@ -383,6 +387,8 @@ impl Mounts {
             control,
             bulk,
             root: AtomicU64::new(root),
+            last_root: Mutex::default(),
+            moved_to: Mutex::default(),
             open: Mutex::new(HashMap::new()),
             known: Mutex::new(known),
             used_dirs: dir_attrs::UsedDirs::default(),
@@ -429,33 +435,6 @@ impl Mounts {
         if client.has_pins.load(Ordering::Relaxed) {
             spawn(self.clone().unpin_snapshots(client.id.0..client.id.0 + 1));
         }
-    }
-
-    /// The inode that is the root of the mount `conf`, whether or not it is attached.  A snapshot
-    /// mount has none in the live tree.
-    pub fn root(&self, conf: &Mount) -> Result<InodeNo, OpError> {
-        if conf.snapshots.is_some() {
-            return Err(FsError::ReadOnly.into());
-        }
-        let table = self.table.read();
-        if let Some(root) = table.get(&conf.id).and_then(|client| client.root()) {
-            return Ok(root);
-        }
-        let path = conf.subtree.as_os_str().as_bytes();
-        dirent::walk(&self.store.meta().read(), InodeNo::ROOT, path)
-    }
-
-    /// An alarm for each mount whose exported directory is missing, once `recovered` is set.
-    pub fn subtree_alarms(&self) -> Vec<String> {
-        let is_missing =
-            |conf: &Mount| matches!(self.root(conf), Err(OpError::Fs(FsError::NotFound)));
-        let clients = self.all().into_iter().filter(|_| *self.recovered.borrow());
-        let confs = clients.map(|client| client.conf.clone()).filter(is_missing);
-        let alarms = confs.map(|conf| {
-            let (point, subtree) = (conf.point.display(), conf.subtree.display());
-            format!("mount {point}: waiting for {subtree} to be created")
-        });
-        alarms.collect()
     }
 
     /// The record of each configured mount, for dfsctl.

@@ -90,7 +90,7 @@ impl Client {
         *self.ready.borrow()
     }
 
-    fn takes_claims(&self) -> bool {
+    pub(super) fn takes_claims(&self) -> bool {
         self.key.is_some() && !*self.resumption.has_all.borrow()
     }
 
@@ -103,7 +103,8 @@ impl Client {
         }
         for claim in claims {
             match claim {
-                // The root has another number on a subtree mount, and is found by its path.
+                Claim::Root(root) => *self.last_root.lock() = Some(root),
+                // The root has another number on a subtree mount.
                 Claim::Known(InodeNo::ROOT) | Claim::Pinned(InodeNo::ROOT, _) => {}
                 Claim::Known(ino) => drop(self.known.lock().add(ino)),
                 Claim::Pinned(ino, count) => {

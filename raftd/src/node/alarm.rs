@@ -91,9 +91,8 @@ impl Node {
         add(Critical, "loss", loss.as_deref(), remedy);
         let difference = self.differences.alarm();
         add(Warning, "verify", difference.as_deref(), corruption);
-        for text in self.mounts.subtree_alarms() {
-            let remedy = "create it through another mount";
-            add(Warning, "subtree", Some(&text), remedy);
+        for (text, remedy) in self.mounts.subtree_alarms() {
+            add(Warning, "subtree", Some(&text), &remedy);
         }
         let schedules = self.schedules.lock().clone();
         // Every node knows of the limit, but one alarm is enough.

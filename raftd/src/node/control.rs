@@ -171,7 +171,7 @@ impl Control {
                     self.entry(client, &req).finish_with(&reply);
                     vec![reply]
                 }
-                CtlReq::AttachFiles => self.attach_files(client.passed.take()),
+                CtlReq::AttachFiles => self.attach_files(client.passed.take()).await,
                 CtlReq::RestartResult => self.restart_result(client).await,
                 _ if req.is_show() => self.show_with_names(req).await,
                 _ => self.execute_and_warn(self.entry(client, &req), req).await,
@@ -330,7 +330,7 @@ impl Control {
 
     /// Starts to serve the file requests of dfsctl on `socket`.  The reply lists the mounts, by
     /// which dfsctl translates paths.
-    fn attach_files(&self, socket: Option<OwnedFd>) -> Vec<CtlRep> {
+    async fn attach_files(&self, socket: Option<OwnedFd>) -> Vec<CtlRep> {
         let refuse = |reason: &str| vec![CtlRep::Error(reason.into())];
         if self.local.consensus.store.is_witness() {
             return refuse("this node is a witness, which stores no files: use another node");
@@ -348,8 +348,17 @@ impl Control {
         // A path in a snapshot mount names nothing in the live tree.
         let mut live = self.local.conf().mounts;
         live.retain(|mount| mount.snapshots.is_none());
-        let shown = mounts.show(&live).into_iter();
-        shown.map(CtlRep::Mount).chain([CtlRep::End]).collect()
+        // A mount that stays silent makes only the paths through it fail.
+        let _ = mounts.await_roots(&live).await;
+        let mut reps = records(mounts.show(&live), CtlRep::Mount);
+        for conf in &live {
+            let (is_known, root) = (mounts.knows_root(conf), mounts.last_root(conf));
+            if !is_known || root.is_some() {
+                reps.push(CtlRep::MountRoot(conf.id, root));
+            }
+        }
+        reps.push(CtlRep::End);
+        reps
     }
 
     /// Sets or removes a quota: commits the operation that `op` builds for the inode at `path`.

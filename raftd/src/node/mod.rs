@@ -169,6 +169,9 @@ impl Node {
         self.consensus.read_barrier.wait(deadline).await?;
         let all = InodeSet::all();
         self.delegations().recall_others(&all, deadline).await?;
+        let mut above = self.conf().mounts;
+        above.retain(|mount| path.starts_with(&mount.point));
+        self.mounts.await_roots(&above).await?;
         self.resolve(path).map_err(fs_error)
     }
 }

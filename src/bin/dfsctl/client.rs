@@ -166,6 +166,8 @@ impl Records {
             CtlRep::SnapshotTotals(totals) => self.snapshot_totals = Some(totals),
             CtlRep::Token(token) => return Some(Reply::Token(token)),
             CtlRep::Error(e) => return Some(Reply::Error(e)),
+            // Only a file session gets this.
+            CtlRep::MountRoot(..) => {}
             // Only dfsctl lock gets these, and it reads them itself.
             CtlRep::Locked(_) | CtlRep::LockLost => return Some(Reply::Closed),
             CtlRep::End => return Some(Reply::Records(Box::new(std::mem::take(self)))),

@@ -59,6 +59,7 @@ impl Ops {
             Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
             Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
+            Fact::Root(root) => state.set_root(root),
             Fact::Lease { until } => state.locks.restore_lease(until),
             Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
         })?;

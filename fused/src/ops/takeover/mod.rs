@@ -22,12 +22,15 @@ mod reconnect;
 pub(super) use self::outage::start;
 use self::outage::Outage;
 use crate::state::saved::Saved;
+use common::fs::MountRoot;
 use std::collections::HashMap;
 
 #[derive(Default)]
 pub(super) struct Takeover {
     /// The snapshot that each slot in the inode numbers means.
     snapshot_slots: HashMap<u16, (u64, Saved)>,
+    /// The directory that a subtree mount shows.
+    root: Option<(MountRoot, Saved)>,
     /// The mount has had an earlier connection to raftd, and may have missed invalidations.
     has_reconnected: bool,
     outage: Option<Outage>,

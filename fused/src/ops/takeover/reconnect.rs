@@ -20,6 +20,7 @@ use crate::parent::ParentSender;
 use crate::raftd;
 use crate::state::saved::Fact;
 use crate::util::lock;
+use common::fs::MountRoot;
 use common::msg::{Claim, FsOp, FusedToParent};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -41,14 +42,26 @@ impl State {
         self.takeover.snapshot_slots.insert(slot, (id, saved));
     }
 
+    pub(in crate::ops) fn set_root(&mut self, root: MountRoot) {
+        // The old directory is gone, and a successor that found both could not tell which is newer.
+        self.takeover.root = None;
+        self.takeover.root = Some((root, Fact::Root(root).save()));
+    }
+
     fn claims(&self) -> Vec<Claim> {
+        let root = self
+            .takeover
+            .root
+            .iter()
+            .map(|(root, _)| Claim::Root(*root));
         let slots = self.takeover.snapshot_slots.iter();
         let slots = slots.map(|(&slot, &(id, _))| Claim::SnapshotSlot { slot, id });
         // The kernel can return to a forgotten directory through "..".
         let dirs = self.names.directories();
         let dirs = dirs.filter(|ino| !self.inodes.is_known(*ino));
         let known = self.inodes.in_use().chain(dirs).map(Claim::Known);
-        known.chain(self.locks.claims()).chain(slots).collect()
+        let claims = root.chain(known).chain(self.locks.claims());
+        claims.chain(slots).collect()
     }
 }
 

@@ -340,7 +340,9 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     };
     // unix: the status of the node, if a snapshot cannot be opened.
     restrict("stdio unix");
-    let top = session.tree_path(&path);
+    let top = session
+        .locate(&path)
+        .map_err(|f| status::explain(f, target))?;
     let mut find = |name: Option<&OsString>| {
         let tree = Tree::open(session, name.map(OsString::as_os_str));
         let tree = tree.map_err(|failure| status::explain(failure, target))?;

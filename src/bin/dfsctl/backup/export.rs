@@ -121,7 +121,9 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     };
     // unix: the status of the node, if a snapshot cannot be opened.
     restrict("stdio unix");
-    let top = session.tree_path(&path);
+    let top = session
+        .locate(&path)
+        .map_err(|f| status::explain(f, target))?;
     // The base comes first, so that a mistake in its name takes no snapshot.
     let base = options.base.as_deref();
     let mut open = |name| Tree::open(session, name).map_err(|f| status::explain(f, target));

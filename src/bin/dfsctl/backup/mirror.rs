@@ -68,7 +68,9 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     };
     let (path, directory) = (UserPath::from_os(path)?, Label(directory.into()));
     let mut session = target.attach()?;
-    let path = session.tree_path(&path);
+    let path = session
+        .locate(&path)
+        .map_err(|f| status::explain(f, target))?;
     let name = args.options.last().map(|(_, name)| name.as_os_str());
     let tree = Tree::open(&mut session, name).map_err(|f| status::explain(f, target))?;
     let root = tree.get(&mut session, &path)?;

@@ -103,7 +103,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     // unix: `status` asks the control socket, until the first change.
     restrict("stdio unix");
 
-    let (from, to) = (session.tree_path(&from), session.tree_path(&typed));
+    let (from, to) = (session.locate(&from)?, session.locate(&typed)?);
     let snapshot = Tree::open(&mut session, Some(name))?;
     let source = snapshot.find(&mut session, &from)?;
     if source.is_none() && !has('d') {

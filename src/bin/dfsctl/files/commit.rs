@@ -93,15 +93,15 @@ fn confirm_losses(session: &mut Session, plan: &Plan) -> Outcome {
 }
 
 /// Builds the transaction, without its staged files, and checks it against the limits.
-fn translate(session: &Session, plan: &Plan) -> Outcome<Transaction> {
+fn translate(session: &mut Session, plan: &Plan) -> Outcome<Transaction> {
     let (mut transaction, mut tested, mut changed) = <(Transaction, _, _)>::default();
     for item in &plan.conditions {
-        let (path, expect) = (session.tree_path(&item.path), item.what);
+        let (path, expect) = (session.locate(&item.path)?, item.what);
         check_once(&mut tested, &path, item, "tested")?;
         transaction.conditions.push(Condition { path, expect });
     }
     for item in &plan.steps {
-        let path = session.tree_path(&item.path);
+        let path = session.locate(&item.path)?;
         let step = match &item.what {
             Action::Put(..) if item.path.as_str().ends_with('/') => {
                 return Err(Failure::error("the path of a file must not end with /").at(item));
@@ -118,7 +118,7 @@ fn translate(session: &Session, plan: &Plan) -> Outcome<Transaction> {
             Action::Remove => Step::Remove { path },
             Action::Rename { to, exchange } => Step::Rename {
                 from: path,
-                to: session.tree_path(to),
+                to: session.locate(to)?,
                 exchange: *exchange,
             },
         };

@@ -56,7 +56,7 @@ pub fn get(session: &mut Session, path: &UserPath) -> Outcome<Version> {
 
 /// Looks the file up and pins it, so that it stays readable if it is replaced or removed.
 fn open(session: &mut Session, path: &UserPath) -> Outcome<Attr> {
-    let path = session.tree_path(path);
+    let path = session.locate(path)?;
     loop {
         let ino = match session.stat(&path)? {
             attr if attr.is_file() => attr.ino,

@@ -39,7 +39,7 @@ pub enum Format {
 type Entry = (String, Attr);
 
 pub fn ls(session: &mut Session, path: &UserPath, format: Format, recurses: bool) -> Outcome {
-    let top = session.stat(&session.tree_path(path));
+    let top = session.locate(path).and_then(|top| session.stat(&top));
     let top = top.map_err(|failure| failure.at(path))?;
     let prefix = |dir: &str| format!("{}/", dir.trim_end_matches('/'));
     let name = escape(path.as_str().as_bytes());

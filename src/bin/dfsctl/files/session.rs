@@ -17,14 +17,15 @@
 use super::plan::UserPath;
 use super::report::{Failure, Outcome};
 use crate::client;
+use common::conf::MountId;
 use common::ctl::{CtlMount, CtlRep, CtlReq};
-use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
+use common::fs::{Attr, Cred, FsError, InodeNo, MountRoot, ReqId};
 use common::imsg::{Imsg, ImsgReader, ImsgWriter, Imsgbuf, Message, ReadStatus};
 use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, BULK_BUF, FUSED_FRAME_MAX};
 use common::sys::poll::{self, PollFlags};
 use common::sys::socket::{set_bufs, socketpair};
 use common::transaction::TreePath;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -37,12 +38,17 @@ const NO_ANSWER: &str = "raftd does not answer";
 const CLOSED: &str = "connection closed by dfsd";
 const LOCK_EXPIRED: &str = "lock expired: this node had no quorum";
 
+/// The contents of each `CtlRep::MountRoot`.
+type Roots = BTreeMap<MountId, Option<MountRoot>>;
+
 pub struct Session {
     /// Offline only: raftd has reported damage that belongs to no particular file.
     pub has_losses: bool,
     reader: ImsgReader<RaftdToFused>,
     writer: ImsgWriter<FusedToRaftd>,
     mounts: Vec<CtlMount>,
+    /// The roots that have not been compared with their configured paths yet.
+    roots: Roots,
     last_id: u64,
     timeout: Duration,
     /// Results that arrived while `wait` was waiting for another one.
@@ -82,9 +88,10 @@ impl Session {
         for end in [&ours, &theirs] {
             set_bufs(end.as_fd(), BULK_BUF).map_err(|e| Failure::error(e).at("setsockopt"))?;
         }
-        let mounts = attach(socket, theirs)?;
+        let (mounts, roots) = attach(socket, theirs)?;
         Ok(Session {
             mounts,
+            roots,
             ..Session::new(ours)
         })
     }
@@ -97,6 +104,7 @@ impl Session {
             reader,
             writer,
             mounts: Vec::new(),
+            roots: Roots::new(),
             last_id: 0,
             timeout: TIMEOUT,
             early: HashMap::new(),
@@ -109,7 +117,43 @@ impl Session {
         self.timeout = timeout;
     }
 
+    /// Like `tree_path`, but fails if the mount shows another directory than its configured path
+    /// names.  Following the mount would be wrong in a snapshot from before the rename.
+    pub fn locate(&mut self, path: &UserPath) -> Outcome<TreePath> {
+        let is_above = |mount: &&CtlMount| path.as_path().starts_with(&mount.point);
+        if let Some(mount) = self.mounts.iter().find(is_above).cloned() {
+            self.check_root(&mount)?;
+            self.roots.remove(&mount.id);
+        }
+        Ok(self.tree_path(path))
+    }
+
+    fn check_root(&mut self, mount: &CtlMount) -> Outcome {
+        let (point, subtree) = (&mount.point, &mount.subtree);
+        let refuse = |text: &str| Failure::Error(format!("mount {point}: {text}"));
+        let Some(root) = self.roots.get(&mount.id).copied() else {
+            return Ok(());
+        };
+        let root = root.ok_or_else(|| refuse("fused does not answer: try again later"))?;
+        let absent = [FsError::NotFound, FsError::NotDir].map(Failure::error);
+        match self.stat(&TreePath(subtree.as_bytes().into())) {
+            Ok(attr) if attr.ino == root.ino => return Ok(()),
+            Err(failure) if !absent.contains(&failure) => return Err(failure),
+            _ => {}
+        }
+        match self.call(FsOp::Getattr { ino: root.ino })? {
+            Ok(FsRep::Attr(attr)) if MountRoot::of(&attr) == Some(root) => Err(refuse(&format!(
+                "its directory is no longer at {subtree}: see dfsctl health, \
+                 or give the path from the root of the file system"
+            ))),
+            // The directory has been removed, so the mount follows the path again.
+            Ok(_) | Err(FsError::Stale) => Ok(()),
+            Err(e) => Err(Failure::error(e)),
+        }
+    }
+
     /// Translates a path that leads through a mount point of dfsd.conf, and removes extra slashes.
+    /// The path must have passed `locate`.
     pub fn tree_path(&self, path: &UserPath) -> TreePath {
         let path = path.as_path();
         let through = |mount: &CtlMount| {
@@ -224,7 +268,7 @@ impl Session {
 }
 
 /// Passes `socket` to raftd over the control socket, and returns the mounts of the node.
-fn attach(control: &Path, socket: OwnedFd) -> Outcome<Vec<CtlMount>> {
+fn attach(control: &Path, socket: OwnedFd) -> Outcome<(Vec<CtlMount>, Roots)> {
     let failed = |e| Failure::error(e).at(format_args!("connect: {}", control.display()));
     let mut connection = client::connect(control).map_err(failed)?;
     connection.allow_fdpass();
@@ -232,10 +276,12 @@ fn attach(control: &Path, socket: OwnedFd) -> Outcome<Vec<CtlMount>> {
     composed.map_err(Failure::error)?;
     connection.flush_blocking().map_err(write_error)?;
     let (mut reader, mut mounts) = (connection.into_split().0, Vec::new());
+    let mut roots = Roots::new();
     loop {
         match receive(&mut reader, TIMEOUT)?.msg {
             CtlRep::Mount(mount) => mounts.push(mount),
-            CtlRep::End => return Ok(mounts),
+            CtlRep::MountRoot(id, root) => roots.extend([(id, root)]),
+            CtlRep::End => return Ok((mounts, roots)),
             CtlRep::Error(text) => return Err(Failure::Error(text)),
             CtlRep::Result(result) => return Err(Failure::error(result)),
             _ => return Err(unexpected_reply()),

@@ -39,7 +39,7 @@ pub fn import(
     if archive.is_increment() {
         return Err(refused("is an increment: apply it with import -i"));
     }
-    let full = session.tree_path(path);
+    let full = session.locate(path)?;
     // The root has no name, and is its own parent.
     let name = full.names().last().unwrap_or_default();
     let parent = full.0.strip_suffix(name).unwrap_or_default();

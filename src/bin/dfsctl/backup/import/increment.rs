@@ -57,7 +57,7 @@ pub fn import(
     quotas: &[CtlQuota],
     is_forced: bool,
 ) -> Outcome<Vec<String>> {
-    let full = session.tree_path(path);
+    let full = session.locate(path)?;
     let checked = Tree::live().get(session, &full)?.attr;
     if !checked.is_dir() {
         return Err(writer.failure(FsError::NotDir));
