@@ -34,7 +34,6 @@ use crate::util::Mutex;
 use common::conf::MountId;
 use common::ctl::health::Severity::{Critical, Warning};
 use common::ctl::health::{CtlProblem, NodeReport};
-use common::ctl::hook::{CtlHook, HookState};
 use common::ctl::snapshot::CtlSnapshotTotals;
 use common::ctl::MountState;
 use common::fs::NodeId;
@@ -133,7 +132,7 @@ impl Node {
         let mut problems = self.alarms();
         problems.extend(self.lost_mounts());
         problems.extend(self.lost_lookups());
-        problems.extend(self.show_hooks().iter().filter_map(hook_problem));
+        problems.extend(self.hook_problems());
         let disk = self.disk();
         problems.extend(match &disk {
             Ok(disk) => free_space::disk_problem(*disk),
@@ -296,28 +295,6 @@ pub fn limit(report: &mut NodeReport, node: NodeId) {
     report.unreachable = unreachable
         .filter_map(|p| p.node.map(|peer| p.of(peer)))
         .collect();
-}
-
-fn hook_problem(hook: &CtlHook) -> Option<CtlProblem> {
-    let (cause, remedy) = match (hook.state, hook.result) {
-        _ if !hook.is_failing() => return None,
-        (HookState::NoLockFile, _) => ("its lock file is missing".into(), "create that file"),
-        (HookState::Looping, _) => (
-            "each run changes a watched path".into(),
-            "make the command write elsewhere",
-        ),
-        (HookState::Stuck, _) => (
-            "stuck: its command has not ended".into(),
-            "kill the command, or continue the hook process; until then the hook keeps any lock",
-        ),
-        (HookState::Down, _) | (_, None) => ("its process has exited".into(), "see syslog"),
-        (_, Some(result)) => (
-            format!("command failed: {result}"),
-            "see its output in syslog, and correct it",
-        ),
-    };
-    let text = format!("hook {}: {cause}", hook.name);
-    Some(CtlProblem::new(Warning, "hook", text, remedy))
 }
 
 /// Background work that may never end.  At most one run exists, and all callers wait for that one.

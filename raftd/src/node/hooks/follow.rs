@@ -145,6 +145,7 @@ impl Observer<'_> {
             if node.consensus.store.is_witness() || recovered.wait_for(|is| *is).await.is_err() {
                 return std::future::pending().await;
             }
+            let _ = node.mounts.await_roots(&node.conf().mounts).await;
         }
         let is_starting = || match event {
             HookEvent::Change => lacks_mount(node),
@@ -169,7 +170,8 @@ impl Observer<'_> {
             return sample(self.node, rule.event);
         }
         sleep_until(self.next_walk).await;
-        let sum = walk::sum(self.node, &rule.paths, watch).await;
+        let (sum, bad_links) = walk::sum(self.node, &rule.paths, watch).await;
+        *self.hook.bad_links.lock() = bad_links;
         self.next_walk = Instant::now() + WALK_INTERVAL;
         if watch.is_full() && !std::mem::replace(&mut self.has_warned, true) {
             let name = &rule.name;

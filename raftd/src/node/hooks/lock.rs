@@ -51,6 +51,7 @@ impl<'a> HookLock<'a> {
     pub async fn acquire(node: &'a Arc<Node>, hook: &Hook, path: &'a Path) -> HookLock<'a> {
         // Until then the local state may lack the file.
         let _ = node.mounts.recovered.clone().wait_for(|is| *is).await;
+        let _ = node.mounts.await_roots(&node.conf().mounts).await;
         loop {
             if let Some(ino) = resolve(node, path).await {
                 hook.set_state(HookState::Standby);

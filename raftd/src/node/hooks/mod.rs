@@ -23,11 +23,15 @@
 //! | --- | --- |
 //! | `follow` | observes the state of a hook, and reports it once it is steady |
 //! | `watch`, `walk` | for `on change`: filters the applied entries; sums the watched trees |
+//! | `resolve` | resolves watched paths and symbolic links |
 //! | `runner` | the channel to the hook process; runs, retries and loop detection |
 //! | `lock` | the lock of a hook that runs on one node only |
+//! | `problem` | the problems of hooks, for dfsctl health |
 
 mod follow;
 mod lock;
+mod problem;
+mod resolve;
 mod runner;
 mod walk;
 mod watch;
@@ -41,6 +45,7 @@ use crate::util::{Mutex, RwLock};
 use common::ctl::hook::{CtlHook, HookState};
 use common::hook::{HookEvent, HookResult, HookRule};
 use common::log_debug;
+use problem::BadLink;
 use runner::Runner;
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -67,6 +72,8 @@ struct Hook {
     /// The ID of the hook process, for dfsctl show locks.
     pid: u32,
     watch: Watch,
+    /// As of the last walk.
+    bad_links: Mutex<Vec<BadLink>>,
     /// The command is running, or an automatic mount was absent at the start or end of its last run.
     may_lack_mount: AtomicBool,
     /// How often a mount has attached while that was so.  This is part of a change hook's state.
@@ -163,6 +170,7 @@ impl Node {
             timeout,
             pid,
             watch: Watch::default(),
+            bad_links: Mutex::default(),
             may_lack_mount: AtomicBool::new(false),
             late_mounts: AtomicU64::new(0),
             state: Mutex::new(HookState::Starting),

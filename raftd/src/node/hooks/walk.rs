@@ -13,21 +13,23 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Sums the versions of all inodes at and below the paths of a hook, in the committed state.
+//! It follows the symbolic links on those paths and below them.
 //!
 //! The walk reads in slices, so that apply continues.  A sum that mixes two states does no harm:
 //! the entry between them causes another walk.
 
-use super::watch::Watch;
+use super::problem::{BadLink, LinkFault};
+use super::resolve::{MountTable, Place, Resolver, Unresolved};
+use super::watch::{Watch, INODES_MAX};
 use crate::env::clock::{sleep_until, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::{dirent, inode, OpError, OpResult};
 use crate::meta::View;
 use crate::node::Node;
 use crate::util::Mutex;
-use common::conf::Mount;
-use common::fs::{Attr, Cookie, FsError, InodeNo};
+use common::fs::{Attr, Cookie, FsError};
+use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -69,115 +71,181 @@ impl Budget {
 }
 
 /// The entries of a directory that remain to be read.
-struct Remainder {
-    dir: InodeNo,
+struct Remainder<'w> {
+    dir: Place<'w>,
     after: Cookie,
     /// The last entry when the walk arrived.  A growing directory must not hold it up.
     last: Option<Cookie>,
-    depth: u32,
 }
 
+enum Work<'w> {
+    Entries(Remainder<'w>),
+    /// A symbolic link, by its directory and name.
+    Link(Place<'w>, Vec<u8>),
+}
+
+/// The walk of one watched path.
 struct Walk<'w> {
+    path: &'w Path,
+    mounts: &'w MountTable,
     watch: &'w Watch,
     sum: u64,
-    stack: Vec<Remainder>,
+    /// Each item with its depth below the path.
+    stack: Vec<(Work<'w>, u32)>,
+    /// Up to `INODES_MAX` directories, so that links cause none to be read twice.
+    visited: HashSet<Place<'w>>,
+    bad_link: Option<BadLink>,
 }
 
 /// Returns a number that changes with every change at or below `paths`, apart from access times,
-/// and registers what it has read in `watch`.
-pub async fn sum(node: &Node, paths: &[PathBuf], watch: &Watch) -> u64 {
+/// and the first link of each path that cannot be followed.  Registers what it has read in `watch`.
+pub async fn sum(node: &Node, paths: &[PathBuf], watch: &Watch) -> (u64, Vec<BadLink>) {
     let (budget, meta) = (&node.hooks.budget, node.consensus.store.meta());
-    let mut walk = Walk {
-        watch,
-        sum: 0,
-        stack: Vec::new(),
-    };
-    let begin = |()| {
-        let mounts = node.conf().mounts;
+    let mut mounts = Vec::new();
+    for mount in node.conf().mounts {
+        let root = node.mounts.last_root(&mount);
+        mounts.push((mount, root));
+    }
+    let mut walks = Vec::new();
+    // In one view, so that no entry is applied while the names on the paths are not registered.
+    let begin = |view| {
         watch.clear();
         for path in paths {
-            let result = walk.begin(node, &mounts, path);
-            walk.check(result);
+            walks.push(Walk::begin(&view, path, &mounts, watch));
         }
     };
-    // `begin` takes its own views.
-    budget.spend(|| drop(meta.read()), begin).await;
-    while !walk.stack.is_empty() {
-        let slice = |view| walk.read_slice(&view);
-        budget.spend(|| meta.read(), slice).await;
-        tokio::task::yield_now().await;
+    budget.spend(|| meta.read(), begin).await;
+    let (mut sum, mut bad_links) = (0u64, Vec::new());
+    for mut walk in walks {
+        while !walk.stack.is_empty() {
+            let slice = |view| walk.read_slice(&view);
+            budget.spend(|| meta.read(), slice).await;
+            tokio::task::yield_now().await;
+        }
+        sum = sum.wrapping_add(walk.sum);
+        bad_links.extend(walk.bad_link);
     }
-    walk.sum.wrapping_add(watch.displaced())
+    (sum.wrapping_add(watch.displaced()), bad_links)
 }
 
-impl Walk<'_> {
-    /// Adds the inode at `path`, which is resolved as by `Node::resolve`.
-    fn begin(&mut self, node: &Node, mounts: &[Mount], path: &Path) -> OpResult<()> {
-        let meta = node.consensus.store.meta();
-        let (mut root, mut rest) = (InodeNo::ROOT, path);
-        if let Some(mount) = mounts.iter().find(|m| path.starts_with(&m.point)) {
-            // The mount may be waiting for its subtree, or have followed a rename of it.
-            let _ = self.resolve(&meta.read(), root, &mount.subtree);
-            root = node.mounts.root(mount)?;
-            rest = path.strip_prefix(&mount.point).unwrap_or(path);
-            self.watch.add_root(root);
+impl<'w> Walk<'w> {
+    fn begin(view: &View<'_>, path: &'w Path, mounts: &'w MountTable, watch: &'w Watch) -> Self {
+        let mut walk = Walk {
+            path,
+            mounts,
+            watch,
+            sum: 0,
+            stack: Vec::new(),
+            visited: HashSet::new(),
+            bad_link: None,
+        };
+        let mut resolver = Resolver::new(mounts, watch);
+        let found = resolver.watched(view, path);
+        let result = walk.add_resolved(view, &resolver, found, 0);
+        walk.check(result);
+        walk
+    }
+
+    /// Adds the links that `resolver` has followed, and the inode that it has found.
+    fn add_resolved(
+        &mut self,
+        view: &View<'_>,
+        resolver: &Resolver<'w>,
+        found: Result<Place<'w>, Unresolved>,
+        depth: u32,
+    ) -> OpResult<()> {
+        for (_, link) in &resolver.links {
+            self.add_version(link);
         }
-        let view = meta.read();
-        let ino = self.resolve(&view, root, rest)?;
-        self.add(&inode::getattr(&view, ino)?, 0);
+        let fault = match found {
+            Ok(place) => {
+                let attr = inode::getattr(view, place.ino)?;
+                if !attr.is_dir() || self.visited.len() < INODES_MAX {
+                    self.add(place, &attr, depth);
+                    return Ok(());
+                }
+                LinkFault::TooManyDirectories
+            }
+            Err(Unresolved::Leaves) => LinkFault::Leaves,
+            Err(Unresolved::Loops) => LinkFault::Loops,
+            Err(Unresolved::Failed(e)) => return Err(e),
+        };
+        if self.bad_link.is_none() {
+            self.bad_link = resolver.links.last().map(|(name, _)| BadLink {
+                watched: self.path.to_path_buf(),
+                name: name.clone(),
+                is_on_path: depth == 0,
+                fault,
+            });
+        }
         Ok(())
     }
 
-    /// Like `dirent::walk`, but registers each component, up to the first that is missing.
-    fn resolve(&self, view: &View<'_>, from: InodeNo, path: &Path) -> OpResult<InodeNo> {
-        let names = path.as_os_str().as_bytes().split(|b| *b == b'/');
-        names.filter(|n| !n.is_empty()).try_fold(from, |dir, name| {
-            self.watch.add_name(dir, name);
-            Ok(dirent::lookup(view, dir, name)?.ino)
-        })
-    }
-
     /// Names need no part in the sum: they change the `data_version` of their directory.
-    fn add(&mut self, attr: &Attr, depth: u32) {
+    fn add_version(&mut self, attr: &Attr) {
         self.watch.add_inode(attr.ino);
         let mut hasher = DefaultHasher::new();
         (attr.ino, attr.data_version, attr.ctime.sec, attr.ctime.nsec).hash(&mut hasher);
         self.sum = self.sum.wrapping_add(hasher.finish());
-        if attr.is_dir() && depth < DEPTH_MAX {
-            self.stack.push(Remainder {
-                dir: attr.ino,
+    }
+
+    fn add(&mut self, place: Place<'w>, attr: &Attr, depth: u32) {
+        self.add_version(attr);
+        if !attr.is_dir() || depth >= DEPTH_MAX {
+            return;
+        }
+        if self.visited.len() == INODES_MAX || self.visited.insert(place) {
+            let all = Remainder {
+                dir: place,
                 after: Cookie(0),
                 last: None,
-                depth,
-            });
+            };
+            self.stack.push((Work::Entries(all), depth));
         }
     }
 
     fn read_slice(&mut self, view: &View<'_>) {
         let mut count = 0;
         while count < SLICE {
-            let Some(remainder) = self.stack.pop() else {
-                return;
+            let result = match self.stack.pop() {
+                None => return,
+                Some((Work::Entries(rest), depth)) => {
+                    let read = self.read_entries(view, rest, depth);
+                    count += read.as_ref().map_or(1, |read| 1 + read);
+                    read.map(drop)
+                }
+                Some((Work::Link(dir, name), depth)) => {
+                    let mut resolver = Resolver::new(self.mounts, self.watch);
+                    let found = resolver.relative(view, dir, &name);
+                    count += resolver.steps;
+                    self.add_resolved(view, &resolver, found, depth)
+                }
             };
-            let result = self.read_entries(view, remainder);
-            count += result.as_ref().map_or(1, |read| 1 + read);
-            self.check(result.map(drop));
+            self.check(result);
         }
     }
 
     /// Adds the next entries of a directory, and returns their number.
-    fn read_entries(&mut self, view: &View<'_>, mut rest: Remainder) -> OpResult<usize> {
-        let (dir, depth) = (rest.dir, rest.depth);
-        let last = rest.last.map_or_else(|| dirent::last(view, dir), Ok)?;
-        let (entries, is_end) = dirent::readdir(view, dir, rest.after, READDIR_BYTES, true)?;
+    fn read_entries(
+        &mut self,
+        view: &View<'_>,
+        mut rest: Remainder<'w>,
+        depth: u32,
+    ) -> OpResult<usize> {
+        let dir = rest.dir;
+        let last = rest.last.map_or_else(|| dirent::last(view, dir.ino), Ok)?;
+        let (entries, is_end) = dirent::readdir(view, dir.ino, rest.after, READDIR_BYTES, true)?;
         if let Some(entry) = entries.last().filter(|e| !is_end && e.next < last) {
             (rest.after, rest.last) = (entry.next, Some(last));
-            self.stack.push(rest);
+            self.stack.push((Work::Entries(rest), depth));
         }
         for entry in &entries {
             match (&entry.attr, entry.name.as_slice()) {
                 (_, b"." | b"..") => (),
-                (Some(attr), _) => self.add(attr, depth + 1),
+                (Some(attr), name) if attr.is_symlink() => {
+                    self.stack.push((Work::Link(dir, name.to_vec()), depth + 1));
+                }
+                (Some(attr), _) => self.add(dir.at(attr.ino), attr, depth + 1),
                 (None, _) => self.watch.set_incomplete(),
             }
         }

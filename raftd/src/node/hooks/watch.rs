@@ -24,7 +24,7 @@ use common::fs::InodeNo;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use tokio::sync::Notify;
 
-/// The most inodes remembered for one hook.  With more, every change causes a walk.
+/// The most inodes, and the most names, remembered for one hook.  With more, every change causes a walk.
 pub const INODES_MAX: usize = 100_000;
 
 #[derive(Default)]
@@ -37,11 +37,12 @@ pub struct Watch {
 struct Filter {
     /// The inodes at and below the watched paths.
     inodes: HashSet<InodeNo>,
-    /// The components of the watched paths, by directory.
+    /// The components of the watched paths and of the targets of links, by directory.
     names: BTreeMap<InodeNo, BTreeSet<Vec<u8>>>,
+    name_count: usize,
     /// The roots of the mounts through which paths are resolved.
     roots: BTreeSet<InodeNo>,
-    /// Some inodes are missing from `inodes`.
+    /// Some inodes or names are missing.
     is_incomplete: bool,
     displaced: u64,
     local_changes: u64,
@@ -86,6 +87,7 @@ impl Watch {
         let mut filter = self.filter.lock();
         filter.inodes.clear();
         filter.names.clear();
+        filter.name_count = 0;
         filter.roots.clear();
         filter.is_incomplete = false;
     }
@@ -100,7 +102,11 @@ impl Watch {
 
     pub fn add_name(&self, dir: InodeNo, name: &[u8]) {
         let mut filter = self.filter.lock();
-        filter.names.entry(dir).or_default().insert(name.into());
+        if filter.name_count == INODES_MAX {
+            filter.is_incomplete = true;
+        } else if filter.names.entry(dir).or_default().insert(name.into()) {
+            filter.name_count += 1;
+        }
     }
 
     pub fn add_root(&self, root: InodeNo) {
@@ -113,7 +119,8 @@ impl Watch {
     }
 
     pub fn is_full(&self) -> bool {
-        self.filter.lock().inodes.len() == INODES_MAX
+        let filter = self.filter.lock();
+        filter.inodes.len().max(filter.name_count) == INODES_MAX
     }
 
     /// How often a component of a watched path has lost its inode.  An ancestor that is renamed and
@@ -157,6 +164,15 @@ mod tests {
         for change in [write(1), write(8), create(1, "www"), create(2, "ssl")] {
             assert!(!wakes(&watch, change));
         }
+    }
+
+    #[test]
+    fn too_many_names_pass_everything() {
+        let watch = Watch::default();
+        (0..=INODES_MAX as u64).for_each(|dir| watch.add_name(InodeNo(dir), b"a"));
+        assert!(watch.is_full() && wakes(&watch, create(INODES_MAX as u64, "a")));
+        watch.clear();
+        assert!(!watch.is_full());
     }
 
     #[test]
