@@ -31,6 +31,7 @@ pub use self::requests::{CtlRequest, Wait};
 use crate::conf::MountId;
 use crate::fs::{as_bytes, FsError, InodeNo, MinFree, MountRoot, NodeId};
 use crate::imsg::message;
+use crate::load;
 use crate::lock::{LockKind, LockRange};
 use crate::node_name::NodeName;
 use crate::snapshot::{Grace, Schedule};
@@ -157,6 +158,8 @@ pub enum CtlReq {
     /// Answered with a Name for each present or former member that has one.  Other replies that
     /// refer to nodes have these records too, but only this one waits until they are current.
     ShowNames,
+    /// Answered after the time of the query, with a NodeLoad and the LoadRows of each member.
+    ShowLoad(load::Query),
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -221,6 +224,7 @@ impl CtlReq {
                 | CtlReq::ShowTokens
                 | CtlReq::ShowMetrics
                 | CtlReq::ShowRequests
+                | CtlReq::ShowLoad(..)
                 | CtlReq::ShowHealth
                 | CtlReq::ShowHooks
                 | CtlReq::ShowSnapshots
@@ -268,6 +272,8 @@ pub enum CtlRep {
     Name(NodeName),
     /// After AttachFiles: the directory that a subtree mount shows; None if fused has not said.
     MountRoot(MountId, Option<MountRoot>),
+    NodeLoad(load::NodeLoad),
+    LoadRow(NodeId, load::Row),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -618,6 +624,7 @@ message!(CtlReq, 7, {
     CtlReq::RevokeToken(..) => "IMSG_CTL_REVOKE_TOKEN",
     CtlReq::ShowMetrics => "IMSG_CTL_SHOW_METRIC",
     CtlReq::ShowRequests => "IMSG_CTL_SHOW_REQUEST",
+    CtlReq::ShowLoad(..) => "IMSG_CTL_SHOW_LOAD",
     CtlReq::ShowHealth => "IMSG_CTL_SHOW_HEALTH",
     CtlReq::ShowHooks => "IMSG_CTL_SHOW_HOOK",
     CtlReq::ShowSnapshots => "IMSG_CTL_SHOW_SNAPSHOT",
@@ -654,6 +661,7 @@ message!(CtlRep, 8, {
     CtlRep::Warning(..) => "IMSG_CTL_WARNING",
     CtlRep::Metric(..) => "IMSG_CTL_SHOW_METRIC",
     CtlRep::Request(..) => "IMSG_CTL_SHOW_REQUEST",
+    CtlRep::NodeLoad(..) | CtlRep::LoadRow(..) => "IMSG_CTL_SHOW_LOAD",
     CtlRep::Omitted(..) => "IMSG_CTL_OMITTED",
     CtlRep::Node(..) => "IMSG_CTL_SHOW_NODE",
     CtlRep::Problem(..) => "IMSG_CTL_SHOW_PROBLEM",

@@ -32,6 +32,7 @@
 //! | `node_name`           | the names of nodes                                          |
 //! | `checksum`            | checksums of file data blocks                               |
 //! | `histogram`           | latency histograms, and the classes of requests             |
+//! | `load`                | the counters and reports behind dfsctl top                  |
 //! | `proc`                | starting and reaping children, dropping privileges          |
 //! | `log`                 | logging to syslog or stderr                                 |
 //! | `getopt`, `text`      | command lines; decoding and escaping text                   |
@@ -66,6 +67,7 @@ pub mod histogram;
 pub mod hook;
 pub mod identity;
 pub mod imsg;
+pub mod load;
 pub mod lock;
 pub mod log;
 pub mod lookup;

@@ -28,6 +28,7 @@
 //! ```
 
 mod claim;
+mod effects;
 mod parent;
 
 pub use claim::{Claim, MountKey};
@@ -39,6 +40,7 @@ use crate::fs::{
 };
 use crate::histogram::Latencies;
 use crate::imsg::message;
+use crate::load::{Query, Report, Traffic};
 use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::snapshot::{BackupOp, ClusterId, DataOwner, OpenSnapshot, OpenedSnapshot};
 use crate::transaction::{Abort, Transaction, TreePath};
@@ -114,6 +116,10 @@ pub enum FusedToRaftd {
     },
     /// Precedes each Latencies.
     Hang(Option<Hang>),
+    /// The bytes of all reads and writes that fused has answered.  Precedes each Latencies.
+    Traffic(Traffic),
+    /// Answers MeasureLoad.
+    Load { number: u64, report: Report },
 }
 
 /// A sign that OpenBSD's kernel has a directory of the mount locked for good.
@@ -432,69 +438,6 @@ pub enum FsOp {
     },
 }
 
-impl FsOp {
-    /// Whether it changes the file system, and so needs a writable mount and a quorum.  Locks,
-    /// syncs, releases and access time updates are exempt: they are sent from any mount.
-    pub fn is_mutation(&self) -> bool {
-        let is_exempt = matches!(
-            self,
-            FsOp::Release { .. }
-                | FsOp::WaitPending { .. }
-                | FsOp::Close { .. }
-                | FsOp::Fsync { .. }
-                | FsOp::Accessed { .. }
-                | FsOp::Lock { .. }
-                | FsOp::Unlock { .. }
-                | FsOp::TestLock { .. }
-        );
-        !is_exempt && !self.is_read_only()
-    }
-
-    /// Whether it has a lasting effect, so that fused holds it until raftd has sent Resumed.
-    pub fn is_held(&self) -> bool {
-        self.is_mutation() || matches!(self, FsOp::Lock { .. } | FsOp::Unlock { .. })
-    }
-
-    /// The inode that has got a pin, if the operation has succeeded with `rep`.
-    pub fn pinned(&self, rep: &FsRep) -> Option<InodeNo> {
-        match (self, rep) {
-            (FsOp::Open { ino, .. }, _) => Some(*ino),
-            (
-                FsOp::LookupCurrent { .. } | FsOp::Create { .. } | FsOp::Tmpfile { .. },
-                FsRep::Entry { attr, .. },
-            ) => Some(attr.ino),
-            _ => None,
-        }
-    }
-
-    /// Whether the operation is answered from this node's state and needs no log entry.
-    pub fn is_read_only(&self) -> bool {
-        matches!(
-            self,
-            FsOp::Open { .. }
-                | FsOp::Lookup { .. }
-                | FsOp::LookupLeased { .. }
-                | FsOp::GetattrLeased { .. }
-                | FsOp::LookupCurrent { .. }
-                | FsOp::Walk { .. }
-                | FsOp::DirPath { .. }
-                | FsOp::Getattr { .. }
-                | FsOp::BirthTime { .. }
-                | FsOp::Readlink { .. }
-                | FsOp::Read { .. }
-                | FsOp::Checksums { .. }
-                | FsOp::Readdir { .. }
-                | FsOp::Statfs
-                | FsOp::Getxattr { .. }
-                | FsOp::Listxattr { .. }
-                | FsOp::Seek { .. }
-                | FsOp::LastByte { .. }
-                | FsOp::ListTree { .. }
-                | FsOp::SnapshotQuotas { .. }
-        )
-    }
-}
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum RaftdToFused {
     /// A large Write or an `early` Setattr is queued, and will be applied in order; Rep follows.
@@ -570,6 +513,8 @@ pub enum RaftdToFused {
     DirAttr { attr: Attr, index: u64 },
     /// The subtree mount now shows this directory.
     Root(MountRoot),
+    /// Asks fused to count its requests for the time of the query, and then to send Load.
+    MeasureLoad { number: u64, query: Query },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -638,6 +583,8 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Retried => "IMSG_FS_RETRIED",
     FusedToRaftd::LeaseUse { .. } => "IMSG_FS_LEASE_USE",
     FusedToRaftd::Hang(..) => "IMSG_HANG",
+    FusedToRaftd::Traffic(..) => "IMSG_TRAFFIC",
+    FusedToRaftd::Load { .. } => "IMSG_LOAD",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
@@ -666,6 +613,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::ReadLease { .. } => "IMSG_FS_READ_LEASE",
     RaftdToFused::DirAttr { .. } => "IMSG_FS_DIR_ATTR",
     RaftdToFused::Root(..) => "IMSG_FS_ROOT",
+    RaftdToFused::MeasureLoad { .. } => "IMSG_MEASURE_LOAD",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -156,6 +156,8 @@ done
 
 thrice make_leader 1
 under_writers restart 2 new
+top_names_old_node() { dfsctl 2 top -w 1 | grep -q "^1 .* older release$"; }
+must_within "$LIMIT" top_names_old_node
 mixed 2 1 4 old
 mixed 1 2 5 new
 under_writers restart 3 new

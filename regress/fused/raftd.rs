@@ -297,7 +297,8 @@ impl MockRaftd {
                 FusedToRaftd::Invalidated { number } => self.state().invalidated = number,
                 // Lock requests never block in the mock.
                 FusedToRaftd::CancelLock { .. } => {}
-                FusedToRaftd::Latencies(_) => {}
+                FusedToRaftd::Latencies(_) | FusedToRaftd::Traffic(_) => {}
+                FusedToRaftd::Load { .. } => panic!("nobody asked for the load"),
                 FusedToRaftd::Hang(hang) => self.state().hangs.push(hang),
                 FusedToRaftd::DiskReads(_) | FusedToRaftd::LeaseUse { .. } => {}
                 FusedToRaftd::Claims(claims) => {

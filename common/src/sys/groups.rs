@@ -12,12 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The supplementary groups of another thread, from the process table of OpenBSD.  Any user may
-//! read that.  For Linux, see pending.rs.
+//! The supplementary groups and the process of another thread, from the process table of OpenBSD.
+//! Any user may read that.  For Linux, see pending.rs.
 
 use crate::fs::Cred;
+use crate::load::Process;
 
-/// The pledge(2) promises that `of_thread` needs.
+/// The pledge(2) promises that this module needs.
 pub const PROMISES: &[&str] = match cfg!(target_os = "openbsd") {
     true => &["ps"],
     false => &[],
@@ -42,6 +43,23 @@ pub fn of_thread(thread: u32, cred: Cred) -> Option<Vec<u32>> {
 #[cfg(not(target_os = "openbsd"))]
 pub fn of_thread(_thread: u32, _cred: Cred) -> Option<Vec<u32>> {
     None
+}
+
+/// Lists each thread with the effective user ID `uid`, and its process.  Empty if that fails.
+#[cfg(target_os = "openbsd")]
+pub fn processes_by_thread(uid: u32) -> Vec<(u32, Process)> {
+    let pair = |entry: &libc::kinfo_proc| {
+        let name = entry.p_comm.map(|c| c.to_ne_bytes()[0]);
+        let process = Process::new(u32::try_from(entry.p_pid).ok()?, &name);
+        Some((u32::try_from(entry.p_tid).ok()?, process))
+    };
+    let threads = threads_of(uid).unwrap_or_default();
+    threads.iter().filter_map(pair).collect()
+}
+
+#[cfg(not(target_os = "openbsd"))]
+pub fn processes_by_thread(_uid: u32) -> Vec<(u32, Process)> {
+    Vec::new()
 }
 
 /// Lists the processes and threads with the effective user ID `uid`.
@@ -92,5 +110,9 @@ mod tests {
         assert_eq!(of_thread(thread, Cred { uid, gid: gid + 1 }), None);
         assert_eq!(of_thread(thread, Cred { uid: uid + 1, gid }), None);
         assert_eq!(of_thread(u32::MAX, Cred { uid, gid }), None);
+        let own = processes_by_thread(uid)
+            .into_iter()
+            .find(|it| it.0 == thread);
+        assert_eq!(own.unwrap().1.pid, std::process::id());
     }
 }

@@ -13,9 +13,10 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Reads from /proc what a FUSE request does not say about the calling thread: its pending signals,
-//! its IDs and its supplementary groups.  Linux only.
+//! its process, its IDs and its supplementary groups.  Linux only.
 
 use crate::fs::Cred;
+use crate::load::Process;
 use std::os::fd::{AsFd, BorrowedFd};
 
 /// The most urgent of a thread's pending signals.
@@ -85,6 +86,17 @@ impl Processes {
         cred(&self.status(thread)?)
     }
 
+    /// Returns the process to which the thread belongs; None if /proc hides it.
+    pub fn process(&self, thread: u32) -> Option<Process> {
+        let mut status = self.status(thread)?;
+        let pid: u32 = field(&status, "Tgid")?.parse().ok()?;
+        // Each thread has a name of its own.
+        if pid != thread {
+            status = self.status(pid)?;
+        }
+        Some(Process::new(pid, field(&status, "Name")?.as_bytes()))
+    }
+
     /// Whether every thread of the machine is visible: no PID namespace or mount option hides one.
     pub fn shows_all(&self) -> bool {
         const KTHREADD: u32 = 2;
@@ -133,6 +145,10 @@ impl Processes {
     }
 
     pub fn cred(&self, _: u32) -> Option<Cred> {
+        match *self {}
+    }
+
+    pub fn process(&self, _: u32) -> Option<Process> {
         match *self {}
     }
 

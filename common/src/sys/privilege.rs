@@ -116,6 +116,12 @@ pub fn log_in(name: &str) -> io::Result<PathBuf> {
     Ok(user.dir)
 }
 
+/// The name of the user with this ID, if there is one.
+pub fn name_of_user(uid: u32) -> Option<String> {
+    let user = nix::unistd::User::from_uid(nix::unistd::Uid::from_raw(uid));
+    Some(user.ok()??.name)
+}
+
 /// Prevents a later exec from gaining privileges.  On OpenBSD, pledge(2) does that.
 pub fn no_new_privs() -> io::Result<()> {
     #[cfg(target_os = "linux")]

@@ -30,3 +30,17 @@ pub fn open_as_foreground_leader() -> Option<File> {
     let foreground = unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) };
     (foreground == getpid().as_raw()).then_some(terminal)
 }
+
+/// The lines and columns of the terminal on standard output, if they are known.  Needs "tty".
+pub fn size() -> Option<(usize, usize)> {
+    let mut size = libc::winsize {
+        ws_row: 0,
+        ws_col: 0,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
+    // SAFETY: this request writes one winsize, and `size` is one.
+    let done = unsafe { libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &raw mut size) };
+    let is_known = done == 0 && size.ws_row > 0 && size.ws_col > 0;
+    is_known.then_some((size.ws_row.into(), size.ws_col.into()))
+}

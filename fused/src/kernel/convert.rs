@@ -20,9 +20,9 @@ use crate::ops::interrupt::Call;
 use crate::ops::locks::LockIn;
 use crate::ops::names::{is_dot, DirentOut, EntryOut};
 use crate::ops::{AttrOut, DataReply, Dentry, FilePos, Reply};
+use crate::state::latency::Tag;
 use crate::util::EXITING;
 use common::fs::{Attr, Cred, Dirent, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
-use common::histogram::RequestClass;
 use common::lock::{LockKind, LockRange};
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
@@ -140,12 +140,12 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
 
 /// Returns a callback that writes `reply`, through a `Serial`, with `fail` or `succeed`.
 pub(super) fn callback<R: Send + 'static, T: 'static>(
-    class: RequestClass,
+    tag: Tag,
     reply: R,
     fail: impl FnOnce(R, Errno) + Send + 'static,
     succeed: impl FnOnce(R, T) + Send + 'static,
 ) -> Reply<T> {
-    let reply = Serial::new(class, reply);
+    let reply = Serial::new(tag, reply);
     Box::new(move |result| match result {
         Ok(value) => reply.send(|reply| succeed(reply, value)),
         Err(e) => reply.send(|reply| fail(reply, errno(e))),
@@ -162,8 +162,8 @@ pub(super) fn generation(attr: &Attr) -> Generation {
 
 /// The callback for a reply with a directory entry.  It fails while fused is exiting: OpenBSD would
 /// create a vnode, and leave it locked forever when its first GETATTR fails.
-pub(super) fn entry_reply(class: RequestClass, reply: ReplyEntry) -> Reply<EntryOut> {
-    callback(class, reply, ReplyEntry::error, |reply, entry: EntryOut| {
+pub(super) fn entry_reply(tag: Tag, reply: ReplyEntry) -> Reply<EntryOut> {
+    callback(tag, reply, ReplyEntry::error, |reply, entry: EntryOut| {
         if EXITING.load(Ordering::Relaxed) {
             return reply.error(Errno::ENXIO);
         }
@@ -177,21 +177,21 @@ pub(super) fn entry_reply(class: RequestClass, reply: ReplyEntry) -> Reply<Entry
     })
 }
 
-pub(super) fn attr_reply(class: RequestClass, reply: ReplyAttr) -> Reply<AttrOut> {
+pub(super) fn attr_reply(tag: Tag, reply: ReplyAttr) -> Reply<AttrOut> {
     let send = |reply: ReplyAttr, out: AttrOut| reply.attr(&out.ttl.left(), &file_attr(&out.attr));
-    callback(class, reply, ReplyAttr::error, send)
+    callback(tag, reply, ReplyAttr::error, send)
 }
 
-pub(super) fn statx_reply(reply: ReplyStatx) -> Reply<(AttrOut, Option<Time>)> {
+pub(super) fn statx_reply(tag: Tag, reply: ReplyStatx) -> Reply<(AttrOut, Option<Time>)> {
     let send = |reply: ReplyStatx, (out, birth): (AttrOut, Option<Time>)| {
         let mut statx = StatxAttr::from(file_attr(&out.attr));
         statx.btime = birth.map(system_time);
         reply.statx(&out.ttl.left(), &statx);
     };
-    callback(RequestClass::Getattr, reply, ReplyStatx::error, send)
+    callback(tag, reply, ReplyStatx::error, send)
 }
 
-pub(super) fn create_reply(reply: ReplyCreate) -> Reply<(EntryOut, OpenOut)> {
+pub(super) fn create_reply(tag: Tag, reply: ReplyCreate) -> Reply<(EntryOut, OpenOut)> {
     let send = |reply: ReplyCreate, (entry, opened): (EntryOut, OpenOut)| {
         let attr = file_attr(&entry.attr);
         let (attr_ttl, entry_ttl) = (entry.attr_ttl.left(), entry.entry_ttl.left());
@@ -205,24 +205,24 @@ pub(super) fn create_reply(reply: ReplyCreate) -> Reply<(EntryOut, OpenOut)> {
             flags,
         );
     };
-    callback(RequestClass::Create, reply, ReplyCreate::error, send)
+    callback(tag, reply, ReplyCreate::error, send)
 }
 
-pub(super) fn empty_reply(class: RequestClass, reply: ReplyEmpty) -> Reply<()> {
-    callback(class, reply, ReplyEmpty::error, |reply, ()| reply.ok())
+pub(super) fn empty_reply(tag: Tag, reply: ReplyEmpty) -> Reply<()> {
+    callback(tag, reply, ReplyEmpty::error, |reply, ()| reply.ok())
 }
 
-pub(super) fn data_reply(class: RequestClass, reply: ReplyData) -> DataReply {
-    let reply = Serial::new(class, reply);
+pub(super) fn data_reply(tag: Tag, reply: ReplyData) -> DataReply {
+    let reply = Serial::new(tag, reply);
     Box::new(move |result| match result {
-        Ok(data) => reply.send(|reply| reply.data(data)),
+        Ok(data) => reply.send_counted(data.len() as u64, |reply| reply.data(data)),
         Err(e) => reply.send(|reply| reply.error(errno(e))),
     })
 }
 
 /// The callback for GETXATTR and LISTXATTR.  A `size` of 0 asks for the length only.
-pub(super) fn xattr_reply(size: u32, reply: ReplyXattr) -> DataReply {
-    let reply = Serial::new(RequestClass::Getattr, reply);
+pub(super) fn xattr_reply(tag: Tag, size: u32, reply: ReplyXattr) -> DataReply {
+    let reply = Serial::new(tag, reply);
     Box::new(move |result| match result {
         Ok(data) if size == 0 => reply.send(|reply| reply.size(data.len() as u32)),
         Ok(data) => reply.send(|reply| reply.data(data)),

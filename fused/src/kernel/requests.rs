@@ -75,10 +75,9 @@ impl Filesystem for Device {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let tag = self.tag(req, parent, Class::Lookup);
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        let reply = self
-            .ops
-            .interruptible(call(req), entry_reply(Class::Lookup, reply));
+        let reply = self.ops.interruptible(call(req), entry_reply(tag, reply));
         self.ops.lookup(caller, at, reply);
     }
 
@@ -88,7 +87,7 @@ impl Filesystem for Device {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let reply = attr_reply(Class::Getattr, reply);
+        let reply = attr_reply(self.tag(req, ino, Class::Getattr), reply);
         let reply = self.ops.interruptible(call(req), reply);
         let (caller, file) = (self.caller(req), (inode(ino), fh.is_some()));
         self.ops.getattr(caller, file, is_resent(req), reply);
@@ -103,7 +102,8 @@ impl Filesystem for Device {
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
-        let reply = self.ops.interruptible(call(req), statx_reply(reply));
+        let tag = self.tag(req, ino, Class::Getattr);
+        let reply = self.ops.interruptible(call(req), statx_reply(tag, reply));
         self.ops.statx(self.caller(req), inode(ino), reply);
     }
 
@@ -126,6 +126,7 @@ impl Filesystem for Device {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let tag = self.tag(req, ino, Class::Setattr);
         let set = SetAttr {
             mode: mode.map(|mode| mode & 0o7777),
             uid,
@@ -138,18 +139,17 @@ impl Filesystem for Device {
         let (caller, fh, reply) = (
             self.verified_caller(req),
             fh.map(|fh| Fh(fh.0)),
-            attr_reply(Class::Setattr, reply),
+            attr_reply(tag, reply),
         );
         let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
         self.ops.setattr(caller, inode(ino), fh, set, reply);
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        let reply = self.ops.interruptible_data(
-            call(req),
-            CallKind::Read,
-            data_reply(Class::Getattr, reply),
-        );
+        let tag = self.tag(req, ino, Class::Getattr);
+        let reply = self
+            .ops
+            .interruptible_data(call(req), CallKind::Read, data_reply(tag, reply));
         self.ops.readlink(self.caller(req), inode(ino), reply);
     }
 
@@ -165,7 +165,7 @@ impl Filesystem for Device {
         reply: ReplyEntry,
     ) {
         let (caller, at) = (self.creator(req, owner), dentry(parent, name));
-        let reply = entry_reply(Class::Create, reply);
+        let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.mknod(caller, at, (mode, umask), rdev, reply);
         self.once(req, Changed::name(at), reply, run);
     }
@@ -182,21 +182,21 @@ impl Filesystem for Device {
     ) {
         let (caller, at) = (self.creator(req, owner), dentry(parent, name));
         let mode = (S_IFDIR | mode & 0o7777, umask);
-        let reply = entry_reply(Class::Create, reply);
+        let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.mkdir(caller, at, mode, reply);
         self.once(req, Changed::name(at), reply, run);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        let reply = empty_reply(Class::Remove, reply);
+        let reply = empty_reply(self.tag(req, parent, Class::Remove), reply);
         let run = |reply| self.ops.unlink(caller, at, reply);
         self.once(req, Changed::name(at), reply, run);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        let reply = empty_reply(Class::Remove, reply);
+        let reply = empty_reply(self.tag(req, parent, Class::Remove), reply);
         let run = |reply| self.ops.rmdir(caller, at, reply);
         self.once(req, Changed::name(at), reply, run);
     }
@@ -212,7 +212,7 @@ impl Filesystem for Device {
     ) {
         let (caller, at) = (self.creator(req, owner), dentry(parent, name));
         let target = target.as_os_str().as_bytes();
-        let reply = entry_reply(Class::Create, reply);
+        let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.symlink(caller, at, target, reply);
         self.once(req, Changed::name(at), reply, run);
     }
@@ -228,32 +228,29 @@ impl Filesystem for Device {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        let tag = self.tag(req, parent, Class::Rename);
         let (from, to) = (dentry(parent, name), dentry(newparent, newname));
-        let (caller, reply) = (self.caller(req), empty_reply(Class::Rename, reply));
+        let (caller, reply) = (self.caller(req), empty_reply(tag, reply));
         let run = |reply| self.ops.rename(caller, from, to, flags.bits(), reply);
         self.once(req, Changed::name(from).and_name(to), reply, run);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (caller, at) = (self.caller(req), dentry(parent, name));
-        let reply = entry_reply(Class::Create, reply);
+        let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.link(caller, inode(ino), at, reply);
         self.once(req, Changed::name(at), reply, run);
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
+        let tag = self.tag(req, ino, Class::Open);
         if let Some(fh) = self.inherited_handle(req) {
-            return Serial::new(Class::Open, reply)
+            return Serial::new(tag, reply)
                 .send(|reply| reply.opened(FileHandle(fh.0), FopenFlags::empty()));
         }
-        let reply = callback(
-            Class::Open,
-            reply,
-            ReplyOpen::error,
-            |reply, opened: OpenOut| {
-                reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
-            },
-        );
+        let reply = callback(tag, reply, ReplyOpen::error, |reply, opened: OpenOut| {
+            reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
+        });
         let uid = self.cred(req).uid;
         let reply = self.opening(req, ino, reply, move |ops, opened, id| {
             ops.publish_handle(opened.fh, id, uid);
@@ -274,8 +271,9 @@ impl Filesystem for Device {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let tag = self.tag(req, ino, Class::Read);
         let at = file_pos(ino, fh, offset);
-        let (ops, cred, reply) = (&self.ops, self.cred(req), data_reply(Class::Read, reply));
+        let (ops, cred, reply) = (&self.ops, self.cred(req), data_reply(tag, reply));
         // Linux sends a lock owner only with direct reads.
         if lock_owner.is_none() {
             return ops.read_pages(call(req), cred, (at, size), reply);
@@ -298,6 +296,7 @@ impl Filesystem for Device {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let tag = self.handle_tag(req, inode(ino), Some(Fh(fh.0)), Class::Write);
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         if !mapped {
             self.ops.end_size_check(req.pid(), inode(ino));
@@ -324,9 +323,9 @@ impl Filesystem for Device {
         self.ops.recognize_append(pid, &mut write);
         let appends = write.flags & libc::O_APPEND != 0;
         let (ops, len) = (self.ops.clone(), data.len() as u64);
-        let reply = Serial::new(Class::Write, reply);
+        let reply = Serial::new(tag, reply);
         let reply: Reply<u32> = Box::new(move |result| match result {
-            Ok(len) => reply.send(|reply| reply.written(len)),
+            Ok(len) => reply.send_counted(len.into(), |reply| reply.written(len)),
             Err(e) => {
                 if !mapped {
                     ops.expect_rollback(at, len, flags.0, pid, e);
@@ -353,7 +352,8 @@ impl Filesystem for Device {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let (caller, fh, reply) = (self.caller(req), Fh(fh.0), empty_reply(Class::Close, reply));
+        let tag = self.tag(req, ino, Class::Close);
+        let (caller, fh, reply) = (self.caller(req), Fh(fh.0), empty_reply(tag, reply));
         let (kind, changed) = (CallKind::Close, Changed::default());
         let reply = self.ops.interruptible_as(call(req), kind, changed, reply);
         self.ops.flush(caller, inode(ino), fh, lock_owner.0, reply);
@@ -361,28 +361,30 @@ impl Filesystem for Device {
 
     fn release(
         &self,
-        _req: &Request,
-        _ino: INodeNo,
+        req: &Request,
+        ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        let tag = self.handle_tag(req, inode(ino), Some(Fh(fh.0)), Class::Other);
         self.ops.release(Fh(fh.0));
-        Serial::new(Class::Other, reply).send(ReplyEmpty::ok);
+        Serial::new(tag, reply).send(ReplyEmpty::ok);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        let reply = empty_reply(Class::Fsync, reply);
+        let reply = empty_reply(self.tag(req, ino, Class::Fsync), reply);
         let file = (inode(ino), Fh(fh.0));
         let reply = self.ops.interruptible_fsync(call(req), file, reply);
         self.ops.fsync(self.cred(req), inode(ino), Fh(fh.0), reply);
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let tag = self.tag(req, ino, Class::Open);
         let reply = callback(
-            Class::Open,
+            tag,
             reply,
             ReplyOpen::error,
             |reply, (fh, keep): (Fh, bool)| {
@@ -401,18 +403,19 @@ impl Filesystem for Device {
 
     fn releasedir(
         &self,
-        _req: &Request,
+        req: &Request,
         ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
+        let tag = self.tag(req, ino, Class::Other);
         self.ops.releasedir(inode(ino), Fh(fh.0));
-        Serial::new(Class::Other, reply).send(ReplyEmpty::ok);
+        Serial::new(tag, reply).send(ReplyEmpty::ok);
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, at: u64, reply: ReplyDirectory) {
-        let reply = self.readdir_reply(req, reply);
+        let reply = self.readdir_reply(req, ino, reply);
         let (at, most) = (file_pos(ino, fh, at), readdir_size(&self.ops));
         let size = relay::dir_size(req.request_id().0).map_or(most, |size| size.min(most));
         let reply = self.ops.interruptible(call(req), reply);
@@ -427,7 +430,7 @@ impl Filesystem for Device {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let entries = self.readdirplus_reply(req, reply);
+        let entries = self.readdirplus_reply(req, ino, reply);
         let (at, size) = (file_pos(ino, fh, offset), readdir_size(&self.ops));
         let reply = self.ops.interruptible(call(req), entries);
         self.ops.readdir(self.cred(req), at, size, true, reply);
@@ -443,7 +446,8 @@ impl Filesystem for Device {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (caller, reply) = (self.verified_caller(req), empty_reply(Class::Other, reply));
+        let tag = self.tag(req, ino, Class::Other);
+        let (caller, reply) = (self.verified_caller(req), empty_reply(tag, reply));
         let at = file_pos(ino, fh, offset);
         let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
         self.ops.fallocate(caller, at, length, mode, reply);
@@ -458,29 +462,27 @@ impl Filesystem for Device {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let reply = callback(Class::Other, reply, ReplyLseek::error, ReplyLseek::offset);
+        let tag = self.tag(req, ino, Class::Other);
+        let reply = callback(tag, reply, ReplyLseek::error, ReplyLseek::offset);
         let ino = inode(ino);
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.lseek(self.cred(req), ino, offset, whence, reply);
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let reply = self.mutation(req, Changed::default(), empty_reply(Class::Fsync, reply));
+        let tag = self.tag(req, ino, Class::Fsync);
+        let reply = self.mutation(req, Changed::default(), empty_reply(tag, reply));
         self.ops.fsyncdir(self.cred(req), inode(ino), reply);
     }
 
-    fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        let reply = callback(
-            Class::Other,
-            reply,
-            ReplyStatfs::error,
-            |reply, st: Statfs| {
-                let (blocks, free, bsize) = (st.bytes / BLOCK, st.bytes_free / BLOCK, BLOCK as u32);
-                let (files, ffree, namelen) = (st.inodes, st.inodes_free, NAME_MAX as u32);
-                let avail = st.bytes_available / BLOCK;
-                reply.statfs(blocks, free, avail, files, ffree, bsize, namelen, bsize);
-            },
-        );
+    fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let tag = self.tag(req, ino, Class::Other);
+        let reply = callback(tag, reply, ReplyStatfs::error, |reply, st: Statfs| {
+            let (blocks, free, bsize) = (st.bytes / BLOCK, st.bytes_free / BLOCK, BLOCK as u32);
+            let (files, ffree, namelen) = (st.inodes, st.inodes_free, NAME_MAX as u32);
+            let avail = st.bytes_available / BLOCK;
+            reply.statfs(blocks, free, avail, files, ffree, bsize, namelen, bsize);
+        });
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.statfs(self.cred(req), reply);
         if !relay::is_running() {
@@ -500,8 +502,9 @@ impl Filesystem for Device {
         pid: u32,
         reply: ReplyLock,
     ) {
+        let tag = self.tag(req, ino, Class::Lock);
         let Some(lock_in) = lock_in(file_pos(ino, fh, start), end, lock_owner.0, pid, typ) else {
-            return Serial::new(Class::Lock, reply).send(|reply| reply.error(Errno::EINVAL));
+            return Serial::new(tag, reply).send(|reply| reply.error(Errno::EINVAL));
         };
         let send = move |reply: ReplyLock, found: Option<LockInfo>| {
             let Some(found) = found else {
@@ -514,7 +517,7 @@ impl Filesystem for Device {
             let end = found.range.end.min(LockRange::WHOLE.end);
             reply.locked(found.range.start, end, typ, found.pid);
         };
-        let reply = callback(Class::Lock, reply, ReplyLock::error, send);
+        let reply = callback(tag, reply, ReplyLock::error, send);
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.test_lock(self.cred(req), lock_in, reply);
     }
@@ -566,14 +569,20 @@ impl Filesystem for Device {
         position: u32,
         reply: ReplyEmpty,
     ) {
+        let tag = self.tag(req, ino, Class::Setattr);
         let (caller, ino, name) = (self.verified_caller(req), inode(ino), name.as_bytes());
-        let (ops, reply) = (&self.ops, empty_reply(Class::Setattr, reply));
+        let (ops, reply) = (&self.ops, empty_reply(tag, reply));
         let run = |reply| ops.setxattr(caller, ino, name, value, flags, position, reply);
         self.once(req, Changed::inode(ino), reply, run);
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let (caller, name, reply) = (self.caller(req), name.as_bytes(), xattr_reply(size, reply));
+        let tag = self.tag(req, ino, Class::Getattr);
+        let (caller, name, reply) = (
+            self.caller(req),
+            name.as_bytes(),
+            xattr_reply(tag, size, reply),
+        );
         let reply = self
             .ops
             .interruptible_data(call(req), CallKind::Read, reply);
@@ -581,7 +590,8 @@ impl Filesystem for Device {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let (caller, reply) = (self.verified_caller(req), xattr_reply(size, reply));
+        let tag = self.tag(req, ino, Class::Getattr);
+        let (caller, reply) = (self.verified_caller(req), xattr_reply(tag, size, reply));
         let reply = self
             .ops
             .interruptible_data(call(req), CallKind::Read, reply);
@@ -589,10 +599,11 @@ impl Filesystem for Device {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let tag = self.tag(req, ino, Class::Setattr);
         let (caller, name, reply) = (
             self.verified_caller(req),
             name.as_bytes(),
-            empty_reply(Class::Setattr, reply),
+            empty_reply(tag, reply),
         );
         let run = |reply| self.ops.removexattr(caller, inode(ino), name, reply);
         self.once(req, Changed::inode(inode(ino)), reply, run);
@@ -610,7 +621,8 @@ impl Filesystem for Device {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (reply, uid) = (create_reply(reply), owner.uid);
+        let tag = self.tag(req, parent, Class::Create);
+        let (reply, uid) = (create_reply(tag, reply), owner.uid);
         let reply = self.opening(req, parent, reply, move |ops, (_, opened), id| {
             ops.publish_handle(opened.fh, id, uid);
         });
@@ -639,8 +651,9 @@ impl Filesystem for Device {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        let tag = self.tag(req, parent, Class::Create);
         let caller = self.creator(req, owner);
-        let (reply, uid) = (create_reply(reply), owner.uid);
+        let (reply, uid) = (create_reply(tag, reply), owner.uid);
         let reply = self.opening(req, parent, reply, move |ops, (_, opened), id| {
             ops.publish_handle(opened.fh, id, uid);
         });
@@ -651,8 +664,8 @@ impl Filesystem for Device {
 
     fn ioctl(
         &self,
-        _req: &Request,
-        _ino: INodeNo,
+        req: &Request,
+        ino: INodeNo,
         _fh: FileHandle,
         _flags: IoctlFlags,
         command: u32,
@@ -660,7 +673,8 @@ impl Filesystem for Device {
         size: u32,
         reply: ReplyIoctl,
     ) {
-        Serial::new(Class::Other, reply).send(|reply| match ioctl::answer(command, input, size) {
+        let tag = self.tag(req, ino, Class::Other);
+        Serial::new(tag, reply).send(|reply| match ioctl::answer(command, input, size) {
             Ok(output) => reply.ioctl(0, output),
             Err(e) => reply.error(e),
         });

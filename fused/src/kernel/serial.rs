@@ -19,7 +19,7 @@
 //! one to DESTROY, and `close` makes that the last one.
 
 use super::relay;
-use crate::state::latency;
+use crate::state::latency::{self, Tag};
 use crate::util::lock;
 use common::histogram::RequestClass;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -56,16 +56,19 @@ pub fn close() {
 /// The time until then counts as the latency of its request.
 pub struct Serial<R> {
     reply: Option<R>,
-    class: RequestClass,
+    tag: Tag,
+    /// The bytes that the request has read or written.
+    len: u64,
     began: Instant,
 }
 
 impl<R> Serial<R> {
-    pub fn new(class: RequestClass, reply: R) -> Serial<R> {
-        counter(class).fetch_add(1, Ordering::SeqCst);
+    pub fn new(tag: Tag, reply: R) -> Serial<R> {
+        counter(tag.class).fetch_add(1, Ordering::SeqCst);
         Serial {
             reply: Some(reply),
-            class,
+            tag,
+            len: 0,
             began: Instant::now(),
         }
     }
@@ -75,13 +78,19 @@ impl<R> Serial<R> {
         self.finish(write);
     }
 
+    /// Like `send`, for a request that has read or written `len` bytes.
+    pub fn send_counted(mut self, len: u64, write: impl FnOnce(R)) {
+        self.len = len;
+        self.finish(write);
+    }
+
     /// Writes the reply once.  After `close` it is leaked, since dropping it would write an error.
     fn finish(&mut self, write: impl FnOnce(R)) {
         let Some(reply) = self.reply.take() else {
             return;
         };
         // Count it first: the caller may ask for the metrics as soon as it has the reply.
-        latency::record(self.class, self.began.elapsed());
+        latency::record(&self.tag, self.len, self.began.elapsed());
         if !relay::is_running() {
             return write(reply);
         }
@@ -99,6 +108,6 @@ impl<R> Serial<R> {
 impl<R> Drop for Serial<R> {
     fn drop(&mut self) {
         self.finish(drop);
-        counter(self.class).fetch_sub(1, Ordering::SeqCst);
+        counter(self.tag.class).fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -34,7 +34,7 @@ use std::io::{read_to_string, Read};
 use std::time::{Duration, Instant};
 
 /// The IDs of a thread that cannot be examined.  It has no privileges.
-const UNKNOWN: Cred = Cred {
+pub(super) const UNKNOWN: Cred = Cred {
     uid: u32::MAX,
     gid: u32::MAX,
 };

@@ -92,8 +92,10 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::LockLost { ino, owner } => ops.on_lock_lost(ino, owner),
         // raftd has lost an acknowledged change.
         RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),
+        RaftdToFused::MeasureLoad { number, query } => ops.measure_load(number, query),
         RaftdToFused::GetLatencies => {
             ops.control.send(&FusedToRaftd::Hang(ops.hang()));
+            ops.control.send(&FusedToRaftd::Traffic(latency::traffic()));
             ops.control.send(&FusedToRaftd::Latencies(latency::all()));
         }
     }

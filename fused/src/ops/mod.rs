@@ -34,6 +34,7 @@ mod errno;
 mod inflight;
 pub mod interrupt;
 mod invalidate;
+mod load;
 pub mod locks;
 pub mod names;
 mod request;

@@ -95,6 +95,9 @@ impl Client {
     }
 
     fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
+        if self.is_dfsctl() {
+            self.load.pid.store(imsg.pid, Ordering::Relaxed);
+        }
         let receive = |id, cred: Cred, op, sent: Option<_>| {
             self.begin_request(id, cred.uid, &op);
             let request = Request {
@@ -126,6 +129,8 @@ impl Client {
             FusedToRaftd::Unlocked { number } => self.mounts.unlocked(number),
             FusedToRaftd::Latencies(latencies) => self.set_latencies(latencies),
             FusedToRaftd::Hang(hang) => self.set_hang(hang),
+            FusedToRaftd::Traffic(traffic) => self.set_traffic(traffic),
+            FusedToRaftd::Load { number, report } => self.load_measured(number, report),
             FusedToRaftd::LeaseUse {
                 reads,
                 unpinned_opens,
@@ -204,7 +209,7 @@ impl Client {
         dirs: Vec<Attr>,
         cache: CacheGrant,
     ) -> RaftdToFused {
-        self.end_request(id);
+        self.end_request(id, &result);
         self.end_local_change(id);
         RaftdToFused::Rep {
             id,

@@ -20,6 +20,7 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::util::Mutex;
 use common::conf::MountId;
 use common::histogram::Latencies;
+use common::load::Traffic;
 use common::msg::{Hang, RaftdToFused};
 use futures_util::future::join_all;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +36,7 @@ pub(super) struct LatencyQueries {
     /// The number of answers, and the last one.
     answers: watch::Sender<(u64, Box<Latencies>)>,
     hang: Mutex<Option<Hang>>,
+    traffic: Mutex<Traffic>,
 }
 
 pub struct MountStats {
@@ -43,6 +45,7 @@ pub struct MountStats {
     pub latencies: Box<Latencies>,
     pub unanswered: usize,
     pub hang: Option<Hang>,
+    pub traffic: Traffic,
 }
 
 impl Client {
@@ -55,11 +58,16 @@ impl Client {
         *self.latency_queries.hang.lock() = hang;
     }
 
+    pub(super) fn set_traffic(&self, traffic: Traffic) {
+        *self.latency_queries.traffic.lock() = traffic;
+    }
+
     async fn stats(&self, until: Instant) -> MountStats {
         let LatencyQueries {
             sent,
             answers,
             hang,
+            traffic,
         } = &self.latency_queries;
         let mut answers = answers.subscribe();
         let most = answers.borrow().0 + UNANSWERED_MAX;
@@ -76,6 +84,7 @@ impl Client {
             latencies,
             unanswered: self.unanswered_count(),
             hang: *hang.lock(),
+            traffic: *traffic.lock(),
         }
     }
 }

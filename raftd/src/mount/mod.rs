@@ -46,6 +46,7 @@
 //! | `lock`, `closed_locks` | file locks; waiting for those of closed files to be released |
 //! | `atime`, `low_space` | access times; writes when space is low |
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
+//! | `load` | the requests by user, process and inode, for dfsctl top |
 
 mod absence;
 mod atime;
@@ -65,6 +66,7 @@ mod invalidate;
 mod known;
 mod latency;
 mod live;
+mod load;
 mod lock;
 mod loss;
 mod low_space;
@@ -104,6 +106,7 @@ use closed_locks::UnlockQueries;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
 use common::fs::{FsError, InodeNo, MountRoot, ReqId};
+use common::load::Meter;
 use common::msg::{ChannelKind, FsRep, MountKey, RaftdToFused};
 use file_handle::SubtreeFiles;
 use known::KnownInodes;
@@ -163,6 +166,9 @@ pub struct Mounts {
     pace: Pace,
     losses: Mutex<Losses>,
     unlock_queries: UnlockQueries,
+    /// Counts the requests of all dfsctl clients.
+    meter: Meter,
+    next_load_query: AtomicU64,
 }
 
 /// The state that `dirty` mounts need.  They serve local state without a read barrier.
@@ -237,6 +243,7 @@ pub struct Client {
     backlog_left: watch::Sender<u64>,
     unanswered: Unanswered,
     latency_queries: LatencyQueries,
+    load: load::LoadState,
 }
 
 /// The handles of one inode in one mount.
@@ -289,6 +296,8 @@ impl Mounts {
             pace: Pace::default(),
             losses: Mutex::default(),
             unlock_queries: UnlockQueries::new(first),
+            meter: Meter::new(),
+            next_load_query: AtomicU64::new(first),
         })
     }
 
@@ -406,6 +415,7 @@ impl Mounts {
             backlog_left: watch::Sender::new(0),
             unanswered: Unanswered::default(),
             latency_queries: LatencyQueries::default(),
+            load: load::LoadState::default(),
         });
         if let Some(key) = key {
             self.set_latest(key, &client);

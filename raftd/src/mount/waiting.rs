@@ -18,7 +18,7 @@
 //! election or the local disk, is worked out when somebody looks: dfsctl show requests, or the
 //! tick that finds slow requests.
 
-use super::{Client, Mounts};
+use super::{Client, FsResult, Mounts};
 use crate::env::clock::Instant;
 use crate::util::Mutex;
 use common::ctl::{CtlRequest, Wait};
@@ -49,6 +49,8 @@ struct Entry {
     operation: &'static str,
     ino: InodeNo,
     uid: Option<u32>,
+    /// The length of a write.
+    len: u32,
     since: Instant,
     step: Wait,
     /// The cause that most ticks have found, and its lead in ticks (a majority vote).
@@ -86,6 +88,7 @@ impl Entry {
             operation,
             ino,
             uid: None,
+            len: 0,
             since: Instant::now(),
             step,
             usual: None,
@@ -186,6 +189,9 @@ impl Client {
         );
         let mut entry = Entry::new(id, description, step);
         entry.uid = has_caller.then_some(uid);
+        if let FsOp::Write { len, .. } = op {
+            entry.len = *len;
+        }
         self.unanswered.shard(id).lock().push_back(entry);
     }
 
@@ -219,13 +225,16 @@ impl Client {
     }
 
     /// Records that a request is being answered.
-    pub(super) fn end_request(&self, id: ReqId) {
+    pub(super) fn end_request(&self, id: ReqId, result: &FsResult) {
         let mut shard = self.unanswered.shard(id).lock();
         let at = shard.iter().position(|entry| entry.id == id);
         let entry = at.and_then(|at| shard.remove(at));
         drop(shard);
         if let Some(entry) = entry {
             self.note_if_slow(&entry);
+            if self.is_dfsctl() && self.mounts.meter.is_watched() {
+                self.count_load(entry.ino, entry.len, result, entry.since.elapsed());
+            }
         }
     }
 

@@ -173,7 +173,7 @@ impl Control {
                 }
                 CtlReq::AttachFiles => self.attach_files(client.passed.take()).await,
                 CtlReq::RestartResult => self.restart_result(client).await,
-                _ if req.is_show() => self.show_with_names(req).await,
+                _ if req.is_show() => self.show_with_names(req, uid).await,
                 _ => self.execute_and_warn(self.entry(client, &req), req).await,
             };
             client.send(reps).await?;
@@ -181,8 +181,8 @@ impl Control {
     }
 
     /// The whole reply to a request that changes nothing.
-    async fn show_with_names(&self, req: CtlReq) -> Vec<CtlRep> {
-        let (shown, names) = tokio::join!(self.show(req.clone()), self.local.names_for(&req));
+    async fn show_with_names(&self, req: CtlReq, uid: u32) -> Vec<CtlRep> {
+        let (shown, names) = tokio::join!(self.show(req.clone(), uid), self.local.names_for(&req));
         match shown {
             Ok(records) => records
                 .into_iter()
@@ -194,7 +194,7 @@ impl Control {
     }
 
     /// Collects the records for a request that changes nothing.
-    async fn show(&self, req: CtlReq) -> Result<Vec<CtlRep>, CtlResult> {
+    async fn show(&self, req: CtlReq, uid: u32) -> Result<Vec<CtlRep>, CtlResult> {
         let local = &self.local;
         let peers = || records(local.show_peers(), CtlRep::Peer);
         let mounts = || records(local.mounts.show(&local.conf().mounts), CtlRep::Mount);
@@ -220,6 +220,7 @@ impl Control {
                 records(tokens.map_err(CtlResult::Refused)?, CtlRep::ValidToken)
             }
             CtlReq::ShowMetrics => records(local.show_metrics().await, CtlRep::Metric),
+            CtlReq::ShowLoad(query) => local.show_load(query, uid == 0).await?,
             CtlReq::ShowRequests => {
                 let (requests, omitted) = local.mounts.show_requests();
                 let requests = requests.into_iter().map(CtlRep::Request);
@@ -541,6 +542,7 @@ fn needs_cluster(req: &CtlReq) -> bool {
             | CtlReq::DropQuota(_)
             | CtlReq::ShowQuota(_)
             | CtlReq::ShowMinFree
+            | CtlReq::ShowLoad(_)
             | CtlReq::SetMinFree { .. }
             | CtlReq::AttachFiles
             | CtlReq::ShowSnapshots

@@ -332,6 +332,12 @@ fn mount_metrics(out: &mut Exposition, mount: &CtlMount, stats: Option<MountStat
     out.gauge("dfsd_mount_waiting_requests", "Unanswered requests.")
         .label("mount", &mount.point)
         .set(stats.unanswered);
+    out.counter("dfsd_mount_read_bytes_total", "File data read.")
+        .label("mount", &mount.point)
+        .set(stats.traffic.read);
+    out.counter("dfsd_mount_written_bytes_total", "File data written.")
+        .label("mount", &mount.point)
+        .set(stats.traffic.written);
     for (class, counts) in RequestClass::ALL.iter().zip(&*stats.latencies) {
         out.histogram("dfsd_request_seconds", "Answering the kernel.")
             .label("mount", &mount.point)

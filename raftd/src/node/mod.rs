@@ -28,6 +28,7 @@
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
 //! | `survey` | the reports of all members, and the problems of the cluster |
+//! | `top` | the load of all members |
 //! | `hooks` | decides when the hooks of dfsd.conf run |
 //! | `parent` | the channel to the parent process |
 
@@ -50,6 +51,7 @@ mod snapshot;
 mod start;
 mod status;
 mod survey;
+mod top;
 
 use crate::cluster::health::Health;
 use crate::env::clock::Instant;
@@ -94,6 +96,7 @@ pub struct Node {
     resync_progress: Progress,
     differences: Arc<verify::Differences>,
     collectors: metrics::Collectors,
+    watchers: top::Watchers,
     checks: report::Checks,
     name_reader: report::SharedJob<NodeNames>,
     schedules: Arc<Mutex<ScheduleStatus>>,

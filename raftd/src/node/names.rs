@@ -120,6 +120,7 @@ fn refers_to_nodes(req: &CtlReq) -> bool {
     matches!(
         req,
         CtlReq::ShowHealth
+            | CtlReq::ShowLoad(_)
             | CtlReq::ShowLocks
             | CtlReq::ShowPeers
             | CtlReq::ShowRecoveries

@@ -136,6 +136,7 @@ async fn route(
         | PeerMsg::Certify
         | PeerMsg::Rejoin(_)
         | PeerMsg::Report { .. }
+        | PeerMsg::MeasureLoad { .. }
         | PeerMsg::Verify(_)
         | PeerMsg::NarrowCacheLease(_)
         | PeerMsg::GiveUpOrphans { .. }
@@ -170,6 +171,7 @@ async fn route(
         | PeerMsg::RollbackCheckRep { .. }
         | PeerMsg::Refused
         | PeerMsg::ReportRep(_)
+        | PeerMsg::Load(_)
         | PeerMsg::VerifyRep(_)
         | PeerMsg::OrphansGivenUp(_)
         | PeerMsg::Unlocked(_)
@@ -210,6 +212,9 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Certify => introduce::certify(consensus, peer).map(PeerMsg::CertifyRep),
         PeerMsg::Report { probe } => Some(PeerMsg::ReportRep(node.report(probe).await.report)),
+        PeerMsg::MeasureLoad { query, is_for_root } if query.is_valid() => {
+            Some(PeerMsg::Load(node.own_load(query, is_for_root).await))
+        }
         PeerMsg::AwaitUnlocks(ino) => Some(PeerMsg::Unlocked(node.mounts.await_unlocks(ino).await)),
         PeerMsg::GiveUpOrphans { index, orphans } => {
             let given_up = block_in_place(|| node.mounts.give_up_orphans(index, orphans));

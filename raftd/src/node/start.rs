@@ -192,6 +192,7 @@ impl Node {
             resync_progress: Progress::default(),
             differences: Arc::default(),
             collectors: Default::default(),
+            watchers: Default::default(),
             checks: Default::default(),
             name_reader: Default::default(),
             schedules: Arc::default(),

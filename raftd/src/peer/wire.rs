@@ -33,7 +33,7 @@
 //!          read leases that a follower's own operations do not revoke, Commit
 //!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
 //!          the locks of commands pass to a node's next session; cache leases; absent sessions,
-//!          the users of locks, minfree; TimedReadLease
+//!          the users of locks, minfree; TimedReadLease, MeasureLoad
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -47,6 +47,7 @@ use crate::store::datadir::certificate::Certificate;
 use common::ctl::health::NodeReport;
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
+use common::load;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -221,6 +222,12 @@ pub enum PeerMsg {
         except: InodeSet,
         length: Duration,
     },
+    /// Since version 17: answered with Load after the time of the query (node/top.rs).
+    MeasureLoad {
+        query: load::Query,
+        is_for_root: bool,
+    },
+    Load(Result<load::Report, load::Missing>),
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

@@ -22,8 +22,9 @@ use common::ctl::{
     CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
     CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
 };
-use common::fs::MinFree;
+use common::fs::{MinFree, NodeId};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
+use common::load::{NodeLoad, Row};
 use common::node_name::NodeNames;
 use common::sys::pledge::pledge;
 use common::{fatal, log_warnx};
@@ -64,6 +65,8 @@ pub struct Records {
     /// Lines of Prometheus text.
     pub metrics: Vec<String>,
     pub requests: Vec<CtlRequest>,
+    pub loads: Vec<NodeLoad>,
+    pub load_rows: Vec<(NodeId, Row)>,
     /// The number of records that raftd has left out.
     pub omitted: u64,
     pub nodes: Vec<CtlNode>,
@@ -157,6 +160,8 @@ impl Records {
             CtlRep::Warning(text) => self.warnings.push(text),
             CtlRep::Metric(line) => self.metrics.push(line),
             CtlRep::Request(request) => self.requests.push(request),
+            CtlRep::NodeLoad(load) => self.loads.push(load),
+            CtlRep::LoadRow(node, row) => self.load_rows.push((node, row)),
             CtlRep::Omitted(count) => self.omitted = count,
             CtlRep::Node(node) => self.nodes.push(node),
             CtlRep::Problem(problem) => self.problems.push(problem),

@@ -342,7 +342,7 @@ impl Object {
     }
 
     /// Adds a value like `plain`, or null for None.
-    fn nullable(&mut self, name: &str, value: Option<impl Display>) {
+    pub fn nullable(&mut self, name: &str, value: Option<impl Display>) {
         self.plain(name, value.map_or("null".into(), |v| v.to_string()));
     }
 
@@ -369,12 +369,12 @@ pub fn object(add_fields: impl FnOnce(&mut Object)) -> String {
     format!("{{{}}}", object.0.join(","))
 }
 
-fn array<T>(items: &[T], to_json: impl Fn(&T) -> String) -> String {
+pub fn array<T>(items: &[T], to_json: impl Fn(&T) -> String) -> String {
     let items: Vec<String> = items.iter().map(to_json).collect();
     format!("[{}]", items.join(","))
 }
 
-fn quoted(text: &impl Display) -> String {
+pub fn quoted(text: &impl Display) -> String {
     let mut out = String::from("\"");
     for c in text.to_string().chars() {
         match c {

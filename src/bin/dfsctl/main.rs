@@ -30,6 +30,7 @@
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
 //! | `restart`        | restarting a dfsd of this or another release  |
 //! | `health`         | the monitoring plugin                         |
+//! | `top`            | the load by node, user, process and path      |
 //! | `watchdog`       | the time limit of a request                   |
 
 #![forbid(unsafe_code)]
@@ -49,6 +50,7 @@ mod output;
 mod parser;
 mod resolve;
 mod restart;
+mod top;
 mod usage;
 mod watchdog;
 
@@ -132,6 +134,8 @@ fn main() -> ExitCode {
         Command::Lock(_) => restrict("stdio rpath unix proc exec tty"),
         // getpw: the names of owners.  sendfd: the socket for raftd.
         Command::Files(..) => restrict("stdio rpath getpw unix sendfd"),
+        // getpw: the names of users.  tty: the size of the terminal.
+        Command::Request(CtlReq::ShowLoad(_)) => restrict("stdio rpath getpw unix tty"),
         // unix: the control socket.
         _ => restrict("stdio unix"),
     }
@@ -155,6 +159,9 @@ fn main() -> ExitCode {
             return run_logged(command.audited(), &words, &socket, run);
         }
         (Command::Health(words), _) => return health::main(words, &socket, as_json),
+        (Command::Request(CtlReq::ShowLoad(query)), _) => {
+            return top::main(query, &socket, as_json)
+        }
         (Command::Request(CtlReq::Restart), _) => return restart::main(&socket),
         (Command::Request(req), _) => req,
         (Command::ByName(req, name), _) => resolve::request(req, &name, &socket),

@@ -15,7 +15,7 @@
 //! The commands of dfsctl(8): their tables, their help, and the parsing of their arguments.
 
 use crate::flags::{Flags, Tail};
-use crate::{backup, files, health, usage};
+use crate::{backup, files, health, top, usage};
 use common::conf::DEFAULTS;
 use common::ctl::snapshot::Period;
 use common::ctl::{CtlPath, CtlReq, MemberRole};
@@ -158,7 +158,11 @@ const MAIN: Table = &[
         keyword(files::TXN, "change many paths atomically", Files(files::Command::Txn)),
     ],
     // Not released yet: new commands go here.
-    &[keyword(MINFREE, "show or set the reserve for root", Parse(minfree))],
+    &[
+        keyword(MINFREE, "show or set the reserve for root", Parse(minfree)),
+        keyword(top::SYNOPSIS, "show who causes load, and where",
+            Parse(|w| top::parse(w).map_err(|e| invalid(e, &[])))),
+    ],
 ];
 
 const INIT: &str = "init name [address]";

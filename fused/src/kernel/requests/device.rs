@@ -20,8 +20,10 @@ use crate::kernel::relay;
 use crate::ops::abandon::{Changed, Outcome};
 use crate::ops::interrupt::CallKind;
 use crate::ops::{Caller, FilePos, Ops, Reply};
-use common::fs::{Cred, Fh};
+use crate::state::latency::{Tag, METER};
+use common::fs::{Cred, Fh, InodeNo};
 use common::histogram::RequestClass as Class;
+use common::load::Requester;
 use common::lock::LockRange;
 use fuser::{INodeNo, Owner, ReplyEmpty, Request};
 use nix::errno::Errno;
@@ -37,6 +39,26 @@ pub struct Device {
 }
 
 impl Device {
+    /// The headings under which a request about `ino` is counted.
+    pub(super) fn tag(&self, req: &Request, ino: INodeNo, class: Class) -> Tag {
+        self.handle_tag(req, inode(ino), None, class)
+    }
+
+    /// Like `tag`, for a request that the kernel may send by itself for an open file.
+    pub(super) fn handle_tag(
+        &self,
+        req: &Request,
+        ino: InodeNo,
+        fh: Option<Fh>,
+        class: Class,
+    ) -> Tag {
+        let from = match METER.is_watched() {
+            true => self.ops.requester(req.pid(), req.uid(), fh),
+            false => Requester::default(),
+        };
+        Tag { class, ino, from }
+    }
+
     /// The caller's IDs, for display.  They may be slightly out of date.
     pub(super) fn cred(&self, req: &Request) -> Cred {
         sent_cred(req).unwrap_or_else(|| self.ops.recent_cred(req.pid()))
@@ -130,7 +152,8 @@ impl Device {
         wait: bool,
         reply: ReplyEmpty,
     ) {
-        let (caller, reply) = (self.verified_caller(req), empty_reply(Class::Lock, reply));
+        let tag = self.handle_tag(req, at.ino, Some(at.fh), Class::Lock);
+        let (caller, reply) = (self.verified_caller(req), empty_reply(tag, reply));
         match lock_in(at, end, owner, pid, typ) {
             Some(lock_in) => self.ops.lock(call(req).id, caller, lock_in, wait, reply),
             None if typ == F_UNLCK => {

@@ -26,7 +26,12 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 impl Device {
-    pub(super) fn readdir_reply(&self, req: &Request, reply: ReplyDirectory) -> Reply<ReaddirOut> {
+    pub(super) fn readdir_reply(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        reply: ReplyDirectory,
+    ) -> Reply<ReaddirOut> {
         let (unique, raw) = (req.request_id().0, self.raw.clone());
         let send = move |mut reply: ReplyDirectory, listing: ReaddirOut| {
             if listing.partial_end {
@@ -40,17 +45,19 @@ impl Device {
             }
             reply.ok();
         };
-        callback(Class::Readdir, reply, ReplyDirectory::error, send)
+        let tag = self.tag(req, ino, Class::Readdir);
+        callback(tag, reply, ReplyDirectory::error, send)
     }
 
     /// `Ops` has counted a lookup for each entry with attributes; that is undone for unsent ones.
     pub(super) fn readdirplus_reply(
         &self,
         req: &Request,
+        ino: INodeNo,
         reply: ReplyDirectoryPlus,
     ) -> Reply<ReaddirOut> {
         let (unique, raw, ops) = (req.request_id().0, self.raw.clone(), self.ops.clone());
-        let reply = Serial::new(Class::Readdir, reply);
+        let reply = Serial::new(self.tag(req, ino, Class::Readdir), reply);
         Box::new(move |result: Result<ReaddirOut, _>| match result {
             Ok(listing) if listing.partial_end => {
                 reply.send(|reply| send_partial_end(reply, &raw, unique))

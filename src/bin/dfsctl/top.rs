@@ -1,0 +1,112 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl top: asks for the load of the cluster, once or for one screen after another.
+
+mod view;
+
+use crate::client::{self, Records, Reply};
+use crate::output::{print, visible};
+use common::ctl::CtlReq;
+use common::fatalx;
+use common::getopt::getopt;
+use common::load::{Order, Query, ROWS, SECONDS};
+use common::log::reason;
+use common::sys::terminal;
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+pub const SYNOPSIS: &str = "top [-n rows] [-o order] [-w seconds]";
+const DEFAULT: Query = Query {
+    seconds: 2,
+    rows: 10,
+    order: Order::Operations,
+};
+/// Longer than raftd waits for its peers, beyond the time of the query.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+
+pub fn parse(words: &[OsString]) -> Result<CtlReq, String> {
+    let args = getopt(words.to_vec(), "n:o:w:").filter(|args| args.operands.is_empty());
+    let args = args.ok_or_else(|| format!("usage: dfsctl {SYNOPSIS}"))?;
+    let mut query = DEFAULT;
+    for (option, value) in args.options {
+        match (option, &*value.to_string_lossy()) {
+            ('n', word) => query.rows = number(word, ROWS)?,
+            ('w', word) => query.seconds = number(word, SECONDS)?,
+            (_, "ops") => query.order = Order::Operations,
+            (_, "read") => query.order = Order::Read,
+            (_, "write") => query.order = Order::Written,
+            (_, "time") => query.order = Order::Time,
+            (_, word) => return Err(format!("{word}: not ops, read, write or time")),
+        }
+    }
+    Ok(CtlReq::ShowLoad(query))
+}
+
+fn number(word: &str, range: RangeInclusive<u8>) -> Result<u8, String> {
+    let (min, max) = (range.start(), range.end());
+    let number = word.parse::<u8>().ok().filter(|n| range.contains(n));
+    number.ok_or_else(|| format!("{word}: not a number from {min} to {max}"))
+}
+
+pub fn main(query: Query, socket: &Path, as_json: bool) -> ExitCode {
+    let records = ask(query, socket).unwrap_or_else(|e| fatalx!("top: {e}"));
+    if as_json {
+        print(&view::json(query, &records));
+    } else if !io::stdout().is_terminal() {
+        print(&view::text(query, &records));
+    } else {
+        draw(query, &records);
+        refresh(query, socket);
+    }
+    ExitCode::SUCCESS
+}
+
+/// Runs until a signal ends it, also across a restart of dfsd.
+fn refresh(query: Query, socket: &Path) -> ! {
+    loop {
+        let began = Instant::now();
+        match ask(query, socket) {
+            Ok(records) => draw(query, &records),
+            Err(e) => print(&format!("{CLEAR_SCREEN}{}\n", visible(&e))),
+        }
+        // A refusal comes at once.
+        std::thread::sleep(query.length().saturating_sub(began.elapsed()));
+    }
+}
+
+fn draw(query: Query, records: &Records) {
+    let screen = view::screen(query, records, terminal::size().unwrap_or((24, 80)));
+    print(&format!("{CLEAR_SCREEN}{screen}"));
+}
+
+fn ask(query: Query, socket: &Path) -> Result<Box<Records>, String> {
+    let (name, limit) = (socket.display(), query.length() + ANSWER_TIMEOUT);
+    let connection = client::connect(socket);
+    let mut connection = connection.map_err(|e| format!("connect: {name}: {}", reason(&e)))?;
+    match client::request_within(&mut connection, &CtlReq::ShowLoad(query), limit) {
+        Some(Reply::Records(records)) => Ok(records),
+        Some(Reply::Error(e)) => Err(e),
+        Some(Reply::Result(result)) => Err(result.to_string()),
+        Some(_) => Err(format!("{name}: closed by dfsd: see the log")),
+        None => Err(format!(
+            "{name}: no answer: raftd hangs, is starting or is of another release"
+        )),
+    }
+}
