@@ -33,6 +33,8 @@ pub const SNAPSHOT_NAME_MAX: usize = 63;
 /// Slots count from 1 to this value, and then start again.
 pub const SLOT_MAX: u16 = 0x7fff;
 const SLOT_SHIFT: u32 = 48;
+/// The start of every temporary name of dfsctl import.
+pub const IMPORT_PREFIX: &str = ".dfsd-import.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotKind {
@@ -129,7 +131,7 @@ pub struct OpenedSnapshot {
 /// or with Unsupported until all nodes are upgraded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupOp {
-    /// Holds the snapshot with the index `source` until a restore of `to` has succeeded.
+    /// Holds the snapshot with the index `source` until a restore or import of `to` has succeeded.
     BeginRestore { source: u64, to: TreePath },
     /// Releases the sources of all restores at or below `to`.
     EndRestore { to: TreePath },

@@ -728,6 +728,21 @@ fn adoption(log: &mut Log) {
     );
 }
 
+fn staging(log: &mut Log) {
+    let (s, name, mut parent) = (log.start(1, 261), ".dfsd-import.0", ROOT);
+    for _ in 0..2 {
+        let op = Op::Mkdir {
+            parent,
+            name: name.into(),
+            mode: 0o700,
+            umask: 0,
+            cred: Cred::default(),
+        };
+        log.by(s, op);
+        parent = log.lookup(parent, name);
+    }
+}
+
 fn script(log: &mut Log) {
     let (node, nonce, lease) = (NodeId(1), 1, LEASE);
     log.leader(Op::OpenSession { node, nonce, lease });
@@ -762,6 +777,7 @@ fn script(log: &mut Log) {
     absences_and_users(log);
     adoption(log);
     log.leader(Op::SetNodeName(node, "web1".into()));
+    staging(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

@@ -32,6 +32,8 @@
 //! | `replace` | dfsctl replace: a node of dfsd.conf returns with an empty disk |
 //! | `recover` | forced recovery without a majority; stopping a removed node |
 //! | `discovery` | finds members whose address has changed |
+//! | `own_address` | checks this node's recorded address, and corrects the leader's |
+//! | `skew` | moves leadership away from a wrong clock |
 //! | `health` | declines leadership while this node is unhealthy |
 
 mod address;
@@ -42,10 +44,12 @@ pub mod health;
 pub mod introduce;
 pub mod join;
 pub mod membership;
+pub mod own_address;
 mod pins;
 pub mod reconcile;
 pub mod recover;
 pub mod rejoin;
 pub mod replace;
+pub mod skew;
 pub mod token;
 pub mod version;

@@ -34,7 +34,7 @@
 //! | --- | --- |
 //! | log format | `op`, `batch`, `payload` |
 //! | execution | `apply`, `dispatch`, `execution`, `effects`, `error` |
-//! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction` |
+//! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction`, `staging` |
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
 //! | file data | `contents`, `file`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `minfree`, `quota`, `overwrite`, `recount` |
@@ -86,6 +86,7 @@ pub mod revoked;
 pub mod session;
 mod setattr;
 pub mod snapshot;
+pub mod staging;
 pub mod superblock;
 pub mod token;
 pub mod transaction;

@@ -97,7 +97,11 @@ impl Execution<'_, '_> {
             return Err(FsError::TooManyLinks.into());
         }
         let inode = Inode::new(S_IFDIR | mode & PERM, directory(parent), cred, self.time);
-        self.make_inode(parent, dir, name, inode, umask)
+        let reply = self.make_inode(parent, dir, name, inode, umask)?;
+        if cred.uid == 0 {
+            self.note_staging(parent, name)?;
+        }
+        Ok(reply)
     }
 
     pub(super) fn symlink(

@@ -64,6 +64,8 @@ pub const REAP: &[u8] = b"g";
 /// Alone, a flag: incremental trimming is enabled.  With `file:8`, a flag: the file has
 /// extents beyond its end, or was deleted and still has extents.
 pub const TRIM: u8 = b'z';
+/// A list of the staging directories of imports, each with its name.  Some may be gone.
+pub const STAGING: &[u8] = b"E";
 
 // Snapshots.  `id` is the log index of a snapshot.
 

@@ -204,7 +204,7 @@ impl Control {
                 let own = once(CtlRep::Summary(summary)).chain(peers());
                 own.chain(mounts()).chain(alarms).collect()
             }
-            CtlReq::ShowHealth => local.show_health().await,
+            CtlReq::ShowHealth => local.show_health(uid == 0).await,
             CtlReq::ShowPeers => peers(),
             CtlReq::ShowNames => local.show_names().await.map_err(CtlResult::Refused)?,
             CtlReq::ShowMounts => mounts(),

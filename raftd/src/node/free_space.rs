@@ -12,16 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Judges the free space of this node's disk, and of the file system, for dfsctl health.
+//! Judges the free space of this node's disk, of the file system and of quotas, for dfsctl health.
 
 use super::alarm::see;
 use super::Node;
-use crate::fs::superblock::{self, Capacity, LOW_SPACE};
+use crate::fs::superblock::{self, Capacity, QuotaLimit, LOW_SPACE};
 use crate::fs::{capacity, quota};
 use crate::meta::{MetaResult, View};
 use crate::store::reserves::{self, Use};
 use common::ctl::health::{CtlDisk, CtlProblem, Severity};
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{InodeNo, BLOCK, IO_MAX};
 use std::io;
 
 /// Less free space than this percentage is a problem of that severity.
@@ -37,9 +37,58 @@ fn severity(free: u64, all: u64) -> Option<Severity> {
     THRESHOLDS.into_iter().find(is_below).map(|found| found.1)
 }
 
-fn megabytes(free: u64, all: u64) -> String {
+fn free_bytes(free: u64, all: u64) -> String {
     let percent = percent(free, all);
-    format!("{} of {} MB free ({percent}%)", free >> 20, all >> 20)
+    let (shift, unit) = if (1..1 << 20).contains(&all) {
+        (10, "KB")
+    } else {
+        (20, "MB")
+    };
+    format!(
+        "{} of {} {unit} free ({percent}%)",
+        free >> shift,
+        all >> shift
+    )
+}
+
+/// Whether ordinary writes fail under a quota of `limit` bytes.  A write is refused whole, so a
+/// small quota is full while a large share of it is free.
+fn refuses_writes(free: u64, limit: u64) -> bool {
+    free < (limit / 2).clamp(BLOCK, IO_MAX as u64)
+}
+
+/// The option of dfsctl quota that leaves at least half of the bytes free.
+fn more_bytes(limit: u64, used: u64) -> String {
+    format!("-b {}M", limit.max(used).div_ceil(1 << 19))
+}
+
+fn more_inodes(limit: u64, used: u64) -> String {
+    format!("-i {}", limit.max(used).saturating_mul(2))
+}
+
+/// For each limit of a directory quota that is nearly reached: the free percentage, the free amount
+/// as text, and the option of dfsctl quota that raises the limit.
+pub fn quota_shortages(quota: &quota::Quota) -> Vec<(u64, String, String)> {
+    let QuotaLimit { bytes, inodes } = quota.limit;
+    let (used, mut found) = (quota.used_blocks.saturating_mul(BLOCK), Vec::new());
+    let free = bytes.saturating_sub(used);
+    if bytes != 0 && (severity(free, bytes).is_some() || refuses_writes(free, bytes)) {
+        found.push((
+            percent(free, bytes),
+            free_bytes(free, bytes),
+            more_bytes(bytes, used),
+        ));
+    }
+    let free = inodes.saturating_sub(quota.used_inodes);
+    if severity(free, inodes).is_some() {
+        let left = format!("{free} of {inodes} inodes free");
+        found.push((
+            percent(free, inodes),
+            left,
+            more_inodes(inodes, quota.used_inodes),
+        ));
+    }
+    found
 }
 
 impl Node {
@@ -59,7 +108,7 @@ pub fn disk_problem(disk: CtlDisk) -> Option<CtlProblem> {
         true => Severity::Critical,
         false => severity(disk.bytes_free, disk.bytes)?,
     };
-    let text = format!("disk: {}", megabytes(disk.bytes_free, disk.bytes));
+    let text = format!("disk: {}", free_bytes(disk.bytes_free, disk.bytes));
     let remedy = "free space on the disk of the data directory, or enlarge it";
     Some(CtlProblem::new(severity, "disk", text, remedy))
 }
@@ -69,10 +118,10 @@ pub fn disk_problem(disk: CtlDisk) -> Option<CtlProblem> {
 pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
     let (sup, fs) = (superblock::load(v)?, quota::statfs(v, InodeNo::ROOT)?);
     let is_quota = |limit: u64, used, free| limit != 0 && limit.saturating_sub(used) <= free;
-    let problem = |severity, left: String, is_quota, option, part: fn(Capacity) -> u64| {
+    let problem = |severity, left: String, is_quota, option: String, part: fn(Capacity) -> u64| {
         if is_quota {
             let text = format!("file system: {left}, limited by the quota on /");
-            let remedy = format!("raise it with dfsctl quota {option} ... /, or delete files");
+            let remedy = format!("raise it with dfsctl quota {option} /, or delete files");
             return CtlProblem::new(severity, "space", text, remedy);
         }
         let nodes: Vec<_> = capacity::bytes(v).map(|(node, _)| node).collect();
@@ -89,16 +138,59 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
             ..CtlProblem::new(severity, "space", text, remedy)
         }
     };
-    let bytes = severity(fs.bytes_available, fs.bytes).map(|severity| {
-        let used = sup.charged_blocks().saturating_mul(BLOCK);
-        let is_quota = is_quota(sup.limit.bytes, used, fs.bytes_available);
-        let left = megabytes(fs.bytes_available, fs.bytes);
-        problem(severity, left, is_quota, "-b", |c| c.bytes)
-    });
+    let is_tight = refuses_writes(fs.bytes_available, fs.bytes).then_some(Severity::Warning);
+    let bytes = severity(fs.bytes_available, fs.bytes)
+        .or(is_tight)
+        .map(|severity| {
+            let used = sup.charged_blocks().saturating_mul(BLOCK);
+            let is_quota = is_quota(sup.limit.bytes, used, fs.bytes_available);
+            let left = free_bytes(fs.bytes_available, fs.bytes);
+            problem(
+                severity,
+                left,
+                is_quota,
+                more_bytes(sup.limit.bytes, used),
+                |c| c.bytes,
+            )
+        });
     let inodes = severity(fs.inodes_available, fs.inodes).map(|severity| {
         let is_quota = is_quota(sup.limit.inodes, sup.used_inodes, fs.inodes_available);
         let left = format!("{} of {} inodes free", fs.inodes_available, fs.inodes);
-        problem(severity, left, is_quota, "-i", |c| c.inodes)
+        problem(
+            severity,
+            left,
+            is_quota,
+            more_inodes(sup.limit.inodes, sup.used_inodes),
+            |c| c.inodes,
+        )
     });
     Ok(bytes.into_iter().chain(inodes).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_is_full_before_its_limit() {
+        let options = |kilobytes: u64, used: u64, inodes: u64| {
+            let quota = quota::Quota {
+                limit: QuotaLimit {
+                    bytes: kilobytes << 10,
+                    inodes,
+                },
+                used_blocks: (used << 10) / BLOCK,
+                used_inodes: 10,
+                ..Default::default()
+            };
+            Vec::from_iter(quota_shortages(&quota).into_iter().map(|found| found.2)).join(" ")
+        };
+        assert_eq!(options(0, 5000, 0), "");
+        assert_eq!(options(64, 0, 20), "");
+        assert_eq!(options(1, 0, 0), "-b 1M");
+        assert_eq!(options(1536, 1024, 0), "-b 3M");
+        assert_eq!(options(102_400, 90_000, 10), "-i 20");
+        assert_eq!(options(102_400, 95_000, 0), "-b 200M");
+        assert_eq!(options(1024, 8192, 1), "-b 16M -i 20");
+    }
 }

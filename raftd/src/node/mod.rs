@@ -27,6 +27,7 @@
 //! | `snapshot` | the snapshot commands, and the problems of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
+//! | `directories` | full quotas, and the remains of interrupted commands |
 //! | `survey` | the reports of all members, and the problems of the cluster |
 //! | `top` | the load of all members |
 //! | `hooks` | decides when the hooks of dfsd.conf run |
@@ -37,6 +38,7 @@ mod applied;
 mod audit;
 mod control;
 pub mod daemon;
+mod directories;
 mod free_space;
 mod hooks;
 mod lock_client;

@@ -20,10 +20,12 @@
 //! - The inspection reads the alarms, the mounts, the hooks and the free space.
 //! - The write probe commits an empty log entry.  Nothing else reveals a frozen disk or a lost path
 //!   to the leader on a node that is idle.
-//! - Together with the write probe, the fused of each mount is asked for an answer.
+//! - Together with the write probe, the fused of each mount is asked for an answer, and the peers
+//!   test this node's address.
 
 use super::alarm::STALLED;
 use super::{free_space, Node};
+use crate::cluster::own_address;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{spawn, spawn_blocking};
 use crate::fs::op::Op;
@@ -61,6 +63,9 @@ pub const NO_WRITE: &str = "write";
 pub struct Checks {
     inspection: SharedJob<Inspection>,
     probe: SharedJob<()>,
+    /// The checks of directories.rs, whose texts depend on the user.
+    pub directories_for_root: SharedJob<Vec<CtlProblem>>,
+    pub directories_for_others: SharedJob<Vec<CtlProblem>>,
     /// As last told by the parent process.
     pub lost_mounts: Mutex<Vec<MountId>>,
     /// The mounts without a lookup process, as last told by the parent process.
@@ -100,9 +105,13 @@ impl Node {
         let inspection = self.checks.inspection.join(|done| {
             spawn_blocking(move || drop(done.send(Some(node.inspect()))));
         });
-        let (write, hung_mounts) = match probe {
-            true => tokio::join!(self.probe(deadline), self.hung_mounts(deadline)),
-            false => (None, Vec::new()),
+        let (write, hung_mounts, addresses) = match probe {
+            true => tokio::join!(
+                self.probe(deadline),
+                self.hung_mounts(deadline),
+                self.wrong_addresses()
+            ),
+            false => (None, Vec::new(), Vec::new()),
         };
         let mut found = inspection.wait(deadline).await.unwrap_or_else(|age| {
             let age = age.max(1);
@@ -121,6 +130,8 @@ impl Node {
             report.problems.extend(hung_mounts);
         }
         report.problems.extend(write);
+        report.problems.extend(addresses);
+        report.problems.extend(self.consensus.peers.clock_problem());
         report.unreachable = self.consensus.peers.unreachable();
         limit(report, self.consensus.id());
         found
@@ -144,7 +155,7 @@ impl Node {
         // Metadata that cannot be read raises an alarm.
         let (mut file_system, mut snapshots) = (Vec::new(), None);
         if self.is_in_service() {
-            file_system = self.snapshot_problems();
+            file_system = self.overdue_schedules();
             let meta = self.consensus.store.meta().read();
             file_system.extend(free_space::file_system_problems(&meta).unwrap_or_default());
             snapshots = listing::totals(&meta).ok();
@@ -211,7 +222,14 @@ impl Node {
         problems.collect()
     }
 
-    fn is_in_service(&self) -> bool {
+    async fn wrong_addresses(&self) -> Vec<CtlProblem> {
+        match self.is_in_service() {
+            true => own_address::problems(&self.consensus.peers, &self.conf()).await,
+            false => Vec::new(),
+        }
+    }
+
+    pub(super) fn is_in_service(&self) -> bool {
         let store = &self.consensus.store;
         self.consensus.id() != NO_NODE_ID && !store.is_resyncing() && !store.is_expelled()
     }

@@ -62,6 +62,7 @@ impl Handler for Arc<Node> {
 fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
         PeerMsg::Ping | PeerMsg::RollbackCheck | PeerMsg::Report { .. } => false,
+        PeerMsg::TimedPing => false,
         _ if store.rejoin_id().is_some() => true,
         PeerMsg::Verify(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
         // During a resync the node votes and takes heartbeats, but entries only if its source lags.
@@ -114,6 +115,10 @@ async fn route(
             peers.note_pinged(peer);
             PeerMsg::Pong(peers.own_status())
         }
+        PeerMsg::TimedPing => {
+            peers.note_pinged(peer);
+            PeerMsg::TimedPong(peers.own_status(), peers.clock_status())
+        }
         PeerMsg::RollbackCheck => PeerMsg::RollbackCheckRep {
             once_applied: peers.once_applied(peer),
             committed: node.consensus.store.known_committed(),
@@ -133,6 +138,7 @@ async fn route(
         | PeerMsg::Recall { .. }
         | PeerMsg::RequestTransfer(_)
         | PeerMsg::CanReach(_)
+        | PeerMsg::Locate(_)
         | PeerMsg::Certify
         | PeerMsg::Rejoin(_)
         | PeerMsg::Report { .. }
@@ -162,6 +168,8 @@ async fn route(
         | PeerMsg::MembersRep(_)
         | PeerMsg::NotLeader
         | PeerMsg::Pong(_)
+        | PeerMsg::TimedPong(..)
+        | PeerMsg::Located(_)
         | PeerMsg::ReadIndexRep(_)
         | PeerMsg::ReadLease { .. }
         | PeerMsg::TimedReadLease { .. }
@@ -210,6 +218,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             Some(PeerMsg::CacheLeaseNarrowed)
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
+        PeerMsg::Locate(addr) => peers.locate(peer, addr).await.map(PeerMsg::Located),
         PeerMsg::Certify => introduce::certify(consensus, peer).map(PeerMsg::CertifyRep),
         PeerMsg::Report { probe } => Some(PeerMsg::ReportRep(node.report(probe).await.report)),
         PeerMsg::MeasureLoad { query, is_for_root } if query.is_valid() => {

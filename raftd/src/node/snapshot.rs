@@ -33,8 +33,6 @@ use std::iter::once;
 /// The kind of all problems with snapshots.
 pub const SNAPSHOT: &str = "snapshot";
 
-/// The most bytes of a path in a problem.
-const PATH_SHOWN: usize = 200;
 const NO_SNAPSHOT: &str = "no such snapshot: see dfsctl show snapshots";
 const NOT_CURRENT: &str = "this node is not current: the list may be outdated";
 
@@ -147,14 +145,6 @@ impl Node {
         Ok(warning.into_iter().chain(records).collect())
     }
 
-    /// The problems of the cluster that concern snapshots.
-    pub(super) fn snapshot_problems(&self) -> Vec<CtlProblem> {
-        let v = &self.consensus.store.meta().read();
-        let mut all = self.overdue_schedules();
-        all.extend(unfinished_restores(v).unwrap_or_default());
-        all
-    }
-
     /// Ends the alarm about dropped snapshots on all nodes.
     pub(super) fn dismiss_drops(&self) {
         let drops = snapshot::early_drops(&self.consensus.store.meta().read());
@@ -165,7 +155,7 @@ impl Node {
     }
 
     /// A problem for each schedule that is overdue.
-    fn overdue_schedules(&self) -> Vec<CtlProblem> {
+    pub(super) fn overdue_schedules(&self) -> Vec<CtlProblem> {
         let status = self.schedules.lock();
         let problems = status.overdue().map(|(period, delay)| {
             let delay = delay.as_secs();
@@ -182,25 +172,6 @@ fn explain(error: FsError) -> String {
         FsError::TimedOut => "timed out, but may take effect: see dfsctl show snapshots".into(),
         error => error.to_string(),
     }
-}
-
-/// A problem for each restore that has begun and is neither complete nor still running.
-fn unfinished_restores(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
-    let mut problems = Vec::new();
-    for snapshot in snapshot::list(v)? {
-        let holds = snapshot::holds(v, snapshot.id)?.unwrap_or_default();
-        let Some(to) = holds.restores.first() else {
-            continue;
-        };
-        if !snapshot::is_pinned(v, &snapshot)? {
-            let to = to.0.get(..PATH_SHOWN).unwrap_or(&to.0).escape_ascii();
-            let name = snapshot.name;
-            let text = format!("snapshot {name}: the restore of {to} is unfinished");
-            let remedy = format!("repeat or undo it, or use dfsctl snapshot release {name}");
-            problems.push(CtlProblem::new(Severity::Warning, SNAPSHOT, text, &remedy));
-        }
-    }
-    Ok(problems)
 }
 
 /// The alarms about snapshots that are to be dropped, or were, for lack of space; with remedies.

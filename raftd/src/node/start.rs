@@ -18,7 +18,7 @@ use super::applied::{apply_callback, restore_members};
 use super::hooks::Hooks;
 use super::parent::Parent;
 use super::Node;
-use crate::cluster::{health, introduce, reconcile, recover, version};
+use crate::cluster::{health, introduce, own_address, reconcile, recover, skew, version};
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
@@ -217,6 +217,8 @@ impl Node {
         spawn(absent::run(consensus()));
         spawn(reconcile::run(consensus(), conf()));
         spawn(introduce::run(consensus()));
+        spawn(own_address::correct(consensus(), conf()));
+        spawn(skew::run(consensus()));
         spawn(divergence::watch_peers(consensus()));
         spawn(health::watch_contact(consensus(), self.health.clone()));
         if !is_resyncing {

@@ -61,9 +61,11 @@ impl Member {
 impl Node {
     /// The records of dfsctl health: each member, then all problems, the most severe first, then
     /// the figures of the snapshots.
-    pub async fn show_health(self: &Arc<Self>) -> Vec<CtlRep> {
-        let (members, own) = self.survey(true).await;
+    pub async fn show_health(self: &Arc<Self>, is_root: bool) -> Vec<CtlRep> {
+        let ((members, own), directories) =
+            tokio::join!(self.survey(true), self.directory_problems(is_root));
         let mut problems = own.file_system;
+        problems.extend(directories);
         let config = self.consensus.metrics().membership_config;
         problems.extend(judge(
             self.consensus.id(),

@@ -83,12 +83,16 @@ impl Peers {
     /// Opens an authenticated connection to a peer, and records its version, its incarnation and
     /// any new address.  Refuses a clone: the earlier process with that node ID still answers.
     pub(super) async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
-        let (conn, other) = self.connect_anywhere(to, limit).await?;
+        let known = self.get(to, |peer| (peer.addr, peer.member_addr));
+        let (addr, recorded) =
+            known.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such peer"))?;
+        let (conn, other) = self.connect_anywhere(to, addr, limit).await?;
         if self.status_of(to, conn.incarnation).await == PeerStatus::Duplicate {
             return Err(Refusal::PeerClone.into());
         }
         if let Some(peer) = self.table.lock().get_mut(&to) {
             (peer.version, peer.incarnation) = (conn.version, conn.incarnation);
+            peer.reached = Some((other.unwrap_or(addr), recorded));
         }
         if let Some(other) = other {
             self.set_moved(to, other);
@@ -96,15 +100,14 @@ impl Peers {
         Ok(conn)
     }
 
-    /// Connects to node `to` at its known address and, after a failure or STAGGER, at its others in
+    /// Connects to node `to` at its known `addr` and, after a failure or STAGGER, at its others in
     /// parallel.  Also returns a new address.  A refusal at the known one ends the search.
     async fn connect_anywhere(
         &self,
         to: NodeId,
+        addr: SocketAddr,
         limit: Duration,
     ) -> io::Result<(Conn, Option<SocketAddr>)> {
-        let addr = self.get(to, |peer| peer.addr);
-        let addr = addr.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such peer"))?;
         let at = |addr| async move { (addr, handshake::connect(&self.me, to, addr, limit).await) };
         let mut attempts = FuturesUnordered::from_iter([at(addr)]);
         let (mut tried, mut error) = (vec![addr], None);

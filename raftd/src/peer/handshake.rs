@@ -415,6 +415,12 @@ pub async fn reaches_self(me: &LocalNode, addr: SocketAddr) -> bool {
     matches!(session, Ok(Ok(session)) if session.key == me.key)
 }
 
+/// The key of the node at `addr`.  Sends no hello; the caller sets the time limit.
+pub(super) async fn key_at(me: &LocalNode, addr: SocketAddr) -> io::Result<PublicKey> {
+    let stream = dial(addr).await?;
+    Ok(me.tls.connect(stream).await?.key)
+}
+
 /// The server side of the handshake.  Returns an authenticated peer, or a node that wants to join,
 /// whose token the caller must check.  `status_of` classifies the client.
 pub async fn accept<F: Future<Output = PeerStatus>>(

@@ -21,6 +21,8 @@
 //! link             one outgoing connection: requests, replies, reconnection
 //! server           accepted connections; node/rpc.rs answers their requests
 //! ping             the failure detector
+//! clocks           compares the wall clocks of the members
+//! locate           tests an address of a peer at its request
 //! refusal          why a handshake has failed
 //! diagnose         why a member is out of reach, for dfsctl health
 //! rollback         detects a data directory that was restored from a copy
@@ -31,11 +33,13 @@
 //! be faulty, so every byte from it is validated before use.
 
 mod activity;
+mod clocks;
 mod connect;
 mod diagnose;
 pub mod frame;
 pub mod handshake;
 pub mod link;
+mod locate;
 mod outgoing;
 mod ping;
 mod refusal;
@@ -92,6 +96,10 @@ struct Peer {
     caller_ip: Option<IpAddr>,
     /// `addr` was found by searching, after the known address had failed.
     has_moved: bool,
+    /// The address of the last outgoing connection, and `member_addr` at that time.
+    reached: Option<(SocketAddr, Option<SocketAddr>)>,
+    /// The peer's clock, as last reported.
+    clock: Option<(clocks::Reading, wire::ClockStatus)>,
     descr: Option<String>,
     /// The peer's highest protocol version; 0 before the first handshake.
     version: u16,
@@ -382,6 +390,8 @@ impl Peer {
             member_addr: None,
             caller_ip: None,
             has_moved: false,
+            reached: None,
+            clock: None,
             descr: None,
             version: 0,
             incarnation: Incarnation::default(),

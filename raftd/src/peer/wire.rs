@@ -33,7 +33,8 @@
 //!          read leases that a follower's own operations do not revoke, Commit
 //!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
 //!          the locks of commands pass to a node's next session; cache leases; absent sessions,
-//!          the users of locks, minfree; TimedReadLease, MeasureLoad
+//!          the users of locks, minfree; TimedReadLease, MeasureLoad,
+//!          TimedPing, Locate
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -228,6 +229,35 @@ pub enum PeerMsg {
         is_for_root: bool,
     },
     Load(Result<load::Report, load::Missing>),
+    /// Since version 17: a Ping that also asks for the receiver's clock (clocks.rs).
+    TimedPing,
+    TimedPong(Pong, ClockStatus),
+    /// Since version 17: asks whether the receiver reaches the sender at this address (locate.rs).
+    /// The reply is Refused if it cannot tell.
+    Locate(SocketAddr),
+    Located(Location),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ClockStatus {
+    /// The sender's wall clock, since 1970.
+    pub time: Duration,
+    /// That clock differs from the majority's.
+    pub is_outvoted: bool,
+    /// The number of peers that the sender reaches, and so could serve as the leader.
+    pub peers_up: u32,
+}
+
+/// The result of testing an address of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Location {
+    There,
+    /// The node answers only at `addr`.
+    Elsewhere {
+        addr: SocketAddr,
+        /// It was found there after the tested address had been recorded.
+        has_moved: bool,
+    },
 }
 
 /// The size of the file system in bytes, for a node that wants to join.

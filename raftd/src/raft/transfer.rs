@@ -45,7 +45,8 @@ pub enum Target {
     Any,
     /// Any healthy voter, even if this node is unhealthy.
     OnlyHealthy,
-    /// The named voter, or else any.  It must be healthy, unless this node is unhealthy too.
+    /// The named voter, or else any.  Unless this node is unhealthy, the voter must be healthy, and
+    /// its clock must not differ from the majority's.
     Healthy(Option<NodeId>),
 }
 
@@ -89,7 +90,8 @@ async fn transfer(consensus: Consensus, to: Target) -> bool {
 }
 
 /// Chooses an electable voter that matches `to` and has all entries up to `committed`; it receives
-/// later ones before it stands for election.  Prefers a healthy voter, then the longest log.
+/// later ones before it stands for election.  Prefers a healthy voter, then one whose clock agrees
+/// with the majority's, then the longest log.
 fn choose_target(
     raft: &Raft,
     peers: &Peers,
@@ -103,17 +105,18 @@ fn choose_target(
     let target = |(id, matched): (&NodeId, &Option<LogId>)| {
         let view = peers.view(*id).filter(|view| view.up)?;
         let has_all = matched.map(|id| id.index) >= committed.map(|id| id.index);
+        let has_good_clock = !peers.is_clock_outvoted(*id);
         let is_wanted = match to {
             Target::Any => true,
             Target::OnlyHealthy => !view.unhealthy,
             Target::Healthy(wanted) => {
-                let is_as_healthy = !view.unhealthy || peers.is_unhealthy();
+                let is_as_healthy = !view.unhealthy && has_good_clock || peers.is_unhealthy();
                 is_as_healthy && wanted.is_none_or(|wanted| wanted == *id)
             }
         };
-        (has_all && is_wanted).then_some((!view.unhealthy, *matched, *id))
+        (has_all && is_wanted).then_some((!view.unhealthy, has_good_clock, *matched, *id))
     };
-    matched.filter_map(target).max().map(|(_, _, id)| id)
+    matched.filter_map(target).max().map(|(.., id)| id)
 }
 
 /// On any node: has leadership transferred to `to`, or to any other node; false on a timeout.

@@ -163,7 +163,9 @@ with subprocess.Popen(command(2, "import", "-i", "/q/it's"), stdin=subprocess.PI
     does(2, "quota", "-b", "6M", "/q")
     stderr = process.communicate(increment[2 * MIB:])[1]
 check(process.returncode == 3 and b"quota exceeded: applied in part" in stderr, stderr)
+eventually(lambda: b"run " + stderr.split(b"undo it with: ")[1] in attempt(2, "health").stdout)
 does(2, *shlex.split(stderr.decode().split("undo it with: dfsctl ")[1]))
+check(b"unfinished" not in attempt(2, "health").stdout)
 equal(f"{SNAP}/s3/t/empty", f"{B}/q/it's")
 # A small file counts as a block.
 os.unlink(f"{A}/t/empty/large")

@@ -155,7 +155,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
 }
 
 /// A cluster with a node of the last release has no holds.
-fn set_hold(session: &mut Session, op: BackupOp) -> Outcome {
+pub fn set_hold(session: &mut Session, op: BackupOp) -> Outcome {
     match session.call(FsOp::Backup(op))? {
         Ok(_) | Err(FsError::Unsupported) => Ok(()),
         Err(e) => Err(Failure::error(e)),

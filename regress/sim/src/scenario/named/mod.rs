@@ -26,6 +26,7 @@ macro_rules! scenarios {
 mod blocked_sync;
 mod blocks;
 mod caches;
+mod clocks;
 mod disks;
 mod leadership;
 mod members;
@@ -43,13 +44,14 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 12] = [
+    let lists: [&[Scenario]; 13] = [
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
         mounts::SCENARIOS,
         caches::SCENARIOS,
         read_leases::SCENARIOS,
+        clocks::SCENARIOS,
         disks::SCENARIOS,
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,

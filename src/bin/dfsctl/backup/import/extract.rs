@@ -19,9 +19,9 @@ use super::archive::Archive;
 use super::member::{Content, Member};
 use super::path::{label, names};
 use super::resolver::{Entry, Resolver, Type, IS_DIRECTORY, NOT_EARLIER};
-use super::TEMPORARY;
 use crate::backup::writer::{Handle, Kind, Metadata};
 use crate::files::report::Outcome;
+use common::snapshot::IMPORT_PREFIX;
 use std::rc::Rc;
 
 #[derive(Default)]
@@ -79,7 +79,13 @@ fn add(
         return Ok(());
     }
     // The old file may have readers or other names, so it is replaced, not changed.
-    let temporary = || format!("{TEMPORARY}{}.{}", std::process::id(), extracted.members);
+    let temporary = || {
+        format!(
+            "{IMPORT_PREFIX}{}.{}",
+            std::process::id(),
+            extracted.members
+        )
+    };
     let temporary = old.as_ref().map(|_| temporary());
     let first_name = temporary.as_ref().map_or(*name, String::as_bytes);
     let (handle, kind) = match &member.content {

@@ -25,10 +25,10 @@ use super::impact::Impact;
 use super::input::Input;
 use super::path::{label, names};
 use super::resolver::Resolver;
-use super::{origin, quota, text, TEMPORARY};
+use super::{origin, quota, text};
 use crate::backup::diff::{self, fingerprint};
 use crate::backup::format::{Base, Begin, Quota};
-use crate::backup::restore::{take_before, undo_command};
+use crate::backup::restore::{set_hold, take_before, undo_command};
 use crate::backup::tree::Tree;
 use crate::backup::writer::{Handle, Writer};
 use crate::confirm;
@@ -37,7 +37,9 @@ use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::{unexpected_reply, Session};
 use common::ctl::CtlQuota;
 use common::fs::{Attr, FsError, InodeNo, IO_MAX};
+use common::log_warnx;
 use common::msg::{FsOp, FsRep};
+use common::snapshot::{BackupOp, IMPORT_PREFIX};
 use common::transaction::TreePath;
 
 /// An increment that has proved complete.
@@ -100,7 +102,11 @@ pub fn import(
     let mut old_quotas = diff::quotas(session, &snapshot, &old_top)?;
     old_quotas.retain(|quota| has_top || !quota.path.is_empty());
     eprintln!("snapshot {} has the previous state", snapshot.name);
-    apply(session, writer, &staged, &top, &old_quotas).map_err(|failure| {
+    // After an interruption the hold keeps the way back, and makes dfsctl health warn.
+    let (source, to) = (snapshot.index, full.clone());
+    set_hold(session, BackupOp::BeginRestore { source, to })
+        .map_err(|failure| failure.at(format_args!("{}: hold", snapshot.name)))?;
+    let omissions = apply(session, writer, &staged, &top, &old_quotas).map_err(|failure| {
         writer.abandon();
         let _ = quota::set(writer, top.ino, &old_quotas);
         Failure::Unknown(format!(
@@ -108,7 +114,12 @@ pub fn import(
             text(failure),
             undo_command(&snapshot, path.as_str(), true)
         ))
-    })
+    })?;
+    if set_hold(session, BackupOp::EndRestore { to: full }).is_err() {
+        let name = &snapshot.name;
+        log_warnx!("dfsctl: {path}: imported, but {name} may still be held: see dfsctl health");
+    }
+    Ok(omissions)
 }
 
 fn call(writer: &mut Writer, op: FsOp) -> Outcome<FsRep> {
@@ -124,7 +135,7 @@ fn stage(
     is_forced: bool,
 ) -> Outcome<(Staged, Impact)> {
     // In the root, it counts against no directory's quota.
-    let place = TreePath(format!("/{TEMPORARY}").into());
+    let place = TreePath(format!("/{IMPORT_PREFIX}").into());
     let FsRep::Attr(Attr { ino, .. }) = call(writer, FsOp::Stage { path: place })? else {
         return Err(unexpected_reply());
     };

@@ -70,9 +70,6 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
 
-/// The start of every temporary name.
-const TEMPORARY: &str = ".dfsd-import.";
-
 pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let args = getopt(words.to_vec(), "fin").ok_or(Failure::Usage(IMPORT))?;
     let has = |letter| args.options.iter().any(|(option, _)| *option == letter);

@@ -16,13 +16,14 @@
 //!
 //! Its name depends only on the destination, and the import holds a lock on it.  So the next import
 //! to the same path finds what a killed one has left, and can tell it from a running one.
+//! dfsctl health relies on that lock and on the name of the tree (raftd/src/fs/staging.rs).
 
-use super::TEMPORARY;
 use crate::backup::writer::{Entries, Handle, Kind, Metadata, Writer};
 use crate::files::report::{Failure, Outcome};
 use common::fs::{FsError, InodeNo};
 use common::lock::{LockKind, LockRange};
 use common::msg::FsOp;
+use common::snapshot::IMPORT_PREFIX;
 
 pub struct Staging {
     parent: Handle,
@@ -34,7 +35,7 @@ pub struct Staging {
 
 /// The name of the staging directory for the entry `name`, which is empty for the root.
 pub fn name_for(name: &[u8]) -> String {
-    format!("{TEMPORARY}{:08x}", crc32c::crc32c(name))
+    format!("{IMPORT_PREFIX}{:08x}", crc32c::crc32c(name))
 }
 
 impl Staging {

@@ -1,0 +1,69 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Tests an address of a peer at its request.  A node behind NAT cannot test its own.
+
+use super::link::CONNECT_TIMEOUT;
+use super::wire::{Location, PeerMsg};
+use super::{handshake, Peers};
+use crate::env::clock::timeout;
+use common::fs::NodeId;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// The cluster version that has `Locate`.
+const SINCE: u16 = 17;
+
+impl Peers {
+    /// This node's address in the member table.  Never waits for the disk.
+    pub fn recorded_addr(&self) -> Option<SocketAddr> {
+        self.get(self.me.node, |own| own.member_addr)?
+    }
+
+    /// Asks member `id` whether it reaches this node at `addr`.
+    pub async fn ask_location(&self, id: NodeId, addr: SocketAddr) -> Option<Location> {
+        if self.me.store.cluster_version() < SINCE {
+            return None;
+        }
+        let (link, limit) = (self.control(id).ok()?, CONNECT_TIMEOUT + handshake::STAGGER);
+        match link.call(PeerMsg::Locate(addr), limit).await {
+            Ok(PeerMsg::Located(location)) => Some(location),
+            _ => None,
+        }
+    }
+
+    /// Whether peer `id` answers at `tested`.  A failure counts only if the peer answers at its
+    /// last address in half the time, so that load or an outage does not make an address wrong.
+    pub async fn locate(&self, id: NodeId, tested: SocketAddr) -> Option<Location> {
+        let ((addr, recorded), is_up) = self.get(id, |peer| peer.reached.zip(Some(peer.up)))??;
+        if addr == tested {
+            return is_up.then_some(Location::There);
+        }
+        // A full handshake would pass for one of the links by which the peer judges its own reach.
+        let answers = |at: SocketAddr, limit: Duration| async move {
+            let found = timeout(limit, handshake::key_at(&self.me, at)).await;
+            let pinned = self.me.store.known_peers().key_of(id);
+            matches!(found, Ok(Ok(key)) if Some(key) == pinned)
+        };
+        let (is_there, is_elsewhere) = tokio::join!(
+            answers(tested, CONNECT_TIMEOUT),
+            answers(addr, CONNECT_TIMEOUT / 2)
+        );
+        let has_moved = recorded == Some(tested);
+        match is_there {
+            true => Some(Location::There),
+            false => is_elsewhere.then_some(Location::Elsewhere { addr, has_moved }),
+        }
+    }
+}

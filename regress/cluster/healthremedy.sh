@@ -1,0 +1,98 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# healthremedy.sh: dfsctl health reports full quotas, interrupted imports and wrong addresses, and
+# each remedy works as printed.
+
+# shellcheck source=regress/lib.sh
+. "$(dirname "$0")/../lib.sh"
+# shellcheck source=regress/cluster/health.lib
+. "$TOP/regress/cluster/health.lib"
+cluster_join 3
+all_well 1
+
+# Runs the command at the end of the last report, which must end the problem.
+apply_remedy() {
+	remedy=$(sed -n 's/^warning: .* run //p' "$CLUSTER/health" | sed 's/^dfsctl/dfsctl 1/')
+	eval "$remedy" || fail "$remedy"
+	all_well 1
+}
+
+# --- quotas
+
+mkdir "$(mnt 1)/a b" || fail "mkdir"
+dfsctl 1 quota -b 1536K "/a b" || fail "quota"
+all_well 1
+random_file "$CLUSTER/data" 1024
+put "$CLUSTER/data" "$(mnt 1)/a b/data" || fail "write"
+reports 1 1 "warning: cluster: quota on /a b: .* MB free"
+apply_remedy
+dfsctl 1 quota -i 2 "/a b" || fail "quota"
+reports 1 1 "warning: cluster: quota on /a b: 0 of 2 inodes free"
+apply_remedy
+
+# --- an import that waits for the rest of its archive, and is then killed
+
+mkdir "$(mnt 1)/private" || fail "mkdir"
+random_file "$CLUSTER/data" 4096
+tar -cf "$CLUSTER/archive" -C "$CLUSTER" data || fail "tar"
+mkfifo "$CLUSTER/pipe" || fail "mkfifo"
+"$BIN/dfsctl" -s "$(ctl sock 2)" import /private/new <"$CLUSTER/pipe" &
+importer=$!
+exec 4>"$CLUSTER/pipe"
+dd if="$CLUSTER/archive" bs=1024k count=3 >&4 2>/dev/null
+has_begun() { ls -d "$(mnt 1)"/private/.dfsd-import.*/.dfsd-import.* >/dev/null 2>&1; }
+must_within "$LIMIT" has_begun
+all_well 1
+kill -9 "$importer"
+wait "$importer"
+exec 4>&-
+reports 1 1 "warning: cluster: import: interrupted, and has left /private/.dfsd-import"
+if command -v setpriv >/dev/null; then
+	cp "$BIN/dfsctl" "$CLUSTER/dfsctl" || fail "cp"
+	setpriv --reuid=65534 --regid=0 --clear-groups "$CLUSTER/dfsctl" -s "$(ctl sock 1)" health \
+	    >"$CLUSTER/says"
+	grep -q "import: interrupted" "$CLUSTER/says" || fail "$(cat "$CLUSTER/says")"
+	grep -q /private "$CLUSTER/says" && fail "a user other than root sees the path"
+fi
+apply_remedy
+
+# --- addresses, which only a private network can change
+
+grep -q '^net=netns' "$CLUSTER/cluster" || exit 0
+for n in 1 3; do
+	dfsctl 1 address "$n" "$(ctl addr "$n")" 7555 || fail "address"
+	reports 1 1 "warning: node $n: address: recorded as .*:7555, but"
+	apply_remedy
+done
+
+# All nodes move at once.  The leader must correct its own address too.
+ctl stop 1 2 3 || fail "stop"
+for n in 1 2 3; do
+	old=$(ctl addr "$n")
+	new=${old%.*}.10$n
+	ctl exec "$n" ip addr flush dev eth0 || fail "ip"
+	ctl exec "$n" ip addr add "$new/24" dev eth0 || fail "ip"
+	sed -i "s/^listen on .*/listen on 0.0.0.0/" "$(ctl conf "$n")"
+	echo "discover file \"$CLUSTER/addresses\"" >>"$(ctl conf "$n")"
+	echo "$new" >>"$CLUSTER/addresses"
+done
+chmod 644 "$CLUSTER/addresses"
+ctl start 1 2 3 || fail "start"
+knows_all() { [ "$(dfsctl "$1" show peers | grep -c '\.10[123] ')" -eq 3 ]; }
+for n in 1 2 3; do
+	must_within "$LIMIT" knows_all "$n"
+done
+all_well 1
