@@ -409,10 +409,9 @@ pub async fn introduce(
 
 /// Whether a connection to `addr` arrives at this node.  Sends no hello.
 pub async fn reaches_self(me: &LocalNode, addr: SocketAddr) -> bool {
-    let connecting = async { me.tls.connect(TcpStream::connect(addr).await?).await };
     // A node that has just started does not answer at once.
-    let session = timeout(2 * HELLO_TIMEOUT, connecting).await;
-    matches!(session, Ok(Ok(session)) if session.key == me.key)
+    let found = timeout(2 * HELLO_TIMEOUT, key_at(me, addr)).await;
+    matches!(found, Ok(Ok(key)) if key == me.key)
 }
 
 /// The key of the node at `addr`.  Sends no hello; the caller sets the time limit.
