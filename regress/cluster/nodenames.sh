@@ -27,6 +27,19 @@ shows() {
 	dfsctl "$shows_node" "$@" | grep -- "$shows_pattern"
 }
 
+# knows N PATTERN: it matches all members that node N can name, in the form "1=web1 2=web2".
+knows() {
+	dfsctl "$1" show names | awk '$3 == "member" { print $1 "=" $2 }' | xargs | grep -x "$2"
+}
+
+# terminal_shows N PATTERN WORD ...: like shows, with a terminal as the output of dfsctl.
+terminal_shows() {
+	shows_node=$1 shows_pattern=$2
+	shift 2
+	python3 -c 'import pty, sys; pty.spawn(sys.argv[1:])' \
+	    "$BIN/dfsctl" -s "$(ctl sock "$shows_node")" "$@" </dev/null | grep -- "$shows_pattern"
+}
+
 # set_name N NAME
 set_name() {
 	sed -i '/^name /d' "$(ctl conf "$1")" || fail "edit"
@@ -36,7 +49,7 @@ set_name() {
 
 # All nodes begin with the host name.  That is ambiguous, but healthy.
 host=$(uname -n | cut -d. -f1)
-must_within "$LIMIT" shows 1 "^names: 1=\(.*$host\) 2=\1 3=\1\$" status
+must_within "$LIMIT" knows 1 "1=\(.*$host\) 2=\1 3=\1"
 default=$(dfsctl 1 show names | awk '$1 == 1 { print $2 }')
 refused 1 "ambiguous name: use the ID of node 1 .* or node 2 .* or node 3 " demote "$default"
 refused 1 "nowhere: no such node" remove nowhere
@@ -58,10 +71,11 @@ for n in 1 2 3; do
 done
 mkdir "$(mnt 1)/watched" || fail "mkdir"
 must_within "$LIMIT" grep -x web1 "$CLUSTER/hooked"
-all='names: 1=web1 2=web2 3=web3$'
-must_within "$LIMIT" shows 1 "^$all" status
+all='1=web1 2=web2 3=web3'
+must_within "$LIMIT" knows 1 "$all"
+must_within "$LIMIT" terminal_shows 1 '^web3 [ *]*3 ' show peers
 must_within "$LIMIT" shows 2 '^dfsd_node_info{node="3",name="web3"} 1$' show metrics
-must_within "$LIMIT" shows 2 "^$all" -N verify
+must_within "$LIMIT" shows 2 "^names: $all\$" -N verify
 
 leads() { dfsctl 1 transfer "$1" && is_leader "$2"; }
 must_within "$LIMIT" leads WEB2 2
@@ -75,7 +89,7 @@ ctl start 1 || fail "start"
 must_within "$LIMIT" shows 1 '^ *3  web3  *member$' show names
 ctl start 2 || fail "start"
 ctl wait 1 2 || fail "not current"
-must_within "$LIMIT" shows 2 "^notice: cluster: $all" health
+must_within "$LIMIT" terminal_shows 2 ': node 3 (web3): ' health
 
 # A witness replaces the dead node, and takes over its name.
 token=$(dfsctl 2 token web3 2>"$CLUSTER/notice") || fail "$(cat "$CLUSTER/notice")"
@@ -85,5 +99,5 @@ sed -i '/^mount/,$d' "$(ctl conf 4)" || fail "edit"
 echo "name web3" >>"$(ctl conf 4)"
 ctl start 4 || fail "start"
 dfsctl 4 join -w "$token" || fail "join"
-must_within "$LIMIT" shows 1 '^names: 1=web1 2=web2 4=web3$' status
+must_within "$LIMIT" knows 1 '1=web1 2=web2 4=web3'
 refused 1 "a witness cannot be demoted" demote web3

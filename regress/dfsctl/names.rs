@@ -14,13 +14,24 @@
 
 //! The names of nodes in the output of dfsctl.  cluster/nodenames.sh tests them as arguments.
 
-use super::{dfsctl, health, locks, peers, status, summary, syncs, text, Socket};
-use common::ctl::CtlRep;
+use super::{dfsctl, health, locks, peers, status, summary, syncs, text, verified, Socket};
+use common::ctl::member::CtlToken;
+use common::ctl::{CtlRep, CtlVerified};
 use common::fs::NodeId;
 use common::node_name::NodeName;
 use std::path::Path;
 
-const LEGEND: &str = "names: 1=web1 2=db\n";
+fn problems() -> Vec<CtlRep> {
+    [health::nodes(), health::alarms()].concat()
+}
+
+fn tokens() -> Vec<CtlRep> {
+    vec![CtlRep::ValidToken(CtlToken {
+        id: "0123456789abcdef".into(),
+        expires: 0,
+        replaces: Some(NodeId(9)),
+    })]
+}
 
 fn with_names(records: &[CtlRep]) -> Vec<CtlRep> {
     let names = [(1, "web1", false), (2, "db", false), (9, "old", true)];
@@ -44,19 +55,22 @@ fn output(socket: &Socket, command: &str, records: &[CtlRep]) -> String {
 }
 
 #[test]
-fn released_lines_do_not_change() {
+fn a_pipe_gets_the_released_output() {
     let socket = Socket::new("names-lines");
-    let notice = format!("notice: cluster: {LEGEND}");
-    let problems = [health::nodes(), health::alarms()].concat();
-    for (command, records, added) in [
-        ("show peers", peers(), ""),
-        ("show locks", locks(), ""),
-        ("show sync", syncs(), ""),
-        ("status", status(summary()), LEGEND),
-        ("health", health::nodes(), ""),
-        ("health", problems, notice.as_str()),
+    let incomplete = CtlRep::Verified(CtlVerified {
+        missing: vec![NodeId(2)],
+        ..verified()
+    });
+    for (command, records) in [
+        ("show peers", peers()),
+        ("show locks", locks()),
+        ("show sync", syncs()),
+        ("show tokens", tokens()),
+        ("status", status(summary())),
+        ("health", problems()),
+        ("verify", vec![incomplete]),
     ] {
-        let want = output(&socket, command, &records) + added;
+        let want = output(&socket, command, &records);
         assert_eq!(output(&socket, command, &with_names(&records)), want);
     }
 }
@@ -68,6 +82,10 @@ fn columns_and_keys() {
         ("-N show peers", peers(), "\ndb   *    2 192.0.2.2 "),
         ("-N show peers", peers(), "\n-         3 192.0.2.3 "),
         ("-N show locks", locks(), "\nweb1      48001 "),
+        ("-N show tokens", tokens(), " 9 (old)\n"),
+        ("-N status", status(summary()), "(web1), follower of 2 (db)"),
+        ("-N health", problems(), "\nwarning: node 2 (db): log: "),
+        ("-N health", problems(), "\nnames: 1=web1 2=db\n"),
         ("-j show peers", peers(), r#""voter","name":"db"}"#),
         ("-j show locks", locks(), r#"true,"node_name":"web1"}"#),
         ("-j status", status(summary()), r#""leader_name":"db"}"#),

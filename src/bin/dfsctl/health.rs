@@ -16,13 +16,14 @@
 
 use crate::client::{self, restrict, Records, Reply};
 use crate::json;
-use crate::output::{duration, legend, size};
+use crate::output::{duration, label, legend, size};
 use crate::watchdog::Watchdog;
 use common::ctl::health::{CtlProblem, Severity};
 use common::ctl::CtlReq;
 use common::fs::NodeId;
 use common::getopt::getopt;
 use common::log::reason;
+use common::node_name::NodeNames;
 use common::text::escape;
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -53,15 +54,17 @@ struct Health {
 #[derive(Clone, Copy)]
 struct Options {
     as_json: bool,
+    with_names: bool,
     has_performance_data: bool,
     limit: Duration,
 }
 
-fn parse(words: Vec<OsString>, as_json: bool) -> Result<Options, String> {
+fn parse(words: Vec<OsString>, as_json: bool, with_names: bool) -> Result<Options, String> {
     let args = getopt(words, "pt:").filter(|args| args.operands.is_empty());
     let args = args.ok_or_else(|| format!("usage: dfsctl {SYNOPSIS}"))?;
     let mut options = Options {
         as_json,
+        with_names,
         has_performance_data: false,
         limit: LIMIT,
     };
@@ -78,8 +81,8 @@ fn parse(words: Vec<OsString>, as_json: bool) -> Result<Options, String> {
     Ok(options)
 }
 
-pub fn main(words: Vec<OsString>, socket: &Path, as_json: bool) -> ExitCode {
-    let options = match parse(words, as_json) {
+pub fn main(words: Vec<OsString>, socket: &Path, as_json: bool, with_names: bool) -> ExitCode {
+    let options = match parse(words, as_json, with_names) {
         Ok(options) => options,
         Err(e) => {
             eprintln!("{e}");
@@ -179,13 +182,14 @@ impl Health {
             true => json::health(status, &self.summary, &self.records),
             false => {
                 let first = format!("DFSD {}: {}", status.to_uppercase(), self.summary);
-                // As a notice, the legend has the fields of a problem.
-                let names = legend(self.records.names.members()).filter(|_| self.code != 0);
-                let names = names.map(|text| format!("{}: cluster: {text}", Severity::Notice));
+                let problems = &self.records.problems;
+                let names = options.with_names.then_some(&self.records.names);
+                // The text of a problem can refer to further nodes by their IDs.
+                let legend = names.and_then(|names| legend(names.members()));
                 let lines = [first]
                     .into_iter()
-                    .chain(self.records.problems.iter().map(line))
-                    .chain(names);
+                    .chain(problems.iter().map(|p| line(p, names)))
+                    .chain(legend.filter(|_| !problems.is_empty()));
                 // To a monitoring system, a bar begins the performance data.
                 let printable = |line: String| escape(&line).replace('|', r"\u{7c}") + "\n";
                 let text: String = lines.map(printable).collect();
@@ -227,11 +231,11 @@ fn performance_data(records: &Records) -> String {
     text + "\n"
 }
 
-fn line(p: &CtlProblem) -> String {
+fn line(p: &CtlProblem, names: Option<&NodeNames>) -> String {
     let subject = match p.node {
         None => "cluster".into(),
         Some(NodeId(0)) => "this node".into(),
-        Some(node) => format!("node {node}"),
+        Some(node) => format!("node {}", label(node, names)),
     };
     let line = format!("{}: {subject}: {}", p.severity, p.text);
     // Some alarms end with their remedy.

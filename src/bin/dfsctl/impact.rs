@@ -18,11 +18,10 @@
 //! neither depend on them, nor go unconfirmed for lack of them.
 
 use crate::client::{self, Records, Reply};
-use crate::output::{count, duration, limit, size};
+use crate::output::{count, duration, label, limit, size};
 use common::ctl::snapshot::{CtlSnapshot, Period, SnapshotState, Utc};
 use common::ctl::{CtlMount, CtlPeer, CtlReq, MemberRole, PeerState};
 use common::fs::NodeId;
-use common::node_name::NodeNames;
 use common::snapshot::Schedule;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -95,7 +94,7 @@ impl Node<'_> {
             .get(id)
             .map_or(String::new(), |name| format!("{name}, "));
         let name = match &peer {
-            None => label(id, &names),
+            None => format!("node {}", label(id, Some(&names))),
             Some(p) if p.state == PeerState::Down => {
                 format!(
                     "node {id} ({called}{}, down for {})",
@@ -133,7 +132,9 @@ impl Node<'_> {
         let Records { peers, names, .. } = self.show(CtlReq::ShowPeers).unwrap_or_default();
         let own = peers.iter().find(|peer| peer.state == PeerState::ThisNode);
         let remaining = own.map(|own| remaining_voters(&peers, own.id));
-        let name = own.map_or("this node".into(), |own| label(own.id, &names));
+        let name = own.map_or("this node".into(), |own| {
+            format!("node {}", label(own.id, Some(&names)))
+        });
         let mounts = open_files(&self.mounts()).map(|open| format!(", detaching {open}"));
         format!(
             "{name} is to leave the cluster permanently{}: {REJOIN}{}",
@@ -236,14 +237,6 @@ impl Node<'_> {
         let mut surplus = surplus(&records, period, keep);
         surplus.retain(|s| !s.is_held);
         dropping(&surplus)
-    }
-}
-
-/// Such as "node 3 (web3)".
-fn label(id: NodeId, names: &NodeNames) -> String {
-    match names.get(id) {
-        Some(name) => format!("node {id} ({name})"),
-        None => format!("node {id}"),
     }
 }
 

@@ -68,7 +68,7 @@ use output::{print, show_progress};
 use parser::Command;
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use watchdog::Watchdog;
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
     log::log_init("dfsctl", true, false);
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     let (mut socket, mut directory, mut as_json) = (None, None, false);
-    let (mut flags, mut with_names) = (Flags::default(), false);
+    let (mut flags, mut with_names) = (Flags::default(), io::stdout().is_terminal());
     let Some(args) = getopt(args.clone(), "D:hjNs:Vy") else {
         if let Some(topic) = args.split(|arg| arg == "--help").nth(1) {
             return help(topic);
@@ -158,7 +158,7 @@ fn main() -> ExitCode {
             let run = || files::main(command, &words, &socket, as_json);
             return run_logged(command.audited(), &words, &socket, run);
         }
-        (Command::Health(words), _) => return health::main(words, &socket, as_json),
+        (Command::Health(words), _) => return health::main(words, &socket, as_json, with_names),
         (Command::Request(CtlReq::ShowLoad(query)), _) => {
             return top::main(query, &socket, as_json)
         }
@@ -166,7 +166,7 @@ fn main() -> ExitCode {
         (Command::Request(req), _) => req,
         (Command::ByName(req, name), _) => resolve::request(req, &name, &socket),
         (Command::Lock(words), _) => return lock::main(&words, &socket),
-        (Command::Recover, _) => confirm_recovery(&socket),
+        (Command::Recover, _) => confirm_recovery(&socket, with_names),
     };
     if as_json && req == CtlReq::ShowMetrics {
         fatalx!("show metrics: has no JSON form: omit -j");
@@ -227,14 +227,14 @@ fn succeed(line: &str) -> ExitCode {
 
 /// Shows the status and a warning, reads the cluster's name as confirmation, and returns the
 /// request that forces this node to continue alone.  raftd checks the name.
-fn confirm_recovery(socket: &Path) -> CtlReq {
+fn confirm_recovery(socket: &Path, with_names: bool) -> CtlReq {
     let (name, req) = (socket.display(), CtlReq::ShowSummary);
     let watchdog = Watchdog::for_request(&req, socket);
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
     let reply = client::request(&mut connection, &req, |_| ());
     drop(watchdog);
     match reply {
-        Ok(Reply::Records(records)) => print(&output::columns(&req, &records, true)),
+        Ok(Reply::Records(records)) => print(&output::columns(&req, &records, with_names)),
         Ok(_) => fatalx!("{name}: closed by dfsd: see the log"),
         Err(e) => fatal!(e, "{name}"),
     }

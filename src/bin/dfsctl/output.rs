@@ -37,10 +37,10 @@ use std::time::UNIX_EPOCH;
 use Align::{Left, Right};
 
 /// Formats the reply to `req` as complete lines.  Scripts count the lines of a table, and its
-/// fields from both ends, so tables have the names of nodes only `with_names`.
+/// fields from both ends, so nodes are named only `with_names`: at a terminal, or with -N.
 pub fn columns(req: &CtlReq, records: &Records, with_names: bool) -> String {
     let names = with_names.then_some(&records.names);
-    let peers = || node_table(PEERS, &records.peers, names, |p| Some(p.id));
+    let peers = || node_table(PEERS, &records.peers, names, |p| p.id);
     match req {
         CtlReq::ShowPeers => peers(),
         CtlReq::ShowNames => table(NAMES, &records.names.0),
@@ -51,49 +51,55 @@ pub fn columns(req: &CtlReq, records: &Records, with_names: bool) -> String {
         },
         CtlReq::ShowQuota(_) => table(QUOTAS, &records.quotas),
         CtlReq::ShowMinFree => table(MINFREE, &[records.minfree]),
-        CtlReq::ShowLocks => node_table(LOCKS, &records.locks, names, |l| Some(l.node)),
+        CtlReq::ShowLocks => node_table(LOCKS, &records.locks, names, |l| l.node),
         CtlReq::ShowHooks => table(HOOKS, &records.hooks),
         CtlReq::ShowSnapshots => snapshots(records),
         CtlReq::Verify => verify(records, with_names),
-        CtlReq::ShowSync => node_table(SYNCS, &records.syncs, names, |s| Some(s.node)),
-        CtlReq::ShowTokens => node_table(TOKENS, &records.tokens, names, |t| t.replaces),
+        CtlReq::ShowSync => node_table(SYNCS, &records.syncs, names, |s| s.node),
+        CtlReq::ShowTokens => annotated_table(TOKENS, &records.tokens, names, |t| t.replaces),
         CtlReq::ShowRecoveries => {
+            let names = names.filter(|_| !records.recoveries.is_empty());
             let legend = names.and_then(|names| legend(names.0.iter()));
             recoveries(&records.recoveries) + &as_line(legend)
         }
         CtlReq::ShowDiscovery => records.sources.iter().map(source).collect(),
         CtlReq::ShowMetrics => records.metrics.iter().map(|l| visible(l) + "\n").collect(),
         CtlReq::ShowRequests => {
-            let out = node_table(REQUESTS, &records.requests, names, |r| r.wait.node());
+            let out = annotated_table(REQUESTS, &records.requests, names, |r| r.wait.node());
             match records.omitted {
                 0 => out,
                 n => out + &format!("and {n} more\n"),
             }
         }
         _ => {
-            let mut out = records.summary.as_ref().map(summary).unwrap_or_default();
+            let mut out = records
+                .summary
+                .as_ref()
+                .map(|s| summary(s, names))
+                .unwrap_or_default();
             out += &peers();
             if !records.mounts.is_empty() {
                 out += &table(MOUNTS, &records.mounts);
             }
-            let legend = legend(records.names.members()).filter(|_| !with_names);
-            out + &disks_and_alarms(records, names) + &as_line(legend)
+            out + &disks_and_alarms(records, names)
         }
     }
 }
 
 /// Formats the first lines of dfsctl status.  "Current" means caught up with the cluster.
-fn summary(s: &CtlSummary) -> String {
+fn summary(s: &CtlSummary, names: Option<&NodeNames>) -> String {
     let alarm = s.alarm.as_deref().map(visible);
     let alarm = alarm.map_or(String::new(), |text| format!("alarm: {text}\n"));
     // Before init or join the node has no Raft state worth showing.
     if s.node == NodeId(0) {
         return alarm;
     }
-    let mut out = format!("node {}, ", s.node);
+    let mut out = format!("node {}, ", label(s.node, names));
     out += &match (s.role, s.leader) {
         (Role::Unknown, _) => "stopping".into(),
-        (Role::Follower | Role::Learner, Some(leader)) => format!("{} of {leader}", s.role),
+        (Role::Follower | Role::Learner, Some(leader)) => {
+            format!("{} of {}", s.role, label(leader, names))
+        }
         (role, _) => role.to_string(),
     };
     out += &format!(", term {}, applied {}", s.term, s.applied);
@@ -123,7 +129,7 @@ fn disks_and_alarms(records: &Records, names: Option<&NodeNames>) -> String {
     }
     match rows.is_empty() {
         true => String::new(),
-        false => node_table(NODES, &rows, names, |(n, _)| Some(n.id)),
+        false => node_table(NODES, &rows, names, |(n, _)| n.id),
     }
 }
 
@@ -177,13 +183,13 @@ fn node_table<T>(
     columns: &[Column<T>],
     records: &[T],
     names: Option<&NodeNames>,
-    node: fn(&T) -> Option<NodeId>,
+    node: fn(&T) -> NodeId,
 ) -> String {
     let text = table(columns, records);
     let Some(names) = names else {
         return text;
     };
-    let name = |record: &T| or_dash(node(record).and_then(|id| names.get(id)).map(visible));
+    let name = |record: &T| or_dash(names.get(node(record)).map(visible));
     let mut cells = vec!["Name".to_string()];
     cells.extend(records.iter().map(name));
     let width = cells.iter().map(String::len).fold(0, usize::max);
@@ -194,8 +200,33 @@ fn node_table<T>(
     out
 }
 
-/// Such as "names: 1=web1 2=web2", in which no field looks like a node ID or a state.  None if
-/// there are no `nodes`.
+/// Like `table`, for records whose last cell may refer to a `node`.  Its name follows that cell.
+fn annotated_table<T>(
+    columns: &[Column<T>],
+    records: &[T],
+    names: Option<&NodeNames>,
+    node: fn(&T) -> Option<NodeId>,
+) -> String {
+    let nodes = std::iter::once(None).chain(records.iter().map(node));
+    let mut out = String::new();
+    for (line, id) in table(columns, records).lines().zip(nodes) {
+        let name = id.map(|id| name_suffix(id, names)).unwrap_or_default();
+        out += &format!("{line}{name}\n");
+    }
+    out
+}
+
+/// Such as "3 (web3)", or "3" without a name.
+pub fn label(id: NodeId, names: Option<&NodeNames>) -> String {
+    format!("{id}{}", name_suffix(id, names))
+}
+
+fn name_suffix(id: NodeId, names: Option<&NodeNames>) -> String {
+    let name = names.and_then(|names| names.get(id));
+    name.map_or(String::new(), |name| format!(" ({})", visible(name)))
+}
+
+/// Such as "names: 1=web1 2=web2".  None if there are no `nodes`.
 pub fn legend<'a>(nodes: impl Iterator<Item = &'a NodeName>) -> Option<String> {
     let pairs = Vec::from_iter(nodes.map(|n| format!("{}={}", n.id, visible(&n.name))));
     (!pairs.is_empty()).then(|| format!("names: {}", pairs.join(" ")))
@@ -435,7 +466,7 @@ fn verify(records: &Records, with_names: bool) -> String {
         let count = v.changing;
         out += &format!("{count} skipped: kept changing during the comparison\n");
     }
-    if with_names || !records.differing.is_empty() || !v.missing.is_empty() {
+    if with_names {
         out += &as_line(legend(records.names.members()));
     }
     let differing = match records.differing.len() {

@@ -124,7 +124,7 @@ Print the metrics of this node in the text format of Prometheus."),
 List the configured mounts, with their open files and states."),
     ("show names", false, "
 List the names of present and former members.  Commands accept a name in place
-of a node ID.  \"dfsctl -N show ...\" adds the names to the other tables."),
+of a node ID.  Other output has the names at a terminal, or with \"dfsctl -N\"."),
     ("show peers", false, "
 List the members of the cluster, with their node IDs, roles and states."),
     ("show recoveries", false, "
