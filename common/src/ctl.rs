@@ -160,6 +160,8 @@ pub enum CtlReq {
     ShowNames,
     /// Answered after the time of the query, with a NodeLoad and the LoadRows of each member.
     ShowLoad(load::Query),
+    /// Replaces this node's key.
+    Rekey,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -604,6 +606,7 @@ message!(CtlReq, 7, {
     CtlReq::Init { .. } => "IMSG_CTL_INIT",
     CtlReq::CreateToken(..) => "IMSG_CTL_INVITE",
     CtlReq::Join { .. } => "IMSG_CTL_JOIN",
+    CtlReq::Rekey => "IMSG_CTL_REKEY",
     CtlReq::Leave => "IMSG_CTL_LEAVE",
     CtlReq::Remove(..) => "IMSG_CTL_REMOVE",
     CtlReq::SetVoter { .. } => "IMSG_CTL_SET_VOTES",

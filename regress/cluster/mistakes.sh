@@ -150,7 +150,7 @@ first=$token
 id=$(tokens 2)
 dfsctl 3 show tokens | grep -Eq "^$id +(00:5.:..|01:00:00) +-\$" || fail "$(dfsctl 3 show tokens)"
 dfsctl 3 -j show tokens |
-    grep -q "^{\"tokens\":\[{\"id\":\"$id\",\"expires\":[0-9]*,\"replaces\":null}\]}\$" ||
+    grep -q "^{\"tokens\":\[{\"id\":\"$id\",\"expires\":[0-9]*,\"replaces\":null,\"issuer\":1,\"issuer_name\":\"[^\"]*\"}\]}\$" ||
     fail "$(dfsctl 3 -j show tokens)"
 case $first in *"$id"*) fail "the ID is part of the token" ;; esac
 new_token 2

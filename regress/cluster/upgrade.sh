@@ -164,6 +164,7 @@ under_writers restart 3 new
 under_writers restart 2 old
 under_writers restart 1 new
 refused 1 "until all nodes are upgraded" snapshot hold large1
+refused 1 "needs cluster version 17" rekey
 for n in $NODE_LIST; do
 	has_old_version "$n" || fail "$(dfsctl "$n" status)"
 	grep -qx "format $OLD_FORMAT" "$CLUSTER/n$n/db/identity" || fail "node $n cannot go back"

@@ -520,6 +520,7 @@ fn membership_commands() {
         (&["revoke", "8a1f"], CtlReq::RevokeToken("8a1f".into())),
         (&["show", "tokens"], CtlReq::ShowTokens),
         (&["leave"], CtlReq::Leave),
+        (&["rekey"], CtlReq::Rekey),
         (&["remove", "3"], CtlReq::Remove(NodeId(3))),
         (
             &["demote", "3"],

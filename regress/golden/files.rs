@@ -23,6 +23,8 @@ use raftd::store::datadir::certificate::Certificate;
 use raftd::store::datadir::crash;
 use raftd::store::datadir::key::{self, PublicKey};
 use raftd::store::datadir::known_peers::{KnownPeers, StoreId};
+use raftd::store::datadir::lineage::Lineage;
+use raftd::store::datadir::replaced_keys::ReplacedKeys;
 use raftd::store::indirect::IndirectRange;
 use raftd::store::{log_store, Store, StoreError, StoreOptions};
 use std::fs;
@@ -161,6 +163,24 @@ fn chain(samples: &mut Samples) {
     assert_eq!(store.chain(), []);
 }
 
+fn rekey(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let (old, new) = (PublicKey([3; 32]), PublicKey([4; 32]));
+    let lineage = Lineage::default().extended(&pkcs8(), new).unwrap();
+    key::save(&dir.0, &pkcs8(), lineage.as_bytes()).unwrap();
+    assert_eq!(
+        key::load(&dir.0).unwrap(),
+        (pkcs8(), lineage.as_bytes().to_vec())
+    );
+    let replaced = ReplacedKeys::load(&dir.0);
+    replaced.insert(old, new);
+    replaced.save(&dir.0).unwrap();
+    assert_eq!(ReplacedKeys::load(&dir.0).current(old), new);
+    for name in ["key", "rekeyed"] {
+        samples.check_bytes(name, &fs::read(dir.0.join(name)).unwrap());
+    }
+}
+
 fn log(samples: &mut Samples) {
     let dir = Dir::new("golden");
     let store = store(&dir.0);
@@ -220,6 +240,7 @@ fn data_directory() {
     markers(&mut samples);
     key_pair(&mut samples);
     chain(&mut samples);
+    rekey(&mut samples);
     log(&mut samples);
     block_checksums(&mut samples);
     database(&mut samples);

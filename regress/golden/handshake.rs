@@ -127,7 +127,7 @@ async fn hello_and_frames() {
     let store = Arc::new(crate::files::store(&dir.0));
     let server = LocalNode::new(&conf, store, Some(Secret(SECRET))).unwrap();
     key::make(&client_dir.0).unwrap();
-    let client = Tls::new(&key::load(&client_dir.0).unwrap()).unwrap();
+    let client = Tls::new(&key::load(&client_dir.0).unwrap().0).unwrap();
 
     let hello = |session: &Session| [claim(1, 2), proof(b"c", session, &claim(1, 2))].concat();
     for (name, standing) in [

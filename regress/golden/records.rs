@@ -524,6 +524,20 @@ fn token_notes(log: &mut Log) {
     log.leader(Op::RevokeToken { token });
 }
 
+fn rekey(log: &mut Log) {
+    log.leader(Op::IssueToken {
+        token: [0x4a; 32],
+        until: Time {
+            sec: 1 << 31,
+            nsec: 0,
+        },
+        issuer: NodeId(1),
+        replaces: None,
+    });
+    let (old, new) = ([1; 32], [0x58; 32]);
+    log.leader(Op::ReplaceKey { old, new });
+}
+
 fn tmpfiles(log: &mut Log) {
     let s = log.start(1, 99);
     let ino = superblock::load(&log.meta.read()).unwrap().next_ino;
@@ -778,6 +792,7 @@ fn script(log: &mut Log) {
     adoption(log);
     log.leader(Op::SetNodeName(node, "web1".into()));
     staging(log);
+    rekey(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

@@ -16,7 +16,7 @@
 
 use super::*;
 use common::ctl::MemberRole as Role;
-use raftd::fs::op::{Identity, TokenHash};
+use raftd::fs::op::{Identity, ReplaceStep, TokenHash};
 use raftd::fs::{member, node_name, replace};
 use FsError::{Exists, NotFound, NotOwner, Stale};
 
@@ -209,4 +209,72 @@ fn cluster_version_only_rises() {
         assert_eq!(t.effects(Op::SetClusterVersion(other)), Effects::default());
         assert_eq!(level(&t), 12);
     }
+}
+
+fn two_members() -> Tree {
+    let mut t = Tree::new();
+    for n in 1..=2 {
+        invite(&mut t, [n; 32]);
+        t.op(join([n; 32], n)).unwrap();
+    }
+    t
+}
+
+fn replace_key(old: u8, new: u8) -> Op {
+    let (old, new) = ([old; 32], [new; 32]);
+    Op::ReplaceKey { old, new }
+}
+
+#[test]
+fn tokens_end_with_their_issuer() {
+    let (node, store) = (NodeId(2), 2);
+    let replace = |step| Op::ReplaceStore { node, store, step };
+    let recover = Op::Recover {
+        node: NodeId(1),
+        last: 1,
+        lost: vec![(node, store)],
+    };
+    for ops in [
+        vec![set(2, Role::Leaving)],
+        vec![replace(ReplaceStep::Leaving), replace(ReplaceStep::Joining)],
+        vec![recover],
+        vec![replace_key(2, 9)],
+    ] {
+        let mut t = two_members();
+        for n in [1u8, 2] {
+            let issue = Op::IssueToken {
+                token: [10 + n; 32],
+                until: UNTIL,
+                issuer: NodeId(n.into()),
+                replaces: None,
+            };
+            t.op(issue).unwrap();
+        }
+        for op in ops {
+            t.op(op).unwrap();
+        }
+        assert_eq!(t.op(join([12; 32], 3)), Err(Exists));
+        t.op(join([11; 32], 3)).unwrap();
+    }
+}
+
+#[test]
+fn a_replaced_key_never_returns() {
+    let mut t = two_members();
+    t.op(replace_key(2, 8)).unwrap();
+    t.op(replace_key(8, 9)).unwrap();
+    invite(&mut t, TOKEN);
+    let before = dump(&t.meta.read());
+    t.op(replace_key(2, 8)).unwrap();
+    t.op(replace_key(2, 5)).unwrap();
+    assert_eq!(t.op(replace_key(9, 2)), Err(FsError::Invalid));
+    assert_eq!(t.op(join(TOKEN, 2)), Err(NotOwner));
+    let (node, identity) = (NodeId(2), identity(2));
+    assert_eq!(
+        t.op(Op::UpdateMember { node, identity }),
+        Err(FsError::Busy)
+    );
+    assert!(before == dump(&t.meta.read()), "a late entry left a trace");
+    let found = member::get(&t.meta.read(), node).unwrap();
+    assert_eq!(found.unwrap().identity.key, [9; 32]);
 }

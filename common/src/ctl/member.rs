@@ -32,6 +32,8 @@ pub struct CtlToken {
     pub expires: i64,
     /// The removed node for whose successor it was created.
     pub replaces: Option<NodeId>,
+    /// None if the token was created below cluster version 17.
+    pub issuer: Option<NodeId>,
 }
 
 impl CtlPeer {

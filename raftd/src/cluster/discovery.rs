@@ -230,9 +230,9 @@ impl SourceTask {
         socket: OwnedFd,
     ) -> io::Result<Infallible> {
         let socket = UdpSocket::from_std(socket.into())?;
-        let key = peers.me.store.key()?;
         let send = async |is_query, nonce| {
-            let datagram = encode_datagram(peers.me.node, own, is_query, nonce, &key)?;
+            let key = peers.me.credentials();
+            let datagram = encode_datagram(peers.me.node, own, is_query, nonce, &key.pkcs8)?;
             socket.send_to(&datagram, (group, DEFAULTS.port)).await
         };
         let (mut found, mut due, mut sent_nonce) = (BTreeMap::new(), None, 0);

@@ -56,9 +56,12 @@ pub async fn run(consensus: Consensus) {
     if consensus.store.is_expelled() {
         return;
     }
-    let chain = obtain_chain(&consensus).await;
+    let mut chain = obtain_chain(&consensus).await;
     loop {
         tick(RETRY).await;
+        if !is_own(&consensus, &chain) {
+            chain = obtain_chain(&consensus).await;
+        }
         let mut members = consensus.peers.members();
         members.retain(|node| consensus.peers.needs_introduction(*node));
         let introductions = members.into_iter().map(async |node| {
@@ -82,14 +85,19 @@ fn is_own(consensus: &Consensus, chain: &[Certificate]) -> bool {
     let own = (
         consensus.id(),
         consensus.store.id().0,
-        consensus.peers.me.key.0,
+        consensus.peers.me.key().0,
     );
     let last = chain.last().map(|last| (last.node, last.store, last.key));
     chain.len() <= CHAIN_MAX && last == Some(own)
 }
 
 fn stored_chain(consensus: &Consensus) -> Option<Vec<Certificate>> {
-    Some(block_in_place(|| consensus.store.chain())).filter(|chain| is_own(consensus, chain))
+    let mut chain = block_in_place(|| consensus.store.chain());
+    // An interrupted dfsctl rekey leaves a certificate for a key that was never used.
+    while !is_own(consensus, &chain) {
+        chain.pop()?;
+    }
+    Some(chain)
 }
 
 /// Whether this node probably has the oldest key of the running members that can sign: the lowest
@@ -139,10 +147,38 @@ async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
 pub fn certify(consensus: &Consensus, node: NodeId) -> Option<Vec<Certificate>> {
     let member = find_member(consensus, node).ok();
     let identity = member.filter(|member| !is_departing(member))?.identity;
-    let mut chain = stored_chain(consensus).or_else(|| is_oldest(consensus).then(Vec::new))?;
-    let pkcs8 = block_in_place(|| consensus.store.key());
-    chain.push(Certificate::new(consensus.id(), &pkcs8.ok()?, node, &identity).ok()?);
-    Some(chain.split_off(chain.len().saturating_sub(CHAIN_MAX)))
+    let chain = stored_chain(consensus).or_else(|| is_oldest(consensus).then(Vec::new))?;
+    extend(consensus, chain, node, &identity).ok()
+}
+
+/// Extends the stored chain, if there is one, to the key that is about to replace this node's.
+pub(super) fn certify_successor(consensus: &Consensus, next: PublicKey) -> io::Result<()> {
+    let (Some(chain), Some(mut own)) = (stored_chain(consensus), own_identity(consensus)) else {
+        return Ok(());
+    };
+    own.key = next.0;
+    let chain = extend(consensus, chain, consensus.id(), &own)?;
+    block_in_place(|| consensus.store.save_chain(&chain))
+}
+
+/// Appends a certificate for `node` to this node's `chain`.
+fn extend(
+    consensus: &Consensus,
+    mut chain: Vec<Certificate>,
+    node: NodeId,
+    identity: &Identity,
+) -> io::Result<Vec<Certificate>> {
+    let own = consensus.peers.me.credentials();
+    if chain.last().is_some_and(|last| last.key != own.key.0) {
+        return Err(invalid("the node key has just been replaced"));
+    }
+    chain.push(Certificate::new(
+        consensus.id(),
+        &own.pkcs8,
+        node,
+        identity,
+    )?);
+    Ok(chain.split_off(chain.len().saturating_sub(CHAIN_MAX)))
 }
 
 /// Presents `chain` and this node's address to the member `node`.
@@ -153,7 +189,7 @@ async fn introduce(consensus: &Consensus, node: NodeId, chain: &[Certificate]) -
         return Ok(());
     };
     let chain = chain.to_vec();
-    handshake::introduce(&peers.me, node, to, PeerMsg::Introduce { addr, chain }).await
+    handshake::introduce(&peers.me, to, PeerMsg::Introduce { addr, chain }).await
 }
 
 /// Serves Introduce from a caller that has proven that it owns `key`, and claims to be at `addr`.

@@ -100,7 +100,7 @@ pub async fn init(
     address::check_first(consensus, conf, addr, warnings).await?;
     let identity = Identity {
         store: me.store.id().0,
-        key: me.key.0,
+        key: me.key().0,
         addr,
     };
     let node = NodeId(1);

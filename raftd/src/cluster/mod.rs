@@ -27,6 +27,7 @@
 //! | `join`, `rejoin` | dfsctl init and join; readmission after the loss of Raft state |
 //! | `introduce` | proves this node's membership to a member that has missed its join |
 //! | `pins` | drops pinned keys that the member table does not confirm |
+//! | `rekey` | dfsctl rekey: replaces this node's key |
 //! | `token` | dfsctl token, show tokens and revoke |
 //! | `address`, `fit` | whether a member's address can work, and its disk is large enough |
 //! | `replace` | dfsctl replace: a node of dfsd.conf returns with an empty disk |
@@ -49,6 +50,7 @@ mod pins;
 pub mod reconcile;
 pub mod recover;
 pub mod rejoin;
+pub mod rekey;
 pub mod replace;
 pub mod skew;
 pub mod token;

@@ -68,7 +68,8 @@ fn differing(consensus: &Consensus) -> Vec<(NodeId, PublicKey, Option<Identity>)
     let difference = |(node, store, key): (NodeId, StoreId, PublicKey)| {
         let identity = recorded(node).map(|(_, member)| member.identity);
         let identity = identity.filter(|of| !known_peers.is_retired(StoreId(of.store)));
-        let matches = identity.is_some_and(|of| (of.store, of.key) == (store.0, key.0));
+        let current = |of: Identity| known_peers.replaced.current(PublicKey(of.key));
+        let matches = identity.is_some_and(|of| (of.store, current(of)) == (store.0, key));
         (node != consensus.id() && !matches).then_some((node, key, identity))
     };
     pins.into_iter().filter_map(difference).collect()

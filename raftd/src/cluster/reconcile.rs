@@ -23,7 +23,7 @@ use super::membership::{
     is_voter, member_table, own_addr, rejoins_as, POLL_INTERVAL, TIMEOUT,
 };
 use super::version::{lacks_identity, new_identity, next_cluster_version};
-use super::{pins, replace};
+use super::{pins, rekey, replace};
 use crate::env::clock::{tick, timeout, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::op::{Identity, Op, ReplaceStep};
@@ -159,6 +159,7 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
         || !replace::lost_logs(consensus).is_empty()
         || next_cluster_version(consensus, None).is_some()
         || lacks_identity(consensus)
+        || !rekey::uncommitted(consensus).is_empty()
         || !outdated_identities(consensus, my_addr, &table).is_empty()
         || !table.iter().all(is_in_effect)
 }
@@ -185,6 +186,9 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     let replaced = replace::unfinished(consensus);
     // An error for one node must not delay the other nodes.
     let mut done = Ok(());
+    for op in rekey::uncommitted(consensus) {
+        done = commit(consensus, op).await.and(done);
+    }
     for (store, lost) in &replaced {
         done = replace::advance(consensus, *store, *lost).await.and(done);
     }
@@ -311,16 +315,18 @@ fn outdated_identities(
             _ => return None,
         };
         let (addr, store, key) = match node == peers.me.node {
-            true => (my_addr?, consensus.store.id(), peers.me.key),
+            true => (my_addr?, consensus.store.id(), peers.me.key()),
             false => (
                 nodes.get(&node)?.0,
                 known_peers.store_of(node)?,
                 known_peers.key_of(node)?,
             ),
         };
+        // Only `Op::ReplaceKey` changes the key of a data directory.
+        let same_store = known.filter(|known| known.store == store.0);
         let identity = Identity {
             store: store.0,
-            key: key.0,
+            key: same_store.map_or(key.0, |known| known.key),
             addr: known.map_or(addr, |known| peers.moved_addr(node).unwrap_or(known.addr)),
         };
         (known != Some(identity)).then_some((node, identity))

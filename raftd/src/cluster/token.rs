@@ -120,6 +120,12 @@ pub async fn create(
     let (token, mut until) = (sha256(&secret), now());
     until.sec = until.sec.saturating_add(LIFETIME);
     let op = match lost {
+        replaces if me.store.cluster_version() >= records::ISSUER_SINCE => Op::IssueToken {
+            token,
+            until,
+            issuer: me.node,
+            replaces,
+        },
         Some(replaces) => Op::AddSuccessorToken {
             token,
             until,
@@ -133,7 +139,7 @@ pub async fn create(
     let addr = own_addr(consensus, conf).unwrap_or(addr);
     let token = Token {
         secret,
-        fingerprint: fingerprint(&me.key),
+        fingerprint: fingerprint(&me.key()),
         addr,
         cluster: me.cluster.clone(),
     };
@@ -152,6 +158,7 @@ pub async fn list(consensus: &Consensus) -> Result<Vec<CtlToken>, FsError> {
             id: id(token),
             expires: record.until.sec,
             replaces: records::note(&meta, token).map_err(fs_error)?.replaces,
+            issuer: records::issuer(&meta, token).map_err(fs_error)?,
         })
     };
     all.iter().map(show).collect()

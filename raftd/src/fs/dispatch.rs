@@ -84,6 +84,13 @@ impl Execution<'_, '_> {
                 until,
                 replaces,
             } => done(self.add_successor_token(token, *until, *replaces)),
+            Op::IssueToken {
+                token,
+                until,
+                issuer,
+                replaces,
+            } => done(self.issue_token(token, *until, *issuer, *replaces)),
+            Op::ReplaceKey { old, new } => done(self.replace_key(*old, *new)),
             Op::RevokeToken { token } => done(self.revoke_token(token)),
             Op::Join {
                 token,

@@ -212,6 +212,8 @@ pub enum Change {
     StoreRetired { node: NodeId, store: u64 },
     /// A member was added or changed.
     Member { node: NodeId, member: Member },
+    /// The node key `old` must never be accepted again.
+    KeyReplaced { old: [u8; 32], new: [u8; 32] },
     /// The cluster version was raised.
     ClusterVersion(u16),
     /// A delegation was granted or extended.

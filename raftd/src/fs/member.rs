@@ -29,7 +29,7 @@ use super::effects::{Change, Member};
 use super::error::OpResult;
 use super::execution::Execution;
 use super::op::{Identity, ReplaceStep, TokenHash};
-use super::{capacity, overwrite, replace, session, token};
+use super::{capacity, overwrite, rekey, replace, session, token};
 use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY};
 use crate::meta::{decode, MetaResult, View};
 use common::conf::NODE_RANGE;
@@ -131,6 +131,9 @@ impl Execution<'_, '_> {
                 false => Err(FsError::NotOwner.into()),
             };
         }
+        if rekey::is_replaced(self.tx, &identity.key)? {
+            return Err(FsError::NotOwner.into());
+        }
         if token::load(self.tx, token)?.used {
             return Err(FsError::Exists.into());
         }
@@ -161,10 +164,35 @@ impl Execution<'_, '_> {
     /// Records a member's identity as the leader has verified it.  This adds a node that is listed
     /// in dfsd.conf, or notes a new data directory or address.
     pub(super) fn update_member(&mut self, node: NodeId, identity: Identity) -> OpResult<()> {
+        // The proposer has read the member table before the key was replaced.
+        if rekey::is_replaced(self.tx, &identity.key)? {
+            return Err(FsError::Busy.into());
+        }
         match get(self.tx, node)?.map_or(Voter, |m| m.role) {
             Leaving | Removed => Err(FsError::NotOwner.into()),
             role => Ok(self.save_member(node, identity, role)?),
         }
+    }
+
+    /// Gives the key `new` to the members that have `old`, of which there are two during a rejoin.
+    /// Their tokens name the old key, and end with it.  Repeating this does nothing.
+    pub(super) fn replace_key(&mut self, old: [u8; 32], new: [u8; 32]) -> OpResult<()> {
+        let mut owners = list(self.tx)?;
+        owners.retain(|(_, member)| member.identity.key == old && member.role != Removed);
+        if owners.is_empty() {
+            return Ok(());
+        }
+        if new == old || rekey::is_replaced(self.tx, &new)? {
+            return Err(FsError::Invalid.into());
+        }
+        rekey::put(self.tx, &old, &new)?;
+        self.notify(Change::KeyReplaced { old, new });
+        for (node, mut member) in owners {
+            member.identity.key = new;
+            self.save_member(node, member.identity, member.role)?;
+            self.revoke_tokens_of(node)?;
+        }
+        Ok(())
     }
 
     /// Changes the role of a member.  Fails with `NotOwner` if that transition is not allowed.
@@ -241,6 +269,9 @@ impl Execution<'_, '_> {
         identity: Identity,
         role: MemberRole,
     ) -> MetaResult<()> {
+        if matches!(role, Leaving | Removed) {
+            self.revoke_tokens_of(node)?;
+        }
         let member = Member { identity, role };
         self.tx.save(&key(MEMBER, node.0), &member, "member")?;
         self.notify(Change::Member { node, member });

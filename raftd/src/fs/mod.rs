@@ -80,6 +80,7 @@ pub mod path;
 pub mod payload;
 pub mod quota;
 pub mod recount;
+pub mod rekey;
 mod rename;
 pub mod replace;
 pub mod revoked;

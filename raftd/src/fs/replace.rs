@@ -89,6 +89,7 @@ impl Execution<'_, '_> {
             // The new data directory starts counting incarnations afresh, so its sessions could not
             // supersede the old ones.
             self.end_sessions(node, false)?;
+            self.revoke_tokens_of(node)?;
             self.notify(Change::StoreRetired { node, store });
         }
         Ok(())

@@ -18,11 +18,13 @@
 use super::error::OpResult;
 use super::execution::Execution;
 use super::op::TokenHash;
-use crate::meta::schema::{TOKEN, TOKEN_NOTE};
+use crate::meta::schema::{TOKEN, TOKEN_ISSUER, TOKEN_NOTE};
 use crate::meta::{decode, MetaError, MetaResult, View};
 use common::fs::{FsError, NodeId, Time};
 use serde::{Deserialize, Serialize};
 
+/// The first cluster version that records the issuer of a token.
+pub const ISSUER_SINCE: u16 = 17;
 /// Seconds that an expired token is kept, to allow for clock differences between nodes.
 const CLOCK_SKEW_MAX: i64 = 86400;
 
@@ -55,6 +57,10 @@ pub fn note(v: &View<'_>, token: &TokenHash) -> MetaResult<TokenNote> {
     Ok(note.unwrap_or_default())
 }
 
+pub fn issuer(v: &View<'_>, token: &TokenHash) -> MetaResult<Option<NodeId>> {
+    v.load(&key(TOKEN_ISSUER, token), "token")
+}
+
 /// All stored tokens, including used and expired ones.
 pub fn list(v: &View<'_>) -> MetaResult<Vec<(TokenHash, TokenRecord)>> {
     let mut tokens = Vec::new();
@@ -77,6 +83,7 @@ impl Execution<'_, '_> {
             if record.until < cutoff {
                 self.tx.delete(&key(TOKEN, &old))?;
                 self.tx.delete(&key(TOKEN_NOTE, &old))?;
+                self.tx.delete(&key(TOKEN_ISSUER, &old))?;
             }
         }
         let record = TokenRecord { until, used: false };
@@ -96,6 +103,33 @@ impl Execution<'_, '_> {
             revoked: false,
         };
         self.tx.save(&key(TOKEN_NOTE, token), &note, "token")
+    }
+
+    pub(super) fn issue_token(
+        &mut self,
+        token: &TokenHash,
+        until: Time,
+        issuer: NodeId,
+        replaces: Option<NodeId>,
+    ) -> MetaResult<()> {
+        match replaces {
+            Some(replaces) => self.add_successor_token(token, until, replaces)?,
+            None => self.add_token(token, until)?,
+        }
+        self.tx.save(&key(TOKEN_ISSUER, token), &issuer, "token")
+    }
+
+    /// Revokes the unused tokens that `node` has issued.
+    pub(super) fn revoke_tokens_of(&mut self, node: NodeId) -> MetaResult<()> {
+        for (token, mut record) in list(self.tx)? {
+            if !record.used && issuer(self.tx, &token)? == Some(node) {
+                let mut note = note(self.tx, &token)?;
+                (record.used, note.revoked) = (true, true);
+                self.tx.save(&key(TOKEN, &token), &record, "token")?;
+                self.tx.save(&key(TOKEN_NOTE, &token), &note, "token")?;
+            }
+        }
+        Ok(())
     }
 
     /// Marks a token as used.  Fails with `Exists` if it already is.

@@ -150,6 +150,10 @@ pub const NODE_NAME: u8 = b'Z';
 pub const TOKEN: u8 = b'h';
 /// `hash:32`: the `TokenNote` of a join token, if it has one.
 pub const TOKEN_NOTE: u8 = b'K';
+/// `hash:32`: the `NodeId` that has issued a join token, since cluster version 17.
+pub const TOKEN_ISSUER: u8 = b'J';
+/// `key:32`: the successor of this public key of a node.
+pub const REPLACED_KEY: u8 = b'X';
 /// The cluster version.
 pub const CLUSTER_VERSION: &[u8] = b"b";
 /// The `ClusterIdentity`.

@@ -23,6 +23,7 @@ use crate::mount::Mounts;
 use crate::peer::Peers;
 use crate::raft::leader_lease::Leases;
 use crate::session::expiry::Liveness;
+use crate::store::datadir::key::PublicKey;
 use crate::store::datadir::known_peers::StoreId;
 use crate::store::state_machine::{Applied, Sink};
 use common::ctl::MemberRole;
@@ -54,6 +55,10 @@ pub(super) fn apply_callback(
                 Change::DelegationEnded(session) => liveness.delegation_released(*session),
                 Change::StoreRetired { node, store } => retire_store(peers, *node, *store),
                 Change::Member { node, member } => record_member(peers, *node, member),
+                Change::KeyReplaced { old, new } => {
+                    note_replaced_key(peers, *old, *new);
+                    save_replaced_keys(peers);
+                }
                 Change::ClusterVersion(version) => record_cluster_version(peers, *version),
                 _ => {}
             }
@@ -100,9 +105,13 @@ pub(super) fn restore_members(peers: &Peers) {
     let store = &peers.me.store;
     let read = || {
         let meta = store.meta().read();
-        Ok::<_, MetaError>((fs::replace::list(&meta)?, member::list(&meta)?))
+        Ok::<_, MetaError>((
+            fs::replace::list(&meta)?,
+            member::list(&meta)?,
+            fs::rekey::list(&meta)?,
+        ))
     };
-    let (lost, members) = read().unwrap_or_else(|e| {
+    let (lost, members, keys) = read().unwrap_or_else(|e| {
         log_warn!(e, "members");
         if store.is_resyncing() || !store.can_rejoin() {
             return Default::default();
@@ -116,10 +125,31 @@ pub(super) fn restore_members(peers: &Peers) {
         retire_store(peers, node, lost);
         peers.me.store.known_peers().mark_removed(node);
     }
+    let mut is_unsaved = false;
+    for (old, new) in keys {
+        is_unsaved |= note_replaced_key(peers, old, new);
+    }
+    if is_unsaved {
+        save_replaced_keys(peers);
+    }
     for (node, member) in &members {
         record_member(peers, *node, member);
     }
     record_cluster_version(peers, store.cluster_version());
+}
+
+/// Refuses the node key `old` from now on.  Returns whether the replacement was unknown.
+fn note_replaced_key(peers: &Peers, old: [u8; 32], new: [u8; 32]) -> bool {
+    let replaced = &peers.me.store.known_peers().replaced;
+    replaced.insert(PublicKey(old), PublicKey(new))
+}
+
+/// After an error, `restore_members` repeats this at the next start.
+fn save_replaced_keys(peers: &Peers) {
+    let store = &peers.me.store;
+    if let Err(e) = block_in_place(|| store.known_peers().replaced.save(store.dir())) {
+        log_warn!(e, "rekeyed");
+    }
 }
 
 /// Copies a changed member to the peer table and to the file of known peers.  After an error,

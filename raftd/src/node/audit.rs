@@ -153,6 +153,7 @@ fn describe(req: &CtlReq, conf: &Conf) -> Option<(&'static str, String)> {
             ("init", shell_word(cluster) + &addr)
         }
         CtlReq::Join { role, .. } => ("join", format!("as {role}")),
+        CtlReq::Rekey => ("rekey", none()),
         CtlReq::Leave => ("leave", none()),
         CtlReq::LogVerbose(false) => ("log brief", none()),
         CtlReq::LogVerbose(true) => ("log verbose", none()),

@@ -24,7 +24,7 @@ use super::parent::{Parent, ACTION_TIMEOUT};
 use super::status::{NO_CLUSTER, QUOTA_TIMEOUT};
 use super::Node;
 use crate::cluster::discovery::Discovery;
-use crate::cluster::{admin, join, recover, replace, token};
+use crate::cluster::{admin, join, recover, rekey, replace, token};
 use crate::env::clock::{sleep, timeout};
 use crate::env::net::{read_ready, readiness};
 use crate::env::task::spawn;
@@ -69,6 +69,7 @@ pub struct Control {
     file_slots: Arc<Semaphore>,
     audit_slots: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
+    rekeying: Arc<Semaphore>,
     /// Never released once a command has requested a restart of raftd.
     restarting: Arc<Semaphore>,
 }
@@ -89,6 +90,7 @@ impl Control {
             file_slots: Arc::new(Semaphore::new(clients)),
             audit_slots: Arc::new(Semaphore::new(clients)),
             verifying: Arc::new(Semaphore::new(1)),
+            rekeying: Arc::new(Semaphore::new(1)),
             restarting: Arc::new(Semaphore::new(1)),
         }
     }
@@ -244,8 +246,8 @@ impl Control {
 
     /// Executes and logs an action, and returns its warnings and then its reply.
     async fn execute_and_warn(&self, entry: Entry, req: CtlReq) -> Vec<CtlRep> {
-        use CtlReq::{CreateToken, Leave, Remove, SetVoter, Stop};
-        if matches!(req, Leave | Stop) {
+        use CtlReq::{CreateToken, Leave, Rekey, Remove, SetVoter, Stop};
+        if matches!(req, Leave | Rekey | Stop) {
             entry.log_start();
         }
         let sets_voters = matches!(
@@ -281,6 +283,10 @@ impl Control {
             CtlReq::RevokeToken(text) => {
                 return action_reply(token::revoke(consensus, &text).await)
             }
+            CtlReq::Rekey => match self.rekeying.try_acquire() {
+                Ok(_permit) => return action_reply(rekey::rekey(consensus, warnings).await),
+                Err(_) => CtlResult::Busy,
+            },
             CtlReq::Leave => match admin::leave(consensus, local.delegations()).await {
                 Ok(()) => return self.parent.ask(CtlReq::Stop).await,
                 Err(e) => return CtlRep::Error(e),
@@ -532,6 +538,7 @@ fn needs_cluster(req: &CtlReq) -> bool {
             | CtlReq::ShowTokens
             | CtlReq::ShowNames
             | CtlReq::RevokeToken(_)
+            | CtlReq::Rekey
             | CtlReq::Leave
             | CtlReq::Remove(_)
             | CtlReq::Replace(_)

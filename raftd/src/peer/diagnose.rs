@@ -130,7 +130,7 @@ impl Peers {
                 format!("stop node {me}, empty its data directory and join again")
             }
             Refusal::OwnStoreChanged => changed(me),
-            Refusal::PeerStoreChanged | Refusal::KeyChanged => changed(id),
+            Refusal::PeerStoreChanged | Refusal::KeyChanged | Refusal::KeyReplaced => changed(id),
             Refusal::PeerClone => "stop the copy, and empty its data directory".into(),
             Refusal::LostState => "wait; that needs a quorum of the other nodes".into(),
             Refusal::Retired => "stop it, empty its data directory and start it again".into(),

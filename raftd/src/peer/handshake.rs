@@ -22,7 +22,7 @@
 //!       0    8  "dfsdpeer"
 //!       8    2  the sender's lowest protocol version; all integers are little-endian
 //!      10    2  its highest version; the nodes use the highest that both support
-//!      12    1  length of the cluster name
+//!      12    1  length of the cluster name, plus HAS_LINEAGE
 //!      13    3  the sender's incarnation, random
 //!      16    8  the sender's node ID
 //!      24    8  the node ID that it expects of the receiver
@@ -31,6 +31,9 @@
 //!     104    8  the store ID that it has pinned for the receiver; 0 if none;
 //!               or the reason for a refusal: REMOVED, DUPLICATE
 //!     112   32  proof that the sender has the cluster secret; zero if it has none
+//!  only with HAS_LINEAGE, from a node that has replaced its key (cluster/rekey.rs):
+//!     144    1  the number of links
+//!     145       the lineage of the sender's key (store/datadir/lineage.rs)
 //! ```
 //!
 //! The proof is an HMAC-SHA-256, keyed with the secret, of the side ('c' for the client, 's' for
@@ -45,18 +48,20 @@
 //! against its token (cluster/join.rs), and sends the token's secret in place of the proof.  A
 //! member that introduces itself (cluster/introduce.rs) begins likewise, with a proof of zeros.
 
+use super::credentials::Credentials;
 use super::frame::{Conn, Incarnation};
 use super::refusal::Refusal;
-use super::tls::{Session, Tls};
+use super::tls::Session;
 use super::wire::{PeerMsg, RequestId};
 use crate::env::clock::{timeout, timeout_at, Instant};
 use crate::env::net::TcpStream;
 use crate::env::task::block_in_place;
 use crate::fs::member;
-use crate::store::datadir::key::{self, PublicKey};
+use crate::store::datadir::key::PublicKey;
 use crate::store::datadir::known_peers::{PinResult, StoreId};
+use crate::store::datadir::lineage::{Lineage, LINK_LEN};
 use crate::store::Store;
-use crate::util::invalid;
+use crate::util::{invalid, Mutex};
 use bytes::Buf;
 use common::conf::{Conf, Secret};
 use common::fs::NodeId;
@@ -81,6 +86,7 @@ const HELLO_LEN: usize = 144;
 /// The length of a hello without its proof.
 const CLAIM_LEN: usize = 112;
 const NAME_LEN: usize = 64;
+const HAS_LINEAGE: u8 = 0x80;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between parallel connection attempts; longer than a round trip may be.
 pub const STAGGER: Duration = Duration::from_millis(300);
@@ -89,9 +95,8 @@ pub struct LocalNode {
     pub cluster: String,
     pub node: NodeId,
     pub store: Arc<Store>,
-    pub key: PublicKey,
     incarnation: Incarnation,
-    tls: Tls,
+    credentials: Mutex<Arc<Credentials>>,
     /// The cluster secret; None if dfsd.conf has none.
     secret: Option<Secret>,
 }
@@ -114,6 +119,7 @@ struct Hello {
     /// The sender's highest protocol version.
     version: u16,
     proof: [u8; 32],
+    lineage: Lineage,
 }
 
 /// How this node classifies the node at the other end of a handshake.
@@ -138,16 +144,36 @@ pub enum Caller {
 
 impl LocalNode {
     pub fn new(conf: &Conf, store: Arc<Store>, secret: Option<Secret>) -> io::Result<LocalNode> {
-        let key = store.key()?;
+        let own = Credentials::load(store.dir())?;
+        // The last replacement may not be committed yet.
+        if let Some(old) = own.lineage.predecessor() {
+            store.known_peers().replaced.insert(old, own.key);
+        }
         Ok(LocalNode {
             cluster: conf.cluster.clone(),
             node: conf.node,
-            key: key::public(&key)?,
             incarnation: Incarnation::new()?,
-            tls: Tls::new(&key).map_err(io::Error::other)?,
+            credentials: Mutex::new(Arc::new(own)),
             store,
             secret,
         })
+    }
+
+    pub fn credentials(&self) -> Arc<Credentials> {
+        self.credentials.lock().clone()
+    }
+
+    pub fn key(&self) -> PublicKey {
+        self.credentials.lock().key
+    }
+
+    /// Durably changes to `next`, a successor of the present credentials.
+    pub fn replace_key(&self, next: Credentials) -> io::Result<()> {
+        next.save(self.store.dir())?;
+        let (old, new) = (self.key(), next.key);
+        *self.credentials.lock() = Arc::new(next);
+        self.store.known_peers().replaced.insert(old, new);
+        Ok(())
     }
 
     /// This node's hello (see the top of this file); a `refusal` replaces the pinned store ID.
@@ -157,8 +183,9 @@ impl LocalNode {
         refusal: Option<u64>,
         side: Side,
         session: &Session,
-    ) -> [u8; HELLO_LEN] {
-        let mut buf = [0; HELLO_LEN];
+        lineage: &Lineage,
+    ) -> Vec<u8> {
+        let mut buf = vec![0u8; HELLO_LEN];
         let name = self.cluster.as_bytes();
         let len = name.len().min(NAME_LEN);
         buf[..8].copy_from_slice(MAGIC);
@@ -173,8 +200,13 @@ impl LocalNode {
         let known = self.store.known_peers().store_of(to).map_or(0, |id| id.0);
         let known = refusal.unwrap_or(known);
         buf[104..112].copy_from_slice(&known.to_le_bytes());
+        if lineage.count() > 0 {
+            buf[12] |= HAS_LINEAGE;
+            buf.push(lineage.count());
+            buf.extend_from_slice(lineage.as_bytes());
+        }
         if let Some(key) = self.hmac_key() {
-            let (claim, proof) = buf.split_at_mut(CLAIM_LEN);
+            let (claim, proof) = buf[..HELLO_LEN].split_at_mut(CLAIM_LEN);
             let tag = hmac::sign(&key, &proof_input(side, session, claim));
             proof.copy_from_slice(tag.as_ref());
         }
@@ -213,6 +245,7 @@ impl LocalNode {
     fn parse_hello(
         &self,
         hello: &[u8; HELLO_LEN],
+        lineage: Lineage,
         side: Side,
         session: &Session,
     ) -> io::Result<Hello> {
@@ -228,7 +261,7 @@ impl LocalNode {
             let (theirs, ours) = (lowest..=highest, self.lowest_version()..=*VERSIONS.end());
             return Err(Refusal::Versions { theirs, ours }.into());
         }
-        let len = hello.get_u8() as usize;
+        let len = usize::from(hello.get_u8() & !HAS_LINEAGE);
         let mut incarnation = Incarnation::default();
         hello.copy_to_slice(&mut incarnation.0);
         let from = NodeId(hello.get_u64_le());
@@ -249,22 +282,31 @@ impl LocalNode {
             proven,
             version: highest,
             proof: proof.try_into().unwrap_or_default(),
+            lineage,
         })
     }
 
-    /// Authenticates a peer by its pinned key, or in a first handshake by the cluster secret, and
-    /// then pins its key and store ID.  Fails if the peer refuses this node, or either node's data
-    /// directory has changed.  Call it only for nodes in the peer table.
+    /// Authenticates a peer by its pinned key or a successor, or in a first handshake by the cluster
+    /// secret, and then pins its key and store ID.  Fails if the peer refuses this node, or either
+    /// node's data directory has changed.  Call it only for nodes in the peer table.
     fn verify_or_pin(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
         let known_peers = self.store.known_peers();
         if hello.store.0 == 0 {
             return Err(invalid("handshake: no store ID"));
         }
+        let replaced = &known_peers.replaced;
+        if replaced.contains(key) {
+            return Err(Refusal::KeyReplaced.into());
+        }
         let pinned_key = || known_peers.key_of(hello.from);
         let known = pinned_key().is_some();
         // A member that lost its Raft state keeps the key that the member table has for it.
         let member = member::get(&self.store.meta().read(), hello.from);
-        let has_key = member.is_ok_and(|m| m.is_some_and(|m| m.identity.key == key.0));
+        let recorded = member.ok().flatten().map(|m| PublicKey(m.identity.key));
+        if let Some(trusted) = pinned_key().or(recorded) {
+            replaced.learn(trusted, key, &hello.lineage);
+        }
+        let has_key = recorded.is_some_and(|recorded| replaced.current(recorded) == key);
         // Data directory format 5 had neither keys nor a secret.  Unless a secret has been added
         // since, trust a server that has the peer's address and store ID.  Never trust a client
         // so: it could be anywhere, and can learn the store IDs from this node's hello.
@@ -305,16 +347,27 @@ fn proof_input(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
     [&[side as u8], &session.binding[..], claim].concat()
 }
 
-async fn read_hello(session: &mut Session) -> io::Result<[u8; HELLO_LEN]> {
-    let mut hello = [0; HELLO_LEN];
-    match session.stream.read_exact(&mut hello).await {
+async fn read_hello(session: &mut Session) -> io::Result<([u8; HELLO_LEN], Lineage)> {
+    let (mut hello, mut links) = ([0u8; HELLO_LEN], Vec::new());
+    read_part(session, &mut hello).await?;
+    if hello.starts_with(MAGIC) && hello[12] & HAS_LINEAGE != 0 {
+        let mut count = [0u8];
+        read_part(session, &mut count).await?;
+        links.resize(usize::from(count[0]) * LINK_LEN, 0u8);
+        read_part(session, &mut links).await?;
+    }
+    Ok((hello, Lineage::new(links)))
+}
+
+async fn read_part(session: &mut Session, part: &mut [u8]) -> io::Result<()> {
+    match session.stream.read_exact(part).await {
         // rustls's text for this error would confuse an administrator.
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(Refusal::Closed.into()),
-        read => read.map(|_| hello),
+        read => read.map(drop),
     }
 }
 
-async fn write_hello(session: &mut Session, hello: [u8; HELLO_LEN]) -> io::Result<()> {
+async fn write_hello(session: &mut Session, hello: Vec<u8>) -> io::Result<()> {
     session.stream.write_all(&hello).await?;
     session.stream.flush().await
 }
@@ -342,11 +395,12 @@ pub async fn connect(
     let stream = timeout_at(deadline, dial(addr)).await??;
     let connecting = async {
         stream.set_nodelay(true)?;
-        let mut session = me.tls.connect(stream).await?;
-        let hello = me.hello(to, None, Side::Client, &session);
+        let own = me.credentials();
+        let mut session = own.tls.connect(stream).await?;
+        let hello = me.hello(to, None, Side::Client, &session, &own.lineage);
         write_hello(&mut session, hello).await?;
-        let hello = read_hello(&mut session).await?;
-        let hello = me.parse_hello(&hello, Side::Server, &session)?;
+        let (hello, lineage) = read_hello(&mut session).await?;
+        let hello = me.parse_hello(&hello, lineage, Side::Server, &session)?;
         let peer = hello.from;
         if peer != to {
             let (expected, found) = (to, peer);
@@ -373,11 +427,20 @@ pub async fn join(
     let connecting = async {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
-        let mut session = me.tls.connect(stream).await?;
+        let own = me.credentials();
+        let mut session = own.tls.connect(stream).await?;
         if !is_expected(&session.key) {
-            return Err(invalid("the node at this address did not issue the token"));
+            return Err(invalid(
+                "the node at this address did not issue the token, or has a new key",
+            ));
         }
-        let mut hello = me.hello(NO_NODE_ID, None, Side::Client, &session);
+        let mut hello = me.hello(
+            NO_NODE_ID,
+            None,
+            Side::Client,
+            &session,
+            &Lineage::default(),
+        );
         hello[12] = cluster.len() as u8;
         hello[16..24].fill(0);
         hello[32..32 + cluster.len()].copy_from_slice(cluster.as_bytes());
@@ -389,16 +452,10 @@ pub async fn join(
     timeout(HELLO_TIMEOUT, connecting).await?
 }
 
-/// Sends `introduction` to the member `to`, which must be at `addr` and own its pinned key, and
-/// waits until it hangs up.
-pub async fn introduce(
-    me: &LocalNode,
-    to: NodeId,
-    addr: SocketAddr,
-    introduction: PeerMsg,
-) -> io::Result<()> {
-    let is_pinned = |key: &PublicKey| me.store.known_peers().key_of(to) == Some(*key);
-    let mut conn = join(me, &me.cluster, addr, is_pinned, &[0; 32]).await?;
+/// Sends `introduction` to the member at `addr`, and waits until it hangs up.  Any key is accepted:
+/// the member may have replaced its own, and the introduction is of no use without this node's.
+pub async fn introduce(me: &LocalNode, addr: SocketAddr, introduction: PeerMsg) -> io::Result<()> {
+    let mut conn = join(me, &me.cluster, addr, |_: &PublicKey| true, &[0; 32]).await?;
     conn.reader.restrict();
     let exchange = async {
         conn.writer.write(RequestId(1), introduction).await?;
@@ -411,13 +468,15 @@ pub async fn introduce(
 pub async fn reaches_self(me: &LocalNode, addr: SocketAddr) -> bool {
     // A node that has just started does not answer at once.
     let found = timeout(2 * HELLO_TIMEOUT, key_at(me, addr)).await;
-    matches!(found, Ok(Ok(key)) if key == me.key)
+    matches!(found, Ok(Ok(key)) if key == me.key())
 }
 
 /// The key of the node at `addr`.  Sends no hello; the caller sets the time limit.
 pub(super) async fn key_at(me: &LocalNode, addr: SocketAddr) -> io::Result<PublicKey> {
     let stream = dial(addr).await?;
-    Ok(me.tls.connect(stream).await?.key)
+    let own = me.credentials();
+    let session = own.tls.connect(stream).await?;
+    Ok(session.key)
 }
 
 /// The server side of the handshake.  Returns an authenticated peer, or a node that wants to join,
@@ -429,9 +488,10 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
 ) -> io::Result<Caller> {
     let greeting = async {
         stream.set_nodelay(true)?;
-        let mut session = me.tls.accept(stream).await?;
-        let hello = read_hello(&mut session).await?;
-        let hello = me.parse_hello(&hello, Side::Client, &session)?;
+        let own = me.credentials();
+        let mut session = own.tls.accept(stream).await?;
+        let (hello, lineage) = read_hello(&mut session).await?;
+        let hello = me.parse_hello(&hello, lineage, Side::Client, &session)?;
         if hello.from == NO_NODE_ID {
             let conn = Conn::new(session, NO_NODE_ID, hello.store, hello.version);
             return Ok(Caller::Joining(conn, hello.proof));
@@ -444,7 +504,7 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
         };
         // A refused client gets a hello too, which tells it the reason.
         let code = cause.map(|(code, _)| code);
-        let ours = me.hello(hello.from, code, Side::Server, &session);
+        let ours = me.hello(hello.from, code, Side::Server, &session, &own.lineage);
         write_hello(&mut session, ours).await?;
         if let Some((_, cause)) = cause {
             return Err(invalid(cause));
@@ -486,10 +546,28 @@ pub(crate) mod tests {
 
     impl Node {
         /// Replaces the key, as if an attacker had copied everything else.
-        fn with_key_of(mut self, other: &Node) -> Node {
-            let key = other.identity.store.key().expect("key");
-            self.identity.tls = Tls::new(&key).expect("TLS");
+        fn with_key_of(self, other: &Node) -> Node {
+            self.use_key(other.identity.credentials());
             self
+        }
+
+        fn use_key(&self, credentials: Arc<Credentials>) {
+            *self.identity.credentials.lock() = credentials;
+        }
+
+        /// Returns the old credentials.
+        fn rekey(&self) -> Arc<Credentials> {
+            let old = self.identity.credentials();
+            let next = old.successor().expect("key");
+            self.identity.replace_key(next).expect("rekey");
+            old
+        }
+
+        fn restart(self) -> Node {
+            let Node { identity, dir } = self;
+            let node = identity.node.0;
+            drop(identity);
+            open_node(dir, "test", node)
         }
 
         fn with_secret(mut self, secret: Option<Secret>) -> Node {
@@ -520,14 +598,13 @@ pub(crate) mod tests {
         };
         opts.log.wal.segment_size = 1 << 16;
         let store = Store::open(&dir.0, cluster, NodeId(node), &opts).expect("store");
-        let key = store.key().expect("key");
+        let own = Credentials::load(&dir.0).expect("key");
         let identity = LocalNode {
             cluster: cluster.into(),
             node: NodeId(node),
             store: Arc::new(store),
-            key: key::public(&key).expect("key"),
             incarnation: Incarnation::new().expect("incarnation"),
-            tls: Tls::new(&key).expect("TLS"),
+            credentials: Mutex::new(Arc::new(own)),
             secret: SECRET,
         };
         Node { identity, dir }
@@ -656,7 +733,7 @@ pub(crate) mod tests {
                 assert_eq!(greet(&b, NodeId(1), &a).await.0.is_ok(), is_accepted);
                 assert_eq!(greet(&a, NodeId(2), &b).await.1.is_ok(), is_accepted);
                 let pinned = b.identity.store.known_peers().key_of(NodeId(1));
-                assert_eq!(pinned, is_accepted.then_some(a.identity.key));
+                assert_eq!(pinned, is_accepted.then_some(a.identity.key()));
                 let impostor = migrated(1, store, None);
                 assert!(greet(&impostor, NodeId(2), &b).await.1.is_err());
             }
@@ -675,13 +752,48 @@ pub(crate) mod tests {
             drop(client);
             assert_eq!(cause(server), KEY_CHANGED);
             // The owner of the key needs no secret.
-            let own = a.identity.store.key().expect("key");
-            let mut a = a.with_secret(None);
-            a.identity.tls = Tls::new(&own).expect("TLS");
+            let own = Credentials::load(&a.dir.0).expect("key");
+            let a = a.with_secret(None);
+            a.use_key(Arc::new(own));
             assert!(both_accept(&a, &b).await);
             let b = b.with_key_of(&thief);
             let (client, _) = greet(&a, NodeId(2), &b).await;
             assert_eq!(cause(client), KEY_CHANGED);
+        });
+    }
+
+    #[test]
+    fn a_new_key_is_accepted_and_the_old_ones_never_again() {
+        run(async {
+            let (a, b) = (me(1), me(2));
+            assert!(both_accept(&a, &b).await);
+            let old_keys = [a.rekey(), a.rekey()];
+            b.rekey();
+            let a = a.restart();
+            assert!(both_accept(&a, &b).await);
+            let replaced = &b.identity.store.known_peers().replaced;
+            replaced.save(&b.dir.0).expect("save");
+            let b = b.restart();
+            let (pins, store) = (b.identity.store.known_peers(), a.identity.store.id());
+            let new = a.identity.credentials();
+            for old in old_keys {
+                let stale = crate::fs::op::Identity {
+                    store: store.0,
+                    key: old.key.0,
+                    addr: "192.0.2.1:7400".parse().expect("address"),
+                };
+                pins.pin_member(NodeId(1), &stale).expect("pin");
+                assert!(pins.is_revoked(NodeId(1), store, old.key));
+                assert!(!pins.is_revoked(NodeId(1), store, new.key));
+                let rival = Arc::new(old.successor().expect("key"));
+                for (key, refusal) in [(old, Refusal::KeyReplaced), (rival, Refusal::KeyChanged)] {
+                    a.use_key(key);
+                    assert_eq!(cause(greet(&a, NodeId(2), &b).await.1), refusal.to_string());
+                    assert_eq!(cause(greet(&b, NodeId(1), &a).await.0), refusal.to_string());
+                }
+                a.use_key(new.clone());
+                assert!(both_accept(&a, &b).await);
+            }
         });
     }
 
@@ -695,7 +807,8 @@ pub(crate) mod tests {
             let (front_addr, back_addr) = (front.local_addr(), back.local_addr());
             let (front_addr, back_addr) = (front_addr.expect("addr"), back_addr.expect("addr"));
             let between = async {
-                let tls = &thief.identity.tls;
+                let own = thief.identity.credentials();
+                let tls = &own.tls;
                 let stream = front.accept().await.expect("accept").0;
                 let mut one = tls.accept(stream).await.expect("accept").stream;
                 let stream = TcpStream::connect(back_addr).await.expect("connect");

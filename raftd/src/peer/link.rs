@@ -171,6 +171,7 @@ async fn maintain(
     let mut logged = String::new();
     loop {
         let started = Instant::now();
+        let own_key = peers.me.key();
         let e = match peers.connect(to, CONNECT_TIMEOUT).await {
             Ok(Conn {
                 mut reader,
@@ -183,7 +184,11 @@ async fn maintain(
                 pause = RETRY_MIN;
                 logged.clear();
                 let own = peers.me.store.clone();
-                let is_trusted = move || !own.known_peers().is_revoked(peer, store, key);
+                // After dfsctl rekey, only a new handshake tells the peer of the new key.
+                let is_trusted = move || {
+                    let known = own.known_peers();
+                    !known.is_revoked(peer, store, key) && !known.replaced.contains(own_key)
+                };
                 outgoing.open(writer, is_trusted).await;
                 state.send_modify(|state| state.down = None);
                 let Err(e) = exchange(&mut reader, &mut requests, &outgoing, &state).await;

@@ -16,6 +16,7 @@
 //!
 //! ```text
 //! tls, handshake   authenticate a connection and negotiate the protocol version
+//! credentials      this node's key
 //! frame, wire      the framing and the messages
 //! connect          find a peer, and keep two links to each member
 //! link             one outgoing connection: requests, replies, reconnection
@@ -35,6 +36,7 @@
 mod activity;
 mod clocks;
 mod connect;
+pub mod credentials;
 mod diagnose;
 pub mod frame;
 pub mod handshake;

@@ -37,6 +37,7 @@ pub enum Refusal {
     PeerStoreChanged,
     PeerClone,
     KeyChanged,
+    KeyReplaced,
     LostState,
     Retired,
     /// The peer read this node's hello and hung up.  It gives a stranger no reason.
@@ -72,6 +73,7 @@ impl fmt::Display for Refusal {
             Refusal::PeerStoreChanged => "its data directory has changed: see dfsctl replace",
             Refusal::PeerClone => "cloned: another node with its data directory is running",
             Refusal::KeyChanged => "its node key has changed",
+            Refusal::KeyReplaced => "it uses a key that dfsctl rekey has replaced",
             Refusal::LostState => "it has lost its Raft log: waiting for it to rejoin",
             Refusal::Retired => "its data directory was retired",
             Refusal::Closed => "handshake: closed by the peer",

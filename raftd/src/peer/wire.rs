@@ -34,7 +34,7 @@
 //!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
 //!          the locks of commands pass to a node's next session; cache leases; absent sessions,
 //!          the users of locks, minfree; TimedReadLease, MeasureLoad,
-//!          TimedPing, Locate
+//!          TimedPing, Locate; replaced keys and their lineage, the issuers of tokens
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.

@@ -37,8 +37,9 @@
 //! identity    cluster, node and store ID; created last             datadir/identity.rs
 //! lock        empty; raftd holds flock(2) on it
 //! runs        the last incarnation number, decimal: the start time in seconds since 1970, or higher
-//! key         the node's key pair                                  datadir/key.rs
+//! key         the node's key pair and its lineage                  datadir/key.rs
 //! peers       pinned store ID and key of each peer                 datadir/known_peers.rs
+//! rekeyed     the successor of each replaced key                   datadir/replaced_keys.rs
 //! chain       certificates that prove this node's membership       datadir/certificate.rs
 //! wal/        log segments; markers and copies of indirect writes  wal/, indirect/
 //! meta/       LMDB: data.mdb, lock.mdb; a compacted copy           ../meta/
@@ -105,7 +106,7 @@ use datadir::identity::{self, StoreIdentity};
 use datadir::known_peers::{KnownPeers, StoreId};
 use datadir::resync::{self, Resync};
 use datadir::resync_history::ResyncHistory;
-use datadir::{key, quarantine, recover};
+use datadir::{quarantine, recover};
 use limits::TooSmall;
 use log_store::LogStore;
 use open::Markers;
@@ -463,11 +464,6 @@ impl Store {
             self.log.indirect().allow();
         }
         Ok(())
-    }
-
-    /// The node's key pair, in PKCS #8.
-    pub fn key(&self) -> io::Result<Vec<u8>> {
-        key::load(&self.dir)
     }
 
     pub fn dir(&self) -> &Path {

@@ -62,6 +62,7 @@ pub fn format(req: &CtlReq, records: &Records) -> String {
         CtlReq::ShowTokens => o.list("tokens", &records.tokens, |o, t| {
             token(o, t);
             o.node_name("replaces_name", names, t.replaces);
+            o.node_name("issuer_name", names, t.issuer);
         }),
         CtlReq::ShowRecoveries => {
             o.list("recoveries", &records.recoveries, recovery);
@@ -242,6 +243,7 @@ fn token(o: &mut Object, t: &CtlToken) {
     o.string("id", &t.id);
     o.plain("expires", t.expires);
     o.nullable("replaces", t.replaces);
+    o.nullable("issuer", t.issuer);
 }
 
 fn recovery(o: &mut Object, r: &CtlRecovery) {

@@ -56,7 +56,10 @@ pub fn columns(req: &CtlReq, records: &Records, with_names: bool) -> String {
         CtlReq::ShowSnapshots => snapshots(records),
         CtlReq::Verify => verify(records, with_names),
         CtlReq::ShowSync => node_table(SYNCS, &records.syncs, names, |s| s.node),
-        CtlReq::ShowTokens => annotated_table(TOKENS, &records.tokens, names, |t| t.replaces),
+        CtlReq::ShowTokens if with_names => {
+            annotated_table(TOKENS, &records.tokens, names, |t| t.issuer)
+        }
+        CtlReq::ShowTokens => table(&TOKENS[..RELEASED_TOKEN_COLUMNS], &records.tokens),
         CtlReq::ShowRecoveries => {
             let names = names.filter(|_| !records.recoveries.is_empty());
             let legend = names.and_then(|names| legend(names.0.iter()));
@@ -410,6 +413,7 @@ const SYNCS: &[Column<CtlSync>] = &[
     ("Left", Right(9), time_left),
 ];
 
+const RELEASED_TOKEN_COLUMNS: usize = 3;
 const TOKENS: &[Column<CtlToken>] = &[
     ("ID", Left(16), |t| visible(&t.id)),
     ("Expires", Right(9), |t| {
@@ -417,6 +421,7 @@ const TOKENS: &[Column<CtlToken>] = &[
         duration((t.expires.max(0) as u64).saturating_sub(now))
     }),
     ("Replaces", Right(9), |t| or_dash(t.replaces)),
+    ("Issuer", Right(7), |t| or_dash(t.issuer)),
 ];
 
 fn recoveries(recoveries: &[CtlRecovery]) -> String {

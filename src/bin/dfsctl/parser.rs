@@ -162,6 +162,7 @@ const MAIN: Table = &[
         keyword(MINFREE, "show or set the reserve for root", Parse(minfree)),
         keyword(top::SYNOPSIS, "show who causes load, and where",
             Parse(|w| top::parse(w).map_err(|e| invalid(e, &[])))),
+        keyword("rekey", "replace the key of this node", Send(CtlReq::Rekey)),
     ],
 ];
 

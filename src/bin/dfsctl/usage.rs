@@ -95,6 +95,9 @@ Show all quotas or the one that covers path, or change that of a directory.
 Make this node the only member of a cluster that has lost its majority for good.
 This can lose data: first read \"Loss of quorum\" in dfsd(8).  The name of the
 cluster is read from standard input as confirmation, even with -y."),
+    ("rekey", false, "
+Replace the key with which this node authenticates to its peers.  Its unused
+join tokens end, and earlier copies of its data directory can no longer connect."),
     ("reload", false, "
 Reload dfsd.conf.  If it has an error, the old configuration stays in effect."),
     ("remove", true, "
@@ -139,7 +142,7 @@ The same as \"status\"."),
     ("show sync", false, "
 Show the progress of every node that is joining or resyncing."),
     ("show tokens", false, "
-List the join tokens that are still valid, by their IDs."),
+List the join tokens that are still valid, by their IDs.  -N adds their issuers."),
     ("snapshot diff", false, "
 List what was added (+), removed (-) or modified (M) at and below path, between
 the snapshot old and the snapshot new or the present state."),

@@ -17,6 +17,7 @@
 //!
 //! In a certificate, one member signs the ID, store ID and key of another.  The signer may be new
 //! to the absent peer too, so a node keeps a chain: the signer's chain, then its own certificate.
+//! A node that replaces its key appends a certificate for the new one, signed with the old one.
 //!
 //! ```text
 //! chain: the certificates in postcard, oldest first, then their CRC-32C (4 bytes, little-endian)
@@ -25,10 +26,9 @@
 //! A signature covers CONTEXT, the node ID and the store ID (8 bytes each, little-endian), and the
 //! key.
 
+use super::checked;
 use super::key::{self, PublicKey};
 use super::known_peers::{KnownPeers, StoreId};
-use crate::env::file;
-use crate::env::file::fs::read;
 use crate::fs::op::Identity;
 use crate::store::Store;
 use common::fs::NodeId;
@@ -74,8 +74,8 @@ impl Certificate {
 }
 
 /// The last certificate of `chain`, if it is valid.  A certificate is valid if its signer is pinned
-/// or is certified by the preceding valid one, neither node is known to be removed, and its store
-/// is not retired.
+/// or is certified by the preceding valid one, neither node is known to be removed, its store is
+/// not retired, and its key is not replaced.
 pub fn verify(chain: &[Certificate], known_peers: &KnownPeers) -> Option<Certificate> {
     if chain.len() > CHAIN_MAX {
         return None;
@@ -86,6 +86,7 @@ pub fn verify(chain: &[Certificate], known_peers: &KnownPeers) -> Option<Certifi
         let signer = certified.map(|valid| PublicKey(valid.key)).or(pinned)?;
         let is_revoked = known_peers.is_removed(next.signer)
             || known_peers.is_removed(next.node)
+            || known_peers.replaced.contains(PublicKey(next.key))
             || known_peers.is_retired(StoreId(next.store));
         let signature = next.signature.as_flattened();
         (!is_revoked && signer.has_signed(&next.signed_bytes(), signature)).then_some(*next)
@@ -95,17 +96,11 @@ pub fn verify(chain: &[Certificate], known_peers: &KnownPeers) -> Option<Certifi
 impl Store {
     /// This node's chain; empty if it is missing or damaged, since a peer can issue another.
     pub fn chain(&self) -> Vec<Certificate> {
-        let bytes = read(self.dir.join(NAME)).unwrap_or_default();
-        let intact = bytes.split_last_chunk();
-        let intact = intact.filter(|(chain, crc)| crc32c::crc32c(chain).to_le_bytes() == **crc);
-        let chain = intact.and_then(|(chain, _)| postcard::from_bytes(chain).ok());
-        chain.unwrap_or_default()
+        checked::load(&self.dir, NAME)
     }
 
     pub fn save_chain(&self, chain: &[Certificate]) -> io::Result<()> {
-        let mut bytes = postcard::to_stdvec(chain).map_err(io::Error::other)?;
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        file::replace(&self.dir, NAME, 0o644, &bytes)
+        checked::save(&self.dir, NAME, chain)
     }
 }
 
@@ -181,6 +176,28 @@ mod tests {
         assert_eq!(node_of(&chain(&[4, 2, 6])), Some(6));
         pins.mark_removed(NodeId(2));
         assert_eq!(node_of(&chain(&[2, 6])), None);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_replaced_key_is_neither_certified_nor_a_signer() {
+        let dir = test_dir("chain-rekey");
+        let pins = KnownPeers::open(&dir).unwrap();
+        for node in [1, 2] {
+            pins.pin_member(NodeId(node), &identity(node)).unwrap();
+        }
+        // Node 2 changes to key 9, and then certifies node 4.
+        let sign = |with, node, key| {
+            Certificate::new(NodeId(2), &pkcs8(with), NodeId(node), &identity(key)).unwrap()
+        };
+        let renewed = [chain(&[1, 2]), vec![sign(2, 2, 9), sign(9, 4, 4)]].concat();
+        assert!(verify(&renewed, &pins).is_some());
+        pins.replaced
+            .insert(PublicKey(identity(2).key), PublicKey(identity(9).key));
+        assert!(verify(&renewed, &pins).is_some());
+        for old in [chain(&[1, 2]), chain(&[2, 4]), chain(&[1, 2, 4])] {
+            assert_eq!(verify(&old, &pins), None);
+        }
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -16,7 +16,8 @@
 //! the private key can impersonate the node, so it never leaves the data directory.
 //!
 //! ```text
-//! key, mode 0600: the Ed25519 key pair, PKCS #8 (RFC 5958) in DER
+//! key, mode 0600: the Ed25519 key pair, PKCS #8 (RFC 5958) in DER;
+//!                 after dfsctl rekey, its lineage follows (lineage.rs)
 //! ```
 
 use crate::env::file;
@@ -55,13 +56,27 @@ pub fn make(dir: &Path) -> io::Result<()> {
     if dir.join(NAME).exists() {
         return Ok(());
     }
-    let pair = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
-    let pair = pair.map_err(|e| io::Error::other(e.to_string()))?;
-    file::replace(dir, NAME, 0o600, pair.as_ref())
+    save(dir, &generate()?, &[])
 }
 
-pub fn load(dir: &Path) -> io::Result<Vec<u8>> {
-    read(dir.join(NAME))
+pub fn generate() -> io::Result<Vec<u8>> {
+    let pair = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
+    let pair = pair.map_err(|e| io::Error::other(e.to_string()))?;
+    Ok(pair.as_ref().to_vec())
+}
+
+/// One file has both parts, so that no crash leaves a key without its lineage.
+pub fn save(dir: &Path, pkcs8: &[u8], lineage: &[u8]) -> io::Result<()> {
+    file::replace(dir, NAME, 0o600, &[pkcs8, lineage].concat())
+}
+
+/// The key pair and its lineage.
+pub fn load(dir: &Path) -> io::Result<(Vec<u8>, Vec<u8>)> {
+    let mut pkcs8 = read(dir.join(NAME))?;
+    // The pair is a DER sequence of under 128 bytes: a tag, a length byte and the contents.
+    let len = pkcs8.get(1).map_or(0, |len| 2 + usize::from(*len));
+    let lineage = pkcs8.split_off(len.min(pkcs8.len()));
+    Ok((pkcs8, lineage))
 }
 
 fn pair(pkcs8: &[u8]) -> io::Result<Ed25519KeyPair> {

@@ -29,9 +29,11 @@
 //!
 //! A line is durable before any message is exchanged with the peer, so everything that the peer
 //! acknowledges is tied to that directory.  Lines are removed only for nodes that were replaced,
-//! have left, or have never been members (cluster/pins.rs).
+//! have left, or have never been members (cluster/pins.rs).  A KEY that was replaced stands for its
+//! successor (replaced_keys.rs).
 
 use super::key::PublicKey;
+use super::replaced_keys::ReplacedKeys;
 use crate::env::file;
 use crate::fs::op::Identity;
 use crate::util::Mutex;
@@ -94,6 +96,7 @@ pub struct KnownPeers {
     keys: Mutex<BTreeMap<NodeId, PublicKey>>,
     /// Nodes whose last handshake showed that they have lost their log.
     awaiting_rejoin: Mutex<BTreeSet<NodeId>>,
+    pub replaced: ReplacedKeys,
 }
 
 impl KnownPeers {
@@ -108,6 +111,7 @@ impl KnownPeers {
             retired: Mutex::default(),
             removed: Mutex::default(),
             awaiting_rejoin: Mutex::default(),
+            replaced: ReplacedKeys::load(dir),
         })
     }
 
@@ -122,7 +126,11 @@ impl KnownPeers {
     }
 
     pub fn key_of(&self, node: NodeId) -> Option<PublicKey> {
-        self.peers.lock().get(&node)?.key
+        self.current_key(self.peers.lock().get(&node)?)
+    }
+
+    fn current_key(&self, peer: &KnownPeer) -> Option<PublicKey> {
+        peer.key.map(|key| self.replaced.current(key))
     }
 
     /// Refuses a peer's lost data directory (`store`) from now on, and durably forgets its pinned
@@ -164,7 +172,8 @@ impl KnownPeers {
     /// Whether a connection authenticated with these IDs and this key must be closed.  Never
     /// waits for the disk.
     pub fn is_revoked(&self, node: NodeId, store: StoreId, key: PublicKey) -> bool {
-        let is_unpinned = self.keys.lock().get(&node) != Some(&key);
+        let pinned = self.keys.lock().get(&node).copied();
+        let is_unpinned = pinned.map(|pinned| self.replaced.current(pinned)) != Some(key);
         is_unpinned || self.is_retired(store) || self.is_removed(node)
     }
 
@@ -172,7 +181,10 @@ impl KnownPeers {
     pub fn forget(&self, node: NodeId, key: PublicKey) -> io::Result<()> {
         let mut peers = self.peers.lock();
         let mut all = peers.clone();
-        if all.remove(&node).is_some_and(|peer| peer.key == Some(key)) {
+        if all
+            .remove(&node)
+            .is_some_and(|peer| self.current_key(&peer) == Some(key))
+        {
             self.save(&all)?;
             *peers = all;
         }
@@ -257,13 +269,14 @@ impl KnownPeers {
         if known.is_none_or(|peer| peer.store == store) {
             self.awaiting_rejoin.lock().remove(&node);
         }
+        let has_key = known.and_then(|peer| self.current_key(peer)) == Some(key);
         match known {
-            Some(known) if known.store != store && known.key == Some(key) => {
+            Some(known) if known.store != store && has_key => {
                 self.awaiting_rejoin.lock().insert(node);
                 return Ok(PinResult::LostState);
             }
             Some(known) if known.store != store => return Ok(PinResult::StoreMismatch),
-            Some(KnownPeer { key: Some(of), .. }) if *of == key => return Ok(PinResult::Matches),
+            Some(_) if has_key => return Ok(PinResult::Matches),
             Some(KnownPeer { key: Some(_), .. }) => return Ok(PinResult::KeyMismatch),
             Some(KnownPeer { key: None, .. }) | None => {}
         }

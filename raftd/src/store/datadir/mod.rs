@@ -16,12 +16,15 @@
 //! a recovery across restarts.  ../mod.rs lists the files.
 
 pub mod certificate;
+mod checked;
 pub mod crash;
 pub mod identity;
 pub mod key;
 pub mod known_peers;
+pub mod lineage;
 pub mod quarantine;
 pub mod recover;
+pub mod replaced_keys;
 pub mod resync;
 pub mod resync_history;
 pub mod scrub;

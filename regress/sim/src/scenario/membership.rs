@@ -104,7 +104,7 @@ impl Cluster {
             });
             if result
                 .as_ref()
-                .is_err_and(|cause| cause.contains("expired"))
+                .is_err_and(|cause| cause.contains("expired") || cause.contains("revoked"))
             {
                 token = new_token();
             }

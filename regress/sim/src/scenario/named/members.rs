@@ -26,7 +26,7 @@ use crate::scenario::membership::wipe;
 use crate::scenario::node::{Node, Phase};
 use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
-use common::ctl::MemberRole::{Voter, Witness};
+use common::ctl::MemberRole::{Learner, Voter, Witness};
 use std::net::SocketAddr;
 use std::thread::sleep;
 
@@ -41,6 +41,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     recovery_of_replaced_node,
     replaced_lock_holder,
     rejoined_leader,
+    interrupted_rekeys,
+    missed_rekeys,
+    missed_joins_and_rekeys,
 ];
 
 /// A token has the issuer's current address, although the issuer had missed a change of it.
@@ -224,5 +227,72 @@ fn rejoined_leader() {
         id if id == node.state().id => Err("not rejoined".into()),
         id => leader.command(CtlReq::Transfer(Some(id))),
     });
+    cluster.finish();
+}
+
+fn rekey(cluster: &Cluster, host: usize) {
+    cluster.retry("rekey", || cluster.node(host).command(CtlReq::Rekey));
+}
+
+/// A member of any role returns by itself if it or the leader crashes during dfsctl rekey.
+fn interrupted_rekeys() {
+    let cluster = Cluster::form(match chance(0.2) {
+        true => Layout::tokens(1),
+        false => Layout::tokens(2).with(Witness).with(Learner),
+    });
+    for host in cluster.hosts() {
+        let victim = if chance(0.7) { host } else { cluster.leader() };
+        let outage = if chance(0.5) { Kill } else { PowerLoss };
+        let delay = millis(1, if chance(0.5) { 20 } else { 400 });
+        _ = cluster.node(host).query(CtlReq::Rekey, delay);
+        cluster.heal(cluster.inject(Down(victim, outage)));
+        rekey(&cluster, host);
+    }
+    cluster.finish();
+}
+
+/// A node is needed for the quorum after all other nodes have replaced their keys twice.  It may
+/// have crashed while it replaced its own, and may need a resync.
+fn missed_rekeys() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let missed = cluster.retry("log", || cluster.node(1).log()).last;
+    _ = cluster.node(1).query(CtlReq::Rekey, millis(1, 50));
+    let absence = cluster.inject(Down(1, PowerLoss));
+    for host in [2, 3, 2, 3] {
+        rekey(&cluster, host);
+    }
+    if chance(0.5) {
+        for host in [2, 3] {
+            cluster.node(host).host.edit_conf(|conf| conf.log_limit = 1);
+            cluster.heal(cluster.inject(Down(host, Stop)));
+        }
+        cluster.retry("compaction", || {
+            cluster.work(ms(500));
+            let is_compacted = cluster.node(3).log()?.first > missed + 100;
+            is_compacted.then_some(()).ok_or("the log is kept".into())
+        });
+    }
+    cluster.inject(Down(2, Kill));
+    cluster.heal(absence);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A node accepts the certificates of new members although they and their signers have new keys.
+fn missed_joins_and_rekeys() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    // The founders obtain their chains.
+    cluster.work(secs(3));
+    let absence = cluster.inject(Down(1, Stop));
+    for issuer in [2, 3] {
+        rekey(&cluster, issuer);
+        let new = cluster.add_host(Voter);
+        cluster.join(&new, Voter, &cluster.node(issuer));
+        rekey(&cluster, new.index());
+    }
+    cluster.inject(Down(2, Kill));
+    cluster.inject(Down(3, Kill));
+    cluster.heal(absence);
+    cluster.expect_liveness();
     cluster.finish();
 }
