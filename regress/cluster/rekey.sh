@@ -24,7 +24,7 @@ ctl wait 1 2 3 || fail "not current"
 has_logged() { grep -aq "$2" "$CLUSTER/n$1/log"; }
 expect_issuers() {
 	tokens=$(dfsctl 1 -N show tokens) || fail "show tokens"
-	issuers=$(echo "$tokens" | awk 'NR > 1 { printf "%s", $4 }')
+	issuers=$(echo "$tokens" | awk 'NR > 1 { printf "%s", $1 }')
 	[ "$issuers" = "$1" ] || fail "not the tokens of \"$1\": $tokens"
 }
 

@@ -30,6 +30,7 @@ fn tokens() -> Vec<CtlRep> {
         id: "0123456789abcdef".into(),
         expires: 0,
         replaces: Some(NodeId(9)),
+        issuer: Some(NodeId(2)),
     })]
 }
 
@@ -83,6 +84,7 @@ fn columns_and_keys() {
         ("-N show peers", peers(), "\n-         3 192.0.2.3 "),
         ("-N show locks", locks(), "\nweb1      48001 "),
         ("-N show tokens", tokens(), " 9 (old)\n"),
+        ("-N show tokens", tokens(), "\n2 (db) 0123456789abcdef "),
         ("-N status", status(summary()), "(web1), follower of 2 (db)"),
         ("-N health", problems(), "\nwarning: node 2 (db): log: "),
         ("-N health", problems(), "\nnames: 1=web1 2=db\n"),

@@ -56,10 +56,7 @@ pub fn columns(req: &CtlReq, records: &Records, with_names: bool) -> String {
         CtlReq::ShowSnapshots => snapshots(records),
         CtlReq::Verify => verify(records, with_names),
         CtlReq::ShowSync => node_table(SYNCS, &records.syncs, names, |s| s.node),
-        CtlReq::ShowTokens if with_names => {
-            annotated_table(TOKENS, &records.tokens, names, |t| t.issuer)
-        }
-        CtlReq::ShowTokens => table(&TOKENS[..RELEASED_TOKEN_COLUMNS], &records.tokens),
+        CtlReq::ShowTokens => tokens(&records.tokens, names),
         CtlReq::ShowRecoveries => {
             let names = names.filter(|_| !records.recoveries.is_empty());
             let legend = names.and_then(|names| legend(names.0.iter()));
@@ -193,8 +190,13 @@ fn node_table<T>(
         return text;
     };
     let name = |record: &T| or_dash(names.get(node(record)).map(visible));
-    let mut cells = vec!["Name".to_string()];
-    cells.extend(records.iter().map(name));
+    prepend_column("Name", records.iter().map(name), &text)
+}
+
+/// Adds a first column to the table `text`.
+fn prepend_column(heading: &str, rows: impl Iterator<Item = String>, text: &str) -> String {
+    let mut cells = vec![heading.to_string()];
+    cells.extend(rows);
     let width = cells.iter().map(String::len).fold(0, usize::max);
     let mut out = String::new();
     for (cell, line) in cells.iter().zip(text.lines()) {
@@ -413,7 +415,6 @@ const SYNCS: &[Column<CtlSync>] = &[
     ("Left", Right(9), time_left),
 ];
 
-const RELEASED_TOKEN_COLUMNS: usize = 3;
 const TOKENS: &[Column<CtlToken>] = &[
     ("ID", Left(16), |t| visible(&t.id)),
     ("Expires", Right(9), |t| {
@@ -421,8 +422,17 @@ const TOKENS: &[Column<CtlToken>] = &[
         duration((t.expires.max(0) as u64).saturating_sub(now))
     }),
     ("Replaces", Right(9), |t| or_dash(t.replaces)),
-    ("Issuer", Right(7), |t| or_dash(t.issuer)),
 ];
+
+/// With `names`, a first column has the issuer of each token.
+fn tokens(tokens: &[CtlToken], names: Option<&NodeNames>) -> String {
+    let text = annotated_table(TOKENS, tokens, names, |t| t.replaces);
+    let issuer = |t: &CtlToken| or_dash(t.issuer.map(|id| label(id, names)));
+    match names {
+        Some(_) => prepend_column("Issuer", tokens.iter().map(issuer), &text),
+        None => text,
+    }
+}
 
 fn recoveries(recoveries: &[CtlRecovery]) -> String {
     let now = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs());
