@@ -33,7 +33,8 @@ const SHARED_OWNER: u64 = 0;
 pub enum LinkFault {
     Leaves,
     Loops,
-    TooManyDirectories,
+    /// The walk has ended at this link, so later links are not followed either.
+    OverLimit,
 }
 
 /// A symbolic link whose target is not watched.
@@ -89,12 +90,16 @@ fn link_problem(hook: &str, link: &BadLink) -> CtlProblem {
             "to watch its target, keep that inside, or name it through a mount point of that node",
         ),
         LinkFault::Loops => ("loops, or its chain is too long", "correct the link"),
-        LinkFault::TooManyDirectories => ("is not followed", "watch fewer directories"),
+        LinkFault::OverLimit => (
+            "and any later links are not watched: the links lead to too many files",
+            "remove links, or watch smaller directories",
+        ),
     };
-    // A watched directory can have such links for good reasons, and the rest of it is watched.
-    let (severity, scope) = match link.is_on_path {
-        true => (Warning, "cannot watch"),
-        false => (Notice, "below"),
+    let (severity, scope) = match link.fault {
+        _ if link.is_on_path => (Warning, "cannot watch"),
+        LinkFault::OverLimit => (Warning, "below"),
+        // A watched directory can have such links for good reasons, and the rest of it is watched.
+        LinkFault::Leaves | LinkFault::Loops => (Notice, "below"),
     };
     let (path, name) = (link.watched.display(), String::from_utf8_lossy(&link.name));
     let text = format!("hook {hook}: {scope} {path}: symbolic link {name} {cause}");

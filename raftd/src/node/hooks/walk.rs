@@ -13,7 +13,8 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Sums the versions of all inodes at and below the paths of a hook, in the committed state.
-//! It follows the symbolic links on those paths and below them.
+//! It follows the symbolic links on those paths and below them.  The latter come last and have a
+//! limit, because any user who can write there can link to the entire file system.
 //!
 //! The walk reads in slices, so that apply continues.  A sum that mixes two states does no harm:
 //! the entry between them causes another walk.
@@ -28,7 +29,7 @@ use crate::meta::View;
 use crate::node::Node;
 use crate::util::Mutex;
 use common::fs::{Attr, Cookie, FsError};
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -45,6 +46,8 @@ const SLICE: usize = 256;
 const READDIR_BYTES: usize = 8192;
 /// Deeper directories are not read.  This bounds the memory of a walk, and ends a corrupt loop.
 const DEPTH_MAX: u32 = 2048;
+/// The most components and directory entries that are read for the links below one path.
+const LINK_READS_MAX: usize = 100_000;
 
 /// The time until which the walks have used up their share.
 #[derive(Default)]
@@ -76,12 +79,14 @@ struct Remainder<'w> {
     after: Cookie,
     /// The last entry when the walk arrived.  A growing directory must not hold it up.
     last: Option<Cookie>,
+    depth: u32,
 }
 
-enum Work<'w> {
-    Entries(Remainder<'w>),
-    /// A symbolic link, by its directory and name.
-    Link(Place<'w>, Vec<u8>),
+/// A symbolic link that remains to be followed.
+struct Link<'w> {
+    dir: Place<'w>,
+    name: Vec<u8>,
+    depth: u32,
 }
 
 /// The walk of one watched path.
@@ -90,15 +95,20 @@ struct Walk<'w> {
     mounts: &'w MountTable,
     watch: &'w Watch,
     sum: u64,
-    /// Each item with its depth below the path.
-    stack: Vec<(Work<'w>, u32)>,
+    stack: Vec<Remainder<'w>>,
+    /// The next one is followed when `stack` is empty.
+    links: VecDeque<Link<'w>>,
+    /// The name of the link that was last taken from `links`.
+    following: Option<Vec<u8>>,
+    /// Counts towards `LINK_READS_MAX`.
+    link_reads: usize,
     /// Up to `INODES_MAX` directories, so that links cause none to be read twice.
     visited: HashSet<Place<'w>>,
     bad_link: Option<BadLink>,
 }
 
 /// Returns a number that changes with every change at or below `paths`, apart from access times,
-/// and the first link of each path that cannot be followed.  Registers what it has read in `watch`.
+/// and for each path one link that cannot be followed.  Registers what it has read in `watch`.
 pub async fn sum(node: &Node, paths: &[PathBuf], watch: &Watch) -> (u64, Vec<BadLink>) {
     let (budget, meta) = (&node.hooks.budget, node.consensus.store.meta());
     let mut mounts = Vec::new();
@@ -117,7 +127,7 @@ pub async fn sum(node: &Node, paths: &[PathBuf], watch: &Watch) -> (u64, Vec<Bad
     budget.spend(|| meta.read(), begin).await;
     let (mut sum, mut bad_links) = (0u64, Vec::new());
     for mut walk in walks {
-        while !walk.stack.is_empty() {
+        while !walk.stack.is_empty() || !walk.links.is_empty() {
             let slice = |view| walk.read_slice(&view);
             budget.spend(|| meta.read(), slice).await;
             tokio::task::yield_now().await;
@@ -136,6 +146,9 @@ impl<'w> Walk<'w> {
             watch,
             sum: 0,
             stack: Vec::new(),
+            links: VecDeque::new(),
+            following: None,
+            link_reads: 0,
             visited: HashSet::new(),
             bad_link: None,
         };
@@ -159,12 +172,8 @@ impl<'w> Walk<'w> {
         }
         let fault = match found {
             Ok(place) => {
-                let attr = inode::getattr(view, place.ino)?;
-                if !attr.is_dir() || self.visited.len() < INODES_MAX {
-                    self.add(place, &attr, depth);
-                    return Ok(());
-                }
-                LinkFault::TooManyDirectories
+                self.add(place, &inode::getattr(view, place.ino)?, depth);
+                return Ok(());
             }
             Err(Unresolved::Leaves) => LinkFault::Leaves,
             Err(Unresolved::Loops) => LinkFault::Loops,
@@ -195,57 +204,74 @@ impl<'w> Walk<'w> {
             return;
         }
         if self.visited.len() == INODES_MAX || self.visited.insert(place) {
-            let all = Remainder {
+            self.stack.push(Remainder {
                 dir: place,
                 after: Cookie(0),
                 last: None,
-            };
-            self.stack.push((Work::Entries(all), depth));
+                depth,
+            });
         }
     }
 
     fn read_slice(&mut self, view: &View<'_>) {
         let mut count = 0;
         while count < SLICE {
-            let result = match self.stack.pop() {
-                None => return,
-                Some((Work::Entries(rest), depth)) => {
-                    let read = self.read_entries(view, rest, depth);
-                    count += read.as_ref().map_or(1, |read| 1 + read);
-                    read.map(drop)
-                }
-                Some((Work::Link(dir, name), depth)) => {
-                    let mut resolver = Resolver::new(self.mounts, self.watch);
-                    let found = resolver.relative(view, dir, &name);
-                    count += resolver.steps;
-                    self.add_resolved(view, &resolver, found, depth)
-                }
+            let (reads, result) = if let Some(rest) = self.stack.pop() {
+                let read = self.read_entries(view, rest);
+                (read.as_ref().map_or(1, |read| 1 + read), read.map(drop))
+            } else if let Some(link) = self.links.pop_front() {
+                let mut resolver = Resolver::new(self.mounts, self.watch);
+                let found = resolver.relative(view, link.dir, &link.name);
+                self.following = Some(link.name);
+                let result = self.add_resolved(view, &resolver, found, link.depth);
+                (resolver.steps, result)
+            } else {
+                return;
             };
             self.check(result);
+            self.charge_link(reads);
+            count += reads;
+        }
+    }
+
+    /// Counts `reads` if a link has caused them, and ends the walk at the limit.
+    fn charge_link(&mut self, reads: usize) {
+        let Some(name) = &self.following else {
+            return;
+        };
+        self.link_reads += reads;
+        if self.link_reads >= LINK_READS_MAX {
+            self.stack.clear();
+            self.links.clear();
+            self.bad_link = Some(BadLink {
+                watched: self.path.to_path_buf(),
+                name: name.clone(),
+                is_on_path: false,
+                fault: LinkFault::OverLimit,
+            });
         }
     }
 
     /// Adds the next entries of a directory, and returns their number.
-    fn read_entries(
-        &mut self,
-        view: &View<'_>,
-        mut rest: Remainder<'w>,
-        depth: u32,
-    ) -> OpResult<usize> {
-        let dir = rest.dir;
+    fn read_entries(&mut self, view: &View<'_>, mut rest: Remainder<'w>) -> OpResult<usize> {
+        let (dir, depth) = (rest.dir, rest.depth + 1);
         let last = rest.last.map_or_else(|| dirent::last(view, dir.ino), Ok)?;
         let (entries, is_end) = dirent::readdir(view, dir.ino, rest.after, READDIR_BYTES, true)?;
         if let Some(entry) = entries.last().filter(|e| !is_end && e.next < last) {
             (rest.after, rest.last) = (entry.next, Some(last));
-            self.stack.push((Work::Entries(rest), depth));
+            self.stack.push(rest);
         }
         for entry in &entries {
             match (&entry.attr, entry.name.as_slice()) {
                 (_, b"." | b"..") => (),
-                (Some(attr), name) if attr.is_symlink() => {
-                    self.stack.push((Work::Link(dir, name.to_vec()), depth + 1));
+                (Some(attr), name) => {
+                    self.add(dir.at(attr.ino), attr, depth);
+                    // The walk would end before it reached any further link.
+                    if attr.is_symlink() && self.links.len() < LINK_READS_MAX {
+                        let name = name.to_vec();
+                        self.links.push_back(Link { dir, name, depth });
+                    }
                 }
-                (Some(attr), _) => self.add(dir.at(attr.ino), attr, depth + 1),
                 (None, _) => self.watch.set_incomplete(),
             }
         }

@@ -20,11 +20,12 @@
 
 use crate::fs::Change;
 use crate::util::Mutex;
-use common::fs::InodeNo;
+use common::fs::{InodeNo, NAME_MAX};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use tokio::sync::Notify;
 
-/// The most inodes, and the most names, remembered for one hook.  With more, every change causes a walk.
+/// The most inodes, and the most names, remembered for one hook.  With more, every change causes
+/// a walk.
 pub const INODES_MAX: usize = 100_000;
 
 #[derive(Default)]
@@ -101,6 +102,10 @@ impl Watch {
     }
 
     pub fn add_name(&self, dir: InodeNo, name: &[u8]) {
+        // The target of a link can have a longer component, but no directory entry can.
+        if name.len() > NAME_MAX {
+            return;
+        }
         let mut filter = self.filter.lock();
         if filter.name_count == INODES_MAX {
             filter.is_incomplete = true;
@@ -164,6 +169,14 @@ mod tests {
         for change in [write(1), write(8), create(1, "www"), create(2, "ssl")] {
             assert!(!wakes(&watch, change));
         }
+    }
+
+    #[test]
+    fn an_impossible_name_takes_no_memory() {
+        let watch = Watch::default();
+        watch.add_name(InodeNo(1), &[b'a'; NAME_MAX]);
+        watch.add_name(InodeNo(1), &[b'a'; NAME_MAX + 1]);
+        assert_eq!(watch.filter.lock().name_count, 1);
     }
 
     #[test]
