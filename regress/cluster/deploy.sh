@@ -58,8 +58,10 @@ for step in kill_raftd restart $(takes_over && echo kill_both); do
 	    python3 -B "$TOP/regress/cluster/nodes.py" "$LIMIT" || fail "$step"
 	keeps_directory "$step"
 done
-eval "$(sed -n 's/.*to switch, run \(.*\) on that node$/\1/p' "$CLUSTER/health")" || fail "remedy"
+eval "$(sed -n 's/.*to switch now, run \(.*\) on that node$/\1/p' "$CLUSTER/health")" || fail "remedy"
 reads "$WWW/index" new && [ "$(dfsctl 2 get "$WWW/index")" = new ] || fail "not switched"
+inode=$(python3 -c 'import os, sys; print(os.stat(sys.argv[1]).st_ino)' "$A/www")
+must_within "$LIMIT" grep -q "mount $WWW: shows the directory now at /www, inode $inode" "$CLUSTER/n2/log"
 all_well 1
 
 # A removed directory binds neither the mount nor dfsctl.
@@ -128,6 +130,20 @@ points app/current r1
 points live/x/local "$OUT"
 reports 1 0 "notice: node 2: hook certs: below /live: symbolic link local leaves the file system"
 rm "$A/live/x/local" || fail "rm"
+
+# Each of these links costs the most that one can.  The directories themselves stay watched.
+mkdir "$A/costly" || fail "mkdir"
+target=$(printf '%0400d' 0 | sed 's,0,./,g')a1
+for letter in a b c d e; do
+	for digit in 1 2 3 4 5 6; do
+		points "costly/$letter$digit" "$target"
+	done
+done
+mv "$A/costly" "$A/live" || fail "mv"
+reports 1 1 "warning: node 2: hook certs: below /live: symbolic link .* lead to too many files"
+echo plain >"$A/plain" && mv "$A/plain" "$A/live/x/cert.pem" || fail "replace the link"
+seen plain certs
+mv "$A/live/costly" "$A" || fail "mv"
 
 # --- The lock of a hook is held on a node without that hook, and then by the hook of another node.
 echo locked >"$A/lock" || fail "write"

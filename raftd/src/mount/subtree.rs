@@ -28,6 +28,7 @@ use common::conf::Mount;
 use common::ctl::audit::shorten;
 use common::fs::{FsError, InodeNo, MountRoot};
 use common::getopt::shell_word;
+use common::log_info;
 use common::msg::RaftdToFused;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -151,7 +152,12 @@ impl Client {
         // Under this lock, fused learns of each root in order, and before any reply from it.
         let mut last = self.last_root.lock();
         if is_subtree(&self.conf) {
-            *last = Some(root);
+            if last.replace(root) != Some(root) {
+                // The only trace of a switch by a new mount, as after a stop and start of dfsd.
+                let (point, subtree) = (self.conf.point.display(), self.conf.subtree.display());
+                let ino = root.ino;
+                log_info!("mount {point}: shows the directory now at {subtree}, inode {ino}");
+            }
             self.push(&RaftdToFused::Root(root));
         }
         self.root.swap(root.ino.0, Ordering::SeqCst) != root.ino.0
@@ -172,14 +178,17 @@ impl Client {
                 let (now, word) = (self.path_of(root), shell_word(&point));
                 (
                     format!("shows {now}, but {subtree} is now another directory"),
-                    format!("to switch, run mount_dfs -u {word} && mount_dfs {word} on that node"),
+                    format!(
+                        "a reboot will switch it; to switch now, \
+                         run mount_dfs -u {word} && mount_dfs {word} on that node"
+                    ),
                 )
             }
             (Ok(root), Err(_)) => {
                 let now = self.path_of(root);
                 (
                     format!("shows {now}, and no directory is at {subtree}"),
-                    format!("rename it back, or {reconfigure}"),
+                    format!("rename it back before a reboot, or {reconfigure}"),
                 )
             }
             (Err(_), Err(OpError::Fs(FsError::NotDir))) => (
