@@ -58,16 +58,16 @@ ctl stop 1 || fail "stop"
 sed '/^mount/,$d' "$CLUSTER/conf" >"$CONF"
 ctl exec 1 timeout "$LIMIT" prlimit --as=$((16 << 30)) "$BIN/dfsd" -df "$CONF" >"$CLUSTER/out" 2>&1
 grep -q "cannot map 65536 MiB of address space" "$CLUSTER/out" || fail "$(cat "$CLUSTER/out")"
-configure ""
 
 [ "$(ctl exec 1 readlink /proc/self/ns/net)" != "$(readlink /proc/self/ns/net)" ] ||
     skip "a late address: no network namespace"
-address=$(ctl exec 1 ip -o -4 address show dev eth0 | awk '{ print $4 }')
-ctl exec 1 ip address del "$address" dev eth0 || fail "ip address del"
+# "ctl start" would restore the node's usual address.
+address=$(ctl addr 1 | sed 's/[0-9]*$/200/')
+sed "s/^listen on [^ ]*/listen on $address/" "$CLUSTER/conf" >"$CONF"
 export DFSD_WAIT_ADDRESS=1
 ctl start 1 &
 starting=$!
 must_within "$LIMIT" grep -q "no interface has this address" "$(ctl log 1)"
-ctl exec 1 ip address add "$address" dev eth0 || fail "ip address add"
+ctl exec 1 ip address add "$address/24" dev eth0 || fail "ip address add"
 wait "$starting" || fail "start"
 ctl wait 1 || fail "the node stays down"
