@@ -557,6 +557,26 @@ fn membership_commands() {
     assert_eq!(text(&out.stdout), "8a1f\n");
 }
 
+#[test]
+fn token_and_snapshot_as_json() {
+    let socket = Socket::new("as-json");
+    let token = (CtlReq::CreateToken(None), CtlRep::Token("8a1f".into()));
+    let ok = CtlRep::Result(CtlResult::Ok);
+    let take = (CtlReq::TakeSnapshot("a".into()), ok);
+    for (line, (req, rep), want) in [
+        ("-j token", &token, "8a1f"),
+        ("token -j", &token, r#"{"token":"8a1f"}"#),
+        ("token -jy", &token, r#"{"token":"8a1f"}"#),
+        ("-j snapshot take a", &take, "ok"),
+        ("snapshot take -j a", &take, r#"{"snapshot":"a"}"#),
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        let (asked, out) = socket.serve_one(&mut dfsctl(&socket.0, &words), req, rep.clone());
+        assert_eq!(asked, std::slice::from_ref(req), "{line}");
+        assert_eq!(text(&out.stdout), format!("{want}\n"), "{line}");
+    }
+}
+
 /// verify exits with 1 if anything differs or could not be compared.
 #[test]
 fn verify_reports_differences() {

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The options that every command has: -h, --help and -y.  They are taken out of the arguments
-//! before the command parses them.
+//! The options that every command has: -h, --help and -y; and -j, where a synopsis shows `[-j]`.
+//! They are taken out of the arguments before the command parses them.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -25,6 +25,8 @@ pub struct Flags {
     pub is_confirmed: bool,
     /// The command has its option -n, and so changes nothing.  That option is left in place.
     pub is_dry_run: bool,
+    /// -j after the command.  With -j before it, scripts rely on a plain token or "ok".
+    pub wants_json: bool,
 }
 
 /// What may follow the first operand of a command.
@@ -84,7 +86,7 @@ impl Flags {
         kept
     }
 
-    /// Removes y from a group of options such as -dy.  Also returns whether its value follows.
+    /// Removes y and j from a group such as -dy.  Also returns whether its value follows.
     fn strip_group(&mut self, synopsis: &str, mut group: &[u8]) -> (OsString, bool) {
         let (mut kept, mut is_value_next) = (Vec::new(), false);
         // An unknown long option is left for the command to refuse.
@@ -92,6 +94,10 @@ impl Flags {
         while let Some(&letter) = group.split_off_first() {
             if letter == b'y' && !is_long {
                 self.is_confirmed = true;
+                continue;
+            }
+            if letter == b'j' && !is_long && synopsis.contains("[-j]") {
+                self.wants_json = true;
                 continue;
             }
             self.is_dry_run |= letter == b'n';

@@ -177,6 +177,10 @@ fn main() -> ExitCode {
         CtlReq::RevokeToken(_) => "revoke".into(),
         _ => args.operands.join(OsStr::new(" ")),
     };
+    let as_json = match req {
+        CtlReq::CreateToken(_) | CtlReq::TakeSnapshot(_) => flags.wants_json,
+        _ => as_json,
+    };
     run(&req, &socket, as_json, with_names, &words.to_string_lossy())
 }
 
@@ -271,9 +275,13 @@ fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &s
         Err(e) => fatal!(e, "{name}"),
         Ok(Reply::Closed) => fatalx!("{name}: closed by dfsd: see the log"),
         Ok(Reply::Error(e)) => fatalx!("{command}: {e}"),
+        Ok(Reply::Token(token)) if as_json => succeed(&json::object(|o| o.string("token", &token))),
         Ok(Reply::Token(token)) => succeed(&output::visible(&token)),
         Ok(Reply::Result(CtlResult::Ok)) if reconnects => join::wait(socket),
-        Ok(Reply::Result(CtlResult::Ok)) => succeed("ok"),
+        Ok(Reply::Result(CtlResult::Ok)) => succeed(&match req {
+            CtlReq::TakeSnapshot(name) if as_json => json::object(|o| o.string("snapshot", name)),
+            _ => "ok".into(),
+        }),
         Ok(Reply::Result(result)) => fatalx!("{command}: {result}"),
         Ok(Reply::Records(records)) => {
             if records.verified.is_some() {

@@ -135,7 +135,7 @@ const MAIN: Table = &[
             OnNode(|w| node(w).map(CtlReq::Remove))),
         keyword("replace node", "readmit a peer that lost its disk",
             OnNode(|w| node(w).map(CtlReq::Replace))),
-        keyword("token [node]", "print a join token (removing node)",
+        keyword("token [-j] [node]", "print a join token (removing node)",
             OnNode(|w| optional_node(w).map(CtlReq::CreateToken))),
         keyword("transfer [node]", "move leadership to another node",
             OnNode(|w| optional_node(w).map(CtlReq::Transfer))),
@@ -216,7 +216,7 @@ const SNAPSHOT: Table = &[
         keyword(EVERY, "set a schedule (keep 0: end it)", Parse(schedule)),
         keyword(subcommand(backup::RESTORE), "restore a file or directory",
             Backup(backup::Command::Restore)),
-        keyword("take name", "take a snapshot of all files",
+        keyword("take [-j] name", "take a snapshot of all files",
             Parse(|w| name(w).map(CtlReq::TakeSnapshot))),
     ],
     // Not released yet: new words go here.

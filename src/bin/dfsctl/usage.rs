@@ -164,7 +164,8 @@ there that are not in the snapshot are removed.
   -d           if the snapshot does not have path, remove it
   -n           only list what would change"),
     ("snapshot take", false, "
-Take a snapshot of the entire file system, which stays until it is dropped."),
+Take a snapshot of the entire file system, which stays until it is dropped.
+  -j           print its name as JSON"),
     ("status", false, "
 Show the state of this node, the members of the cluster and the mounts.
 The exit status is 0 if there is a quorum and this node is current."),
@@ -173,7 +174,8 @@ Detach all mounts and stop dfsd.  Open files do not work again after the next
 start; \"restart\" keeps them."),
     ("token", true, "
 Print a token with which one new node can join within an hour.
-With a node ID or name, first remove that node permanently.  It must be down."),
+With a node ID or name, first remove that node permanently.  It must be down.
+  -j           print the token as JSON"),
     ("top", false, "
 Show the operations, bytes and latency of the cluster by node, user, process
 and, for root, path.  A terminal is refreshed until the command is interrupted.
