@@ -271,7 +271,7 @@ fn debian_postinst() {
     node.install("dfsctl", "[ $1 = -s ] || exit 1");
     let configure = || {
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", &script, "postinst", "configure"]);
+        command.args(["-c", &script, "postinst", "configure", "0.1.0"]);
         command.env("PATH", format!("{path}:/usr/bin:/bin"));
         let out = command.output().expect("run");
         (out.status.success(), out.stdout.ends_with(b"try-restart\n"))
