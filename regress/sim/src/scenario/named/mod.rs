@@ -28,6 +28,7 @@ mod blocks;
 mod caches;
 mod clocks;
 mod disks;
+mod group_commit;
 mod leadership;
 mod members;
 mod mounts;
@@ -44,7 +45,7 @@ use super::secs;
 pub type Scenario = (&'static str, fn());
 
 pub fn all() -> Vec<Scenario> {
-    let lists: [&[Scenario]; 13] = [
+    let lists: &[&[Scenario]] = &[
         scenarios![three_nodes,],
         leadership::SCENARIOS,
         members::SCENARIOS,
@@ -52,6 +53,7 @@ pub fn all() -> Vec<Scenario> {
         caches::SCENARIOS,
         read_leases::SCENARIOS,
         clocks::SCENARIOS,
+        group_commit::SCENARIOS,
         disks::SCENARIOS,
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,

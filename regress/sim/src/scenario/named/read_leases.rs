@@ -17,6 +17,7 @@
 
 use super::caches::add_mount;
 use super::mounts::call_mount;
+use super::test_file::await_that;
 use super::Scenario;
 use crate::client::{Client, Error};
 use crate::kernel::{now, sched};
@@ -49,6 +50,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     round_trips_of_changes,
     far_reader_rarely_delays_writer,
     far_holder_cut_off,
+    new_leader_assumes_read_leases,
     read_during_own_rename,
 ];
 
@@ -381,6 +383,28 @@ fn far_holder_cut_off() {
         if reading.join().unwrap().is_ok_and(|attr| attr.size != size) {
             fail!("read lease: {event}: stale size after an acknowledged truncation");
         }
+    }
+    cluster.finish();
+}
+
+/// A read lease can outlast the leader lease, so a new leader waits for a node that it cannot ask.
+/// Most elections take longer than that lease, which is why this checks the wait itself.
+fn new_leader_assumes_read_leases() {
+    const OVERHANG: Duration = ms(200);
+    let test = Test::new();
+    let (cluster, ino) = (&test.cluster, test.add_file(1, "file"));
+    let [leader, holder, other] = test.hosts();
+    test.resolve(other, Kernel::Linux, "file");
+    test.make_far_holder(holder, "file");
+    cluster.inject(Cut(around(holder)));
+    let cut = cluster.inject(Cut(around(leader)));
+    cluster.inject(KillRaftd(leader));
+    sleep(secs(1));
+    cluster.heal(cut);
+    await_that("new leader", || !cluster.claimed_leaders().is_empty());
+    let (_, took) = timed(|| test.call(other, setattr(ino, Some(1))).expect("truncate"));
+    if took < OVERHANG {
+        fail!("read lease: a change was acknowledged {took:?} after the election");
     }
     cluster.finish();
 }
