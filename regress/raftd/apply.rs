@@ -45,6 +45,7 @@ mod dir;
 mod global_delegation;
 mod member;
 mod minfree;
+mod paths;
 mod quota;
 mod revoked;
 mod snapshot;

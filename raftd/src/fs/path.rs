@@ -27,22 +27,18 @@ const BATCH: usize = 500;
 /// Most components of a path.
 const DEPTH_MAX: usize = 2048;
 
-/// The directory and the name of each inode.
-type Names = BTreeMap<InodeNo, (InodeNo, Vec<u8>)>;
+pub type Paths = BTreeMap<InodeNo, Vec<u8>>;
+/// A directory, and a name in it.
+type Link = (InodeNo, Vec<u8>);
 
 /// One absolute path for each of these inodes, unless its names are removed or damaged.
-pub fn of(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeMap<InodeNo, Vec<u8>> {
-    let mut names = Names::new();
-    if !inodes.is_empty() {
-        add_names(meta, &[BY_COOKIE], inodes, &mut names);
-    }
-    let path = |ino: &InodeNo| Some((*ino, path(meta, *ino, &mut names)?));
-    inodes.iter().filter_map(path).collect()
+pub fn of(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> Paths {
+    Search::new(meta, || ()).everywhere(inodes)
 }
 
 /// The path of a directory.  Only the directories above it are scanned.
 pub fn of_directory(meta: &Meta, dir: InodeNo) -> Option<Vec<u8>> {
-    path(meta, dir, &mut Names::new())
+    Search::new(meta, || ()).path(dir)
 }
 
 /// `inodes` and their ancestors, through every hard link.  The entire file system is scanned only
@@ -63,11 +59,12 @@ pub fn with_ancestors(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeSet<Inode
     let mut found = 0;
     for dir in &dirs {
         if found < links {
-            scan(meta, &key(BY_COOKIE, dir.0), &files, |_, _, _| found += 1);
+            found += scan(meta, &key(BY_COOKIE, dir.0), &files).flatten().count() as u64;
         }
     }
     if found < links {
-        scan(meta, &[BY_COOKIE], &files, |_, dir, _| dirs.push(dir));
+        let entries = scan(meta, &[BY_COOKIE], &files).flatten();
+        dirs.extend(entries.map(|(_, (dir, _))| dir));
     }
     let mut all = BTreeSet::new();
     for mut dir in dirs {
@@ -80,58 +77,97 @@ pub fn with_ancestors(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeSet<Inode
     &all | inodes
 }
 
-/// Builds the absolute path of `ino` upwards.  `names` caches each inode's directory and name, and
-/// must already have those of a file: only a directory records its parent.
-fn path(meta: &Meta, ino: InodeNo, names: &mut Names) -> Option<Vec<u8>> {
-    let (mut path, mut at) = (Vec::new(), ino);
-    for _ in 0..DEPTH_MAX {
-        if at == InodeNo::ROOT {
-            return Some(if path.is_empty() { b"/".into() } else { path });
-        }
-        if !names.contains_key(&at) {
-            let dir = inode::get(&meta.read(), at).ok()??;
-            let Contents::Directory { parent, .. } = dir.contents else {
-                return None;
-            };
-            add_names(meta, &key(BY_COOKIE, parent.0), &[at].into(), names);
-        }
-        let (parent, name) = names.get(&at)?;
-        path.splice(0..0, [b"/", name.as_slice()].concat());
-        at = *parent;
+/// A search for paths.  Each of its scans ends as soon as all inodes have a name.
+pub struct Search<'a, F> {
+    meta: &'a Meta,
+    links: BTreeMap<InodeNo, Link>,
+    /// Called after each batch, without the metadata lock.
+    pause: F,
+}
+
+impl<'a, F: FnMut()> Search<'a, F> {
+    pub fn new(meta: &'a Meta, pause: F) -> Self {
+        let links = BTreeMap::new();
+        Search { meta, links, pause }
     }
-    None
+
+    /// The paths of `inodes`.  This may scan the entire file system.
+    pub fn everywhere(mut self, inodes: &BTreeSet<InodeNo>) -> Paths {
+        self.add_links(&[BY_COOKIE], inodes);
+        self.paths(inodes)
+    }
+
+    /// The paths of those `files` that have a name in one of `dirs`.
+    pub fn in_directories(&mut self, dirs: &[InodeNo], files: &BTreeSet<InodeNo>) -> Paths {
+        for dir in dirs {
+            self.add_links(&key(BY_COOKIE, dir.0), files);
+        }
+        self.paths(files)
+    }
+
+    fn paths(&mut self, inodes: &BTreeSet<InodeNo>) -> Paths {
+        let path = |ino: &InodeNo| Some((*ino, self.path(*ino)?));
+        inodes.iter().filter_map(path).collect()
+    }
+
+    /// Builds the absolute path of `ino` upwards.  A file has one only if this search has already
+    /// found its name: only a directory records its parent.
+    pub fn path(&mut self, ino: InodeNo) -> Option<Vec<u8>> {
+        let (mut path, mut at) = (Vec::new(), ino);
+        for _ in 0..DEPTH_MAX {
+            if at == InodeNo::ROOT {
+                return Some(if path.is_empty() { b"/".into() } else { path });
+            }
+            if !self.links.contains_key(&at) {
+                let dir = inode::get(&self.meta.read(), at).ok()??;
+                let Contents::Directory { parent, .. } = dir.contents else {
+                    return None;
+                };
+                self.add_links(&key(BY_COOKIE, parent.0), &[at].into());
+            }
+            let (parent, name) = self.links.get(&at)?;
+            path.splice(0..0, [b"/", name.as_slice()].concat());
+            at = *parent;
+        }
+        None
+    }
+
+    fn add_links(&mut self, prefix: &[u8], wanted: &BTreeSet<InodeNo>) {
+        let mut batches = scan(self.meta, prefix, wanted);
+        for ino in wanted {
+            while !self.links.contains_key(ino) {
+                let Some(batch) = batches.next() else {
+                    return;
+                };
+                self.links.extend(batch);
+                (self.pause)();
+            }
+        }
+    }
 }
 
-fn add_names(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Names) {
-    scan(meta, prefix, wanted, |ino, dir, name| {
-        names.insert(ino, (dir, name.to_vec()));
-    });
-}
-
-/// Scans the directory entries with this key prefix, and calls `each` with the inode, the directory
-/// and the name of each entry whose inode is in `wanted`.  Skips unreadable records.
-fn scan(
-    meta: &Meta,
-    prefix: &[u8],
-    wanted: &BTreeSet<InodeNo>,
-    mut each: impl FnMut(InodeNo, InodeNo, &[u8]),
-) {
+/// Scans the directory entries with this key prefix, and yields for each batch the entries whose
+/// inode is in `wanted`.  Skips unreadable records.
+fn scan<'a>(
+    meta: &'a Meta,
+    prefix: &'a [u8],
+    wanted: &'a BTreeSet<InodeNo>,
+) -> impl Iterator<Item = Vec<(InodeNo, Link)>> + 'a {
     let mut next = Some(prefix.to_vec());
-    while let Some(from) = next.take() {
-        let reader = meta.read();
-        let Ok(entries) = reader.scan(&from, prefix) else {
-            return;
-        };
-        for (key, value) in entries.take(BATCH).flatten() {
+    std::iter::from_fn(move || {
+        let from = next.take()?;
+        let (reader, mut batch) = (meta.read(), Vec::new());
+        for (key, value) in reader.scan(&from, prefix).ok()?.take(BATCH).flatten() {
             // A damaged page can yield earlier keys, which would make the scan loop.
             if key >= from.as_slice() {
                 next = Some([key, &[0]].concat());
             }
             if let (Ok(entry), Ok(parent)) = (decode_listed(value), number(key, 1)) {
                 if wanted.contains(&entry.ino) {
-                    each(entry.ino, InodeNo(parent), entry.name);
+                    batch.push((entry.ino, (InodeNo(parent), entry.name.to_vec())));
                 }
             }
         }
-    }
+        Some(batch)
+    })
 }

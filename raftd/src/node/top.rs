@@ -14,37 +14,31 @@
 
 //! dfsctl top: has all members measure their load at the same time.  This needs no quorum.
 
+mod paths;
+
 use super::Node;
-use crate::env::clock::timeout;
-use crate::env::task::{spawn, spawn_blocking};
-use crate::fs::{dirent, inode, path};
-use crate::meta::Meta;
+use crate::env::task::spawn;
 use crate::peer::wire::PeerMsg;
 use common::ctl::{CtlRep, CtlResult};
 use common::fs::{FsError, InodeNo, NodeId};
 use common::load::{Missing, NodeLoad, Query, Report, Row, Subject, WATCHERS_MAX};
 use common::snapshot::split_ino;
 use futures_util::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use paths::PathFinder;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Semaphore;
 
 /// The first protocol version with MeasureLoad.
 const SINCE: u16 = 17;
-/// After this time the rows go without paths.  The search continues, for the next query.
-const PATHS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a peer gets beyond that of the query: for its mounts, its paths and the network.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-const CACHED_PATHS_MAX: usize = 1000;
-
-type Paths = BTreeMap<InodeNo, Vec<u8>>;
 
 pub(super) struct Watchers {
     root_slots: Semaphore,
     other_slots: Semaphore,
-    /// The results of earlier searches.  The lock admits one search at a time.
-    paths: Arc<Mutex<Paths>>,
+    paths: Arc<PathFinder>,
 }
 
 impl Default for Watchers {
@@ -134,23 +128,13 @@ impl Node {
         let mut report = self.mounts.measure_load(query).await;
         report.reduce(query, is_for_root);
         let inodes: BTreeSet<InodeNo> = report.rows.iter().filter_map(live_inode).collect();
-        let paths = timeout(PATHS_TIMEOUT, self.busy_paths(inodes)).await;
-        let paths = paths.unwrap_or_default();
+        let store = self.consensus.store.clone();
+        let paths = self.watchers.paths.find(store, inodes).await;
         for row in &mut report.rows {
             row.path = live_inode(row).and_then(|ino| paths.get(&ino).cloned());
             row.shorten_path();
         }
         Ok(report)
-    }
-
-    async fn busy_paths(&self, inodes: BTreeSet<InodeNo>) -> Paths {
-        if inodes.is_empty() {
-            return Paths::new();
-        }
-        let mut cache = self.watchers.paths.clone().lock_owned().await;
-        let store = self.consensus.store.clone();
-        let search = spawn_blocking(move || find_paths(store.meta(), inodes, &mut cache));
-        search.await.unwrap_or_default()
     }
 }
 
@@ -160,30 +144,4 @@ fn live_inode(row: &Row) -> Option<InodeNo> {
         Subject::Inode(ino) => Some(split_ino(ino).1),
         _ => None,
     }
-}
-
-/// A path for each of `inodes` that has one.  Files that `cache` lacks cost one scan of all names.
-fn find_paths(meta: &Meta, inodes: BTreeSet<InodeNo>, cache: &mut Paths) -> Paths {
-    let (mut found, mut files) = (Paths::new(), BTreeSet::new());
-    for ino in inodes {
-        let is_right = |path: &Vec<u8>| {
-            dirent::walk(&meta.read(), InodeNo::ROOT, path).is_ok_and(|end| end == ino)
-        };
-        let cached = cache.remove(&ino).filter(is_right);
-        let attr = inode::getattr(&meta.read(), ino).ok();
-        let Some(attr) = attr.filter(|attr| attr.nlink > 0) else {
-            continue;
-        };
-        if cached.is_none() && !attr.is_dir() {
-            files.insert(ino);
-        } else if let Some(path) = cached.or_else(|| path::of_directory(meta, ino)) {
-            found.insert(ino, path);
-        }
-    }
-    found.extend(path::of(meta, &files));
-    if cache.len() + found.len() > CACHED_PATHS_MAX {
-        cache.clear();
-    }
-    cache.extend(found.clone());
-    found
 }
