@@ -115,6 +115,7 @@ shows(lambda: does(3, "export", "/d"), "processes", "read_bytes", node=3, comman
 text = does(1, "top", "-w", "1")
 check(text.count(b"State") == 1 and b"\x1b" not in text, text)
 check(b"\n1=" in text, text)
+same(json.loads(does(1, "top", "-jw1"))["seconds"], 1)
 master, slave = pty.openpty()
 with subprocess.Popen(command(1, "top", "-w", "1"), stdout=slave) as watcher:
     os.close(slave)

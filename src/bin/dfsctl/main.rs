@@ -135,7 +135,9 @@ fn main() -> ExitCode {
         // getpw: the names of owners.  sendfd: the socket for raftd.
         Command::Files(..) => restrict("stdio rpath getpw unix sendfd"),
         // getpw: the names of users.  tty: the size of the terminal.
-        Command::Request(CtlReq::ShowLoad(_)) => restrict("stdio rpath getpw unix tty"),
+        Command::Request(CtlReq::ShowLoad(_)) if !as_json && !flags.wants_json => {
+            restrict("stdio getpw unix tty")
+        }
         // unix: the control socket.
         _ => restrict("stdio unix"),
     }
@@ -160,7 +162,7 @@ fn main() -> ExitCode {
         }
         (Command::Health(words), _) => return health::main(words, &socket, as_json, with_names),
         (Command::Request(CtlReq::ShowLoad(query)), _) => {
-            return top::main(query, &socket, as_json)
+            return top::main(query, &socket, as_json || flags.wants_json)
         }
         (Command::Request(CtlReq::Restart), _) => return restart::main(&socket),
         (Command::Request(req), _) => req,

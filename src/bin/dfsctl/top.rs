@@ -31,7 +31,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-pub const SYNOPSIS: &str = "top [-n rows] [-o order] [-w seconds]";
+pub const SYNOPSIS: &str = "top [-j] [-n rows] [-o order] [-w seconds]";
 const DEFAULT: Query = Query {
     seconds: 2,
     rows: 10,

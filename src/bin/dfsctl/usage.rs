@@ -179,6 +179,7 @@ With a node ID or name, first remove that node permanently.  It must be down.
     ("top", false, "
 Show the operations, bytes and latency of the cluster by node, user, process
 and, for root, path.  A terminal is refreshed until the command is interrupted.
+  -j           report once, as JSON
   -n rows      show up to this many rows in each table; the default is 10
   -o order     rank the rows by ops (the default), read, write or time
   -w seconds   measure for this long; the default is 2"),
