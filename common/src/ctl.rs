@@ -565,7 +565,7 @@ impl fmt::Display for CtlResult {
             CtlResult::NoSuchWaiter => "no such waiter: see dfsctl show locks",
             CtlResult::Busy => "another such command is running: try again later",
             CtlResult::NoEligibleLeader => {
-                "no eligible leader: it must be a healthy voter that is up to date"
+                "no eligible leader: it must be a healthy voter that is up to date, with a correct clock"
             }
             CtlResult::NoSuchNode => "no such node",
             CtlResult::UnknownPeer => {

@@ -257,7 +257,10 @@ async fn watch(consensus: &Consensus, health: &Health) {
         // A rolled-back node always declines.  A node that has the missing entries must lead, even
         // if the election takes longer.
         let declines = is_rolled_back || is_unhealthy && has_leader && peers.has_healthy_voter();
-        health.update_candidacy(raft, |candidacy| candidacy.is_eligible = !declines);
+        // A new leader stamps all waiting operations before skew.rs can transfer its leadership.
+        let defers = has_leader && peers.voter_with_better_clock().is_some();
+        let is_eligible = !declines && !defers;
+        health.update_candidacy(raft, |candidacy| candidacy.is_eligible = is_eligible);
         log_reason(&mut logged, declines, cause);
         let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let term = consensus.metrics().current_term;

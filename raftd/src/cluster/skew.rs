@@ -15,8 +15,8 @@
 //! Moves leadership away from a node whose clock differs from the majority's, because the leader's
 //! clock stamps all files.
 //!
-//! Unlike the faults in health.rs, a wrong clock stops no service.  Such a node therefore still
-//! stands for election, and still takes over from an unhealthy leader.
+//! Unlike the faults in health.rs, a wrong clock stops no service.  Such a node stands for election
+//! after the other voters, but still takes over from an unhealthy leader.
 
 use super::membership::POLL_INTERVAL;
 use crate::env::clock::{sleep, tick};

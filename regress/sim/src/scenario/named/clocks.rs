@@ -14,15 +14,22 @@
 
 //! Scripted tests of wall clocks that differ.
 
+use super::test_file::await_that;
 use super::Scenario;
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::Fault::{ClockJump, SlowDisk};
+use crate::scenario::fault::Fault::{ClockJump, Down, SlowDisk};
+use crate::scenario::fault::Outage::Kill;
 use crate::scenario::formation::Layout;
 use crate::scenario::secs;
 use common::ctl::MemberRole::Witness;
 use common::ctl::{CtlRep, CtlReq};
+use std::thread::sleep;
 
-pub const SCENARIOS: &[Scenario] = scenarios![leader_with_wrong_clock, all_clocks_differ,];
+pub const SCENARIOS: &[Scenario] = scenarios![
+    leader_with_wrong_clock,
+    follower_with_wrong_clock,
+    all_clocks_differ,
+];
 
 const HOUR: i64 = 3_600_000;
 
@@ -62,6 +69,30 @@ fn leader_with_wrong_clock() {
     cluster.heal(slow);
     cluster.heal(jump);
     expect_reported(&cluster, &[]);
+    cluster.finish();
+}
+
+/// A follower with a wrong clock does not succeed a dead leader, not even for a moment.
+fn follower_with_wrong_clock() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    // An idle cluster has equal logs, so either follower could win.
+    cluster.workload.finish(&[]);
+    let wrong = cluster.leader() % 3 + 1;
+    cluster.inject(ClockJump(wrong, HOUR));
+    for _ in 0..4 {
+        expect_reported(&cluster, &[wrong]);
+        sleep(secs(15));
+        let old = cluster.leader();
+        let down = cluster.inject(Down(old, Kill));
+        await_that("new leader", || {
+            let leaders = cluster.claimed_leaders();
+            if leaders.iter().any(|node| node.index() == wrong) {
+                fail!("clock: host {wrong}: elected with a wrong clock");
+            }
+            leaders.iter().any(|node| node.index() != old)
+        });
+        cluster.heal(down);
+    }
     cluster.finish();
 }
 
