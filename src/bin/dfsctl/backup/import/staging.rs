@@ -78,7 +78,9 @@ impl Staging {
     }
 
     pub fn create_tree(&self, writer: &mut Writer) -> Outcome<Handle> {
-        writer.create(&self.dir, self.name.as_bytes(), Kind::Dir)
+        let tree = writer.create(&self.dir, self.name.as_bytes(), Kind::Dir)?;
+        // dfsctl health learns of the import by this mkdir, so it must not wait for a full batch.
+        writer.flush().map(|()| tree)
     }
 
     /// Gives the tree its name, which must be unused.
