@@ -501,7 +501,7 @@ fn status_summary_lines() {
 fn membership_commands() {
     let socket = Socket::new("members");
     let addr = |text: &str| text.parse().expect("address");
-    let cases: [(&[&str], CtlReq); 10] = [
+    let cases: [(&[&str], CtlReq); 11] = [
         (
             &["init", "prod", "192.0.2.1"],
             CtlReq::Init {
