@@ -13,7 +13,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# metrics.sh: dfsctl show metrics is valid Prometheus text, is all in the manual, counts what
+# metrics.sh: dfsctl show metrics is valid Prometheus text, has help, keeps its names, counts what
 # happens, and answers when fused hangs or the quorum is lost.
 
 # shellcheck source=regress/lib.sh

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl show metrics.  dfsctl(8) lists every metric; regress/cluster/metrics.sh checks that.
+//! dfsctl show metrics.  The help texts are the only documentation of the metrics.
 //!
 //! A scrape uses no read barrier, and has a time limit.  Whatever needs the metadata could wait for
 //! apply or the disk, so it is collected on another thread, and omitted if it is late.
@@ -38,6 +38,11 @@ use tokio::sync::Mutex;
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most directory quotas that are exported.
 const QUOTAS_MAX: usize = 1000;
+
+const REQUEST_HELP: &str =
+    "Answering a request of the kernel; hits in its cache are not counted.  \
+    The class create includes directories and links, getattr includes readlink and extended \
+    attributes, and lock includes the wait.  A mount that does not respond keeps its last values.";
 
 /// The path of each directory with a quota, as of the last scrape.
 type QuotaPaths = HashMap<InodeNo, Vec<u8>>;
@@ -65,8 +70,12 @@ impl Node {
             self.collect(&self.collectors.quotas, until, Node::quota_metrics),
         );
         let mut out = Exposition::default();
-        out.gauge("dfsd_scrape_complete", "No metric was omitted as late.")
-            .flag(state.is_some() && quotas.is_some());
+        out.gauge(
+            "dfsd_scrape_complete",
+            "The metadata was read in time.  Otherwise the quotas are omitted, \
+             or the alarm, capacity, peers and log, or both.",
+        )
+        .flag(state.is_some() && quotas.is_some());
         self.node_metrics(&mut out);
         self.repair_metrics(&mut out);
         self.hook_metrics(&mut out);
@@ -114,24 +123,30 @@ impl Node {
         out.gauge("dfsd_leader", "The node ID of the leader, or 0.")
             .set(m.current_leader.unwrap_or_default());
         out.gauge("dfsd_term", "The Raft term.").set(m.current_term);
-        out.gauge("dfsd_quorum", "This node has reached a majority lately.")
+        out.gauge("dfsd_quorum", "This node has a quorum.")
             .flag(*self.mounts.quorum.borrow());
-        out.gauge("dfsd_age_seconds", "The time since this node was current.")
+        out.gauge("dfsd_age_seconds", "Time since this node was last current.")
             .set_known(staleness.map(|age| age.as_secs_f64()));
         out.gauge("dfsd_cluster_version", "The cluster version in use.")
             .set(store.cluster_version());
-        out.gauge("dfsd_newest_version", "The newest one that is supported.")
-            .set(VERSIONS.end());
+        out.gauge(
+            "dfsd_newest_version",
+            "The newest cluster version that this node supports.",
+        )
+        .set(VERSIONS.end());
         out.gauge("dfsd_committed_index", "The last committed log entry.")
             .set(m.local_committed.map_or(0, |id| id.index));
         out.gauge("dfsd_applied_index", "The last applied log entry.")
             .set(*self.mounts.applied.borrow());
         out.counter("dfsd_elections_total", "Elections that this node stood in.")
             .set(ELECTIONS.get());
-        out.counter("dfsd_leader_changes_total", "Changes of leader.")
+        out.counter("dfsd_leader_changes_total", "Leader changes this node saw.")
             .set(LEADER_CHANGES.get());
-        out.counter("dfsd_slow_requests_total", "Requests that were slow.")
-            .set(SLOW_REQUESTS.get());
+        out.counter(
+            "dfsd_slow_requests_total",
+            "Finished requests that reached the log slow time of dfsd.conf.",
+        )
+        .set(SLOW_REQUESTS.get());
     }
 
     fn hook_metrics(&self, out: &mut Exposition) {
@@ -142,16 +157,22 @@ impl Node {
             out.counter("dfsd_hook_failures_total", "Runs of the hook that failed.")
                 .label("hook", &hook.name)
                 .set(hook.failures);
-            out.gauge("dfsd_hook_failing", "The hook needs attention.")
-                .label("hook", &hook.name)
-                .flag(hook.is_failing());
+            out.gauge(
+                "dfsd_hook_failing",
+                "The hook has failed, loops, is stuck, or lacks its lock file or process.",
+            )
+            .label("hook", &hook.name)
+            .flag(hook.is_failing());
         }
     }
 
     fn repair_metrics(&self, out: &mut Exposition) {
         let resync = self.show_local_resync();
-        out.gauge("dfsd_corrupt_extents", "Extents that await repair.")
-            .set(self.consensus.store.damage.count());
+        out.gauge(
+            "dfsd_corrupt_extents",
+            "Extents (megabytes of a file) with a corrupt block that awaits repair.",
+        )
+        .set(self.consensus.store.damage.count());
         out.counter("dfsd_repairs_total", "Extents repaired.")
             .set(REPAIRS.get());
         out.counter("dfsd_repair_failures_total", "Failed attempts to repair.")
@@ -166,15 +187,22 @@ impl Node {
             .set_known(resync.map(|resync| resync.bytes));
         out.gauge("dfsd_resync_size_bytes", "File data to copy in all.")
             .set_known(resync.map(|resync| resync.all_bytes));
-        out.counter("dfsd_resync_failures_total", "Failed attempts to resync.")
-            .set(RESYNC_FAILURES.get());
-        out.counter("dfsd_resyncs_served_total", "Resyncs of peers served.")
-            .set(RESYNCS_SERVED.get());
+        out.counter(
+            "dfsd_resync_failures_total",
+            "Failed attempts of this node to resync.",
+        )
+        .set(RESYNC_FAILURES.get());
+        out.counter(
+            "dfsd_resyncs_served_total",
+            "Resync attempts of peers that this node served.  A node restarts to resync, \
+             so only its peers can count its resyncs.",
+        )
+        .set(RESYNCS_SERVED.get());
     }
 
     fn state_metrics(&self, out: &mut Exposition) {
         let meta = self.consensus.store.meta();
-        out.gauge("dfsd_alarm", "dfsctl status shows an alarm.")
+        out.gauge("dfsd_alarm", "This node has an alarm.")
             .flag(!self.alarms().is_empty());
         let statfs = quota::statfs(&meta.read(), InodeNo::ROOT).ok();
         out.gauge("dfsd_size_bytes", "The capacity of the file system.")
@@ -186,16 +214,22 @@ impl Node {
         out.gauge("dfsd_free_inodes", "Free inodes.")
             .set_known(statfs.as_ref().map(|statfs| statfs.inodes_free));
         let snapshots = listing::totals(&meta.read()).ok();
-        out.gauge("dfsd_snapshots", "Named and scheduled snapshots.")
-            .set_known(snapshots.map(|totals| totals.count));
-        out.gauge("dfsd_snapshot_age_seconds", "The age of the newest one.")
+        out.gauge(
+            "dfsd_snapshots",
+            "Snapshots, except temporary and dropped ones.",
+        )
+        .set_known(snapshots.map(|totals| totals.count));
+        out.gauge("dfsd_snapshot_age_seconds", "Age of the newest snapshot.")
             .set_known(snapshots.and_then(|totals| totals.age));
         out.gauge("dfsd_snapshot_kept_bytes", "Space that snapshots keep.")
             .set_known(snapshots.map(|totals| totals.kept_bytes));
         let inodes = superblock::load(&meta.read()).map(|totals| totals.next_ino.0.max(1));
         let progress = inodes.map(|all| SCRUB_INODE.get().min(all) as f64 / all as f64);
-        out.gauge("dfsd_scrub_progress_ratio", "The position of the scrub.")
-            .set_known(progress.ok());
+        out.gauge(
+            "dfsd_scrub_progress_ratio",
+            "The position of the scrub among the inodes, from 0 to 1.",
+        )
+        .set_known(progress.ok());
     }
 
     fn peer_metrics(&self, out: &mut Exposition) {
@@ -216,7 +250,7 @@ impl Node {
             out.gauge("dfsd_peer_lag_entries", "Log entries that the peer lacks.")
                 .label("peer", peer.id)
                 .set_known(peer.lag);
-            out.gauge("dfsd_peer_round_trip_seconds", "The recent ping time.")
+            out.gauge("dfsd_peer_round_trip_seconds", "Round trip to the peer.")
                 .label("peer", peer.id)
                 .set_known(peer.round_trip.map(|micros| micros as f64 / 1e6));
         }
@@ -230,7 +264,7 @@ impl Node {
             .set(log.last);
         out.gauge("dfsd_log_flushed_index", "The last entry on the disk.")
             .set(log.flushed);
-        out.gauge("dfsd_checkpoint_index", "The last checkpointed entry.")
+        out.gauge("dfsd_checkpoint_index", "The last entry needing no replay.")
             .set(log.checkpoint);
         out.gauge(
             "dfsd_compaction_index",
@@ -243,7 +277,7 @@ impl Node {
             .set(log.spare);
         out.gauge("dfsd_log_size_bytes", "The size of the log.")
             .set(log.bytes);
-        out.gauge("dfsd_log_limit_bytes", "The log limit.")
+        out.gauge("dfsd_log_limit_bytes", "The limit on the size of the log.")
             .set(log.limit);
         out.counter("dfsd_log_groups_total", "Group commits.")
             .set(log.groups);
@@ -295,24 +329,35 @@ fn one_quota(out: &mut Exposition, quota: &quota::Quota, path: &str) {
     let limit = |n| (n != 0).then_some(n);
     let (bytes, inodes) = (quota.used_blocks.saturating_mul(BLOCK), quota.used_inodes);
     let (max_bytes, max_inodes) = (limit(quota.limit.bytes), limit(quota.limit.inodes));
-    add("dfsd_quota_used_bytes", "Space used.", Some(bytes));
-    add("dfsd_quota_limit_bytes", "The limit on space.", max_bytes);
-    add("dfsd_quota_used_inodes", "Inodes used.", Some(inodes));
-    add("dfsd_quota_limit_inodes", "The limit on them.", max_inodes);
+    add(
+        "dfsd_quota_used_bytes",
+        "Space used under a quota, for the file system and up to 1000 directories.",
+        Some(bytes),
+    );
+    add("dfsd_quota_limit_bytes", "Quota on space.", max_bytes);
+    add(
+        "dfsd_quota_used_inodes",
+        "Inodes used under a quota.",
+        Some(inodes),
+    );
+    add("dfsd_quota_limit_inodes", "Quota on inodes.", max_inodes);
 }
 
 fn latency_metrics(out: &mut Exposition) {
     out.histogram("dfsd_log_flush_seconds", "Writing and syncing the log.")
         .counts(&LOG_FLUSH.counts());
-    out.histogram("dfsd_commit_seconds", "From a proposal to its local apply.")
-        .counts(&COMMIT.counts());
+    out.histogram(
+        "dfsd_commit_seconds",
+        "From a local proposal to its local apply.",
+    )
+    .counts(&COMMIT.counts());
     out.histogram("dfsd_apply_seconds", "Applying a log entry.")
         .counts(&APPLY.counts());
     out.histogram("dfsd_barrier_seconds", "The read barriers of the mounts.")
         .counts(&BARRIER.counts());
     out.histogram("dfsd_recall_seconds", "Recalling a peer's delegation.")
         .counts(&RECALL.counts());
-    out.histogram("dfsd_checkpoint_seconds", "Taking a checkpoint.")
+    out.histogram("dfsd_checkpoint_seconds", "A checkpoint, with any pauses.")
         .counts(&CHECKPOINT.counts());
 }
 
@@ -332,14 +377,20 @@ fn mount_metrics(out: &mut Exposition, mount: &CtlMount, stats: Option<MountStat
     out.gauge("dfsd_mount_waiting_requests", "Unanswered requests.")
         .label("mount", &mount.point)
         .set(stats.unanswered);
-    out.counter("dfsd_mount_read_bytes_total", "File data read.")
-        .label("mount", &mount.point)
-        .set(stats.traffic.read);
-    out.counter("dfsd_mount_written_bytes_total", "File data written.")
-        .label("mount", &mount.point)
-        .set(stats.traffic.written);
+    out.counter(
+        "dfsd_mount_read_bytes_total",
+        "File data that the kernel has read from the mount.",
+    )
+    .label("mount", &mount.point)
+    .set(stats.traffic.read);
+    out.counter(
+        "dfsd_mount_written_bytes_total",
+        "File data that the kernel has written to the mount.",
+    )
+    .label("mount", &mount.point)
+    .set(stats.traffic.written);
     for (class, counts) in RequestClass::ALL.iter().zip(&*stats.latencies) {
-        out.histogram("dfsd_request_seconds", "Answering the kernel.")
+        out.histogram("dfsd_request_seconds", REQUEST_HELP)
             .label("mount", &mount.point)
             .label("class", class)
             .counts(counts);

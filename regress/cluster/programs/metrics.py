@@ -33,7 +33,9 @@ def scrape_once(n):
     lines = [line.rsplit(" ", 1) for line in text.splitlines() if line[0] != "#"]
     samples = {key: float(value) for key, value in lines}
     same(len(samples), len(lines), "duplicate samples")
-    seen.update(re.findall(r"^# TYPE (\S+)", text, re.MULTILINE))
+    metrics = re.findall(r"^# TYPE (\S+)", text, re.MULTILINE)
+    same(re.findall(r"^# HELP (\S+) \S", text, re.MULTILINE), metrics, "a metric lacks its help")
+    seen.update(metrics)
     if shutil.which("promtool") and frozenset(samples) not in checked:
         checked.add(frozenset(samples))
         subprocess.run(["promtool", "check", "metrics"], input=text, text=True, check=True)
@@ -177,5 +179,6 @@ becomes(2, "dfsd_resyncing", lambda n: n == 1)
 ctl("start", 1, 3)
 eventually(lambda: time.sleep(0.2) or sum(scrape_once(n)["dfsd_resyncs_served_total"] for n in (1, 3)) > 0)
 
-manual = set(re.findall(r"\bdfsd_[a-z_]+", get(f"{TOP}/man/dfsctl.8").decode()))
-same(manual ^ seen, set(), "not both exported and in the manual")
+listed = set(re.findall(r"\bdfsd_\w+", get(f"{TOP}/regress/cluster/metrics.names").decode()))
+same(listed - seen, set(), "no longer exported")
+same(seen - listed, set(), "missing from metrics.names")
