@@ -33,6 +33,13 @@ cp "$key" "$CLUSTER/old.key" || fail "cp"
 for n in 2 3; do
 	dfsctl "$n" token >/dev/null || fail "token"
 done
+
+# A key that cannot be stored changes nothing.
+mkdir "$key.new" || fail "mkdir"
+dfsctl 2 rekey >"$CLUSTER/says" 2>&1 && fail "rekey without a key file"
+grep -q "cannot store a new key" "$CLUSTER/says" || fail "$(cat "$CLUSTER/says")"
+rmdir "$key.new" || fail "rmdir"
+cmp "$key" "$CLUSTER/old.key" || fail "the key has changed"
 expect_issuers 23
 
 # Both remaining nodes are needed for the quorum, and one of them leads.
@@ -72,3 +79,14 @@ ctl wait 2 || fail "node 2 has not returned"
 ctl stop 3 || fail "stop"
 must_within "$LIMIT" dfsctl 1 -y remove 3
 expect_issuers ""
+
+# A node that was taken for lost believes the survivor, although that has a new key.
+recover() { echo test | dfsctl 1 recover; }
+dfsctl 2 token >/dev/null || fail "token"
+expect_issuers 2
+ctl kill 2 || fail "kill"
+must_within "$LIMIT" recover
+must_within "$LIMIT" dfsctl 1 rekey
+expect_issuers ""
+ctl start 2 || fail "start"
+must_within "$LIMIT" has_logged 2 "reports that this node was removed"

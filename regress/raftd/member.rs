@@ -259,6 +259,20 @@ fn tokens_end_with_their_issuer() {
 }
 
 #[test]
+fn a_token_that_follows_the_removal_of_its_issuer_is_void() {
+    let mut t = two_members();
+    t.op(set(2, Role::Leaving)).unwrap();
+    let issue = Op::IssueToken {
+        token: [12; 32],
+        until: UNTIL,
+        issuer: NodeId(2),
+        replaces: None,
+    };
+    t.op(issue).unwrap();
+    assert_eq!(t.op(join([12; 32], 3)), Err(Exists));
+}
+
+#[test]
 fn a_replaced_key_never_returns() {
     let mut t = two_members();
     t.op(replace_key(2, 8)).unwrap();

@@ -185,10 +185,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     }
     let replaced = replace::unfinished(consensus);
     // An error for one node must not delay the other nodes.
-    let mut done = Ok(());
-    for op in rekey::uncommitted(consensus) {
-        done = commit(consensus, op).await.and(done);
-    }
+    let mut done = rekey::commit_new_keys(consensus).await;
     for (store, lost) in &replaced {
         done = replace::advance(consensus, *store, *lost).await.and(done);
     }

@@ -18,10 +18,10 @@
 //!    after a crash the node uses the key that it finds, and the other steps follow by themselves.
 //! 2. Its links reconnect.  Each handshake carries the signatures (store/datadir/lineage.rs), so a
 //!    peer needs neither a quorum nor a third node to accept the new key and refuse the old one.
-//! 3. The leader commits the replacement (reconcile.rs).  The committed key overrides any other
-//!    that a thief of the old one has presented to a peer that was behind.
+//! 3. The leader commits the replacement once it has dialled the node and found the new key.  The
+//!    committed key overrides any other that a thief of the old one has presented to a peer.
 
-use super::membership::{find_member, is_departing, member_table, wait_until};
+use super::membership::{commit, find_member, is_departing, member_table, wait_until};
 use super::{admin, introduce};
 use crate::env::task::block_in_place;
 use crate::fs::op::Op;
@@ -29,13 +29,14 @@ use crate::fs::rekey::SINCE;
 use crate::raft::Consensus;
 use crate::store::datadir::key::PublicKey;
 use common::ctl::MemberRole;
+use common::fs::NodeId;
 use common::log::reason;
 use common::log_info;
 use futures_util::future::join_all;
 use std::io;
 
 const UNCOMMITTED: &str = "the new key is in use but not committed yet, so some nodes may still \
-                           accept the old one: that ends by itself once there is a quorum";
+                           accept the old one: see dfsctl health";
 
 /// Serves dfsctl rekey, and waits until the new key is committed.  Calls must not overlap.
 pub async fn rekey(consensus: &Consensus, warnings: &mut Vec<String>) -> Result<(), String> {
@@ -85,15 +86,29 @@ fn switch_key(consensus: &Consensus) -> io::Result<()> {
     block_in_place(|| me.replace_key(next))
 }
 
-/// The operations that commit the new keys that this node knows and the member table lacks.
-pub(super) fn uncommitted(consensus: &Consensus) -> Vec<Op> {
-    let (store, mut ops) = (&consensus.store, Vec::new());
-    for (_, member) in member_table(consensus) {
-        let old = member.identity.key;
-        let new = store.known_peers().replaced.current(PublicKey(old)).0;
-        if new != old && member.role != MemberRole::Removed && store.cluster_version() >= SINCE {
-            ops.push(Op::ReplaceKey { old, new });
+/// The running members whose new keys the member table lacks, each with its old and its new key.
+pub(super) fn uncommitted(consensus: &Consensus) -> Vec<(NodeId, PublicKey, PublicKey)> {
+    let (store, mut found) = (&consensus.store, Vec::new());
+    for (node, member) in member_table(consensus) {
+        let old = PublicKey(member.identity.key);
+        let new = store.known_peers().replaced.current(old);
+        let is_new = new != old && member.role != MemberRole::Removed;
+        if is_new && consensus.is_up(node) && store.cluster_version() >= SINCE {
+            found.push((node, old, new));
         }
     }
-    ops
+    found
+}
+
+/// On the leader: commits the new keys.  A call alone is no evidence, since it may be from a thief.
+pub(super) async fn commit_new_keys(consensus: &Consensus) -> Result<(), String> {
+    let mut done = Ok(());
+    for (node, old, new) in uncommitted(consensus) {
+        if consensus.peers.answers_with(node, new).await {
+            let (old, new) = (old.0, new.0);
+            let op = Op::ReplaceKey { old, new };
+            done = commit(consensus, op).await.and(done);
+        }
+    }
+    done
 }

@@ -195,6 +195,10 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    pub(super) fn has_departed(&self, node: NodeId) -> MetaResult<bool> {
+        Ok(get(self.tx, node)?.is_some_and(|member| matches!(member.role, Leaving | Removed)))
+    }
+
     /// Changes the role of a member.  Fails with `NotOwner` if that transition is not allowed.
     pub(super) fn set_role(&mut self, node: NodeId, role: MemberRole) -> OpResult<()> {
         let member = get(self.tx, node)?.ok_or(FsError::NotFound)?;

@@ -116,7 +116,12 @@ impl Execution<'_, '_> {
             Some(replaces) => self.add_successor_token(token, until, replaces)?,
             None => self.add_token(token, until)?,
         }
-        self.tx.save(&key(TOKEN_ISSUER, token), &issuer, "token")
+        self.tx.save(&key(TOKEN_ISSUER, token), &issuer, "token")?;
+        // The entry may have been in flight during the issuer's removal.
+        if self.has_departed(issuer)? {
+            self.revoke_tokens_of(issuer)?;
+        }
+        Ok(())
     }
 
     /// Revokes the unused tokens that `node` has issued.

@@ -22,6 +22,7 @@ use super::wire::PeerMsg;
 use super::{Links, Peer, Peers, PING_INTERVAL};
 use crate::env::clock::timeout;
 use crate::env::task::spawn;
+use crate::store::datadir::key::PublicKey;
 use common::fs::NodeId;
 use common::log_info;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -197,6 +198,15 @@ impl Peers {
     /// Whether the peer accepts a connection now; it may have died since its last pong.
     pub async fn is_reachable(&self, id: NodeId) -> bool {
         self.connect(id, PROBE_TIMEOUT).await.is_ok()
+    }
+
+    /// Whether node `id`, which may be this one, uses `key` at its address now.
+    pub async fn answers_with(&self, id: NodeId, key: PublicKey) -> bool {
+        if id == self.me.node {
+            return key == self.me.key();
+        }
+        let conn = self.connect(id, PROBE_TIMEOUT).await;
+        conn.is_ok_and(|conn| conn.key == key)
     }
 
     /// Whether the peer refused the last handshake because this node was removed from the cluster.

@@ -288,30 +288,38 @@ impl LocalNode {
 
     /// Authenticates a peer by its pinned key or a successor, or in a first handshake by the cluster
     /// secret, and then pins its key and store ID.  Fails if the peer refuses this node, or either
-    /// node's data directory has changed.  Call it only for nodes in the peer table.
-    fn verify_or_pin(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
+    /// node's data directory has changed.  Call it only for nodes in the peer table.  `dialled` is
+    /// the address of the peer if it is the server.
+    fn verify_or_pin(
+        &self,
+        hello: &Hello,
+        key: PublicKey,
+        dialled: Option<SocketAddr>,
+    ) -> io::Result<()> {
         let known_peers = self.store.known_peers();
         if hello.store.0 == 0 {
             return Err(invalid("handshake: no store ID"));
         }
         let replaced = &known_peers.replaced;
-        if replaced.contains(key) {
-            return Err(Refusal::KeyReplaced.into());
-        }
         let pinned_key = || known_peers.key_of(hello.from);
         let known = pinned_key().is_some();
         // A member that lost its Raft state keeps the key that the member table has for it.
         let member = member::get(&self.store.meta().read(), hello.from);
-        let recorded = member.ok().flatten().map(|m| PublicKey(m.identity.key));
-        if let Some(trusted) = pinned_key().or(recorded) {
-            replaced.learn(trusted, key, &hello.lineage);
+        let identity = member.ok().flatten().map(|member| member.identity);
+        let recorded = identity.map(|identity| PublicKey(identity.key));
+        if let Some(pinned) = known_peers.stored_key_of(hello.from).or(recorded) {
+            let overrides = dialled.is_some_and(|at| identity.is_none_or(|of| of.addr == at));
+            replaced.learn(pinned, key, &hello.lineage, overrides);
+        }
+        if replaced.contains(key) {
+            return Err(Refusal::KeyReplaced.into());
         }
         let has_key = recorded.is_some_and(|recorded| replaced.current(recorded) == key);
         // Data directory format 5 had neither keys nor a secret.  Unless a secret has been added
         // since, trust a server that has the peer's address and store ID.  Never trust a client
         // so: it could be anywhere, and can learn the store IDs from this node's hello.
         let is_migrated = self.secret.is_none()
-            && matches!(from, Side::Server)
+            && dialled.is_some()
             && known_peers.store_of(hello.from) == Some(hello.store)
             && hello.pinned_store == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
@@ -406,7 +414,7 @@ pub async fn connect(
             let (expected, found) = (to, peer);
             return Err(Refusal::OtherNode { expected, found }.into());
         }
-        me.verify_or_pin(&hello, session.key, Side::Server)?;
+        me.verify_or_pin(&hello, session.key, Some(addr))?;
         let mut conn = Conn::new(session, peer, hello.store, hello.version);
         conn.incarnation = hello.incarnation;
         Ok(conn)
@@ -496,10 +504,15 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
             let conn = Conn::new(session, NO_NODE_ID, hello.store, hello.version);
             return Ok(Caller::Joining(conn, hello.proof));
         }
+        // DUPLICATE retires the client for good.  If it has a new key, the running node may be the
+        // copy.  Check before `status_of` waits, since the client's other link can change the pin.
+        let pinned = me.store.known_peers().key_of(hello.from);
+        let is_rekeyed = hello.lineage.count() > 0 && pinned.is_some_and(|key| key != session.key);
         let cause = match status_of(hello.from, hello.incarnation).await {
             PeerStatus::Known => None,
             PeerStatus::Unknown => return Err(invalid("handshake: not a member")),
             PeerStatus::Removed => Some((REMOVED, "handshake: not a member any more")),
+            PeerStatus::Duplicate if is_rekeyed => None,
             PeerStatus::Duplicate => Some((DUPLICATE, "handshake: clone of a running node")),
         };
         // A refused client gets a hello too, which tells it the reason.
@@ -509,7 +522,7 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
         if let Some((_, cause)) = cause {
             return Err(invalid(cause));
         }
-        me.verify_or_pin(&hello, session.key, Side::Client)?;
+        me.verify_or_pin(&hello, session.key, None)?;
         let conn = Conn::new(session, hello.from, hello.store, hello.version);
         Ok(Caller::Peer(conn))
     };
@@ -772,6 +785,8 @@ pub(crate) mod tests {
             let a = a.restart();
             assert!(both_accept(&a, &b).await);
             let replaced = &b.identity.store.known_peers().replaced;
+            replaced.insert(old_keys[0].key, old_keys[1].key);
+            replaced.insert(old_keys[1].key, a.identity.key());
             replaced.save(&b.dir.0).expect("save");
             let b = b.restart();
             let (pins, store) = (b.identity.store.known_peers(), a.identity.store.id());
@@ -794,6 +809,45 @@ pub(crate) mod tests {
                 a.use_key(new.clone());
                 assert!(both_accept(&a, &b).await);
             }
+        });
+    }
+
+    #[test]
+    fn an_uncommitted_successor_does_not_lock_the_owner_out() {
+        run(async {
+            for remedy in ["dial old", "dial new", "commit", "restart"] {
+                let (a, mut b) = (me(1), me(2));
+                assert!(both_accept(&a, &b).await);
+                let old = a.identity.credentials();
+                let [new, rival] = [(); 2].map(|()| Arc::new(old.successor().expect("key")));
+                let own = if remedy == "dial old" { &old } else { &new };
+                a.use_key(rival.clone());
+                assert!(both_accept(&a, &b).await);
+                a.use_key(own.clone());
+                assert!(!both_accept(&a, &b).await);
+                let replaced = &b.identity.store.known_peers().replaced;
+                replaced.save(&b.dir.0).expect("save");
+                match remedy {
+                    "commit" => assert!(replaced.insert(old.key, new.key)),
+                    "restart" => b = b.restart(),
+                    _ => assert!(both_accept(&b, &a).await, "{remedy}"),
+                }
+                assert!(both_accept(&a, &b).await, "{remedy}");
+                let pins = b.identity.store.known_peers();
+                assert!(pins.is_revoked(NodeId(1), a.identity.store.id(), rival.key));
+            }
+        });
+    }
+
+    #[test]
+    fn a_node_is_no_clone_of_a_copy_with_its_old_key() {
+        run(async {
+            let (a, b) = (me(5), me(2));
+            let (pins, store) = (b.identity.store.known_peers(), a.identity.store.id());
+            let old = a.rekey().key;
+            pins.verify_or_pin(NodeId(5), store, old).expect("pin");
+            assert!(both_accept(&a, &b).await);
+            assert!(pins.is_revoked(NodeId(5), store, old));
         });
     }
 

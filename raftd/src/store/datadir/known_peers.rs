@@ -129,6 +129,11 @@ impl KnownPeers {
         self.current_key(self.peers.lock().get(&node)?)
     }
 
+    /// The key in the pin of `node`, even if it was replaced.
+    pub fn stored_key_of(&self, node: NodeId) -> Option<PublicKey> {
+        self.peers.lock().get(&node)?.key
+    }
+
     fn current_key(&self, peer: &KnownPeer) -> Option<PublicKey> {
         peer.key.map(|key| self.replaced.current(key))
     }

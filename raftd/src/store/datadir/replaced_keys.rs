@@ -18,6 +18,10 @@
 //! replayed log or a peer that is behind.  The replicated state has the committed replacements too
 //! (fs/rekey.rs), but is behind after a crash and incomplete during a resync.
 //!
+//! A replacement that only a handshake has shown is a claim, because a thief of the old key can sign
+//! one too.  Claims are not stored.  They yield to a committed replacement, and to the node that
+//! answers at the member's committed address.
+//!
 //! ```text
 //! rekeyed: a map from old to new public keys (checked.rs)
 //! ```
@@ -34,42 +38,90 @@ use std::path::Path;
 const NAME: &str = "rekeyed";
 
 /// Only `load` and `save` use the disk, so a full or stalled one does not keep an old key valid.
-pub struct ReplacedKeys(Mutex<BTreeMap<[u8; 32], [u8; 32]>>);
+pub struct ReplacedKeys(Mutex<State>);
+
+struct State {
+    /// The committed replacements, and those of this node's own key.
+    certain: BTreeMap<[u8; 32], [u8; 32]>,
+    /// Those that have an earlier key in common agree on its successor.
+    claims: Vec<Claim>,
+}
+
+struct Claim {
+    earlier: Vec<PublicKey>,
+    key: PublicKey,
+}
+
+impl State {
+    fn last_certain(&self, key: PublicKey) -> PublicKey {
+        let line = successors(Some(key.0), |old| self.certain.get(old).copied());
+        // The limit ends a cycle, which only a faulty peer can cause.
+        let last = line.take(self.certain.len() + 1).last();
+        last.map_or(key, PublicKey)
+    }
+
+    fn claimed_successor(&self, old: PublicKey) -> Option<PublicKey> {
+        let claim = self.claims.iter().find(|c| c.earlier.contains(&old));
+        claim.map(|claim| claim.key)
+    }
+}
 
 impl ReplacedKeys {
     pub fn load(dir: &Path) -> ReplacedKeys {
-        ReplacedKeys(Mutex::new(checked::load(dir, NAME)))
+        ReplacedKeys(Mutex::new(State {
+            certain: checked::load(dir, NAME),
+            claims: Vec::new(),
+        }))
     }
 
     pub fn save(&self, dir: &Path) -> io::Result<()> {
-        let all = self.0.lock().clone();
-        checked::save(dir, NAME, &all)
+        let certain = self.0.lock().certain.clone();
+        checked::save(dir, NAME, &certain)
     }
 
     pub fn contains(&self, key: PublicKey) -> bool {
-        self.0.lock().contains_key(&key.0)
+        let state = self.0.lock();
+        state.certain.contains_key(&key.0) || state.claimed_successor(key).is_some()
     }
 
     /// The latest successor of `key`, or `key` itself if it was not replaced.
     pub fn current(&self, key: PublicKey) -> PublicKey {
-        let all = self.0.lock();
-        let line = successors(Some(key.0), |old| all.get(old).copied());
-        // The limit ends a cycle, which only a faulty peer can cause.
-        line.take(all.len() + 1).last().map_or(key, PublicKey)
+        let state = self.0.lock();
+        let key = state.last_certain(key);
+        state.claimed_successor(key).unwrap_or(key)
     }
 
-    /// Displaces any other successor of `old`.  Returns whether that has changed anything.
+    /// Records a committed replacement, or one of this node's key.  Returns whether it was unknown.
     pub fn insert(&self, old: PublicKey, new: PublicKey) -> bool {
-        self.0.lock().insert(old.0, new.0) != Some(new.0)
+        let mut state = self.0.lock();
+        state.claims.retain(|claim| claim.earlier != [old]);
+        state.certain.insert(old.0, new.0) != Some(new.0)
     }
 
-    /// Records the replacements from the `trusted` key to `key`, if `lineage` proves them.  A
-    /// replaced key cannot name a second successor.
-    pub fn learn(&self, trusted: PublicKey, key: PublicKey, lineage: &Lineage) {
-        let earlier = lineage.verify(self.current(trusted), key);
-        let mut all = self.0.lock();
-        for old in earlier.unwrap_or_default() {
-            all.entry(old.0).or_insert(key.0);
+    /// Notes that the member with the `pinned` key uses `key`, if `lineage` proves that.  Unless it
+    /// `overrides` them, this must continue the existing claims.
+    pub fn learn(&self, pinned: PublicKey, key: PublicKey, lineage: &Lineage, overrides: bool) {
+        let first = self.0.lock().last_certain(pinned);
+        let earlier = match key == first {
+            true => Some(Vec::new()),
+            false => lineage.verify(first, key),
+        };
+        let Some(earlier) = earlier else {
+            return;
+        };
+        let is_in_line = |other: &PublicKey| *other == key || earlier.contains(other);
+        let overlaps = |claim: &Claim| claim.earlier.iter().any(is_in_line);
+        let is_rival = |claim: &Claim| overlaps(claim) && !is_in_line(&claim.key);
+        let mut state = self.0.lock();
+        let is_contested = !overrides && state.claims.iter().any(is_rival);
+        if is_contested || state.certain.contains_key(&key.0) {
+            return;
+        }
+        state
+            .claims
+            .retain(|claim| claim.key == key || !overlaps(claim));
+        if key != first && state.claimed_successor(first).is_none() {
+            state.claims.push(Claim { earlier, key });
         }
     }
 }

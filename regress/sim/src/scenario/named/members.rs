@@ -44,6 +44,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     interrupted_rekeys,
     missed_rekeys,
     missed_joins_and_rekeys,
+    rekeys_on_full_disk,
 ];
 
 /// A token has the issuer's current address, although the issuer had missed a change of it.
@@ -294,5 +295,20 @@ fn missed_joins_and_rekeys() {
     cluster.inject(Down(3, Kill));
     cluster.heal(absence);
     cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// A node stays a member although it may have had no space for its own new key or a peer's.
+fn rekeys_on_full_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let leader = cluster.leader();
+    let host = leader % 3 + 1;
+    let full = cluster.inject(FullDisk(host, 0));
+    _ = cluster.node(host).command(CtlReq::Rekey);
+    rekey(&cluster, leader);
+    let outage = cluster.inject(Down(host, PowerLoss));
+    cluster.heal(full);
+    cluster.heal(outage);
+    rekey(&cluster, host);
     cluster.finish();
 }
