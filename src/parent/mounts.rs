@@ -16,6 +16,9 @@
 //!
 //! unmount(2) is called while fused still serves, and can block as long as fused does.  So it runs
 //! in a helper process, and a stop is complete when both have exited.
+//!
+//! A mount cannot outlast the parent: the kernel aborts it when the last descriptor of its device
+//! closes (fuse_dev_release).
 
 use super::slot::{Running, Session, Slot, State, Stopping, BACKOFF_MIN};
 use super::Parent;

@@ -13,6 +13,9 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! How long the kernel may cache a name or attributes.
+//!
+//! Linux counts a TTL from when the calling thread runs again after the reply
+//! (fuse_time_to_jiffies), so a delayed thread extends it.
 
 use crate::util::boottime;
 use std::time::Duration;

@@ -13,6 +13,9 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! OPEN and RELEASE.
+//!
+//! Before Linux 6.6, fuse_file_mmap refuses a shared mapping of a direct I/O handle with ENODEV.
+//! In Linux 7.3, fuse_direct_IO does not advance the position of such a handle for io_uring.
 
 use super::open_cache::OpenedFile;
 use crate::ops::errno::errno;

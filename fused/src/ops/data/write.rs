@@ -29,6 +29,8 @@
 //! An append is corked, that is held back, while an earlier write to its file is pending.  Further
 //! appends through the same handle extend it.  It is sent when a write completes, or before any
 //! other message on the control channel, so nothing that depends on it can overtake it.
+//!
+//! sync(2) and syncfs(2) commit nothing: fuse_sync_fs sends no request to an ordinary FUSE server.
 
 use super::appends::Placement;
 use crate::ops::errno::errno;

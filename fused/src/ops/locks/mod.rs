@@ -21,6 +21,8 @@
 //!
 //! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs)
 //! and for SQLite databases in WAL mode (sqlite.rs).
+//!
+//! Locks on directories never arrive here: fuse_dir_operations has no lock method.
 
 mod acquire;
 mod exec;

@@ -22,6 +22,8 @@
 //! The kernel only tries the locks that a move needs (`__d_unalias`).  If a local program holds one,
 //! as during any rename between directories, the lookup fails with ESTALE after fused has replied.
 //! The table of dentries then has the new name, so only the lookup process can tell.
+//!
+//! A failed lookup of a moved directory's old name detaches the mounts below it (d_invalidate).
 
 use super::dentry_table::Name;
 use crate::ops::{Ops, Ticket};
