@@ -16,9 +16,8 @@
 //! reaches the current file, and what it writes is not lost.
 
 use super::{Check, Load};
-use crate::fault::{expect, expect_error, During, Result};
+use crate::fault::{expect_error, Result};
 use crate::files::{self, expect_data};
-use crate::node::is_openbsd;
 use crate::run::{Run, Trial};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -157,11 +156,6 @@ fn attempt(run: &Run, trial: &Trial, change: Change, held: bool) -> Result {
     // No pause may come between the change and the open.
     run.pace(trial.reader);
     change.make(&trial.writer_dir, new)?;
-    if change == Change::Symlink && !is_openbsd() {
-        // CAVEATS in dfs(7): Linux follows a cached link without asking.
-        let target = || std::fs::read_link(trial.reader_dir.join("d")).during("readlink");
-        run.eventually(|| expect("target", target()?, "new".into()))?;
-    }
     let current = (change != Change::Unlink).then_some(new);
     let result = use_path(&path, access, current).and_then(|expected| {
         open_files.into_iter().try_for_each(files::close)?;
