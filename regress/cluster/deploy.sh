@@ -46,6 +46,7 @@ refused 2 "$MOVED" export "$WWW"
 refused 2 "$MOVED" snapshot diff before "$WWW"
 refused 2 "$MOVED" snapshot restore before "$WWW/index"
 [ "$(dfsctl 2 get /www/index)" = new ] || fail "get from the root"
+dfsctl 1 snapshot drop before >/dev/null || fail "snapshot drop"
 
 keeps_directory() {
 	reports 1 1 "warning: node 2: mount $WWW: shows /www.old, but /www is now another directory"

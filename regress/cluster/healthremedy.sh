@@ -79,7 +79,6 @@ for n in 1 3; do
 done
 
 # All nodes move at once.  The leader must correct its own address too.
-ctl stop 1 2 3 || fail "stop"
 for n in 1 2 3; do
 	old=$(ctl addr "$n")
 	new=${old%.*}.10$n
@@ -90,7 +89,10 @@ for n in 1 2 3; do
 	echo "$new" >>"$CLUSTER/addresses"
 done
 chmod 644 "$CLUSTER/addresses"
-ctl start 1 2 3 || fail "start"
+# "ctl start" would bring the old addresses back.
+for n in 1 2 3; do
+	dfsctl "$n" restart || fail "restart"
+done
 knows_all() { [ "$(dfsctl "$1" show peers | grep -c '\.10[123] ')" -eq 3 ]; }
 for n in 1 2 3; do
 	must_within "$LIMIT" knows_all "$n"

@@ -95,6 +95,8 @@ must_within "$LIMIT" terminal_shows 2 ': node 3 (web3): ' health
 token=$(dfsctl 2 token web3 2>"$CLUSTER/notice") || fail "$(cat "$CLUSTER/notice")"
 grep "node 3 (web3, .* is to be removed" "$CLUSTER/notice" || fail "$(cat "$CLUSTER/notice")"
 must_within "$LIMIT" shows 1 '"replaces_name":"web3"' -j show tokens
+# The first start writes the configuration.
+{ ctl start 4 && ctl stop 4; } || fail "first start"
 sed -i '/^mount/,$d' "$(ctl conf 4)" || fail "edit"
 echo "name web3" >>"$(ctl conf 4)"
 ctl start 4 || fail "start"

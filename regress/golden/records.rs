@@ -743,7 +743,7 @@ fn adoption(log: &mut Log) {
 }
 
 fn staging(log: &mut Log) {
-    let (s, name, mut parent) = (log.start(1, 261), ".dfsd-import.0", ROOT);
+    let (s, name, mut parent) = (log.start(1, 320), ".dfsd-import.0", ROOT);
     for _ in 0..2 {
         let op = Op::Mkdir {
             parent,
