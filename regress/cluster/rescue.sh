@@ -27,7 +27,7 @@ ROUNDS=${ROUNDS:-4}
 # Small log segments leave about 230 MiB of each disk to the file system.
 DFSD_SEGMENT_MIB=8
 export SEED ROUNDS DFSD_SEGMENT_MIB
-cluster_up 2 -g 'reserve 64M' -o 'strict yes'
+cluster_up 2 -g 'reserve 64M' -o 'strict yes' -o 'ahead no'
 # Only a new node needs a larger disk.
 disks_up 512 512
 ctl stop 1 2 || fail "stop"

@@ -352,5 +352,5 @@ see no
 must_trees_equal .
 ctl -x down
 
-ctl -n 3 -o "strict yes" up || fail "no cluster"
+ctl -n 3 -o "strict yes" -o "ahead no" up || fail "no cluster"
 see yes
