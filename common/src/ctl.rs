@@ -272,7 +272,7 @@ pub enum CtlRep {
     SnapshotTotals(snapshot::CtlSnapshotTotals),
     MinFree(MinFree),
     Name(NodeName),
-    /// After AttachFiles: the directory that a subtree mount shows; None if fused has not said.
+    /// After AttachFiles: the directory that a subtree mount shows; None until fused reports it.
     MountRoot(MountId, Option<MountRoot>),
     NodeLoad(load::NodeLoad),
     LoadRow(NodeId, load::Row),

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The load that programs cause: the question of dfsctl top, and its answers.
+//! The load that programs cause: the queries of dfsctl top, and their reports.
 //!
 //! Each screen is one `Query`.  It goes from dfsctl to every raftd and on to every fused, which
 //! count for the given time and answer with a `Report`.  Nothing is kept between queries, so
@@ -33,7 +33,7 @@ pub const SECONDS: RangeInclusive<u8> = 1..=30;
 pub const ROWS: RangeInclusive<u8> = 1..=100;
 /// The most queries that a node serves at once for root, and as many for all other users.
 pub const WATCHERS_MAX: usize = 8;
-/// A longer path loses its beginning.
+/// A longer path is truncated at its beginning.
 const PATH_BYTES_MAX: usize = 1024;
 const TABLES: usize = 3;
 
@@ -140,7 +140,7 @@ fn until_nul(bytes: &[u8]) -> &[u8] {
     bytes.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
-/// The origin of a request, as far as the kernel tells.
+/// The origin of a request, as far as the kernel reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Requester {
     pub uid: Option<u32>,
@@ -166,7 +166,7 @@ impl Subject {
         }
     }
 
-    /// The part that users other than root may see.  A command is the name of a file too.
+    /// The part that users other than root may see.  A command would reveal a file name.
     fn public(self) -> Option<Subject> {
         match self {
             Subject::User(_) => Some(self),
@@ -237,7 +237,7 @@ impl Report {
 pub enum Missing {
     NoAnswer,
     OldRelease,
-    /// It serves `WATCHERS_MAX` queries already.
+    /// The node is already serving `WATCHERS_MAX` queries.
     Busy,
 }
 

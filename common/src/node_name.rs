@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 /// Words that an administrator may type in the place of a node without meaning one.
 /// "dfsctl token witness" must not remove a node.
 const RESERVED: &[&str] = &["follower", "help", "leader", "learner", "voter", "witness"];
-/// Makes a name of a host name that is reserved or a number.
+/// Prepended to a host name that is not a valid node name, such as a reserved word or a number.
 const HOST_PREFIX: &str = "host-";
 
 /// Fails with the reason if `name` cannot be the name of a node.

@@ -132,7 +132,7 @@ points live/x/local "$OUT"
 reports 1 0 "notice: node 2: hook certs: below /live: symbolic link local leaves the file system"
 rm "$A/live/x/local" || fail "rm"
 
-# Each of these links costs the most that one can.  The directories themselves stay watched.
+# Resolving each of these links has the maximum cost.  The directories themselves stay watched.
 mkdir "$A/costly" || fail "mkdir"
 target=$(printf '%0400d' 0 | sed 's,0,./,g')a1
 for letter in a b c d e; do

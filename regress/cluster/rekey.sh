@@ -80,7 +80,7 @@ ctl stop 3 || fail "stop"
 must_within "$LIMIT" dfsctl 1 -y remove 3
 expect_issuers ""
 
-# A node that was taken for lost believes the survivor, although that has a new key.
+# A node that a forced recovery has removed trusts the survivor, despite the survivor's new key.
 recover() { echo test | dfsctl 1 recover; }
 dfsctl 2 token >/dev/null || fail "token"
 expect_issuers 2

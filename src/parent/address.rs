@@ -26,7 +26,7 @@ use std::io::ErrorKind;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-/// Asks for the wait.  It is no option, because rc.d(8) finds a daemon by its command line.
+/// Enables the wait.  It is not an option, because rc.d(8) finds a daemon by its command line.
 const VARIABLE: &str = "DFSD_WAIT_ADDRESS";
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -63,7 +63,7 @@ type Windows = BTreeMap<usize, (Order, Counters)>;
 
 #[derive(Default)]
 pub struct Meter {
-    /// `windows` is not empty.  Requests read only this while nobody watches.
+    /// `windows` is not empty.  While no query runs, requests read only this flag.
     is_watched: AtomicBool,
     windows: Mutex<Windows>,
 }

@@ -27,12 +27,12 @@ static BYTES_READ: AtomicU64 = AtomicU64::new(0);
 static BYTES_WRITTEN: AtomicU64 = AtomicU64::new(0);
 pub static METER: Meter = Meter::new();
 
-/// The headings under which a request is counted.
+/// The keys under which a request is counted.
 #[derive(Clone, Copy)]
 pub struct Tag {
     pub class: RequestClass,
     pub ino: InodeNo,
-    /// Unknown if nobody was watching when the request arrived.
+    /// Unknown if no query was running when the request arrived.
     pub from: Requester,
 }
 

@@ -65,7 +65,7 @@ async fn locate(peers: &Peers, listen: SocketAddr, addr: SocketAddr) -> Option<L
     while let Some(answer) = answers.next().await {
         match answer {
             Some(Location::There) => return answer,
-            // This is the end of a tunnel, which is of no use to other machines.
+            // A loopback address is the end of a tunnel, which other machines cannot use.
             Some(Location::Elsewhere { addr: other, .. })
                 if other.ip().is_loopback() && !addr.ip().is_loopback() => {}
             Some(Location::Elsewhere {

@@ -14,7 +14,7 @@
 
 //! dfsctl rekey: replaces this node's key while it runs.
 //!
-//! 1. The node signs a new key with the old one, and replaces its key file.  That rename decides:
+//! 1. The node signs a new key with the old one, and replaces its key file.  The rename is atomic:
 //!    after a crash the node uses the key that it finds, and the other steps follow by themselves.
 //! 2. Its links reconnect.  Each handshake carries the signatures (store/datadir/lineage.rs), so a
 //!    peer needs neither a quorum nor a third node to accept the new key and refuse the old one.
@@ -100,7 +100,8 @@ pub(super) fn uncommitted(consensus: &Consensus) -> Vec<(NodeId, PublicKey, Publ
     found
 }
 
-/// On the leader: commits the new keys.  A call alone is no evidence, since it may be from a thief.
+/// On the leader: commits the new keys.  It dials each node first, because an incoming connection
+/// may be from a thief of the old key.
 pub(super) async fn commit_new_keys(consensus: &Consensus) -> Result<(), String> {
     let mut done = Ok(());
     for (node, old, new) in uncommitted(consensus) {

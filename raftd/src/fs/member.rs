@@ -164,7 +164,7 @@ impl Execution<'_, '_> {
     /// Records a member's identity as the leader has verified it.  This adds a node that is listed
     /// in dfsd.conf, or notes a new data directory or address.
     pub(super) fn update_member(&mut self, node: NodeId, identity: Identity) -> OpResult<()> {
-        // The proposer has read the member table before the key was replaced.
+        // The proposer read the member table before the key was replaced.
         if rekey::is_replaced(self.tx, &identity.key)? {
             return Err(FsError::Busy.into());
         }
@@ -175,7 +175,7 @@ impl Execution<'_, '_> {
     }
 
     /// Gives the key `new` to the members that have `old`, of which there are two during a rejoin.
-    /// Their tokens name the old key, and end with it.  Repeating this does nothing.
+    /// Their tokens name the old key, and are revoked.  Repeating this does nothing.
     pub(super) fn replace_key(&mut self, old: [u8; 32], new: [u8; 32]) -> OpResult<()> {
         let mut owners = list(self.tx)?;
         owners.retain(|(_, member)| member.identity.key == old && member.role != Removed);

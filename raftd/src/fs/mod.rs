@@ -41,7 +41,7 @@
 //! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
-//! | cluster membership | `member`, `node_name`, `token`, `replace`, `identity` |
+//! | cluster membership | `member`, `node_name`, `token`, `rekey`, `replace`, `identity` |
 //! | offline repair | `fsck` |
 
 #![forbid(unsafe_code)]

@@ -14,7 +14,7 @@
 
 //! The replicated names of the nodes.
 //!
-//! They are apart from the member table, in which a static member has no entry at first.  The name
+//! They are outside the member table, in which a static member has no entry at first.  The name
 //! of a removed node stays, because tokens and forced recoveries still refer to that node.
 
 use super::error::OpResult;

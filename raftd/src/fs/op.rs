@@ -444,7 +444,8 @@ pub enum Op {
     AlwaysPresent,
     /// An empty name removes the previous one.
     SetNodeName(NodeId, String),
-    /// `AddToken` or `AddSuccessorToken`, for a token that ends with its issuer.
+    /// `AddToken` or `AddSuccessorToken`, for a token that is revoked when its issuer leaves the
+    /// cluster or replaces its key.
     IssueToken {
         token: TokenHash,
         until: Time,

@@ -15,7 +15,7 @@
 //! Lists the staging directories of dfsctl import, so that dfsctl health needs no search.
 //!
 //! An import locks its staging directory, and then creates a directory of the same name in it.  That
-//! mkdir adds it to the list, so a listed directory without a lock has lost its import.
+//! mkdir adds it to the list, so a listed directory without a lock is from an interrupted import.
 
 use super::execution::Execution;
 use super::inode::{self, Contents};
@@ -30,7 +30,7 @@ const SINCE: u16 = 17;
 /// The most directories in the list.  The oldest is forgotten first.
 const LISTED_MAX: usize = 64;
 
-/// Whether `dir` is a directory of root, and has this name.
+/// Whether `dir` is a directory owned by root, and has this name.
 fn is_staging(v: &View<'_>, dir: InodeNo, name: &[u8]) -> MetaResult<bool> {
     match inode::get(v, dir)?.map(|inode| (inode.uid, inode.contents)) {
         Some((0, Contents::Directory { parent, .. })) => dirent::is_named(v, parent, name, dir),

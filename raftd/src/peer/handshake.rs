@@ -461,7 +461,7 @@ pub async fn join(
 }
 
 /// Sends `introduction` to the member at `addr`, and waits until it hangs up.  Any key is accepted:
-/// the member may have replaced its own, and the introduction is of no use without this node's.
+/// the member may have replaced its own, and the introduction is useless without this node's key.
 pub async fn introduce(me: &LocalNode, addr: SocketAddr, introduction: PeerMsg) -> io::Result<()> {
     let mut conn = join(me, &me.cluster, addr, |_: &PublicKey| true, &[0; 32]).await?;
     conn.reader.restrict();

@@ -50,7 +50,8 @@ impl Peers {
         if addr == tested {
             return is_up.then_some(Location::There);
         }
-        // A full handshake would pass for one of the links by which the peer judges its own reach.
+        // A full handshake would count as one of the links from which the peer infers that it is
+        // reachable.
         let answers = |at: SocketAddr, limit: Duration| async move {
             let found = timeout(limit, handshake::key_at(&self.me, at)).await;
             let pinned = self.me.store.known_peers().key_of(id);

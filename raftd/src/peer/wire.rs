@@ -33,8 +33,8 @@
 //!          read leases that a follower's own operations do not revoke, Commit
 //!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
 //!          the locks of commands pass to a node's next session; cache leases; absent sessions,
-//!          the users of locks, minfree; TimedReadLease, MeasureLoad,
-//!          TimedPing, Locate; replaced keys and their lineage, the issuers of tokens
+//!          the users of locks, minfree; node names, staging directories; TimedReadLease,
+//!          MeasureLoad, TimedPing, Locate; replaced keys and their lineage, the issuers of tokens
 //! ```
 //!
 //! `handshake::VERSIONS` is the range that this release supports.
@@ -255,7 +255,7 @@ pub enum Location {
     /// The node answers only at `addr`.
     Elsewhere {
         addr: SocketAddr,
-        /// It was found there after the tested address had been recorded.
+        /// The node was found there after the tested address had been recorded.
         has_moved: bool,
     },
 }

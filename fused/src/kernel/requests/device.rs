@@ -39,7 +39,7 @@ pub struct Device {
 }
 
 impl Device {
-    /// The headings under which a request about `ino` is counted.
+    /// The keys under which a request about `ino` is counted.
     pub(super) fn tag(&self, req: &Request, ino: INodeNo, class: Class) -> Tag {
         self.handle_tag(req, inode(ino), None, class)
     }

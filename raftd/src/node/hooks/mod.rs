@@ -72,7 +72,7 @@ struct Hook {
     /// The ID of the hook process, for dfsctl show locks.
     pid: u32,
     watch: Watch,
-    /// As of the last walk.
+    /// The symbolic links that the last walk could not follow.
     bad_links: Mutex<Vec<BadLink>>,
     /// The command is running, or an automatic mount was absent at the start or end of its last run.
     may_lack_mount: AtomicBool,

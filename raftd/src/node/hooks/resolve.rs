@@ -13,10 +13,10 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Resolves watched paths and symbolic links as a command on this node would, and registers every
-//! name on the way, up to the first that is missing.
+//! name that it looks up, up to the first that is missing.
 //!
 //! An absolute target, or ".." at the root of a mount, leads into the local file system.  raftd
-//! cannot see that, so it follows only the direct way from there to a mount point of dfsd.conf.
+//! cannot see that, so it follows only the direct path from there to a mount point of dfsd.conf.
 
 use super::watch::Watch;
 use crate::fs::{dirent, inode, OpError};
@@ -146,7 +146,7 @@ impl<'a> Resolver<'a> {
             let point = dir.point.ok_or(Unresolved::Leaves)?;
             return self.step_outside(v, point.to_path_buf(), name);
         }
-        // ".." changes only with a rename of `dir`, which is noticed on the way that led here.
+        // ".." changes only with a rename of `dir`, which is noticed on the path that led here.
         self.watch.add_name(dir.ino, name);
         let attr = dirent::lookup(v, dir.ino, name)?;
         if !attr.is_symlink() {

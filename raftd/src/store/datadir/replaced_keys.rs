@@ -43,7 +43,7 @@ pub struct ReplacedKeys(Mutex<State>);
 struct State {
     /// The committed replacements, and those of this node's own key.
     certain: BTreeMap<[u8; 32], [u8; 32]>,
-    /// Those that have an earlier key in common agree on its successor.
+    /// Uncommitted replacements.  Claims that share an earlier key agree on its successor.
     claims: Vec<Claim>,
 }
 
@@ -98,8 +98,8 @@ impl ReplacedKeys {
         state.certain.insert(old.0, new.0) != Some(new.0)
     }
 
-    /// Notes that the member with the `pinned` key uses `key`, if `lineage` proves that.  Unless it
-    /// `overrides` them, this must continue the existing claims.
+    /// Notes that the member with the `pinned` key uses `key`, if `lineage` proves that.  Without
+    /// `overrides`, a key that conflicts with an existing claim is ignored.
     pub fn learn(&self, pinned: PublicKey, key: PublicKey, lineage: &Lineage, overrides: bool) {
         let first = self.0.lock().last_certain(pinned);
         let earlier = match key == first {

@@ -117,8 +117,8 @@ impl Session {
         self.timeout = timeout;
     }
 
-    /// Like `tree_path`, but fails if the mount shows another directory than its configured path
-    /// names.  Following the mount would be wrong in a snapshot from before the rename.
+    /// Like `tree_path`, but fails if the mount does not show the directory at its configured
+    /// path.  Following the mount would be wrong in a snapshot from before the rename.
     pub fn locate(&mut self, path: &UserPath) -> Outcome<TreePath> {
         let is_above = |mount: &&CtlMount| path.as_path().starts_with(&mount.point);
         if let Some(mount) = self.mounts.iter().find(is_above).cloned() {
@@ -153,7 +153,7 @@ impl Session {
     }
 
     /// Translates a path that leads through a mount point of dfsd.conf, and removes extra slashes.
-    /// The path must have passed `locate`.
+    /// It does not check the root of that mount, as `locate` does.
     pub fn tree_path(&self, path: &UserPath) -> TreePath {
         let path = path.as_path();
         let through = |mount: &CtlMount| {

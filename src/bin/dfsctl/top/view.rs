@@ -138,7 +138,7 @@ pub fn text(query: Query, records: &Records) -> String {
 }
 
 /// Like `text`, with as many rows as fit a terminal.  Long lines wrap, since a path ends with its
-/// most telling part.
+/// most specific part.
 pub fn screen(query: Query, records: &Records, (lines, columns): (usize, usize)) -> String {
     let full = text(query, records);
     let mut tables: Vec<Vec<&str>> = full.split("\n\n").map(|it| it.lines().collect()).collect();

@@ -37,7 +37,8 @@ use std::sync::Arc;
 use std::thread::{sleep, JoinHandle};
 use std::time::Duration;
 
-/// The delays that dfs(7) gives for a change, with a live holder and with a failed one.
+/// The longest delays of a change by a live holder and by a failed one.  The figures in dfs(7) add
+/// 0.2 seconds for other mounts of the caller's node.
 const LIVE_WAIT_MAX: Duration = ms(200);
 const FAILED_WAIT_MAX: Duration = ms(700);
 /// Allowance for the messages and commits of the change itself.

@@ -30,7 +30,7 @@ use common::msg::{ChannelKind, FsOp};
 use std::sync::Arc;
 use std::thread::{sleep, JoinHandle};
 
-/// Periodic entries can disturb a sample, so one of this many may be wrong.
+/// Periodic entries can disturb a sample, so one failure in this many is tolerated.
 const SAMPLES: usize = 6;
 
 pub const SCENARIOS: &[Scenario] = scenarios![proposals_share_a_round, delayed_write_is_sent,];
@@ -75,7 +75,8 @@ fn check_samples(what: &str, is_right: impl Fn() -> bool) {
     }
 }
 
-/// With a near quorum, the leader holds its own proposals and a follower's while a round is in flight.
+/// With a short RTT to a quorum, the leader defers its own proposals and a follower's while a round
+/// of replication is in flight.
 fn proposals_share_a_round() {
     let (cluster, [local, remote, first]) = form();
     let leader = cluster.node(cluster.leader());

@@ -102,7 +102,7 @@ pub fn import(
     let mut old_quotas = diff::quotas(session, &snapshot, &old_top)?;
     old_quotas.retain(|quota| has_top || !quota.path.is_empty());
     eprintln!("snapshot {} has the previous state", snapshot.name);
-    // After an interruption the hold keeps the way back, and makes dfsctl health warn.
+    // After an interruption the hold preserves the snapshot, and makes dfsctl health warn.
     let (source, to) = (snapshot.index, full.clone());
     set_hold(session, BackupOp::BeginRestore { source, to })
         .map_err(|failure| failure.at(format_args!("{}: hold", snapshot.name)))?;
