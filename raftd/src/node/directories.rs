@@ -100,12 +100,7 @@ fn full_quotas(meta: &Meta, mounts: &[Mount]) -> MetaResult<Vec<CtlProblem>> {
             "quota: further limits nearly reached: {}",
             full.len() - NAMED_MAX
         );
-        problems.push(CtlProblem::new(
-            Warning,
-            QUOTA,
-            text,
-            "see dfsctl quota",
-        ));
+        problems.push(CtlProblem::new(Warning, QUOTA, text, "see dfsctl quota"));
     }
     Ok(problems)
 }
