@@ -54,6 +54,8 @@ digests = {}
 held, unfinished = set(), set()
 # Open files that set how full the file system is.
 ballast = []
+# The messages of the restores that were refused for lack of space.
+refusals = []
 
 # --- observing
 
@@ -274,6 +276,7 @@ def restore(words, victim=None):
         same((after.live, after.undo_names(), output), (before.live, before.undo_names(), b""))
         if re.search(rb"needs .*\d.*, but .*\d.* are free", errors):
             outcomes["refused"] += 1
+            refusals.append(errors)
         else:
             expected = rb"not found in snapshot|no such snapshot|is a directory|between two quotas"
             check(victim or re.search(expected, errors), errors)
@@ -373,6 +376,18 @@ os.rename(f"{A}/t", f"{A}/t.old")
 check(b"move the renamed files back" in attempt(1, "snapshot", "restore", source, "/t").stderr)
 os.rename(f"{A}/t.old", f"{A}/t")
 leave_free(need + MIB)
-eventually(lambda: min(space()[1], disk_free()) >= need)
-same(restore([source, "/t", "/t/copy"])[0], 0)
+
+def restores_with_enough_space():
+    """A capacity measured before the disk has freed the ballast can be committed after that.  So
+    only the restore itself can tell whether the stated need was free."""
+    if min(space()[1], disk_free()) < need:
+        return False
+    refusals.clear()
+    if restore([source, "/t", "/t/copy"])[0] == 0:
+        return True
+    free = re.search(rb"\((\d+) bytes\) are free", b"".join(refusals))
+    check(free and int(free[1]) < need, "the stated need was not enough", refusals)
+    return False
+
+eventually(restores_with_enough_space)
 print(dict(outcomes))
