@@ -29,7 +29,7 @@ const THRESHOLDS: [(u64, Severity); 2] = [(2, Severity::Critical), (10, Severity
 
 fn percent(free: u64, all: u64) -> u64 {
     let percent = (100 * u128::from(free)).checked_div(u128::from(all));
-    percent.map_or(100, |percent| percent.min(100) as u64)
+    percent.map_or(0, |percent| percent.min(100) as u64)
 }
 
 fn severity(free: u64, all: u64) -> Option<Severity> {
@@ -80,7 +80,7 @@ pub fn quota_shortages(quota: &quota::Quota) -> Vec<(u64, String, String)> {
         ));
     }
     let free = inodes.saturating_sub(quota.used_inodes);
-    if severity(free, inodes).is_some() {
+    if inodes != 0 && severity(free, inodes).is_some() {
         let left = format!("{free} of {inodes} inodes free");
         found.push((
             percent(free, inodes),
@@ -170,6 +170,12 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_capacity_of_zero_is_full() {
+        assert_eq!(severity(0, 0), Some(Severity::Critical));
+        assert_eq!(free_bytes(0, 0), "0 of 0 MB free (0%)");
+    }
 
     #[test]
     fn a_quota_is_full_before_its_limit() {
