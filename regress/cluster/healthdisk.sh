@@ -59,9 +59,17 @@ reports 1 2 "critical: node 3: disk: 0 of .*: free space on the disk" \
 rm "$db"/filler.* || exit 1
 all_well 1
 
-# --- the quota on the root
+# --- filled by other programs, with a crash before the node has noticed
+ctl pause 3 || fail "pause"
+fallocate -l "$(df -Pm "$db" | awk 'NR == 2 { print $4 - 90 }')M" "$db/filler" || fail "fallocate"
+{ ctl kill 3 && ctl start 3; } || fail "restart"
+reports 1 2 "critical: node 3: disk: filled by other programs: .*Disk full"
 random_file "$CLUSTER/data" 64
-put "$CLUSTER/data" "$(mnt 1)/data" || fail "write"
+put "$CLUSTER/data" "$(mnt 1)/data" || fail "the full disk limits the majority"
+rm "$db/filler" || exit 1
+all_well 1
+
+# --- the quota on the root
 dfsctl 1 quota -i 1 / || fail "quota"
 reports 2 2 "critical: cluster: file system: 0 of 1 inodes free, .*: .* dfsctl quota -i "
 dfsctl 1 quota -i 0 / || fail "quota"

@@ -21,6 +21,8 @@
 //! | `compaction` | frees the log that no checkpoint and no peer needs |
 //! | `gc` | frees deleted file data and orphans in small steps |
 //! | `listing` | the snapshots and their space, for dfsctl |
+//! | `measurement` | measures this node's disk |
+//! | `pressure` | detects that other programs have filled that disk |
 //! | `schedule` | takes scheduled snapshots, and drops those that are no longer retained |
 //! | `shortage` | chooses the scheduled snapshots to drop when space is short |
 
@@ -29,5 +31,7 @@ pub mod capacity;
 pub mod compaction;
 pub mod gc;
 pub mod listing;
+mod measurement;
+mod pressure;
 pub mod schedule;
 pub mod shortage;

@@ -48,6 +48,7 @@
 //! spare.N/    OpenBSD: empty directories                           ../env/file/inodes/spares.rs
 //! tmp/        /tmp of the chroot: OpenBSD keeps LMDB's semaphores there
 //! scrub       the progress of the scrub                            datadir/scrub.rs
+//! baseline    reference values for detecting disk pressure         datadir/baseline.rs
 //! resync      a resync is in progress                              datadir/resync.rs
 //! resync.history  the backing files that resyncs have changed      datadir/resync_history.rs
 //! forgot      the log or the database was lost                     datadir/quarantine.rs

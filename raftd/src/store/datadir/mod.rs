@@ -15,6 +15,7 @@
 //! The small files of the data directory: the node's identity and keys, and the markers that carry
 //! a recovery across restarts.  ../mod.rs lists the files.
 
+pub mod baseline;
 pub mod certificate;
 mod checked;
 pub mod crash;

@@ -30,6 +30,7 @@
 use super::next;
 use crate::env::file::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
+use crate::store::datadir::baseline::Baseline;
 use crate::store::log_store::{remains::DamagedLog, LogOptions};
 use crate::store::position::Position;
 use crate::store::types::{EntryPayload, Vote};
@@ -185,6 +186,8 @@ pub fn finish(dir: &Path) -> io::Result<()> {
         let remove = |name| ignore_missing(remove_file(dir.join(name)));
         OBSOLETE.into_iter().try_for_each(remove)?;
     }
+    // The damaged parts would otherwise count as space that other programs have taken.
+    Baseline::remove(dir)?;
     sync_dir(dir)?;
     Stage(dir).discard()?;
     remove_file(dir.join(MARK))?;
@@ -222,6 +225,24 @@ pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &LogOptions) -
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn an_installation_discards_the_baseline() {
+        let dir = crate::store::test_dir("salvaged-baseline");
+        Baseline {
+            size: 9,
+            ours: 8,
+            file_bytes: 7,
+        }
+        .save(&dir)
+        .unwrap();
+        finish(&dir).unwrap();
+        assert!(Baseline::load(&dir).is_some());
+        fs::write(dir.join(MARK), "log 1\n").unwrap();
+        finish(&dir).unwrap();
+        assert_eq!(Baseline::load(&dir), None);
+        remove_dir_all(&dir).unwrap();
+    }
 
     #[test]
     fn a_recreated_log_directory_does_not_block_the_installation() {

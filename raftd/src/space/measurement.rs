@@ -1,0 +1,204 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Measures this node's disk while apply continues.
+
+use crate::fs::overwrite::{self, OverwriteLimits};
+use crate::fs::superblock::{self, Capacity};
+use crate::store::reserves::{self, Usage};
+use crate::store::Store;
+use common::fs::BLOCK;
+use std::error::Error;
+
+/// With less than `HEADROOM_LOW` bytes left, writers can use them up within one second.  The disk
+/// is then measured again when 1/`HEADROOM_SHARE` of them is written.
+const HEADROOM_LOW: u64 = 2 << 30;
+const HEADROOM_SHARE: u64 = 8;
+/// Attempts to measure the disk at a moment when its usage hardly changes.
+const ATTEMPTS: u32 = 3;
+/// A change of capacity smaller than this is not worth a log entry.
+const CAPACITY_STEP: u64 = 4 << 20;
+
+type Measured<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+pub(super) struct Measurement {
+    /// The space available to the file system, used and free.
+    pub capacity: Capacity,
+    /// The part of `capacity` that is neither used nor set aside.
+    pub free: Capacity,
+    pub reserve: u64,
+    /// The disk refuses a change, which stops apply.
+    pub is_stalled: bool,
+    /// Up to this many bytes are missing from `capacity` until a preallocation has ended.
+    pub preallocated: u64,
+    /// Bytes of file data in the file system and its snapshots.
+    pub file_bytes: u64,
+    /// Bytes not used by other programs: file data, log, metadata, journals and free space.
+    pub ours: u64,
+    /// False if `ours` is only a lower bound: while backing files are being removed, the log or the
+    /// database changes its size, or space is being preallocated.
+    pub is_exact: bool,
+    /// The size of the disk, in bytes.
+    pub size: u64,
+    /// Bytes written to backing files since the start; see `Data::written`.
+    pub written: u64,
+    /// Bytes that may be overwritten; None if that takes no space.
+    pub budget: Option<u64>,
+    pub limits: OverwriteLimits,
+}
+
+impl Measurement {
+    /// The bytes that may be written before the next measurement: a share of the free space or of
+    /// the overwrite `budget`, whichever is less.  None unless one of them is low but not zero.
+    pub fn step(&self) -> Option<u64> {
+        let left = [Some(self.free.bytes), self.budget].into_iter().flatten();
+        let low = left.filter(|bytes| (1..HEADROOM_LOW).contains(bytes));
+        Some((low.min()? / HEADROOM_SHARE).max(1 << 20))
+    }
+
+    /// Ignores as much of a drop from the `reported` capacity as a preallocation may have caused.
+    pub fn discount_preallocation(&mut self, reported: Capacity) {
+        let dropped = reported.bytes.saturating_sub(self.capacity.bytes);
+        self.capacity.bytes += dropped.min(self.preallocated);
+    }
+
+    /// Whether the capacity differs enough from the `reported` one to be worth a log entry: by more
+    /// than a fixed step, and by more than 1/50 of it or 1/8 of the free space, whichever is less.
+    /// A drop by half of the `reserve`, the space kept free as a margin, always does.
+    pub fn is_worth_reporting(&self, reported: Capacity) -> bool {
+        let (now, free) = (self.capacity, self.free);
+        let moved = |reported: u64, now: u64, free: u64, step: u64| {
+            reported.abs_diff(now) > step.max((reported / 50).min(free / 8))
+        };
+        let dropped = reported.bytes.saturating_sub(now.bytes);
+        // With a larger error, one operation could need more than the reserve covers.
+        dropped > self.reserve / 2
+            || moved(reported.bytes, now.bytes, free.bytes, CAPACITY_STEP)
+            || moved(reported.inodes, now.inodes, free.inodes, 1024)
+    }
+}
+
+/// Measures the disk, and repeats that if much was allocated or freed meanwhile.
+pub(super) fn measure(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<Measurement> {
+    if store.data().is_cow() {
+        store.data().exact_free_space()?;
+    }
+    let mut attempts = 1;
+    loop {
+        let (disk, error) = measure_once(store, reserve, unallocated_log)?;
+        if error <= CAPACITY_STEP || attempts == ATTEMPTS {
+            return Ok(disk);
+        }
+        attempts += 1;
+    }
+}
+
+/// Measures the disk while apply continues.  The usage is read before and after the free space, and
+/// the lower figure counts.  Also returns the bytes by which the capacity may thus be too low.
+fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(Measurement, u64)> {
+    let (meta, data) = (store.meta(), store.data());
+    // A segment or a database is unlinked some time before its blocks are freed.
+    let is_freeing =
+        || store.log().stats().is_removing || meta.is_freeing() || !data.is_reclaimed();
+    let overhead = store.overhead_bytes()?;
+    // Apply changes the usage and the backlog together, under the lock that this view holds.
+    let view = meta.read();
+    let (before, limits) = (superblock::load(&view)?, overwrite::load(&view)?);
+    let backlog = store.queues().backlog();
+    drop(view);
+    let (map, was_freeing) = (meta.space()?, backlog.is_freeing || is_freeing());
+    let local = data.free_space()?;
+    let after = superblock::load(&meta.read())?;
+    let drained = backlog.bytes.saturating_sub(store.queues().backlog().bytes);
+    let [first, last] = [before, after].map(|sup| sup.data_blocks().saturating_mul(BLOCK));
+    let usage = Usage {
+        disk: local.disk,
+        disk_inodes: local.inodes,
+        is_cow: data.is_cow(),
+        reserve: reserves::reserve(reserve, local.disk.all),
+        totals: if last < first { after } else { before },
+        backlog,
+        map,
+        indirect: store.log().indirect().bytes(),
+        unallocated_log,
+    };
+    let budget = reserves::budget(&usage);
+    let has_freed = was_freeing || last < first || is_freeing();
+    let last_overhead = store.overhead_bytes()?;
+    let used = first.min(last).saturating_add(overhead.min(last_overhead));
+    let ours = used.saturating_add(local.bytes);
+    let disk = Measurement {
+        capacity: budget.capacity,
+        free: budget.free,
+        reserve: usage.reserve,
+        is_stalled: store.queues().failure().is_some(),
+        preallocated: match backlog.preallocated {
+            0 => 0,
+            bytes => bytes.saturating_add(local.unsynced),
+        },
+        file_bytes: last,
+        ours: ours.saturating_sub(backlog.bytes),
+        is_exact: !has_freed && backlog.preallocated == 0 && last_overhead == overhead,
+        size: local.disk.all,
+        written: data.written(),
+        budget: budget.overwrites,
+        limits,
+    };
+    Ok((disk, first.abs_diff(last).saturating_add(drained)))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub const MIB: u64 = 1 << 20;
+
+    fn capacity(mib: u64) -> Capacity {
+        Capacity {
+            bytes: mib * MIB,
+            inodes: 9,
+        }
+    }
+
+    pub fn with_free(mib: u64) -> Measurement {
+        Measurement {
+            capacity: capacity(mib),
+            free: capacity(mib),
+            reserve: 64 * MIB,
+            is_stalled: false,
+            preallocated: 0,
+            file_bytes: 0,
+            ours: 0,
+            is_exact: false,
+            size: 2000 * MIB,
+            written: 0,
+            budget: None,
+            limits: OverwriteLimits::default(),
+        }
+    }
+
+    #[test]
+    fn a_preallocation_in_progress_is_no_loss_of_capacity() {
+        let loss = |mib: u64, dropped: u64| {
+            let mut disk = Measurement {
+                preallocated: mib * MIB,
+                ..with_free(1000)
+            };
+            disk.discount_preallocation(capacity(1000 + dropped));
+            1000 + dropped - disk.capacity.bytes / MIB
+        };
+        assert_eq!([loss(512, 0), loss(512, 100), loss(512, 512)], [0; 3]);
+        assert_eq!([loss(1024, 1216), loss(0, 30)], [192, 30]);
+    }
+}
