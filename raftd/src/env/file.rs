@@ -220,6 +220,14 @@ pub fn replace_small(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
+/// Creates a file of fixed length or overwrites it in place, which a full disk usually allows.
+/// This is neither atomic nor durable, so the contents need a checksum.
+pub fn overwrite_unsynced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false);
+    options.open(path)?.write_all_at(bytes, 0)
+}
+
 /// Makes creations, renames and removals in a directory durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     let here = Path::new(".");

@@ -26,7 +26,7 @@
 //! as a small disk does.
 
 use crate::env::file::fs::{remove_file, File};
-use crate::env::file::FileExt;
+use crate::env::file::{overwrite_unsynced, FileExt};
 use crate::util::{ignore_missing, ByteReader};
 use crc32c::crc32c;
 use std::io;
@@ -57,13 +57,8 @@ impl Baseline {
         (baseline.encode() == bytes).then_some(baseline)
     }
 
-    /// Overwrites the file in place, so that a full disk can usually take it.
     pub fn save(self, dir: &Path) -> io::Result<()> {
-        let mut options = File::options();
-        options.write(true).create(true).truncate(false);
-        options
-            .open(dir.join(FILE))?
-            .write_all_at(&self.encode(), 0)
+        overwrite_unsynced(&dir.join(FILE), &self.encode())
     }
 
     pub fn remove(dir: &Path) -> io::Result<()> {

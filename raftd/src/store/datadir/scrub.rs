@@ -26,7 +26,7 @@
 //! The file is not synced.  If it is stale, missing or damaged, the scrub only repeats some work.
 
 use crate::env::file::fs::File;
-use crate::env::file::FileExt;
+use crate::env::file::{overwrite_unsynced, FileExt};
 use crate::util::ByteReader;
 use common::fs::InodeNo;
 use crc32c::crc32c;
@@ -60,13 +60,8 @@ impl Progress {
             .unwrap_or_default()
     }
 
-    /// Overwrites the file in place, which needs no free space.
     pub fn save(self, dir: &Path) -> io::Result<()> {
-        let mut options = File::options();
-        options.write(true).create(true).truncate(false);
-        options
-            .open(dir.join(FILE))?
-            .write_all_at(&self.encode(), 0)
+        overwrite_unsynced(&dir.join(FILE), &self.encode())
     }
 
     fn encode(self) -> Vec<u8> {
