@@ -127,6 +127,15 @@ skip() {
 	exit 77
 }
 
+# retrying WORD...: records a retry, which regress/run prints even if the script passes.
+retrying() {
+	if [ -n "${RETRY_LOG-}" ]; then
+		printf 'RETRY: %s\n' "$*" >>"$RETRY_LOG"
+	else
+		printf 'RETRY: %s\n' "$*" >&2
+	fi
+}
+
 # Sets CLOCK to milliseconds since any fixed time.  Starts no process on Linux.
 read_clock() {
 	[ -r /proc/uptime ] || { CLOCK=$(now_ms); return; }
@@ -134,14 +143,16 @@ read_clock() {
 	CLOCK=${CLOCK%.*}${CLOCK#*.}0
 }
 
-# Waits until a command succeeds, $1 seconds at most.
+# Waits until a command succeeds, $1 seconds at most.  If the command does more than poll, which
+# dfsctl and put note in HAS_ACTED, each repetition is a retry.
 wait_until() {
 	read_clock
 	wait_end=$((CLOCK + $1 * 1000))
 	shift
-	until "$@" >/dev/null 2>&1; do
+	until HAS_ACTED=no && "$@" >/dev/null 2>&1; do
 		read_clock
 		[ "$CLOCK" -lt "$wait_end" ] || return 1
+		[ "$HAS_ACTED" = no ] || retrying "$@"
 		sleep 0.05
 	done
 }
@@ -172,6 +183,10 @@ mnt() { echo "$CLUSTER/n$1/mnt"; }
 dfsctl() {
 	dfsctl_n=$1 dfsctl_bin=$CLUSTER/n$1/bin
 	shift
+	case ${1-} in
+	-*|get|health|ls|show|status) ;;
+	*)	HAS_ACTED=yes ;;
+	esac
 	[ -x "$dfsctl_bin/dfsctl" ] || dfsctl_bin=$BIN
 	"$dfsctl_bin/dfsctl" -s "$CLUSTER/n$dfsctl_n/dfsd.sock" "$@"
 }
@@ -211,7 +226,8 @@ lockers() {
 	} | TOP=$TOP python3 -B "$TOP/regress/cluster/nodes.py" "$1"
 }
 
-# cluster_up N [ctl options]: N nodes, mounted and current.
+# cluster_up N [ctl options]: N nodes, mounted and current.  They are formed by init and join,
+# unless FORM or the list cluster/static says otherwise.
 cluster_up() {
 	[ "$(id -u)" -eq 0 ] || skip "needs root"
 	[ -c /dev/fuse ] || [ -c /dev/fuse0 ] || skip "no FUSE device"
@@ -223,20 +239,22 @@ cluster_up() {
 	export CLUSTER
 	trap cluster_down EXIT
 	trap 'exit 130' HUP INT PIPE TERM
+	case ${FORM-} in
+	"")	is_static || set -- -j demo "$@" ;;
+	join)	set -- -j demo "$@" ;;
+	static)	;;
+	*)	fail "FORM must be join or static" ;;
+	esac
 	ctl -n "$NODES" "$@" up || fail "no cluster"
 }
 
-# cluster_join N [ctl options]: the same, but they have come by tokens.
-cluster_join() {
-	joined_n=$1
-	shift
-	cluster_up "$joined_n" -f 0 "$@"
-	# shellcheck disable=SC2086
-	ctl start $NODE_LIST || fail "start"
-	dfsctl 1 init test && ctl wait 1 || fail "init"
-	for joined_n in $(others 1); do
-		dfsctl "$joined_n" join "$(dfsctl 1 token)" || fail "join"
-	done
+# cluster_join N [ctl options]: cluster_up for a script that depends on init and join.
+cluster_join() { cluster_up "$@" -j test; }
+
+# Static peers also serve all that is not a cluster test: the demo, benchmarks and fixtures.
+is_static() {
+	[ -e "$TOP/regress/cluster/$NAME.sh" ] || [ -e "$TOP/regress/cluster/programs/$NAME.py" ] || return 0
+	sed 's/#.*//' "$TOP/regress/cluster/static" | grep -qw "$NAME"
 }
 
 # mount_more N DIRECTORY LINE: one more mount on that node, with that line in its block.
@@ -307,10 +325,7 @@ disks_up() {
 		disk_mount "$disk_n" "$1" || skip "no $(disk_fs "$disk_n" tmpfs)"
 		shift
 	done
-	# shellcheck disable=SC2086
-	ctl start $NODE_LIST || fail "start"
-	# shellcheck disable=SC2086
-	ctl wait $NODE_LIST || fail "not current"
+	ctl up || fail "start"
 }
 
 # disk_fs N DEFAULT: the file system of that node.  The nodes take the words of DISKFS in
@@ -365,8 +380,7 @@ loops_up() {
 		chown _dfsd:_dfsd "$CLUSTER/n$loop_n/db" &&
 		    chmod 700 "$CLUSTER/n$loop_n/db" || return 1
 	done
-	# shellcheck disable=SC2086
-	ctl start $NODE_LIST && ctl wait $NODE_LIST || fail "start"
+	ctl up || fail "start"
 }
 
 # power_cut N: the device shrinks to one sector, so that no further write reaches the disk.
@@ -461,6 +475,7 @@ is_not_leader() { leader_now=$(ctl leader) && [ "$leader_now" != "$1" ]; }
 # a busy machine, but not three times.  TRY counts.
 thrice() {
 	for TRY in 1 2 3; do
+		[ "$TRY" -eq 1 ] || retrying "$@"
 		"$@" && return
 	done
 	fail "three times:$(printf ' %s' "$@")"
@@ -493,6 +508,7 @@ synced() {
 
 # put FROM TO: one new file, written, fsynced and closed.
 put() {
+	HAS_ACTED=yes
 	put_says=$(dd if="$1" of="$2" bs=64k $DD_FSYNC 2>&1) && synced "$2" && return
 	echo "$put_says" | head -n 1
 	return 1
