@@ -20,13 +20,10 @@ RUN =	python3 ./run
 RUN_IN_MEMORY =	TMPFS=$${TMPFS:-yes} $(RUN)
 
 # The checks that need no build, and all others that the script "checks" runs.
-STATIC =	lint fmt debian man semantics walls
+STATIC =	lint fmt debian index man semantics walls
 BUILDING =	clippy install before openbsd fuzz packages-cargo packages-deb packages-upgrade
 
-# Prints the scripts that "make test" runs: one for each subject.
-QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
-# Prints the remaining scripts.
-REST =	ls cluster/*.sh | grep -vxF "$$($(QUICK))"
+LIST =	sh cluster/list
 
 .PHONY: all setup build demo test regress checks full thorough ahead kernels bench compare
 .PHONY: $(STATIC) $(BUILDING) unit sim packages cluster openbsd-kit clean
@@ -43,22 +40,24 @@ demo:
 
 test:
 	@sh ./setup test
-	@$(RUN_IN_MEMORY) unit sim-quick $$($(QUICK))
+	@$(RUN_IN_MEMORY) unit sim-quick $$($(LIST) quick)
 
 checks:
 	@sh ./setup checks
 	@$(RUN) $(STATIC)
 
-# All that "make test" omits.  Some scripts need the result of "before", and none may run
+# The rest of what CI runs.  Some scripts need the result of "before", and none may run
 # beside packages-deb.  The simulator leaves the disk to the scripts that run alone.
 full: checks setup
 	@$(RUN) fuzz clippy install before packages-deb
-	@$(RUN) +sim-named +sim-random $$(grep -l "Runs alone\." $$($(REST)))
-	@$(RUN_IN_MEMORY) +openbsd-x86_64 $$(grep -L "Runs alone\." $$($(REST)))
+	@$(RUN) +sim-named +sim-random $$(grep -l "Runs alone\." $$($(LIST) rest))
+	@$(RUN_IN_MEMORY) +openbsd-x86_64 $$(grep -L "Runs alone\." $$($(LIST) rest))
 
-# Runs selected scripts at length, and tests the packages; some hours with two processors.
+# Runs the scripts that CI omits and selected ones at length, and tests the packages; some hours
+# with two processors.
 # For the other mode: OPTIONS="ahead yes" make thorough.
 thorough: setup
+	$(RUN) $$($(LIST) repeats)
 	$(MAKE) openbsd
 	PROFILE=sim sh sim/run named-more
 	PROFILE=sim SEEDS=2000 $(MAKE) sim

@@ -437,6 +437,8 @@ class Round:
 # Who leads may change between the question and the pause.
 wanted = {"leader", "other"}
 for n in range(1, 9):
+    if n > 2:
+        retrying("leadership moved, or its lease expired")
     lead = leader()
     node = lead if "leader" in wanted else lead % 3 + 1
     role = Round(f"r{n}", node).run()

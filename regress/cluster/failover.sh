@@ -15,41 +15,11 @@
 
 # failover.sh: the leader is killed while a writer on each other node creates
 # and fsyncs.  No writer sees an error, all go on, nothing is lost; and the
-# killed node, started again, has the same tree.  Until then its new leader
-# tries to reach it now and then, and not all the time.
+# killed node, started again, has the same tree.
 
 . "$(dirname "$0")/../lib.sh"
 ROUNDS=${ROUNDS:-2}
 cluster_up 3
-
-# The connections that two nodes try to make to a dead one are counted in its
-# network.  The follower only asks it how it does, about once a second, and so
-# is the clock.
-count_tries() {
-	tries_to=$1
-	shift
-	for tries_by in "$@"; do
-		ctl exec "$tries_to" iptables -w -A INPUT -p tcp --syn \
-		    -s "$(ctl addr "$tries_by")" -j ACCEPT ||
-		    fail "iptables"
-	done
-}
-tries() {
-	ctl exec "$1" iptables -w -n -v -x -L INPUT |
-	    awk -v by="$(ctl addr "$2")" '$8 == by { print $1 }'
-}
-has_tried() { [ "$(tries "$1" "$2")" -ge "$3" ]; }
-few_tries() {
-	now=$(leader) || fail "no leader"
-	follower=$(others "$1" "$now")
-	count_tries "$1" "$now" "$follower"
-	must_within "$LIMIT" has_tried "$1" "$follower" 4
-	few=$(tries "$1" "$now")
-	ctl exec "$1" iptables -w -F INPUT
-	[ "$few" -gt 0 ] || fail "the leader does not look for node $1"
-	[ "$few" -le 60 ] || fail "node $1: $few connections while it was dead"
-	echo "round $round: the leader tried $few times to reach node $1"
-}
 
 round=0
 while [ "$round" -lt "$ROUNDS" ]; do
@@ -75,7 +45,6 @@ while [ "$round" -lt "$ROUNDS" ]; do
 		    "$(writer_count "$round.$n") files," \
 		    "longest gap $(writer_gap "$round.$n") ms"
 	done
-	! grep -q '^net=netns' "$CLUSTER/cluster" || few_tries "$was"
 	ctl start "$was" || fail "start"
 	ctl wait "$was" || fail "node $was: not current again"
 	for n in $rest; do

@@ -89,7 +89,7 @@ def kill_when_begun(near, node, full, end_of_it):
 
 def midway(case, *sizes):
     """Once more where the end was quicker than the kill."""
-    check(any(case(size) for size in sizes), case.__name__, "never in time")
+    check(any(case(size) for size in tries(sizes, case.__name__)), case.__name__, "never in time")
 
 
 def die_at_first_start(node, name):

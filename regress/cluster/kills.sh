@@ -133,6 +133,35 @@ leads_on() {
 }
 thrice leads_on
 
+# The connections that two nodes try to make to a dead one are counted in its
+# network.  The follower only asks it how it does, about once a second, and so
+# is the clock.
+count_tries() {
+	tries_to=$1
+	shift
+	for tries_by in "$@"; do
+		ctl exec "$tries_to" iptables -w -A INPUT -p tcp --syn \
+		    -s "$(ctl addr "$tries_by")" -j ACCEPT ||
+		    fail "iptables"
+	done
+}
+tries() {
+	ctl exec "$1" iptables -w -n -v -x -L INPUT |
+	    awk -v by="$(ctl addr "$2")" '$8 == by { print $1 }'
+}
+has_tried() { [ "$(tries "$1" "$2")" -ge "$3" ]; }
+few_tries() {
+	now=$(leader) || fail "no leader"
+	follower=$(others "$1" "$now")
+	count_tries "$1" "$now" "$follower"
+	must_within "$LIMIT" has_tried "$1" "$follower" 4
+	few=$(tries "$1" "$now")
+	ctl exec "$1" iptables -w -F INPUT
+	[ "$few" -gt 0 ] || fail "the leader does not look for node $1"
+	[ "$few" -le 60 ] || fail "node $1: $few connections while it was dead"
+	echo "the leader tried $few times to reach node $1"
+}
+
 # The parent: its children see it and end; the mount stays, dead.
 begin parent "$(leader)"
 children=$(ctl pids "$victim" | awk '$1 != "parent" { print $2 }')
@@ -140,6 +169,7 @@ ctl kill -p "$victim" || fail "kill parent"
 must_within "$LIMIT" all_dead "$children"
 must_within "$LIMIT" dead_mount "$victim"
 others_go_on
+! grep -q '^net=netns' "$CLUSTER/cluster" || few_tries "$victim"
 ctl start "$victim" || fail "start"
 ctl wait "$victim" || fail "parent: node $victim: not current"
 end

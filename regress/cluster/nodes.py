@@ -26,6 +26,7 @@ part that hangs is left behind then, to be freed when its mount goes."""
 import ctypes
 import errno
 import faulthandler
+import itertools
 import json
 import linecache
 import mmap
@@ -46,6 +47,7 @@ MOUNTS = [f"{CLUSTER}/{name}/mnt" for name in
           sorted((d for d in os.listdir(CLUSTER) if re.fullmatch(r"n\d+", d)), key=lambda d: int(d[1:]))]
 A, B, C = (MOUNTS + [None] * 3)[:3]
 
+EXIT_SKIPPED = 77
 RENAME_NOREPLACE = 1
 RENAME_EXCHANGE = 2
 AT_FDCWD = -100
@@ -99,6 +101,38 @@ def eventually(truth, *what):
             last = e
         check(time.monotonic() < end, f"not within {LIMIT} s: {last}", *what)
         time.sleep(0.005)
+
+
+def retrying(what):
+    """Records a retry, which regress/run prints even if the test passes."""
+    if path := os.environ.get("RETRY_LOG"):
+        with open(path, "a") as log:
+            print("RETRY:", what, file=log)
+    else:
+        print("RETRY:", what, file=sys.stderr)
+
+
+def tries(values, what):
+    """Yields the values for a loop that ends at its first success, and records the retries."""
+    for number, value in enumerate(values):
+        if number:
+            retrying(what)
+        yield value
+
+
+def retry(check_once, what):
+    """Like eventually, for a check that would pass at once on an idle machine."""
+    numbers = tries(itertools.count(), what)
+    def once():
+        next(numbers)
+        return check_once()
+    eventually(once, what)
+
+
+def skip(reason):
+    """Ends a test that cluster/python runs as skipped."""
+    print("SKIPPED:", reason, flush=True)
+    os._exit(EXIT_SKIPPED)
 
 
 def there(path):
@@ -314,7 +348,8 @@ def main():
     while time.monotonic() < end:
         done, status = os.waitpid(pid, os.WNOHANG)
         if done:
-            sys.exit(1 if status else 0)
+            code = os.waitstatus_to_exitcode(status)
+            sys.exit(code if code in (0, EXIT_SKIPPED) else 1)
         time.sleep(0.01)
     print(f"hangs: more than {limit} s", file=sys.stderr)
     os.kill(pid, signal.SIGKILL)

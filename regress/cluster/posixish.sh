@@ -17,6 +17,17 @@
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3
+A=$(mnt 1)
+
+# What is read right after it was changed was last read then, and not before.
+for i in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do
+	{ echo data >"$A/read.$i" && touch -t 200109090000 "$A/read.$i" &&
+	    cat "$A/read.$i" >/dev/null; } || fail "read.$i"
+done
+unread() { find "$A" -name 'read.*' ! -anewer "$CLUSTER/cluster"; }
+all_read() { [ -z "$(unread)" ]; }
+must_within "$LIMIT" all_read
+rm "$A"/read.* || fail "rm"
 
 python3 -B "$TOP/regress/cluster/nodes.py" 120 <<'EOF' || fail "see above"
 os.umask(0o022)

@@ -25,7 +25,7 @@ import time
 
 from files import attempt, does
 from lockers import TOP
-from nodes import CLUSTER, check, eventually, get, libc, report, same
+from nodes import CLUSTER, check, eventually, get, libc, report, retry, same
 
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 PROGRAMS = {"parent": "dfsd", "raftd": "raftd", "fused": "fused"}
@@ -60,7 +60,7 @@ def make_leader(node):
         attempt(node, "transfer", str(node))
         status = attempt(node, "status").stdout.decode()
         return ["*", str(node)] in (line.split()[:2] for line in status.splitlines())
-    eventually(leads, node)
+    retry(leads, f"transfer {node}")
 
 
 def kill(node, *names):

@@ -299,7 +299,7 @@ def stormy(i):
     return True
 done = [0] * 8
 # Some calls succeed rarely.
-for turn in range(5):
+for turn in tries(range(5), "a call never succeeded"):
     processes(6, stormy)
     for i in range(6):
         done = [a + int(b) for a, b in zip(done, open(f"{CLUSTER}/storm.{i}").read().split())]

@@ -42,8 +42,10 @@ writers_stop
 for n in $NODE_LIST; do
 	writer_no_error "$n"
 	echo "writer on node $n: longest gap $(writer_gap "$n") ms"
+	writer_kept "$n" "$(mnt 1)" || fail "writer $n: files are lost"
 done
 must_trees_equal .
+dfsctl 1 verify || fail "see above"
 
 refused 1 "no such node" transfer 7
 # shellcheck disable=SC2046

@@ -89,5 +89,5 @@ def unagreed(name):
         eventually(lambda: os.pread(reader, 1000, 8192) == b"b" * 1000)
     return in_time
 
-check(any(unagreed(f"unagreed.{n}") for n in range(5)), "never in time")
+check(any(unagreed(f"unagreed.{n}") for n in tries(range(5), "not in time")), "never in time")
 END

@@ -22,7 +22,7 @@ import subprocess
 import time
 
 from lockers import ctl, dfsctl, die, leader, pids_of
-from nodes import MOUNTS, A, C, eventually, get, same
+from nodes import MOUNTS, A, C, get, retry, same
 
 
 def flushes(node):
@@ -47,7 +47,7 @@ def is_batched():
 
 fd = os.open(f"{A}/file", os.O_RDWR | os.O_CREAT)
 # There is no batching while node 2 declines leadership, as it does after a slow flush.
-eventually(is_batched)
+retry(is_batched, "too many flushes")
 
 ctl("kill", 2)
 overwrite(20)
@@ -55,7 +55,7 @@ same(get(f"{C}/file"), b"%8d" % 19)
 ctl("start", 2)
 ctl("wait", 1, 2, 3)
 
-eventually(is_batched)
+retry(is_batched, "too many flushes after a restart")
 lead = leader()
 raftd = int(re.search(rb"raftd (\d+)", pids_of(lead))[1])
 overwrite(50)

@@ -36,6 +36,7 @@ from nodes import (
     nobody,
     put,
     same,
+    tries,
 )
 
 
@@ -153,4 +154,5 @@ def passes(n):
     filler.stop()
     return has_passed
 
-check(any(passes(n) for n in range(5)), "the writer waits for the hung node")
+check(any(passes(n) for n in tries(range(5), "the writer waited")),
+      "the writer waits for the hung node")

@@ -29,10 +29,10 @@ from nodes import (
     A,
     B,
     check,
-    eventually,
     everywhere,
     libc,
     put,
+    retry,
     same,
 )
 
@@ -77,7 +77,7 @@ ctl("stop", 1)
 lost = create(B, "lost")
 ctl("kill", 2, 3)
 ctl("start", 1)
-eventually(lambda: attempt(1, "recover", data=b"demo\n").returncode == 0)
+retry(lambda: attempt(1, "recover", data=b"demo\n").returncode == 0, "recover")
 ctl("wait", 1)
 create(A, "recovered")
 must_be_stale(lost)

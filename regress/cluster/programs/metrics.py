@@ -23,7 +23,7 @@ import subprocess
 import time
 
 from lockers import BIN, TOP, ctl, dfsctl, leader, pids_of
-from nodes import CLUSTER, MOUNTS, A, B, at, check, eventually, get, put, same
+from nodes import CLUSTER, MOUNTS, A, B, at, check, eventually, get, put, retry, same
 
 seen, checked = set(), set()
 
@@ -48,7 +48,7 @@ def scrape(n, fused=True):
         scrapes.append(scrape_once(n))
         keys = ["dfsd_scrape_complete"] + fused * [f'dfsd_mount_responding{{mount="{MOUNTS[n - 1]}"}}']
         return all(scrapes[-1][key] == 1 for key in keys)
-    eventually(is_whole, n, "incomplete scrape")
+    retry(is_whole, f"node {n}: incomplete scrape")
     return scrapes[-1]
 
 def becomes(n, key, truth):
@@ -129,8 +129,8 @@ becomes(1, f'dfsd_mount_responding{{mount="{A}"}}', lambda n: n == 1)
 # An election.
 new = leader() % 3 + 1
 before = [scrape(n) for n in (1, 2, 3)]
-eventually(lambda: subprocess.run(dfsctl(new, "transfer", str(new)), capture_output=True,
-                                  check=False).returncode == 0)
+retry(lambda: subprocess.run(dfsctl(new, "transfer", str(new)), capture_output=True,
+                             check=False).returncode == 0, "transfer")
 becomes(new, "dfsd_elections_total", lambda n: n > before[new - 1]["dfsd_elections_total"])
 for node, old in enumerate(before, 1):
     for key in ("dfsd_leader_changes_total", "dfsd_term"):

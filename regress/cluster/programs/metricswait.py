@@ -37,7 +37,9 @@ from nodes import (
     get,
     libc,
     put,
+    retry,
     same,
+    tries,
 )
 
 
@@ -60,8 +62,8 @@ def as_nobody(*command):
     return subprocess.Popen(command, user=65534, stdout=subprocess.DEVNULL)
 
 def transfer(n):
-    eventually(lambda: subprocess.run(dfsctl(n, "transfer", str(n)), capture_output=True,
-                                      check=False).returncode == 0)
+    retry(lambda: subprocess.run(dfsctl(n, "transfer", str(n)), capture_output=True,
+                                 check=False).returncode == 0, "transfer")
 
 def changers(paths):
     """Opens each file in a thread, which changes its mode once the returned event is set."""
@@ -136,7 +138,7 @@ def holder_is_named(attempt):
         ctl("resume", 1)
     filler.stop()
     return named
-check(any(map(holder_is_named, range(3))), "the holder is not named")
+check(any(map(holder_is_named, tries(range(3), "naming the holder"))), "the holder is not named")
 eventually(lambda: logged(2, r"uid 0: waited \d+ ms for delegation of node 1\n"))
 
 # Without a majority a request is logged while it still waits.

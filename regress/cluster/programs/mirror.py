@@ -27,7 +27,7 @@ import sys
 import trees
 from files import attempt, command, does, inodes, refuses
 from lockers import ctl
-from nodes import CLUSTER, A, check, eventually, get, put, same, there
+from nodes import CLUSTER, A, check, eventually, get, put, same, there, tries
 
 SRC, M, OUTSIDE, MIB = f"{A}/t", f"{CLUSTER}/mirror", f"{CLUSTER}/outside", 1 << 20
 
@@ -137,7 +137,7 @@ mirror()
 os.mkdir(f"{SRC}/many")
 for number in range(60):
     put(f"{SRC}/many/{number:02}", os.urandom(MIB // 2))
-for _ in range(20):
+for _ in tries(range(20), "the mirror ended before it was stopped"):
     shutil.rmtree(f"{M}/many", ignore_errors=True)
     with subprocess.Popen(command(1, "mirror", "/t", M)) as first:
         while first.poll() is None and not there(f"{M}/many/01"):

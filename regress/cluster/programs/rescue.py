@@ -35,7 +35,7 @@ import tarfile
 
 from files import attempt, command, does
 from lockers import ctl, pids_of
-from nodes import CLUSTER, A, check, eventually, get, put, same, there
+from nodes import CLUSTER, A, check, eventually, get, put, retry, same, there
 
 SNAP, MIB = f"{CLUSTER}/snap", 1 << 20
 DIRECTORIES = ("www", "mail", "db")
@@ -210,8 +210,8 @@ def drop(name):
     attempt(1, "snapshot", "release", name)
     held.discard(name)
     unfinished.difference_update([entry for entry in unfinished if entry[0] == name])
-    eventually(lambda: not attempt(1, "snapshot", "drop", name).returncode
-               or name not in snapshots(), name)
+    retry(lambda: not attempt(1, "snapshot", "drop", name).returncode or name not in snapshots(),
+          f"snapshot drop {name}")
 
 # --- rescue commands
 
@@ -389,5 +389,5 @@ def restores_with_enough_space():
     check(free and int(free[1]) < need, "the stated need was not enough", refusals)
     return False
 
-eventually(restores_with_enough_space)
+retry(restores_with_enough_space, "restore with the stated need")
 print(dict(outcomes))

@@ -34,6 +34,7 @@ from nodes import (
     put,
     same,
     there,
+    tries,
 )
 
 AHEAD_MAX = 1024
@@ -118,6 +119,7 @@ pids = pids_of(1)
 without_conflict("hang", "hang")
 for case in without_conflict, with_conflict:
     # Nothing need be pending at the moment of the cut.
-    check(any(case("cut", f"{case.__name__}.{n}") for n in range(8)), case.__name__)
+    numbers = tries(range(8), "nothing was pending")
+    check(any(case("cut", f"{case.__name__}.{n}") for n in numbers), case.__name__)
 hold(".")
 same(pids_of(1), pids)

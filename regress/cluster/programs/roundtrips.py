@@ -25,7 +25,7 @@ import subprocess
 import time
 
 from lockers import dfsctl, leader
-from nodes import C, eventually, get, mkfile, put
+from nodes import C, get, mkfile, put, retry
 
 # Keeps the node below the rate at which it shares its lease with fused, whose reads count as
 # unasked but not as barriers.
@@ -77,9 +77,9 @@ def rename_is_cheap():
 
 
 put(f"{C}/file", b"data")
-eventually(lambda: costs("open", 0, get, f"{C}/file"))
-eventually(lambda: costs("create", 1, create, next(NAMES)))
-eventually(lambda: costs("mkdir", 1, os.mkdir, next(NAMES)))
-eventually(lambda: costs("chmod", 1, os.chmod, new_file(), 0o600))
-eventually(unlink_is_cheap)
-eventually(rename_is_cheap)
+retry(lambda: costs("open", 0, get, f"{C}/file"), "cost of open")
+retry(lambda: costs("create", 1, create, next(NAMES)), "cost of create")
+retry(lambda: costs("mkdir", 1, os.mkdir, next(NAMES)), "cost of mkdir")
+retry(lambda: costs("chmod", 1, os.chmod, new_file(), 0o600), "cost of chmod")
+retry(unlink_is_cheap, "cost of unlink")
+retry(rename_is_cheap, "cost of rename")

@@ -24,7 +24,7 @@ import subprocess
 import restarts
 from files import does
 from lockers import Locker, ctl, dfsctl, end_all
-from nodes import CLUSTER, A, B, check, eventually, get, put, same, there
+from nodes import CLUSTER, A, B, check, eventually, get, put, same, there, tries
 
 
 class Keeper(Locker):
@@ -98,5 +98,5 @@ def loses(top):
 restarts.edit_conf(1, "ahead no", "ahead yes")
 restarts.restart(1)
 bystander = Locker(f"{A}/log")
-check(any(loses(f"lost{n}") for n in range(8)), "nothing was pending")
+check(any(loses(f"lost{n}") for n in tries(range(8), "losing a change")), "nothing was pending")
 end_all()
