@@ -24,8 +24,8 @@ OLD=${OLD:-$TOP/target/before}
 [ "$(uname -s)" = Linux ] || skip "needs /proc and cluster-wide locks"
 [ -x "$OLD/dfsd" ] || skip "the last release is not built: sh regress/before"
 
-# Of the last release.  A node can go back until all are upgraded.
-OLD_FORMAT=13 OLD_VERSION=16
+# Of the last release.  This one keeps both, so a node can go back at any time.
+OLD_FORMAT=14 OLD_VERSION=17
 LOCKER=$TOP/regress/cluster/upgrade.py
 
 # install_release N old|new: replaces the node's own programs.
@@ -156,15 +156,16 @@ done
 
 thrice make_leader 1
 under_writers restart 2 new
-top_names_old_node() { dfsctl 2 top -w 1 | grep -q "^1 .* older release$"; }
-must_within "$LIMIT" top_names_old_node
 mixed 2 1 4 old
 mixed 1 2 5 new
 under_writers restart 3 new
 under_writers restart 2 old
 under_writers restart 1 new
-refused 1 "until all nodes are upgraded" snapshot hold large1
-refused 1 "needs cluster version 17" rekey
+dfsctl 1 snapshot hold large1 || fail "hold"
+refused 2 "snapshot is held" snapshot drop large1
+for n in 1 2; do
+	dfsctl "$n" rekey || fail "node $n: rekey"
+done
 for n in $NODE_LIST; do
 	has_old_version "$n" || fail "$(dfsctl "$n" status)"
 	grep -qx "format $OLD_FORMAT" "$CLUSTER/n$n/db/identity" || fail "node $n cannot go back"
@@ -180,15 +181,12 @@ writer failover "$(mnt 3)/shared"
 kill_leader 1 old
 kill_leader 2 new
 
-# The last upgrade raises the version, and the cluster gets its identity.
-has_identity() { dfsctl "$1" export /held1 | tar -xOf - .dfsd/begin | grep -q "^id "; }
-writer raise "$(mnt 2)/shared"
-restart 1 new
-for n in $NODE_LIST; do
-	must_within "$LIMIT" has_identity "$n"
+# A node goes back even after all have been upgraded.
+writer last "$(mnt 2)/shared"
+for release in new old new; do
+	restart 1 "$release"
+	writer_goes_on last 5
 done
-dfsctl 1 snapshot hold large1 || fail "hold"
-writer_goes_on raise 5
 writers_stop
 
 # The members know each other now, so dfsd.conf needs neither peers nor the secret.
@@ -199,7 +197,7 @@ for n in $NODE_LIST; do
 	start "$n" new
 	ctl wait "$n" || fail "node $n without peers"
 done
-for name in $written failover raise; do
+for name in $written failover last; do
 	writer_no_error "$name"
 	writer_kept "$name" "$(mnt 2)/shared" || fail "see above"
 done

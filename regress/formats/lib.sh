@@ -74,6 +74,13 @@ snapshot_listing() {
 	done
 }
 
+# settings N: the identity of the cluster, the reserve for root, and the held snapshots.
+settings() {
+	dfsctl "$1" export -f replayed /replayed/inherits | tar -xOf - .dfsd/begin | grep "^id " &&
+	    dfsctl "$1" -j minfree &&
+	    dfsctl "$1" show snapshots | awk '/ held/ { print $1, "held" }'
+}
+
 # must_list N NAME: the node shows exactly what the release did.
 must_list() {
 	listing "$1" >"$CLUSTER/listing" || fail "$2: node $1: listing"

@@ -24,7 +24,7 @@
 //!   witness     only if the node stores no file data
 //! ```
 //!
-//! Formats 5, 12 and 13 were released; regress/formats has samples.  Every format from 5 on
+//! Formats 5, 12, 13 and 14 were released; regress/formats has samples.  Every format from 5 on
 //! can be opened (`migrate`).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
 //! indirect writes, 13 has a log that replays by the delegation rules of cluster version 16, and
 //! 14 the log entries and records of version 17.
