@@ -41,7 +41,7 @@ start_and_kill() {
 
 # The files that the migration makes or replaces, as far as it has come.
 state() {
-	(cd "$db" && ls -d key* identity* meta/*/* 2>/dev/null)
+	(cd "$db" && ls -d key* identity* meta/migrating* 2>/dev/null)
 	grep -ac '~records' "$db/meta/data.mdb"
 	grep -a format "$db/identity"
 }
@@ -58,7 +58,7 @@ for call in fsync fdatasync; do
 		state | xargs >>"$CLUSTER/states"
 		start_fixture
 		must_list 1 5-1
-		[ ! -e "$db/meta/migrating" ] || fail "$call $n: the copy is left"
+		[ ! -e "$db/meta/migrating.mdb" ] || fail "$call $n: the copy is left"
 	done
 done
 sort "$CLUSTER/states" | uniq -c

@@ -58,9 +58,9 @@ fn files(promises: &str) -> BitFlags<AccessFs> {
     let access = promises.split_whitespace().map(|promise| match promise {
         "rpath" => AccessFs::ReadFile | AccessFs::ReadDir,
         "wpath" => AccessFs::WriteFile | AccessFs::Truncate,
+        // ABI 1 cannot allow renames between directories, so they are refused on every kernel.
         "cpath" => {
-            let make = AccessFs::MakeReg | AccessFs::MakeDir | AccessFs::Refer;
-            make | AccessFs::RemoveFile | AccessFs::RemoveDir
+            AccessFs::MakeReg | AccessFs::MakeDir | AccessFs::RemoveFile | AccessFs::RemoveDir
         }
         _ => BitFlags::empty(),
     });

@@ -16,13 +16,16 @@
 //! Runs before the database is opened.
 //!
 //! ```text
-//! meta/migrating/   the converted copy, until its file replaces meta/data.mdb
+//! meta/migrating.mdb        the converted copy, until it replaces meta/data.mdb
+//! meta/migrating.mdb-lock   its lock file
+//! meta/migrating/           an unfinished copy by release 0.2.0 or older
 //! ```
 //!
 //! The original is only read, so the release that wrote it can open it until that rename.
 
 use super::digest::DigestSum;
-use super::lmdb::{decode_format, open_env_read_only, RecordDb, FILE};
+use super::lmdb::{create_file, decode_format, dir_of, needs_write_map, open_env_read_only};
+use super::lmdb::{Lmdb, RecordDb, FILE};
 use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
 use super::{digest_of, Meta, MetaError, MetaResult, MAP_SIZE};
 use crate::env::file::{fs, sync_dir};
@@ -33,27 +36,37 @@ use std::io;
 use std::path::Path;
 
 const WITHOUT_CHECKSUMS: u32 = 1;
-const COPY: &str = "migrating";
+const COPY: &str = "migrating.mdb";
 /// Bytes of records copied in one transaction.
 const BATCH: usize = 4 << 20;
 
 /// Durably converts the database in `dir` from format 1, if it exists and is not converted yet.
 pub fn add_checksums(dir: &Path) -> MetaResult<()> {
     let copy = dir.join(COPY);
-    ignore_missing(fs::remove_dir_all(&copy))?;
-    let replaced = convert(dir, &copy).and_then(|is_converted| match is_converted {
-        true => Ok(fs::rename(copy.join(FILE), dir.join(FILE))?),
+    remove_copy(dir)?;
+    let replaced = convert_to(dir, &copy).and_then(|is_converted| match is_converted {
+        true => Ok(fs::rename(&copy, dir.join(FILE))?),
         false => Ok(()),
     });
     // Clean up after an error too, since the error may be a full disk.
-    let removed = ignore_missing(fs::remove_dir_all(&copy));
+    let removed = remove_copy(dir);
     replaced?;
     removed?;
     Ok(sync_dir(dir)?)
 }
 
-/// Copies a database of format 1 to a new one in `copy`.  False if there was nothing to convert.
-pub fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
+fn remove_copy(dir: &Path) -> io::Result<()> {
+    ignore_missing(fs::remove_dir_all(dir.join("migrating")))?;
+    ignore_missing(fs::remove_file(dir.join(COPY)))?;
+    ignore_missing(fs::remove_file(dir.join(format!("{COPY}-lock"))))
+}
+
+/// Copies a database of format 1 to a new one in `new_dir`.  False if there was nothing to convert.
+pub fn convert(dir: &Path, new_dir: &Path) -> MetaResult<bool> {
+    convert_to(dir, &new_dir.join(FILE))
+}
+
+fn convert_to(dir: &Path, copy: &Path) -> MetaResult<bool> {
     let len = match fs::metadata(dir.join(FILE)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
         found => found?.len(),
@@ -80,8 +93,10 @@ pub fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
         WITHOUT_CHECKSUMS => {}
         found => return Err(MetaError::Format { found }),
     }
-    fs::create_dir_all(copy)?;
-    copy_records(&old, &txn, &Meta::open(copy, MAP_SIZE)?)?;
+    fs::create_dir_all(dir_of(copy))?;
+    create_file(copy, 0, needs_write_map())?;
+    let new = Meta::new(Lmdb::open(copy, MAP_SIZE, needs_write_map())?)?;
+    copy_records(&old, &txn, &new)?;
     Ok(true)
 }
 
@@ -120,7 +135,7 @@ fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> MetaResult<()> {
 #[cfg(test)]
 mod tests {
     use super::super::flush::{durably, fsync};
-    use super::super::lmdb::{needs_write_map, open_env};
+    use super::super::lmdb::open_env;
     use super::super::tests::Dir;
     use super::*;
     use std::collections::BTreeMap;
@@ -151,9 +166,12 @@ mod tests {
         records.insert(FORMAT_KEY.into(), vec![0, 0, 0, 1]);
         let dir = database_of_format_1("batches", &records);
         records.remove(FORMAT_KEY);
+        // Interrupted conversions, by an older release and by this one.
+        fs::create_dir_all(dir.0.join("migrating/new")).unwrap();
+        std::fs::write(dir.0.join(COPY), "unfinished").unwrap();
         for _ in 0..2 {
             add_checksums(&dir.0).unwrap();
-            assert!(!dir.0.join(COPY).exists());
+            assert!(!dir.0.join(COPY).exists() && !dir.0.join("migrating").exists());
             let meta = Meta::open(&dir.0, 32 << 20).unwrap();
             assert!(meta.matches_digest().unwrap());
             let view = meta.read();
