@@ -127,8 +127,7 @@ pub struct OpenedSnapshot {
     pub root: InodeNo,
 }
 
-/// A request of the backup commands of dfsctl.  Those that change something are answered with Done,
-/// or with Unsupported until all nodes are upgraded.
+/// A request of the backup commands of dfsctl.  Those that change something are answered with Done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupOp {
     /// Holds the snapshot with the index `source` until a restore or import of `to` has succeeded.

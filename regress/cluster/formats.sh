@@ -13,7 +13,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 # formats.sh [fixture]: the data directories that each release has left after kill -9 open
-# whole, with their log replayed, and go on working.  Those from before cluster version 16 also
+# whole, with their log replayed, and go on working.  Those from before cluster version 17 also
 # reach it with a member dead.  The fixtures are in ../formats.
 
 # shellcheck source=regress/formats/lib.sh
@@ -34,6 +34,7 @@ newest=$(sed -n 's/^pub const FORMAT: u32 = \(.*\);$/\1/p' "$TOP/raftd/src/store
 verify() { [ "$NODES" -eq 1 ] || dfsctl 1 verify || fail "$fixture: verify"; }
 
 has_snapshots() { [ "${fixture%-*}" -ge 13 ]; }
+has_settings() { [ "${fixture%-*}" -ge 14 ]; }
 must_list_snapshots() {
 	snapshot_listing "$1" >"$CLUSTER/listing" || fail "$fixture: node $1: snapshots"
 	diff "$FIXTURES/$fixture.snapshots" "$CLUSTER/listing" ||
@@ -65,6 +66,8 @@ for n in $NODE_LIST; do
 	has_snapshots || continue
 	mount_snapshots "$n"
 	must_list_snapshots "$n"
+	has_settings || continue
+	settings "$n" | diff "$FIXTURES/$fixture.settings" - || fail "$fixture: node $n: settings"
 done
 verify
 
@@ -114,11 +117,11 @@ if has_snapshots; then
 	must_list_snapshots 1
 fi
 must_be_sound
-if [ "$NODES" -eq 1 ] || has_snapshots; then
+if [ "$NODES" -eq 1 ] || has_settings; then
 	exit 0
 fi
 
-# Nodes propose operations of version 16 without checking the cluster version, so it must rise
+# Nodes propose operations of version 17 without checking the cluster version, so it must rise
 # even while a member is dead.  That member is the old leader, which holds a lock.
 fixture_reset "$fixture"
 read -r one two dead <"$CLUSTER/order"
@@ -126,7 +129,7 @@ for command in start wait; do
 	ctl $command "$one" "$two" || fail "$fixture: $command without node $dead"
 done
 for n in "$one" "$two"; do
-	must_within "$LIMIT" has_version "$n" 16
+	must_within "$LIMIT" has_version "$n" 17
 done
 must_list "$one" "$fixture"
 put "$CLUSTER/want" "$(mnt "$one")/last/written" || fail "write"

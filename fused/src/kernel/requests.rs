@@ -550,7 +550,7 @@ impl Filesystem for Device {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        // A lock that the previous release took below cluster version 16 covers the whole file too.
+        // A lock that was taken below cluster version 16 covers the whole file too.
         let range = match typ {
             F_UNLCK => LockRange::WHOLE_AND_FLOCK,
             _ => LockRange::FLOCK,

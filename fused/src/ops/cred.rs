@@ -74,7 +74,7 @@ impl Ops {
     /// The IDs for a request that has no calling thread: those of the user who has opened `fh`.
     pub fn opener_cred(&self, fh: Fh) -> Cred {
         let uid = lock(&self.state).handles.user(fh);
-        // The previous release saved no user, and had no reserve.
+        // A file that was opened under release 0.1.0 has no user, and was subject to no reserve.
         Cred {
             uid: uid.unwrap_or(0),
             ..UNKNOWN

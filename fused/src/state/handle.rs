@@ -108,7 +108,7 @@ pub struct Handle {
     lost_lock: bool,
     /// The kernel's ID of the request that opened it.  None until the reply to that is due.
     opener: Option<u64>,
-    /// The user who has opened it.  The previous release did not record that.
+    /// The user who has opened it.  Release 0.1.0 did not record that.
     user: Option<(u32, Saved)>,
     saved: Saved,
 }

@@ -174,7 +174,7 @@ pub enum Fact<'a> {
         number: u64,
         bytes: &'a [u8],
     },
-    /// `Inode` with its generation.  The previous release cannot run in a cluster that has those.
+    /// `Inode` with its generation.
     Directory(SavedInode, u32),
     /// The permissions last sent to the kernel.
     Access(InodeNo, Access),

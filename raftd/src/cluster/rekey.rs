@@ -25,7 +25,6 @@ use super::membership::{commit, find_member, is_departing, member_table, wait_un
 use super::{admin, introduce};
 use crate::env::task::block_in_place;
 use crate::fs::op::Op;
-use crate::fs::rekey::SINCE;
 use crate::raft::Consensus;
 use crate::store::datadir::key::PublicKey;
 use common::ctl::MemberRole;
@@ -45,11 +44,6 @@ pub async fn rekey(consensus: &Consensus, warnings: &mut Vec<String>) -> Result<
         return Err("resync in progress: try again when it is complete".into());
     }
     admin::sync(consensus).await?;
-    if store.cluster_version() < SINCE {
-        return Err(format!(
-            "needs cluster version {SINCE}: upgrade and start all nodes first"
-        ));
-    }
     let own = || find_member(consensus, consensus.id());
     let is_committed = || own().is_ok_and(|member| member.identity.key == peers.me.key().0);
     if own().is_ok_and(|member| is_departing(&member)) {
@@ -93,7 +87,7 @@ pub(super) fn uncommitted(consensus: &Consensus) -> Vec<(NodeId, PublicKey, Publ
         let old = PublicKey(member.identity.key);
         let new = store.known_peers().replaced.current(old);
         let is_new = new != old && member.role != MemberRole::Removed;
-        if is_new && consensus.is_up(node) && store.cluster_version() >= SINCE {
+        if is_new && consensus.is_up(node) {
             found.push((node, old, new));
         }
     }

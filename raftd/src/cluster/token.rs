@@ -119,19 +119,11 @@ pub async fn create(
     let secret = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
     let (token, mut until) = (sha256(&secret), now());
     until.sec = until.sec.saturating_add(LIFETIME);
-    let op = match lost {
-        replaces if me.store.cluster_version() >= records::ISSUER_SINCE => Op::IssueToken {
-            token,
-            until,
-            issuer: me.node,
-            replaces,
-        },
-        Some(replaces) => Op::AddSuccessorToken {
-            token,
-            until,
-            replaces,
-        },
-        None => Op::AddToken { token, until },
+    let op = Op::IssueToken {
+        token,
+        until,
+        issuer: me.node,
+        replaces: lost,
     };
     commit(consensus, op).await?;
     log_info!("token {}: created", id(&token));

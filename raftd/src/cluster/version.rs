@@ -18,11 +18,11 @@
 //! cluster, and data of an older format, start below that version, so the proposer sends nothing
 //! until this node has applied it (raft/proposer/send.rs).  `raise_to_lowest` proposes it outside
 //! any session, and does not wait for dead members.  Every node does so, because a leader of the
-//! previous release would wait for them.
+//! previous release would wait for them.  The identity follows in the same batch, so that the first
+//! files have a generation (fs/identity.rs).
 //!
 //! A higher version needs all members to be up and to support it: `next_cluster_version`.  If that
-//! holds from the start, `raise_to_lowest` goes there at once and sets the identity, so that the
-//! first files have a generation (fs/identity.rs).  Otherwise the leader does both later.
+//! holds from the start, `raise_to_lowest` goes there at once.  Otherwise the leader does so later.
 
 use super::membership::{POLL_INTERVAL, TIMEOUT};
 use crate::env::clock::{sleep, timeout, Instant};
@@ -112,10 +112,7 @@ async fn find_outdated(consensus: &Consensus) -> io::Result<Option<NodeId>> {
 /// Sends `Op::SetClusterVersion` to the leader.  Apply ignores duplicates.
 async fn propose(consensus: &Consensus) -> io::Result<()> {
     let version = next_cluster_version(consensus, None).unwrap_or(*VERSIONS.start());
-    let mut ops = vec![Op::SetClusterVersion(version)];
-    if version >= identity::SINCE {
-        ops.push(new_identity()?);
-    }
+    let ops = [Op::SetClusterVersion(version), new_identity()?];
     let proposal = |op| Proposal {
         origin: None,
         op,
@@ -140,7 +137,7 @@ pub(super) fn new_identity() -> io::Result<Op> {
 /// Whether the cluster has no identity, and can get one now.
 pub(super) fn lacks_identity(consensus: &Consensus) -> bool {
     let v = &consensus.store.meta().read();
-    consensus.store.cluster_version() >= identity::SINCE
+    consensus.peers.me.may_propose()
         && matches!(identity::get(v), Ok(None))
         && revoked::all(v).is_ok_and(|all| all.is_empty())
 }

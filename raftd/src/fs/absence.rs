@@ -41,9 +41,6 @@ use crate::meta::schema::{key, ABSENT};
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, InodeNo, SessionId};
 
-/// The first cluster version with absent sessions.
-pub const SINCE: u16 = 17;
-
 /// Whether the session is absent, or exempt from that.
 pub fn has_record(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.get(&key(ABSENT, session.0))?.is_some())

@@ -26,8 +26,6 @@ use crate::meta::{MetaResult, View};
 use common::fs::{FsError, InodeNo, SessionId, Time};
 use common::identity::{ClusterId, ClusterIdentity};
 
-/// The cluster version that has identities and origins.
-pub const SINCE: u16 = 17;
 /// The origins of only this many directories are known.  The oldest is forgotten first.
 const ORIGINS_MAX: usize = 256;
 

@@ -31,7 +31,7 @@ use crate::meta::{MetaResult, View, WriteView};
 use std::collections::BTreeMap;
 
 /// The first cluster version in which locks have a user.
-pub const SINCE: u16 = 17;
+const SINCE: u16 = 17;
 /// The limits for one user.
 pub const INODE_MAX: usize = 1024;
 pub const LOCKS_MAX: u64 = 1 << 16;

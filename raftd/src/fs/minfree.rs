@@ -23,9 +23,6 @@ use crate::meta::schema::MINFREE;
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{MinFree, BLOCK};
 
-/// The first cluster version with this setting.
-pub const SINCE: u16 = 17;
-
 /// None if nothing is reserved.
 pub fn get(v: &View<'_>) -> MetaResult<Option<MinFree>> {
     v.load(MINFREE, "minfree")

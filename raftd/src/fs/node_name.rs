@@ -24,9 +24,6 @@ use common::conf::{is_cluster_name, NODE_RANGE};
 use common::fs::{FsError, NodeId};
 use std::collections::BTreeMap;
 
-/// The first cluster version with names.
-pub const SINCE: u16 = 17;
-
 /// Empty if the node has no name.
 pub fn get(v: &View<'_>, node: NodeId) -> MetaResult<String> {
     let name: Option<String> = v.load(&key(NODE_NAME, node.0), "node name")?;

@@ -18,9 +18,6 @@
 use crate::meta::schema::REPLACED_KEY;
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 
-/// The first cluster version in which a key can be replaced.
-pub const SINCE: u16 = 17;
-
 type NodeKey = [u8; 32];
 
 fn key(old: &NodeKey) -> Vec<u8> {

@@ -23,8 +23,6 @@ use crate::meta::{decode, MetaError, MetaResult, View};
 use common::fs::{FsError, NodeId, Time};
 use serde::{Deserialize, Serialize};
 
-/// The first cluster version that records the issuer of a token.
-pub const ISSUER_SINCE: u16 = 17;
 /// Seconds that an expired token is kept, to allow for clock differences between nodes.
 const CLOCK_SKEW_MAX: i64 = 86400;
 

@@ -52,17 +52,13 @@ impl Mounts {
                 true => Op::AlwaysPresent,
                 false => Op::Present,
             };
-            if self.store.cluster_version() >= absence::SINCE {
-                let _ = self.proposer.commit(op, NO_DEADLINE).await;
-            }
+            let _ = self.proposer.commit(op, NO_DEADLINE).await;
         }
     }
 
     /// When raftd stops: releases all files, unless a mount outlasts it, as in dfsctl restart.
     pub async fn report_stop(&self) {
-        let may_release = self.live.lock().is_empty()
-            && self.store.cluster_version() >= absence::SINCE
-            && *self.quorum.borrow();
+        let may_release = self.live.lock().is_empty() && *self.quorum.borrow();
         if let Some(session) = self.proposer.session().filter(|_| may_release) {
             let commit = self.proposer.commit(Op::Absent { session }, STOP_TIMEOUT);
             let _ = timeout(STOP_TIMEOUT, commit).await;

@@ -25,7 +25,7 @@ use crate::env::clock::Instant;
 use crate::env::task::block_in_place;
 use crate::fs::file;
 use crate::fs::op::{Op, WriteAt};
-use crate::fs::snapshot::{self, ADOPTION_SINCE};
+use crate::fs::snapshot;
 use crate::store::fs_error;
 use common::ctl::Wait;
 use common::fs::{FallocateMode, FsError, InodeNo, FILE_MAX};
@@ -83,10 +83,7 @@ impl Client {
     pub(super) fn needs_copy_steps(&self, op: &Op) -> bool {
         // An emptied file leaves its backing file to the snapshots.
         let empties = matches!(op, Op::Setattr { set, .. } if set.size == Some(0));
-        if empties && self.mounts.store.cluster_version() >= ADOPTION_SINCE {
-            return false;
-        }
-        cleared_by(op).is_some_and(|(ino, bytes)| self.step_end(ino, bytes).is_some())
+        !empties && cleared_by(op).is_some_and(|(ino, bytes)| self.step_end(ino, bytes).is_some())
     }
 
     /// Where the next step ends, if clearing `bytes` needs one.  Apply reports an error.

@@ -23,7 +23,6 @@ use super::{Client, FsResult};
 use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
-use crate::fs::snapshot::ADOPTION_SINCE;
 use crate::fs::{dirent, minfree, Delegation, Outcome, Reply};
 use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::session::delegation::RecallKind;
@@ -598,13 +597,11 @@ impl Client {
                 ino,
                 snapshot,
                 source,
-            } if self.is_dfsctl() && self.mounts.store.cluster_version() >= ADOPTION_SINCE => {
-                Op::Adopt {
-                    ino,
-                    snapshot,
-                    source,
-                }
-            }
+            } if self.is_dfsctl() => Op::Adopt {
+                ino,
+                snapshot,
+                source,
+            },
             FsOp::Fsync { .. } if self.is_dfsctl() => Op::Nop,
             FsOp::SetQuota { ino, bytes, inodes } if self.is_dfsctl() => match (bytes, inodes) {
                 (0, 0) => Op::DropQuota { ino },

@@ -30,9 +30,6 @@ impl Node {
     }
 
     pub(super) async fn set_minfree(&self, bytes: Option<u64>, inodes: Option<u64>) -> CtlRep {
-        if self.consensus.store.cluster_version() < minfree::SINCE {
-            return CtlRep::Error("not supported until all nodes are upgraded".into());
-        }
         let op = Op::SetMinFree { bytes, inodes };
         let done = self.consensus.commit(op, QUOTA_TIMEOUT).await;
         CtlRep::Result(done.map_or_else(CtlResult::Refused, |()| CtlResult::Ok))

@@ -38,7 +38,6 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(20);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 const NOT_CURRENT: &str = "this node is not current: the names of nodes may be outdated";
-const NOT_UPGRADED: &str = "the names of other nodes are unknown until all nodes are upgraded";
 
 impl Node {
     /// Task: keeps this node's name in the replicated state equal to the configured one.
@@ -50,10 +49,8 @@ impl Node {
         }
         loop {
             let name = conf.borrow_and_update().name.clone();
-            let is_due = consensus.store.cluster_version() >= node_name::SINCE
-                && node_name::get(&consensus.store.meta().read(), node)
-                    .is_ok_and(|old| old != name);
-            if is_due {
+            let published = node_name::get(&consensus.store.meta().read(), node);
+            if published.is_ok_and(|old| old != name) {
                 let op = Op::SetNodeName(node, name);
                 // The next round repeats a proposal that has failed.
                 let _ = consensus.commit(op, NO_DEADLINE).await;
@@ -90,8 +87,6 @@ impl Node {
         let mut records = Vec::new();
         if self.consensus.sync(SHOW_TIMEOUT).await.is_err() {
             records.push(CtlRep::Warning(NOT_CURRENT.into()));
-        } else if self.consensus.store.cluster_version() < node_name::SINCE {
-            records.push(CtlRep::Warning(NOT_UPGRADED.into()));
         }
         let names = self.names().map_err(fs_error)?;
         records.extend(names.0.into_iter().map(CtlRep::Name));

@@ -74,7 +74,6 @@ impl Node {
 
     pub(super) async fn hold_snapshot(&self, name: &str, is_held: bool) -> Result<(), String> {
         let (id, ..) = self.find_snapshot(name).await?;
-        self.check_upgraded()?;
         let op = Op::HoldSnapshot { id, is_held };
         let done = self.consensus.commit(op, QUOTA_TIMEOUT).await;
         done.map_err(|e| match e {
@@ -97,13 +96,6 @@ impl Node {
         Ok((found.index, found.state, found.is_held))
     }
 
-    fn check_upgraded(&self) -> Result<(), String> {
-        match self.consensus.store.cluster_version() >= snapshot::HOLDS_SINCE {
-            true => Ok(()),
-            false => Err("not supported until all nodes are upgraded".into()),
-        }
-    }
-
     pub(super) async fn set_schedule(
         &self,
         schedule: Schedule,
@@ -114,7 +106,6 @@ impl Node {
             return Err(explain(FsError::Invalid));
         }
         self.prepare_snapshot_command().await?;
-        grace.map_or(Ok(()), |_| self.check_upgraded())?;
         let commit = |op| self.consensus.commit(op, QUOTA_TIMEOUT);
         let mut done = commit(Op::SetSchedule(schedule)).await;
         // The snapshots of an ended schedule can still get another grace time.

@@ -26,8 +26,6 @@ use common::ctl::health::{CtlProblem, Severity};
 use common::fs::NodeId;
 use std::time::Duration;
 
-/// The cluster version that has `TimedPing`.
-pub(super) const SINCE: u16 = 17;
 /// Clocks differ if they are certainly more than this many milliseconds apart.
 const SKEW_MAX: i128 = 2000;
 

@@ -78,7 +78,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The protocol versions of this release, which wire.rs lists.  The lowest is that of the previous
 /// release; it is refused once the cluster version has been raised above it.
-pub const VERSIONS: RangeInclusive<u16> = 16..=17;
+pub const VERSIONS: RangeInclusive<u16> = 17..=17;
 /// The ID of a node that is not in a cluster yet.
 pub const NO_NODE_ID: NodeId = NodeId(0);
 const MAGIC: &[u8; 8] = b"dfsdpeer";
@@ -213,12 +213,9 @@ impl LocalNode {
         buf
     }
 
-    /// Whether the cluster version lets this node propose.  A forced recovery needs the newest, which
-    /// a sole member can reach at once: new files must not get the handles of lost ones.
+    /// Whether the cluster version has the operations that this release proposes without a check.
     pub fn may_propose(&self) -> bool {
-        let version = self.store.cluster_version();
-        version >= *VERSIONS.end()
-            || version >= *VERSIONS.start() && self.store.lost_peers().is_none()
+        self.store.cluster_version() >= *VERSIONS.start()
     }
 
     /// The oldest protocol version of this release, or the cluster version if that is higher.

@@ -22,9 +22,6 @@ use common::fs::NodeId;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The cluster version that has `Locate`.
-const SINCE: u16 = 17;
-
 impl Peers {
     /// This node's address in the member table.  Never waits for the disk.
     pub fn recorded_addr(&self) -> Option<SocketAddr> {
@@ -33,9 +30,6 @@ impl Peers {
 
     /// Asks member `id` whether it reaches this node at `addr`.
     pub async fn ask_location(&self, id: NodeId, addr: SocketAddr) -> Option<Location> {
-        if self.me.store.cluster_version() < SINCE {
-            return None;
-        }
         let (link, limit) = (self.control(id).ok()?, CONNECT_TIMEOUT + handshake::STAGGER);
         match link.call(PeerMsg::Locate(addr), limit).await {
             Ok(PeerMsg::Located(location)) => Some(location),

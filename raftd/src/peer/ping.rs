@@ -16,7 +16,7 @@
 
 use super::link::{Link, CONNECT_TIMEOUT, RETRY_MAX};
 use super::wire::{PeerMsg, Pong};
-use super::{clocks, Peer, Peers, PING_INTERVAL};
+use super::{Peer, Peers, PING_INTERVAL};
 use crate::env::clock::{boottime, tick, timeout, Instant};
 use crate::meta::digest::Digest;
 use crate::util::invalid;
@@ -57,17 +57,12 @@ impl Peers {
         while let Some(control) = control.upgrade() {
             let _ = timeout(PING_INTERVAL, control.wait_up()).await;
             self.check_rollback(id, &control).await;
-            let ping = match self.me.store.cluster_version() >= clocks::SINCE {
-                true => PeerMsg::TimedPing,
-                false => PeerMsg::Ping,
-            };
             let (sent, sent_since_boot) = (Instant::now(), boottime().ok());
-            let pong = match control.call(ping, PING_INTERVAL).await {
+            let pong = match control.call(PeerMsg::TimedPing, PING_INTERVAL).await {
                 Ok(PeerMsg::TimedPong(pong, clock)) => {
                     self.record_clock(id, sent_since_boot, clock);
                     Ok(pong)
                 }
-                Ok(PeerMsg::Pong(pong)) => Ok(pong),
                 Ok(_) => Err(invalid("invalid reply to a ping")),
                 Err(e) => Err(e),
             };

@@ -19,25 +19,8 @@
 //! appends variants, and a node sends them only to peers that support it.  Likewise no operation is
 //! logged before the cluster version shows that all members know it.
 //!
-//! ```text
-//! version  added
-//!    12    join and rejoin, the member table, ResyncStatus, Diverged, CanReach,
-//!          the rollback check, Block::Corrupt
-//!    13    write delegations and their recall
-//!    14    read leases, AppendOwn, RecallToAcquire, partial delegations, batches of
-//!          speculative operations
-//!    15    indirect writes
-//!    16    keep-alives, overwrite limits, revoked delegations whose operations still
-//!          commit; the global delegation is no longer granted; JoinOffer, Report, revoked
-//!          tokens, transactions, AwaitUnlocks, groups of operations, certificates,
-//!          read leases that a follower's own operations do not revoke, Commit
-//!    17    the cluster's identity, generations of inodes, holds and grace times of snapshots;
-//!          the locks of commands pass to a node's next session; cache leases; absent sessions,
-//!          the users of locks, minfree; node names, staging directories; TimedReadLease,
-//!          MeasureLoad, TimedPing, Locate; replaced keys and their lineage, the issuers of tokens
-//! ```
-//!
-//! `handshake::VERSIONS` is the range that this release supports.
+//! `handshake::VERSIONS` is the range that this release supports.  All messages here belong to its
+//! lowest version; a later one says "Since version N".
 
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
@@ -155,7 +138,7 @@ pub enum PeerMsg {
     RecallRep(u64),
     /// A ReadIndex that also asks for a read lease (raft/read_lease/).
     ReadIndexWithLease,
-    /// A ReadIndexRep that also grants a read lease for all inodes not in `except`.
+    /// A TimedReadLease of the shortest length.  Only release 0.2.0 sends it.
     ReadLease {
         index: u64,
         id: LeaseId,
@@ -168,7 +151,7 @@ pub enum PeerMsg {
     AppendOwn(Append, BTreeSet<u32>),
     /// Unused since version 16.  It keeps the positions of the later variants.
     RecallToAcquire(NodeId),
-    /// Since version 16: the reply to a valid Join.  The node sends JoinAccept, or hangs up.
+    /// The reply to a valid Join.  The node sends JoinAccept, or hangs up.
     JoinOffer {
         space: SpaceNeeded,
         /// Texts for dfsctl.
@@ -176,27 +159,27 @@ pub enum PeerMsg {
     },
     /// The reply is JoinRep or JoinRefused.
     JoinAccept,
-    /// Since version 16: a refusal of Join or JoinAccept, with a text for dfsctl.
+    /// A refusal of Join or JoinAccept, with a text for dfsctl.
     JoinRefused(String),
-    /// Since version 16: asks for the receiver's problems.  With `probe` it tests a write.
+    /// Asks for the receiver's problems.  With `probe` it tests a write.
     Report {
         probe: bool,
     },
     ReportRep(NodeReport),
-    /// Since version 16: asks the receiver to release its locks on the inode whose files have been
+    /// Asks the receiver to release its locks on the inode whose files have been
     /// closed (mount/closed_locks.rs).
     AwaitUnlocks(InodeNo),
     /// The log index by which they are released.
     Unlocked(u64),
-    /// Since version 16: asks for a chain of certificates for the sender (cluster/introduce.rs).
+    /// Asks for a chain of certificates for the sender (cluster/introduce.rs).
     Certify,
     CertifyRep(Vec<Certificate>),
-    /// Since version 16: sent in place of Join by a member whose key the receiver lacks.  No reply.
+    /// Sent in place of Join by a member whose key the receiver lacks.  No reply.
     Introduce {
         addr: SocketAddr,
         chain: Vec<Certificate>,
     },
-    /// Since version 16: an Append without entries, which only raises the commit index.  No reply.
+    /// An Append without entries, which only raises the commit index.  No reply.
     Commit(Append),
     /// Answered with CacheLease or Refused (raft/cache_lease/).
     RequestCacheLease,
@@ -216,23 +199,24 @@ pub enum PeerMsg {
         orphans: Vec<InodeNo>,
     },
     OrphansGivenUp(Vec<InodeNo>),
-    /// Since version 17: a ReadLease that lasts for `length` from the request.
+    /// A ReadIndexRep that also grants a read lease for all inodes not in `except`.  It lasts for
+    /// `length` from the request.
     TimedReadLease {
         index: u64,
         id: LeaseId,
         except: InodeSet,
         length: Duration,
     },
-    /// Since version 17: answered with Load after the time of the query (node/top.rs).
+    /// Answered with Load after the time of the query (node/top.rs).
     MeasureLoad {
         query: load::Query,
         is_for_root: bool,
     },
     Load(Result<load::Report, load::Missing>),
-    /// Since version 17: a Ping that also asks for the receiver's clock (clocks.rs).
+    /// A Ping that also asks for the receiver's clock (clocks.rs).
     TimedPing,
     TimedPong(Pong, ClockStatus),
-    /// Since version 17: asks whether the receiver reaches the sender at this address (locate.rs).
+    /// Asks whether the receiver reaches the sender at this address (locate.rs).
     /// The reply is Refused if it cannot tell.
     Locate(SocketAddr),
     Located(Location),
@@ -384,7 +368,7 @@ pub enum Block {
     Included,
     /// The sender's copy is corrupt; this is the checksum that it should have (store/checksum.rs).
     /// UNKNOWN: it has no checksum and may be garbage from a power cut, so the sender withholds it
-    /// until it has replayed its log.  Older releases treat that as any other corrupt copy.
+    /// until it has replayed its log.
     Corrupt(u32),
 }
 

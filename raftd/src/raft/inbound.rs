@@ -18,8 +18,8 @@
 use super::config::Raft;
 use super::leader_lease::Leases;
 use super::proposer::Proposer;
+use super::round;
 use super::{heartbeat, read_index, submit, vote_guard, Consensus};
-use super::{read_lease, round};
 use crate::env::clock::timeout;
 use crate::env::task::spawn;
 use crate::peer::server::{Accepted, REPLY_MAX};
@@ -171,8 +171,8 @@ impl Inbound {
                 true => read_index::answer(&raft, &leases, wants_lease.then_some(peer)).await,
                 false => PeerMsg::ReadIndexRep(None),
             };
-            // No caller waits for a renewal.  Older versions ask for a lease along with a read.
-            if !wants_lease || leases.peers.me.store.cluster_version() < read_lease::TIMED_SINCE {
+            // No caller waits for a renewal.
+            if !wants_lease {
                 leases.peers.activity(peer).note_read();
             }
             Some(answer)

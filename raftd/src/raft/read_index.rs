@@ -62,7 +62,7 @@ const _: () = assert!(LEASE.as_millis() < 10 * LEASE_SLACK.as_millis());
 // The shortest read lease ends before the leader lease, even if it is granted just before the next
 // heartbeat is acknowledged.  Otherwise a healthy leader could not grant itself one.
 const _: () = assert!(
-    HEARTBEAT.as_millis() + read_lease::OLD_RTT_MAX.as_millis() + read_lease::LENGTH.as_millis()
+    HEARTBEAT.as_millis() + read_lease::LENGTH.as_millis()
         < LEASE.as_millis() - LEASE_SLACK.as_millis()
 );
 // A confirmation survives a lost heartbeat.
@@ -279,19 +279,13 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
     let reader = reader.filter(|_| index.is_some());
     let lease = reader.and_then(|node| grant_read_lease(raft, leases, node));
     match lease {
-        Some((id, except, length)) => {
+        Some((id, except, length)) => PeerMsg::TimedReadLease {
             // Read the index again: the lease must cover what was acknowledged before its grant.
-            let index = leases.acked_index();
-            match length {
-                read_lease::LENGTH => PeerMsg::ReadLease { index, id, except },
-                _ => PeerMsg::TimedReadLease {
-                    index,
-                    id,
-                    except,
-                    length,
-                },
-            }
-        }
+            index: leases.acked_index(),
+            id,
+            except,
+            length,
+        },
         None => PeerMsg::ReadIndexRep(index),
     }
 }
@@ -323,14 +317,10 @@ fn grant_read_lease(
 /// The length of a read lease for `node`, if that much is `left` of the leader lease.  None if it
 /// would be unsafe, or over when it arrives.
 fn read_lease_length(peers: &Peers, node: NodeId, left: Duration) -> Option<Duration> {
-    let shortest = Some(read_lease::LENGTH).filter(|length| *length < left);
     if node == peers.me.node {
-        return shortest;
+        return Some(read_lease::LENGTH).filter(|length| *length < left);
     }
     let rtt = peers.view(node).filter(|view| view.up)?.round_trip?;
-    if peers.me.store.cluster_version() < read_lease::TIMED_SINCE {
-        return shortest.filter(|_| rtt < read_lease::OLD_RTT_MAX);
-    }
     // One round trip for this lease to arrive, and one for the next.
     Some((read_lease::LENGTH + 2 * rtt).min(left + OVERHANG)).filter(|length| *length > rtt)
 }

@@ -34,7 +34,7 @@ use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::spawn;
 use crate::fs::lock::{self, Lock, LockOwner, LOCAL_IDS};
 use crate::fs::op::{LockRequest, Op};
-use crate::fs::{lock_limit, Change, Outcome, Reply};
+use crate::fs::{Change, Outcome, Reply};
 use crate::raft::proposer::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
 use crate::store::{fs_error, Store};
 use crate::util::Mutex;
@@ -391,7 +391,7 @@ impl Locks {
         let locks = self.clone();
         let resolved = move |index, outcome| locks.resolved(id, index, outcome);
         let request = lock_request;
-        let op = match uid != 0 && self.store.cluster_version() >= lock_limit::SINCE {
+        let op = match uid != 0 {
             true => Op::UserLock {
                 ino,
                 mount,

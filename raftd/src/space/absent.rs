@@ -60,7 +60,7 @@ pub async fn run(consensus: Consensus) {
     loop {
         tick(TICK).await;
         let before = std::mem::take(&mut lags);
-        if consensus.raft.is_leader() && consensus.store.cluster_version() >= absence::SINCE {
+        if consensus.raft.is_leader() && consensus.peers.me.may_propose() {
             match check(&consensus, &before).await {
                 Ok(now) => lags = now,
                 Err(e) => log_debug!("absent nodes: {e}"),

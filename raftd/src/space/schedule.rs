@@ -122,10 +122,9 @@ impl Scheduler {
         let op = block_in_place(|| {
             self.shortage.observe(&meta.read(), may_act)?;
             let op = self.plan(&meta.read(), now, leads)?.filter(|_| may_act);
-            // Retention comes first: it may free enough.  An older version cannot announce a drop.
+            // Retention comes first: it may free enough.
             let is_retention = matches!(op, Some(Op::DropSnapshot { .. }));
-            if !may_act || is_retention || consensus.store.cluster_version() < snapshot::HOLDS_SINCE
-            {
+            if !may_act || is_retention {
                 return Ok(op);
             }
             MetaResult::Ok(self.shortage.next_op(meta)?.or(op))

@@ -240,8 +240,8 @@ impl Ops {
         self.after_unlocks(ino, Some(owner), serial, Box::new(send));
     }
 
-    /// Whether the lock that `probe` has found is `IN_USE` of a mount without a guard: one of the
-    /// previous release, or one that is giving up its locks.  That mount's index may be outdated.
+    /// Whether the lock that `probe` has found is `IN_USE` of a mount without a guard: one that took it
+    /// under release 0.1.0, or is giving up its locks.  That mount's index may be outdated.
     pub(super) fn is_index_foreign(&self, probe: &LockIn) -> bool {
         let state = lock(&self.state);
         let wal = state.sibling(probe.ino, b"-shm", b"-wal");

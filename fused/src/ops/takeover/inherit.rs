@@ -63,7 +63,7 @@ impl Ops {
             Fact::Lease { until } => state.locks.restore_lease(until),
             Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
         })?;
-        // The previous release gives TTLs that no lease covers.
+        // A fused of release 0.1.0 gives TTLs that no lease covers.
         if kernel_caches && state.needs_lease {
             self.expire_names(&state);
             for ino in state.inodes.in_use() {

@@ -32,7 +32,7 @@ use common::fs::{FsError, InodeNo};
 use common::snapshot::DataOwner;
 
 /// The cluster version from which a backing file can change its owner.
-pub const ADOPTION_SINCE: u16 = 17;
+const ADOPTION_SINCE: u16 = 17;
 
 /// A backing file that still has all the data of a file of a snapshot, in its first `size` bytes.
 struct Intact {

@@ -63,7 +63,7 @@ mod purge;
 mod tree;
 mod version;
 
-pub use adopt::{data_owner, ADOPTION_SINCE};
+pub use adopt::data_owner;
 pub use advance::{advance_copies, has_advance_copies, AdvanceCopies};
 pub use copy::{fits_copies, is_copy, next_to_copy, write_needs_copy, COPY_BIT};
 pub use early_drop::{early_drops, grace, graces_of_droppable, EarlyDrops};
@@ -82,7 +82,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
 /// The cluster version that has holds, grace times, undo snapshots and `Op::FreeCopies`.
-pub const HOLDS_SINCE: u16 = 17;
+const HOLDS_SINCE: u16 = 17;
 /// On a full disk, the most bytes of versions that a temporary snapshot may keep without a
 /// `removal_reserve`.  They come out of the reserve of each node.
 const UNRESERVED_MAX: u64 = 8 << 20;

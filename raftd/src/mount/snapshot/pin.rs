@@ -57,13 +57,7 @@ impl Client {
                 self.while_quorum(self.commit_pin(op, deadline)).await?;
                 snapshot
             }
-            OpenSnapshot::New(name) => {
-                let kind = match self.mounts.store.cluster_version() >= snapshot::HOLDS_SINCE {
-                    true => SnapshotKind::Undo,
-                    false => SnapshotKind::Named,
-                };
-                self.take(id, name, kind, deadline).await?
-            }
+            OpenSnapshot::New(name) => self.take(id, name, SnapshotKind::Undo, deadline).await?,
             OpenSnapshot::Temporary => {
                 let session = self.mounts.proposer.session().ok_or(FsError::NoQuorum)?;
                 let name = format!("tmp-{session}-{}-{id}", self.id.0);
@@ -97,9 +91,6 @@ impl Client {
                 return Err(FsError::Invalid)
             }
         };
-        if self.mounts.store.cluster_version() < identity::SINCE {
-            return Err(FsError::Unsupported);
-        }
         let limit = deadline.saturating_duration_since(Instant::now());
         self.mounts.proposer.commit(op, limit).await?;
         Ok(FsRep::Done)

@@ -26,8 +26,6 @@ use common::lock::LockRange;
 use std::path::PathBuf;
 
 const KIND: &str = "hook";
-/// The lock owner of both hooks and dfsctl lock on a node of the previous release.
-const SHARED_OWNER: u64 = 0;
 
 #[derive(Clone, Copy)]
 pub enum LinkFault {
@@ -108,7 +106,7 @@ fn link_problem(hook: &str, link: &BadLink) -> CtlProblem {
 
 /// Whether `held` keeps hooks waiting, and is certainly not the lock of one.
 fn is_foreign(held: &Lock) -> bool {
-    let may_be_hook = held.is_for_command() && matches!(held.owner.id, HOOK_OWNER | SHARED_OWNER);
+    let may_be_hook = held.is_for_command() && held.owner.id == HOOK_OWNER;
     held.range.overlaps(&LockRange::WHOLE_AND_FLOCK) && !may_be_hook
 }
 
@@ -147,10 +145,9 @@ mod tests {
         let (command, both) = (LOCAL_IDS | 5, LockRange::WHOLE_AND_FLOCK);
         for (mount, id, range, expected) in [
             (command, HOOK_OWNER, both, false),
-            (command, SHARED_OWNER, both, false),
             (command, 77, both, true),
             (5, HOOK_OWNER, both, true),
-            (5, SHARED_OWNER, LockRange::FLOCK, true),
+            (5, 0, LockRange::FLOCK, true),
             (5, 77, LockRange::new(3, 3), true),
             (5, 77, LockRange::EXEC, false),
         ] {

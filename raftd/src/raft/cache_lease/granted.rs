@@ -18,7 +18,7 @@
 //! second at least, since the same directory is likely to change again.  A node's own changes are
 //! not excluded from its lease, because it applies them before it acknowledges them.
 
-use super::{HeldCacheLease, SINCE};
+use super::HeldCacheLease;
 use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
@@ -229,10 +229,6 @@ async fn ask_holder(
     }
     let confirmed = async {
         let link = peers.control(node).ok()?;
-        if peers.version(node)? < SINCE {
-            // The version of an unreachable peer may be outdated.
-            return link.check().ok();
-        }
         let reply = link
             .call(PeerMsg::NarrowCacheLease(scope.clone()), LEASE)
             .await;

@@ -37,6 +37,3 @@ mod held;
 
 pub use granted::{delegated_to_others, GrantedCacheLeases};
 pub use held::{HeldCacheLease, LocalChange};
-
-/// The first cluster version in which every possible leader honours these leases.
-pub const SINCE: u16 = 17;

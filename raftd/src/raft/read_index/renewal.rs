@@ -19,7 +19,7 @@ use crate::env::clock::{boottime, sleep, tick, Instant};
 use crate::env::task::spawn;
 use crate::peer::wire::PeerMsg;
 use crate::raft::config::{HEARTBEAT, LEASE, OVERHANG};
-use crate::raft::{cache_lease, read_lease};
+use crate::raft::read_lease;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::pin::pin;
 
@@ -81,9 +81,7 @@ impl ReadIndex {
     async fn renew_cache_lease(self) {
         loop {
             self.cache_lease().wanted.notified().await;
-            if self.peers().me.store.cluster_version() >= cache_lease::SINCE {
-                self.request_cache_lease().await;
-            }
+            self.request_cache_lease().await;
             sleep(RETRY).await;
         }
     }

@@ -14,7 +14,7 @@
 
 //! The leader's side: grants leases, and revokes them before a change.
 
-use super::{HeldLease, LogProgress, WriteSet, LENGTH, LENGTH_MAX, TIMED_SINCE};
+use super::{HeldLease, LogProgress, WriteSet, LENGTH, LENGTH_MAX};
 use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
@@ -206,7 +206,6 @@ impl GrantedLeases {
     /// include any of them.
     fn conflicting(&self, peers: &Peers, from: NodeId, ops: &[&Op]) -> Vec<Grant> {
         let (now, meta) = (Instant::now(), peers.me.store.meta());
-        let checks_renames = peers.me.store.cluster_version() >= TIMED_SINCE;
         let table = &mut *self.table.lock();
         table.proposed_at = Some(now);
         table.leases.retain(|lease| lease.until > now);
@@ -218,9 +217,7 @@ impl GrantedLeases {
         for (node, reader) in &mut table.readers {
             let (mut ops, is_own) = (ops.to_vec(), from == *node);
             ops.retain(|op| !is_own || !op.is_self_contained());
-            let changed = reader
-                .write_set
-                .note_proposed(meta, &ops, is_own && checks_renames, now);
+            let changed = reader.write_set.note_proposed(meta, &ops, is_own, now);
             let conflicts = |lease: &&Grant| {
                 lease.node == *node && !is_inherited(lease) && !lease.except.covers(&changed)
             };

@@ -51,7 +51,3 @@ use std::time::Duration;
 /// The length of a lease without distance.  A failed holder delays a change for that long.
 pub const LENGTH: Duration = common::msg::READ_LEASE;
 pub const LENGTH_MAX: Duration = LEASE.saturating_add(OVERHANG);
-/// The first cluster version with leases of other lengths, and in which a follower checks its own
-/// renames and links.  Before it, only a follower nearer than `OLD_RTT_MAX` gets a lease.
-pub const TIMED_SINCE: u16 = 17;
-pub const OLD_RTT_MAX: Duration = Duration::from_millis(20);

@@ -154,12 +154,9 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     Ok(())
 }
 
-/// A cluster with a node of the last release has no holds.
 pub fn set_hold(session: &mut Session, op: BackupOp) -> Outcome {
-    match session.call(FsOp::Backup(op))? {
-        Ok(_) | Err(FsError::Unsupported) => Ok(()),
-        Err(e) => Err(Failure::error(e)),
-    }
+    let done = session.call(FsOp::Backup(op))?;
+    done.map(drop).map_err(Failure::error)
 }
 
 fn stdout_error(error: io::Error) -> Failure {

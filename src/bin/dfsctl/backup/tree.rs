@@ -155,7 +155,6 @@ impl Tree {
             Ok(_) => return Err(unexpected_reply()),
             Err(FsError::NotFound) => "no such snapshot".into(),
             Err(FsError::TooManyLinks) => format!("{SNAPSHOTS_MAX} snapshots exist: drop one"),
-            Err(FsError::Unsupported) => "not supported until all nodes are upgraded".into(),
             Err(e) => e.to_string(),
         };
         Err(Failure::Error(text))

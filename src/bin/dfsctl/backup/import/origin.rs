@@ -20,7 +20,7 @@ use crate::backup::tree::{self, Tree};
 use crate::backup::writer::Writer;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
-use common::fs::{FsError, InodeNo};
+use common::fs::InodeNo;
 use common::msg::FsOp;
 use common::snapshot::BackupOp;
 
@@ -28,8 +28,7 @@ use common::snapshot::BackupOp;
 pub fn record(writer: &mut Writer, dir: InodeNo, begin: &Begin) -> Option<String> {
     let cluster = Some(begin.id?);
     let reason = match writer.call(FsOp::Backup(BackupOp::SetOrigin { dir, cluster })) {
-        // The previous release has no such record.
-        Ok(Ok(_) | Err(FsError::Unsupported)) => return None,
+        Ok(Ok(_)) => return None,
         Ok(Err(e)) => e.to_string(),
         Err(failure) => super::text(failure),
     };
