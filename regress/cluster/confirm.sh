@@ -13,8 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# confirm.sh: a command that destroys something says so, asks only when it is typed at an
-# interactive shell, and is logged with its user and result.
+# confirm.sh: a command that destroys something asks only with -I, is otherwise silent on
+# stderr, and is logged with its user and result.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

@@ -30,7 +30,6 @@ runs() {
 }
 said() { grep -q "$1" "$CLUSTER/says" || fail "no \"$1\" in: $(cat "$CLUSTER/says")"; }
 said_nothing() { [ ! -s "$CLUSTER/says" ] || fail "unexpected: $(cat "$CLUSTER/says")"; }
-said_only() { said "$1" && sed -i 1d "$CLUSTER/says" && said_nothing; }
 printed() { [ "$(cat "$CLUSTER/out")" = "$1" ] || fail "not \"$1\": $(cat "$CLUSTER/out")"; }
 members() { [ "$(dfsctl 1 show peers | sed 1d | wc -l)" -eq "$1" ]; }
 tokens() { dfsctl "$1" show tokens | awk 'NR > 1 { print $1 }'; }
@@ -176,7 +175,7 @@ runs 1 demote 4
 said "$TWO"
 printed ok
 runs 1 demote 2
-said_only "node 2 .* is to lose its vote; 1 voter would remain"
+said_nothing
 runs 1 promote 2
 said "$TWO"
 runs 1 promote 4
@@ -197,7 +196,7 @@ runs 4 join -w "$token"
 said_nothing
 rm "$(mnt 1)/large" || fail "rm"
 runs 4 leave
-said_only "node 5 (.*) is to leave the cluster permanently"
+said_nothing
 
 echo "token for a lost node"
 ctl kill 3 || fail "kill"

@@ -32,14 +32,6 @@ knows() {
 	dfsctl "$1" show names | awk '$3 == "member" { print $1 "=" $2 }' | xargs | grep -x "$2"
 }
 
-# terminal_shows N PATTERN WORD ...: like shows, with a terminal as the output of dfsctl.
-terminal_shows() {
-	shows_node=$1 shows_pattern=$2
-	shift 2
-	python3 -c 'import pty, sys; pty.spawn(sys.argv[1:])' \
-	    "$BIN/dfsctl" -s "$(ctl sock "$shows_node")" "$@" </dev/null | grep -- "$shows_pattern"
-}
-
 # set_name N NAME
 set_name() {
 	sed -i '/^name /d' "$(ctl conf "$1")" || fail "edit"
@@ -73,7 +65,7 @@ mkdir "$(mnt 1)/watched" || fail "mkdir"
 must_within "$LIMIT" grep -x web1 "$CLUSTER/hooked"
 all='1=web1 2=web2 3=web3'
 must_within "$LIMIT" knows 1 "$all"
-must_within "$LIMIT" terminal_shows 1 '^web3 [ *]*3 ' show peers
+must_within "$LIMIT" shows 1 '^web3 [ *]*3 ' -N show peers
 must_within "$LIMIT" shows 2 '^dfsd_node_info{node="3",name="web3"} 1$' show metrics
 must_within "$LIMIT" shows 2 "^names: $all\$" -N verify
 
@@ -89,11 +81,13 @@ ctl start 1 || fail "start"
 must_within "$LIMIT" shows 1 '^ *3  web3  *member$' show names
 ctl start 2 || fail "start"
 ctl wait 1 2 || fail "not current"
-must_within "$LIMIT" terminal_shows 2 ': node 3 (web3): ' health
+must_within "$LIMIT" shows 2 ': node 3 (web3): ' -N health
 
 # A witness replaces the dead node, and takes over its name.
-token=$(dfsctl 2 token web3 2>"$CLUSTER/notice") || fail "$(cat "$CLUSTER/notice")"
+echo n | python3 -c 'import pty, sys; pty.spawn(sys.argv[1:])' \
+    "$BIN/dfsctl" -Is "$(ctl sock 2)" token web3 >"$CLUSTER/notice"
 grep "node 3 (web3, .* is to be removed" "$CLUSTER/notice" || fail "$(cat "$CLUSTER/notice")"
+token=$(dfsctl 2 token web3) || fail "token"
 must_within "$LIMIT" shows 1 '"replaces_name":"web3"' -j show tokens
 # The first start writes the configuration.
 { ctl start 4 && ctl stop 4; } || fail "first start"

@@ -125,8 +125,7 @@ has_resynced() { [ "$(grep -c "resync: complete" "$(ctl log "$1")")" -ge "$2" ];
 has_fetched() { grep -q "(kept for a snapshot): megabyte 0: repaired" "$(ctl log "$1")"; }
 end_steps() {
 	writers_stop
-	# Each drop announces itself; any other line is an error.
-	if grep -v '^dfsctl: snapshot .* is to be dropped permanently' "$CLUSTER/w.steps.err"; then
+	if grep . "$CLUSTER/w.steps.err"; then
 		fail "writer"
 	fi
 }

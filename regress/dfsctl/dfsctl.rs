@@ -59,46 +59,19 @@ impl Socket {
 
     /// Runs `client` and answers its requests in order.  Returns the requests and its output.
     fn serve(&self, client: &mut Command, answers: &[&[CtlRep]]) -> (Vec<CtlReq>, Output) {
-        self.serve_except(client, answers, |_| false)
-    }
-
-    /// Answers the request `req`.  If that is a change, dfsctl gets no figures for its notice.
-    fn serve_one(&self, client: &mut Command, req: &CtlReq, rep: CtlRep) -> (Vec<CtlReq>, Output) {
-        let fails = match req.is_show() {
-            true => |_: &CtlReq| false,
-            false => CtlReq::is_show,
-        };
-        self.serve_except(client, &[&[rep]], fails)
-    }
-
-    /// Like `serve`, but the requests that `fails` selects only get an error.
-    fn serve_except(
-        &self,
-        client: &mut Command,
-        answers: &[&[CtlRep]],
-        fails: fn(&CtlReq) -> bool,
-    ) -> (Vec<CtlReq>, Output) {
         let _ = fs::remove_file(&self.0);
         let listener = UnixListener::bind(&self.0).expect("bind");
         let answers: Vec<Vec<CtlRep>> = answers.iter().map(|a| a.to_vec()).collect();
         let server = thread::spawn(move || {
             let (mut asked, mut answers) = (Vec::new(), answers.into_iter());
-            let mut goes_on = true;
-            while std::mem::take(&mut goes_on) {
-                let (stream, _) = listener.accept().expect("accept");
-                let mut channel = Imsgbuf::<CtlRep, CtlReq>::new(stream.into(), CTL_FRAME_MAX);
-                while let Some(req) = next_request(&mut channel).expect("imsg") {
-                    goes_on = fails(&req);
-                    let answer = match goes_on {
-                        true => vec![CtlRep::Result(CtlResult::Failed)],
-                        false => answers.next().expect("a question too many"),
-                    };
-                    asked.extend((!goes_on).then_some(req));
-                    for rep in answer {
-                        channel.compose(&rep, 0, None, &[]).expect("compose");
-                    }
-                    channel.flush_blocking().expect("write");
+            let (stream, _) = listener.accept().expect("accept");
+            let mut channel = Imsgbuf::<CtlRep, CtlReq>::new(stream.into(), CTL_FRAME_MAX);
+            while let Some(req) = next_request(&mut channel).expect("imsg") {
+                asked.push(req);
+                for rep in answers.next().expect("a question too many") {
+                    channel.compose(&rep, 0, None, &[]).expect("compose");
                 }
+                channel.flush_blocking().expect("write");
             }
             asked
         });
@@ -114,15 +87,6 @@ fn next_request(channel: &mut Imsgbuf<CtlRep, CtlReq>) -> Result<Option<CtlReq>,
     match channel.recv_blocking()?.map(|imsg| imsg.msg) {
         Some(CtlReq::Audit(AuditReq::Login(_))) => next_request(channel),
         other => Ok(other),
-    }
-}
-
-/// The standard error of a command, without the notice that precedes a destructive one as root.
-fn without_notice(out: &Output) -> String {
-    let all = text(&out.stderr);
-    match all.split_once('\n') {
-        Some((notice, rest)) if notice.contains(" is to ") => rest.into(),
-        _ => all,
     }
 }
 
@@ -510,7 +474,7 @@ fn membership_commands() {
             },
         ),
         (
-            &["join", "-w", "8a1f"],
+            &["join", "-w", " 8a1f\r"],
             CtlReq::Join {
                 token: "8a1f".into(),
                 role: MemberRole::Witness,
@@ -541,7 +505,7 @@ fn membership_commands() {
     ];
     for (words, req) in cases {
         let no = CtlRep::Error("not now".into());
-        let (asked, out) = socket.serve_one(&mut dfsctl(&socket.0, words), &req, no);
+        let (asked, out) = socket.serve(&mut dfsctl(&socket.0, words), &[&[no]]);
         assert_eq!(asked, std::slice::from_ref(&req), "{words:?}");
         // A token is a secret.
         let words = if words.contains(&"join") || words.contains(&"revoke") {
@@ -550,7 +514,7 @@ fn membership_commands() {
             words
         };
         let said = format!("dfsctl: {}: not now\n", words.join(" "));
-        assert_eq!((out.status.code(), without_notice(&out)), (Some(1), said));
+        assert_eq!((out.status.code(), text(&out.stderr)), (Some(1), said));
     }
     let token = CtlRep::Token("8a1f".into());
     let (_, out) = socket.serve(&mut dfsctl(&socket.0, &["token"]), &[&[token]]);
@@ -571,7 +535,7 @@ fn token_and_snapshot_as_json() {
         ("snapshot take -j a", &take, r#"{"snapshot":"a"}"#),
     ] {
         let words: Vec<&str> = line.split(' ').collect();
-        let (asked, out) = socket.serve_one(&mut dfsctl(&socket.0, &words), req, rep.clone());
+        let (asked, out) = socket.serve(&mut dfsctl(&socket.0, &words), &[&[rep.clone()]]);
         assert_eq!(asked, std::slice::from_ref(req), "{line}");
         assert_eq!(text(&out.stdout), format!("{want}\n"), "{line}");
     }
@@ -657,7 +621,7 @@ fn commands_may_be_abbreviated() {
         } else {
             CtlRep::Result(CtlResult::Ok)
         };
-        let (asked, out) = socket.serve_one(&mut dfsctl(&socket.0, words), &req, answer);
+        let (asked, out) = socket.serve(&mut dfsctl(&socket.0, words), &[&[answer]]);
         assert_eq!(asked, std::slice::from_ref(&req), "{words:?}");
         if !req.is_show() {
             assert_eq!(text(&out.stdout), "ok\n");
@@ -754,7 +718,7 @@ fn quota_options() {
             false => CtlRep::Result(CtlResult::Ok),
         };
         let mut command = dfsctl(&socket.0, words);
-        let (asked, _) = socket.serve_one(command.current_dir("/usr"), &req, answer);
+        let (asked, _) = socket.serve(command.current_dir("/usr"), &[&[answer]]);
         assert_eq!(asked, [req], "{words:?}");
     }
     let mut all = String::new();
@@ -786,10 +750,10 @@ fn arguments_need_not_be_utf8() {
     let refusal = CtlRep::Result(CtlResult::NoQuota);
     let mut quota = dfsctl(&socket.0, &["quota", "-d"]);
     let req = CtlReq::DropQuota(path.into());
-    let (asked, out) = socket.serve_one(quota.arg(path), &req, refusal);
+    let (asked, out) = socket.serve(quota.arg(path), &[&[refusal]]);
     assert_eq!(asked, [req]);
     let want = "dfsctl: quota -d /caf\u{fffd}: has no quota\n";
-    assert_eq!(without_notice(&out), want);
+    assert_eq!(text(&out.stderr), want);
 
     let mut lock = dfsctl(&socket.0, &["lock"]);
     lock.arg(path).arg("echo").arg(path);

@@ -12,24 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The controlling terminal.
-
-use nix::unistd::{getpgrp, getpid};
-use std::fs::File;
-use std::os::fd::AsRawFd;
-
-/// Opens the controlling terminal if this process leads its foreground process group.  A shell
-/// with job control arranges that for a typed command; the commands of a script stay in the group
-/// of their shell.  Call it before pledge(2), or it needs "rpath wpath tty".
-pub fn open_as_foreground_leader() -> Option<File> {
-    if getpgrp() != getpid() {
-        return None;
-    }
-    let terminal = File::from(super::process::open_device("/dev/tty").ok()?);
-    // SAFETY: the descriptor is open, and the call takes no memory.
-    let foreground = unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) };
-    (foreground == getpid().as_raw()).then_some(terminal)
-}
+//! The size of the terminal.
 
 /// The lines and columns of the terminal on standard output, if they are known.  Needs "tty".
 pub fn size() -> Option<(usize, usize)> {

@@ -75,7 +75,7 @@ def survives(mistake):
     same(stored() - before, set(), name)
 
 def begin(node, *words):
-    return subprocess.Popen(command(node, "snapshot", "restore", *words), stdin=subprocess.DEVNULL,
+    return subprocess.Popen(command(node, "-Iy", "snapshot", "restore", *words), stdin=subprocess.DEVNULL,
                             stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
 
 def saved(name, sizes):

@@ -60,8 +60,8 @@ class Shell:
         return int(found[1]), text
 
 
-def line(node, words):
-    return f"{shlex.join(command(node))} {words}"
+def line(node, words, options="-I"):
+    return f"{shlex.join(command(node))} {options} {words}"
 
 
 def declined(node, words, notice, answer="n\n"):
@@ -105,20 +105,23 @@ logged(2, "join as voter: ok")
 
 print("who is asked")
 put(f"{A}/file", bytes(1000))
-for name in "abcdefg":
-    does(1, "snapshot", "take", name)
+does(1, "quota", "-b", "1G", "/")
 for answer in ("n\n", "\n", "yes, but\n", "\x04", "y\x04\x04"):
-    declined(1, "snapshot drop a", r"snapshot a of .* up to \w+ .* 6 snapshots would remain", answer)
-declined(1, f"snapshot drop a <{local('yes', b'y')} >/dev/null 2>&1", "snapshot a of")
-same(names(), list("abcdefg"))
-check("snapshot drop" not in log(1))
-succeeds(line(1, "snapshot drop a"), "y\n")
-succeeds(line(1, "-y snapshot drop b"))
-succeeds(line(1, "snapshot drop -y c"))
-script = local("script", f"{line(1, 'snapshot drop d')} || exit\n".encode())
-check("snapshot d of" in succeeds(f"sh {script}"))
-succeeds(f": | {line(1, 'snapshot drop e')}")
-succeeds(f"{line(1, 'snapshot drop f')} & wait $!")
+    declined(1, "quota -d /", "quota of / .* of 1.0G", answer)
+declined(1, f"quota -d / <{local('yes', b'y')} >/dev/null 2>&1", "quota of / ")
+done = subprocess.run(command(1, "-I", "quota", "-d", "/"), input=b"y\n", capture_output=True,
+                      start_new_session=True, check=False)
+check(done.returncode == 1 and b"-I: no terminal" in done.stderr, done)
+check("quota -d" not in log(1))
+for words, answer in (("-I quota -d /", "y\n"), ("quota -dI /", "YES\n"), ("quota -d / -I", "y\n"),
+                      ("-yI quota -d /", None), ("-I quota -d / -y", None), ("quota -d /", None)):
+    does(1, "quota", "-b", "1G", "/")
+    same("is to be deleted" in succeeds(line(1, words, options=""), answer), answer is not None)
+same(log(1).count("quota -d /: ok"), 6)
+check(re.search(r"(?m)^\*", succeeds(line(1, "show peers"))))
+for name in "ag":
+    does(1, "snapshot", "take", name)
+succeeds(line(1, "snapshot drop a"))
 same(names(), ["g"])
 logged(1, "snapshot drop a: ok")
 same(shell.run(line(1, "snapshot drop a"))[0], 1)
@@ -126,13 +129,11 @@ logged(1, "snapshot drop a: failed: no such snapshot")
 check("<-y><-h>" in succeeds(line(1, "lock -y /file printf '<%s>' -y -h")))
 
 print("files and quotas")
-declined(1, "rm /file", "/file .* 1.0K")
-declined(1, "put /file /dev/null", "/file .* 1.0K")
-script = local("txn", b"put /new from /dev/null\nrename /new2 /file\ncommit\n")
-declined(1, f"txn <{script}", "/file .* 1.0K")
-same(get(f"{A}/file"), bytes(1000))
-succeeds(line(1, "put /new /dev/null"))
-succeeds(line(1, "rm /new"), "YES\n")
+put(f"{A}/new", b"replaced")
+succeeds(line(1, "put /new /etc/passwd"))
+script = local("txn", b"put /new from /dev/null\ncommit\n")
+succeeds(line(1, f"txn <{script}"))
+succeeds(line(1, "rm /new"))
 logged(1, "rm /new: ok")
 does(1, "txn", data=b"mkdir /q\nmkdir /q/below\ncommit\n")
 logged(1, "txn: ok (mkdir /q, mkdir /q/below)")
@@ -148,9 +149,7 @@ mirror = f"mirror /q {CLUSTER}/mirror"
 succeeds(line(1, mirror))
 os.unlink(f"{A}/q/below/mirrored")
 os.rmdir(f"{A}/q/below")
-declined(1, mirror, r"removes or moves 1 files \(2.0K\)")
-check(there(f"{CLUSTER}/mirror/below/mirrored") and there(f"{CLUSTER}/mirror/.dfsd/end"))
-succeeds(line(1, mirror), "y\n")
+succeeds(line(1, mirror))
 check(not there(f"{CLUSTER}/mirror/below"))
 
 print("schedules")
@@ -164,9 +163,8 @@ scheduled = names()[1:]
 declined(1, "snapshot every 1s keep 2", f"{len(scheduled) - 2} snapshots, from {scheduled[0]} to ")
 same(names()[1:], scheduled)
 does(1, "snapshot", "hold", scheduled[0])
-done = attempt(1, "snapshot", "every", "1s", "keep", "1")
-check(done.stdout == b"ok\n" and scheduled[1].encode() in done.stderr, done)
-check(scheduled[0].encode() not in done.stderr, done)
+notice = succeeds(line(1, "snapshot every 1s keep 1"), "y\n")
+check(scheduled[1] in notice and scheduled[0] not in notice, notice)
 eventually(lambda: scheduled[1] not in names())
 declined(1, f"snapshot release {scheduled[0]}", f"snapshot {scheduled[0]} of .* dropped")
 does(1, "snapshot", "every", "1s", "keep", "0")
@@ -191,7 +189,7 @@ same(peers(), before)
 
 print("the log")
 token = does(1, "token").decode().strip()
-does(1, "revoke", token)
+does(1, "revoke", f" {token}\r")
 refuses(1, "already", 1, "init", token)
 logged(1, "revoke: ok")
 check(token not in log(1) + log(2))
@@ -206,6 +204,8 @@ does(1, "export", "-f", "g")
 logged(1, "export -f g: ok")
 does(1, "snapshot", "restore", "-n", "g", "/file")
 check("snapshot restore" not in log(1))
+declined(1, "snapshot restore g /file", "replaces 1 file")
+check(get(f"{A}/file").startswith(b"changed"))
 does(1, "sn", "res", "g", "/file")
 logged(1, "snapshot restore g /file: ok")
 child = subprocess.Popen(command(1, "put", "/killed"), stdin=subprocess.PIPE)
@@ -228,7 +228,7 @@ expected = [(s["name"], s["index"]) for s in snapshots() if s["state"] != "dropp
 does(2, "stop")
 logged(2, "stop: started")
 ctl("stop", 2)
-declined(1, "snapshot drop g", "snapshot g is to be dropped")
+declined(1, "snapshot release g", "snapshot g may be dropped")
 ctl("stop", 1)
 offline = snapshots("-D", f"{CLUSTER}/n1/db")
 same([(s["name"], s["index"]) for s in offline if s["state"] != "dropping"], expected)

@@ -285,8 +285,10 @@ if sys.platform == "linux":
                 ("nosuid,nodev", 0o755, None), ("suid,dev", 0o700, None)):
             subprocess.run(["mount", "-o", f"remount,{options}", DISK], check=True)
             os.chmod(DISK, mode)
-            done = attempt(1, "mirror", "/s", f"{DISK}/s")
+            done = attempt(1, "-I", "mirror", "/s", f"{DISK}/s")
             check(done.returncode == 0 and (warning in done.stderr if warning else not done.stderr), done)
+            done = attempt(1, "mirror", "/s", f"{DISK}/s")
+            same((done.returncode, done.stderr), (0, b""))
     finally:
         subprocess.run(["umount", DISK], check=True)
 

@@ -45,10 +45,16 @@ def preview(*words):
     return does(1, "snapshot", "restore", "-n", *words).decode().splitlines()
 
 def says(*words):
-    """Restores, and returns the text on stderr."""
-    done = attempt(1, "snapshot", "restore", *words)
+    """Restores, and returns the text that -I adds on stderr."""
+    done = attempt(1, "-Iy", "snapshot", "restore", *words)
     same(done.returncode, 0, done)
     return done.stderr.decode()
+
+def logs(*words):
+    """Restores with nothing on stderr, and returns the line of the audit log."""
+    done = attempt(1, "snapshot", "restore", *words)
+    same((done.returncode, done.stderr), (0, b""))
+    return get(f"{CLUSTER}/n1/log").decode().split("audit: ")[-1].splitlines()[0]
 
 def snapshot_names(is_wanted=lambda _: True):
     listed = json.loads(does(1, "-j", "show", "snapshots"))["snapshots"]
@@ -181,15 +187,16 @@ os.makedirs(f"{A}/slip/www")
 for name in ("www/index", "www/same", "mail"):
     put(f"{A}/slip/{name}", b"x" * 1024)
 take("slip")
-same(says("slip", "/slip"), "")
+check(logs("slip", "/slip").endswith(": ok"))
 put(f"{A}/slip/www/index", b"y" * 2048)
 check("/slip/www: restoring it from snapshot slip removes 0 files (0B) and replaces 1 file (2.0K)"
-      in says("slip", "/slip/www"))
+      in logs("slip", "/slip/www"))
 check("/slip: replacing all of it by /slip/www of snapshot slip removes 4 files (3.0K)"
-      in says("slip", "/slip/www", f"{A}/slip/"))
+      in logs("slip", "/slip/www", f"{A}/slip/"))
 for option in (["-n"], []):
     check("/slip/tmp/x/rescue: this path is in the cluster's file system"
           in says(*option, "slip", "/slip/www", "/slip/tmp/x/rescue"))
+check("this path is in the cluster's" in logs("slip", "/slip/www", "/slip/var/rescue"))
 
 # Locks of another node are named, up to a limit, if their files are replaced or removed.
 if sys.platform == "linux":

@@ -41,9 +41,11 @@ pub fn claim_login(connection: &mut Connection) {
     }
 }
 
-/// Adds `text` to the result that is logged, in place of an earlier one.
+/// Adds `text` to the result that is logged.
 pub fn note(text: &str) {
-    *NOTE.lock().unwrap_or_else(PoisonError::into_inner) = Some(shorten(text, TEXT_MAX / 2));
+    let mut note = NOTE.lock().unwrap_or_else(PoisonError::into_inner);
+    let earlier = note.take().map_or(String::new(), |note| note + "; ");
+    *note = Some(shorten(&(earlier + text), TEXT_MAX / 2));
 }
 
 /// A command whose beginning is logged.

@@ -12,63 +12,83 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The notice that a command gives before it destroys something, and the question that follows.
+//! What -I adds: advice, and the question before a command destroys something.
 //!
-//! Only a typed command asks: one that leads the foreground process group of its terminal.  The
-//! answer comes from that terminal, because standard input may be an archive.  The wait has no
-//! limit, so the caller must have no watchdog and no idle control connection meanwhile.
+//! A terminal does not prove that a person is there: sudo and ssh -t give one to scripts too.  So
+//! without -I nothing is asked, and a command that succeeds leaves its advice in the audit log.
 
+use crate::audit;
 use crate::files::report::{Failure, Outcome};
+use crate::flags::Flags;
 use crate::output::show_progress;
-use common::sys::terminal;
+use common::log_warnx;
 use common::text::escape;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-const QUESTION: &str = "Continue? [y/N] ";
 /// The most bytes that are read as an answer.  A terminal delivers no longer line.
 const ANSWER_MAX: u64 = 4096;
 
-/// The terminal on which to ask.  None in a script, and once the user has agreed.
-static TERMINAL: Mutex<Option<File>> = Mutex::new(None);
+/// Set if the command asks.  Standard input cannot give the answer, because it may be an archive.
+static TERMINAL: OnceLock<io::Result<File>> = OnceLock::new();
+/// The advice that has not been printed.  None if it is printed at once.
+static DEFERRED: Mutex<Option<Vec<String>>> = Mutex::new(Some(Vec::new()));
 
-fn terminal() -> MutexGuard<'static, Option<File>> {
-    TERMINAL.lock().unwrap_or_else(PoisonError::into_inner)
+fn deferred() -> MutexGuard<'static, Option<Vec<String>>> {
+    DEFERRED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Makes `destroy` ask if the command was typed.  Call it before pledge(2) and before dropping
-/// privileges, either of which would prevent opening the terminal.
-pub fn enable() {
-    *terminal() = terminal::open_as_foreground_leader();
+/// Call it before pledge(2) and before dropping privileges, which prevent opening the terminal.
+pub fn init(flags: Flags) {
+    if flags.is_interactive {
+        print_advice();
+    }
+    if flags.is_interactive && !flags.is_confirmed {
+        TERMINAL.get_or_init(|| File::options().read(true).write(true).open("/dev/tty"));
+    }
+}
+
+/// Warns of something that is no failure.  Without -I, it is printed only if the command fails.
+pub fn advise(text: String) {
+    audit::note(&text);
+    match deferred().as_mut() {
+        Some(deferred) => deferred.push(text),
+        None => print(text),
+    }
+}
+
+/// Prints the deferred advice, and stops deferring.
+pub fn print_advice() {
+    deferred().take().into_iter().flatten().for_each(print);
+}
+
+fn print(advice: String) {
+    show_progress("");
+    log_warnx!("dfsctl: {advice}");
 }
 
 /// Whether `destroy` would ask.
 pub fn will_ask() -> bool {
-    terminal().is_some()
+    TERMINAL.get().is_some()
 }
 
-/// Prints `what`, which says what the command is about to destroy and how much.  A typed command
-/// then asks, once in its life, and fails unless the answer is yes.
+/// `what` says what the command is about to destroy.  With -I, fails unless the user agrees.  The
+/// wait has no limit, so the caller must have no watchdog and no idle control connection.
 pub fn destroy(what: &str) -> Outcome {
-    let notice = format!("dfsctl: {}\n", escape(what));
-    crate::audit::note(what);
-    show_progress("");
-    // A closed stderr must not stop a rescue.
-    let _ = io::stderr().write_all(notice.as_bytes());
-    let mut terminal = terminal();
-    if let Some(terminal) = terminal.as_ref() {
-        let is_shown = io::stderr().is_terminal();
-        if !ask(terminal, if is_shown { "" } else { &notice }).unwrap_or(false) {
-            return Err(Failure::error("not confirmed: nothing has changed"));
-        }
-    }
-    *terminal = None;
-    Ok(())
+    audit::note(what);
+    let cause = match TERMINAL.get() {
+        None => return Ok(()),
+        Some(Ok(terminal)) if ask(terminal, &escape(what)).unwrap_or(false) => return Ok(()),
+        Some(Ok(_)) => "not confirmed: nothing has changed",
+        Some(Err(_)) => "-I: no terminal to ask on: nothing has changed: add -y to go ahead",
+    };
+    Err(Failure::error(cause))
 }
 
 fn ask(mut terminal: &File, notice: &str) -> io::Result<bool> {
-    terminal.write_all(format!("{notice}{QUESTION}").as_bytes())?;
+    show_progress("");
+    terminal.write_all(format!("dfsctl: {notice}\nContinue? [y/N] ").as_bytes())?;
     let mut line = Vec::new();
     // Byte by byte, so that the following lines are left to the shell in any mode of the terminal.
     BufReader::with_capacity(1, terminal.take(ANSWER_MAX)).read_until(b'\n', &mut line)?;

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The options that every command has: -h, --help and -y; and -j, where a synopsis shows `[-j]`.
+//! The options that every command has: -h, --help, -I, -y; and -j, where a synopsis shows `[-j]`.
 //! They are taken out of the arguments before the command parses them.
 
 use std::ffi::{OsStr, OsString};
@@ -21,6 +21,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
     pub wants_help: bool,
+    /// -I: a person runs the command.
+    pub is_interactive: bool,
     /// -y: do not ask.
     pub is_confirmed: bool,
     /// The command has its option -n, and so changes nothing.  That option is left in place.
@@ -32,7 +34,7 @@ pub struct Flags {
 /// What may follow the first operand of a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tail {
-    /// Nothing that could be "-y".
+    /// Nothing that could be "-I" or "-y".
     Words,
     /// The name of a local file.
     LocalFile,
@@ -55,7 +57,8 @@ impl Flags {
     pub fn take(&mut self, word: &OsStr) -> bool {
         self.wants_help |= is_help(word);
         self.is_confirmed |= word == "-y";
-        is_help(word) || word == "-y"
+        self.is_interactive |= word == "-I";
+        is_help(word) || word == "-I" || word == "-y"
     }
 
     /// Takes these options out of the arguments of the command `synopsis`, and returns the rest.
@@ -71,8 +74,8 @@ impl Flags {
             } else if word == "--" || (operands == 1 && tail == Tail::Program) {
                 kept.push(word.clone());
                 break;
-            } else if word == "-y" && (is_option || tail == Tail::Words) {
-                self.is_confirmed = true;
+            } else if tail == Tail::Words && self.take(word) {
+                continue;
             } else if is_option {
                 let rest;
                 (rest, is_value) = self.strip_group(synopsis, word.as_bytes());
@@ -86,14 +89,14 @@ impl Flags {
         kept
     }
 
-    /// Removes y and j from a group such as -dy.  Also returns whether its value follows.
+    /// Removes I, j and y from a group such as -dy.  Also returns whether its value follows.
     fn strip_group(&mut self, synopsis: &str, mut group: &[u8]) -> (OsString, bool) {
         let (mut kept, mut is_value_next) = (Vec::new(), false);
         // An unknown long option is left for the command to refuse.
         let is_long = group.starts_with(b"--");
         while let Some(&letter) = group.split_off_first() {
-            if letter == b'y' && !is_long {
-                self.is_confirmed = true;
+            if b"Iy".contains(&letter) && !is_long {
+                self.take(OsStr::from_bytes(&[b'-', letter]));
                 continue;
             }
             if letter == b'j' && !is_long && synopsis.contains("[-j]") {
@@ -123,6 +126,7 @@ mod tests {
         let kept = flags.strip("x [-dn] [-l | -w] [-o owner] path", tail, &words);
         let found = [
             (flags.wants_help, "h"),
+            (flags.is_interactive, "I"),
             (flags.is_dry_run, "n"),
             (flags.is_confirmed, "y"),
         ];
@@ -147,6 +151,9 @@ mod tests {
             (Words, "a -n", ":a -n"),
             (Words, "a b --help", "h:a b"),
             (LocalFile, "-y a -y", "y:a -y"),
+            (Words, "-dI a -I", "I:-d a"),
+            (LocalFile, "-I a -I", "I:a -I"),
+            (Program, "a xargs -I", ":a xargs -I"),
             (LocalFile, "a -h", "h:a"),
             (Program, "-o 1 -y a rm -y -h", "y:-o 1 a rm -y -h"),
             (Program, "a -y --help", ":a -y --help"),

@@ -37,7 +37,6 @@ pub fn describe(req: &CtlReq, socket: &Path) -> Option<String> {
     match req {
         CtlReq::CreateToken(Some(id)) | CtlReq::Remove(id) => node.remove(*id),
         CtlReq::DropQuota(path) => node.drop_quota(path),
-        CtlReq::DropSnapshot(name) => node.drop_snapshot(name),
         CtlReq::HoldSnapshot { name, is_held } if !is_held => node.release(name),
         CtlReq::Leave => Some(node.leave()),
         CtlReq::Replace(id) => node.replace(*id),
@@ -189,25 +188,6 @@ impl Node<'_> {
             quota.path,
             size(quota.used_bytes),
             quota.used_inodes
-        ))
-    }
-
-    fn drop_snapshot(&self, name: &str) -> Option<String> {
-        let Some(records) = self.show(CtlReq::ShowSnapshots) else {
-            return Some(format!("snapshot {name} is to be dropped permanently"));
-        };
-        let snapshot = lasting(&records).find(|s| s.name == name)?;
-        let hold = match (snapshot.state, snapshot.is_held) {
-            // raftd refuses these, but a use can end at any moment.
-            (SnapshotState::Held, _) => return None,
-            (SnapshotState::InUse, _) if !crate::confirm::will_ask() => return None,
-            (_, true) => "; an unfinished restore needs it",
-            (_, false) => "",
-        };
-        let others = count(lasting(&records).count() as u64 - 1, "snapshot");
-        Some(format!(
-            "{}{hold}; {others} would remain",
-            dropping(&[snapshot])?
         ))
     }
 

@@ -68,12 +68,12 @@ use output::{print, show_progress};
 use parser::Command;
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use watchdog::Watchdog;
 
-const USAGE: &str = "usage: dfsctl [-hjNVy] [-D directory | -s socket] command [argument ...]";
+const USAGE: &str = "usage: dfsctl [-hIjNVy] [-D directory | -s socket] command [argument ...]";
 
 const RECOVER_WARNING: &str = "
 Use this only if a majority of the nodes is permanently lost.  This node becomes
@@ -92,8 +92,8 @@ fn main() -> ExitCode {
     log::log_init("dfsctl", true, false);
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     let (mut socket, mut directory, mut as_json) = (None, None, false);
-    let (mut flags, mut with_names) = (Flags::default(), io::stdout().is_terminal());
-    let Some(args) = getopt(args.clone(), "D:hjNs:Vy") else {
+    let (mut flags, mut with_names) = (Flags::default(), false);
+    let Some(args) = getopt(args.clone(), "D:hIjNs:Vy") else {
         if let Some(topic) = args.split(|arg| arg == "--help").nth(1) {
             return help(topic);
         }
@@ -104,6 +104,7 @@ fn main() -> ExitCode {
         match option {
             'D' => directory = Some(PathBuf::from(value)),
             'h' => return help(&args.operands),
+            'I' => flags.is_interactive = true,
             'j' => as_json = true,
             'N' => with_names = true,
             'V' => return succeed(concat!("dfsctl ", env!("CARGO_PKG_VERSION"))),
@@ -123,9 +124,7 @@ fn main() -> ExitCode {
         Ok(command) => command,
         Err(invalid) => return usage_error(&invalid),
     };
-    if !flags.is_confirmed && !matches!(command, Command::Lock(_)) {
-        confirm::enable();
-    }
+    confirm::init(flags);
     match command {
         // These restrict themselves: no promise allows chroot(2) or a set-ID mode.
         Command::Backup(..) => (),
@@ -162,7 +161,12 @@ fn main() -> ExitCode {
         }
         (Command::Health(words), _) => return health::main(words, &socket, as_json, with_names),
         (Command::Request(CtlReq::ShowLoad(query)), _) => {
-            return top::main(query, &socket, as_json || flags.wants_json)
+            return top::main(
+                query,
+                &socket,
+                as_json || flags.wants_json,
+                flags.is_interactive,
+            )
         }
         (Command::Request(CtlReq::Restart), _) => return restart::main(&socket),
         (Command::Request(req), _) => req,
@@ -203,7 +207,7 @@ fn run_logged(
     run: impl FnOnce() -> Outcome,
 ) -> ExitCode {
     let entry = name.and_then(|name| audit::Entry::begin(socket, name, words));
-    let outcome = run();
+    let outcome = run().inspect_err(|_| confirm::print_advice());
     if let Some(entry) = entry {
         entry.end(&outcome);
     }
@@ -256,7 +260,8 @@ fn confirm_recovery(socket: &Path, with_names: bool) -> CtlReq {
 fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &str) -> ExitCode {
     let name = socket.display();
     // raftd refuses any change by another user.
-    let notice = is_root().then(|| impact::describe(req, socket)).flatten();
+    let asks = confirm::will_ask() && is_root();
+    let notice = asks.then(|| impact::describe(req, socket)).flatten();
     if let Some(Err(failure)) = notice.as_deref().map(confirm::destroy) {
         return failure.report();
     }

@@ -37,7 +37,7 @@ use std::time::UNIX_EPOCH;
 use Align::{Left, Right};
 
 /// Formats the reply to `req` as complete lines.  Scripts count the lines of a table, and its
-/// fields from both ends, so nodes are named only `with_names`: at a terminal, or with -N.
+/// fields from both ends, so nodes are named only `with_names`, which is -N.
 pub fn columns(req: &CtlReq, records: &Records, with_names: bool) -> String {
     let names = with_names.then_some(&records.names);
     let peers = || node_table(PEERS, &records.peers, names, |p| p.id);

@@ -446,14 +446,14 @@ fn join(words: &[OsString]) -> Result<CtlReq, Invalid> {
         _ => return Err(usage()),
     };
     let [token] = args.operands.try_into().map_err(|_| usage())?;
-    let token = token.to_string_lossy().into();
+    let token = token.to_string_lossy().trim().into();
     Ok(CtlReq::Join { token, role, force })
 }
 
 fn revoke(words: &[OsString]) -> Result<CtlReq, Invalid> {
     match words {
         [token] if token.len() <= TOKEN_MAX => {
-            Ok(CtlReq::RevokeToken(token.to_string_lossy().into()))
+            Ok(CtlReq::RevokeToken(token.to_string_lossy().trim().into()))
         }
         // The arguments may be secrets, so the message does not repeat them.
         _ => Err(invalid("usage: dfsctl revoke id | token".into(), &[])),

@@ -14,7 +14,8 @@
 
 //! What `dfsctl help command` says about each command, below its synopsis.
 
-const YES: &str = "  -y           do not ask for confirmation\n";
+const YES: &str = "  -I           ask before destroying anything
+  -y           do not ask, even with -I\n";
 
 /// The name of a command, whether it may ask for confirmation, and its description and options.
 #[rustfmt::skip]
@@ -79,7 +80,7 @@ Make a local directory an exact copy of path, removing all other files from it.
   -f snapshot  copy from this snapshot instead of the present state"),
     ("promote", false, "
 Turn a learner into a voter, as soon as it has caught up."),
-    ("put", true, "
+    ("put", false, "
 Create or replace path atomically with a local file, or with standard input.
   -c version   only if path has this file version
   -m mode      set this octal mode
@@ -110,7 +111,7 @@ Run the installed programs in place of the running ones, and apply all of
 dfsd.conf.  The mounts stay in place, with their open files."),
     ("revoke", false, "
 Make an unused join token invalid.  \"show tokens\" lists the IDs."),
-    ("rm", true, "
+    ("rm", false, "
 Remove a file or an empty directory.
   -c version   only if it has this file version"),
     ("show discovery", false, "
@@ -127,7 +128,7 @@ Print the metrics of this node in the text format of Prometheus."),
 List the configured mounts, with their open files and states."),
     ("show names", false, "
 List the names of present and former members.  Commands accept a name in place
-of a node ID.  Other output has the names at a terminal, or with \"dfsctl -N\"."),
+of a node ID.  Other output has the names with \"dfsctl -N\"."),
     ("show peers", false, "
 List the members of the cluster, with their node IDs, roles and states."),
     ("show recoveries", false, "
@@ -146,7 +147,7 @@ List the join tokens that are still valid, by their IDs.  -N adds their issuers.
     ("snapshot diff", false, "
 List what was added (+), removed (-) or modified (M) at and below path, between
 the snapshot old and the snapshot new or the present state."),
-    ("snapshot drop", true, "
+    ("snapshot drop", false, "
 Remove a snapshot permanently, with the files that only it keeps."),
     ("snapshot every", true, "
 Take a snapshot in each period, such as 15m, 1h or 1d, and keep the newest.
@@ -178,14 +179,14 @@ With a node ID or name, first remove that node permanently.  It must be down.
   -j           print the token as JSON"),
     ("top", false, "
 Show the operations, bytes and latency of the cluster by node, user, process
-and, for root, path.  A terminal is refreshed until the command is interrupted.
+and, for root, path.  With -I, a terminal is refreshed until an interrupt.
   -j           report once, as JSON
   -n rows      show up to this many rows in each table; the default is 10
   -o order     rank the rows by ops (the default), read, write or time
   -w seconds   measure for this long; the default is 2"),
     ("transfer", false, "
 Transfer the leadership to the given node, or to any suitable voter."),
-    ("txn", true, "
+    ("txn", false, "
 Test and change several paths at once, as the script or standard input says.
 Its statements are if, put, mkdir, rename and rm, and last of all commit."),
     ("verify", false, "

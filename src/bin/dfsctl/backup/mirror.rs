@@ -43,11 +43,9 @@ mod update;
 
 use super::tree::Tree;
 use super::{status, Target, MIRROR};
-use crate::confirm;
 use crate::files::escape;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};
-use crate::output::size;
 use common::fs::FsError;
 use common::getopt::getopt;
 use moves::Moves;
@@ -83,16 +81,6 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let claim = Claim::new(&directory.0).map_err(at_top)?;
     let origin = source.admit(&mut session, &root, &claim, &directory);
     let origin = origin.map_err(|failure| failure.at(directory.of(b"")))?;
-    // In a script, removals are the routine, and not worth another pass.
-    if confirm::will_ask() {
-        let (files, bytes) = prune::prune(&mut session, &root, &claim.top, None, &directory)?;
-        if files > 0 {
-            let (top, size) = (directory.of(b""), size(bytes));
-            confirm::destroy(&format!(
-                "{top}: the mirror removes or moves {files} files ({size})"
-            ))?;
-        }
-    }
     let mirror = claim.begin(&origin).map_err(at_top)?;
     let mut moves = Moves::find(&mut session, &root, &mirror, &directory)?;
     prune::prune(

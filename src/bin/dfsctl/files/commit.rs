@@ -17,11 +17,9 @@
 //! Until the transaction is sent, a failure leaves the file system unchanged: raftd frees the
 //! staged files when the socket closes.  After that, only the reply tells what has happened.
 
-use super::plan::{Action, Item, Plan, Source, UserPath};
+use super::plan::{Action, Item, Plan, Source};
 use super::report::{Failure, Outcome, Progress};
 use super::session::{unexpected_reply, Answer, Session};
-use crate::confirm;
-use crate::output::size;
 use common::fs::{FsError, KillPriv, ReqId, IO_MAX};
 use common::msg::{FsOp, FsRep};
 use common::transaction::{
@@ -36,10 +34,6 @@ const UNACCEPTED_MAX: usize = 2;
 /// Returns the versions of the files that were put, in the order of the steps.
 pub fn commit(session: &mut Session, plan: &Plan) -> Outcome<Vec<Version>> {
     let mut transaction = translate(session, plan)?;
-    // A script names its files itself, and is spared a lookup for each.
-    if confirm::will_ask() {
-        confirm_losses(session, plan)?;
-    }
     let mut upload = Upload {
         session,
         plan,
@@ -56,40 +50,6 @@ pub fn commit(session: &mut Session, plan: &Plan) -> Outcome<Vec<Version>> {
         }
     }
     upload.finish(transaction).map(|()| versions)
-}
-
-/// Asks before `plan` removes or replaces anything.
-fn confirm_losses(session: &mut Session, plan: &Plan) -> Outcome {
-    let must_be_absent = |path: &UserPath| {
-        let mut conditions = plan.conditions.iter();
-        conditions.any(|c| c.path == *path && c.what == Expect::Absent)
-    };
-    let absent = [FsError::NotFound, FsError::NotDir].map(Failure::error);
-    let (mut lost, mut bytes) = (Vec::new(), 0u64);
-    for item in &plan.steps {
-        let path = match &item.what {
-            Action::Put(..) | Action::Remove => &item.path,
-            Action::Rename { to, exchange } if !exchange => to,
-            Action::Rename { .. } | Action::Mkdir(_) => continue,
-        };
-        match session.stat(&session.tree_path(path)) {
-            // A directory goes only if it is empty.
-            Ok(attr) if attr.is_dir() || must_be_absent(path) => continue,
-            Ok(attr) => bytes = bytes.saturating_add(attr.size),
-            Err(failure) if absent.contains(&failure) => continue,
-            Err(failure) => return Err(failure.at(item)),
-        }
-        lost.push(path);
-    }
-    let subject = match lost.as_slice() {
-        [] => return Ok(()),
-        [path] => format!("{path} is"),
-        [path, more @ ..] => format!("{path} and {} more are", more.len()),
-    };
-    let bytes = size(bytes);
-    confirm::destroy(&format!(
-        "{subject} to be removed or replaced, with {bytes} of data"
-    ))
 }
 
 /// Builds the transaction, without its staged files, and checks it against the limits.

@@ -89,10 +89,9 @@ pub fn import(
     }
     impact.check_space(session)?;
     if let Some(what) = impact.destruction() {
-        let is_asked = confirm::will_ask();
         confirm::destroy(&what)?;
         // The answer may have taken any time.
-        if is_asked {
+        if confirm::will_ask() {
             top = check_base(session)?;
         }
     }

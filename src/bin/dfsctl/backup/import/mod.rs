@@ -58,6 +58,7 @@ mod verify;
 use super::writer::Writer;
 use super::{Target, IMPORT};
 use crate::client::restrict;
+use crate::confirm::advise;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome, Progress};
 use archive::Archive;
@@ -100,7 +101,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let omissions = match target {
         Target::Socket(socket) if is_increment => {
             let quotas = quota::list(socket).unwrap_or_else(|failure| {
-                log_warnx!("dfsctl: warning: quotas not checked: {}", text(failure));
+                advise(format!("warning: quotas not checked: {}", text(failure)));
                 Vec::new()
             });
             drop_privileges();

@@ -19,9 +19,8 @@ use super::own::{admits_others, Mirror};
 use super::Label;
 use crate::backup::format::{S_IFBLK, S_IFCHR};
 use crate::backup::tree::Node;
-use crate::output::show_progress;
+use crate::confirm::advise;
 use common::fs::S_IFREG;
-use common::log_warnx;
 use common::xattr::CAPABILITY;
 use std::io;
 
@@ -73,13 +72,12 @@ impl Exposure {
 
     pub fn warn(&self, label: &Label) {
         if self.count > 0 {
-            show_progress("");
-            log_warnx!(
-                "dfsctl: warning: {}: other users can reach set-ID files or devices, {} in all: \
+            advise(format!(
+                "warning: {}: other users can reach set-ID files or devices, {} in all: \
                  keep the mirror below a directory that only root can enter",
                 label.of(&self.first_path),
                 self.count
-            );
+            ));
         }
     }
 }

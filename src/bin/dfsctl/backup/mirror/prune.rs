@@ -33,23 +33,23 @@ struct Prune<'a> {
     cursor: Cursor,
     /// The remaining local names of each directory from the top to the cursor.
     levels: Vec<Names>,
-    /// The number of files that were counted, and their size.
-    counted: (u64, u64),
+    /// The number of files that were counted.
+    counted: u64,
 }
 
-/// Without `moves`, changes nothing, and returns the number and the size of the files that would go.
+/// Without `moves`, changes nothing, and returns the number of the files that would go.
 pub fn prune(
     session: &mut Session,
     root: &Node,
     top: &Dir,
     moves: Option<&mut Moves>,
     label: &Label,
-) -> Outcome<(u64, u64)> {
+) -> Outcome<u64> {
     let mut prune = Prune {
         moves,
         cursor: Cursor::new(top).map_err(|e| label.failure(b"", e))?,
         levels: vec![Names::default()],
-        counted: (0, 0),
+        counted: 0,
     };
     let mut walk = Walk::new(None, Some(root.clone()), false);
     while let Some(step) = walk.next(session)? {
@@ -126,10 +126,7 @@ impl Prune<'_> {
                         entered.push(name);
                         Names::push(&mut levels);
                     }
-                    (Some(local), None) => {
-                        let (files, bytes) = self.counted;
-                        self.counted = (files + 1, bytes.saturating_add(local.size));
-                    }
+                    (Some(_), None) => self.counted += 1,
                     (Some(local), Some(moves)) => {
                         if !moves.set_aside(&cursor.dir, &name, &local, None)? {
                             cursor.dir.unlink(&name)?;

@@ -190,7 +190,7 @@ fn has_common_past(
     match stamps().count() {
         _ if is_empty => is_unused(&claim.top).map_err(Failure::error),
         // The state is missing, as after an interrupted first run.
-        0 => Ok(prune(session, root, &claim.top, None, label)?.0 == 0),
+        0 => Ok(prune(session, root, &claim.top, None, label)? == 0),
         count => Ok(names_kept == count),
     }
 }

@@ -26,6 +26,7 @@ use super::{join, prefix, quotas_of, Job, Place, Quotas};
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::{Node, Tree};
 use crate::backup::writer::{Entries, Handle, Kind, Metadata, Writer};
+use crate::confirm::advise;
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::Session;
@@ -292,10 +293,10 @@ impl Restore<'_> {
             }
             if Instant::now() > deadline {
                 let to = escape(&self.job.to.0);
-                log_warnx!(
-                    "dfsctl: {to}: removed files still count against the quota: stop the programs \
+                advise(format!(
+                    "{to}: removed files still count against the quota: stop the programs \
                      that have them open, and start the nodes that are down"
-                );
+                ));
                 break;
             }
         }
@@ -553,11 +554,11 @@ impl Restore<'_> {
         }
         let mut found = owner::find(self.session, node, &mut self.patience.min(PATIENCE))?;
         if found == Some(DataOwner::Orphan) && !self.patience.is_zero() {
-            log_warnx!(
-                "dfsctl: {}: waiting for the removed file that has its data: close that file in \
+            advise(format!(
+                "{}: waiting for the removed file that has its data: close that file in \
                  all programs, or it is copied; if the copy fails, close it and repeat the restore",
                 self.writer.label()
-            );
+            ));
             found = owner::find(self.session, node, &mut self.patience)?;
         }
         Ok(found == Some(DataOwner::Snapshots))

@@ -12,37 +12,39 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What a restore tells the user on stderr: warnings, what it destroys, and advice after a failure.
+//! What a restore tells the user: warnings, what it destroys, and advice after a failure.
 
 use super::plan::{Plan, Tally};
 use super::{prefix, Job, Place};
 use crate::backup::tree::Tree;
+use crate::confirm::{advise, destroy};
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use crate::output::size;
 use common::fs::FsError;
-use common::log_warnx;
 
 /// Warns of a destination that may be meant as a local path, and of locked files.
 pub fn warn(job: &Job, place: &Place, plan: &Plan) {
     if let Some(count) = job.missing_parents(place).next() {
         let (to, top) = (escape(&job.to.0), escape(&prefix(&job.to, count).0));
-        log_warnx!(
-            "dfsctl: {to}: this path is in the cluster's file system, not on the local disk: \
+        advise(format!(
+            "{to}: this path is in the cluster's file system, not on the local disk: \
              the restore creates {top} there"
-        );
+        ));
     }
     for (path, lock) in &plan.locked {
         let (path, pid, node) = (escape(path), lock.pid, lock.node);
-        log_warnx!(
-            "dfsctl: {path}: locked by process {pid} on node {node}, which keeps the old file \
+        advise(format!(
+            "{path}: locked by process {pid} on node {node}, which keeps the old file \
              and loses what it writes to it: restart that program"
-        );
+        ));
     }
     let more = plan.locked_count - plan.locked.len();
     if more > 0 {
         let to = escape(&job.to.0);
-        log_warnx!("dfsctl: {to}: {more} more files are locked: see dfsctl show locks");
+        advise(format!(
+            "{to}: {more} more files are locked: see dfsctl show locks"
+        ));
     }
 }
 
@@ -64,7 +66,7 @@ pub fn confirm(job: &Job, plan: &Plan) -> Outcome {
         ),
     };
     let (removed, replaced) = (files(&plan.removed), files(&plan.replaced));
-    crate::confirm::destroy(&format!(
+    destroy(&format!(
         "{to}: {what} removes {removed} and replaces {replaced}"
     ))
 }
