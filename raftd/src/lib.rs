@@ -15,6 +15,7 @@
 //! raftd keeps one node's copy of a replicated POSIX file system.  It runs Raft (through
 //! openraft), owns the data directory, and serves the node's fused processes, its peers and
 //! dfsctl(8).  This library exists so that tests can reach the parts; main.rs is the program.
+//! man/ARCHITECTURE.md shows how the programs fit together, and lists the leases.
 //!
 //! # Modules
 //!
@@ -27,7 +28,7 @@
 //! | `repair` | resync, block repair, scrub, verify |
 //! | `cluster`, `space`, `mount` | membership; compaction and disk capacity; requests of fused |
 //! | `session` | this node's lease, file locks and write delegation |
-//! | `raft` | `Consensus`: proposals, read barriers, leader and read leases |
+//! | `raft` | `Consensus`: proposals, read barriers, leader, read and cache leases |
 //! | `peer` | authenticated connections, messages, failure detection |
 //! | `store` | the data directory: log, backing files, checkpoints |
 //! | `fs` | the deterministic state machine |
@@ -40,7 +41,7 @@
 //! 1. The kernel sends WRITE to fused, which passes it to `mount::request` and `mount::write`.
 //!    write(2) usually returns once the data are queued; fsync(2) waits for step 4.
 //! 2. `raft::proposer` numbers the operation and sends it to the leader, where `raft::submit`
-//!    gives it a timestamp and appends it to the Raft log.
+//!    takes back conflicting leases, gives it a timestamp and appends it to the Raft log.
 //! 3. On each node `store::log_store` queues the entry, and `store::wal` flushes all queued entries
 //!    with one fdatasync(2).  The entry is committed when a majority has flushed it.
 //! 4. `store::state_machine` applies it: `fs::apply` changes `meta` in memory.  `node::applied`
@@ -62,8 +63,9 @@
 //!   metadata.  That flush is the only one before fsync(2) returns, except for appends of a
 //!   megabyte or more.  Those reach the disk only once: they are written and synced beyond the
 //!   end of their backing file, and the log has a reference (`store::indirect`).
-//! - `data/` has one backing file per inode, written in place.  Files of up to 1536
-//!   bytes are stored in their inode instead.  Each 4 KiB block has a checksum.
+//! - `data/` has the backing files, written in place.  Each belongs to one inode or only to
+//!   snapshots, and can change its owner (`fs::file`).  Files of up to 1536 bytes are stored in
+//!   their inode instead.  Each 4 KiB block has a checksum.
 //! - `meta/` has inodes and directories in LMDB, as of the last checkpoint; later changes are in
 //!   memory.  Each record has a checksum, and so has each key, which also protects the result
 //!   that a key is absent.
@@ -99,8 +101,8 @@
 //!     so its lease ends before the grantor reassigns anything.  A restarted node answers no peer
 //!     for one leader lease.
 //! 11. A node that has lost its log, or was rolled back, does not vote as if it had not.
-//! 12. Inode numbers are never reused.  An unlinked inode stays until every live session has
-//!     released it.
+//! 12. Inode numbers are never reused.  An unlinked inode stays until every session that may
+//!     have it open has released it or is evicted (`fs::orphan`, `fs::absence`).
 //!
 //! # Glossary
 //!
@@ -109,11 +111,13 @@
 //! | committed, applied | in the logs of a majority; executed by this node's state machine |
 //! | acknowledged | reported to the caller as done |
 //! | mutation, proposal | an operation that changes the file system; one on its way to the log |
-//! | session | the proposals, locks and open files of one incarnation (start) of a raftd |
+//! | session | the proposals, locks and open files of one node; a restarted raftd can resume it |
+//! | absent, evicted | a session that keeps no newer orphans; one whose node is presumed dead |
 //! | client | one fused process, which serves one mount; or a dfsctl that reads or changes files |
 //! | staged file | a file without a name, which a transaction is to put in place |
 //! | read barrier | a wait until all earlier commits are applied here (Raft's ReadIndex) |
 //! | read lease | replaces read barriers for a time; each fused gets a revocable *share* of it |
+//! | cache lease | lets a node and its kernel cache existing names and permissions |
 //! | recovered | has passed its first read barrier since the start |
 //! | delegation | a node's exclusive right to change a set of inodes; *recalled* by others |
 //! | speculative | executed under a delegation, and not yet committed |
@@ -121,7 +125,7 @@
 //! | compaction index | the index up to which no member needs the log |
 //! | resync | replacing a node's state with that of a peer (Raft's snapshot transfer) |
 //! | state digest | a checksum of all metadata; nodes whose digests differ have *diverged* |
-//! | backing file, extent | the local file with the data of one inode; 1 MiB of it |
+//! | backing file, extent | a local file with the data of an inode or of snapshots; 1 MiB of it |
 //! | queue, job | the applied changes that have yet to reach one backing file; one of them |
 //! | orphan | an inode without links that may still be open |
 //! | snapshot | a read-only state of the whole tree that users take (`fs::snapshot`) |
