@@ -123,11 +123,12 @@ def has_new_lookup(old=None):
     return [has_filter(pid) for pid in named("lookup") if pid != old] == [True]
 
 
-print("the README has the same users")
-readme = re.findall(r"(?m)^\| (\w+) \| (\w+)(?: \(OpenBSD: (\w+)\))? \|", text(f"{TOP}/README.md"))
-readme = {name: set(users) - {""} for name, *users in readme}
+print("ARCHITECTURE.md has the same users")
+page = text(f"{TOP}/man/ARCHITECTURE.md").split("## Processes")[1].split("\n## ")[0]
+listed = re.findall(r"(?m)^\| (\w+) \| (\w+)(?: \(OpenBSD: (\w+)\))? \|", page)
+listed = {name: set(users) - {""} for name, *users in listed}
 for name in "parent", "raftd", "fused", "lookup", "discover", "hook", "sync":
-    same(readme[name], {row[1] for row in ROWS if row[0] == name}, name)
+    same(listed[name], {row[1] for row in ROWS if row[0] == name}, name)
 
 print("the daemon")
 same((len(named("fused")), len(named("lookup"))), (2, 1), "none for the snapshot mount")
