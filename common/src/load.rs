@@ -236,6 +236,7 @@ impl Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Missing {
     NoAnswer,
+    /// Not sent any more; it keeps the encoding of `Busy`.
     OldRelease,
     /// The node is already serving `WATCHERS_MAX` queries.
     Busy,

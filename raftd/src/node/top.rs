@@ -30,8 +30,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The first protocol version with MeasureLoad.
-const SINCE: u16 = 17;
 /// The time that a peer gets beyond that of the query: for its mounts, its paths and the network.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -94,10 +92,7 @@ impl Node {
         }
         let peers = &self.consensus.peers;
         let link = peers.control(node).ok().filter(|link| link.check().is_ok());
-        let (link, version) = link.zip(peers.version(node)).ok_or(Missing::NoAnswer)?;
-        if version < SINCE {
-            return Err(Missing::OldRelease);
-        }
+        let link = link.ok_or(Missing::NoAnswer)?;
         let request = PeerMsg::MeasureLoad { query, is_for_root };
         match link.call(request, query.length() + ANSWER_TIMEOUT).await {
             Ok(PeerMsg::Load(report)) => report,

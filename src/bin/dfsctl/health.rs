@@ -120,7 +120,7 @@ fn query(socket: &Path) -> Health {
             }
             Ok(Reply::Error(e)) => e,
             Ok(Reply::Result(result)) => result.to_string(),
-            Ok(_) => format!("{name}: closed by dfsd: it is stopping, or is an older release"),
+            Ok(_) => format!("{name}: closed by dfsd: it is stopping"),
             Err(e) => format!("{name}: {}", reason(&e)),
         },
     )

@@ -299,7 +299,6 @@ fn not_created(failure: Failure, item: &Item<Action>) -> Failure {
 
 fn refused(error: FsError) -> Failure {
     match error {
-        FsError::Unsupported => Failure::error("some nodes run an older release: upgrade them"),
         FsError::Stale => Failure::error("the upload was interrupted: try again"),
         error => Failure::error(error),
     }

@@ -53,8 +53,7 @@ fn state(node: &NodeLoad) -> (&'static str, &'static str) {
     match node.total {
         Ok(_) if node.is_partial => ("partial", "a mount does not answer"),
         Ok(_) => ("ok", "ok"),
-        Err(Missing::NoAnswer) => ("down", "no answer"),
-        Err(Missing::OldRelease) => ("old", "older release"),
+        Err(Missing::NoAnswer | Missing::OldRelease) => ("down", "no answer"),
         Err(Missing::Busy) => ("busy", "too many watchers"),
     }
 }
@@ -232,7 +231,7 @@ mod tests {
         }
         records.loads.push(NodeLoad {
             node: NodeId(2),
-            total: Err(Missing::OldRelease),
+            total: Err(Missing::NoAnswer),
             is_partial: false,
         });
         records
@@ -250,7 +249,7 @@ mod tests {
         for (lines, want) in [(50, 18), (12, 11), (1, 9)] {
             let screen = screen(DEFAULT, &records(), (lines, 200));
             assert_eq!(screen.lines().count(), want, "{screen}");
-            assert!(screen.contains("-  older release\n"), "{screen}");
+            assert!(screen.contains("-  no answer\n"), "{screen}");
         }
     }
 }
