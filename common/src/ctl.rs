@@ -19,6 +19,7 @@
 
 mod attach;
 pub mod audit;
+pub mod describe;
 pub mod health;
 pub mod hook;
 pub mod lock;
@@ -204,33 +205,6 @@ impl fmt::Display for MemberRole {
             MemberRole::Leaving => "leaving",
             MemberRole::Removed => "gone",
         })
-    }
-}
-
-impl CtlReq {
-    /// Whether this is a Show request, which needs no privileges.
-    pub fn is_show(&self) -> bool {
-        matches!(
-            self,
-            CtlReq::ShowSummary
-                | CtlReq::ShowPeers
-                | CtlReq::ShowNames
-                | CtlReq::ShowMounts
-                | CtlReq::ShowLog
-                | CtlReq::ShowQuota(..)
-                | CtlReq::ShowMinFree
-                | CtlReq::ShowLocks
-                | CtlReq::ShowSync
-                | CtlReq::ShowRecoveries
-                | CtlReq::ShowDiscovery
-                | CtlReq::ShowTokens
-                | CtlReq::ShowMetrics
-                | CtlReq::ShowRequests
-                | CtlReq::ShowLoad(..)
-                | CtlReq::ShowHealth
-                | CtlReq::ShowHooks
-                | CtlReq::ShowSnapshots
-        )
     }
 }
 

@@ -23,6 +23,12 @@ pub struct Args {
     pub operands: Vec<OsString>,
 }
 
+impl Args {
+    pub fn has(&self, letter: char) -> bool {
+        self.options.iter().any(|(option, _)| *option == letter)
+    }
+}
+
 /// `spec` lists the option letters, with a colon after each one that takes a value.
 /// Returns None for an unknown option or a missing value.
 pub fn getopt(args: impl IntoIterator<Item = OsString>, spec: &str) -> Option<Args> {

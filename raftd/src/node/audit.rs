@@ -23,12 +23,9 @@
 //! The user ID is from the kernel, and the login name from the client.  Only refusals for lack of
 //! privilege are rate-limited, because any user of the socket can cause them.
 
-use common::conf::{Conf, MountId};
-use common::ctl::audit::{shorten, AuditReq, LOGIN_MAX, TEXT_MAX};
-use common::ctl::snapshot::Period;
-use common::ctl::{CtlPath, CtlRep, CtlReq, CtlResult};
-use common::fs::NodeId;
-use common::getopt::shell_word;
+use common::conf::Conf;
+use common::ctl::audit::{shorten, LOGIN_MAX, TEXT_MAX};
+use common::ctl::{CtlRep, CtlReq, CtlResult};
 use common::log::{logit, Priority};
 use common::log_info;
 use common::text::escape;
@@ -65,7 +62,8 @@ pub struct Entry {
 impl Entry {
     /// An entry that logs nothing unless `req` is an administrative command.
     pub fn new(user: &User, req: &CtlReq, conf: &Conf) -> Entry {
-        let subject = describe(req, conf).map(|(name, arguments)| match arguments.is_empty() {
+        let audit = req.describe(Some(conf)).audit;
+        let subject = audit.map(|(name, arguments)| match arguments.is_empty() {
             true => format!("{user}: {name}"),
             false => format!("{user}: {name} {}", loggable(&arguments)),
         });
@@ -107,8 +105,8 @@ impl Drop for Entry {
 }
 
 /// Logs that `req` needs root.  The line has no text of the user, which would evade the rate limit.
-pub fn log_refusal(uid: u32, req: &CtlReq, conf: &Conf) {
-    if let Some((name, _)) = describe(req, conf) {
+pub fn log_refusal(uid: u32, req: &CtlReq) {
+    if let Some((name, _)) = req.describe(None).audit {
         let cause = CtlResult::Permission;
         log_info!("audit: uid {uid}: {name}: refused: {cause}");
     }
@@ -125,78 +123,6 @@ fn loggable(text: &str) -> String {
         }
     }
     shorten(&escape(&hidden), TEXT_MAX)
-}
-
-/// The command that sends `req`, and its arguments without secrets.  None if it is not logged.
-fn describe(req: &CtlReq, conf: &Conf) -> Option<(&'static str, String)> {
-    let none = String::new;
-    let optional = |node: &Option<NodeId>| node.map_or(none(), |node| node.to_string());
-    let path = |path: &CtlPath| shell_word(&path.to_string_lossy());
-    let point = |id: MountId| match conf.mount(id) {
-        Some(mount) => shell_word(&mount.point.to_string_lossy()),
-        None => none(),
-    };
-    Some(match req {
-        CtlReq::Audit(AuditReq::Begin { command, arguments }) => {
-            (command.name(), arguments.clone())
-        }
-        CtlReq::CancelLock(number) => ("cancel", number.to_string()),
-        CtlReq::CreateToken(node) => ("token", optional(node)),
-        CtlReq::DropQuota(dir) => ("quota -d", path(dir)),
-        CtlReq::DropSnapshot(name) => ("snapshot drop", shell_word(name)),
-        CtlReq::HoldSnapshot { name, is_held } => match is_held {
-            true => ("snapshot hold", shell_word(name)),
-            false => ("snapshot release", shell_word(name)),
-        },
-        CtlReq::Init { cluster, addr } => {
-            let addr = addr.map_or(none(), |addr| format!(" {addr}"));
-            ("init", shell_word(cluster) + &addr)
-        }
-        CtlReq::Join { role, .. } => ("join", format!("as {role}")),
-        CtlReq::Rekey => ("rekey", none()),
-        CtlReq::Leave => ("leave", none()),
-        CtlReq::LogVerbose(false) => ("log brief", none()),
-        CtlReq::LogVerbose(true) => ("log verbose", none()),
-        CtlReq::Mount(attach) => ("mount_dfs", point(attach.mount)),
-        CtlReq::Recover(_) => ("recover", none()),
-        CtlReq::Reload => ("reload", none()),
-        CtlReq::Remove(node) => ("remove", node.to_string()),
-        CtlReq::Replace(node) => ("replace", node.to_string()),
-        CtlReq::Restart => ("restart", none()),
-        CtlReq::RevokeToken(_) => ("revoke", none()),
-        CtlReq::SetAddress { node, addr } => {
-            ("address", format!("{node} {} {}", addr.ip(), addr.port()))
-        }
-        CtlReq::SetQuota {
-            path: dir,
-            bytes,
-            inodes,
-        } => ("quota", amounts(*bytes, *inodes) + &path(dir)),
-        CtlReq::SetMinFree { bytes, inodes } => {
-            ("minfree", amounts(*bytes, *inodes).trim_end().into())
-        }
-        CtlReq::SetSchedule(schedule, grace) => {
-            let (period, keep) = (Period(schedule.period), schedule.keep);
-            let grace = grace.map_or(none(), |grace| match grace.seconds() {
-                Some(seconds) => format!(" grace {}", Period(seconds)),
-                None => " grace never".into(),
-            });
-            ("snapshot every", format!("{period} keep {keep}{grace}"))
-        }
-        CtlReq::SetVoter { node, votes: false } => ("demote", node.to_string()),
-        CtlReq::SetVoter { node, votes: true } => ("promote", node.to_string()),
-        CtlReq::Stop => ("stop", none()),
-        CtlReq::TakeSnapshot(name) => ("snapshot take", shell_word(name)),
-        CtlReq::Transfer(node) => ("transfer", optional(node)),
-        CtlReq::Umount(mount) => ("mount_dfs -u", point(*mount)),
-        _ => return None,
-    })
-}
-
-/// The options -b and -i, each followed by a space.
-fn amounts(bytes: Option<u64>, inodes: Option<u64>) -> String {
-    let option = |name, n: Option<u64>| n.map_or(String::new(), |n| format!("{name} {n} "));
-    option("-b", bytes) + &option("-i", inodes)
 }
 
 #[cfg(test)]

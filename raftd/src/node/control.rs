@@ -33,11 +33,14 @@ use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
 use common::ctl::audit::AuditReq;
+use common::ctl::describe::{Flag, Report};
 use common::ctl::member::two_voters_warning;
 use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
 use common::fs::{FsError, InodeNo};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
-use common::msg::RaftdToParent;
+use common::msg::RaftdToParent::{
+    self, CtlLogVerbose, CtlMount, CtlReload, CtlRestart, CtlRestartResult, CtlStop, CtlUmount,
+};
 use common::{log_debug, log_warn, sys};
 use std::collections::VecDeque;
 use std::io;
@@ -164,11 +167,11 @@ impl Control {
                     continue;
                 }
                 _ if uid != 0 && !req.is_show() => {
-                    audit::log_refusal(uid, &req, &self.local.conf());
+                    audit::log_refusal(uid, &req);
                     vec![CtlRep::Result(CtlResult::Permission)]
                 }
-                _ if takes_over_connection(&req) => return Ok(Some(req)),
-                _ if needs_cluster(&req) && self.local.consensus.id() == NO_NODE_ID => {
+                _ if req.has(Flag::Last) => return Ok(Some(req)),
+                _ if req.has(Flag::Cluster) && self.local.consensus.id() == NO_NODE_ID => {
                     let reply = CtlRep::Error(format!("this node is {NO_CLUSTER}"));
                     self.entry(client, &req).finish_with(&reply);
                     vec![reply]
@@ -176,7 +179,7 @@ impl Control {
                 CtlReq::AttachFiles => self.attach_files(client.passed.take()).await,
                 CtlReq::RestartResult => self.restart_result(client).await,
                 _ if req.is_show() => self.show_with_names(req, uid).await,
-                _ => self.execute_and_warn(self.entry(client, &req), req).await,
+                _ => self.execute_and_warn(self.begin(client, &req), req).await,
             };
             client.send(reps).await?;
         }
@@ -200,43 +203,44 @@ impl Control {
         let local = &self.local;
         let peers = || records(local.show_peers(), CtlRep::Peer);
         let mounts = || records(local.mounts.show(&local.conf().mounts), CtlRep::Mount);
-        Ok(match req {
-            CtlReq::ShowSummary => {
+        Ok(match req.describe(None).report.ok_or(CtlResult::Failed)? {
+            Report::Summary => {
                 let (summary, alarms) = tokio::join!(local.show_summary(), local.show_alarms());
                 let own = once(CtlRep::Summary(summary)).chain(peers());
                 own.chain(mounts()).chain(alarms).collect()
             }
-            CtlReq::ShowHealth => local.show_health(uid == 0).await,
-            CtlReq::ShowPeers => peers(),
-            CtlReq::ShowNames => local.show_names().await.map_err(CtlResult::Refused)?,
-            CtlReq::ShowMounts => mounts(),
-            CtlReq::ShowLog => vec![CtlRep::Log(local.show_log())],
-            CtlReq::ShowLocks => records(local.show_locks(), CtlRep::Lock),
-            CtlReq::ShowHooks => records(local.show_hooks(), CtlRep::Hook),
-            CtlReq::ShowSnapshots => local.show_snapshots().await.map_err(CtlResult::Refused)?,
-            CtlReq::ShowSync => records(local.show_resyncs().await, CtlRep::Sync),
-            CtlReq::ShowDiscovery => records(self.discovery.query().await, CtlRep::Source),
-            CtlReq::ShowRecoveries => records(local.show_recoveries(), CtlRep::Recovery),
-            CtlReq::ShowTokens => {
+            Report::Health => local.show_health(uid == 0).await,
+            Report::Peers => peers(),
+            Report::Names => local.show_names().await.map_err(CtlResult::Refused)?,
+            Report::Mounts => mounts(),
+            Report::Log => vec![CtlRep::Log(local.show_log())],
+            Report::Locks => records(local.show_locks(), CtlRep::Lock),
+            Report::Hooks => records(local.show_hooks(), CtlRep::Hook),
+            Report::Snapshots => local.show_snapshots().await.map_err(CtlResult::Refused)?,
+            Report::Sync => records(local.show_resyncs().await, CtlRep::Sync),
+            Report::Discovery => records(self.discovery.query().await, CtlRep::Source),
+            Report::Recoveries => records(local.show_recoveries(), CtlRep::Recovery),
+            Report::Tokens => {
                 let tokens = token::list(&local.consensus).await;
                 records(tokens.map_err(CtlResult::Refused)?, CtlRep::ValidToken)
             }
-            CtlReq::ShowMetrics => records(local.show_metrics().await, CtlRep::Metric),
-            CtlReq::ShowLoad(query) => local.show_load(query, uid == 0).await?,
-            CtlReq::ShowRequests => {
+            Report::Metrics => records(local.show_metrics().await, CtlRep::Metric),
+            Report::Load(query) => local.show_load(query, uid == 0).await?,
+            Report::Requests => {
                 let (requests, omitted) = local.mounts.show_requests();
                 let requests = requests.into_iter().map(CtlRep::Request);
                 requests.chain([CtlRep::Omitted(omitted)]).collect()
             }
-            CtlReq::ShowMinFree => {
+            Report::MinFree => {
                 let minfree = local.show_minfree().await;
                 vec![CtlRep::MinFree(minfree.map_err(CtlResult::Refused)?)]
             }
-            CtlReq::ShowQuota(path) => {
-                let quotas = local.show_quotas(path.as_deref()).await;
+            Report::Quota(path) => {
+                let quotas = local.show_quotas(path).await;
                 records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)
             }
-            _ => return Err(CtlResult::Failed),
+            // `serve_verify` sends its records as they come.
+            Report::Verify => return Err(CtlResult::Failed),
         })
     }
 
@@ -244,16 +248,18 @@ impl Control {
         Entry::new(&client.user, req, &self.local.conf())
     }
 
-    /// Executes and logs an action, and returns its warnings and then its reply.
-    async fn execute_and_warn(&self, entry: Entry, req: CtlReq) -> Vec<CtlRep> {
-        use CtlReq::{CreateToken, Leave, Rekey, Remove, SetVoter, Stop};
-        if matches!(req, Leave | Rekey | Stop) {
+    /// The entry of a request that is about to be executed.
+    fn begin(&self, client: &CtlClient, req: &CtlReq) -> Entry {
+        let entry = self.entry(client, req);
+        if req.has(Flag::LogStart) {
             entry.log_start();
         }
-        let sets_voters = matches!(
-            req,
-            Leave | Remove(_) | SetVoter { .. } | CreateToken(Some(_))
-        );
+        entry
+    }
+
+    /// Executes and logs an action, and returns its warnings and then its reply.
+    async fn execute_and_warn(&self, entry: Entry, req: CtlReq) -> Vec<CtlRep> {
+        let sets_voters = req.has(Flag::Voters);
         let mut warnings = Vec::new();
         let reply = self.execute(req, &mut warnings).await;
         entry.finish_with(&reply);
@@ -265,48 +271,46 @@ impl Control {
 
     /// Executes an action.  Those that raftd does not handle go to the parent process.
     async fn execute(&self, req: CtlReq, warnings: &mut Vec<String>) -> CtlRep {
-        let (local, conf) = (&self.local, &self.local.conf());
+        use CtlReq::*;
+        let (local, parent, conf) = (&self.local, &self.parent, &self.local.conf());
         let consensus = &local.consensus;
         let result = match req {
-            CtlReq::CancelLock(ticket) => {
+            CancelLock(ticket) => {
                 match timeout(ACTION_TIMEOUT, local.mounts.locks.cancel(ticket)).await {
                     Ok(Ok(())) => CtlResult::Ok,
                     Ok(Err(FsError::NotFound)) => CtlResult::NoSuchWaiter,
                     _ => CtlResult::Failed,
                 }
             }
-            CtlReq::CreateToken(lost) => match token::create(consensus, conf, lost, warnings).await
-            {
+            CreateToken(lost) => match token::create(consensus, conf, lost, warnings).await {
                 Ok(token) => return CtlRep::Token(token),
                 Err(e) => return CtlRep::Error(e),
             },
-            CtlReq::RevokeToken(text) => {
-                return action_reply(token::revoke(consensus, &text).await)
-            }
-            CtlReq::Rekey => match self.rekeying.try_acquire() {
+            RevokeToken(text) => return action_reply(token::revoke(consensus, &text).await),
+            Rekey => match self.rekeying.try_acquire() {
                 Ok(_permit) => return action_reply(rekey::rekey(consensus, warnings).await),
                 Err(_) => CtlResult::Busy,
             },
-            CtlReq::Leave => match admin::leave(consensus, local.delegations()).await {
-                Ok(()) => return self.parent.ask(CtlReq::Stop).await,
+            Leave => match admin::leave(consensus, local.delegations()).await {
+                Ok(()) => return parent.ask(|client| CtlStop { client }).await,
                 Err(e) => return CtlRep::Error(e),
             },
-            CtlReq::Remove(node) => return action_reply(admin::remove(consensus, node).await),
-            CtlReq::SetVoter { node, votes } => {
+            Remove(node) => return action_reply(admin::remove(consensus, node).await),
+            SetVoter { node, votes } => {
                 return action_reply(admin::set_voter(consensus, node, votes).await)
             }
-            CtlReq::SetAddress { node, addr } => {
+            SetAddress { node, addr } => {
                 return action_reply(admin::set_address(consensus, node, addr, warnings).await)
             }
-            CtlReq::Transfer(Some(to)) if to != consensus.id() && !consensus.peers.knows(to) => {
+            Transfer(Some(to)) if to != consensus.id() && !consensus.peers.knows(to) => {
                 CtlResult::NoSuchNode
             }
-            CtlReq::Transfer(to) => match transfer::request_transfer(&local.consensus, to).await {
+            Transfer(to) => match transfer::request_transfer(&local.consensus, to).await {
                 true => CtlResult::Ok,
                 false => CtlResult::NoEligibleLeader,
             },
-            CtlReq::Replace(node) => replace::replace(consensus, conf, node).await,
-            CtlReq::SetQuota {
+            Replace(node) => replace::replace(consensus, conf, node).await,
+            SetQuota {
                 path,
                 bytes,
                 inodes,
@@ -314,23 +318,34 @@ impl Control {
                 let set = |ino| Op::SetQuota { ino, bytes, inodes };
                 self.change_quota(&path, set).await
             }
-            CtlReq::DropQuota(path) => self.change_quota(&path, |ino| Op::DropQuota { ino }).await,
-            CtlReq::SetMinFree { bytes, inodes } => return local.set_minfree(bytes, inodes).await,
-            CtlReq::TakeSnapshot(name) => return action_reply(local.take_snapshot(name).await),
-            CtlReq::DropSnapshot(name) => return action_reply(local.drop_snapshot(&name).await),
-            CtlReq::SetSchedule(new, grace) => {
-                return action_reply(local.set_schedule(new, grace).await)
-            }
-            CtlReq::HoldSnapshot { name, is_held } => {
+            DropQuota(path) => self.change_quota(&path, |ino| Op::DropQuota { ino }).await,
+            SetMinFree { bytes, inodes } => return local.set_minfree(bytes, inodes).await,
+            TakeSnapshot(name) => return action_reply(local.take_snapshot(name).await),
+            DropSnapshot(name) => return action_reply(local.drop_snapshot(&name).await),
+            SetSchedule(new, grace) => return action_reply(local.set_schedule(new, grace).await),
+            HoldSnapshot { name, is_held } => {
                 return action_reply(local.hold_snapshot(&name, is_held).await)
             }
-            CtlReq::Reload => {
+            Reload => {
                 *local.reload_warning.lock() = None;
-                let reply = self.parent.ask(CtlReq::Reload).await;
+                let reply = parent.ask(|client| CtlReload { client }).await;
                 warnings.extend(local.reload_warning.lock().clone());
                 return reply;
             }
-            req => return self.parent.ask(req).await,
+            LogVerbose(verbose) => {
+                return parent.ask(|client| CtlLogVerbose { client, verbose }).await
+            }
+            Stop => return parent.ask(|client| CtlStop { client }).await,
+            Mount(mount) => return parent.ask(|client| CtlMount { client, mount }).await,
+            Umount(mount) => return parent.ask(|client| CtlUmount { client, mount }).await,
+            // `serve_requests` and `serve_client` pass these to other functions.
+            ShowDiscovery | ShowHealth | ShowHooks | ShowLoad(_) | ShowLocks | ShowLog
+            | ShowMetrics | ShowMinFree | ShowMounts | ShowNames | ShowPeers | ShowQuota(_)
+            | ShowRecoveries | ShowRequests | ShowSnapshots | ShowSummary | ShowSync
+            | ShowTokens | AttachFiles | Audit(_) | Lock(_) | Restart | RestartResult | Verify => {
+                CtlResult::Failed
+            }
+            Init { .. } | Join { .. } | Recover(_) => CtlResult::Failed,
         };
         CtlRep::Result(result)
     }
@@ -385,8 +400,7 @@ impl Control {
 
     /// Logs a file or backup command, which `begin` names, and waits for its result.
     async fn serve_audit(&self, mut client: CtlClient, begin: CtlReq) -> Served {
-        let entry = self.entry(&client, &begin);
-        entry.log_start();
+        let entry = self.begin(&client, &begin);
         let Ok(_slot) = self.audit_slots.try_acquire() else {
             entry.finish("result unknown: too many file commands are running");
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
@@ -402,9 +416,8 @@ impl Control {
 
     /// Serves dfsctl restart.  The client learns from the end of the connection that raftd is gone.
     async fn forward_restart(&self, mut client: CtlClient) -> Served {
-        let entry = self.entry(&client, &CtlReq::Restart);
-        entry.log_start();
-        let reply = self.parent.ask(CtlReq::Restart).await;
+        let entry = self.begin(&client, &CtlReq::Restart);
+        let reply = self.parent.ask(|client| CtlRestart { client }).await;
         entry.finish_with(&reply);
         client.send(vec![reply]).await?;
         client.next().await.map(drop)
@@ -413,7 +426,7 @@ impl Control {
     /// The parent's answer follows the sockets of the mounts, so their records are up to date.
     async fn restart_result(&self, client: &CtlClient) -> Vec<CtlRep> {
         let local = &self.local;
-        match self.parent.ask(CtlReq::RestartResult).await {
+        match self.parent.ask(|client| CtlRestartResult { client }).await {
             // The mounts cannot serve before init or join.
             CtlRep::Result(CtlResult::Ok) if local.consensus.id() == NO_NODE_ID => {
                 vec![CtlRep::End]
@@ -432,7 +445,7 @@ impl Control {
 
     /// Serves init, join and recover, which change the data directory and then restart raftd.
     async fn serve_restart(&self, mut client: CtlClient, req: CtlReq) -> Served {
-        let entry = self.entry(&client, &req);
+        let entry = self.begin(&client, &req);
         let Ok(permit) = self.restarting.try_acquire() else {
             let busy = CtlRep::Result(CtlResult::Busy);
             entry.finish_with(&busy);
@@ -514,50 +527,6 @@ async fn accept(listener: &UnixListener) -> io::Result<(OwnedFd, u32)> {
     let fd = OwnedFd::from(stream.into_std()?);
     let (uid, _) = sys::socket::getpeereid(fd.as_fd())?;
     Ok((fd, uid))
-}
-
-/// Whether the request is the last on its connection: it runs for long, or restarts raftd.
-fn takes_over_connection(req: &CtlReq) -> bool {
-    matches!(
-        req,
-        CtlReq::Lock { .. }
-            | CtlReq::Audit(AuditReq::Begin { .. })
-            | CtlReq::Verify
-            | CtlReq::Restart
-            | CtlReq::Init { .. }
-            | CtlReq::Join { .. }
-            | CtlReq::Recover(_)
-    )
-}
-
-/// Whether the request makes sense only after dfsctl init or join.
-fn needs_cluster(req: &CtlReq) -> bool {
-    matches!(
-        req,
-        CtlReq::CreateToken(_)
-            | CtlReq::ShowTokens
-            | CtlReq::ShowNames
-            | CtlReq::RevokeToken(_)
-            | CtlReq::Rekey
-            | CtlReq::Leave
-            | CtlReq::Remove(_)
-            | CtlReq::Replace(_)
-            | CtlReq::Transfer(_)
-            | CtlReq::SetVoter { .. }
-            | CtlReq::SetAddress { .. }
-            | CtlReq::SetQuota { .. }
-            | CtlReq::DropQuota(_)
-            | CtlReq::ShowQuota(_)
-            | CtlReq::ShowMinFree
-            | CtlReq::ShowLoad(_)
-            | CtlReq::SetMinFree { .. }
-            | CtlReq::AttachFiles
-            | CtlReq::ShowSnapshots
-            | CtlReq::TakeSnapshot(_)
-            | CtlReq::DropSnapshot(_)
-            | CtlReq::SetSchedule(..)
-            | CtlReq::HoldSnapshot { .. }
-    )
 }
 
 fn action_reply(done: Result<(), String>) -> CtlRep {

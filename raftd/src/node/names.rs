@@ -24,7 +24,7 @@ use crate::meta::MetaResult;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::proposer::NO_DEADLINE;
 use crate::store::fs_error;
-use common::ctl::{CtlRep, CtlReq, MemberRole};
+use common::ctl::{describe::Flag, CtlRep, CtlReq, MemberRole};
 use common::fs::FsError;
 use common::node_name::{NodeName, NodeNames};
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl Node {
 
     /// The names that accompany the reply to `req`.
     pub(super) async fn names_for(self: &Arc<Self>, req: &CtlReq) -> Vec<CtlRep> {
-        if !refers_to_nodes(req) {
+        if !req.has(Flag::Names) {
             return Vec::new();
         }
         let node = self.clone();
@@ -108,21 +108,4 @@ impl Node {
             .unwrap_or_default();
         names.0.into_iter().map(CtlRep::Name).collect()
     }
-}
-
-/// Whether the reply to `req` can contain node IDs.
-fn refers_to_nodes(req: &CtlReq) -> bool {
-    matches!(
-        req,
-        CtlReq::ShowHealth
-            | CtlReq::ShowLoad(_)
-            | CtlReq::ShowLocks
-            | CtlReq::ShowPeers
-            | CtlReq::ShowRecoveries
-            | CtlReq::ShowRequests
-            | CtlReq::ShowSummary
-            | CtlReq::ShowSync
-            | CtlReq::ShowTokens
-            | CtlReq::Verify
-    )
 }

@@ -21,7 +21,7 @@ use crate::env::net::{read_ready, readiness};
 use crate::raft::proposer::journal::Journal;
 use crate::util::Mutex;
 use common::conf::{Conf, MountId, Secret};
-use common::ctl::{CtlRep, CtlReq, CtlResult};
+use common::ctl::{CtlRep, CtlResult};
 use common::imsg::{Imsg, Imsgbuf, Message, ReadStatus};
 use common::log::log_setverbose;
 use common::msg::{ChannelKind, MountKey, ParentToRaftd, RaftdToParent};
@@ -165,22 +165,12 @@ impl Parent {
         }
     }
 
-    /// Forwards a request of dfsctl to the parent, and waits for the result.
-    pub async fn ask(&self, req: CtlReq) -> CtlRep {
+    /// Sends the parent the `message` for a new client number, and waits for the result.
+    pub async fn ask(&self, message: impl FnOnce(u32) -> RaftdToParent) -> CtlRep {
         let client = self.next.fetch_add(1, Ordering::Relaxed);
-        let msg = match req {
-            CtlReq::LogVerbose(verbose) => RaftdToParent::CtlLogVerbose { client, verbose },
-            CtlReq::Reload => RaftdToParent::CtlReload { client },
-            CtlReq::Restart => RaftdToParent::CtlRestart { client },
-            CtlReq::RestartResult => RaftdToParent::CtlRestartResult { client },
-            CtlReq::Stop => RaftdToParent::CtlStop { client },
-            CtlReq::Mount(mount) => RaftdToParent::CtlMount { client, mount },
-            CtlReq::Umount(mount) => RaftdToParent::CtlUmount { client, mount },
-            _ => return CtlRep::Result(CtlResult::Failed),
-        };
         let (tx, rx) = oneshot::channel();
         self.waiting.lock().insert(client, tx);
-        self.send(&msg);
+        self.send(&message(client));
         let result = match timeout(ACTION_TIMEOUT, rx).await {
             Ok(Ok(result)) => result,
             _ => CtlRep::Result(CtlResult::Failed),

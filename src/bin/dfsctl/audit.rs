@@ -69,7 +69,7 @@ impl Entry {
     pub fn end(mut self, outcome: &Outcome) {
         let result = match outcome {
             Ok(()) => "ok".into(),
-            Err(Failure::Usage(_)) => "failed: invalid arguments".into(),
+            Err(Failure::Usage) => "failed: invalid arguments".into(),
             Err(Failure::Error(text)) => format!("failed: {text}"),
             Err(Failure::Condition(text)) => format!("exit status 2: {text}"),
             Err(Failure::Unknown(text)) => format!("exit status 3: {text}"),

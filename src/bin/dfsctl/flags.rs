@@ -12,11 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The options that every command has: -h, --help, -I, -y; and -j, where a synopsis shows `[-j]`.
+//! The options that every command has: -h, --help, -I, -y; and -j, where its row lists it.
 //! They are taken out of the arguments before the command parses them.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use Operand::{Directory, File, Program};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
@@ -25,31 +26,27 @@ pub struct Flags {
     pub is_interactive: bool,
     /// -y: do not ask.
     pub is_confirmed: bool,
-    /// The command has its option -n, and so changes nothing.  That option is left in place.
-    pub is_dry_run: bool,
     /// -j after the command.  With -j before it, scripts rely on a plain token or "ok".
     pub wants_json: bool,
 }
 
-/// What may follow the first operand of a command.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Tail {
-    /// Nothing that could be "-I" or "-y".
-    Words,
-    /// The name of a local file.
-    LocalFile,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operand {
+    Word,
+    /// A node ID, for which the user may give a name.  It must be the first operand.
+    Node,
+    /// A path in the replicated file system, possibly through a mount.
+    Path,
+    /// A local file.
+    File,
+    /// A local directory.
+    Directory,
     /// Another program, with its own options.
     Program,
 }
 
 pub fn is_help(word: &OsStr) -> bool {
     word == "-h" || word == "--help"
-}
-
-/// Whether `synopsis` shows the option with a value, as in `[-w seconds]`.
-fn takes_value(synopsis: &str, letter: u8) -> bool {
-    let after = synopsis.split_once(&format!("[-{} ", char::from(letter)));
-    after.is_some_and(|(_, after)| !after.starts_with('|'))
 }
 
 impl Flags {
@@ -61,24 +58,26 @@ impl Flags {
         is_help(word) || word == "-I" || word == "-y"
     }
 
-    /// Takes these options out of the arguments of the command `synopsis`, and returns the rest.
-    pub fn strip(&mut self, synopsis: &str, tail: Tail, words: &[OsString]) -> Vec<OsString> {
+    /// Takes these options out of the arguments of a command, and returns the rest.
+    pub fn strip(&mut self, options: &str, kinds: &[Operand], words: &[OsString]) -> Vec<OsString> {
         let (mut words, mut kept) = (words.iter(), Vec::new());
         let (mut operands, mut is_value) = (0, false);
+        // A local file or a program may be called -y.
+        let may_trail = !matches!(kinds, [_, File | Directory | Program]);
         for word in words.by_ref() {
             let is_option = operands == 0 && matches!(word.as_bytes(), [b'-', _, ..]);
             if is_help(word) {
                 self.wants_help = true;
             } else if std::mem::take(&mut is_value) {
                 kept.push(word.clone());
-            } else if word == "--" || (operands == 1 && tail == Tail::Program) {
+            } else if word == "--" || kinds.get(operands) == Some(&Program) {
                 kept.push(word.clone());
                 break;
-            } else if tail == Tail::Words && self.take(word) {
+            } else if may_trail && self.take(word) {
                 continue;
             } else if is_option {
                 let rest;
-                (rest, is_value) = self.strip_group(synopsis, word.as_bytes());
+                (rest, is_value) = self.strip_group(options, word.as_bytes());
                 kept.extend((rest != "-").then_some(rest));
             } else {
                 operands += 1;
@@ -90,7 +89,7 @@ impl Flags {
     }
 
     /// Removes I, j and y from a group such as -dy.  Also returns whether its value follows.
-    fn strip_group(&mut self, synopsis: &str, mut group: &[u8]) -> (OsString, bool) {
+    fn strip_group(&mut self, options: &str, mut group: &[u8]) -> (OsString, bool) {
         let (mut kept, mut is_value_next) = (Vec::new(), false);
         // An unknown long option is left for the command to refuse.
         let is_long = group.starts_with(b"--");
@@ -99,13 +98,12 @@ impl Flags {
                 self.take(OsStr::from_bytes(&[b'-', letter]));
                 continue;
             }
-            if letter == b'j' && !is_long && synopsis.contains("[-j]") {
+            if letter == b'j' && !is_long && options.contains('j') {
                 self.wants_json = true;
                 continue;
             }
-            self.is_dry_run |= letter == b'n';
             kept.push(letter);
-            if takes_value(synopsis, letter) {
+            if options.contains(&format!("{}:", char::from(letter))) {
                 kept.extend(group);
                 is_value_next = group.is_empty();
                 break;
@@ -120,14 +118,13 @@ mod tests {
     use super::*;
 
     /// The letters of the flags that are found, a colon, and the remaining words.
-    fn strip(tail: Tail, line: &str) -> String {
+    fn strip(tail: Operand, line: &str) -> String {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
         let mut flags = Flags::default();
-        let kept = flags.strip("x [-dn] [-l | -w] [-o owner] path", tail, &words);
+        let kept = flags.strip("dlno:w", &[Operand::Path, tail], &words);
         let found = [
             (flags.wants_help, "h"),
             (flags.is_interactive, "I"),
-            (flags.is_dry_run, "n"),
             (flags.is_confirmed, "y"),
         ];
         let found: String = found.iter().filter(|f| f.0).map(|f| f.1).collect();
@@ -136,25 +133,25 @@ mod tests {
 
     #[test]
     fn only_options_are_taken() {
-        use Tail::{LocalFile, Program, Words};
+        use Operand::Word;
         for (tail, line, want) in [
-            (Words, "-y a", "y:a"),
-            (Words, "-yy -dyn a", "ny:-dn a"),
-            (Words, "-l -y a", "y:-l a"),
-            (Words, "a b -y", "y:a b"),
-            (Words, "-o -y a", ":-o -y a"),
-            (Words, "-yo -y a", "y:-o -y a"),
-            (Words, "-otony -y a", "y:-otony a"),
-            (Words, "-- -y -h", ":-- -y -h"),
-            (Words, "-o -- -y", "y:-o --"),
-            (Words, "--yes a", ":--yes a"),
-            (Words, "a -n", ":a -n"),
-            (Words, "a b --help", "h:a b"),
-            (LocalFile, "-y a -y", "y:a -y"),
-            (Words, "-dI a -I", "I:-d a"),
-            (LocalFile, "-I a -I", "I:a -I"),
+            (Word, "-y a", "y:a"),
+            (Word, "-yy -dyn a", "y:-dn a"),
+            (Word, "-l -y a", "y:-l a"),
+            (Word, "a b -y", "y:a b"),
+            (Word, "-o -y a", ":-o -y a"),
+            (Word, "-yo -y a", "y:-o -y a"),
+            (Word, "-otony -y a", "y:-otony a"),
+            (Word, "-- -y -h", ":-- -y -h"),
+            (Word, "-o -- -y", "y:-o --"),
+            (Word, "--yes a", ":--yes a"),
+            (Word, "a -n", ":a -n"),
+            (Word, "a b --help", "h:a b"),
+            (File, "-y a -y", "y:a -y"),
+            (Word, "-dI a -I", "I:-d a"),
+            (File, "-I a -I", "I:a -I"),
             (Program, "a xargs -I", ":a xargs -I"),
-            (LocalFile, "a -h", "h:a"),
+            (File, "a -h", "h:a"),
             (Program, "-o 1 -y a rm -y -h", "y:-o 1 a rm -y -h"),
             (Program, "a -y --help", ":a -y --help"),
             (Program, "a --help", "h:a"),

@@ -15,24 +15,22 @@
 //! dfsctl health: prints the problems of the cluster, and exits like a monitoring plugin.
 
 use crate::client::{self, restrict, Records, Reply};
+use crate::files::report::{Failure, Outcome};
 use crate::json;
 use crate::output::{duration, label, legend, size};
 use crate::watchdog::Watchdog;
 use common::ctl::health::{CtlProblem, Severity};
 use common::ctl::CtlReq;
 use common::fs::NodeId;
-use common::getopt::getopt;
+use common::getopt::Args;
 use common::log::reason;
 use common::node_name::NodeNames;
 use common::text::escape;
-use std::ffi::OsString;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
-
-pub const SYNOPSIS: &str = "health [-p] [-t seconds]";
 
 /// raftd answers within 3.5 seconds, even if its peers do not.
 const LIMIT: Duration = Duration::from_millis(4500);
@@ -59,9 +57,10 @@ struct Options {
     limit: Duration,
 }
 
-fn parse(words: Vec<OsString>, as_json: bool, with_names: bool) -> Result<Options, String> {
-    let args = getopt(words, "pt:").filter(|args| args.operands.is_empty());
-    let args = args.ok_or_else(|| format!("usage: dfsctl {SYNOPSIS}"))?;
+fn parse(args: Args, as_json: bool, with_names: bool) -> Outcome<Options> {
+    if !args.operands.is_empty() {
+        return Err(Failure::Usage);
+    }
     let mut options = Options {
         as_json,
         with_names,
@@ -74,21 +73,17 @@ fn parse(words: Vec<OsString>, as_json: bool, with_names: bool) -> Result<Option
             (_, Ok(n)) if LIMIT_RANGE.contains(&n) => options.limit = Duration::from_secs(n),
             _ => {
                 let (low, high) = LIMIT_RANGE.into_inner();
-                return Err(format!("-t: not a number of seconds from {low} to {high}"));
+                return Err(Failure::Error(format!(
+                    "-t: not a number of seconds from {low} to {high}"
+                )));
             }
         }
     }
     Ok(options)
 }
 
-pub fn main(words: Vec<OsString>, socket: &Path, as_json: bool, with_names: bool) -> ExitCode {
-    let options = match parse(words, as_json, with_names) {
-        Ok(options) => options,
-        Err(e) => {
-            eprintln!("{e}");
-            return ExitCode::from(UNKNOWN);
-        }
-    };
+pub fn main(args: Args, socket: &Path, as_json: bool, with_names: bool) -> Outcome<ExitCode> {
+    let options = parse(args, as_json, with_names)?;
     let name = socket.display().to_string();
     let watchdog = Watchdog::start(options.limit, move || {
         let remedy = "check the disk of the data directory and the log, or restart dfsd";
@@ -97,7 +92,7 @@ pub fn main(words: Vec<OsString>, socket: &Path, as_json: bool, with_names: bool
     });
     let health = query(socket);
     drop(watchdog);
-    ExitCode::from(health.print(options))
+    Ok(ExitCode::from(health.print(options)))
 }
 
 fn query(socket: &Path) -> Health {

@@ -19,6 +19,7 @@
 
 use crate::client::{self, Records, Reply};
 use crate::output::{count, duration, label, limit, size};
+use common::ctl::describe::Loss;
 use common::ctl::snapshot::{CtlSnapshot, Period, SnapshotState, Utc};
 use common::ctl::{CtlMount, CtlPeer, CtlReq, MemberRole, PeerState};
 use common::fs::NodeId;
@@ -31,20 +32,19 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(3);
 const REJOIN: &str = "it can return only with an empty data directory and a new ID";
 
-/// The notice for `req`.  None if it destroys nothing.
-pub fn describe(req: &CtlReq, socket: &Path) -> Option<String> {
+/// The notice for `loss`.  None if there is nothing to lose.
+pub fn describe(loss: Loss, socket: &Path) -> Option<String> {
     let node = Node(socket);
-    match req {
-        CtlReq::CreateToken(Some(id)) | CtlReq::Remove(id) => node.remove(*id),
-        CtlReq::DropQuota(path) => node.drop_quota(path),
-        CtlReq::HoldSnapshot { name, is_held } if !is_held => node.release(name),
-        CtlReq::Leave => Some(node.leave()),
-        CtlReq::Replace(id) => node.replace(*id),
-        CtlReq::SetAddress { node: id, addr } => node.set_address(*id, *addr),
-        CtlReq::SetSchedule(schedule, _) => node.set_schedule(schedule),
-        CtlReq::SetVoter { node: id, votes } if !votes => node.demote(*id),
-        CtlReq::Stop => node.stop(),
-        _ => None,
+    match loss {
+        Loss::Address(id, addr) => node.set_address(id, addr),
+        Loss::Data(id) => node.replace(id),
+        Loss::Hold(name) => node.release(name),
+        Loss::Member(id) => node.remove(id),
+        Loss::OpenFiles => node.stop(),
+        Loss::Quota(path) => node.drop_quota(path),
+        Loss::Snapshots(schedule) => node.set_schedule(schedule),
+        Loss::ThisNode => Some(node.leave()),
+        Loss::Vote(id) => node.demote(id),
     }
 }
 

@@ -16,68 +16,71 @@
 
 use crate::client::Records;
 use crate::output::{alarms, limit};
+use common::ctl::describe::Report;
 use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
 use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals};
 use common::ctl::{
-    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
-    CtlSummary, CtlSync, PeerState, Role,
+    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRequest, CtlSource, CtlSummary,
+    CtlSync, PeerState, Role,
 };
 use common::fs::NodeId;
 use common::node_name::{NodeName, NodeNames};
 use common::text::is_unprintable;
 use std::fmt::Display;
 
-/// Formats the reply to `req` as one object on one line.
-pub fn format(req: &CtlReq, records: &Records) -> String {
+/// Formats a report as one object on one line.
+pub fn format(report: Report, records: &Records) -> String {
     let names = &records.names;
-    let reply = object(|o| match req {
-        CtlReq::ShowNames => o.list("names", &names.0, name_record),
-        CtlReq::ShowPeers => peers(o, records),
-        CtlReq::ShowMounts => o.list("mounts", &records.mounts, mount),
-        CtlReq::ShowQuota(_) => o.list("quotas", &records.quotas, quota),
-        CtlReq::ShowMinFree => {
+    let reply = object(|o| match report {
+        Report::Names => o.list("names", &names.0, name_record),
+        Report::Peers => peers(o, records),
+        Report::Mounts => o.list("mounts", &records.mounts, mount),
+        Report::Quota(_) => o.list("quotas", &records.quotas, quota),
+        Report::MinFree => {
             o.plain("bytes", records.minfree.bytes);
             o.plain("inodes", records.minfree.inodes);
         }
-        CtlReq::ShowLocks => o.list("locks", &records.locks, |o, l| {
+        Report::Locks => o.list("locks", &records.locks, |o, l| {
             lock(o, l);
             o.node_name("node_name", names, Some(l.node));
         }),
-        CtlReq::ShowHooks => o.list("hooks", &records.hooks, hook),
-        CtlReq::ShowSnapshots => {
+        Report::Hooks => o.list("hooks", &records.hooks, hook),
+        Report::Snapshots => {
             o.list("snapshots", &records.snapshots, snapshot);
             o.list("schedules", &records.schedules, schedule);
             snapshot_totals(o, &records.snapshot_totals.unwrap_or_default());
         }
-        CtlReq::Verify => {
+        Report::Verify => {
             verify(o, records);
             all_names(o, names);
         }
-        CtlReq::ShowSync => o.list("syncs", &records.syncs, |o, s| {
+        Report::Sync => o.list("syncs", &records.syncs, |o, s| {
             sync(o, s);
             o.node_name("node_name", names, Some(s.node));
         }),
-        CtlReq::ShowTokens => o.list("tokens", &records.tokens, |o, t| {
+        Report::Tokens => o.list("tokens", &records.tokens, |o, t| {
             token(o, t);
             o.node_name("replaces_name", names, t.replaces);
             o.node_name("issuer_name", names, t.issuer);
         }),
-        CtlReq::ShowRecoveries => {
+        Report::Recoveries => {
             o.list("recoveries", &records.recoveries, recovery);
             all_names(o, names);
         }
-        CtlReq::ShowDiscovery => o.list("sources", &records.sources, source),
-        CtlReq::ShowRequests => {
+        Report::Discovery => o.list("sources", &records.sources, source),
+        Report::Requests => {
             o.list("requests", &records.requests, |o, r| {
                 request(o, r);
                 o.node_name("node_name", names, r.wait.node());
             });
             o.plain("omitted", records.omitted);
         }
-        CtlReq::ShowLog => records.log.iter().for_each(|l| log(o, l)),
-        _ => {
+        Report::Log => records.log.iter().for_each(|l| log(o, l)),
+        // health.rs and top.rs have their own formats, and metrics have no JSON form.
+        Report::Health | Report::Load(_) | Report::Metrics => (),
+        Report::Summary => {
             records.summary.iter().for_each(|s| summary(o, s));
             peers(o, records);
             o.list("mounts", &records.mounts, mount);

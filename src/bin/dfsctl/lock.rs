@@ -39,12 +39,12 @@ mod guard;
 mod link;
 mod terminal;
 
+use crate::arguments::normalize;
 use crate::client::{self, restrict, Reply};
-use crate::parser::normalize;
 use command::Runner;
 use common::ctl::lock::LockAction;
 use common::ctl::{CtlMount, CtlReq, CtlResult};
-use common::getopt::getopt;
+use common::getopt::Args;
 use common::log_warnx;
 use common::sys::process::job;
 use common::sys::signal::{self, Signal};
@@ -66,9 +66,9 @@ struct Lock {
     wait: Option<Duration>,
 }
 
-/// Runs the whole subcommand.  `words` are the arguments after "lock".
-pub fn main(words: &[OsString], socket: &Path) -> ExitCode {
-    let Some(lock) = parse(words) else {
+/// Runs the whole subcommand.  `args` is None after an invalid option.
+pub fn main(args: Option<Args>, socket: &Path) -> ExitCode {
+    let Some(lock) = args.and_then(parse) else {
         eprintln!("usage: dfsctl lock [-w seconds] path command [argument ...]");
         return ExitCode::from(EX_USAGE);
     };
@@ -78,8 +78,7 @@ pub fn main(words: &[OsString], socket: &Path) -> ExitCode {
     }))
 }
 
-fn parse(words: &[OsString]) -> Option<Lock> {
-    let args = getopt(words.to_vec(), "w:")?;
+fn parse(args: Args) -> Option<Lock> {
     let mut wait = None;
     for (_, seconds) in args.options {
         let seconds: u32 = seconds.to_str()?.parse().ok()?;
@@ -158,7 +157,7 @@ mod tests {
 
     fn parse_line(line: &str) -> Option<Lock> {
         let words: Vec<_> = line.split_terminator(' ').map(OsString::from).collect();
-        parse(&words)
+        parse(common::getopt::getopt(words, "w:")?)
     }
 
     #[test]

@@ -17,8 +17,10 @@
 //!
 //! | module           | job                                           |
 //! | ---------------- | --------------------------------------------- |
-//! | `parser`         | the command tables, abbreviations and help    |
-//! | `flags`, `usage` | the options -h and -y; the text for -h        |
+//! | `commands`       | one row for each command                      |
+//! | `parser`         | finding a row; abbreviations and help         |
+//! | `flags`          | the options that every command has            |
+//! | `arguments`      | the request for the arguments of a command    |
 //! | `resolve`        | the node ID for a name                        |
 //! | `confirm`        | the question before something is destroyed    |
 //! | `impact`         | what a control request would destroy          |
@@ -35,9 +37,11 @@
 
 #![forbid(unsafe_code)]
 
+mod arguments;
 mod audit;
 mod backup;
 mod client;
+mod commands;
 mod confirm;
 mod files;
 mod flags;
@@ -51,16 +55,18 @@ mod parser;
 mod resolve;
 mod restart;
 mod top;
-mod usage;
 mod watchdog;
 
 use backup::Target;
 use client::{restrict, Records, Reply};
+use commands::Action;
 use common::conf::DEFAULTS;
 use common::ctl::audit::Audited;
+use common::ctl::describe::{Flag, Report};
 use common::ctl::{CtlReq, CtlResult, CtlVerified};
-use common::getopt::getopt;
+use common::getopt::{getopt, Args};
 use common::sys::privilege::is_root;
+use common::text::escape;
 use common::{fatal, fatalx, log};
 use files::report::{Failure, Outcome};
 use flags::Flags;
@@ -93,7 +99,7 @@ fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     let (mut socket, mut directory, mut as_json) = (None, None, false);
     let (mut flags, mut with_names) = (Flags::default(), false);
-    let Some(args) = getopt(args.clone(), "D:hIjNs:Vy") else {
+    let Some(args) = getopt(args.clone(), commands::GLOBAL_OPTIONS) else {
         if let Some(topic) = args.split(|arg| arg == "--help").nth(1) {
             return help(topic);
         }
@@ -124,68 +130,79 @@ fn main() -> ExitCode {
         Ok(command) => command,
         Err(invalid) => return usage_error(&invalid),
     };
+    let (row, synopsis) = (command.row, &command.synopsis);
+    let invalid = |failure| match failure {
+        Failure::Error(text) => usage_error(&escape(&text)),
+        _ => usage_error(&format_args!("usage: dfsctl {synopsis}")),
+    };
+    let exit_status =
+        |outcome: Outcome| outcome.map_or_else(|f| f.report(synopsis), |()| ExitCode::SUCCESS);
+    // Usage errors are found before raftd is asked for the ID of a node.
+    let mut req = match command.request(0) {
+        Ok(req) => req,
+        Err(failure) => return invalid(failure),
+    };
+    as_json |= flags.wants_json;
     confirm::init(flags);
-    match command {
-        // These restrict themselves: no promise allows chroot(2) or a set-ID mode.
-        Command::Backup(..) => (),
-        _ if directory.is_some() => (),
-        // rpath: resolving relative paths.  proc, exec, tty: the command.
-        Command::Lock(_) => restrict("stdio rpath unix proc exec tty"),
-        // getpw: the names of owners.  sendfd: the socket for raftd.
-        Command::Files(..) => restrict("stdio rpath getpw unix sendfd"),
-        // getpw: the names of users.  tty: the size of the terminal.
-        Command::Request(CtlReq::ShowLoad(_)) if !as_json && !flags.wants_json => {
-            restrict("stdio getpw unix tty")
-        }
-        // unix: the control socket.
-        _ => restrict("stdio unix"),
+    if let (Some(promises), None) = (row.promises(as_json), &directory) {
+        restrict(promises);
     }
-    let req = match (command, directory) {
-        (Command::Help(topic), _) => return help(&topic),
-        (Command::Backup(command, words), Some(directory)) => {
-            return exit_status(backup::main(command, &words, &Target::Directory(directory)));
-        }
-        (Command::Request(req @ CtlReq::ShowSnapshots), Some(directory)) => {
-            let records = backup::read_snapshots(&directory);
-            return exit_status(records.map(|records| show(&req, &records, as_json, with_names)));
-        }
-        (_, Some(_)) => return usage_error(&"-D: this command needs a running dfsd"),
-        (Command::Backup(command, words), _) => {
-            let run = || backup::main(command, &words, &Target::Socket(socket.clone()));
-            let name = command.audited().filter(|_| !flags.is_dry_run);
-            return run_logged(name, &words, &socket, run);
-        }
-        (Command::Files(command, words), _) => {
-            let run = || files::main(command, &words, &socket, as_json);
-            return run_logged(command.audited(), &words, &socket, run);
-        }
-        (Command::Health(words), _) => return health::main(words, &socket, as_json, with_names),
-        (Command::Request(CtlReq::ShowLoad(query)), _) => {
-            return top::main(
-                query,
-                &socket,
-                as_json || flags.wants_json,
-                flags.is_interactive,
-            )
-        }
-        (Command::Request(CtlReq::Restart), _) => return restart::main(&socket),
-        (Command::Request(req), _) => req,
-        (Command::ByName(req, name), _) => resolve::request(req, &name, &socket),
-        (Command::Lock(words), _) => return lock::main(&words, &socket),
-        (Command::Recover, _) => confirm_recovery(&socket, with_names),
-    };
-    if as_json && req == CtlReq::ShowMetrics {
-        fatalx!("show metrics: has no JSON form: omit -j");
+    if let (Some(name), None) = (command.node_name(), &directory) {
+        req = command
+            .request(resolve::node_id(name, &socket).0)
+            .unwrap_or(None);
     }
-    // A token is a secret, and error messages get copied.
-    let words = match req {
-        CtlReq::Join { .. } => "join".into(),
-        CtlReq::RevokeToken(_) => "revoke".into(),
-        _ => args.operands.join(OsStr::new(" ")),
+    let req = match (&row.action, req, directory) {
+        (Action::Help | Action::Next(_), ..) => return help(&command.words),
+        (Action::Backup(run, _), _, Some(directory)) => {
+            let target = Target::Directory(directory);
+            return exit_status(command.args().and_then(|args| run(args, &target)));
+        }
+        (_, Some(CtlReq::ShowSnapshots), Some(directory)) => {
+            let show = |records| show(Report::Snapshots, &records, as_json, with_names);
+            return exit_status(backup::read_snapshots(&directory).map(show));
+        }
+        (_, _, Some(_)) => return usage_error(&"-D: this command needs a running dfsd"),
+        (Action::Backup(run, name), ..) => {
+            let run = |args| run(args, &Target::Socket(socket.clone()));
+            let name = name.filter(|_| !command.args().is_ok_and(|args| args.has('n')));
+            return exit_status(run_logged(name, &command, &socket, run));
+        }
+        (Action::Files(run, name), ..) => {
+            let run = |args| run(args, &socket, as_json);
+            return exit_status(run_logged(*name, &command, &socket, run));
+        }
+        (Action::Health, ..) => {
+            let run = |args| health::main(args, &socket, as_json, with_names);
+            return command.args().and_then(run).unwrap_or_else(invalid);
+        }
+        (Action::Lock, ..) => return lock::main(command.args().ok(), &socket),
+        (Action::Recover, ..) => confirm_recovery(&socket, with_names),
+        (_, Some(CtlReq::ShowLoad(query)), _) => {
+            return top::main(query, &socket, as_json, flags.is_interactive)
+        }
+        (_, Some(CtlReq::Restart), _) => return restart::main(&socket),
+        (_, Some(req), _) => req,
+        (Action::Send(_) | Action::Words(_) | Action::Options(_) | Action::Top, None, _) => {
+            return invalid(Failure::Usage)
+        }
     };
-    let as_json = match req {
-        CtlReq::CreateToken(_) | CtlReq::TakeSnapshot(_) => flags.wants_json,
-        _ => as_json,
+    let description = req.describe(None);
+    match description.report {
+        Some(Report::Metrics) if as_json => fatalx!("show metrics: has no JSON form: omit -j"),
+        Some(_) => (),
+        None => as_json = flags.wants_json,
+    }
+    // raftd refuses any change by another user.
+    let asks = confirm::will_ask() && is_root();
+    let loss = description.loss.filter(|_| asks);
+    let notice = loss.and_then(|loss| impact::describe(loss, &socket));
+    if let Some(Err(failure)) = notice.as_deref().map(confirm::destroy) {
+        return failure.report(synopsis);
+    }
+    let words = match req.has(Flag::Secret) {
+        true => row.word().into(),
+        false => args.operands.join(OsStr::new(" ")),
     };
     run(&req, &socket, as_json, with_names, &words.to_string_lossy())
 }
@@ -195,23 +212,19 @@ fn usage_status(is_health: bool) -> ExitCode {
     ExitCode::from(if is_health { health::UNKNOWN } else { 1 })
 }
 
-fn exit_status(outcome: Outcome) -> ExitCode {
-    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
-}
-
 /// Runs a file or backup command, and has raftd log it if it has a `name`.
 fn run_logged(
     name: Option<Audited>,
-    words: &[OsString],
+    command: &Command,
     socket: &Path,
-    run: impl FnOnce() -> Outcome,
-) -> ExitCode {
-    let entry = name.and_then(|name| audit::Entry::begin(socket, name, words));
-    let outcome = run().inspect_err(|_| confirm::print_advice());
+    run: impl FnOnce(Args) -> Outcome,
+) -> Outcome {
+    let entry = name.and_then(|name| audit::Entry::begin(socket, name, &command.words));
+    let outcome = command.args().and_then(run);
     if let Some(entry) = entry {
         entry.end(&outcome);
     }
-    exit_status(outcome)
+    outcome.inspect_err(|_| confirm::print_advice())
 }
 
 /// Describes the command that `topic` names, or else lists all commands.
@@ -220,13 +233,16 @@ fn help(topic: &[OsString]) -> ExitCode {
         return succeed(&text);
     }
     let footer = "Commands may be abbreviated.  For one command, use -h after it.  See dfsctl(8).";
-    succeed(&format!("{USAGE}\n\n{}\n{footer}", parser::list_commands()))
+    succeed(&format!(
+        "{USAGE}\n\n{}\n{footer}",
+        parser::list("", commands::MAIN)
+    ))
 }
 
-fn show(req: &CtlReq, records: &Records, as_json: bool, with_names: bool) {
+fn show(report: Report, records: &Records, as_json: bool, with_names: bool) {
     print(&match as_json {
-        true => json::format(req, records),
-        false => output::columns(req, records, with_names),
+        true => json::format(report, records),
+        false => output::columns(report, records, with_names),
     });
 }
 
@@ -244,7 +260,7 @@ fn confirm_recovery(socket: &Path, with_names: bool) -> CtlReq {
     let reply = client::request(&mut connection, &req, |_| ());
     drop(watchdog);
     match reply {
-        Ok(Reply::Records(records)) => print(&output::columns(&req, &records, with_names)),
+        Ok(Reply::Records(records)) => show(Report::Summary, &records, false, with_names),
         Ok(_) => fatalx!("{name}: closed by dfsd: see the log"),
         Err(e) => fatal!(e, "{name}"),
     }
@@ -259,16 +275,9 @@ fn confirm_recovery(socket: &Path, with_names: bool) -> CtlReq {
 /// Sends `req` and prints the reply.  An error message begins with `command`.
 fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &str) -> ExitCode {
     let name = socket.display();
-    // raftd refuses any change by another user.
-    let asks = confirm::will_ask() && is_root();
-    let notice = asks.then(|| impact::describe(req, socket)).flatten();
-    if let Some(Err(failure)) = notice.as_deref().map(confirm::destroy) {
-        return failure.report();
-    }
     let watchdog = Watchdog::for_request(req, socket);
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
-    // raftd restarts after init and join, so these two must be able to connect again.
-    let reconnects = matches!(req, CtlReq::Join { .. } | CtlReq::Init { .. });
+    let reconnects = req.has(Flag::Joins);
     if !reconnects {
         restrict("stdio");
     }
@@ -294,7 +303,8 @@ fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &s
             if records.verified.is_some() {
                 show_progress("");
             }
-            show(req, &records, as_json, with_names);
+            let report = req.describe(None).report.unwrap_or(Report::Summary);
+            show(report, &records, as_json, with_names);
             ExitCode::from(u8::from(!is_healthy(req, &records)))
         }
     }

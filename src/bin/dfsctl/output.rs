@@ -17,13 +17,14 @@
 
 use crate::client::Records;
 use common::conf::DEFAULTS;
+use common::ctl::describe::Report;
 use common::ctl::health::CtlNode;
 use common::ctl::hook::CtlHook;
 use common::ctl::member::CtlToken;
 use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, Period, Utc};
 use common::ctl::{
-    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlRequest, CtlSource,
-    CtlSummary, CtlSync, CtlVerified, MemberRole, Role,
+    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRequest, CtlSource, CtlSummary,
+    CtlSync, CtlVerified, MemberRole, Role,
 };
 use common::fatal;
 use common::fs::{MinFree, NodeId};
@@ -36,42 +37,44 @@ use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 use Align::{Left, Right};
 
-/// Formats the reply to `req` as complete lines.  Scripts count the lines of a table, and its
+/// Formats a report as complete lines.  Scripts count the lines of a table, and its
 /// fields from both ends, so nodes are named only `with_names`, which is -N.
-pub fn columns(req: &CtlReq, records: &Records, with_names: bool) -> String {
+pub fn columns(report: Report, records: &Records, with_names: bool) -> String {
     let names = with_names.then_some(&records.names);
     let peers = || node_table(PEERS, &records.peers, names, |p| p.id);
-    match req {
-        CtlReq::ShowPeers => peers(),
-        CtlReq::ShowNames => table(NAMES, &records.names.0),
-        CtlReq::ShowMounts => table(MOUNTS, &records.mounts),
-        CtlReq::ShowLog => match records.log.as_slice() {
+    match report {
+        Report::Peers => peers(),
+        Report::Names => table(NAMES, &records.names.0),
+        Report::Mounts => table(MOUNTS, &records.mounts),
+        Report::Log => match records.log.as_slice() {
             [] => String::new(),
             log => table(LOG_INDEXES, log) + &table(LOG_USAGE, log),
         },
-        CtlReq::ShowQuota(_) => table(QUOTAS, &records.quotas),
-        CtlReq::ShowMinFree => table(MINFREE, &[records.minfree]),
-        CtlReq::ShowLocks => node_table(LOCKS, &records.locks, names, |l| l.node),
-        CtlReq::ShowHooks => table(HOOKS, &records.hooks),
-        CtlReq::ShowSnapshots => snapshots(records),
-        CtlReq::Verify => verify(records, with_names),
-        CtlReq::ShowSync => node_table(SYNCS, &records.syncs, names, |s| s.node),
-        CtlReq::ShowTokens => tokens(&records.tokens, names),
-        CtlReq::ShowRecoveries => {
+        Report::Quota(_) => table(QUOTAS, &records.quotas),
+        Report::MinFree => table(MINFREE, &[records.minfree]),
+        Report::Locks => node_table(LOCKS, &records.locks, names, |l| l.node),
+        Report::Hooks => table(HOOKS, &records.hooks),
+        Report::Snapshots => snapshots(records),
+        Report::Verify => verify(records, with_names),
+        Report::Sync => node_table(SYNCS, &records.syncs, names, |s| s.node),
+        Report::Tokens => tokens(&records.tokens, names),
+        Report::Recoveries => {
             let names = names.filter(|_| !records.recoveries.is_empty());
             let legend = names.and_then(|names| legend(names.0.iter()));
             recoveries(&records.recoveries) + &as_line(legend)
         }
-        CtlReq::ShowDiscovery => records.sources.iter().map(source).collect(),
-        CtlReq::ShowMetrics => records.metrics.iter().map(|l| visible(l) + "\n").collect(),
-        CtlReq::ShowRequests => {
+        Report::Discovery => records.sources.iter().map(source).collect(),
+        Report::Metrics => records.metrics.iter().map(|l| visible(l) + "\n").collect(),
+        Report::Requests => {
             let out = annotated_table(REQUESTS, &records.requests, names, |r| r.wait.node());
             match records.omitted {
                 0 => out,
                 n => out + &format!("and {n} more\n"),
             }
         }
-        _ => {
+        // health.rs and top.rs have their own formats.
+        Report::Health | Report::Load(_) => String::new(),
+        Report::Summary => {
             let mut out = records
                 .summary
                 .as_ref()

@@ -22,21 +22,8 @@ use common::fs::NodeId;
 use common::{fatal, fatalx};
 use std::path::Path;
 
-/// Directs `req` at the node called `name`.  Exits unless there is exactly one.
-pub fn request(mut req: CtlReq, name: &str, socket: &Path) -> CtlReq {
-    match &mut req {
-        CtlReq::CreateToken(Some(node))
-        | CtlReq::Remove(node)
-        | CtlReq::Replace(node)
-        | CtlReq::SetAddress { node, .. }
-        | CtlReq::SetVoter { node, .. }
-        | CtlReq::Transfer(Some(node)) => *node = node_id(name, socket),
-        _ => fatalx!("{name}: this command needs a node ID"),
-    }
-    req
-}
-
-fn node_id(name: &str, socket: &Path) -> NodeId {
+/// The node called `name`.  Exits unless there is exactly one.
+pub fn node_id(name: &str, socket: &Path) -> NodeId {
     let candidates = show(&CtlReq::ShowNames, socket).names.candidates(name);
     match candidates.as_slice() {
         [] => fatalx!("{name}: no such node: see dfsctl show names"),

@@ -17,21 +17,20 @@
 mod view;
 
 use crate::client::{self, Records, Reply};
+use crate::files::report::{Failure, Outcome};
 use crate::output::{print, visible};
 use common::ctl::CtlReq;
 use common::fatalx;
-use common::getopt::getopt;
+use common::getopt::Args;
 use common::load::{Order, Query, ROWS, SECONDS};
 use common::log::reason;
 use common::sys::terminal;
-use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-pub const SYNOPSIS: &str = "top [-j] [-n rows] [-o order] [-w seconds]";
 const DEFAULT: Query = Query {
     seconds: 2,
     rows: 10,
@@ -41,9 +40,10 @@ const DEFAULT: Query = Query {
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
-pub fn parse(words: &[OsString]) -> Result<CtlReq, String> {
-    let args = getopt(words.to_vec(), "n:o:w:").filter(|args| args.operands.is_empty());
-    let args = args.ok_or_else(|| format!("usage: dfsctl {SYNOPSIS}"))?;
+pub fn parse(args: Args) -> Outcome<CtlReq> {
+    if !args.operands.is_empty() {
+        return Err(Failure::Usage);
+    }
     let mut query = DEFAULT;
     for (option, value) in args.options {
         match (option, &*value.to_string_lossy()) {
@@ -53,16 +53,20 @@ pub fn parse(words: &[OsString]) -> Result<CtlReq, String> {
             (_, "read") => query.order = Order::Read,
             (_, "write") => query.order = Order::Written,
             (_, "time") => query.order = Order::Time,
-            (_, word) => return Err(format!("{word}: not ops, read, write or time")),
+            (_, word) => {
+                return Err(Failure::Error(format!(
+                    "{word}: not ops, read, write or time"
+                )))
+            }
         }
     }
     Ok(CtlReq::ShowLoad(query))
 }
 
-fn number(word: &str, range: RangeInclusive<u8>) -> Result<u8, String> {
+fn number(word: &str, range: RangeInclusive<u8>) -> Outcome<u8> {
     let (min, max) = (range.start(), range.end());
     let number = word.parse::<u8>().ok().filter(|n| range.contains(n));
-    number.ok_or_else(|| format!("{word}: not a number from {min} to {max}"))
+    number.ok_or_else(|| Failure::Error(format!("{word}: not a number from {min} to {max}")))
 }
 
 pub fn main(query: Query, socket: &Path, as_json: bool, is_interactive: bool) -> ExitCode {

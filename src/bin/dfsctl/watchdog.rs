@@ -17,7 +17,7 @@
 //! A thread enforces it, because a socket timeout does not cover connect(2) on all systems, and
 //! begins again with every byte.
 
-use common::ctl::CtlReq;
+use common::ctl::{describe::Flag, CtlReq};
 use common::fatalx;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -52,10 +52,9 @@ impl Watchdog {
 
     /// The limit for `req`; None for a request that changes something or runs for long.
     pub fn for_request(req: &CtlReq, socket: &Path) -> Option<Watchdog> {
-        let limit = match req {
-            CtlReq::ShowQuota(_) | CtlReq::ShowMinFree | CtlReq::ShowTokens => QUORUM_LIMIT,
-            _ if req.is_show() => SHOW_LIMIT,
-            _ => return None,
+        let limit = match req.has(Flag::Quorum) {
+            true => QUORUM_LIMIT,
+            false => req.is_show().then_some(SHOW_LIMIT)?,
         };
         let (name, seconds) = (socket.display().to_string(), limit.as_secs());
         let expire = move || {

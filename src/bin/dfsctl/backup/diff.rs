@@ -18,14 +18,14 @@
 
 use super::format::{Fingerprint, Quota};
 use super::tree::{self, Damage, Listing, Node, Tree};
-use super::{offline, status, Target, DIFF};
+use super::{offline, status, Target};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
 use common::fs::FsError;
-use common::getopt::getopt;
+use common::getopt::Args;
 use common::msg::FsOp;
 use common::snapshot::{self, TreeQuota};
 use common::sys::file::Stdout;
@@ -324,15 +324,13 @@ fn find_quotas(session: &mut Session, tree: &Tree, top: &Node) -> Outcome<Vec<Qu
     Ok(quotas)
 }
 
-pub fn main(words: &[OsString], target: &Target) -> Outcome {
-    let mut names = getopt(words.to_vec(), "")
-        .ok_or(Failure::Usage(DIFF))?
-        .operands;
+pub fn main(args: Args, target: &Target) -> Outcome {
+    let mut names = args.operands;
     let is_path = |word: &OsString| word.as_encoded_bytes().contains(&b'/');
     let path = names.pop_if(|word| is_path(word));
     let path = UserPath::from_os(&path.unwrap_or("/".into()))?;
     if !matches!(names.len(), 1 | 2) || names.iter().any(is_path) {
-        return Err(Failure::Usage(DIFF));
+        return Err(Failure::Usage);
     }
     let session = &mut match target {
         Target::Directory(dir) => offline::open(dir, false, true)?,

@@ -18,7 +18,7 @@ use super::archive::{Archive, Body};
 use super::diff::{self, Change, Pair, Step, Walk};
 use super::format::{self, Base, Begin, Fingerprint, BEGIN, BEGIN_MAX, LOST, REMOVED, S_IFSOCK};
 use super::tree::{self, Node, Tree};
-use super::{offline, status, Target, EXPORT};
+use super::{offline, status, Target};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
@@ -26,7 +26,7 @@ use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::Session;
 use crate::output::show_progress;
-use common::getopt::getopt;
+use common::getopt::Args;
 use common::log_warnx;
 use common::sys::file::{enlarge_pipe, Stdout};
 use common::transaction::TreePath;
@@ -104,8 +104,8 @@ struct Export<'a> {
     losses: u64,
 }
 
-pub fn main(words: &[OsString], target: &Target) -> Outcome {
-    let (options, path) = parse(words)?;
+pub fn main(args: Args, target: &Target) -> Outcome {
+    let (options, path) = parse(args)?;
     let out = Stdout::open().map_err(|e| Failure::error(e).at("stdout"))?;
     if io::stdout().is_terminal() {
         return Err(Failure::error(
@@ -173,8 +173,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     }
 }
 
-fn parse(words: &[OsString]) -> Outcome<(Options, UserPath)> {
-    let args = getopt(words.to_vec(), "f:i:kS").ok_or(Failure::Usage(EXPORT))?;
+fn parse(args: Args) -> Outcome<(Options, UserPath)> {
     let mut options = Options::default();
     for (option, value) in args.options {
         match option {
@@ -182,13 +181,13 @@ fn parse(words: &[OsString]) -> Outcome<(Options, UserPath)> {
             'i' if options.base.is_none() => options.base = Some(value),
             'k' => options.keeps_going = true,
             'S' => options.is_sparse = true,
-            _ => return Err(Failure::Usage(EXPORT)),
+            _ => return Err(Failure::Usage),
         }
     }
     match args.operands.as_slice() {
         [] => Ok((options, UserPath::parse("/")?)),
         [path] => Ok((options, UserPath::from_os(path)?)),
-        _ => Err(Failure::Usage(EXPORT)),
+        _ => Err(Failure::Usage),
     }
 }
 

@@ -42,24 +42,22 @@ mod state;
 mod update;
 
 use super::tree::Tree;
-use super::{status, Target, MIRROR};
+use super::{status, Target};
 use crate::files::escape;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};
 use common::fs::FsError;
-use common::getopt::getopt;
+use common::getopt::Args;
 use moves::Moves;
 use own::Claim;
 use source::Source;
-use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-pub fn main(words: &[OsString], target: &Target) -> Outcome {
-    let args = getopt(words.to_vec(), "f:").ok_or(Failure::Usage(MIRROR))?;
+pub fn main(args: Args, target: &Target) -> Outcome {
     let [path, directory] = args.operands.as_slice() else {
-        return Err(Failure::Usage(MIRROR));
+        return Err(Failure::Usage);
     };
     let Target::Socket(socket) = target else {
         return Err(Failure::error("mirror needs a running dfsd: omit -D"));

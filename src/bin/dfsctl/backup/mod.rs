@@ -28,13 +28,13 @@
 
 mod acl;
 mod archive;
-mod diff;
-mod export;
+pub mod diff;
+pub mod export;
 mod format;
-mod import;
-mod mirror;
+pub mod import;
+pub mod mirror;
 pub(crate) mod offline;
-mod restore;
+pub mod restore;
 mod status;
 mod tree;
 mod writer;
@@ -42,41 +42,11 @@ mod writer;
 use crate::client::{restrict, Records};
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
-use common::ctl::audit::Audited;
 use common::ctl::CtlRep;
 use common::msg::FsOp;
 use common::snapshot::{decode, BackupOp};
 use common::sys::privilege::is_root;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-
-pub const DIFF: &str = "snapshot diff old [new] [path]";
-pub const EXPORT: &str = "export [-kS] [-f snapshot] [-i base] [path]";
-pub const IMPORT: &str = "import [-fin] [path]";
-pub const MIRROR: &str = "mirror [-f snapshot] path directory";
-pub const RESTORE: &str = "snapshot restore [-dn] name path [to]";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
-    Diff,
-    Export,
-    Import,
-    Mirror,
-    Restore,
-}
-
-impl Command {
-    /// Its name in the log of administrative commands, unless it only lists.
-    pub fn audited(self) -> Option<Audited> {
-        match self {
-            Command::Diff => None,
-            Command::Export => Some(Audited::Export),
-            Command::Import => Some(Audited::Import),
-            Command::Mirror => Some(Audited::Mirror),
-            Command::Restore => Some(Audited::Restore),
-        }
-    }
-}
 
 /// Where the file system is.
 pub enum Target {
@@ -94,16 +64,6 @@ impl Target {
             Target::Socket(_) if !is_root() => Err(Failure::error("need root privileges")),
             Target::Socket(socket) => Session::open(socket),
         }
-    }
-}
-
-pub fn main(command: Command, words: &[OsString], target: &Target) -> Outcome {
-    match command {
-        Command::Diff => diff::main(words, target),
-        Command::Export => export::main(words, target),
-        Command::Import => import::main(words, target),
-        Command::Mirror => mirror::main(words, target),
-        Command::Restore => restore::main(words, target),
     }
 }
 

@@ -41,7 +41,7 @@ mod status;
 
 use super::diff::{quotas, Pair, Step, Walk};
 use super::tree::{Node, Tree};
-use super::{Target, RESTORE};
+use super::Target;
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
@@ -49,7 +49,7 @@ use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
 use common::ctl::snapshot::Utc;
 use common::fs::FsError;
-use common::getopt::getopt;
+use common::getopt::Args;
 use common::log_warnx;
 use common::msg::FsOp;
 use common::snapshot::BackupOp;
@@ -57,7 +57,6 @@ use common::transaction::TreePath;
 use decide::{Decider, Verdict};
 use plan::{Plan, Planner};
 use std::collections::HashMap;
-use std::ffi::OsString;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -86,19 +85,17 @@ struct Place {
     found: Option<Node>,
 }
 
-pub fn main(words: &[OsString], target: &Target) -> Outcome {
-    let args = getopt(words.to_vec(), "dn").ok_or(Failure::Usage(RESTORE))?;
-    let has = |letter| args.options.iter().any(|(option, _)| *option == letter);
+pub fn main(args: Args, target: &Target) -> Outcome {
     let (name, from, to) = match args.operands.as_slice() {
         [name, path] => (name, path, path),
-        [name, path, to] if !has('d') => (name, path, to),
-        _ => return Err(Failure::Usage(RESTORE)),
+        [name, path, to] if !args.has('d') => (name, path, to),
+        _ => return Err(Failure::Usage),
     };
     let (from, typed) = (UserPath::from_os(from)?, UserPath::from_os(to)?);
     restrict("stdio unix sendfd");
     let (mut session, for_writing) = (target.attach()?, target.attach()?);
     let Target::Socket(socket) = target else {
-        return Err(Failure::Usage(RESTORE));
+        return Err(Failure::Usage);
     };
     // unix: `status` asks the control socket, until the first change.
     restrict("stdio unix");
@@ -106,7 +103,7 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     let (from, to) = (session.locate(&from)?, session.locate(&typed)?);
     let snapshot = Tree::open(&mut session, Some(name))?;
     let source = snapshot.find(&mut session, &from)?;
-    if source.is_none() && !has('d') {
+    if source.is_none() && !args.has('d') {
         let text = format!("not found in snapshot {}", snapshot.name);
         return Err(Failure::error(text).at(escape(&from.0)));
     }
@@ -119,13 +116,13 @@ pub fn main(words: &[OsString], target: &Target) -> Outcome {
     // A mistake is found before it costs a snapshot.
     let place = job.place(&mut session, &Tree::live())?;
     let mut decider = Decider::default();
-    if has('n') {
+    if args.has('n') {
         job.list(&mut session, &mut decider, &place)?;
     }
     let mut plan = job.plan(&mut session, socket, &mut decider, &place)?;
     let mut order = space::check(&mut session, socket, &job, &mut plan)?;
     notice::warn(&job, &place, &plan);
-    if has('n') {
+    if args.has('n') {
         return Ok(());
     }
     let checked = Instant::now();

@@ -36,54 +36,15 @@ pub mod session;
 pub use ls::escape;
 
 use crate::client::restrict;
-use common::ctl::audit::Audited;
-use common::getopt::getopt;
+use common::getopt::Args;
 use common::log_warn;
 use common::sys::privilege::is_root;
 use common::transaction::Expect;
 use plan::{Action, Plan, Source, UserPath};
 use report::{Failure, Outcome};
 use session::Session;
-use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::Path;
-
-pub const GET: &str = "get [-v] path";
-pub const LS: &str = "ls [-lR] [path]";
-pub const PUT: &str = "put [-vx] [-c version] [-m mode] [-o owner] path [file]";
-pub const RM: &str = "rm [-c version] path";
-pub const TXN: &str = "txn [script]";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
-    Get,
-    Ls,
-    Put,
-    Rm,
-    Txn,
-}
-
-impl Command {
-    /// Its name in the log of administrative commands, unless it only reads.
-    pub fn audited(self) -> Option<Audited> {
-        match self {
-            Command::Get | Command::Ls => None,
-            Command::Put => Some(Audited::Put),
-            Command::Rm => Some(Audited::Rm),
-            Command::Txn => Some(Audited::Txn),
-        }
-    }
-}
-
-pub fn main(command: Command, words: &[OsString], socket: &Path, as_json: bool) -> Outcome {
-    match command {
-        Command::Get => get(words, socket),
-        Command::Ls => ls(words, socket, as_json),
-        Command::Put => put(words, socket),
-        Command::Rm => rm(words, socket),
-        Command::Txn => txn(words, socket),
-    }
-}
 
 /// Connects to raftd, and then keeps only the pledge(2) promises `promises`.
 fn attach(socket: &Path, promises: &str) -> Outcome<Session> {
@@ -95,10 +56,9 @@ fn attach(socket: &Path, promises: &str) -> Outcome<Session> {
     Ok(session)
 }
 
-fn get(words: &[OsString], socket: &Path) -> Outcome {
-    let args = getopt(words.to_vec(), "v").ok_or(Failure::Usage(GET))?;
+pub fn get(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let [path] = args.operands.as_slice() else {
-        return Err(Failure::Usage(GET));
+        return Err(Failure::Usage);
     };
     let path = UserPath::from_os(path)?;
     let version = get::get(&mut attach(socket, "stdio")?, &path)?;
@@ -108,29 +68,26 @@ fn get(words: &[OsString], socket: &Path) -> Outcome {
     Ok(())
 }
 
-fn ls(words: &[OsString], socket: &Path, as_json: bool) -> Outcome {
-    let args = getopt(words.to_vec(), "lR").ok_or(Failure::Usage(LS))?;
+pub fn ls(args: Args, socket: &Path, as_json: bool) -> Outcome {
     let path = match args.operands.as_slice() {
         [] => UserPath::parse("/")?,
         [path] => UserPath::from_os(path)?,
-        _ => return Err(Failure::Usage(LS)),
+        _ => return Err(Failure::Usage),
     };
-    let has = |letter| args.options.iter().any(|(option, _)| *option == letter);
-    let format = match (as_json, has('l')) {
+    let format = match (as_json, args.has('l')) {
         (true, _) => ls::Format::Json,
         (false, true) => ls::Format::Long,
         (false, false) => ls::Format::Names,
     };
-    ls::ls(&mut attach(socket, "stdio")?, &path, format, has('R'))
+    ls::ls(&mut attach(socket, "stdio")?, &path, format, args.has('R'))
 }
 
-fn put(words: &[OsString], socket: &Path) -> Outcome {
-    let args = getopt(words.to_vec(), "c:m:o:vx").ok_or(Failure::Usage(PUT))?;
+pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let (path, source) = match args.operands.as_slice() {
         [path] => (path, Source::Stdin),
         [path, file] if file == "-" => (path, Source::Stdin),
         [path, file] => (path, Source::file(file.into())?),
-        _ => return Err(Failure::Usage(PUT)),
+        _ => return Err(Failure::Usage),
     };
     let (mut access, mut expect, mut is_verbose) = (plan::default_access(), None, false);
     for (option, value) in args.options {
@@ -159,25 +116,23 @@ fn put(words: &[OsString], socket: &Path) -> Outcome {
     Ok(())
 }
 
-fn rm(words: &[OsString], socket: &Path) -> Outcome {
-    let args = getopt(words.to_vec(), "c:").ok_or(Failure::Usage(RM))?;
+pub fn rm(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let (path, expect) = match (args.operands.as_slice(), args.options.as_slice()) {
         ([path], []) => (path, None),
         ([path], [(_, version)]) => (path, Some(plan::version(&version.to_string_lossy())?)),
-        _ => return Err(Failure::Usage(RM)),
+        _ => return Err(Failure::Usage),
     };
     let (path, expect) = (UserPath::from_os(path)?, expect.map(Expect::Version));
     let plan = Plan::single(path, expect, Action::Remove);
     commit::commit(&mut attach(socket, "stdio")?, &plan).map(drop)
 }
 
-fn txn(words: &[OsString], socket: &Path) -> Outcome {
-    let args = getopt(words.to_vec(), "").ok_or(Failure::Usage(TXN))?;
+pub fn txn(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let source = match args.operands.as_slice() {
         [] => Source::Stdin,
         [file] if file == "-" => Source::Stdin,
         [file] => Source::file(file.into())?,
-        _ => return Err(Failure::Usage(TXN)),
+        _ => return Err(Failure::Usage),
     };
     let plan = script::read(&source)?;
     crate::audit::note(&plan.summary());

@@ -28,8 +28,8 @@ pub type Outcome<T = ()> = Result<T, Failure>;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The arguments do not match this synopsis.
-    Usage(&'static str),
+    /// The arguments do not match the synopsis.
+    Usage,
     /// Nothing has changed.
     Error(String),
     /// Nothing has changed, because a condition does not hold; or a copy has listed losses.
@@ -63,9 +63,9 @@ impl Failure {
     }
 
     /// Prints the message, and returns the exit status.
-    pub fn report(self) -> ExitCode {
+    pub fn report(self, synopsis: &str) -> ExitCode {
         let (text, status) = match self {
-            Failure::Usage(synopsis) => {
+            Failure::Usage => {
                 eprintln!("usage: dfsctl {synopsis}");
                 return ExitCode::FAILURE;
             }

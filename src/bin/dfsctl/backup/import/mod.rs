@@ -56,39 +56,36 @@ mod tar;
 mod verify;
 
 use super::writer::Writer;
-use super::{Target, IMPORT};
+use super::Target;
 use crate::client::restrict;
 use crate::confirm::advise;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome, Progress};
 use archive::Archive;
-use common::getopt::getopt;
+use common::getopt::Args;
 use common::sys::privilege::{become_user, is_root, user};
 use common::{log_warn, log_warnx};
 use compression::{Decompressor, Format};
 use input::Input;
-use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
 
-pub fn main(words: &[OsString], target: &Target) -> Outcome {
-    let args = getopt(words.to_vec(), "fin").ok_or(Failure::Usage(IMPORT))?;
-    let has = |letter| args.options.iter().any(|(option, _)| *option == letter);
-    let (is_forced, is_increment) = (has('f'), has('i'));
+pub fn main(args: Args, target: &Target) -> Outcome {
+    let (is_forced, is_increment) = (args.has('f'), args.has('i'));
     let path = match args.operands.as_slice() {
-        [] if has('n') => None,
+        [] if args.has('n') => None,
         [path] => Some(UserPath::from_os(path)?),
-        _ => return Err(Failure::Usage(IMPORT)),
+        _ => return Err(Failure::Usage),
     };
     if io::stdin().is_terminal() {
         return Err(Failure::error(
             "stdin: is a terminal: redirect it from an archive",
         ));
     }
-    if let Some(path) = path.as_ref().filter(|_| has('n')) {
+    if let Some(path) = path.as_ref().filter(|_| args.has('n')) {
         log_warnx!("dfsctl: {path}: not checked: -n reads only the archive");
     }
-    let Some(path) = path.filter(|_| !has('n')) else {
+    let Some(path) = path.filter(|_| !args.has('n')) else {
         drop_privileges();
         let archive = open_stdin("stdin", is_forced)?;
         if is_increment {
@@ -150,7 +147,7 @@ fn drop_privileges() {
 /// The message of a failure, to make it part of another.
 fn text(failure: Failure) -> String {
     match failure {
-        Failure::Usage(synopsis) => synopsis.into(),
+        Failure::Usage => "invalid arguments".into(),
         Failure::Error(text) | Failure::Condition(text) | Failure::Unknown(text) => text,
     }
 }
