@@ -16,7 +16,8 @@
 # of BSD and for GNU make alike: no conditionals, no functions.
 #
 #	make install	the programs, which have to be built, the manual, the
-#			example, and what starts dfsd on this system
+#			example, the shell completions, and what starts dfsd
+#			on this system
 #	make uninstall	removes them, and nothing else
 #	make deb	builds the programs and a Debian package, in ../target
 #	make dist	the distfile of the port, from the last commit
@@ -34,12 +35,21 @@ STRIP =
 SBINDIR =	${PREFIX}/sbin
 LIBEXECDIR =	${PREFIX}/libexec/dfsd
 EXAMPLEDIR =	${PREFIX}/share/examples/dfsd
+DOCDIR =	${PREFIX}/share/doc/dfsd
+BASHDIR =	${PREFIX}/share/bash-completion/completions
+ZSHDIR =	${PREFIX}/share/zsh/site-functions
 MANDIR_Linux =	${PREFIX}/share/man
 MANDIR_OpenBSD = ${PREFIX}/man
 MANDIR =	${MANDIR_${SYSTEM}}
 # In the sample, new files get their group as on the system's own file system.
 GRPID_Linux =	no
 GRPID_OpenBSD =	yes
+# The command of the hook in the sample.
+RELOAD_Linux =	systemctl reload nginx
+RELOAD_OpenBSD = rcctl reload httpd
+# The manual cites the README of the port, which bsd.port.mk installs itself.
+README_Linux =	dfsd/README.OpenBSD
+README_OpenBSD = pkg-readmes/dfsd
 
 # OpenBSD
 RCDIR =		/etc/rc.d
@@ -56,7 +66,8 @@ MAN7 =		dfs.7 dfs-backup.7
 MAN8 =		dfsctl.8 dfsd.8 fused.8 mount_dfs.8 raftd.8
 
 # Files name PREFIX as it is by default.
-FILL =		sed -e 's,/usr/local,${PREFIX},g'
+FILL =		sed -e 's,/usr/local,${PREFIX},g' \
+		    -e 's,${README_OpenBSD},${README_${SYSTEM}},'
 
 .PHONY: all install install-common install-Linux install-OpenBSD
 .PHONY: uninstall uninstall-common uninstall-Linux uninstall-OpenBSD
@@ -90,7 +101,12 @@ install-common:
 	@umask 022; set -e; \
 	install -d -m 755 ${DESTDIR}${SBINDIR} ${DESTDIR}${LIBEXECDIR} \
 	    ${DESTDIR}${EXAMPLEDIR} ${DESTDIR}${MANDIR}/man5 \
-	    ${DESTDIR}${MANDIR}/man7 ${DESTDIR}${MANDIR}/man8; \
+	    ${DESTDIR}${MANDIR}/man7 ${DESTDIR}${MANDIR}/man8 \
+	    ${DESTDIR}${DOCDIR} ${DESTDIR}${BASHDIR} ${DESTDIR}${ZSHDIR}; \
+	install -m 644 ../man/CHANGELOG.md ${DESTDIR}${DOCDIR}; \
+	install -m 644 completions/dfsctl.bash ${DESTDIR}${BASHDIR}/dfsctl; \
+	install -m 644 completions/dfsctl.zsh ${DESTDIR}${ZSHDIR}/_dfsctl; \
+	install -m 644 completions/dfsctl.ksh ${DESTDIR}${EXAMPLEDIR}; \
 	for f in ${SBIN}; do \
 		install ${STRIP} -m 755 ${BIN}/$$f ${DESTDIR}${SBINDIR}/$$f; \
 	done; \
@@ -102,7 +118,8 @@ install-common:
 		rm -f $$to; ${FILL} ../man/$$f >$$to; chmod 644 $$to; \
 	done; \
 	to=${DESTDIR}${EXAMPLEDIR}/dfsd.conf; rm -f $$to; \
-	sed -e 's,grpid no,grpid ${GRPID_${SYSTEM}},' examples/dfsd.conf >$$to; \
+	sed -e 's,grpid no,grpid ${GRPID_${SYSTEM}},' \
+	    -e 's,${RELOAD_Linux},${RELOAD_${SYSTEM}},' examples/dfsd.conf >$$to; \
 	chmod 644 $$to
 
 install-OpenBSD:
@@ -122,6 +139,9 @@ install-Linux:
 	rm -f $$to; ${FILL} needrestart/dfsd.service >$$to; chmod 755 $$to; \
 	to=${DESTDIR}${UNITDIR}/dfsd.service; \
 	rm -f $$to; ${FILL} systemd/dfsd.service >$$to; chmod 644 $$to; \
+	to=${DESTDIR}${DOCDIR}/README.OpenBSD; rm -f $$to; \
+	${FILL} -e 's,$${PKGSTEM},dfsd,g' -e 's,$${SYSCONFDIR},/etc,g' \
+	    ports/sysutils/dfsd/pkg/README >$$to; chmod 644 $$to; \
 	ln -sf ${SBINDIR}/mount_dfs ${DESTDIR}${HELPERDIR}/mount.dfs
 
 uninstall: uninstall-${SYSTEM} uninstall-common
@@ -134,8 +154,11 @@ uninstall-common:
 	@for f in ${MAN5} ${MAN7} ${MAN8}; do \
 		rm -f ${DESTDIR}${MANDIR}/man$${f##*.}/$$f; \
 	done
-	@rm -f ${DESTDIR}${EXAMPLEDIR}/dfsd.conf
-	@for d in ${DESTDIR}${LIBEXECDIR} ${DESTDIR}${EXAMPLEDIR}; do \
+	@rm -f ${DESTDIR}${EXAMPLEDIR}/dfsd.conf ${DESTDIR}${DOCDIR}/CHANGELOG.md \
+	    ${DESTDIR}${BASHDIR}/dfsctl ${DESTDIR}${ZSHDIR}/_dfsctl \
+	    ${DESTDIR}${EXAMPLEDIR}/dfsctl.ksh
+	@for d in ${DESTDIR}${LIBEXECDIR} ${DESTDIR}${EXAMPLEDIR} \
+	    ${DESTDIR}${DOCDIR}; do \
 		rmdir $$d 2>/dev/null || :; \
 	done
 
@@ -145,7 +168,7 @@ uninstall-OpenBSD:
 uninstall-Linux:
 	@rm -f ${DESTDIR}${UNITDIR}/dfsd.service \
 	    ${DESTDIR}${RESTARTDIR}/dfsd.service ${DESTDIR}${LIBEXECDIR}/unitctl \
-	    ${DESTDIR}${HELPERDIR}/mount.dfs
+	    ${DESTDIR}${HELPERDIR}/mount.dfs ${DESTDIR}${DOCDIR}/README.OpenBSD
 
 deb:
 	@sh debian/build

@@ -42,6 +42,9 @@ mod audit;
 mod backup;
 mod client;
 mod commands;
+#[cfg(test)]
+#[path = "../../../regress/dfsctl/completions.rs"]
+mod completions;
 mod confirm;
 mod files;
 mod flags;
