@@ -116,6 +116,8 @@ fn requests_and_exit_codes() {
         assert_eq!(out.status.code(), Some(code), "{result:?}");
         assert!(out.stdout.is_empty() && text(&out.stderr).starts_with("dfsctl: /x: "));
     }
+    let (_, out) = run(&["-w", "60", &"/x".repeat(50_000), "true"], &[]);
+    assert_eq!(out.status.code(), Some(66));
     // raftd does not answer.
     let (_, out) = run(&["-w", "1", "/x", "true"], &[]);
     assert_eq!(out.status.code(), Some(75));

@@ -109,8 +109,7 @@ fn target(typed: PathBuf, resolved: Option<PathBuf>, mounts: &[CtlMount]) -> Pat
 }
 
 impl Lock {
-    /// Acquires the lock and runs the command.  Returns twice, in the guard and then in dfsctl,
-    /// each time with the exit code.
+    /// Acquires the lock and runs the command.  Returns the exit code, in each process.
     fn run(&self, socket: &Path) -> Result<u8, Failure> {
         let (name, socket_name) = (self.path.display().to_string(), socket.display());
         let mut connection = client::connect(socket)
@@ -134,7 +133,7 @@ impl Lock {
         let (to_guard, to_dfsctl) = UnixStream::pair().map_err(fail(EX_OSERR, "socketpair"))?;
         // If the caller ignores SIGCHLD, the guard's exit status would be discarded.
         signal::default(Signal::SIGCHLD).map_err(fail(EX_OSERR, "signals"))?;
-        match job::fork_session().map_err(fail(EX_OSERR, "fork"))? {
+        match job::fork().map_err(fail(EX_OSERR, "fork"))? {
             Some(guard) => {
                 drop((link, to_dfsctl));
                 restrict("stdio proc exec tty");
@@ -142,7 +141,7 @@ impl Lock {
             }
             None => {
                 drop(to_guard);
-                restrict("stdio unix proc exec");
+                job::new_session().map_err(fail(EX_OSERR, "setsid"))?;
                 Guard::run(name, (link, request), to_dfsctl, group.is_own(), self.wait)
             }
         }

@@ -24,28 +24,28 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
 
-/// Forks a child in a new session, where no signal of a terminal or to the caller's process group
-/// reaches it.  Returns None in the child.  The caller must be single-threaded.
-pub fn fork_session() -> io::Result<Option<Pid>> {
+/// Returns None in the child.  The caller must be single-threaded.
+pub fn fork() -> io::Result<Option<Pid>> {
     // SAFETY: there is one thread, so the child may do whatever the parent may.
     match unsafe { unistd::fork() }? {
         ForkResult::Parent { child } => Ok(Some(child)),
-        ForkResult::Child => {
-            // This fails only in the leader of a process group, which a new child is not.
-            let _ = unistd::setsid();
-            Ok(None)
-        }
+        ForkResult::Child => Ok(None),
     }
 }
 
-/// Spawns `command`, which first writes its process ID to `supervisor` and waits for one byte from
-/// there.  So it never runs unknown to the supervisor, even if the caller is killed.  Its process
+/// Starts a session, which no signal of a terminal or to the parent's process group reaches.
+pub fn new_session() -> io::Result<Pid> {
+    Ok(unistd::setsid()?)
+}
+
+/// Executes `command`, but first writes the process ID to `supervisor` and waits for one byte from
+/// there.  So it never runs unknown to the supervisor, even if the parent is killed.  Its process
 /// group then becomes the foreground of `terminal`.
-pub fn spawn_supervised(
+pub fn exec_supervised(
     mut command: Command,
     mut supervisor: UnixStream,
     terminal: Option<OwnedFd>,
-) -> io::Result<Pid> {
+) -> io::Error {
     let announce = move || {
         supervisor.write_all(&unistd::getpid().as_raw().to_ne_bytes())?;
         supervisor.read_exact(&mut [0])?;
@@ -56,8 +56,7 @@ pub fn spawn_supervised(
         Ok(())
     };
     // SAFETY: the closure makes only async-signal-safe system calls, and allocates nothing.
-    let child = unsafe { command.pre_exec(announce) }.spawn()?;
-    Ok(Pid::from_raw(child.id() as i32))
+    unsafe { command.pre_exec(announce) }.exec()
 }
 
 /// Returns the status of the child `pid` if it has ended, or has stopped since the last call.

@@ -60,33 +60,35 @@ impl Runner {
 
     /// Runs the command once the guard has the lock on `name`.  Returns after the release.
     pub fn run(mut self, name: &str, words: &[OsString]) -> Result<u8, Failure> {
+        // The command would inherit a seccomp filter, so its process is forked before the wait.
+        let (to_command, to_dfsctl) = UnixStream::pair().map_err(fail(EX_OSERR, "socketpair"))?;
+        let Some(pid) = job::fork().map_err(fail(EX_OSERR, "fork"))? else {
+            drop(to_command);
+            return self.exec(words, &to_dfsctl);
+        };
+        drop(to_dfsctl);
+        restrict("stdio proc tty");
         // Until the lock is granted, signals have their default action.
-        let fence = receive(&self.socket).map(u64::from_ne_bytes);
-        let signals = Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]);
-        let mut signals = signals.map_err(fail(EX_OSERR, "signals"))?;
-        let result = fence.map(|fence| self.run_command(words, fence, &mut signals));
+        let fence = receive::<8>(&self.socket);
+        let mut signals = catch_signals()?;
+        // If the process is gone, its status says why.  Its socket closes at the exec or the exit.
+        let _ = fence.map(|fence| (&to_command).write_all(&fence));
+        let _ = to_command.shutdown(Shutdown::Write);
+        receive::<1>(&to_command);
+        let result = self.wait_for_command(pid, &mut signals);
         let _ = self.socket.shutdown(Shutdown::Write);
         while !self.has_guard_ended().map_err(fail(EX_OSERR, "wait"))? {
             wait(&mut signals, None).map_err(fail(EX_OSERR, "poll"))?;
         }
-        match (self.guard_status.and_then(|status| status.code()), result) {
-            (Some(0), Some(result)) => result,
+        match (self.guard_status.and_then(|status| status.code()), fence) {
+            (Some(0), Some(_)) => result,
             // The guard has printed the reason.
             (Some(code @ 1..), _) => Ok(code as u8),
             _ => Err((EX_SOFTWARE, format!("{name}: lock lost: guard was killed"))),
         }
     }
 
-    fn run_command(
-        &mut self,
-        words: &[OsString],
-        fence: u64,
-        signals: &mut Signals,
-    ) -> Result<u8, Failure> {
-        let program = words.first().cloned().unwrap_or_default();
-        let started = self.start(words, fence);
-        let pid = started.map_err(fail(EX_OSERR, program.display()))?;
-        restrict("stdio proc tty");
+    fn wait_for_command(&mut self, pid: Pid, signals: &mut Signals) -> Result<u8, Failure> {
         let status = self.supervise(pid, signals);
         if let Some(terminal) = self.group.terminal() {
             terminal.take_from(pid);
@@ -98,15 +100,22 @@ impl Runner {
         Ok(code.map_or(EX_SOFTWARE, |code| code as u8))
     }
 
-    fn start(&self, words: &[OsString], fence: u64) -> io::Result<Pid> {
-        let (name, args) = words.split_first().ok_or(io::ErrorKind::NotFound)?;
+    /// In the command's process: executes the command if `dfsctl` sends a fencing token.
+    fn exec(self, words: &[OsString], dfsctl: &UnixStream) -> Result<u8, Failure> {
+        let (Some(fence), [name, args @ ..]) = (receive(dfsctl).map(u64::from_ne_bytes), words)
+        else {
+            return Ok(EX_SOFTWARE);
+        };
+        // The exec gives caught signals their default action, even if the caller ignores them.
+        let _signals = catch_signals()?;
         let mut command = Command::new(name);
         command.args(args).env(FENCE, fence.to_string());
         if self.group.is_own() {
             command.process_group(0);
         }
         let terminal = self.group.terminal().and_then(|it| it.for_command());
-        job::spawn_supervised(command, self.socket.try_clone()?, terminal)
+        let error = job::exec_supervised(command, self.socket, terminal);
+        Err(fail(EX_OSERR, name.display())(error))
     }
 
     /// Waits for the end of the command's first process, `pid`.
@@ -164,6 +173,10 @@ impl Runner {
             _ => Rest::Leave,
         }
     }
+}
+
+fn catch_signals() -> Result<Signals, Failure> {
+    Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]).map_err(fail(EX_OSERR, "signals"))
 }
 
 /// Waits up to `limit` for signals.

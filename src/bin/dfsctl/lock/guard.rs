@@ -55,9 +55,9 @@ const CLOCK_POLL: Duration = Duration::from_millis(250);
 /// How often the guard checks whether the command, which is not its child, has ended.
 const EXIT_POLL: Duration = Duration::from_millis(10);
 
-/// The sentinel kills the command when its input closes.  It is another program, so that it
-/// survives the killing of every process that is named dfsctl.
-const SENTINEL: &str = r#"read line; kill -s KILL -- "$0" 2>/dev/null"#;
+/// The sentinel reads which processes to kill, and does so when its input closes.  It is another
+/// program, so that it survives the killing of every process that is named dfsctl.
+const SENTINEL: &str = r#"read pid || exit; read line; kill -s KILL -- "$pid" 2>/dev/null"#;
 
 enum Event {
     Link(LinkEvent),
@@ -101,6 +101,8 @@ impl Guard {
             signal::ignore(signal).map_err(fail(EX_OSERR, "signals"))?;
         }
         common::sys::title::set_name(c"dfsd-lock");
+        let mut sentinel = start_sentinel().map_err(fail(EX_OSERR, "/bin/sh"))?;
+        restrict("stdio unix proc");
         let ((sender, events), (release, released)) = (channel(), channel());
         let from_link = sender.clone();
         let report = move |event| drop(from_link.send(Event::Link(event)));
@@ -119,14 +121,15 @@ impl Guard {
             is_lost: false,
             warning: None,
         };
-        let result = guard.hold(wait);
+        let result = guard.hold(wait, &sentinel);
+        let _ = sentinel.kill().and_then(|()| sentinel.wait());
         drop(release);
         guard.finish();
         result.map(|()| if guard.is_lost { EX_SOFTWARE } else { 0 })
     }
 
     /// Returns once the command has ended, or can no longer start.
-    fn hold(&mut self, wait: Option<Duration>) -> Result<(), Failure> {
+    fn hold(&mut self, wait: Option<Duration>, sentinel: &Child) -> Result<(), Failure> {
         let Some(fence) = self.wait_for_grant(wait)? else {
             return Ok(());
         };
@@ -136,8 +139,9 @@ impl Guard {
             return Ok(());
         };
         let processes = Processes::new(pid, self.has_own_group);
-        let mut sentinel = start_sentinel(processes).map_err(fail(EX_OSERR, "/bin/sh"))?;
-        restrict("stdio unix proc");
+        if let Some(mut input) = sentinel.stdin.as_ref() {
+            writeln!(input, "{}", processes.0).map_err(fail(EX_OSERR, "/bin/sh"))?;
+        }
         let _ = self.dfsctl.write_all(&[0]);
         match self.next_while_held() {
             Some(Event::Ended(Rest::Leave)) => {}
@@ -147,7 +151,6 @@ impl Guard {
                 self.wait_or_kill(processes);
             }
         }
-        let _ = sentinel.kill().and_then(|()| sentinel.wait());
         Ok(())
     }
 
@@ -249,9 +252,9 @@ fn read_dfsctl(socket: &UnixStream, events: &Sender<Event>) {
     }
 }
 
-fn start_sentinel(processes: Processes) -> io::Result<Child> {
+fn start_sentinel() -> io::Result<Child> {
     Command::new("/bin/sh")
-        .args(["-c", SENTINEL, &processes.0.to_string()])
+        .args(["-c", SENTINEL])
         .env_clear()
         .stdin(Stdio::piped())
         .process_group(0)

@@ -207,7 +207,11 @@ impl Link {
             }
         };
         let key = self.key;
-        connection.compose(&CtlReq::Lock(LockReq { key, action }), 0, None, &[])?;
+        let composed = connection.compose(&CtlReq::Lock(LockReq { key, action }), 0, None, &[]);
+        if let Err(ImsgError::Length { .. }) = composed {
+            return Ok(CtlRep::Result(CtlResult::Lock(FsError::NameTooLong)));
+        }
+        composed?;
         connection.flush_blocking()?;
         let reply = connection.recv_blocking()?;
         Ok(reply
