@@ -23,7 +23,7 @@ use common::log::reason;
 use common::lookup::{DONE, PATH_LEN_MAX, STALE};
 use common::sys::lookup::stat_beneath;
 use common::sys::pledge::pledge_child;
-use common::sys::privilege::{become_user_with, Capability};
+use common::sys::privilege::{become_user_with, drop_capabilities, Capability};
 use common::{fatal, log_warnx, proc};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -36,6 +36,10 @@ fn confine() -> Result<bool, String> {
     let missing = pledge_child("stdio opath", None).map_err(|e| reason(&e))?;
     // Many kernels lack landlock, and seccomp is sufficient.
     match missing.iter().find(|(name, _)| *name != "landlock") {
+        // Without seccomp on this architecture, the capability would expose every file.
+        Some((_, e)) if e.kind() == ErrorKind::Unsupported => {
+            drop_capabilities().map(|()| false).map_err(|e| reason(&e))
+        }
         Some((name, e)) => Err(format!("{name}: {}", reason(e))),
         None => Ok(searches_all),
     }

@@ -79,14 +79,6 @@ pub enum Capability {
 #[cfg(target_os = "linux")]
 pub fn become_user_with(user: User, keep: Capability) -> io::Result<bool> {
     use nix::sys::prctl;
-    const VERSION_3: u32 = 0x2008_0522;
-    let capset = |set: u32| {
-        // The version and the thread; the effective, permitted and inheritable sets, in two halves.
-        let (mut header, sets) = ([VERSION_3, 0], [set, set, 0, 0, 0, 0]);
-        // SAFETY: both arrays have the layout that capset(2) expects for this version.
-        let done = unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) };
-        nix::Error::result(done)
-    };
     // If the securebits forbid this, the capability is lost.
     let _ = prctl::set_keepcaps(true);
     become_user(user)?;
@@ -96,6 +88,23 @@ pub fn become_user_with(user: User, keep: Capability) -> io::Result<bool> {
     }
     prctl::set_dumpable(false)?;
     Ok(is_kept)
+}
+
+/// Keeps only the capabilities in the bit mask `set`.
+#[cfg(target_os = "linux")]
+fn capset(set: u32) -> nix::Result<libc::c_long> {
+    const VERSION_3: u32 = 0x2008_0522;
+    // The version and the thread; the effective, permitted and inheritable sets, in two halves.
+    let (mut header, sets) = ([VERSION_3, 0], [set, set, 0, 0, 0, 0]);
+    // SAFETY: both arrays have the layout that capset(2) expects for this version.
+    let done = unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) };
+    nix::Error::result(done)
+}
+
+pub fn drop_capabilities() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    capset(0)?;
+    Ok(())
 }
 
 /// This system has no capabilities.
