@@ -14,7 +14,8 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # privsep.sh: each process has the user and the sandbox that the table in dfsd(8)
-# gives it.  The lookup process is restarted, and health reports its absence.
+# gives it, and the tools run in a hardened systemd unit.  The lookup process is
+# restarted, and health reports its absence.
 
 . "$(dirname "$0")/../lib.sh"
 [ "$(uname -s)" = Linux ] || skip "needs /proc"

@@ -24,9 +24,9 @@ use std::os::fd::BorrowedFd;
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Limits this single-threaded process to the file access that `promises` allow, and to reading
-/// under `below`.  It cannot execute, bind TCP ports, signal other processes or connect to abstract
-/// sockets.  An error means that the kernel enforces only part of this, or nothing.
+/// Limits this single-threaded process to the access that `promises` allow under its working
+/// directory, and to reading under `below`.  It cannot execute, bind TCP ports, signal other
+/// processes or connect to abstract sockets.  An error means that not all of this is enforced.
 pub fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<()> {
     match apply(promises, below) {
         Ok(RulesetStatus::FullyEnforced) => Ok(()),
@@ -45,7 +45,7 @@ fn apply(promises: &str, below: Option<BorrowedFd<'_>>) -> Result<RulesetStatus,
         .create()?;
     let files = files(promises);
     if !files.is_empty() {
-        rules = rules.add_rule(PathBeneath::new(PathFd::new("/")?, files))?;
+        rules = rules.add_rule(PathBeneath::new(PathFd::new(".")?, files))?;
     }
     if let Some(dir) = below {
         rules = rules.add_rule(PathBeneath::new(dir, AccessFs::ReadFile))?;

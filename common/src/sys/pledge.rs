@@ -21,7 +21,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// Reduces this process to `promises`, without restricting the programs that it executes.  Those
-/// would inherit a seccomp filter, so Linux enforces nothing as long as "exec" is promised.
+/// would inherit a seccomp filter, so Linux enforces nothing as long as "exec" is promised.  On
+/// Linux, threads that already run keep their promises.
 pub fn pledge(promises: &str) -> io::Result<()> {
     #[cfg(all(
         target_os = "linux",
@@ -31,6 +32,56 @@ pub fn pledge(promises: &str) -> io::Result<()> {
         super::seccomp::tool::restrict(promises)?;
     }
     call_pledge(promises, None)
+}
+
+/// Reduces only this thread to `promises`, where the system can do that.
+pub fn pledge_thread(promises: &str) -> io::Result<()> {
+    match cfg!(target_os = "linux") {
+        true => pledge(promises),
+        false => Ok(()),
+    }
+}
+
+/// Whether the inherited seccomp filter, if any, allows chroot(2).
+pub fn may_chroot() -> bool {
+    #[cfg(target_os = "linux")]
+    if is_filtered(libc::SYS_chroot) {
+        return false;
+    }
+    true
+}
+
+/// Like `pledge_child`, or like `pledge` if an inherited seccomp filter rules that out.
+pub fn pledge_tool_child(promises: &str) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if is_filtered(libc::SYS_landlock_create_ruleset) || is_filtered(libc::SYS_seccomp) {
+        return pledge(promises);
+    }
+    pledge_child(promises, None).map(drop)
+}
+
+/// Whether an inherited filter, such as that of a systemd unit, denies `call`.  The filter may kill
+/// the caller, so a child makes the call, with arguments that the kernel rejects.
+#[cfg(target_os = "linux")]
+fn is_filtered(call: libc::c_long) -> bool {
+    use nix::sys::wait::{waitpid, WaitStatus};
+    use nix::unistd::{fork, ForkResult};
+    // SAFETY: the child only makes system calls, without valid pointers, and ends in _exit.
+    let child = unsafe {
+        match (libc::prctl(libc::PR_GET_SECCOMP) > 0).then(|| fork()) {
+            Some(Ok(ForkResult::Parent { child })) => child,
+            Some(Ok(ForkResult::Child)) => {
+                let _ = nix::sys::prctl::set_dumpable(false);
+                libc::syscall(call, 0usize, 0usize, 0usize);
+                libc::_exit(nix::Error::last_raw())
+            }
+            _ => return false,
+        }
+    };
+    match waitpid(child, None) {
+        Ok(WaitStatus::Exited(_, errno)) => !matches!(errno, libc::EFAULT | libc::EINVAL),
+        status => status.is_ok(),
+    }
 }
 
 fn call_pledge(promises: &str, execpromises: Option<&str>) -> io::Result<()> {

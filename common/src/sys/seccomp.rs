@@ -376,7 +376,7 @@ mod tests {
         let pid = unsafe {
             match libc::fork() {
                 0 => {
-                    let installed = filters.iter().all(|filter| install(filter).is_ok());
+                    let installed = filters.iter().all(|filter| tool::install(filter).is_ok());
                     let done = libc::syscall(call, 0, 0, third, 0, 0, 0);
                     let errno = if done < 0 { nix::Error::last_raw() } else { 0 };
                     libc::_exit(if installed { errno } else { -1 })

@@ -15,6 +15,8 @@
 """privsep.py: the checks of privsep.sh, run by nodes.py."""
 
 import contextlib
+import ctypes
+import errno
 import fcntl
 import os
 import pwd
@@ -52,6 +54,12 @@ def status(pid):
     return dict(re.findall(r"(?m)^(\w+):\t(.*)", text(f"/proc/{pid}/status")))
 
 
+def has_exited(pid):
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return status(pid)["State"].startswith("Z")
+    return True
+
+
 def children(pid):
     return [int(child) for child in text(f"/proc/{pid}/task/{pid}/children").split()]
 
@@ -79,12 +87,14 @@ def compare(name, pid):
 
     def agrees():
         found = status(pid)
-        got[:] = (
-            set(found["Uid"].split()),
-            os.readlink(f"/proc/{pid}/root") != "/",
-            {has_filter(thread) for thread in os.listdir(f"/proc/{pid}/task")},
-            int(found["CapPrm"], 16) if uid else 0,
-        )
+        # A thread may exit meanwhile.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            got[:] = (
+                set(found["Uid"].split()),
+                os.readlink(f"/proc/{pid}/root") != "/",
+                {has_filter(thread) for thread in os.listdir(f"/proc/{pid}/task")},
+                int(found["CapPrm"], 16) if uid else 0,
+            )
         return tuple(got) == want
 
     eventually(agrees, name, want, got)
@@ -92,17 +102,45 @@ def compare(name, pid):
 
 
 @contextlib.contextmanager
-def blocked(*words):
+def blocked(*words, unit=None):
     """Runs a command that blocks at its first input or output, and yields its process ID."""
     reader, writer = os.pipe()
     os.write(writer, bytes(fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)))
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=writer, stderr=writer) as command:
+    streams = {"stdin": subprocess.PIPE, "stdout": writer, "stderr": writer}
+    with subprocess.Popen(words, preexec_fn=unit, **streams) as command:
         try:
             yield command.pid
         finally:
             command.terminate()
             os.close(reader)
             os.close(writer)
+
+
+def enter_unit(action):
+    """Installs SystemCallFilter=@system-service, with this action for all other calls."""
+    library, allow = ctypes.CDLL("libseccomp.so.2"), 0x7FFF0000
+    library.seccomp_init.restype = ctypes.c_void_p
+    rules = ctypes.c_void_p(library.seccomp_init(action))
+    for name in get(f"{TOP}/regress/cluster/privsep.calls").split(b"\n", 1)[1].split():
+        library.seccomp_rule_add(rules, allow, library.seccomp_syscall_resolve_name(name), 0)
+    same(library.seccomp_load(rules), 0)
+
+
+def runs_in_unit(unit, *words, data=b""):
+    done = subprocess.run(words, input=data, capture_output=True, preexec_fn=unit, check=False)
+    check(done.returncode == 0 or done.stdout.startswith(b"DFSD WARNING"), done)
+    return done.stdout
+
+
+def is_confined_in_unit(pid):
+    inherited = int(status("self")["Seccomp_filters"]) + 1
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        threads = os.listdir(f"/proc/{pid}/task")
+        return all(int(status(thread)["Seccomp_filters"]) > inherited for thread in threads)
+    return False
+
+
+UNITS = {"eperm": lambda: enter_unit(0x50000 | errno.EPERM), "kill": lambda: enter_unit(1 << 31)}
 
 
 def health():
@@ -117,6 +155,19 @@ def follows_rename(name, mode):
     os.rename(f"{B}/{name}/old", f"{B}/{name}/new")
     eventually(lambda: os.readlink(f"/proc/self/fd/{fd}").endswith("/new"), name)
     os.close(fd)
+
+
+@contextlib.contextmanager
+def lookup_without_seccomp(error):
+    """Replaces the lookup process with one in which seccomp(2) fails."""
+    inject = ["-e", "trace=seccomp", "-e", f"inject=seccomp:error={error}"]
+    with subprocess.Popen(["strace", "-fqo", "/dev/null", *inject, "-p", str(parent())]) as strace:
+        try:
+            eventually(lambda: status(parent())["TracerPid"] != "0")
+            os.kill(*named("lookup"), signal.SIGKILL)
+            yield
+        finally:
+            strace.terminate()
 
 
 def has_new_lookup(old=None):
@@ -154,15 +205,37 @@ for name, words in [
 ]:
     with blocked(*DFSCTL, *words) as pid:
         compare(name, pid)
+    with blocked(*DFSCTL, *words, unit=UNITS["kill"]) as pid:
+        eventually(lambda: is_confined_in_unit(pid), words)
 with blocked(f"{BIN}/mount_dfs", "-s", SOCKET, A) as pid:
     compare("mount_dfs", pid)
 with blocked(*DFSCTL, "lock", "/file", "cat") as pid:
     compare("dfsctl", pid)
-    compare("dfsctl", *named("dfsd-lock", pid))
     eventually(lambda: named("cat", pid))
+    compare("dfsctl", *named("dfsd-lock", pid))
     [command] = named("cat", pid)
     check(not has_filter(command), "the command of dfsctl lock is confined")
     same(status(command)["NoNewPrivs"], status("self")["NoNewPrivs"])
+    with blocked(*DFSCTL, "lock", "/file", "true") as waiter:
+        compare("dfsctl", waiter)
+        eventually(lambda: named("dfsd-lock", waiter))
+        compare("dfsctl", *named("dfsd-lock", waiter))
+
+print("the tools in a hardened unit")
+os.mkdir(f"{A}/unit")
+for name, unit in UNITS.items():
+    for line in [
+        "status", "health", "show metrics", "quota /", "reload", "put -o daemon /unit/f",
+        "get /unit/f", "ls /", "lock /file true", f"snapshot take {name}", "rm /unit/f",
+        f"snapshot diff {name}", f"snapshot restore {name} /unit", f"mirror /unit {CLUSTER}/{name}",
+    ]:
+        runs_in_unit(unit, *DFSCTL, *line.split(), data=name.encode())
+    same(text(f"{CLUSTER}/{name}/f"), name)
+    for export, options in (["-f", name], []), (["-i", name], ["-i"]):
+        archive = runs_in_unit(unit, *DFSCTL, "export", *export, "/unit")
+        runs_in_unit(unit, *DFSCTL, "import", *options, f"/{name}", data=archive)
+    for options in ["-u"], []:
+        runs_in_unit(unit, f"{BIN}/mount_dfs", "-s", SOCKET, *options, f"{CLUSTER}/snapshots")
 
 print("the lookup process is restarted, even while no dfsd is installed")
 fused = named("fused")
@@ -175,20 +248,21 @@ eventually(lambda: "lookup" not in health())
 follows_rename("second", 0o700)
 
 print("it does not run unconfined")
-inject = ["-e", "trace=seccomp", "-e", "inject=seccomp:error=EINVAL"]
-with subprocess.Popen(["strace", "-fqo", "/dev/null", *inject, "-p", str(parent())]) as strace:
-    try:
-        eventually(lambda: status(parent())["TracerPid"] != "0")
-        os.kill(*named("lookup"), signal.SIGKILL)
-        eventually(lambda: "cannot be confined: seccomp" in text(f"{CLUSTER}/n1/log"))
-        check(re.search(r"(?m)^warning: node 1: mount .*: no lookup process: \w", health()))
-        os.rename(f"{B}/second", f"{B}/renamed")
-        same(os.listdir(f"{A}/renamed"), ["new"])
-    finally:
-        strace.terminate()
+with lookup_without_seccomp("EINVAL"):
+    eventually(lambda: "cannot be confined: seccomp" in text(f"{CLUSTER}/n1/log"))
+    check(re.search(r"(?m)^warning: node 1: mount .*: no lookup process: \w", health()))
+    os.rename(f"{B}/second", f"{B}/renamed")
+    same(os.listdir(f"{A}/renamed"), ["new"])
 eventually(lambda: "lookup" not in health())
 follows_rename("third", 0o700)
 same(named("fused"), fused)
+
+print("on a system without seccomp, it gives up its capability")
+with lookup_without_seccomp("ENOSYS"):
+    eventually(lambda: "no CAP_DAC_READ_SEARCH" in text(f"{CLUSTER}/n1/log"))
+same(int(status(*named("lookup"))["CapPrm"], 16), 0)
+eventually(lambda: "lookup" not in health())
+follows_rename("fourth", 0o755)
 
 print("dfsctl -D")
 run(*CTL, "stop", "1")
@@ -201,6 +275,16 @@ os.chown(f"{CLUSTER}/copy", 0, 0)
 with blocked(DFSCTL[0], "-D", f"{CLUSTER}/copy", "export") as pid:
     compare("dfsctl", pid)
     same(int(status(*children(pid))["CapPrm"], 16), CAPABILITIES["CAP_DAC_OVERRIDE"])
+for name, unit in UNITS.items():
+    export = [DFSCTL[0], "-D", f"{CLUSTER}/n1/db", "export", "-f", name]
+    check(b"x" * (1 << 20) in runs_in_unit(unit, *export))
+    with blocked(*export, unit=unit) as pid:
+        eventually(lambda: is_confined_in_unit(pid) and is_confined_in_unit(*children(pid)))
+        [reader] = children(pid)
+    eventually(lambda: has_exited(reader))
+    export[2] = f"{CLUSTER}/copy"
+    done = subprocess.run(export, capture_output=True, preexec_fn=unit, check=False)
+    check(done.returncode == 1 and b"chroot is forbidden" in done.stderr, done)
 same(unseen, set())
 
 print("without CAP_SYS_PTRACE and CAP_DAC_READ_SEARCH")
@@ -208,7 +292,7 @@ run("setpriv", "--bounding-set", "-sys_ptrace,-dac_read_search", *CTL, "start", 
 run(*CTL, "wait", "1")
 eventually(has_new_lookup)
 same(int(status(*named("lookup"))["CapPrm"], 16), 0)
-eventually(lambda: "no CAP_DAC_READ_SEARCH" in text(f"{CLUSTER}/n1/log"))
+eventually(lambda: text(f"{CLUSTER}/n1/log").count("no CAP_DAC_READ_SEARCH") == 2)
 follows_rename("public", 0o755)
 same(os.listdir(f"{A}/third/new"), [])
 os.rename(f"{B}/third/new", f"{B}/third/last")

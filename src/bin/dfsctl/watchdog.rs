@@ -18,10 +18,11 @@
 //! begins again with every byte.
 
 use common::ctl::{describe::Flag, CtlReq};
-use common::fatalx;
+use common::sys::pledge::pledge_thread;
+use common::{fatal, fatalx};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::mpsc::{channel, RecvTimeoutError, Sender};
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 /// Longer than raftd itself waits: for a read barrier, a peer or a discovery source.
@@ -30,24 +31,21 @@ const SHOW_LIMIT: Duration = Duration::from_secs(10);
 const QUORUM_LIMIT: Duration = Duration::from_secs(20);
 
 /// Dropping it cancels the limit.  Do so before printing: a slow reader is no fault of raftd.
-pub struct Watchdog {
-    is_armed: Arc<Mutex<bool>>,
-}
+pub struct Watchdog(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl Watchdog {
     /// Calls `expire`, which must exit, after `limit`.
     pub fn start(limit: Duration, expire: impl FnOnce() + Send + 'static) -> Watchdog {
-        let is_armed = Arc::new(Mutex::new(true));
-        let shared = is_armed.clone();
-        // Without a thread the command still works, only without its limit.
-        let _ = thread::Builder::new().spawn(move || {
-            thread::sleep(limit);
-            // The lock keeps the main thread from printing a late reply as well.
-            if let Ok(true) = shared.lock().as_deref() {
+        let (cancel, cancelled) = channel();
+        let thread = Builder::new().spawn(move || {
+            // Later restrictions of the main thread do not reach this one.
+            pledge_thread("stdio").unwrap_or_else(|e| fatal!(e, "pledge"));
+            if cancelled.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
                 expire();
             }
         });
-        Watchdog { is_armed }
+        // Without a thread the command still works, only without its limit.
+        Watchdog(thread.ok().map(|thread| (cancel, thread)))
     }
 
     /// The limit for `req`; None for a request that changes something or runs for long.
@@ -66,8 +64,10 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        if let Ok(mut is_armed) = self.is_armed.lock() {
-            *is_armed = false;
+        if let Some((cancel, thread)) = self.0.take() {
+            drop(cancel);
+            // After the limit this never returns, so a late reply is not printed as well.
+            let _ = thread.join();
         }
     }
 }

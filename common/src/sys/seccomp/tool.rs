@@ -15,14 +15,12 @@
 //! The promises of dfsctl, mount_dfs and discovery.  Unlike raftd and fused, these have no landlock
 //! rules, use terminals and the C library's name services, and reduce their promises in steps.
 
-use super::{all, bits, install, is, opens_for_reading, Promised, OPEN, RPATH, SOCKET_TYPE};
+use super::{all, bits, is, opens_for_reading, Promised, OPEN, RPATH, SOCKET_TYPE};
 use libc::{c_int, c_long};
 use seccompiler::BpfProgram;
 use std::io;
 
-/// A further filter can only take calls away.
 const STDIO: &[c_long] = &[
-    libc::SYS_seccomp,
     libc::SYS_fsync,
     libc::SYS_umask,
     libc::SYS_getpgid,
@@ -84,12 +82,24 @@ const NSS: &[c_long] = &[
 /// The modules for users and groups that read files or ask a local daemon.
 const LOCAL_MODULES: &str = "altfiles cache db extrausers files mymachines sss systemd winbind";
 
-/// Limits all threads to `promises`.  Does nothing if the kernel has no seccomp, which raftd logs.
+/// Limits this thread, and those that it starts, to `promises`.  Does nothing if the kernel has no
+/// seccomp, which raftd logs.
 pub fn restrict(promises: &str) -> io::Result<()> {
     match filters(promises)?.iter().try_for_each(install) {
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EINVAL)) => Ok(()),
         installed => installed,
     }
+}
+
+/// Uses prctl(2), because the filter of a systemd unit may kill a process that calls seccomp(2).
+pub(super) fn install(filter: &BpfProgram) -> io::Result<()> {
+    nix::sys::prctl::set_no_new_privs()?;
+    let (len, filter) = (filter.len() as u16, filter.as_ptr().cast_mut().cast());
+    let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
+    let program = libc::sock_fprog { len, filter };
+    // SAFETY: the kernel only reads the `len` instructions, which have the layout of sock_filter.
+    nix::Error::result(unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &program) })?;
+    Ok(())
 }
 
 pub(super) fn filters(promises: &str) -> io::Result<[BpfProgram; 2]> {
@@ -105,8 +115,10 @@ impl Promised {
         let calls: &[c_long] = match promise {
             "stdio" => {
                 self.add(promise)?;
-                let no_new_privs = libc::PR_SET_NO_NEW_PRIVS.unsigned_abs();
-                self.add_if(libc::SYS_prctl, &[is(0, no_new_privs)])?;
+                // A further filter can only take calls away.
+                for option in [libc::PR_SET_NO_NEW_PRIVS, libc::PR_SET_SECCOMP] {
+                    self.add_if(libc::SYS_prctl, &[is(0, option.unsigned_abs())])?;
+                }
                 let stream = bits(1, SOCKET_TYPE, libc::SOCK_STREAM);
                 self.add_if(libc::SYS_socketpair, &[stream])?;
                 // isatty(3) uses one of these, depending on the C library.
