@@ -88,6 +88,13 @@ for archive in (tar(), F + bytes(512), F + bytes(1023) + b"x", tar(F).ljust(1024
     imports(archive)
 imports(tar(F) + b"signature", omission="9 bytes after the end of the archive were ignored")
 rejects("damaged or concatenated", tar(F) + bytes(512) + b"data" * 9216 + tar())
+# pixz appends an index of the members.
+INDEX = struct.pack("<Q2sQxQ", 0xDBAE14D62E324CA6, b"f", 0, 10240)
+for archive in tar(F), does(1, "export", "/t"):
+    imports(lzma.compress(archive + INDEX, preset=0))
+    rejects("damaged or concatenated", 2 * (archive + INDEX))
+    rejects("damaged or concatenated", archive + INDEX[:8] + b"x" * 2 * len(archive))
+    rejects("cut short", archive + INDEX[:-1])
 rejects("no end marker", F)
 imports(F + G[:513], "-f", omission="no end marker")
 same(get(f"{T}/g"), b"2")

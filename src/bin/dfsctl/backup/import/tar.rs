@@ -41,6 +41,8 @@ const EXTENDED_MAX: u64 = 2 * PATH_MAX as u64 + (4 << 20);
 /// The default size of a record, and the largest one whose rest may be undefined without a warning.
 const RECORD: u64 = 20 * BLOCK as u64;
 const RECORD_MAX: u64 = 64 << 10;
+/// Begins the index of members that pixz puts after an archive.
+const PIXZ_MAGIC: &[u8] = b"\xa6\x4c\x32\x2e\xd6\x14\xae\xdb";
 
 pub struct Tar<'a> {
     pub input: Input<'a>,
@@ -220,6 +222,9 @@ impl<'a> Tar<'a> {
         let mut data_end = None;
         let mut is_wrong = false;
         while !is_wrong {
+            if data_end.is_none() && self.input.peek(PIXZ_MAGIC.len())? == PIXZ_MAGIC {
+                return self.skip_pixz_index();
+            }
             let (position, len) = (self.input.position, self.input.peek(BLOCK)?.len());
             let block = self.input.consume(len)?;
             if block.is_empty() {
@@ -245,6 +250,23 @@ impl<'a> Tar<'a> {
             self.omissions.general.push(doubt);
         }
         Ok(())
+    }
+
+    /// Each entry is a name, a NUL and an offset of 8 bytes.  The last one has an empty name.
+    fn skip_pixz_index(&mut self) -> Outcome {
+        // An index is smaller than its archive.
+        let (limit, mut has_name) = (2 * self.input.position, true);
+        self.input.consume(PIXZ_MAGIC.len())?;
+        while std::mem::take(&mut has_name) {
+            while self.input.position < limit && self.input.consume(1)? != [0] {
+                has_name = true;
+            }
+            self.input.consume(8)?;
+        }
+        match self.input.peek(1)? {
+            [] => Ok(()),
+            _ => Err(refused("data after its index: damaged or concatenated")),
+        }
     }
 }
 
