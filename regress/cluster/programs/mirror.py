@@ -296,9 +296,12 @@ if sys.platform == "linux":
 def source_lines(mirror):
     return get(f"{mirror}/.dfsd/source").splitlines()
 
-def as_last_release(mirror, index):
+def drop_identity(mirror, index):
+    """Leaves the record of release 08799d31, which lacks the identity of the cluster."""
     name, _, local = source_lines(mirror)[:3]
+    written = os.stat(f"{mirror}/.dfsd/source").st_mtime
     put(f"{mirror}/.dfsd/source", b"%s\n%d\n%s\n" % (name, index, local), os.O_TRUNC)
+    os.utime(f"{mirror}/.dfsd/source", (written, written))
 
 def is_refused(message, mirror):
     def everything():
@@ -326,9 +329,17 @@ does(1, "put", "/k/old")
 does(1, "mirror", "/k", OLDER)
 with_identity = source_lines(OLDER)[2:]
 check(with_identity[-1].startswith(b"id "), with_identity)
-as_last_release(OLDER, 1)
+drop_identity(OLDER, 1)
 does(1, "mirror", "/k", OLDER)
 same(source_lines(OLDER)[2:], with_identity)
+# It goes on after all files were replaced, and then their directory too.
+for gone, name in ("/k/old", "second"), ("/k", "old"):
+    drop_identity(OLDER, 1)
+    subprocess.run(["rm", "-r", A + gone], check=True)
+    os.makedirs(f"{A}/k", exist_ok=True)
+    does(1, "put", f"/k/{name}")
+    does(1, "mirror", "/k", OLDER)
+    same(sorted(os.listdir(OLDER)), [".dfsd", name])
 
 # The node loses a file with the end of its log, and is salvaged.
 ctl("stop", 1)
@@ -350,12 +361,15 @@ for _ in range(2):
 
 new_cluster()
 is_refused("another cluster of this name", NEWER)
-as_last_release(NEWER, int(source_lines(NEWER)[1]))
+drop_identity(NEWER, int(source_lines(NEWER)[1]))
 is_refused("another cluster of this name", NEWER)
-as_last_release(NEWER, 1)
+drop_identity(NEWER, 1)
 is_refused("has no file in common", NEWER)
 does(1, "put", "/k/old")
 is_refused("has no file in common", NEWER)
+does(1, "put", "/k/lost")
+is_refused("has no file in common", NEWER)
+does(1, "rm", "/k/lost")
 os.unlink(f"{NEWER}/.dfsd/state")
 is_refused("has no file in common", NEWER)
 put(f"{NEWER}/.dfsd/source", b"", os.O_TRUNC)

@@ -77,7 +77,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
 
     let at_top = |e| directory.failure(b"", e);
     let claim = Claim::new(&directory.0).map_err(at_top)?;
-    let origin = source.admit(&mut session, &root, &claim, &directory);
+    let origin = source.admit(&mut session, &tree, &claim);
     let origin = origin.map_err(|failure| failure.at(directory.of(b"")))?;
     let mirror = claim.begin(&origin).map_err(at_top)?;
     let mut moves = Moves::find(&mut session, &root, &mirror, &directory)?;

@@ -207,7 +207,7 @@ impl Tree {
         Ok(found.map(|(_, node)| node))
     }
 
-    fn root_node(&self, session: &mut Session) -> Outcome<Node> {
+    pub fn root_node(&self, session: &mut Session) -> Outcome<Node> {
         let reply = session.call(FsOp::Getattr { ino: self.root })?;
         let FsRep::Attr(attr) = reply.map_err(Failure::error)? else {
             return Err(unexpected_reply());

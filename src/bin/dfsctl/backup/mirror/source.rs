@@ -26,25 +26,22 @@
 //! Earlier releases wrote only the first three lines.  An empty file accepts any source.
 
 use super::own::{is_unused, Claim, SOURCE};
-use super::prune::prune;
-use super::state::{Records, Stamp};
-use super::Label;
+use super::state::{packed, Records};
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::status;
-use crate::backup::tree::{Node, Tree};
+use crate::backup::tree::Tree;
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
 use crate::output::visible;
 use common::ctl::CtlReq;
+use common::fs::InodeNo;
 use common::identity::{ClusterId, ClusterIdentity};
+use common::msg::{FsOp, FsRep};
 use common::transaction::TreePath;
-use std::collections::HashSet;
 use std::fmt;
 use std::path::Path;
 
-/// The most files of a mirror that `has_common_past` recognizes under another name.
-const SAMPLE_MAX: usize = 100_000;
 const OTHER_CLUSTER: &str = "is a mirror of another cluster of this name";
 
 /// The first log index after a forced recovery or salvage, and its time in seconds since 1970.
@@ -85,14 +82,8 @@ impl Source {
         })
     }
 
-    /// Fails unless the mirror may be updated from `root`.  Returns the origin that it then has.
-    pub fn admit(
-        &self,
-        session: &mut Session,
-        root: &Node,
-        claim: &Claim,
-        label: &Label,
-    ) -> Outcome<Origin> {
+    /// Fails unless the mirror may be updated from `tree`.  Returns the origin that it then has.
+    pub fn admit(&self, session: &mut Session, tree: &Tree, claim: &Claim) -> Outcome<Origin> {
         let mut new = self.origin(claim.inodes().map_err(Failure::error)?);
         let found = claim.source().map_err(Failure::error)?;
         let Some((text, written)) = found.filter(|(text, _)| !text.trim().is_empty()) else {
@@ -108,7 +99,7 @@ impl Source {
             return Err(refusal("is a copy of a mirror"));
         }
         self.check_history(&old, written).map_err(refusal)?;
-        if old.id.is_none() && !has_common_past(session, root, claim, label)? {
+        if old.id.is_none() && !has_common_past(session, tree, claim, written)? {
             return Err(refusal(
                 "has no file in common with the cluster, which may be a new one of this name",
             ));
@@ -161,38 +152,43 @@ fn refusal(problem: &str) -> Failure {
     ))
 }
 
-/// Stands in for the identity: whether `root` has a file with the inode number and the ctime that
-/// it had at the last run, which no import reproduces, or else still has every name.
+/// Stands in for the identity.  Inode numbers only grow, so in the mirror's cluster, those up to
+/// the highest in the mirror belong to older files or are gone.  A new cluster has used them later.
 fn has_common_past(
     session: &mut Session,
-    root: &Node,
+    tree: &Tree,
     claim: &Claim,
-    label: &Label,
+    written: i64,
 ) -> Outcome<bool> {
-    let stamps = || Records::open(&claim.own);
-    let sample: HashSet<_> = stamps().take(SAMPLE_MAX).map(Stamp::source_key).collect();
-    let (mut records, mut names_kept, mut is_empty) = (stamps(), 0, true);
-    let mut walk = Walk::new(None, Some(root.clone()), false);
+    let keys = Records::open(&claim.own).map(|stamp| stamp.source_key());
+    let (highest, latest) = match keys.fold((0, 0), |a, b| (b.0.max(a.0), b.1.max(a.1))) {
+        // The state is missing, as after an interrupted first run.
+        (_, 0) => (u64::MAX, packed(written, 0)),
+        found => found,
+    };
+    let (mut is_reused, mut has_files) = (false, false);
+    let mut walk = Walk::new(None, Some(tree.root_node(session)?), false);
     while let Some(step) = walk.next(session)? {
-        match step {
-            Step::Entry(Pair { new: Some(it), .. }) if !walk.path().is_empty() => {
-                let (key, stamp) = (Stamp::key_of(&it), records.at(walk.path()));
-                if sample.contains(&key) || stamp.map(Stamp::source_key) == Some(key) {
-                    return Ok(true);
-                }
-                names_kept += usize::from(stamp.is_some());
-                is_empty = false;
-            }
+        let node = match step {
+            Step::Entry(Pair { new: Some(it), .. }) if !walk.path().is_empty() => it,
             Step::Unreadable(failure) => return Err(failure),
-            _ => {}
+            _ => continue,
+        };
+        has_files |= !node.attr.is_dir();
+        if node.ino() <= highest {
+            let ino = InodeNo(node.ino());
+            let birth = match session.call(FsOp::BirthTime { ino })? {
+                Ok(FsRep::BirthTime(birth)) => birth,
+                // Only the snapshot still has the file.
+                _ => Some(node.attr.ctime),
+            };
+            if birth.is_none_or(|time| packed(time.sec, time.nsec) <= latest) {
+                return Ok(true);
+            }
+            is_reused = true;
         }
     }
-    match stamps().count() {
-        _ if is_empty => is_unused(&claim.top).map_err(Failure::error),
-        // The state is missing, as after an interrupted first run.
-        0 => Ok(prune(session, root, &claim.top, None, label)? == 0),
-        count => Ok(names_kept == count),
-    }
+    Ok(has_files && !is_reused || is_unused(&claim.top).map_err(Failure::error)?)
 }
 
 impl Origin {

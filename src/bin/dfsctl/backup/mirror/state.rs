@@ -36,7 +36,7 @@ const STATE_NEW: &str = "state.new";
 /// The old state may be damaged, so no more of a path is kept in memory.
 const PATH_MAX: u64 = 16 << 20;
 
-/// Times are only tested for equality, so clocks need not agree.  The stamp of a copy that lacks
+/// Only times of one clock are compared, so clocks need not agree.  The stamp of a copy that lacks
 /// an attribute has only the inode numbers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stamp {
@@ -77,8 +77,13 @@ pub struct NewState {
     len: u64,
 }
 
+/// A time in the form that stamps have.
+pub fn packed(sec: i64, nsec: u32) -> u64 {
+    (sec as u64) << 30 | u64::from(nsec)
+}
+
 fn ctime(attr: &Attr) -> u64 {
-    (attr.ctime.sec as u64) << 30 | u64::from(attr.ctime.nsec)
+    packed(attr.ctime.sec, attr.ctime.nsec)
 }
 
 impl Stamp {
@@ -98,10 +103,6 @@ impl Stamp {
     /// The inode number and the ctime of the source.
     pub fn source_key(self) -> (u64, u64) {
         (self.source_ino, self.source_ctime)
-    }
-
-    pub fn key_of(node: &Node) -> (u64, u64) {
-        (node.ino(), ctime(&node.attr))
     }
 
     /// Whether the copy may have this version of the source's data.
