@@ -43,6 +43,39 @@ admits() {
 configure "socket group daemon"
 dfsctl 1 reload || fail "reload"
 admits daemon root
+
+# The group learns no name in a private directory, and no command.
+private=$(mnt 1)/private
+mkdir -m 700 "$private" "$private/limited" "$(mnt 1)/www" "$CLUSTER/www" || fail "mkdir"
+ln -s /outside "$private/secret-link" || fail "ln"
+dfsctl 1 quota -i 77 /private/limited || fail "quota"
+configure "socket group daemon
+discover command \"true secret-word\"
+mount \"$CLUSTER/www\" { subtree /www }
+hook h { on change /private
+run true
+user root }"
+dfsctl 1 restart || fail "restart"
+mv "$(mnt 1)/www" "$private/secret-site" || fail "mv"
+root_sees() { name=$1 && shift && dfsctl 1 "$@" | grep -q "secret-$name"; }
+# hides NAME WORD ...
+hides() {
+	must_within "$LIMIT" root_sees "$@"
+	shift
+	as_member daemon "$@" >"$CLUSTER/out"
+	grep -q "only root sees" "$CLUSTER/out" || fail "$*: $(cat "$CLUSTER/out")"
+	! grep secret- "$CLUSTER/out" || fail "$*"
+}
+hides link health
+hides site -j status
+hides word show discovery
+for name in secret-link secret-link/below missing; do
+	as_member daemon quota "$private/$name" >/dev/null || fail "quota tells about $name"
+done
+as_member daemon quota /private/limited/missing | grep -q " 77" || fail "the wrong quota"
+as_member daemon quota /missing && fail "quota of a missing public path"
+dfsctl 1 quota /private/missing && fail "quota of a missing path, as root"
+
 configure "socket group no-such-group"
 refused 1 "no such group" reload
 refused 1 "no such group" restart

@@ -21,6 +21,7 @@
 
 use super::audit::{self, Entry, User};
 use super::parent::{Parent, ACTION_TIMEOUT};
+use super::privacy::redact;
 use super::status::{NO_CLUSTER, QUOTA_TIMEOUT};
 use super::Node;
 use crate::cluster::discovery::Discovery;
@@ -191,6 +192,7 @@ impl Control {
         match shown {
             Ok(records) => records
                 .into_iter()
+                .map(|record| if uid == 0 { record } else { redact(record) })
                 .chain(names)
                 .chain([CtlRep::End])
                 .collect(),
@@ -236,7 +238,7 @@ impl Control {
                 vec![CtlRep::MinFree(minfree.map_err(CtlResult::Refused)?)]
             }
             Report::Quota(path) => {
-                let quotas = local.show_quotas(path).await;
+                let quotas = local.show_quotas(path, uid).await;
                 records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)
             }
             // `serve_verify` sends its records as they come.

@@ -28,6 +28,7 @@
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
 //! | `directories` | full quotas, and the remains of interrupted commands |
+//! | `privacy` | hiding file names from users other than root |
 //! | `survey` | the reports of all members, and the problems of the cluster |
 //! | `top` | the load of all members |
 //! | `hooks` | decides when the hooks of dfsd.conf run |
@@ -46,6 +47,7 @@ mod metrics;
 mod minfree;
 mod names;
 pub mod parent;
+mod privacy;
 mod prometheus;
 mod report;
 mod rpc;
@@ -147,23 +149,28 @@ impl Node {
         self.hooks.mount_attached();
     }
 
-    /// The inode at `path` in the local state.  A path at or below a mount point of dfsd.conf is
-    /// resolved through that mount; any other is relative to the root of the file system.
+    /// The inode at `path` in the local state.
     fn resolve(&self, path: &Path) -> Result<InodeNo, OpError> {
+        let (root, path) = self.locate(path)?;
+        let meta = self.consensus.store.meta().read();
+        dirent::walk(&meta, root, path.as_os_str().as_bytes())
+    }
+
+    /// The directory where `path` starts, and the rest.  A path at or below a mount point of
+    /// dfsd.conf starts at the root of that mount, and any other at the root of the file system.
+    fn locate<'p>(&self, path: &'p Path) -> Result<(InodeNo, &'p Path), OpError> {
         if path.components().any(|c| c == Component::ParentDir) {
             return Err(FsError::Invalid.into());
         }
         let conf = self.conf();
         let above = conf.mounts.iter().filter(|m| path.starts_with(&m.point));
-        let (root, path) = match above.max_by_key(|m| m.point.components().count()) {
+        Ok(match above.max_by_key(|m| m.point.components().count()) {
             Some(mount) => (
                 self.mounts.root(mount)?,
                 path.strip_prefix(&mount.point).unwrap_or(path),
             ),
             None => (InodeNo::ROOT, path),
-        };
-        let meta = self.consensus.store.meta().read();
-        dirent::walk(&meta, root, path.as_os_str().as_bytes())
+        })
     }
 
     /// Resolves `path` once this node has applied every change acknowledged on any node, including

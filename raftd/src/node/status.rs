@@ -198,10 +198,20 @@ impl Node {
     }
 
     /// The quota that applies to `path`.  Without a path: the global quota, then all others.
-    pub async fn show_quotas(&self, path: Option<&Path>) -> Result<Vec<CtlQuota>, FsError> {
+    pub async fn show_quotas(
+        &self,
+        path: Option<&Path>,
+        uid: u32,
+    ) -> Result<Vec<CtlQuota>, FsError> {
         let meta = self.consensus.store.meta();
         let at = path.unwrap_or(Path::new("/"));
-        let ino = self.resolve_current(at, QUOTA_TIMEOUT).await?;
+        let ino = match self.resolve_current(at, QUOTA_TIMEOUT).await {
+            // The answer must not tell whether a private name exists.
+            found @ (Ok(_) | Err(FsError::NotFound | FsError::NotDir | FsError::NameTooLong)) => {
+                self.private_end(at, uid).map_or(found, Ok)?
+            }
+            Err(e) => return Err(e),
+        };
         let quotas = quotas_of(&meta.read(), path.map(|_| ino)).map_err(fs_error)?;
         let mut records = Vec::new();
         if quotas.is_empty() || path.is_none() {
