@@ -15,7 +15,7 @@
 
 # lonesums.sh: checksums on a single node.  A crash causes no checksum error, whatever was
 # done to the files since the checkpoint.  Real damage is found by verify, named, logged
-# once and shown as an alarm.
+# once and shown as an alarm.  Large sectors cause no false difference.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -57,3 +57,18 @@ rm "$(mnt 1)/4" || fail "rm"
 no_alarm() { ! dfsctl 1 status | grep "^alarm"; }
 must_within "$LIMIT" no_alarm
 dfsctl 1 verify || fail "see above"
+
+# Direct reads must be aligned to the sectors of the disk.
+[ "$(uname -s)" = Linux ] || exit 0
+ctl stop 1 || fail "stop"
+truncate -s 1G "$CLUSTER/disk.1" || exit 1
+trap loops_down EXIT
+loop=$(losetup -f --show -b 16384 "$CLUSTER/disk.1") || skip "no loop device with 16 KiB sectors"
+echo "${loop#/dev/}" >"$CLUSTER/loop.1"
+mkfs.xfs -q -b size=16384 "$loop" || skip "no mkfs.xfs"
+mount "$loop" "$CLUSTER/n1/db" || skip "no XFS with 16 KiB blocks"
+chown _dfsd:_dfsd "$CLUSTER/n1/db" && chmod 700 "$CLUSTER/n1/db" || exit 1
+restart
+random_file "$CLUSTER/random" 100
+put "$CLUSTER/random" "$(mnt 1)/unaligned" || fail "write"
+dfsctl 1 verify || fail "verify with large sectors"

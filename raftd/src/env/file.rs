@@ -162,7 +162,6 @@ pub fn read_retrying<T>(
 
 /// Reads `len` bytes, or up to the end of the file, bypassing the page cache where possible.
 pub fn read_direct(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-    const ALIGN: usize = BLOCK as usize;
     let mut options = OpenOptions::new();
     let direct = options.read(true).custom_flags(O_DIRECT);
     let file = match open_retrying(direct, path) {
@@ -170,12 +169,23 @@ pub fn read_direct(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> 
         Err(e) if e.kind() == io::ErrorKind::InvalidInput => File::open(path)?,
         file => file?,
     };
-    let before = (offset % BLOCK) as usize;
-    let size = (before + len).next_multiple_of(ALIGN);
-    let mut buf = vec![0; size + ALIGN];
-    let start = buf.as_ptr().align_offset(ALIGN).min(ALIGN);
+    read_aligned(&file, offset, len, BLOCK as usize)
+}
+
+/// Doubles `align` until the disk accepts it.  A fixed large one would spread each media error.
+fn read_aligned(file: &File, offset: u64, len: usize, align: usize) -> io::Result<Vec<u8>> {
+    const SECTOR_MAX: usize = 64 << 10;
+    let before = (offset % align as u64) as usize;
+    let size = (before + len).next_multiple_of(align);
+    let mut buf = vec![0; size + align];
+    let start = buf.as_ptr().align_offset(align).min(align);
     let aligned = buf.get_mut(start..start + size).unwrap_or_default();
-    let got = read_full(&file, aligned, offset - before as u64, ALIGN)?;
+    let got = match read_full(file, aligned, offset - before as u64, align) {
+        Err(e) if e.kind() == io::ErrorKind::InvalidInput && align < SECTOR_MAX => {
+            return read_aligned(file, offset, len, 2 * align);
+        }
+        got => got?,
+    };
     let got = got.saturating_sub(before).min(len);
     buf.copy_within(start + before..start + before + got, 0);
     buf.truncate(got);
