@@ -58,6 +58,9 @@ pub struct HookRule {
     pub delay: Duration,
     /// The file whose lock this node must hold; only with Change.
     pub lock: Option<PathBuf>,
+    /// `follow directories no`.  It has its own message, so that the released encoding stays.
+    #[serde(skip)]
+    pub skips_linked_dirs: bool,
 }
 
 /// What a hook runs: the part that only the hook process gets.

@@ -120,6 +120,23 @@ points live/x/cert.pem ../../archive/x/cert2.pem
 edits archive/x/cert2.pem cert certs
 all_well 1
 
+# Linked directories are watched unless the hook says otherwise.
+mkdir -p "$A/site/v1" "$A/uploads" || fail "mkdir"
+points site/current v1
+points site/v1/uploads ../../uploads
+points site/v1/key ../../key
+hook 2 wide /site/current "$B/uploads/photo"
+hook 2 narrow /site/current "$B/key" "follow directories no"
+reload 2
+edits key narrow
+runs() { dfsctl 2 show hooks | awk '$1 == "narrow" { print $3 }'; }
+# One run may be under way, and one more may be due.
+before=$(runs)
+for _ in 1 2 3; do
+	edits uploads/photo wide
+done
+[ "$(runs)" -le $((before + 2)) ] || fail "uploads have run the hook"
+
 BLIND="warning: node 2: hook app: cannot watch $B/app/current/site: symbolic link current"
 for target in "$OUT" ../..; do
 	points app/current "$target"

@@ -33,6 +33,7 @@ struct Options {
     delay: Option<Duration>,
     timeout: Option<Duration>,
     lock: Option<(PathBuf, Location)>,
+    follows_dirs: Option<bool>,
 }
 
 const OPTIONS: &[Rule<Options>] = &[
@@ -40,6 +41,9 @@ const OPTIONS: &[Rule<Options>] = &[
         let seconds = p.number("delay", hook::DELAY_RANGE, at)?;
         options.delay = Some(Duration::from_secs(seconds));
         Ok(())
+    }),
+    one("follow directories", |p, options, _| {
+        p.yesno(options.follows_dirs.insert(true))
     }),
     one("lock", |p, options, at| {
         options.lock = Some((p.directory("lock", at)?, at.clone()));
@@ -137,12 +141,16 @@ pub fn parse(p: &mut Parser, hooks: &mut Vec<(Hook, Location)>, at: &Location) -
     if let Some((lock, at)) = &options.lock {
         check_lock(p, hooks, event, lock, at);
     }
+    if options.follows_dirs.is_some() && event != HookEvent::Change {
+        p.error(at, "follow directories: only for \"on change\"");
+    }
     let rule = HookRule {
         name,
         event,
         paths: options.paths,
         delay: options.delay.unwrap_or(hook::DEFAULT_DELAY),
         lock: options.lock.map(|(lock, _)| lock),
+        skips_linked_dirs: options.follows_dirs == Some(false),
     };
     let timeout = options.timeout.unwrap_or(hook::DEFAULT_TIMEOUT);
     let command = HookCommand { run, user, timeout };

@@ -12,58 +12,64 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Formats a configuration for `dfsd -nv`, in a form that parses back to the same.
+//! Formats a configuration for `dfsd -nv`, in a form that parses back to the same.  The patterns
+//! name every field, so that a new option does not compile until it is printed.
 
 use common::conf::{Conf, Mount, Peer, SnapshotAccess, Source, DEFAULTS};
 use common::ctl::snapshot::Period;
-use common::hook::{Hook, HookEvent};
+use common::hook::{Hook, HookCommand, HookEvent, HookRule};
 use std::net::SocketAddr;
 use std::path::Path;
 
 pub fn print_config(conf: &Conf) -> String {
+    #[rustfmt::skip]
+    let Conf {
+        cluster, node, name, listen, data, socket, socket_group, lock_lease, log_limit, log_slow,
+        reserve, scrub_rate, scrub_hours, scrub_interval, discover, peers, mounts, hooks,
+    } = conf;
     let mut out = String::new();
-    if !conf.cluster.is_empty() {
-        out += &format!("cluster {}\n", quote(&conf.cluster));
+    if !cluster.is_empty() {
+        out += &format!("cluster {}\n", quote(cluster));
     }
-    if !conf.peers.is_empty() {
-        out += &format!("node {}\n", conf.node);
+    if !peers.is_empty() {
+        out += &format!("node {node}\n");
     }
-    if !conf.name.is_empty() {
-        out += &format!("name {}\n", quote(&conf.name));
+    if !name.is_empty() {
+        out += &format!("name {}\n", quote(name));
     }
-    out += &format!("listen on {}\n", addr(conf.listen));
-    out += &format!("data {}\n", path(&conf.data));
-    out += &format!("socket {}\n", path(&conf.socket));
-    if let Some(group) = &conf.socket_group {
+    out += &format!("listen on {}\n", addr(*listen));
+    out += &format!("data {}\n", path(data));
+    out += &format!("socket {}\n", path(socket));
+    if let Some(group) = socket_group {
         out += &format!("socket group {}\n", quote(&group.name));
     }
-    out += &format!("lock lease {}\n", conf.lock_lease.as_secs());
+    out += &format!("lock lease {}\n", lock_lease.as_secs());
     // 0 stands for the default, which depends on the disk.
-    for (name, bytes) in [("log limit", conf.log_limit), ("reserve", conf.reserve)] {
+    for (name, &bytes) in [("log limit", log_limit), ("reserve", reserve)] {
         if bytes != 0 {
             out += &format!("{name} {}\n", size(bytes));
         }
     }
-    if conf.log_slow != DEFAULTS.log_slow {
-        out += &format!("log slow {}\n", conf.log_slow.as_millis());
+    if *log_slow != DEFAULTS.log_slow {
+        out += &format!("log slow {}\n", log_slow.as_millis());
     }
-    out += &format!("scrub {}", size(conf.scrub_rate));
-    if let Some((from, to)) = conf.scrub_hours {
+    out += &format!("scrub {}", size(*scrub_rate));
+    if let Some((from, to)) = scrub_hours {
         out += &format!(" from {from} to {to}");
     }
-    if conf.scrub_interval != DEFAULTS.scrub_interval {
-        out += &format!(" every {}", Period(conf.scrub_interval.as_secs()));
+    if *scrub_interval != DEFAULTS.scrub_interval {
+        out += &format!(" every {}", Period(scrub_interval.as_secs()));
     }
     out.push('\n');
-    for source in &conf.discover {
+    for source in discover {
         out += &format!("discover {}\n", print_source(source));
     }
-    if !conf.peers.is_empty() {
+    if !peers.is_empty() {
         out.push('\n');
     }
-    out.extend(conf.peers.iter().map(print_peer));
-    out.extend(conf.mounts.iter().map(print_mount));
-    out.extend(conf.hooks.iter().map(print_hook));
+    out.extend(peers.iter().map(print_peer));
+    out.extend(mounts.iter().map(print_mount));
+    out.extend(hooks.iter().map(print_hook));
     out
 }
 
@@ -76,35 +82,40 @@ fn print_source(source: &Source) -> String {
     }
 }
 
-fn print_peer(peer: &Peer) -> String {
-    let (id, addr) = (peer.id, addr(peer.addr));
-    match peer.descr.as_deref().map(quote) {
+fn print_peer(Peer { id, addr, descr }: &Peer) -> String {
+    let addr = self::addr(*addr);
+    match descr.as_deref().map(quote) {
         None => format!("peer {addr} {{ id {id} }}\n"),
         Some(descr) => format!("peer {addr} {{\n\tid {id}\n\tdescr {descr}\n}}\n"),
     }
 }
 
 fn print_mount(mount: &Mount) -> String {
-    let mut out = format!("\nmount {} {{\n", path(&mount.point));
-    out += &format!("\tsubtree {}\n", path(&mount.subtree));
-    out += &format!("\tread only {}\n", yesno(mount.read_only));
-    out += &format!("\ttimeout {}\n", mount.timeout.as_secs());
-    out += &format!("\tnosuid {}\n", yesno(mount.nosuid));
-    out += &format!("\tnodev {}\n", yesno(mount.nodev));
-    out += &format!("\tnoexec {}\n", yesno(mount.noexec));
-    out += &format!("\tnoatime {}\n", yesno(mount.noatime));
-    out += &format!("\tgrpid {}\n", yesno(mount.grpid));
-    out += &format!("\tstrict {}\n", yesno(mount.strict));
-    out += &format!("\tdirty {}\n", yesno(mount.dirty));
-    if let Some(maxage) = mount.maxage {
+    #[rustfmt::skip]
+    let Mount {
+        id: _, point, subtree, read_only, timeout, nosuid, nodev, noexec, noatime, grpid, strict,
+        dirty, maxage, local_lock, async_close, async_append, ahead, auto, snapshots,
+    } = mount;
+    let mut out = format!("\nmount {} {{\n", path(point));
+    out += &format!("\tsubtree {}\n", path(subtree));
+    out += &format!("\tread only {}\n", yesno(*read_only));
+    out += &format!("\ttimeout {}\n", timeout.as_secs());
+    out += &format!("\tnosuid {}\n", yesno(*nosuid));
+    out += &format!("\tnodev {}\n", yesno(*nodev));
+    out += &format!("\tnoexec {}\n", yesno(*noexec));
+    out += &format!("\tnoatime {}\n", yesno(*noatime));
+    out += &format!("\tgrpid {}\n", yesno(*grpid));
+    out += &format!("\tstrict {}\n", yesno(*strict));
+    out += &format!("\tdirty {}\n", yesno(*dirty));
+    if let Some(maxage) = maxage {
         out += &format!("\tmaxage {}\n", maxage.as_secs());
     }
-    out += &format!("\tlocal lock {}\n", yesno(mount.local_lock));
-    out += &format!("\tasync close {}\n", yesno(mount.async_close));
-    out += &format!("\tasync append {}\n", yesno(mount.async_append));
-    out += &format!("\tahead {}\n", yesno(mount.ahead));
-    out += &format!("\tauto {}\n", yesno(mount.auto));
-    out += match mount.snapshots {
+    out += &format!("\tlocal lock {}\n", yesno(*local_lock));
+    out += &format!("\tasync close {}\n", yesno(*async_close));
+    out += &format!("\tasync append {}\n", yesno(*async_append));
+    out += &format!("\tahead {}\n", yesno(*ahead));
+    out += &format!("\tauto {}\n", yesno(*auto));
+    out += match snapshots {
         Some(SnapshotAccess::Root) => "\tsnapshots yes\n",
         Some(SnapshotAccess::Public) => "\tsnapshots public\n",
         None => "",
@@ -113,18 +124,24 @@ fn print_mount(mount: &Mount) -> String {
 }
 
 fn print_hook(Hook { rule, command }: &Hook) -> String {
-    let mut out = format!("\nhook {} {{\n", quote(&rule.name));
-    if rule.event != HookEvent::Change {
-        out += &format!("\ton {}\n", rule.event);
+    #[rustfmt::skip]
+    let HookRule { name, event, paths, delay, lock, skips_linked_dirs } = rule;
+    let HookCommand { run, user, timeout } = command;
+    let mut out = format!("\nhook {} {{\n", quote(name));
+    if *event != HookEvent::Change {
+        out += &format!("\ton {event}\n");
     }
-    for watched in &rule.paths {
+    for watched in paths {
         out += &format!("\ton change {}\n", path(watched));
     }
-    out += &format!("\trun {}\n", quote(&command.run));
-    out += &format!("\tuser {}\n", quote(&command.user));
-    out += &format!("\tdelay {}\n", rule.delay.as_secs());
-    out += &format!("\ttimeout {}\n", command.timeout.as_secs());
-    if let Some(lock) = &rule.lock {
+    out += &format!("\trun {}\n", quote(run));
+    out += &format!("\tuser {}\n", quote(user));
+    out += &format!("\tdelay {}\n", delay.as_secs());
+    out += &format!("\ttimeout {}\n", timeout.as_secs());
+    if *skips_linked_dirs {
+        out += "\tfollow directories no\n";
+    }
+    if let Some(lock) = lock {
         out += &format!("\tlock {}\n", path(lock));
     }
     out + "}\n"

@@ -104,21 +104,28 @@ pub struct MountOptions {
 
 impl MountOptions {
     pub fn of(m: &Mount) -> MountOptions {
-        let snapshots = |access| m.snapshots == Some(access);
+        // A successor takes over the mount although the fields that are ignored here have changed.
+        #[rustfmt::skip]
+        let Mount {
+            ref subtree, read_only, nosuid, nodev, noexec, noatime, strict, local_lock, snapshots,
+            id: _, point: _, timeout: _, grpid: _, dirty: _, maxage: _, async_close: _,
+            async_append: _, ahead: _, auto: _,
+        } = *m;
+        let snapshots = |access| snapshots == Some(access);
         let flags = [
-            ("ro", m.read_only),
-            ("nosuid", m.nosuid),
-            ("nodev", m.nodev),
-            ("noexec", m.noexec),
-            ("noatime", m.noatime),
-            ("strict", m.strict),
-            ("local_lock", m.local_lock),
+            ("ro", read_only),
+            ("nosuid", nosuid),
+            ("nodev", nodev),
+            ("noexec", noexec),
+            ("noatime", noatime),
+            ("strict", strict),
+            ("local_lock", local_lock),
             ("snapshots_root", snapshots(SnapshotAccess::Root)),
             ("snapshots_public", snapshots(SnapshotAccess::Public)),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set);
         MountOptions {
-            subtree: m.subtree.clone(),
+            subtree: subtree.clone(),
             flags: set.map(|(name, _)| name.into()).collect(),
         }
     }

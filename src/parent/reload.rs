@@ -18,7 +18,7 @@
 use super::slot::Slot;
 use super::{Parent, Stop};
 use crate::{config, setup};
-use common::conf::{Conf, Mount, MountId};
+use common::conf::{Conf, Mount, MountId, Peer};
 use common::ctl::CtlResult;
 use common::{log_info, log_warnx};
 use std::time::{Duration, Instant};
@@ -208,20 +208,28 @@ fn report(failures: Vec<String>) -> Option<String> {
 
 /// Returns the first changed statement that cannot change while dfsd runs.
 fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
-    let peers = |conf: &Conf| {
-        let mut peers: Vec<_> = conf.peers.iter().map(|p| (p.id, p.addr)).collect();
+    // A reload applies the fields that are ignored here.
+    #[rustfmt::skip]
+    let Conf {
+        cluster, node, listen, data, socket, lock_lease, peers, discover,
+        name: _, socket_group: _, log_limit: _, log_slow: _, reserve: _, scrub_rate: _,
+        scrub_hours: _, scrub_interval: _, mounts: _, hooks: _,
+    } = old;
+    let sorted = |peers: &[Peer]| {
+        let fixed = |&Peer { id, addr, descr: _ }| (id, addr);
+        let mut peers: Vec<_> = peers.iter().map(fixed).collect();
         peers.sort();
         peers
     };
     let same = [
-        ("cluster", old.cluster == new.cluster),
-        ("node", old.node == new.node),
-        ("listen", old.listen == new.listen),
-        ("data", old.data == new.data),
-        ("socket", old.socket == new.socket),
-        ("lock lease", old.lock_lease == new.lock_lease),
-        ("peer", peers(old) == peers(new)),
-        ("discover", old.discover == new.discover),
+        ("cluster", *cluster == new.cluster),
+        ("node", *node == new.node),
+        ("listen", *listen == new.listen),
+        ("data", *data == new.data),
+        ("socket", *socket == new.socket),
+        ("lock lease", *lock_lease == new.lock_lease),
+        ("peer", sorted(peers) == sorted(&new.peers)),
+        ("discover", *discover == new.discover),
     ];
     let (what, _) = same.into_iter().find(|(_, same)| !same)?;
     Some(what)

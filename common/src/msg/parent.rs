@@ -74,6 +74,8 @@ pub enum ParentToRaftd {
     HookRemoved(String),
     /// All mounts that have lost their lookup process.  Sent when that changes.
     LostLookups(Vec<MountId>),
+    /// Sets `skips_linked_dirs` in the rule of the next HookFd.
+    HookSkipsLinkedDirs,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -153,6 +155,7 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::HookFd { .. } => "IMSG_HOOK_FD",
     ParentToRaftd::HookRemoved(..) => "IMSG_HOOK_REMOVED",
     ParentToRaftd::LostLookups(..) => "IMSG_LOST_LOOKUPS",
+    ParentToRaftd::HookSkipsLinkedDirs => "IMSG_HOOK_SKIPS_LINKED_DIRS",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
    | ParentToRaftd::JournalFd | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. });
 

@@ -232,7 +232,12 @@ impl Parent {
                 ref rule,
                 timeout,
                 pid,
-            } => node.start_hook(rule.clone(), timeout, pid, take_fd(&mut imsg)),
+            } => {
+                let mut rule = rule.clone();
+                rule.skips_linked_dirs = std::mem::take(&mut incomplete.skips_linked_dirs);
+                node.start_hook(rule, timeout, pid, take_fd(&mut imsg))
+            }
+            ParentToRaftd::HookSkipsLinkedDirs => incomplete.skips_linked_dirs = true,
             ParentToRaftd::LiveMounts(keys) => node.mounts.set_live(&keys),
             ParentToRaftd::HookRemoved(name) => node.hooks.remove(&name),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),
@@ -258,4 +263,6 @@ struct Incomplete {
     conf: Option<Conf>,
     /// The first of the two sockets of each mount.
     sockets: HashMap<MountId, (ChannelKind, OwnedFd)>,
+    /// For the next hook.
+    skips_linked_dirs: bool,
 }

@@ -170,7 +170,7 @@ impl Observer<'_> {
             return sample(self.node, rule.event);
         }
         sleep_until(self.next_walk).await;
-        let (sum, bad_links) = walk::sum(self.node, &rule.paths, watch).await;
+        let (sum, bad_links) = walk::sum(self.node, rule, watch).await;
         *self.hook.bad_links.lock() = bad_links;
         self.next_walk = Instant::now() + WALK_INTERVAL;
         if watch.is_full() && !std::mem::replace(&mut self.has_warned, true) {

@@ -29,9 +29,10 @@ use crate::meta::View;
 use crate::node::Node;
 use crate::util::Mutex;
 use common::fs::{Attr, Cookie, FsError};
+use common::hook::HookRule;
 use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 /// All walks together take at most one part in this many of a processor's time.
@@ -94,6 +95,7 @@ struct Walk<'w> {
     path: &'w Path,
     mounts: &'w MountTable,
     watch: &'w Watch,
+    skips_linked_dirs: bool,
     sum: u64,
     stack: Vec<Remainder<'w>>,
     /// The next one is followed when `stack` is empty.
@@ -107,9 +109,9 @@ struct Walk<'w> {
     bad_link: Option<BadLink>,
 }
 
-/// Returns a number that changes with every change at or below `paths`, apart from access times,
+/// Returns a number that changes with every change at or below the paths, apart from access times,
 /// and for each path one link that cannot be followed.  Registers what it has read in `watch`.
-pub async fn sum(node: &Node, paths: &[PathBuf], watch: &Watch) -> (u64, Vec<BadLink>) {
+pub async fn sum(node: &Node, rule: &HookRule, watch: &Watch) -> (u64, Vec<BadLink>) {
     let (budget, meta) = (&node.hooks.budget, node.consensus.store.meta());
     let mut mounts = Vec::new();
     for mount in node.conf().mounts {
@@ -120,13 +122,15 @@ pub async fn sum(node: &Node, paths: &[PathBuf], watch: &Watch) -> (u64, Vec<Bad
     // In one view, so that no entry is applied while the names on the paths are not registered.
     let begin = |view| {
         watch.clear();
-        for path in paths {
+        for path in &rule.paths {
             walks.push(Walk::begin(&view, path, &mounts, watch));
         }
     };
     budget.spend(|| meta.read(), begin).await;
     let (mut sum, mut bad_links) = (0u64, Vec::new());
     for mut walk in walks {
+        // The links on the path itself have been followed.
+        walk.skips_linked_dirs = rule.skips_linked_dirs;
         while !walk.stack.is_empty() || !walk.links.is_empty() {
             let slice = |view| walk.read_slice(&view);
             budget.spend(|| meta.read(), slice).await;
@@ -144,6 +148,7 @@ impl<'w> Walk<'w> {
             path,
             mounts,
             watch,
+            skips_linked_dirs: false,
             sum: 0,
             stack: Vec::new(),
             links: VecDeque::new(),
@@ -172,7 +177,10 @@ impl<'w> Walk<'w> {
         }
         let fault = match found {
             Ok(place) => {
-                self.add(place, &inode::getattr(view, place.ino)?, depth);
+                let attr = inode::getattr(view, place.ino)?;
+                if !(self.skips_linked_dirs && attr.is_dir()) {
+                    self.add(place, &attr, depth);
+                }
                 return Ok(());
             }
             Err(Unresolved::Leaves) => LinkFault::Leaves,
