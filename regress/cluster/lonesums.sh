@@ -15,7 +15,7 @@
 
 # lonesums.sh: checksums on a single node.  A crash causes no checksum error, whatever was
 # done to the files since the checkpoint.  Real damage is found by verify, named, logged
-# once and shown as an alarm.  Large sectors cause no false difference.
+# once and shown as an alarm.  Large sectors can be verified.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -66,9 +66,11 @@ trap loops_down EXIT
 loop=$(losetup -f --show -b 16384 "$CLUSTER/disk.1") || skip "no loop device with 16 KiB sectors"
 echo "${loop#/dev/}" >"$CLUSTER/loop.1"
 mkfs.xfs -q -b size=16384 "$loop" || skip "no mkfs.xfs"
+cp -a "$CLUSTER/n1/db" "$CLUSTER/db" || exit 1
 mount "$loop" "$CLUSTER/n1/db" || skip "no XFS with 16 KiB blocks"
-chown _dfsd:_dfsd "$CLUSTER/n1/db" && chmod 700 "$CLUSTER/n1/db" || exit 1
+cp -a "$CLUSTER/db" "$CLUSTER/n1" || exit 1
 restart
 random_file "$CLUSTER/random" 100
 put "$CLUSTER/random" "$(mnt 1)/unaligned" || fail "write"
 dfsctl 1 verify || fail "verify with large sectors"
+! grep "Invalid argument" "$(ctl log 1)" || fail "read with large sectors"
