@@ -81,13 +81,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     let origin = origin.map_err(|failure| failure.at(directory.of(b"")))?;
     let mirror = claim.begin(&origin).map_err(at_top)?;
     let mut moves = Moves::find(&mut session, &root, &mirror, &directory)?;
-    prune::prune(
-        &mut session,
-        &root,
-        &mirror.top,
-        Some(&mut moves),
-        &directory,
-    )?;
+    prune::prune(&mut session, &root, &mirror.top, &mut moves, &directory)?;
     let omitted = update::update(&mut session, &root, &mirror, moves, &directory)?;
     mirror.finish(&tree).map_err(at_top)?;
     match omitted {

@@ -28,28 +28,23 @@ use common::sys::dir::Dir;
 use std::io;
 
 struct Prune<'a> {
-    /// None if the files are only counted.
-    moves: Option<&'a mut Moves>,
+    moves: &'a mut Moves,
     cursor: Cursor,
     /// The remaining local names of each directory from the top to the cursor.
     levels: Vec<Names>,
-    /// The number of files that were counted.
-    counted: u64,
 }
 
-/// Without `moves`, changes nothing, and returns the number of the files that would go.
 pub fn prune(
     session: &mut Session,
     root: &Node,
     top: &Dir,
-    moves: Option<&mut Moves>,
+    moves: &mut Moves,
     label: &Label,
-) -> Outcome<u64> {
+) -> Outcome {
     let mut prune = Prune {
         moves,
         cursor: Cursor::new(top).map_err(|e| label.failure(b"", e))?,
         levels: vec![Names::default()],
-        counted: 0,
     };
     let mut walk = Walk::new(None, Some(root.clone()), false);
     while let Some(step) = walk.next(session)? {
@@ -63,7 +58,7 @@ pub fn prune(
         };
         done.map_err(|e| label.failure(walk.path(), e))?;
     }
-    Ok(prune.counted)
+    Ok(())
 }
 
 impl Prune<'_> {
@@ -80,9 +75,8 @@ impl Prune<'_> {
                 return self.cursor.descend(name);
             }
             Some(local) => {
-                if let Some(moves) = &mut self.moves {
-                    moves.set_aside(&self.cursor.dir, name, &local, Some(node))?;
-                }
+                self.moves
+                    .set_aside(&self.cursor.dir, name, &local, Some(node))?;
             }
             None => {}
         }
@@ -120,26 +114,23 @@ impl Prune<'_> {
         let (mut entered, mut levels) = (Vec::new(), Vec::new());
         loop {
             if let Some(name) = next {
-                match (cursor.dir.stat(&name)?, &mut self.moves) {
-                    (Some(local), _) if local.is_dir() => {
+                match cursor.dir.stat(&name)? {
+                    Some(local) if local.is_dir() => {
                         cursor.descend(&name)?;
                         entered.push(name);
                         Names::push(&mut levels);
                     }
-                    (Some(_), None) => self.counted += 1,
-                    (Some(local), Some(moves)) => {
-                        if !moves.set_aside(&cursor.dir, &name, &local, None)? {
+                    Some(local) => {
+                        if !self.moves.set_aside(&cursor.dir, &name, &local, None)? {
                             cursor.dir.unlink(&name)?;
                         }
                     }
-                    (None, _) => {}
+                    None => {}
                 }
             } else if let Some(name) = entered.pop() {
                 levels.pop();
                 cursor.ascend()?;
-                if self.moves.is_some() {
-                    cursor.dir.rmdir(&name)?;
-                }
+                cursor.dir.rmdir(&name)?;
             }
             let Some(names) = levels.last_mut() else {
                 return Ok(());
