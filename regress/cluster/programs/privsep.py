@@ -107,7 +107,7 @@ def blocked(*words, unit=None):
     reader, writer = os.pipe()
     os.write(writer, bytes(fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)))
     streams = {"stdin": subprocess.PIPE, "stdout": writer, "stderr": writer}
-    with subprocess.Popen(words, preexec_fn=unit, **streams) as command:
+    with subprocess.Popen(words, preexec_fn=unit, **streams) as command:  # noqa: PLW1509
         try:
             yield command.pid
         finally:
@@ -281,7 +281,7 @@ for name, unit in UNITS.items():
     with blocked(*export, unit=unit) as pid:
         eventually(lambda: is_confined_in_unit(pid) and is_confined_in_unit(*children(pid)))
         [reader] = children(pid)
-    eventually(lambda: has_exited(reader))
+    eventually(lambda reader=reader: has_exited(reader))
     export[2] = f"{CLUSTER}/copy"
     done = subprocess.run(export, capture_output=True, preexec_fn=unit, check=False)
     check(done.returncode == 1 and b"chroot is forbidden" in done.stderr, done)
