@@ -120,11 +120,8 @@ impl Prune<'_> {
                         entered.push(name);
                         Names::push(&mut levels);
                     }
-                    Some(local) => {
-                        if !self.moves.set_aside(&cursor.dir, &name, &local, None)? {
-                            cursor.dir.unlink(&name)?;
-                        }
-                    }
+                    Some(local) if self.moves.set_aside(&cursor.dir, &name, &local, None)? => {}
+                    Some(_) => cursor.dir.unlink(&name)?,
                     None => {}
                 }
             } else if let Some(name) = entered.pop() {
