@@ -25,6 +25,7 @@
 //! | `hook`                | the configuration of hooks; messages of the hook processes  |
 //! | `lookup`              | messages between fused and the lookup process               |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
+//! | `edit`                | the names, permissions and data that an operation changes   |
 //! | `acl`                 | the encoding of POSIX ACLs                                  |
 //! | `transaction`         | conditions and changes that are committed together          |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
@@ -61,6 +62,7 @@ pub mod acl;
 pub mod checksum;
 pub mod conf;
 pub mod ctl;
+pub mod edit;
 pub mod fs;
 pub mod getopt;
 pub mod histogram;

@@ -28,10 +28,11 @@
 //! ```
 
 mod claim;
-mod effects;
+mod describe;
 mod parent;
 
 pub use claim::{Claim, MountKey};
+pub use describe::{Class, Description, Reads};
 pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
 
 use crate::fs::{

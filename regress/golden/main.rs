@@ -34,6 +34,7 @@ mod dir;
 
 mod files;
 mod handshake;
+mod operations;
 mod records;
 mod sample;
 mod samples;

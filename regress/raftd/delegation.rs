@@ -161,9 +161,9 @@ impl Node {
         }
         loop {
             let (op, payload) = script.op(step);
-            let has = |hold: &Delegation| hold.scope.covers(&InodeSet::of(op.inodes()));
+            let has = |hold: &Delegation| hold.scope.covers(&InodeSet::of(op.edit().inodes()));
             let is_near = hold.as_ref().is_some_and(has) || script.rng.below(40) == 0;
-            if is_near && !op.inodes().is_empty() {
+            if is_near && op.edit().inodes().count() > 0 {
                 return self.change(command(op, payload, step));
             }
         }
@@ -350,8 +350,8 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
             op.may_change(&follower.t.meta.read(), &scope).unwrap()
         };
         if by_reader && op.is_checked_by_proposer() && !touched.is_all() {
-            assert!(op.dirs().iter().all(is_predicted));
-            touched.subtract(&InodeSet::of(op.dirs()));
+            assert!(op.edit().dirs().all(|dir| is_predicted(&dir)));
+            touched.subtract(&InodeSet::of(op.edit().dirs()));
         }
         let modified = InodeSet::modified(&follower.t.meta.read(), &op).unwrap();
         let candidates = modified.inodes().chain([new]);
@@ -363,7 +363,7 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
         });
         let is_done = changed.clone().next().is_some();
         if is_own && is_done {
-            let mut all = changed.chain(op.creates().then_some(new));
+            let mut all = changed.chain(op.edit().created().map(|_| new));
             assert!(all.all(|ino| predicted.contains(&ino)), "{op:?}");
         }
         let touched = if is_done && !is_own {

@@ -195,7 +195,7 @@ fn random_conflicts() {
         script.look(&s.t.meta.read());
         for step in 0..seed {
             let (op, payload) = script.op(step);
-            if !op.inodes().is_empty() && payload.len == 0 {
+            if op.edit().inodes().count() > 0 && payload.len == 0 {
                 s.t.by(&mut s.b, op);
             }
         }

@@ -170,10 +170,7 @@ impl State {
             self.cache_dir_attr(attr, index);
         }
         // fused does not always know which file a name referred to.
-        if !matches!(
-            op,
-            FsOp::Create { .. } | FsOp::Mkdir { .. } | FsOp::Symlink { .. }
-        ) {
+        if op.edit().created().is_none() {
             self.data.invalidate_all(index);
         }
     }

@@ -14,13 +14,13 @@
 
 //! Receives raftd's messages: matches responses with requests, and routes everything else.
 
-use super::inflight::{changed_inode, changed_names};
 use super::request::unexpected_response;
 use super::{AsOf, AttrOut, Completion, Ops, Response, Ticket};
 use crate::raftd::Reader;
 use crate::state::backing::Backing;
 use crate::state::latency;
 use crate::util::{lock, spawn};
+use common::edit::{Edit, Part};
 use common::fs::{Attr, FsError, ReqId};
 use common::imsg::{Imsg, ImsgError};
 use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused};
@@ -154,7 +154,7 @@ impl Ops {
                 state.local_mutation(op, dirs, index);
             }
             // Unlocks wait for the last of the inode's timed-out mutations.
-            let ino = op.as_ref().and_then(changed_inode);
+            let ino = op.as_ref().and_then(|op| op.edit().written_file());
             let ino = ino.filter(|ino| !state.inflight.has_late(*ino));
             let ready = ino.and_then(|ino| state.locks.take_late_waiters(ino));
             drop(state);
@@ -196,21 +196,18 @@ impl Ops {
         if let Some(ino) = result.as_ref().ok().and_then(|rep| op.pinned(rep)) {
             self.release_inode(ino);
         }
-        for (parent, name) in changed_names(&op) {
+        for (parent, name) in op.edit().names() {
             self.invalidate_name(parent, name, None);
             self.invalidate_inode(parent, Some(0));
         }
-        match op {
-            FsOp::Link { ino, .. } => self.invalidate_inode(ino, None),
-            FsOp::Setattr { ino, .. } | FsOp::Write { ino, .. } | FsOp::Fallocate { ino, .. } => {
-                self.invalidate_inode(ino, Some(0));
-            }
-            FsOp::Setxattr { ino, .. } | FsOp::Removexattr { ino, .. } => {
-                lock(&self.state).forget_xattrs(ino);
-                self.invalidate_inode(ino, None);
-            }
-            FsOp::Lock { ino, owner, .. } if result.is_ok() => self.on_late_lock(ino, owner),
-            _ => (),
+        if let Edit::Inode(ino, Part::Xattr(_)) = op.edit() {
+            lock(&self.state).forget_xattrs(ino);
+        }
+        if let Some(ino) = op.edit().inode() {
+            self.invalidate_inode(ino, op.edit().written_file().map(|_| 0));
+        }
+        if let (FsOp::Lock { ino, owner, .. }, Ok(_)) = (op, result) {
+            self.on_late_lock(ino, owner);
         }
     }
 

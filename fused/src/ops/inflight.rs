@@ -21,38 +21,6 @@ use common::msg::FsOp;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
-/// The inode whose data or attributes `op` changes, if it is a WRITE, SETATTR or FALLOCATE.
-pub fn changed_inode(op: &FsOp) -> Option<InodeNo> {
-    match op {
-        FsOp::Write { ino, .. } | FsOp::Setattr { ino, .. } | FsOp::Fallocate { ino, .. } => {
-            Some(*ino)
-        }
-        _ => None,
-    }
-}
-
-/// The names that `op` creates, removes or renames, each with its directory.
-pub fn changed_names(op: &FsOp) -> impl Iterator<Item = (InodeNo, &[u8])> {
-    let names = match op {
-        FsOp::Create { parent, name, .. }
-        | FsOp::Mknod { parent, name, .. }
-        | FsOp::Mkdir { parent, name, .. }
-        | FsOp::Symlink { parent, name, .. }
-        | FsOp::Link { parent, name, .. }
-        | FsOp::Unlink { parent, name }
-        | FsOp::Rmdir { parent, name } => [Some((*parent, &name[..])), None],
-        FsOp::Rename {
-            parent,
-            name,
-            new_parent,
-            new_name,
-            ..
-        } => [(*parent, &name[..]), (*new_parent, &new_name[..])].map(Some),
-        _ => [None, None],
-    };
-    names.into_iter().flatten()
-}
-
 pub struct InflightRequest {
     pub deadline: Instant,
     pub completion: Completion,
@@ -125,7 +93,8 @@ impl Inflight {
 
     /// Whether a mutation of `ino` has timed out and may still be applied.
     pub fn has_late(&self, ino: InodeNo) -> bool {
-        self.late.values().any(|op| changed_inode(op) == Some(ino))
+        let mut edits = self.late.values().map(FsOp::edit);
+        edits.any(|edit| edit.written_file() == Some(ino))
     }
 
     pub fn take_late(&mut self, id: ReqId) -> Option<FsOp> {

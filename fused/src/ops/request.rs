@@ -96,10 +96,7 @@ impl Ops {
         op: &FsOp,
         then: Completion,
     ) -> ReqId {
-        let takes_reference = matches!(
-            op,
-            FsOp::Open { .. } | FsOp::LookupCurrent { .. } | FsOp::Lock { .. }
-        );
+        let takes_reference = op.describe().pins || matches!(op, FsOp::Lock { .. });
         debug_assert!(state.local_refusal(&self.mount, op).is_none());
         let has_effect = op.is_mutation() || takes_reference;
         if has_effect {

@@ -18,7 +18,7 @@
 use super::payload::Payload;
 use crate::util::boottime;
 use common::fs::{Cred, InodeNo, ReqId};
-use common::msg::{Claim, FsOp, FusedToRaftd, RaftdToFused};
+use common::msg::{Claim, Class, FsOp, FusedToRaftd, RaftdToFused};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ impl Ledger {
         };
         match *op {
             FsOp::Release { ino } => self.unpin(ino),
-            FsOp::Accessed { .. } => {}
+            _ if matches!(op.describe().class, Class::Notice) => {}
             _ => {
                 let request = Unanswered {
                     cred,

@@ -22,7 +22,7 @@ use super::execution::{ExecOptions, Execution};
 use super::inode::{self, Inode};
 use super::inode_set::InodeSet;
 use super::namespace::directory;
-use super::op::{Command, Op};
+use super::op::{Class, Command, Op};
 use super::superblock::{self, Superblock};
 use super::{absence, delegation, lock, minfree, revoked, session, trim};
 use crate::meta::{MetaResult, WriteView};
@@ -62,13 +62,13 @@ pub fn apply_acknowledged(
 }
 
 /// Applies one operation of the log entry at `index`.  Also returns the previous size of its
-/// `Op::written_file`, or u64::MAX if it has none and so makes no file grow.
+/// `Edit::written_file`, or u64::MAX if it has none and so makes no file grow.
 pub fn apply_step(
     tx: &mut WriteView<'_>,
     index: u64,
     (cmd, delegation): &Step,
 ) -> MetaResult<(Verdict, Effects, u64)> {
-    let old_size = match cmd.op.written_file() {
+    let old_size = match cmd.op.edit().written_file() {
         Some(ino) => inode::get(tx, ino)?.map_or(0, |inode| inode.size()),
         None => u64::MAX,
     };
@@ -147,7 +147,7 @@ fn admit_and_execute(
     // An evicted session is reinstated; one that has lost locks may not write those files.
     if session.fenced {
         session::reinstate(tx, origin.session)?;
-        if is_fenced(tx, origin.session, &cmd.op)? {
+        if lock::is_fenced(tx, origin.session, cmd.op.edit())? {
             let outcome = Err(FsError::Io);
             session::record(tx, origin, session, &outcome)?;
             return Ok((Verdict::Done(outcome), Effects::default()));
@@ -173,7 +173,7 @@ fn admit_and_execute(
     }
     if !revoked.is_empty() && !matches!(outcome, Err(_) | Ok(Reply::Aborted(_))) {
         // Where the paths of a transaction lead is certain only once it has been executed.
-        if matches!(cmd.op, Op::Transaction(_)) {
+        if matches!(cmd.op.describe(), Class::ByPath(_)) {
             changed = InodeSet::of(effects.changes.iter().filter_map(|change| match change {
                 Change::Inode { ino, .. } => Some(*ino),
                 _ => None,
@@ -191,16 +191,6 @@ fn error_of(outcome: &Outcome) -> Option<FsError> {
     match outcome {
         Err(error) | Ok(Reply::Aborted(Abort::Step { error, .. })) => Some(*error),
         Ok(_) => None,
-    }
-}
-
-/// Whether `op` changes the data of a file on which the session has lost a lock without knowing it.
-fn is_fenced(tx: &WriteView<'_>, session: SessionId, op: &Op) -> MetaResult<bool> {
-    match op {
-        Op::Write { ino, .. } | Op::Fallocate { ino, .. } => lock::is_fenced(tx, session, *ino),
-        Op::Setattr { ino, set, .. } if set.size.is_some() => lock::is_fenced(tx, session, *ino),
-        Op::Unlink { parent, name, .. } => lock::is_unlink_fenced(tx, session, *parent, name),
-        _ => Ok(false),
     }
 }
 

@@ -20,9 +20,8 @@
 
 use super::batch;
 use super::inode_set::InodeSet;
-use super::op::Op;
+use super::op::{Class, Op};
 use common::fs::InodeNo;
-use common::xattr::ACL_ACCESS;
 use serde::{Deserialize, Serialize};
 
 /// A set with more ranges than this is replaced by the set of all inodes.
@@ -54,23 +53,17 @@ impl CacheScope {
 
     /// The acquisition of a write delegation stands for the operations that follow under it.
     pub fn changed_by(op: &Op) -> CacheScope {
-        match op {
-            Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } => {
-                CacheScope::names(InodeSet::of(op.dirs()))
-            }
+        match op.describe() {
+            Class::Mutation(edit) => CacheScope {
+                names: InodeSet::of(edit.dirs().filter(|_| edit.removes_names())),
+                access: InodeSet::of(edit.changed_access()),
+            },
             // Its paths are resolved only when it is applied.
-            Op::Transaction(_) => CacheScope::names(InodeSet::all()),
-            Op::Setattr { ino, set, .. } if set.mode.or(set.uid).or(set.gid).is_some() => {
-                CacheScope::access(*ino)
-            }
-            Op::SetXattr { ino, name, .. } | Op::RemoveXattr { ino, name, .. }
-                if name == ACL_ACCESS =>
-            {
-                CacheScope::access(*ino)
-            }
-            Op::AcquireGlobal => CacheScope::both(InodeSet::all()),
-            Op::AcquirePartial { scope } => CacheScope::both(scope.clone()),
-            _ => CacheScope::default(),
+            Class::ByPath(_) => CacheScope::names(InodeSet::all()),
+            Class::Delegate(scope) => CacheScope::both(scope.map_or(InodeSet::all(), Clone::clone)),
+            Class::Global | Class::Acknowledged(_) | Class::Grouped(_) => CacheScope::default(),
+            Class::Control | Class::LongControl | Class::Locking(_) => CacheScope::default(),
+            Class::Housekeeping | Class::LongHousekeeping => CacheScope::default(),
         }
     }
 

@@ -17,12 +17,11 @@
 use super::delegation::unallocated;
 use super::dirent::{self, NameRecord};
 use super::inode_set::InodeSet;
-use super::op::{Op, RenameHow};
-use super::transaction::{equivalent_ops, locate};
+use super::op::{Class, Op};
+use super::transaction::{locate, step_edits};
 use crate::meta::{MetaResult, View};
+use common::edit::{Edit, Part};
 use common::fs::InodeNo;
-use common::transaction::Transaction;
-use std::borrow::Cow;
 
 impl InodeSet {
     /// The inodes that `op` would change in the state `v`, or on which its result depends.  Quota
@@ -37,41 +36,17 @@ impl InodeSet {
         InodeSet::collect(v, op, false)
     }
 
+    /// The directories further up the paths of a transaction are not included: only moving a
+    /// directory can change where a path leads, and `with_subtrees` that touches all inodes.
     fn collect(v: &View<'_>, op: &Op, with_subtrees: bool) -> MetaResult<InodeSet> {
-        if let Op::Transaction(transaction) = op {
-            return InodeSet::touched_by(v, transaction, with_subtrees);
-        }
-        let named @ [source, target] = named(v, op)?;
-        let needs_all = match op {
-            Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } => true,
-            Op::TakeSnapshot { .. } | Op::SetClusterId(_) => true,
-            Op::Rename { how, .. } if with_subtrees => {
-                let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
-                moved.iter().flatten().any(NameRecord::is_dir)
-            }
-            _ => false,
+        let transaction = match op.describe() {
+            Class::ByPath(transaction) => transaction,
+            Class::Global => return Ok(InodeSet::all()),
+            _ => return InodeSet::edited(v, op.edit(), with_subtrees),
         };
-        Ok(match needs_all {
-            true => InodeSet::all(),
-            false => InodeSet::with_named(op, named),
-        })
-    }
-
-    /// Only the inodes that `op` would modify directly in the state `v`.  Not for a transaction.
-    pub fn modified(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
-        Ok(InodeSet::with_named(op, named(v, op)?))
-    }
-
-    /// The directories further up a path are not included: only moving a directory can change where
-    /// the path leads, and `with_subtrees` that touches all inodes.
-    fn touched_by(
-        v: &View<'_>,
-        transaction: &Transaction,
-        with_subtrees: bool,
-    ) -> MetaResult<InodeSet> {
         let mut touched = InodeSet::default();
-        for op in equivalent_ops(v, transaction)? {
-            touched.add(&InodeSet::collect(v, &op, with_subtrees)?);
+        for edit in step_edits(v, transaction)? {
+            touched.add(&InodeSet::edited(v, edit, with_subtrees)?);
         }
         for condition in &transaction.conditions {
             let place = locate(v, &condition.path)?;
@@ -81,10 +56,19 @@ impl InodeSet {
         Ok(touched)
     }
 
-    /// The inodes that `op` gives by number, and those in `named`, which it finds by name.
-    fn with_named(op: &Op, named: [Option<NameRecord>; 2]) -> InodeSet {
+    /// Only the inodes that `op` would modify directly in the state `v`.  Not for a transaction.
+    pub fn modified(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
+        InodeSet::edited(v, op.edit(), false)
+    }
+
+    /// The inodes that `edit` gives by number, and those that it finds by name.
+    fn edited(v: &View<'_>, edit: Edit, with_subtrees: bool) -> MetaResult<InodeSet> {
+        let named = named(v, edit)?;
+        if with_subtrees && moved(edit, named).any(|entry| entry.is_dir()) {
+            return Ok(InodeSet::all());
+        }
         let named = named.into_iter().flatten().map(|entry| entry.ino);
-        InodeSet::of(op.inodes().into_iter().chain(named))
+        Ok(InodeSet::of(edit.inodes().chain(named)))
     }
 }
 
@@ -92,69 +76,64 @@ impl Op {
     /// Whether the operation gives no existing inode a new name, so that a later operation cannot
     /// reach an existing inode through it.
     pub fn is_self_contained(&self) -> bool {
-        let removes = matches!(self, Op::Unlink { .. } | Op::Rmdir { .. });
-        let writes = matches!(
-            self,
-            Op::Write { .. } | Op::Setattr { .. } | Op::Group { .. }
-        );
-        self.creates() || removes || writes
+        match self.edit() {
+            Edit::Create(_) | Edit::Unlink(_) | Edit::Rmdir(_) => true,
+            Edit::Inode(_, Part::Payload | Part::Attrs(_)) => true,
+            _ => matches!(self.describe(), Class::Grouped(_)),
+        }
     }
 
     /// Whether its proposer checks it with `may_change` before it reads under a read lease.
     pub fn is_checked_by_proposer(&self) -> bool {
-        self.is_self_contained() || matches!(self, Op::Rename { .. } | Op::Link { .. })
+        self.is_self_contained() || matches!(self.edit(), Edit::Rename(..) | Edit::Link(..))
     }
 
     /// Whether this operation, which is not a group, may change or create an inode in `scope` in
     /// the state `v`.  For a rename, that is certain only for its directories.
     pub fn may_change(&self, v: &View<'_>, scope: &InodeSet) -> MetaResult<bool> {
-        if let Op::Write { ino, .. } | Op::Setattr { ino, .. } = self {
-            return Ok(scope.contains(*ino));
+        if let Edit::Inode(ino, _) = self.edit() {
+            return Ok(scope.contains(ino));
         }
-        let may_create = self.creates() && unallocated(v)?.intersects(scope);
+        let may_create = self.edit().created().is_some() && unallocated(v)?.intersects(scope);
         Ok(may_create || InodeSet::touched(v, self)?.intersects(scope))
     }
 }
 
-/// `op` itself or, for a transaction, the equivalents of its steps in the state `v`.
-pub fn ordinary_ops<'o>(v: &View<'_>, op: &'o Op) -> MetaResult<Cow<'o, [Op]>> {
-    Ok(match op {
-        Op::Transaction(transaction) => equivalent_ops(v, transaction)?.into(),
-        op => std::slice::from_ref(op).into(),
-    })
+/// The edit of `op` or, for a transaction, those of its steps in the state `v`.
+pub fn edits<'o>(v: &View<'_>, op: &'o Op) -> MetaResult<impl Iterator<Item = Edit<'o>>> {
+    let steps = match op.describe() {
+        Class::ByPath(transaction) => step_edits(v, transaction)?,
+        _ => Vec::new(),
+    };
+    Ok(steps.into_iter().chain([op.edit()]))
 }
 
 /// The existing inodes to which `op` gives a new name in the state `v`.
 pub fn published(v: &View<'_>, op: &Op) -> MetaResult<Vec<InodeNo>> {
     let mut inodes = Vec::new();
-    for op in ordinary_ops(v, op)?.iter() {
-        match op {
-            Op::Link { ino, .. } => inodes.push(*ino),
-            Op::Rename { how, .. } => {
-                let [source, target] = named(v, op)?;
-                let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
-                inodes.extend(moved.iter().flatten().map(|entry| entry.ino));
-            }
+    for edit in edits(v, op)? {
+        match edit {
+            Edit::Link(ino, _) => inodes.push(ino),
+            Edit::Rename(..) => inodes.extend(moved(edit, named(v, edit)?).map(|entry| entry.ino)),
             _ => {}
         }
     }
     Ok(inodes)
 }
 
-/// The entry that the operation removes or moves, and the one at the target of a rename.
-pub fn named(v: &View<'_>, op: &Op) -> MetaResult<[Option<NameRecord>; 2]> {
-    let find = |parent: &InodeNo, name: &[u8]| dirent::find(v, *parent, name);
-    Ok(match op {
-        Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name, .. } => {
-            [find(parent, name)?, None]
-        }
-        Op::Rename {
-            parent,
-            name,
-            new_parent,
-            new_name,
-            ..
-        } => [find(parent, name)?, find(new_parent, new_name)?],
-        _ => [None, None],
-    })
+/// The entry that `edit` removes or moves, and the one at the target of a rename.
+pub fn named(v: &View<'_>, edit: Edit) -> MetaResult<[Option<NameRecord>; 2]> {
+    let names = edit.names().filter(|_| edit.removes_names());
+    let mut found = names.map(|(dir, name)| dirent::find(v, dir, name));
+    let mut next = || found.next().unwrap_or(Ok(None));
+    Ok([next()?, next()?])
+}
+
+/// Those of the `named` entries that get another name.
+fn moved(edit: Edit, named: [Option<NameRecord>; 2]) -> impl Iterator<Item = NameRecord> {
+    let count = match edit {
+        Edit::Rename(_, _, exchange) => 1 + usize::from(exchange),
+        _ => 0,
+    };
+    named.into_iter().take(count).flatten()
 }

@@ -34,15 +34,16 @@ use super::session::SessionRecord;
 use super::{dirent, inode, member, session};
 use crate::meta::schema::{key, FENCED, LOCKS, LOCK_MOUNT, LOCK_WAITER};
 use crate::meta::{decode, number, MetaError, MetaResult, View};
+use common::edit::{Edit, Fence};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
-use common::lock::{database_of, LockKind, LockRange};
+use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The first cluster version in which the locks of commands pass to a node's next session.
 const COMMAND_LOCKS_SINCE: u16 = 17;
-/// The first cluster version in which `is_unlink_fenced` applies.
+/// The first cluster version in which `Fence::Database` applies.
 const UNLINK_FENCED_SINCE: u16 = 17;
 /// Set in `LockOwner::mount` for a client that is not a mount.
 pub const LOCAL_IDS: u64 = 1 << 63;
@@ -260,23 +261,18 @@ pub fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.first_number(&[], &key(FENCED, session.0))?.is_some())
 }
 
-/// Whether the session has lost a lock on `ino` without confirming that, and so must not write.
-pub(super) fn is_fenced(v: &View<'_>, session: SessionId, ino: InodeNo) -> MetaResult<bool> {
-    Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some())
-}
-
-/// Whether `name` is the log or the index of an SQLite database on which the session is fenced.
-pub(super) fn is_unlink_fenced(
-    v: &View<'_>,
-    session: SessionId,
-    parent: InodeNo,
-    name: &[u8],
-) -> MetaResult<bool> {
-    let is_enabled = member::cluster_version(v)? >= UNLINK_FENCED_SINCE;
-    let Some(database) = database_of(name).filter(|_| is_enabled) else {
-        return Ok(false);
-    };
-    dirent::find(v, parent, database)?.map_or(Ok(false), |found| is_fenced(v, session, found.ino))
+/// Whether `edit` is forbidden by a lock that the session has lost without confirming that.
+pub(super) fn is_fenced(v: &View<'_>, session: SessionId, edit: Edit) -> MetaResult<bool> {
+    let has_lost = |ino: InodeNo| Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some());
+    match edit.fence() {
+        Some(Fence::File(ino)) => has_lost(ino),
+        Some(Fence::Database((dir, name)))
+            if member::cluster_version(v)? >= UNLINK_FENCED_SINCE =>
+        {
+            dirent::find(v, dir, name)?.map_or(Ok(false), |found| has_lost(found.ino))
+        }
+        Some(Fence::Database(_)) | None => Ok(false),
+    }
 }
 
 /// Whether the wait-for graph leads from the blockers of `request` back to its owner.

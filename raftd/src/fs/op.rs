@@ -15,7 +15,9 @@
 //! The format of Raft log entries, on disk and between peers.  postcard encodes positions, so
 //! variants and fields may be renamed or appended, but never reordered or removed.
 
-mod properties;
+mod describe;
+
+pub use describe::Class;
 
 use super::inode_set::InodeSet;
 use super::payload::Payload;

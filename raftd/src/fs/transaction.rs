@@ -24,8 +24,9 @@ use super::error::{OpError, OpResult};
 use super::execution::Execution;
 use super::inode::{self, Contents, Inode};
 use super::namespace::check_removable;
-use super::op::{Op, PermCheck, RenameHow};
+use super::op::{PermCheck, RenameHow};
 use crate::meta::{MetaResult, View};
+use common::edit::Edit;
 use common::fs::{
     check_name, Cred, FsError, InodeNo, SessionId, SetAttr, SetTime, S_IFLNK, S_IFREG, S_ISGID,
     S_ISUID,
@@ -63,72 +64,24 @@ pub fn locate<'p>(v: &View<'_>, path: &'p TreePath) -> MetaResult<Place<'p>> {
     }
 }
 
-/// For each step, an ordinary operation that concerns the same names and inodes in the state `v`.
-/// These only describe the transaction to code that tracks what an operation affects.
-pub fn equivalent_ops(v: &View<'_>, transaction: &Transaction) -> MetaResult<Vec<Op>> {
-    let (check, mut ops) = (PermCheck::Kernel, Vec::new());
-    let entry = |path| locate(v, path).map(|place| (place.dir, place.name.to_vec()));
+/// The edits of the steps, with all paths resolved in the state `v`.  Any removal is an `Unlink`.
+pub fn step_edits<'t>(v: &View<'_>, transaction: &'t Transaction) -> MetaResult<Vec<Edit<'t>>> {
+    let name = |path| locate(v, path).map(|place| (place.dir, place.name));
+    let mut edits = Vec::new();
     for step in &transaction.steps {
-        match step {
+        let edit = match step {
             Step::Put { path, staged, .. } => {
-                let Place {
-                    dir: parent,
-                    name,
-                    entry: old,
-                    ..
-                } = locate(v, path)?;
-                let (ino, name, cred) = (staged.ino, name.to_vec(), Cred::default());
-                ops.extend(old.map(|_| Op::Unlink {
-                    parent,
-                    name: name.clone(),
-                    check,
-                }));
-                ops.push(Op::Link {
-                    ino,
-                    parent,
-                    name,
-                    cred,
-                });
+                let place = locate(v, path)?;
+                edits.extend(place.entry.map(|_| Edit::Unlink((place.dir, place.name))));
+                Edit::Link(staged.ino, (place.dir, place.name))
             }
-            Step::Mkdir { path, .. } => {
-                let (parent, name) = entry(path)?;
-                ops.push(Op::Mkdir {
-                    parent,
-                    name,
-                    mode: 0,
-                    umask: 0,
-                    cred: Cred::default(),
-                });
-            }
-            Step::Remove { path } => {
-                let (parent, name) = entry(path)?;
-                ops.push(Op::Unlink {
-                    parent,
-                    name,
-                    check,
-                });
-            }
-            Step::Rename { from, to, exchange } => {
-                let ((parent, name), (new_parent, new_name)) = (entry(from)?, entry(to)?);
-                ops.push(Op::Rename {
-                    parent,
-                    name,
-                    new_parent,
-                    new_name,
-                    how: rename_how(*exchange),
-                    check,
-                });
-            }
-        }
+            Step::Mkdir { path, .. } => Edit::Create(name(path)?),
+            Step::Remove { path } => Edit::Unlink(name(path)?),
+            Step::Rename { from, to, exchange } => Edit::Rename(name(from)?, name(to)?, *exchange),
+        };
+        edits.push(edit);
     }
-    Ok(ops)
-}
-
-fn rename_how(exchange: bool) -> RenameHow {
-    match exchange {
-        true => RenameHow::Exchange,
-        false => RenameHow::Replace,
-    }
+    Ok(edits)
 }
 
 /// Like `locate`, for a path to change: its directory must exist.
@@ -229,7 +182,10 @@ impl Execution<'_, '_> {
             }
             Step::Rename { from, to, exchange } => {
                 let (from, to) = (target(self.tx, from)?, target(self.tx, to)?);
-                let how = rename_how(*exchange);
+                let how = match exchange {
+                    true => RenameHow::Exchange,
+                    false => RenameHow::Replace,
+                };
                 self.rename((from.dir, from.name), (to.dir, to.name), how, check)
             }
         }

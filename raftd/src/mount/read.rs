@@ -28,7 +28,7 @@ use crate::meta::View;
 use crate::store::fs_error;
 use bytes::Bytes;
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
-use common::msg::{FsOp, FsRep};
+use common::msg::{Class, Description, FsOp, FsRep, Reads};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -121,15 +121,14 @@ impl Client {
             return None;
         }
         let is_speculating = self.mounts.delegations.is_speculating();
-        let ino = match op {
-            FsOp::LastByte { ino } if is_speculating => self.to_global_ino(*ino).ok()?,
-            FsOp::Read { ino, .. } | FsOp::Seek { ino, .. } => self.to_global_ino(*ino).ok()?,
-            _ if is_speculating => return None,
-            FsOp::Getattr { ino } | FsOp::Getxattr { ino, .. } | FsOp::Listxattr { ino } => {
-                self.to_global_ino(*ino).ok()?
-            }
-            FsOp::Lookup { parent, name } => {
-                let parent = self.to_global_ino(*parent).ok()?;
+        let Description { ino, class, .. } = op.describe();
+        let global = || self.to_global_ino(ino).ok();
+        let ino = match class {
+            Class::Read(Reads::Data) => global()?,
+            _ if is_speculating => matches!(op, FsOp::LastByte { .. }).then(global)??,
+            Class::Read(Reads::Attrs) => global()?,
+            Class::Read(Reads::Entry(name)) => {
+                let parent = global()?;
                 dirent::lookup(&self.mounts.view(), parent, name).ok()?.ino
             }
             _ => return None,

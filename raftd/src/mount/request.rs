@@ -25,7 +25,7 @@ use crate::fs::inode_set::InodeSet;
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
-use common::msg::{ChannelKind, FsOp};
+use common::msg::{ChannelKind, Class, Description, FsOp, Reads};
 use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::Arc;
@@ -175,7 +175,7 @@ impl Client {
         }
     }
 
-    /// Whether `op` reads an inode that `is_uncertain`.  A lookup also reads the one that it finds.
+    /// Whether the inode of the read `op`, or the one that a lookup finds, `is_uncertain`.
     fn reads_uncertain(&self, op: &FsOp) -> bool {
         let uncertain = &self.mounts.dirty.uncertain;
         if *self.mounts.recovered.borrow() {
@@ -183,23 +183,13 @@ impl Client {
         }
         let meta = self.mounts.store.meta();
         uncertain.resolve(meta);
-        let (ino, name) = match op {
-            FsOp::Lookup { parent, name } | FsOp::LookupCurrent { parent, name } => {
-                (parent, Some(name))
-            }
-            FsOp::Getattr { ino }
-            | FsOp::Readlink { ino }
-            | FsOp::Read { ino, .. }
-            | FsOp::Checksums { ino, .. }
-            | FsOp::Readdir { ino, .. }
-            | FsOp::Open { ino, .. }
-            | FsOp::Getxattr { ino, .. }
-            | FsOp::Seek { ino, .. }
-            | FsOp::LastByte { ino }
-            | FsOp::Listxattr { ino } => (ino, None),
-            _ => return false,
+        let Description { ino, class, .. } = op.describe();
+        let name = match class {
+            Class::Read(Reads::Tree) => return false,
+            Class::Read(Reads::Entry(name)) => Some(name),
+            _ => None,
         };
-        let Ok(ino) = self.to_global_ino(*ino) else {
+        let Ok(ino) = self.to_global_ino(ino) else {
             return false;
         };
         let child = name.and_then(|name| dirent::lookup(&meta.read(), ino, name).ok());
@@ -249,20 +239,10 @@ impl Client {
 
     /// The inodes that a read depends on; all of them if that cannot be narrowed down.
     pub(super) fn inodes_of(&self, op: &FsOp) -> InodeSet {
-        match op {
-            FsOp::Lookup { parent, .. } => self.to_inode_set([*parent]),
-            FsOp::Walk { dir, names } if names.len() == 1 => self.to_inode_set([*dir]),
-            FsOp::Getattr { ino }
-            | FsOp::BirthTime { ino }
-            | FsOp::Readlink { ino }
-            | FsOp::Read { ino, .. }
-            | FsOp::Checksums { ino, .. }
-            | FsOp::Readdir { ino, .. }
-            | FsOp::Seek { ino, .. }
-            | FsOp::LastByte { ino }
-            | FsOp::Getxattr { ino, .. }
-            | FsOp::Listxattr { ino } => self.to_inode_set([*ino]),
-            _ => InodeSet::all(),
+        let Description { ino, class, .. } = op.describe();
+        match class {
+            Class::Read(Reads::Tree) => InodeSet::all(),
+            _ => self.to_inode_set([ino]),
         }
     }
 

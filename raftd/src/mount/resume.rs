@@ -34,8 +34,8 @@ use crate::raft::proposer::journal::{Receipt, RequestKey};
 use crate::raft::proposer::NO_DEADLINE;
 use crate::store::fs_error;
 use crate::util::Mutex;
+use common::edit::Fence;
 use common::fs::{FsError, InodeNo, ReqId};
-use common::lock::database_of;
 use common::log_warnx;
 use common::msg::{Claim, FsOp, RaftdToFused};
 use std::collections::{HashMap, HashSet};
@@ -159,7 +159,7 @@ impl Client {
             let find = || self.mounts.proposer.receipt(key, sent);
             let receipt = request.op.is_mutation().then(find);
             if let Some(outcome) = receipt.and_then(|receipt| self.outcome(receipt)) {
-                let opens = matches!(request.op, FsOp::Create { .. } | FsOp::Tmpfile { .. });
+                let opens = request.op.describe().pins;
                 // It predates Resumed, so fused must not cache its result.
                 let index = index.saturating_sub(1);
                 return self.reply(request.id, index, self.to_reply(outcome, opens));
@@ -234,15 +234,12 @@ impl Client {
 
     /// Whether `op` changes the data of a file under a lock that is lost, unknown to fused.
     pub(super) fn is_under_lost_lock(&self, op: &Op) -> bool {
-        let ino = match op {
-            Op::Write { ino, .. } | Op::Fallocate { ino, .. } => ino,
-            Op::Setattr { ino, set, .. } if set.size.is_some() => ino,
-            Op::Unlink { name, .. } if database_of(name).is_some() => {
-                return !self.resumption.lost_locks.lock().is_empty();
-            }
-            _ => return false,
+        let ino = match op.edit().fence() {
+            Some(Fence::File(ino)) => ino,
+            Some(Fence::Database(_)) => return !self.resumption.lost_locks.lock().is_empty(),
+            None => return false,
         };
-        let has_ino = |lost: &Mutex<HashSet<_>>| lost.lock().iter().any(|(of, _)| of == ino);
+        let has_ino = |lost: &Mutex<HashSet<_>>| lost.lock().iter().any(|(of, _)| *of == ino);
         has_ino(&self.resumption.lost_locks) || has_ino(&self.resumption.lost_unlocking)
     }
 

@@ -30,6 +30,7 @@ use crate::raft::proposer::{Done, Permit, Speculative};
 use crate::session::delegation::LossPath;
 use crate::util::MutexGuard;
 use bytes::Bytes;
+use common::edit::Edit;
 use common::fs::{FsError, InodeNo, ReqId, Time};
 use common::log_warnx;
 use common::msg::{ChannelKind, RaftdToFused};
@@ -111,10 +112,8 @@ impl MutationRequest {
     /// without a name, which can be freed at any time, and for a whiteout, which has no loss path.
     fn needs_commit(&self) -> bool {
         match &self.op {
-            Op::Fallocate { .. } | Op::Tmpfile { .. } => true,
-            Op::Setattr { set, .. } => set.size.is_some(),
             Op::Rename { how, .. } => matches!(how, RenameHow::Whiteout { .. }),
-            _ => self.sync,
+            op => self.sync || op.is_long() || matches!(op.edit(), Edit::CreateUnnamed(_)),
         }
     }
 }
@@ -185,7 +184,7 @@ impl Client {
 
     /// If `op` creates an inode, asks for a write delegation of its directory, for later mutations.
     fn request_delegation(&self, op: &Op) {
-        if let Some((dir, _)) = op.entry().filter(|_| op.creates()) {
+        if let Some((dir, _)) = op.edit().created() {
             self.mounts.delegations.request(dir);
         }
     }
@@ -195,7 +194,7 @@ impl Client {
     fn is_for_orphan(&self, op: &Op) -> bool {
         let meta = self.mounts.view();
         let is_linked = |ino| matches!(inode::get(&meta, ino), Ok(Some(inode)) if inode.nlink > 0);
-        op.entry().is_none() && !op.inodes().into_iter().all(is_linked)
+        op.edit().names().next().is_none() && !op.edit().inodes().all(is_linked)
     }
 
     /// Takes the lock that orders mutations acknowledged before their commit.  Their results can be
@@ -263,15 +262,13 @@ impl Client {
             Ok(_) => {}
         }
         *order += 1;
-        let creates = cmd.op.entry().filter(|_| cmd.op.creates());
-        if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, creates) {
+        let edit = cmd.op.edit();
+        if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, edit.created()) {
             self.mounts.delegations.created(dir, name, attr);
         }
         let has_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
-        let written = cmd
-            .op
-            .written_file()
-            .filter(|_| effects.data.iter().any(has_data));
+        let has_data = effects.data.iter().any(has_data);
+        let written = edit.written_file().filter(|_| has_data);
         if let (Some(ino), Ok(Reply::Written { attr: to, .. })) = (written, &outcome) {
             self.mounts.add_pending(ino, |attr| attr.clone_from(to));
         }
@@ -282,7 +279,7 @@ impl Client {
             || request.overwrites
             || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
             || self.mounts.is_any_low();
-        let dirs = cmd.op.dirs();
+        let dirs = Vec::from_iter(edit.dirs());
         let speculative = Speculative {
             number: *order,
             predicted: (&outcome).into(),

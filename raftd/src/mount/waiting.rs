@@ -23,7 +23,7 @@ use crate::env::clock::Instant;
 use crate::util::Mutex;
 use common::ctl::{CtlRequest, Wait};
 use common::fs::{InodeNo, ReqId};
-use common::msg::{DiskRead, FsOp, DISK_READS_MAX, DISK_READ_INTERVAL};
+use common::msg::{Class, DiskRead, FsOp, DISK_READS_MAX, DISK_READ_INTERVAL};
 use std::collections::VecDeque;
 use std::future::{poll_fn, Future};
 use std::pin::pin;
@@ -51,6 +51,8 @@ struct Entry {
     uid: Option<u32>,
     /// The length of a write.
     len: u32,
+    /// It creates an open file.
+    creates: bool,
     since: Instant,
     step: Wait,
     /// The cause that most ticks have found, and its lead in ticks (a majority vote).
@@ -89,6 +91,7 @@ impl Entry {
             ino,
             uid: None,
             len: 0,
+            creates: false,
             since: Instant::now(),
             step,
             usual: None,
@@ -122,72 +125,23 @@ impl Unanswered {
     }
 }
 
-const CREATE: &str = "create";
-const PUT: &str = "put";
-
-/// The name of an operation for the operator, and its inode.  None if it gets no reply.
-pub(super) fn describe(op: &FsOp) -> Option<(&'static str, InodeNo)> {
-    Some(match *op {
-        FsOp::Lookup { parent, .. } | FsOp::LookupLeased { parent, .. } => ("lookup", parent),
-        FsOp::LookupCurrent { parent, .. } => ("lookup", parent),
-        FsOp::Walk { dir, .. } | FsOp::DirPath { ino: dir } => ("lookup", dir),
-        FsOp::Getattr { ino } | FsOp::LastByte { ino } => ("getattr", ino),
-        FsOp::BirthTime { ino } | FsOp::GetattrLeased { ino } => ("getattr", ino),
-        FsOp::Setattr { ino, .. } => ("setattr", ino),
-        FsOp::Readlink { ino } => ("readlink", ino),
-        FsOp::Create { parent, .. } | FsOp::Tmpfile { parent, .. } => (CREATE, parent),
-        FsOp::Mknod { parent, .. } => ("mknod", parent),
-        FsOp::Mkdir { parent, .. } => ("mkdir", parent),
-        FsOp::Symlink { parent, .. } => ("symlink", parent),
-        FsOp::Link { parent, .. } => ("link", parent),
-        FsOp::Unlink { parent, .. } => ("unlink", parent),
-        FsOp::Rmdir { parent, .. } => ("rmdir", parent),
-        FsOp::Rename { parent, .. } => ("rename", parent),
-        FsOp::Open { ino, .. } => ("open", ino),
-        FsOp::Read { ino, .. } | FsOp::Checksums { ino, .. } => ("read", ino),
-        FsOp::Write { ino, .. } => ("write", ino),
-        FsOp::WaitPending { ino } => ("flush", ino),
-        FsOp::Close { ino } => ("close", ino),
-        FsOp::Fsync { ino } => ("fsync", ino),
-        FsOp::Readdir { ino, .. } => ("readdir", ino),
-        FsOp::Statfs => ("statfs", InodeNo::ROOT),
-        FsOp::Getxattr { ino, .. } => ("getxattr", ino),
-        FsOp::Listxattr { ino } => ("listxattr", ino),
-        FsOp::Setxattr { ino, .. } => ("setxattr", ino),
-        FsOp::Removexattr { ino, .. } => ("removexattr", ino),
-        FsOp::Fallocate { ino, .. } => ("fallocate", ino),
-        FsOp::Seek { ino, .. } => ("seek", ino),
-        FsOp::Lock { ino, .. } => ("lock", ino),
-        FsOp::Unlock { ino, .. } => ("unlock", ino),
-        FsOp::TestLock { ino, .. } => ("testlock", ino),
-        FsOp::Stage { .. } => (PUT, InodeNo::ROOT),
-        FsOp::OpenSnapshot(_) | FsOp::SnapshotQuotas { .. } => ("snapshot", InodeNo::ROOT),
-        FsOp::Backup(_) => ("snapshot", InodeNo::ROOT),
-        FsOp::ListTree { dir, .. } => ("readdir", dir),
-        FsOp::Adopt { ino, .. } => ("write", ino),
-        FsOp::SetQuota { ino, .. } => ("quota", ino),
-        FsOp::Transaction(_) => ("txn", InodeNo::ROOT),
-        FsOp::Release { .. } | FsOp::Accessed { .. } => return None,
-    })
-}
-
 impl Client {
     /// Records the arrival of a request.
     pub(super) fn begin_request(&self, id: ReqId, uid: u32, op: &FsOp) {
-        let Some(description) = describe(op) else {
-            return;
-        };
-        let step = match op {
-            FsOp::Lock { wait: true, .. } => Wait::Lock,
-            FsOp::TestLock { .. } => Wait::Barrier,
-            _ if op.is_read_only() => Wait::Disk,
+        let described = op.describe();
+        let step = match (described.class, op) {
+            (Class::Notice, _) => return,
+            (Class::Read(_), _) => Wait::Disk,
+            (_, FsOp::Lock { wait: true, .. }) => Wait::Lock,
+            (_, FsOp::TestLock { .. }) => Wait::Barrier,
             _ => Wait::Commit,
         };
         let has_caller = !matches!(
             op,
             FsOp::WaitPending { .. } | FsOp::LastByte { .. } | FsOp::Unlock { .. }
         );
-        let mut entry = Entry::new(id, description, step);
+        let mut entry = Entry::new(id, (described.name, described.ino), step);
+        entry.creates = described.pins && op.is_mutation();
         entry.uid = has_caller.then_some(uid);
         if let FsOp::Write { len, .. } = op {
             entry.len = *len;
@@ -198,8 +152,7 @@ impl Client {
     /// Whether a request that creates an open file is unanswered.
     pub(super) fn is_creating(&self) -> bool {
         let mut found = false;
-        self.unanswered
-            .for_each(|entry| found |= matches!(entry.operation, CREATE | PUT));
+        self.unanswered.for_each(|entry| found |= entry.creates);
         found
     }
 

@@ -23,12 +23,13 @@ use super::{Client, FsResult};
 use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
-use crate::fs::{dirent, minfree, Delegation, Outcome, Reply};
+use crate::fs::{footprint, minfree, Delegation, Outcome, Reply};
 use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::session::delegation::RecallKind;
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::ctl::Wait;
+use common::edit::{Edit, Part};
 use common::fs::{Cred, FsError, InodeNo, NodeId};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
@@ -205,20 +206,13 @@ impl Client {
 
     /// Whether `op` must not overtake the pending mutations of its inode.
     fn must_keep_order(&self, op: &Op) -> bool {
-        match op {
-            Op::Write { ino, .. }
-            | Op::Setattr { ino, .. }
-            | Op::Link { ino, .. }
-            | Op::Fallocate { ino, .. }
-            | Op::SetXattr { ino, .. }
-            | Op::RemoveXattr { ino, .. } => self.mounts.has_pending(*ino),
+        let has_pending = |ino| self.mounts.has_pending(ino);
+        if let Edit::Rename(..) = op.edit() {
             // A file that replaces another must have its data first.
-            Op::Rename { parent, name, .. } => {
-                let found = dirent::lookup(&self.mounts.view(), *parent, name);
-                found.is_ok_and(|attr| self.mounts.has_pending(attr.ino))
-            }
-            _ => false,
+            let moved = footprint::published(&self.mounts.view(), op);
+            return moved.into_iter().flatten().any(has_pending);
         }
+        op.edit().inode().is_some_and(has_pending)
     }
 
     /// Blocks the channel's thread while the backlog is too large.  The socket then fills, and
@@ -321,14 +315,12 @@ impl Client {
         let options = self.propose_options(&request);
         let (id, op) = (request.id, request.op);
         self.set_step(id, Wait::Commit);
-        let rest = Remainder::of(&op);
-        let (dirs, awaits_mounts) = (op.dirs(), matches!(op, Op::Transaction(_) | Op::Nop));
-        let creates = op.entry().filter(|_| self.conf.ahead && op.creates());
+        let (rest, edit) = (Remainder::of(&op), op.edit());
+        let (dirs, file) = (Vec::from_iter(edit.dirs()), edit.written_file());
+        let awaits_mounts = matches!(op, Op::Transaction(_) | Op::Nop);
+        let creates = edit.created().filter(|_| self.conf.ahead);
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
-        let (file, has_data) = (
-            op.written_file(),
-            matches!(op, Op::Write { .. } | Op::Fallocate { .. }),
-        );
+        let has_data = matches!(edit, Edit::Inode(_, Part::Data | Part::Payload));
         let done = move |index, outcome| {
             if let (Some((dir, name)), Ok(Reply::Entry { attr, created })) = (&creates, &outcome) {
                 if *created {

@@ -421,8 +421,9 @@ impl Proposer {
         let window = self.window.lock();
         let mut written = Vec::new();
         for pending in &window.pending {
+            let file = pending.op.edit().written_file();
             match &pending.op {
-                Op::Write { ino, .. } | Op::Setattr { ino, .. } => written.push(*ino),
+                op if op.is_self_contained() && file.is_some() => written.extend(file),
                 op if pending.is_filler || *op == Op::Nop || op.is_mutation() => return None,
                 _ => {}
             }

@@ -28,10 +28,9 @@
 
 use crate::env::clock::Instant;
 use crate::fs::inode_set::InodeSet;
-use crate::fs::op::Op;
+use crate::fs::op::{Class, Op};
 use crate::fs::{batch, delegation, inode, revoked, Change};
 use crate::meta::{Meta, MetaError, View};
-use common::lock::LockRange;
 use std::time::Duration;
 
 /// By this time after its submission, a proposal is in the log.
@@ -122,7 +121,7 @@ impl WriteSet {
         let mut note = |op: &Op| {
             if let Some(mut scope) = may_change(&v, op) {
                 if are_own && op.is_checked_by_proposer() && !scope.is_all() {
-                    scope.subtract(&InodeSet::of(op.dirs()));
+                    scope.subtract(&InodeSet::of(op.edit().dirs()));
                 }
                 changed.add(&scope);
                 changed.add(&self.unallocated);
@@ -199,17 +198,11 @@ fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
 /// for locks and housekeeping, and for a batch under a write delegation, whose inodes no lease
 /// covers.  All inodes for any other operation that reads must observe.
 fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
-    match op {
-        Op::Batch { .. } | Op::ReleaseDelegation { .. } => None,
-        // An open for writing must see this lock.
-        Op::Lock { ino, request, .. } | Op::UserLock { ino, request, .. }
-            if request.range == LockRange::EXEC =>
-        {
-            Some(InodeSet::of([*ino]))
-        }
-        Op::Lock { .. } | Op::UserLock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => None,
-        Op::AcquirePartial { scope } if scope.ranges() <= RANGES_MAX => Some(scope.clone()),
-        op if op.is_mutation() => Some(or_all(InodeSet::touched(v, op))),
-        op => op.is_visible().then(InodeSet::all),
+    match op.describe() {
+        Class::Acknowledged(_) => None,
+        Class::Locking(ino) => ino.map(|ino| InodeSet::of([ino])),
+        Class::Delegate(Some(scope)) if scope.ranges() <= RANGES_MAX => Some(scope.clone()),
+        _ if op.is_mutation() => Some(or_all(InodeSet::touched(v, op))),
+        _ => op.is_visible().then(InodeSet::all),
     }
 }

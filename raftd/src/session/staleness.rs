@@ -22,7 +22,7 @@ use crate::env::clock::boottime;
 use crate::fs::batch;
 use crate::fs::file::{self, FileNo};
 use crate::fs::inode_set::InodeSet;
-use crate::fs::op::Op;
+use crate::fs::op::{Class, Op};
 use crate::meta::Meta;
 use crate::store::log_store::LogStore;
 use crate::store::types::{EntryPayload, LogId};
@@ -112,9 +112,9 @@ pub async fn uncertain_inodes(log: &LogStore) -> io::Result<Uncertain> {
         if let EntryPayload::Normal(cmd) = entry.payload {
             for op in batch::ops(&cmd.op) {
                 uncertain.has_adoption |= matches!(op, Op::Adopt { .. });
-                match op {
-                    Op::Transaction(_) => uncertain.transactions.push(op),
-                    op => uncertain.inodes.extend(op.inodes()),
+                match op.describe() {
+                    Class::ByPath(_) => uncertain.transactions.push(op),
+                    _ => uncertain.inodes.extend(op.edit().inodes()),
                 }
             }
         }

@@ -53,8 +53,6 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// A transaction with more steps is applied in `block_in_place`.
-const LONG_TRANSACTION: usize = 16;
 /// Approximate size of an entry in the log, without its payload.
 const ENTRY_COST: u64 = 128;
 
@@ -275,20 +273,11 @@ impl Applier {
     fn apply_metadata(
         &self,
         at @ (index, _): (u64, usize),
-        step: &Step,
+        step @ (cmd, _): &Step,
         ends: Option<LogId>,
         is_only_voter: bool,
     ) -> (Verdict, Vec<Change>) {
-        // These may touch many records: all extents of a file, or everything that a session held.
-        let is_long = match &step.0.op {
-            Op::Setattr { set, .. } => set.size.is_some(),
-            Op::Fallocate { .. } | Op::ReleaseOrphans { .. } | Op::OpenSession { .. } => true,
-            Op::Trim | Op::ReapOrphans { .. } | Op::Recount => true,
-            Op::PurgeSnapshot | Op::CopyExtents { .. } | Op::FreeCopies { .. } => true,
-            Op::Transaction(transaction) => transaction.steps.len() > LONG_TRANSACTION,
-            _ => false,
-        };
-        match blocking(is_long, || self.try_apply_metadata(at, step, ends)) {
+        match blocking(cmd.op.is_long(), || self.try_apply_metadata(at, step, ends)) {
             Ok(done) => done,
             // The overlay may hold half an entry, which only a restart discards.  A resync fixes
             // local damage, but not a record that is inconsistent on all nodes.
@@ -314,12 +303,13 @@ impl Applier {
         let mut tx = store.meta.write();
         let (cmd, _) = step;
         let blocks = |v: &View<'_>| superblock::load(v).map(|sup| sup.data_blocks());
-        let before = cmd.op.written_file().map(|_| blocks(&tx)).transpose()?;
+        let written = cmd.op.edit().written_file();
+        let before = written.map(|_| blocks(&tx)).transpose()?;
         let may_have_garbage = store.is_inherited(index) && !orders_allocation();
         let holes = may_have_garbage.then(|| replay_zeros::holes_beside(&tx, cmd));
         let holes = holes.transpose()?;
         let (verdict, mut effects, old_size) = fs::apply::apply_step(&mut tx, index, step)?;
-        if let Some((ino, op)) = cmd.op.written_file().zip(effects.data.last()) {
+        if let Some((ino, op)) = written.zip(effects.data.last()) {
             store.log.indirect().note_file(ino, op.ino());
         }
         if let Some(log_id) = ends {

@@ -35,7 +35,7 @@ pub(super) struct Attrs {
 
 impl Attrs {
     pub fn note_mutation(&mut self, op: &FsOp, index: u64) {
-        if matches!(op, FsOp::Rmdir { .. } | FsOp::Rename { .. }) {
+        if op.edit().may_move_dir() {
             self.moved_index = self.moved_index.max(index);
         }
     }

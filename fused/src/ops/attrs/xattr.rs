@@ -24,6 +24,7 @@ use crate::ops::{Caller, Completion, DataReply, Ops, Reply, Response, State};
 use crate::state::access::Access;
 use crate::state::attr_readers::ANY_THREAD;
 use crate::util::lock;
+use common::edit::{Edit, Part};
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use common::xattr::{namespace, Namespace, XattrMode, ACL_ACCESS, XATTR_SIZE_MAX};
@@ -207,9 +208,8 @@ impl Ops {
         value: &[u8],
         then: impl FnOnce(&Ops, Result<Attr, Errno>) + Send + 'static,
     ) {
-        let (ino, name) = match &op {
-            FsOp::Setxattr { ino, name, .. } | FsOp::Removexattr { ino, name, .. } => (*ino, name),
-            _ => return then(self, Err(errno(FsError::Unsupported))),
+        let Edit::Inode(ino, Part::Xattr(name)) = op.edit() else {
+            return then(self, Err(errno(FsError::Unsupported)));
         };
         if let Err(e) = namespace(name) {
             return then(self, Err(errno(e)));

@@ -17,8 +17,8 @@
 use super::exec::EXEC_OWNER;
 use crate::ops::{Locked, Ops, State, Ticket};
 use crate::util::{boottime, lock};
+use common::edit::Fence;
 use common::fs::InodeNo;
-use common::lock::database_of;
 use common::log_warnx;
 use common::msg::{FsOp, FusedToRaftd};
 use std::time::{Duration, Instant};
@@ -74,8 +74,7 @@ impl Ops {
 
     /// The acknowledgement ends the fencing, so it also waits for removals of SQLite's files.
     fn acknowledge_loss(&self, ino: InodeNo, owner: u64) {
-        let removes =
-            |op: &FsOp| matches!(op, FsOp::Unlink { name, .. } if database_of(name).is_some());
+        let removes = |op: &FsOp| matches!(op.edit().fence(), Some(Fence::Database(_)));
         let must_wait = !self.control.ledger().unanswered(removes).is_empty();
         let mut state = lock(&self.state);
         if must_wait {

@@ -15,7 +15,6 @@
 //! Updates the caches of names after a change, and invalidates the kernel's.
 
 use super::lookup::is_dot;
-use crate::ops::inflight::changed_names;
 use crate::ops::{Dentry, Ops, State};
 use crate::state::CacheMode;
 use crate::util::lock;
@@ -43,11 +42,8 @@ impl State {
 
     /// Drops the cached names and attributes that `op` has made stale.
     pub(in crate::ops) fn drop_cached(&mut self, op: &FsOp, index: u64) {
-        let removes = matches!(
-            op,
-            FsOp::Unlink { .. } | FsOp::Rmdir { .. } | FsOp::Rename { .. }
-        );
-        for (parent, name) in changed_names(op) {
+        let removes = op.edit().removes_names();
+        for (parent, name) in op.edit().names() {
             self.local_inode_change(parent, None, index);
             if self.cache_mode == CacheMode::Kernel {
                 if let Some(before) = removes.then(|| self.names.target(parent, name)).flatten() {
@@ -67,14 +63,8 @@ impl State {
                 _ => (),
             }
         }
-        if let FsOp::Link { ino, .. }
-        | FsOp::Setattr { ino, .. }
-        | FsOp::Write { ino, .. }
-        | FsOp::Fallocate { ino, .. }
-        | FsOp::Setxattr { ino, .. }
-        | FsOp::Removexattr { ino, .. } = op
-        {
-            self.local_inode_change(*ino, None, index);
+        if let Some(ino) = op.edit().inode() {
+            self.local_inode_change(ino, None, index);
         }
     }
 }

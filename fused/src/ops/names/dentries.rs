@@ -16,7 +16,6 @@
 
 use super::dentry_table::{CachedDentry, Name};
 use super::lookup::is_dot;
-use crate::ops::inflight::changed_names;
 use crate::ops::{AsOf, Dentry, Ops, State};
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
@@ -70,9 +69,8 @@ impl Ops {
     /// dentry, the queued invalidation misses it, so its new name gets another.
     pub(in crate::ops) fn note_removed_names(&self, op: &FsOp, index: u64) {
         let dentries = &mut lock(&self.state).names.dentries;
-        let names: Vec<Name> = changed_names(op)
-            .map(|(dir, name)| (dir, name.into()))
-            .collect();
+        let owned = |(dir, name): (_, &[u8])| (dir, name.into());
+        let names: Vec<Name> = op.edit().names().map(owned).collect();
         match (op, &names[..]) {
             (FsOp::Rename { exchange, .. }, [from, to]) => {
                 dentries.rename(from.clone(), to.clone(), *exchange, index);

@@ -18,7 +18,6 @@
 use super::dir_tree::Vnode;
 use super::lookup_process::receive;
 use super::open_parents::{Getattr, TICK};
-use crate::ops::inflight::changed_names;
 use crate::ops::request::attr_of;
 use crate::ops::{AttrOut, Locked, Ops, Reply, State, Ticket};
 use crate::state::CacheMode;
@@ -194,7 +193,7 @@ impl Ops {
     /// After a local rename, makes OpenBSD look a moved directory up again, to update its "..".
     pub(in crate::ops) fn update_renamed_parent(&self, op: &FsOp) {
         // Only a rename changes two names.
-        let mut names = changed_names(op);
+        let mut names = op.edit().names();
         let Some(((parent, name), (new_parent, new_name))) = names.next().zip(names.next()) else {
             return;
         };

@@ -18,7 +18,6 @@ use super::existing::Create;
 use super::lookup::EntryOut;
 use crate::ops::data::OpenOut;
 use crate::ops::errno::errno;
-use crate::ops::inflight::changed_names;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Dentry, OnResponse, Ops, Reply, Response};
 use crate::state::ttl::Ttl;
@@ -257,7 +256,7 @@ impl Ops {
 
     /// Sends `op`, an UNLINK, RMDIR or RENAME, and updates the caches if it succeeds.
     fn remove_entry(&self, caller: Caller, op: FsOp, reply: Reply<()>) {
-        if let Err(e) = changed_names(&op).try_for_each(|(_, name)| check_name(name)) {
+        if let Err(e) = op.edit().names().try_for_each(|(_, name)| check_name(name)) {
             return reply(Err(errno(e)));
         }
         let (done, pid) = (op.clone(), caller.pid);

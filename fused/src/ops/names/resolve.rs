@@ -23,7 +23,6 @@
 
 use super::lookup::{EntryOut, Lookup};
 use crate::ops::errno::lookup_errno;
-use crate::ops::inflight::changed_names;
 use crate::ops::request::attr_of;
 use crate::ops::{AttrOut, Dentry, Ops, State};
 use crate::util::lock;
@@ -141,7 +140,7 @@ impl Ops {
     /// that file locked, so no other call is about to open it.
     pub(in crate::ops) fn end_lookups(&self, pid: u32, op: &FsOp) {
         let (mut state, mut last) = (lock(&self.state), None);
-        for (parent, name) in changed_names(op) {
+        for (parent, name) in op.edit().names() {
             last = state.names.name_cache.get(parent, name);
             if let Some(ino) = last {
                 (state.names.open_parents.tree).note_arrival(ino, pid, Instant::now());

@@ -22,6 +22,7 @@ use crate::fs::op::Op;
 use crate::fs::OpResult;
 use crate::meta::schema::{key2, BY_COOKIE};
 use crate::meta::MetaResult;
+use common::edit::Edit;
 use common::fs::InodeNo;
 
 impl Execution<'_, '_> {
@@ -31,18 +32,12 @@ impl Execution<'_, '_> {
         let (Some(id), Err(full)) = (self.sup.snapshots.newest, self.sup.check_records(1)) else {
             return Ok(());
         };
-        let needs_version = match *op {
-            Op::Setattr { ino, .. }
-            | Op::Write { ino, .. }
-            | Op::Fallocate { ino, .. }
-            | Op::Adopt { ino, .. }
-            | Op::SetXattr { ino, .. }
-            | Op::RemoveXattr { ino, .. } => {
+        let needs_version = match op.edit() {
+            Edit::Inode(ino, _) => {
                 !referenced(self.tx, id)?.unborn.contains(ino)
                     && version::first(self.tx, &inode_key(ino), id)?.is_none()
             }
-            Op::Rename { .. } => true,
-            _ => false,
+            edit => matches!(edit, Edit::Rename(..)),
         };
         match needs_version {
             true => Err(full.into()),

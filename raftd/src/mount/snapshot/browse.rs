@@ -23,7 +23,6 @@ use crate::fs::snapshot::{self, Snapshot, Tree};
 use crate::fs::{Change, OpResult};
 use crate::meta::View;
 use crate::mount::read::data;
-use crate::mount::waiting::describe;
 use crate::mount::{Client, FsResult};
 use bytes::Bytes;
 use common::conf::SnapshotAccess;
@@ -55,7 +54,7 @@ impl Client {
     pub(super) fn browse(&self, op: &FsOp) -> Answer {
         // Refuse inodes that this client was never given, so that it stays in its subtree.
         let is_given = |ino| ino == TOP || (split_ino(ino).0 != 0 && self.known.lock().has(ino));
-        if !describe(op).is_some_and(|(_, ino)| is_given(ino)) {
+        if !is_given(op.describe().ino) {
             return Err(FsError::Stale.into());
         }
         let reply = match *op {

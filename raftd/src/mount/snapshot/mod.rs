@@ -30,7 +30,6 @@ mod reader;
 
 use super::read::data;
 use super::request::{run_or_spawn, wait};
-use super::waiting::describe;
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::off_runtime;
@@ -153,12 +152,11 @@ impl Source for Client {
 impl Client {
     /// Whether `serve_snapshot` is to answer `op`.
     pub(super) fn is_for_snapshot(&self, op: &FsOp) -> bool {
-        let has_slot = |(_, ino)| split_ino(ino).0 != 0;
         match op {
             _ if !self.is_dfsctl() => self.conf.snapshots.is_some(),
             FsOp::OpenSnapshot(_) | FsOp::ListTree { .. } | FsOp::SnapshotQuotas { .. } => true,
             FsOp::Backup(_) => true,
-            _ => op.is_read_only() && describe(op).is_some_and(has_slot),
+            _ => op.is_read_only() && split_ino(op.describe().ino).0 != 0,
         }
     }
 

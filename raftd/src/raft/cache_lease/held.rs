@@ -238,7 +238,7 @@ impl HeldCacheLease {
     pub fn begin_change(self: &Arc<Self>, client: u64, op: &Op) -> Option<LocalChange> {
         let scope = Some(CacheScope::changed_by(op)).filter(|scope| !scope.is_empty())?;
         let (mut state, now) = (self.state.lock(), now());
-        let moves = matches!(op, Op::Rename { parent, new_parent, .. } if parent != new_parent);
+        let moves = op.edit().dirs().count() > 1;
         let keeps_own = !moves || state.move_ttls(client, &scope);
         let delay = state.delay(&scope, keeps_own.then_some(client), now);
         if !delay.is_zero() && !scope.names.is_all() {

@@ -117,7 +117,8 @@ impl Proposer {
         for p in &self.window.lock().pending {
             if let Some(speculative) = p.speculative {
                 dirs.push(speculative.dir);
-                inodes.add(&InodeSet::of(batch::ops(&p.op).iter().flat_map(Op::inodes)));
+                let ops = batch::ops(&p.op);
+                inodes.add(&InodeSet::of(ops.iter().flat_map(|op| op.edit().inodes())));
             }
         }
         (inodes, dirs)

@@ -40,7 +40,7 @@ use super::expiry::Liveness;
 use super::lease::{Lease, DELEGATION_LEASE};
 use crate::env::clock::{tick, Instant};
 use crate::fs::inode_set::InodeSet;
-use crate::fs::op::{Op, RenameHow};
+use crate::fs::op::Op;
 use crate::fs::{delegation, footprint, session, Change, Delegation, Verdict};
 use crate::meta::MetaResult;
 use crate::peer::Peers;
@@ -50,6 +50,7 @@ use crate::store::state_machine::Applied;
 use crate::store::Store;
 use crate::util::Mutex;
 use bytes::Bytes;
+use common::edit::Edit;
 use common::fs::{Attr, InodeNo, NodeId, SessionId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -187,41 +188,29 @@ impl Delegations {
     /// Updates the table of new directories that this node is filling with the names that `op`
     /// removes, adds or moves.  Every mount calls this before it proposes.
     pub fn note_proposal(&self, op: &Op) {
-        match op {
-            Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => {
-                self.filling.lock().removed(*parent)
-            }
-            Op::Link {
-                ino, parent, name, ..
-            } => self.filling.lock().named(*ino, *parent, name),
-            Op::Rename {
-                parent,
-                name,
-                new_parent,
-                new_name,
-                how,
-                ..
-            } if !self.filling.lock().is_empty() => {
-                let named = footprint::named(&self.store.meta().read_speculative(), op);
-                let Ok([Some(source), target]) = named else {
-                    return;
-                };
-                let mut filling = self.filling.lock();
-                filling.named(source.ino, *new_parent, new_name);
-                match target {
-                    Some(target) if *how == RenameHow::Exchange => {
-                        filling.named(target.ino, *parent, name);
+        if matches!(op.edit(), Edit::Inode(..)) || self.filling.lock().is_empty() {
+            return;
+        }
+        let view = || self.store.meta().read_speculative();
+        let edits = footprint::edits(&view(), op);
+        for edit in edits.into_iter().flatten() {
+            match edit {
+                Edit::Unlink((dir, _)) | Edit::Rmdir((dir, _)) => self.filling.lock().removed(dir),
+                Edit::Link(ino, (dir, name)) => self.filling.lock().named(ino, dir, name),
+                Edit::Rename((dir, name), (new_dir, new_name), exchange) => {
+                    let Ok([Some(source), target]) = footprint::named(&view(), edit) else {
+                        continue;
+                    };
+                    let mut filling = self.filling.lock();
+                    filling.named(source.ino, new_dir, new_name);
+                    match target {
+                        Some(target) if exchange => filling.named(target.ino, dir, name),
+                        None if dir == new_dir => {}
+                        _ => filling.removed(dir),
                     }
-                    None if parent == new_parent => {}
-                    _ => filling.removed(*parent),
                 }
+                Edit::Nothing | Edit::Create(_) | Edit::CreateUnnamed(_) | Edit::Inode(..) => {}
             }
-            Op::Transaction(_) => {
-                let ops = footprint::ordinary_ops(&self.store.meta().read_speculative(), op);
-                let ops = ops.unwrap_or_default();
-                ops.iter().for_each(|op| self.note_proposal(op));
-            }
-            _ => {}
         }
     }
 
@@ -234,10 +223,10 @@ impl Delegations {
     /// all inodes in `touched` belong to new directories that this node is still filling.
     pub fn loss_path(&self, op: &Op, touched: &InodeSet) -> Option<LossPath> {
         let filling = self.filling.lock();
-        match op.entry() {
+        match op.edit().names().last() {
             _ if !filling.covers(touched) => None,
             Some((dir, name)) => filling.loss_path_in(dir, name),
-            None => filling.loss_path(*op.inodes().first()?),
+            None => filling.loss_path(op.edit().inodes().next()?),
         }
     }
 

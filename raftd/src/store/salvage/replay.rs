@@ -23,6 +23,7 @@ use crate::fs::{apply, batch, footprint, inode, DataOp, Effects};
 use crate::meta::{Meta, MetaResult};
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::{EntryPayload, LogId};
+use common::edit::{Edit, Name};
 use common::fs::BLOCK;
 use common::snapshot::SnapshotKind;
 use std::io;
@@ -153,50 +154,32 @@ impl Salvage<'_> {
             _ => None,
         });
         let meta = self.meta.read();
-        let ordinary = |op: Op| {
-            footprint::ordinary_ops(&meta, &op)
-                .unwrap_or_default()
-                .to_vec()
+        let name = |(dir, name): Name, text| (Subject::Name(dir, name.to_vec()), text);
+        let changed = |ino| {
+            let found = inode::get(&meta, ino).ok().flatten();
+            found.map(|_| (Subject::Inode(ino), "later changes may be lost"))
         };
-        for op in commands.flat_map(batch::ops).flat_map(ordinary) {
-            let note = match op {
-                Op::Create { parent, name, .. }
-                | Op::Mknod { parent, name, .. }
-                | Op::Mkdir { parent, name, .. }
-                | Op::Symlink { parent, name, .. }
-                | Op::Link { parent, name, .. } => (Subject::Name(parent, name), "creation lost"),
-                Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name, .. } => {
-                    (Subject::Name(parent, name), "removal lost")
+        for op in commands.flat_map(batch::ops) {
+            self.notes.extend(match &op {
+                Op::TakeSnapshot { name, kind, .. } if *kind != SnapshotKind::Temporary => {
+                    Some((snapshots::subject(name), "creation lost"))
                 }
-                Op::Rename {
-                    parent,
-                    name,
-                    new_parent,
-                    new_name,
-                    ..
-                } => {
-                    self.notes
-                        .insert((Subject::Name(parent, name), "rename from here lost"));
-                    (Subject::Name(new_parent, new_name), "rename to here lost")
-                }
-                Op::TakeSnapshot { name, kind, .. } if kind != SnapshotKind::Temporary => {
-                    (snapshots::subject(&name), "creation lost")
-                }
-                Op::Write { ino, .. }
-                | Op::Setattr { ino, .. }
-                | Op::Fallocate { ino, .. }
-                | Op::Adopt { ino, .. }
-                | Op::SetXattr { ino, .. }
-                | Op::RemoveXattr { ino, .. }
-                | Op::SetQuota { ino, .. }
-                | Op::DropQuota { ino }
-                    if matches!(inode::get(&meta, ino), Ok(Some(_))) =>
-                {
-                    (Subject::Inode(ino), "later changes may be lost")
-                }
-                _ => continue,
-            };
-            self.notes.insert(note);
+                Op::SetQuota { ino, .. } | Op::DropQuota { ino } => changed(*ino),
+                _ => None,
+            });
+            for edit in footprint::edits(&meta, &op).into_iter().flatten() {
+                let note = match edit {
+                    Edit::Create(at) | Edit::Link(_, at) => Some(name(at, "creation lost")),
+                    Edit::Unlink(at) | Edit::Rmdir(at) => Some(name(at, "removal lost")),
+                    Edit::Rename(from, to, _) => {
+                        self.notes.insert(name(from, "rename from here lost"));
+                        Some(name(to, "rename to here lost"))
+                    }
+                    Edit::Inode(ino, _) => changed(ino),
+                    Edit::Nothing | Edit::CreateUnnamed(_) => None,
+                };
+                self.notes.extend(note);
+            }
         }
     }
 }
