@@ -19,6 +19,7 @@ use common::transaction::{
     Abort, Access, Condition, Expect, Step, Transaction, TreePath, Version, ITEMS_MAX,
 };
 use raftd::fs::inode_set::InodeSet;
+use raftd::raft::cache_lease::Proposed;
 
 const ACCESS: Access = Access {
     mode: None,
@@ -282,4 +283,73 @@ fn a_revoked_delegation_loses_what_a_transaction_has_changed() {
     assert!(is_kept(&t));
     other.propose(&mut t, steps(&[moved, put]));
     assert!(!is_kept(&t));
+}
+
+/// The leader computes the cache scope before the entries ahead of the transaction are applied.
+#[test]
+fn the_cache_scope_has_each_directory_that_loses_a_name() {
+    let all = [
+        rm("/a/f"),
+        rm("/a/d/f"),
+        rm("/e/f"),
+        rm("/new/f"),
+        rm("/link/f"),
+        rm("/e"),
+        rm("/link"),
+        md("/e"),
+        md("/new"),
+        mv("/a", "/b", true),
+        mv("/link", "/b", true),
+        mv("/b", "/e", false),
+        mv("/b", "/new", false),
+        mv("/b/f", "/e/f", false),
+        mv("/a/d", "/b", true),
+    ];
+    let singles = all.iter().map(|step| vec![step.clone()]);
+    let recreate = vec![rm("/e"), md("/e"), mv("/b/f", "/e/f", false)];
+    let mut narrow = 0;
+    for before in singles.chain([recreate]) {
+        for (step, is_joined) in all.iter().flat_map(|step| [(step, false), (step, true)]) {
+            let mut t = Tree::new();
+            let [a, b, _] = ["a", "b", "e"].map(|name| t.make(mkdir(ROOT, name)));
+            for dir in [a, b, t.make(mkdir(a, "d"))] {
+                t.make(create(dir, "f"));
+            }
+            t.make(symlink(ROOT, "link", "a"));
+            let both = [&before[..], std::slice::from_ref(step)].concat();
+            let (ahead, own) = both.split_at(if is_joined { 0 } else { before.len() });
+            let (ahead, own) = (steps(ahead), steps(own));
+            let moved = Proposed::new(&[&ahead]).components.moved;
+            let mut proposed = Proposed::new(&[&own]);
+            proposed.resolve(&t.meta.read(), |name| moved.contains(name));
+            let scope = proposed.scope.names;
+            narrow += usize::from(!scope.is_all());
+            t.op(ahead).unwrap();
+            for change in Proposer::new(&mut t, 1).propose(&mut t, own).1.changes {
+                if let Change::Entry { parent, .. } = change {
+                    assert!(scope.contains(parent), "{both:?}, {is_joined}: {scope:?}");
+                }
+            }
+        }
+    }
+    assert!(
+        narrow > all.len() * all.len(),
+        "only {narrow} narrow scopes"
+    );
+}
+
+#[test]
+fn an_rmdir_under_a_delegation_widens_the_cache_scope() {
+    let mut t = Tree::new();
+    let (dir, own) = (t.make(mkdir(ROOT, "d")), steps(&[rm("/d/f")]));
+    for (name, want) in [("d", InodeSet::all()), ("other", InodeSet::of([dir]))] {
+        let items = postcard::to_stdvec(&(time(0), 0u32, rmdir(ROOT, name))).unwrap();
+        let batch = Op::Batch {
+            delegation: 1,
+            items,
+        };
+        let mut proposed = Proposed::new(&[&batch, &own]);
+        proposed.resolve(&t.meta.read(), |_| false);
+        assert_eq!(proposed.scope.names, want);
+    }
 }

@@ -18,7 +18,6 @@
 //! name makes nothing wrong, because no kernel caches that a name is missing.  The set-ID bits
 //! that a write clears are left out too: they matter only to execve(2), which opens the file.
 
-use super::batch;
 use super::inode_set::InodeSet;
 use super::op::{Class, Op};
 use common::fs::InodeNo;
@@ -58,26 +57,13 @@ impl CacheScope {
                 names: InodeSet::of(edit.dirs().filter(|_| edit.removes_names())),
                 access: InodeSet::of(edit.changed_access()),
             },
-            // Its paths are resolved only when it is applied.
+            // Only the leader can tell where its paths will lead (raft/cache_lease/proposed.rs).
             Class::ByPath(_) => CacheScope::names(InodeSet::all()),
             Class::Delegate(scope) => CacheScope::both(scope.map_or(InodeSet::all(), Clone::clone)),
             Class::Global | Class::Acknowledged(_) | Class::Grouped(_) => CacheScope::default(),
             Class::Control | Class::LongControl | Class::Locking(_) => CacheScope::default(),
             Class::Housekeeping | Class::LongHousekeeping => CacheScope::default(),
         }
-    }
-
-    /// The union of `changed_by` for proposals, which may be groups.
-    pub fn changed_by_all(ops: &[&Op]) -> CacheScope {
-        let mut scope = CacheScope::default();
-        let mut add = |op: &Op| scope.add(&CacheScope::changed_by(op));
-        for op in ops {
-            match op {
-                Op::Group { .. } => batch::ops(op).iter().for_each(&mut add),
-                op => add(op),
-            }
-        }
-        scope
     }
 
     pub fn is_empty(&self) -> bool {

@@ -41,7 +41,7 @@ pub struct Place<'p> {
     pub name: &'p [u8],
     pub entry: Option<NameRecord>,
     /// Whether `name` is the last component.
-    is_last: bool,
+    pub is_last: bool,
 }
 
 /// Follows `path` as far as it leads through directories.

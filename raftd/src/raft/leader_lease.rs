@@ -102,7 +102,7 @@ impl Leases {
     /// Returns when no read lease or cache lease covers what `ops` of node `from` may change.  The
     /// caller must log them without a further wait.  Without `from`, no node's lease is exempt.
     pub async fn revoke_for(&self, raft: &Raft, from: Option<NodeId>, ops: &[&Op]) {
-        let (peers, cached) = (&self.peers, CacheScope::changed_by_all(ops));
+        let peers = &self.peers;
         loop {
             self.granted.tick(raft);
             let reads = self
@@ -110,7 +110,7 @@ impl Leases {
                 .revoke(peers, &self.held, from.unwrap_or(peers.me.node), ops);
             let caches = self
                 .cache_granted
-                .narrow(raft, peers, &self.cache_held, from, &cached);
+                .narrow(raft, peers, &self.cache_held, from, ops);
             if join(reads, caches).await == (false, false) {
                 return;
             }

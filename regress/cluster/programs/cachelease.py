@@ -224,6 +224,29 @@ def replaced_during_restarts():
             eventually(lambda old=before: all(a > b + 3 for a, b in zip(counts, old, strict=True)))
 
 
+def cached_beside_transactions():
+    """dfsctl put and rm leave the names in other directories cached."""
+    def lookups():
+        metrics = subprocess.check_output(dfsctl(node, "show", "metrics"))
+        return int(re.search(rb'request_seconds_count.*"lookup"} (\d+)', metrics)[1])
+
+    def is_cached_after_changes():
+        subprocess.run(dfsctl(other, "put", "/conf/x"), input=b"x", check=True)
+        os.stat(f"{here}/conf/x")
+        subprocess.run(dfsctl(other, "rm", "/conf/x"), check=True)
+        fails(errno.ENOENT, os.stat, f"{here}/conf/x")
+        before = lookups()
+        for _ in range(100):
+            os.stat(f"{here}/www/site/docs")
+        # Without the cache there are 300.
+        return lookups() - before < 30
+
+    os.makedirs(f"{there}/www/site/docs")
+    os.mkdir(f"{there}/conf")
+    eventually(lambda: all(is_cached_after_changes() for _ in range(3)))
+
+
+cached_beside_transactions()
 revoked_while_written()
 revoked_by_a_killed_caller()
 revoked_across_a_restart()

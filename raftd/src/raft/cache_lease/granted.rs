@@ -18,10 +18,12 @@
 //! second at least, since the same directory is likely to change again.  A node's own changes are
 //! not excluded from its lease, because it applies them before it acknowledges them.
 
+use super::proposed::{Components, Proposed};
 use super::HeldCacheLease;
 use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
+use crate::fs::op::Op;
 use crate::fs::{delegation, revoked, session};
 use crate::meta::{MetaResult, View};
 use crate::peer::wire::PeerMsg;
@@ -63,8 +65,9 @@ struct Grant {
 
 struct Period {
     end: Instant,
-    /// By the proposing node; None for a leadership transfer.
+    /// By the proposing node; None if no node is exempt.
     changes: BTreeMap<Option<NodeId>, CacheScope>,
+    components: Components,
     /// An upper bound on the indexes of its entries.
     last: u64,
 }
@@ -133,23 +136,38 @@ impl GrantedCacheLeases {
         Some(except)
     }
 
-    /// Excludes `scope` from the present and future leases of all nodes but `from`.  Returns false
-    /// if no lease had included any of it, so that the change may be logged now.  Otherwise it has
-    /// waited, and must be called again.  `held` is the leader's own lease.
+    /// Excludes what `ops` may change from the present and future leases of all nodes but `from`.
+    /// Returns false if no lease had included any of it, so that they may be logged now.  Otherwise
+    /// it has waited, and must be called again.  `held` is the leader's own lease.
     pub async fn narrow(
         &self,
         raft: &Raft,
         peers: &Peers,
         held: &HeldCacheLease,
-        from: Option<NodeId>,
-        scope: &CacheScope,
+        mut from: Option<NodeId>,
+        ops: &[&Op],
     ) -> bool {
-        if scope.is_empty() {
+        let mut proposed = Proposed::new(ops);
+        if proposed.is_empty() {
             return false;
         }
         let (excluded, holders) = {
             let mut table = self.table(raft);
-            (table.exclude(from, scope), table.holders(from, scope))
+            let recent = || table.periods.iter().map(|period| &period.components);
+            if !proposed.transactions.is_empty() {
+                // The periods lack the entries of earlier terms.
+                let applied = raft.metrics().borrow_watched().last_applied;
+                let is_behind = applied.is_none_or(|id| Some(id.leader_id.term) != table.term);
+                let may_move = |name: &u32| is_behind || recent().any(|c| c.moved.contains(name));
+                proposed.resolve(&peers.me.store.meta().read(), may_move);
+            }
+            // A move can overtake a transaction between this function and the log.  It therefore
+            // excludes all names on behalf of that, also from the lease of its own node.
+            if recent().any(|c| !c.followed.is_disjoint(&proposed.components.moved)) {
+                (from, proposed.scope.names) = (None, InodeSet::all());
+            }
+            let holders = table.holders(from, &proposed.scope);
+            (table.exclude(from, proposed), holders)
         };
         let ask =
             |(node, until): (&NodeId, &Instant)| ask_holder(peers, held, *node, &excluded, *until);
@@ -169,16 +187,19 @@ impl GrantedCacheLeases {
 }
 
 impl Table {
-    /// Excludes `scope` from future leases.  Returns all that `from` has excluded in this period.
-    fn exclude(&mut self, from: Option<NodeId>, scope: &CacheScope) -> CacheScope {
-        let now = Instant::now();
+    /// Excludes a batch from future leases.  Returns all that `from` has excluded in this period.
+    fn exclude(&mut self, from: Option<NodeId>, proposed: Proposed) -> CacheScope {
+        let (now, scope, new) = (Instant::now(), &proposed.scope, proposed.components);
         let is_open = self.periods.back().is_some_and(|period| now < period.end);
         let open = is_open.then(|| self.periods.pop_back()).flatten();
         let mut period = open.unwrap_or(Period {
             end: now + PERIOD,
             changes: BTreeMap::new(),
+            components: Components::default(),
             last: u64::MAX,
         });
+        period.components.moved.extend(new.moved);
+        period.components.followed.extend(new.followed);
         let changed = period.changes.entry(from).or_default();
         if !changed.covers(scope) {
             changed.add(scope);

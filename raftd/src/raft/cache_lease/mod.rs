@@ -34,6 +34,8 @@
 
 mod granted;
 mod held;
+mod proposed;
 
 pub use granted::{delegated_to_others, GrantedCacheLeases};
 pub use held::{HeldCacheLease, LocalChange};
+pub use proposed::Proposed;

@@ -25,6 +25,7 @@ macro_rules! scenarios {
 
 mod blocked_sync;
 mod blocks;
+mod cached_paths;
 mod caches;
 mod clocks;
 mod disks;
@@ -51,6 +52,7 @@ pub fn all() -> Vec<Scenario> {
         members::SCENARIOS,
         mounts::SCENARIOS,
         caches::SCENARIOS,
+        cached_paths::SCENARIOS,
         read_leases::SCENARIOS,
         clocks::SCENARIOS,
         group_commit::SCENARIOS,
