@@ -45,7 +45,7 @@ WORK = f"{CLUSTER}/work"
 QUESTION = b"[y/N] "
 # For each mark of a command, the parts of its output that vary between runs, and their stand-ins.
 MASKS = {
-    "dates": [(r"\d{4}-?\d\d-?\d\dT[\d:]+Z(\.\d+)? *|\b\d{10}\b", "DATE "), (" +Time", " Time")],
+    "dates": [(r"\d{4}-?\d\d-?\d\dT[\d:]+Z(\.\d+)? *|\b\d{10}\b", "DATE "), (" +(Time|DATE)", r" \1")],
     "versions": [(r" *\b\d+\.\d+\b", " VERSION")],
     "tables": [(r"(?s)\A.* Alarm\n( [^\n]*\n)*", "")],
     "token": [(r"[\w+/=.-]{60,}", "TOKEN")],
@@ -104,8 +104,8 @@ def run_on_terminal(command: str) -> tuple[int, bytes, bytes]:
             elif output[fd].endswith(QUESTION):
                 os.write(terminal, b"y\n")
             elif b"\x1b[" in data:
-                # A display that refreshes the screen runs until it is interrupted.
-                os.write(terminal, b"\x03")
+                # A display that refreshes the screen runs until it is killed.
+                os.kill(pid, signal.SIGKILL)
     status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     os.close(terminal)
     os.close(errors)
@@ -150,7 +150,7 @@ def observe(command: str, marks: list[str], mode: str) -> Result:
         # An older release may lack the command or option, which no retry changes.
         if "retry" not in marks or re.search(rb"usage: | argument: |unknown option", stderr):
             return True
-        return status in (0, -signal.SIGINT) and not PARTIAL.search(stdout)
+        return status in (0, -signal.SIGKILL) and not PARTIAL.search(stdout)
     retry(succeeds, command)
     status, stdout, stderr = runs[-1]
     has_asked = QUESTION in stdout + stderr
