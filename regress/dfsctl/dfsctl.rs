@@ -535,7 +535,8 @@ fn token_and_snapshot_as_json() {
         ("snapshot take -j a", &take, r#"{"snapshot":"a"}"#),
     ] {
         let words: Vec<&str> = line.split(' ').collect();
-        let (asked, out) = socket.serve(&mut dfsctl(&socket.0, &words), &[&[rep.clone()]]);
+        let (asked, out) =
+            socket.serve(&mut dfsctl(&socket.0, &words), &[std::slice::from_ref(rep)]);
         assert_eq!(asked, std::slice::from_ref(req), "{line}");
         assert_eq!(text(&out.stdout), format!("{want}\n"), "{line}");
     }
