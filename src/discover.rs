@@ -86,7 +86,11 @@ fn serve(source: &Source) -> io::Result<()> {
     // Without /proc, the process keeps the title of the parent.
     let _ = title::init();
     title::set_name(c"discover");
-    setproctitle(&format!("discover {source}"));
+    match source {
+        // Every user can read the title, and a command may contain a password.
+        Source::Command(..) => setproctitle("discover command"),
+        _ => setproctitle(&format!("discover {source}")),
+    }
     for handled in [Signal::SIGCHLD, Signal::SIGINT, Signal::SIGTERM] {
         signal::default(handled)?;
     }

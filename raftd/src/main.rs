@@ -147,7 +147,7 @@ fn offline(data: &Path, options: &[OsString]) -> ! {
     common::log::log_init("raftd", true, false);
     let has = |option: &str| options.iter().any(|given| given == option);
     let opened = match confine_as_owner(data) {
-        Ok(dir) => OfflineStore::open(&dir, has("-k"), has("-f")),
+        Ok(()) => OfflineStore::open(Path::new("/"), has("-k"), has("-f")),
         Err(e) => Err(e.into()),
     };
     let line = match &opened {
@@ -166,20 +166,15 @@ fn offline(data: &Path, options: &[OsString]) -> ! {
 }
 
 /// Changes root to `data` and gives up the network.  Becomes the directory's owner, because a rescue
-/// system may have no user _dfsd, or another ID for it.  Returns the new path of `data`.
-fn confine_as_owner(data: &Path) -> io::Result<std::path::PathBuf> {
+/// system may have no user _dfsd, or another ID for it.
+fn confine_as_owner(data: &Path) -> io::Result<()> {
     if !privilege::is_root() {
         return Err(io::Error::other("need root privileges"));
     }
-    std::env::set_current_dir(data)?;
-    let dir = raftd::env::file::fs::metadata(".")?;
+    sys::pledge::check_chroot()?;
+    privilege::chroot(data)?;
+    let dir = raftd::env::file::fs::metadata("/")?;
     let (uid, gid) = (dir.uid(), dir.gid());
-    if sys::pledge::may_chroot() {
-        privilege::chroot(Path::new("."))?;
-    } else if uid == 0 {
-        let text = "chroot is forbidden: allow it, or give the files to a user other than root";
-        return Err(io::Error::other(text));
-    }
     let owner = privilege::User { uid, gid };
     if uid == 0 {
         // In a copy that root has made, the files may still belong to _dfsd.
@@ -188,8 +183,7 @@ fn confine_as_owner(data: &Path) -> io::Result<std::path::PathBuf> {
         privilege::become_user(owner)?;
     }
     privilege::no_new_privs()?;
-    sys::pledge::pledge_tool_child("stdio rpath wpath cpath flock")?;
-    std::env::current_dir()
+    sys::pledge::pledge_tool_child("stdio rpath wpath cpath flock")
 }
 
 /// Parses the arguments; returns whether -d and -v were given.

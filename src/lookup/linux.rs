@@ -25,7 +25,7 @@ use common::sys::lookup::stat_beneath;
 use common::sys::pledge::pledge_child;
 use common::sys::privilege::{become_user_with, drop_capabilities, Capability};
 use common::{fatal, log_warnx, proc};
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
@@ -34,10 +34,11 @@ fn confine() -> Result<bool, String> {
     let searches_all = become_user_with(proc::check_privileges()?, Capability::DacReadSearch);
     let searches_all = searches_all.map_err(|e| format!("change of user: {}", reason(&e)))?;
     let missing = pledge_child("stdio opath", None).map_err(|e| reason(&e))?;
+    let is_unsupported = |(_, e): &(_, Error)| e.kind() == ErrorKind::Unsupported;
     // Many kernels lack landlock, and seccomp is sufficient.
     match missing.iter().find(|(name, _)| *name != "landlock") {
-        // Without seccomp on this architecture, the capability would expose every file.
-        Some((_, e)) if e.kind() == ErrorKind::Unsupported => {
+        // On a system without seccomp, landlock must hide the files, and the capability goes.
+        Some(_) if missing.iter().all(is_unsupported) => {
             drop_capabilities().map(|()| false).map_err(|e| reason(&e))
         }
         Some((name, e)) => Err(format!("{name}: {}", reason(e))),

@@ -39,18 +39,15 @@ pub enum Inode<'a> {
 }
 
 /// Hides all files outside the directory `path` from this process, and opens that directory.
-/// OpenBSD refuses mknod(2) after chroot(2), so it uses unveil(2).  Nothing is hidden if the
-/// administrator has forbidden chroot(2) with a seccomp filter.
+/// OpenBSD refuses mknod(2) after chroot(2), so it uses unveil(2).
 pub fn confine(path: &Path) -> io::Result<Dir> {
     if cfg!(target_os = "openbsd") {
         super::pledge::unveil(path, "rwc")?;
         super::pledge::unveil_lock()?;
         unistd::chdir(path)?;
     } else {
-        match super::pledge::may_chroot() {
-            true => super::privilege::chroot(path)?,
-            false => unistd::chdir(path)?,
-        }
+        super::pledge::check_chroot()?;
+        super::privilege::chroot(path)?;
         // Without a filter, root could leave the chroot.
         super::pledge::pledge("stdio rpath wpath cpath dpath fattr flock")?;
     }

@@ -19,18 +19,21 @@ use landlock::{
     Access, AccessFs, AccessNet, BitFlags, PathBeneath, PathFd, Ruleset, RulesetAttr,
     RulesetCreatedAttr, RulesetStatus, Scope, ABI,
 };
-use std::io;
+use std::io::{self, ErrorKind::Unsupported};
 use std::os::fd::BorrowedFd;
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Limits this single-threaded process to the access that `promises` allow under its working
-/// directory, and to reading under `below`.  It cannot execute, bind TCP ports, signal other
-/// processes or connect to abstract sockets.  An error means that not all of this is enforced.
+/// Limits this single-threaded process to the file access that `promises` allow, and to reading
+/// under `below`.  It cannot execute, bind TCP ports, signal other processes or connect to abstract
+/// sockets.  With the error `Unsupported`, the kernel limits at least the opening of files; with
+/// any other, nothing.
 pub fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<()> {
     match apply(promises, below) {
         Ok(RulesetStatus::FullyEnforced) => Ok(()),
-        Ok(RulesetStatus::PartiallyEnforced) => Err(io::Error::other("only partly enforced")),
+        Ok(RulesetStatus::PartiallyEnforced) => {
+            Err(io::Error::new(Unsupported, "only partly enforced"))
+        }
         Ok(RulesetStatus::NotEnforced) => Err(io::Error::other("not supported by this kernel")),
         Err(e) => Err(io::Error::other(e)),
     }
@@ -45,7 +48,7 @@ fn apply(promises: &str, below: Option<BorrowedFd<'_>>) -> Result<RulesetStatus,
         .create()?;
     let files = files(promises);
     if !files.is_empty() {
-        rules = rules.add_rule(PathBeneath::new(PathFd::new(".")?, files))?;
+        rules = rules.add_rule(PathBeneath::new(PathFd::new("/")?, files))?;
     }
     if let Some(dir) = below {
         rules = rules.add_rule(PathBeneath::new(dir, AccessFs::ReadFile))?;

@@ -42,22 +42,28 @@ pub fn pledge_thread(promises: &str) -> io::Result<()> {
     }
 }
 
-/// Whether the inherited seccomp filter, if any, allows chroot(2).
-pub fn may_chroot() -> bool {
+/// Fails with advice if an inherited seccomp filter would refuse chroot(2), or kill its caller.
+pub fn check_chroot() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if is_filtered(libc::SYS_chroot) {
-        return false;
+        let text = "chroot is forbidden: allow it, as with SystemCallFilter=chroot";
+        return Err(io::Error::other(text));
     }
-    true
+    Ok(())
 }
 
-/// Like `pledge_child`, or like `pledge` if an inherited seccomp filter rules that out.
+/// Like `pledge_child`, for a child of dfsctl: it avoids the calls that an inherited filter denies.
 pub fn pledge_tool_child(promises: &str) -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    if is_filtered(libc::SYS_landlock_create_ruleset) || is_filtered(libc::SYS_seccomp) {
-        return pledge(promises);
+    {
+        // The chroot already hides all other files.
+        if !is_filtered(libc::SYS_landlock_create_ruleset) {
+            let _ = super::landlock::restrict(promises, None);
+        }
+        #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+        super::seccomp::tool::restrict_child(promises)?;
     }
-    pledge_child(promises, None).map(drop)
+    call_pledge(promises, Some(""))
 }
 
 /// Whether an inherited filter, such as that of a systemd unit, denies `call`.  The filter may kill

@@ -23,6 +23,7 @@ import pwd
 import re
 import signal
 import subprocess
+from functools import partial
 
 from nodes import CLUSTER, A, B, check, eventually, get, put, same
 
@@ -116,12 +117,12 @@ def blocked(*words, unit=None):
             os.close(writer)
 
 
-def enter_unit(action):
-    """Installs SystemCallFilter=@system-service, with this action for all other calls."""
+def enter_unit(action, *more):
+    """Installs SystemCallFilter=@system-service and `more`, with this action for all other calls."""
     library, allow = ctypes.CDLL("libseccomp.so.2"), 0x7FFF0000
     library.seccomp_init.restype = ctypes.c_void_p
     rules = ctypes.c_void_p(library.seccomp_init(action))
-    for name in get(f"{TOP}/regress/cluster/privsep.calls").split(b"\n", 1)[1].split():
+    for name in *get(f"{TOP}/regress/cluster/privsep.calls").split(b"\n", 1)[1].split(), *more:
         library.seccomp_rule_add(rules, allow, library.seccomp_syscall_resolve_name(name), 0)
     same(library.seccomp_load(rules), 0)
 
@@ -140,7 +141,13 @@ def is_confined_in_unit(pid):
     return False
 
 
-UNITS = {"eperm": lambda: enter_unit(0x50000 | errno.EPERM), "kill": lambda: enter_unit(1 << 31)}
+def needs_chroot(unit, *words):
+    done = subprocess.run(words, capture_output=True, preexec_fn=unit, check=False)
+    check(done.returncode == 1 and b"SystemCallFilter=chroot" in done.stderr, done)
+    return runs_in_unit(partial(unit, b"chroot"), *words)
+
+
+UNITS = {"eperm": partial(enter_unit, 0x50000 | errno.EPERM), "kill": partial(enter_unit, 1 << 31)}
 
 
 def health():
@@ -158,9 +165,9 @@ def follows_rename(name, mode):
 
 
 @contextlib.contextmanager
-def lookup_without_seccomp(error):
-    """Replaces the lookup process with one in which seccomp(2) fails."""
-    inject = ["-e", "trace=seccomp", "-e", f"inject=seccomp:error={error}"]
+def lookup_without_seccomp(error, calls="seccomp"):
+    """Replaces the lookup process with one in which these calls fail."""
+    inject = ["-e", f"trace={calls}", "-e", f"inject={calls}:error={error}"]
     with subprocess.Popen(["strace", "-fqo", "/dev/null", *inject, "-p", str(parent())]) as strace:
         try:
             eventually(lambda: status(parent())["TracerPid"] != "0")
@@ -205,7 +212,8 @@ for name, words in [
 ]:
     with blocked(*DFSCTL, *words) as pid:
         compare(name, pid)
-    with blocked(*DFSCTL, *words, unit=UNITS["kill"]) as pid:
+    more = [b"chroot"] if "mirror" in words else []
+    with blocked(*DFSCTL, *words, unit=partial(UNITS["kill"], *more)) as pid:
         eventually(lambda: is_confined_in_unit(pid), words)
 with blocked(f"{BIN}/mount_dfs", "-s", SOCKET, A) as pid:
     compare("mount_dfs", pid)
@@ -227,9 +235,10 @@ for name, unit in UNITS.items():
     for line in [
         "status", "health", "show metrics", "quota /", "reload", "put -o daemon /unit/f",
         "get /unit/f", "ls /", "lock /file true", f"snapshot take {name}", "rm /unit/f",
-        f"snapshot diff {name}", f"snapshot restore {name} /unit", f"mirror /unit {CLUSTER}/{name}",
+        f"snapshot diff {name}", f"snapshot restore {name} /unit",
     ]:
         runs_in_unit(unit, *DFSCTL, *line.split(), data=name.encode())
+    needs_chroot(unit, *DFSCTL, "mirror", "/unit", f"{CLUSTER}/{name}")
     same(text(f"{CLUSTER}/{name}/f"), name)
     for export, options in (["-f", name], []), (["-i", name], ["-i"]):
         archive = runs_in_unit(unit, *DFSCTL, "export", *export, "/unit")
@@ -263,6 +272,9 @@ with lookup_without_seccomp("ENOSYS"):
 same(int(status(*named("lookup"))["CapPrm"], 16), 0)
 eventually(lambda: "lookup" not in health())
 follows_rename("fourth", 0o755)
+with lookup_without_seccomp("ENOSYS", "seccomp,landlock_create_ruleset"):
+    refusal = f"cannot be confined: seccomp: {os.strerror(errno.ENOSYS)}"
+    eventually(lambda: refusal in text(f"{CLUSTER}/n1/log"))
 
 print("dfsctl -D")
 run(*CTL, "stop", "1")
@@ -277,14 +289,11 @@ with blocked(DFSCTL[0], "-D", f"{CLUSTER}/copy", "export") as pid:
     same(int(status(*children(pid))["CapPrm"], 16), CAPABILITIES["CAP_DAC_OVERRIDE"])
 for name, unit in UNITS.items():
     export = [DFSCTL[0], "-D", f"{CLUSTER}/n1/db", "export", "-f", name]
-    check(b"x" * (1 << 20) in runs_in_unit(unit, *export))
-    with blocked(*export, unit=unit) as pid:
+    check(b"x" * (1 << 20) in needs_chroot(unit, *export))
+    with blocked(*export, unit=partial(unit, b"chroot")) as pid:
         eventually(lambda: is_confined_in_unit(pid) and is_confined_in_unit(*children(pid)))
         [reader] = children(pid)
     eventually(lambda reader=reader: has_exited(reader))
-    export[2] = f"{CLUSTER}/copy"
-    done = subprocess.run(export, capture_output=True, preexec_fn=unit, check=False)
-    check(done.returncode == 1 and b"chroot is forbidden" in done.stderr, done)
 same(unseen, set())
 
 print("without CAP_SYS_PTRACE and CAP_DAC_READ_SEARCH")

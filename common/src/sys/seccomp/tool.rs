@@ -85,7 +85,16 @@ const LOCAL_MODULES: &str = "altfiles cache db extrausers files mymachines sss s
 /// Limits this thread, and those that it starts, to `promises`.  Does nothing if the kernel has no
 /// seccomp, which raftd logs.
 pub fn restrict(promises: &str) -> io::Result<()> {
-    match filters(promises)?.iter().try_for_each(install) {
+    install_all(&filters(promises)?)
+}
+
+/// Like `restrict`, with the narrower promises of raftd and fused.
+pub fn restrict_child(promises: &str) -> io::Result<()> {
+    install_all(&super::filters(promises, None)?)
+}
+
+fn install_all(filters: &[BpfProgram]) -> io::Result<()> {
+    match filters.iter().try_for_each(install) {
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EINVAL)) => Ok(()),
         installed => installed,
     }
