@@ -51,6 +51,7 @@ const NO_RECOVERY: Recovery = (0, 0);
 /// The snapshot that is to be copied, and its cluster.
 pub struct Source {
     name: String,
+    path: TreePath,
     index: u64,
     /// The log index of the node.
     applied: u64,
@@ -75,6 +76,7 @@ impl Source {
         let recoveries = status::show(socket, &CtlReq::ShowRecoveries)?.recoveries;
         Ok(Source {
             name: format!("{}:{}", tree.cluster, escape(&path.0)),
+            path: path.clone(),
             index: tree.index,
             applied,
             identity: tree.identity,
@@ -99,7 +101,7 @@ impl Source {
             return Err(refusal("is a copy of a mirror"));
         }
         self.check_history(&old, written).map_err(refusal)?;
-        if old.id.is_none() && !has_common_past(session, tree, claim, written)? {
+        if old.id.is_none() && !has_common_past(session, tree, &self.path, claim, written)? {
             return Err(refusal(
                 "has no file in common with the cluster, which may be a new one of this name",
             ));
@@ -154,9 +156,11 @@ fn refusal(problem: &str) -> Failure {
 
 /// Stands in for the identity.  Inode numbers only grow, so in the mirror's cluster, those up to
 /// the highest in the mirror belong to older files or are gone.  A new cluster has used them later.
+/// If all are gone, nothing tells the two apart, and only a `path` without files is refused.
 fn has_common_past(
     session: &mut Session,
     tree: &Tree,
+    path: &TreePath,
     claim: &Claim,
     written: i64,
 ) -> Outcome<bool> {
@@ -174,7 +178,8 @@ fn has_common_past(
             Step::Unreadable(failure) => return Err(failure),
             _ => continue,
         };
-        has_files |= !node.attr.is_dir();
+        let mut names = walk.path().split(|byte| *byte == b'/');
+        has_files |= !node.attr.is_dir() && path.names().all(|name| names.next() == Some(name));
         if node.ino() <= highest {
             let ino = InodeNo(node.ino());
             let birth = match session.call(FsOp::BirthTime { ino })? {
