@@ -140,13 +140,13 @@ fn adopts_the_version_of_each_raftd() {
 }
 
 #[test]
-fn a_downgrade_ends_the_command() {
-    let connections = vec![
-        (IMSG_VERSION, vec![GRANTED, valid(1)]),
-        (FIRST_VERSION - 1, vec![]),
-    ];
-    let (_, out) = lock("lock-downgrade", &ENDLESS, connections);
-    assert!(has_lost(&out), "{out:?}");
+fn a_raftd_without_these_messages_is_an_error() {
+    let connections = vec![(FIRST_VERSION - 1, vec![])];
+    let (_, out) = lock("lock-too-old", &["/x", "echo", "ran"], connections);
+    assert!(
+        out.status.code() == Some(69) && out.stdout.is_empty(),
+        "{out:?}"
+    );
 }
 
 /// A new raftd can answer before it has a lease.

@@ -177,6 +177,9 @@ def signals_end_the_command_first():
         holder.exits(-number if number in (signal.SIGKILL, signal.SIGUSR1) else 128 + number)
     check(not patient.has_started() and not paused.got(signal.SIGTERM))
     os.killpg(paused.pid, signal.SIGCONT)
+    # Of a stopped waiter, only dfsctl itself is continued.
+    os.killpg(patient.pid, signal.SIGSTOP)
+    os.kill(patient.pid, signal.SIGCONT)
     paused.finish()
     patient.finish()
 

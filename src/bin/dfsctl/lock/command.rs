@@ -71,6 +71,8 @@ impl Runner {
         // Until the lock is granted, signals have their default action.
         let fence = receive::<8>(&self.socket);
         let mut signals = catch_signals()?;
+        // It may have been stopped with the job, and only dfsctl continued.
+        let _ = proc::kill(pid, SIGCONT);
         // If the process is gone, its status says why.  Its socket closes at the exec or the exit.
         let _ = fence.map(|fence| (&to_command).write_all(&fence));
         let _ = to_command.shutdown(Shutdown::Write);

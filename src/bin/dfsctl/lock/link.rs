@@ -63,9 +63,6 @@ pub struct Link {
     is_resumed: bool,
 }
 
-/// The running raftd is of a release that frees the lock when it starts.
-struct Downgraded;
-
 /// The boot clock, which keeps running during a suspend.  If it fails, every deadline has passed.
 pub fn now() -> Duration {
     boottime().unwrap_or(Duration::MAX)
@@ -92,39 +89,34 @@ impl Link {
         let pause = deadline.kill_at.saturating_sub(deadline.terminate_at) / RENEWALS;
         while release.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
             match self.renew(ino) {
-                Ok(Some(renewed)) if renewed.kill_at > deadline.kill_at => deadline = renewed,
+                Some(renewed) if renewed.kill_at > deadline.kill_at => deadline = renewed,
                 // A new raftd may have no lease yet.  The earlier promise still holds.
-                Ok(Some(_)) => {}
-                Ok(None) => {
+                Some(_) => {}
+                None => {
                     report(LinkEvent::Lost);
                     let _ = release.recv();
                     break;
                 }
-                Err(Downgraded) => {
-                    report(LinkEvent::Renewed(Deadline::default()));
-                    return report(LinkEvent::Released);
-                }
             }
             report(LinkEvent::Renewed(deadline));
         }
-        let _ = self.call(&LockAction::Release);
+        self.call(&LockAction::Release);
         report(LinkEvent::Released);
     }
 
     /// Returns the fencing token, the inode, and a deadline that leaves time to run the command.
     fn acquire(&mut self, request: &LockAction) -> Result<(u64, InodeNo, Deadline), CtlResult> {
-        let failed = |Downgraded| CtlResult::Failed;
         loop {
             self.key = random_u64().or(Err(CtlResult::Failed))?;
             if let Some((fence, ino)) = self.wait_for_grant(request)? {
-                while let Some(deadline) = self.renew(ino).map_err(failed)? {
+                while let Some(deadline) = self.renew(ino) {
                     if now() < deadline.terminate_at {
                         return Ok((fence, ino, deadline));
                     }
                     sleep(RETRY_PAUSE);
                 }
             }
-            self.call(&LockAction::Release).map_err(failed)?;
+            self.call(&LockAction::Release);
             (self.connection, self.is_resumed) = (None, true);
             sleep(RETRY_PAUSE);
         }
@@ -137,7 +129,7 @@ impl Link {
     ) -> Result<Option<(u64, InodeNo)>, CtlResult> {
         use FsError::{NoLocks, NoQuorum, TimedOut};
         loop {
-            match self.call(request).or(Err(CtlResult::Failed))?.0 {
+            match self.call(request).0 {
                 CtlRep::Locked(LockRep::Granted { fence, ino }) => return Ok(Some((fence, ino))),
                 CtlRep::LockLost => return Ok(None),
                 CtlRep::Result(CtlResult::Lock(NoLocks | NoQuorum | TimedOut))
@@ -151,17 +143,17 @@ impl Link {
     }
 
     /// Returns the new deadline; None if the lock is lost.
-    fn renew(&mut self, ino: InodeNo) -> Result<Option<Deadline>, Downgraded> {
+    fn renew(&mut self, ino: InodeNo) -> Option<Deadline> {
         loop {
-            match self.call(&LockAction::Renew { ino })? {
+            match self.call(&LockAction::Renew { ino }) {
                 (CtlRep::Locked(LockRep::Valid { left, grace }), sent) => {
                     let kill_at = sent.saturating_add(left);
-                    return Ok(Some(Deadline {
+                    return Some(Deadline {
                         terminate_at: kill_at.saturating_sub(grace),
                         kill_at,
-                    }));
+                    });
                 }
-                (CtlRep::LockLost, _) => return Ok(None),
+                (CtlRep::LockLost, _) => return None,
                 // raftd has no slot for this connection.
                 _ => self.connection = None,
             }
@@ -170,14 +162,14 @@ impl Link {
     }
 
     /// Returns the reply, and a time before the request was sent.
-    fn call(&mut self, action: &LockAction) -> Result<(CtlRep, Duration), Downgraded> {
+    fn call(&mut self, action: &LockAction) -> (CtlRep, Duration) {
         let mut failures = 0u32;
         loop {
             let sent = now();
             match self.exchange(action.clone()) {
-                Ok(reply) => return Ok((reply, sent)),
+                Ok(reply) => return (reply, sent),
                 Err(ImsgError::Version { theirs, .. }) if theirs < FIRST_VERSION => {
-                    return Err(Downgraded)
+                    return (CtlRep::Result(CtlResult::Failed), sent)
                 }
                 Err(ImsgError::Version { theirs, .. }) => self.version = theirs,
                 Err(_) => {}
