@@ -205,11 +205,11 @@ if sys.platform == "linux":
         for name in ["www/index", "www/same", *(f"www/z{number}" for number in range(22))]:
             put(f"{B}/slip/{name}", b"" if name == "www/same" else b"locked")
             fcntl.flock(stack.enter_context(open(f"{B}/slip/{name}")), fcntl.LOCK_EX)
-        for option in (["-n"], []):
-            text = says(*option, "slip", "/slip")
+        printed = says("-n", "slip", "/slip")
+        same(printed.count("locked by"), 20)
+        for text in printed, logs("slip", "/slip"):
             check(f"/slip/www/index: locked by process {os.getpid()} on node 2" in text, text)
-            check("/same" not in text and "3 more files are locked" in text, text)
-            same(text.count("locked by"), 20)
+            check("/same" not in text and "23 locked files" in text, text)
 
 # Under a tight quota, replaced and removed files make room.  Zeros and holes need none.
 os.mkdir(f"{A}/q")

@@ -39,12 +39,9 @@ pub fn warn(job: &Job, place: &Place, plan: &Plan) {
              and loses what it writes to it: restart that program"
         ));
     }
-    let more = plan.locked_count - plan.locked.len();
-    if more > 0 {
-        let to = escape(&job.to.0);
-        advise(format!(
-            "{to}: {more} more files are locked: see dfsctl show locks"
-        ));
+    // The list has a limit, and the audit log keeps only its beginning and its end.
+    if let count @ 2.. = plan.locked_count {
+        advise(format!("{count} locked files: see dfsctl show locks"));
     }
 }
 
