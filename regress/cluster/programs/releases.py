@@ -109,7 +109,9 @@ def run_on_terminal(command: str) -> tuple[int, bytes, bytes]:
     status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     os.close(terminal)
     os.close(errors)
-    return status, output[terminal], output[errors]
+    # The kill cuts the screen off at any point.
+    screen = b"refreshed" if status == -signal.SIGKILL else output[terminal]
+    return status, screen, output[errors]
 
 
 MODES = {"piped": run_piped, "terminal": run_on_terminal}

@@ -111,14 +111,13 @@ shows(lambda: nobody(lambda: put(f"{A}/d/own", DATA)), "processes", "pid", node=
 shows(lambda: does(3, "put", "/d/put", data=DATA), "processes", "written_bytes", command="dfsctl")
 shows(lambda: does(3, "export", "/d"), "processes", "read_bytes", node=3, command="dfsctl")
 
-# Only a terminal with -I gets one report after another.
+# A pipe gets one report, and a terminal one after another.
 text = does(1, "top", "-w", "1")
 check(text.count(b"State") == 1 and b"\x1b" not in text, text)
 check(b"\n1=" in text, text)
 same(json.loads(does(1, "top", "-jw1"))["seconds"], 1)
 master, slave = pty.openpty()
-subprocess.run(command(1, "top", "-w", "1"), stdout=slave, timeout=60, check=True)
-with subprocess.Popen(command(1, "-I", "top", "-w", "1"), stdout=slave) as watcher:
+with subprocess.Popen(command(1, "top", "-w", "1"), stdout=slave) as watcher:
     os.close(slave)
     text = b""
     while text.count(b"\x1b[H\x1b[JNode") < 2:

@@ -229,7 +229,7 @@ Show or set how much of the free space and inodes only root may use.
     row("top [-j] [-n rows] [-o order] [-w seconds]", "jn:o:w:", &[], Top,
         "show who causes load, and where", "
 Show the operations, bytes and latency of the cluster by node, user, process
-and, for root, path.  With -I, a terminal is refreshed until an interrupt.
+and, for root, path.  A terminal is refreshed until the command is interrupted.
   -j           report once, as JSON
   -n rows      show up to this many rows in each table; the default is 10
   -o order     rank the rows by ops (the default), read, write or time

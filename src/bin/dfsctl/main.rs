@@ -181,9 +181,7 @@ fn main() -> ExitCode {
         }
         (Action::Lock, ..) => return lock::main(command.args().ok(), &socket),
         (Action::Recover, ..) => confirm_recovery(&socket, with_names),
-        (_, Some(CtlReq::ShowLoad(query)), _) => {
-            return top::main(query, &socket, as_json, flags.is_interactive)
-        }
+        (_, Some(CtlReq::ShowLoad(query)), _) => return top::main(query, &socket, as_json),
         (_, Some(CtlReq::Restart), _) => return restart::main(&socket),
         (_, Some(req), _) => req,
         (Action::Send(_) | Action::Words(_) | Action::Options(_) | Action::Top, None, _) => {

@@ -69,11 +69,11 @@ fn number(word: &str, range: RangeInclusive<u8>) -> Outcome<u8> {
     number.ok_or_else(|| Failure::Error(format!("{word}: not a number from {min} to {max}")))
 }
 
-pub fn main(query: Query, socket: &Path, as_json: bool, is_interactive: bool) -> ExitCode {
+pub fn main(query: Query, socket: &Path, as_json: bool) -> ExitCode {
     let records = ask(query, socket).unwrap_or_else(|e| fatalx!("top: {e}"));
     if as_json {
         print(&view::json(query, &records));
-    } else if !is_interactive || !io::stdout().is_terminal() {
+    } else if !io::stdout().is_terminal() {
         print(&view::text(query, &records));
     } else {
         draw(query, &records);
