@@ -21,7 +21,6 @@ use super::membership::{
     can_spare, commit, find_member, has_left, has_voter_slot, is_member, is_reachable_from,
     is_voter, member_table, rejoins_as, wait_until, TIMEOUT,
 };
-use super::version::next_cluster_version;
 use crate::fs::op::Op;
 use crate::raft::Consensus;
 use crate::session::delegation::Delegations;
@@ -98,11 +97,6 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
         }
     }
     check_remaining(consensus, node)?;
-    if let Some(version) = next_cluster_version(consensus, Some(node)) {
-        // The removal may need a newer protocol version; the dead node must not hold that back.
-        commit(consensus, Op::SetClusterVersion(version)).await?;
-        wait_until(|| find_member(consensus, node).is_ok()).await?;
-    }
     let member = find_member(consensus, node)?;
     let role = Leaving;
     for (next, other) in member_table(consensus) {

@@ -157,7 +157,7 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
         || consensus.store.lost_peers().is_some()
         || !replace::unfinished(consensus).is_empty()
         || !replace::lost_logs(consensus).is_empty()
-        || next_cluster_version(consensus, None).is_some()
+        || next_cluster_version(consensus).is_some()
         || lacks_identity(consensus)
         || !rekey::uncommitted(consensus).is_empty()
         || !outdated_identities(consensus, my_addr, &table).is_empty()
@@ -172,7 +172,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
         // for the change of one voter.  An empty change completes it.
         return change_membership(consensus, AddVoterIds([].into()), true).await;
     }
-    if let Some(version) = next_cluster_version(consensus, None) {
+    if let Some(version) = next_cluster_version(consensus) {
         commit(consensus, Op::SetClusterVersion(version)).await?;
         log_info!("cluster version: raised to {version}");
     }

@@ -44,6 +44,9 @@ pub async fn rekey(consensus: &Consensus, warnings: &mut Vec<String>) -> Result<
         return Err("resync in progress: try again when it is complete".into());
     }
     admin::sync(consensus).await?;
+    if !peers.me.may_propose() {
+        return Err("the cluster version has not been raised yet: see the log".into());
+    }
     let own = || find_member(consensus, consensus.id());
     let is_committed = || own().is_ok_and(|member| member.identity.key == peers.me.key().0);
     if own().is_ok_and(|member| is_departing(&member)) {

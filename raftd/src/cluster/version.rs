@@ -111,7 +111,7 @@ async fn find_outdated(consensus: &Consensus) -> io::Result<Option<NodeId>> {
 
 /// Sends `Op::SetClusterVersion` to the leader.  Apply ignores duplicates.
 async fn propose(consensus: &Consensus) -> io::Result<()> {
-    let version = next_cluster_version(consensus, None).unwrap_or(*VERSIONS.start());
+    let version = next_cluster_version(consensus).unwrap_or(*VERSIONS.start());
     let ops = [Op::SetClusterVersion(version), new_identity()?];
     let proposal = |op| Proposal {
         origin: None,
@@ -142,14 +142,14 @@ pub(super) fn lacks_identity(consensus: &Consensus) -> bool {
         && revoked::all(v).is_ok_and(|all| all.is_empty())
 }
 
-/// The highest protocol version that all members except `without` support.  None unless that is
-/// above the lowest version that this node accepts, and all of them are connected.
-pub(super) fn next_cluster_version(consensus: &Consensus, without: Option<NodeId>) -> Option<u16> {
+/// The highest protocol version that all members support.  None unless that is above the lowest
+/// version that this node accepts, and all of them are connected.
+pub(super) fn next_cluster_version(consensus: &Consensus) -> Option<u16> {
     let (peers, members) = (&consensus.peers, consensus.metrics().membership_config);
     // A node that has just stopped may come back with a different version.
     let is_connected = |node| peers.control(node).is_ok_and(|link| link.check().is_ok());
     let version_of = |node: NodeId| match peers.view(node) {
-        _ if node == peers.me.node || Some(node) == without => Some(*VERSIONS.end()),
+        _ if node == peers.me.node => Some(*VERSIONS.end()),
         Some(view) if view.up && is_connected(node) => peers.version(node),
         _ => None,
     };

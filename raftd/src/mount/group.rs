@@ -44,7 +44,7 @@ impl Client {
                 how: RenameHow::Whiteout { cred, .. },
                 ..
             } => (*parent, cred, None),
-            _ => return,
+            op => return debug_assert!(op.edit().created().is_none(), "no group chosen"),
         };
         let sgid_mode = mode.filter(|mode| **mode & S_ISGID != 0 && cred.uid != 0);
         if !self.conf.grpid && (kernel_checks || sgid_mode.is_none()) {

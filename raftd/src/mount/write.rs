@@ -68,7 +68,7 @@ impl Client {
         if !*self.mounts.quorum.borrow() {
             return self.reply(id, 0, Err(FsError::NoQuorum));
         }
-        let opens = matches!(op, FsOp::Create { .. });
+        let opens = op.describe().pins && op.edit().created().is_some();
         let sync = matches!(op, FsOp::Write { sync: true, .. });
         let appends = matches!(op, FsOp::Write { append: true, .. });
         let waits = sync || (appends && !self.conf.async_append);

@@ -116,7 +116,8 @@ impl Op {
     pub fn edit(&self) -> Edit<'_> {
         match self.describe() {
             Mutation(edit) => edit,
-            _ => Edit::Nothing,
+            ByPath(_) | Global | Acknowledged(_) | Grouped(_) | Delegate(_) => Edit::Nothing,
+            Control | LongControl | Locking(_) | Housekeeping | LongHousekeeping => Edit::Nothing,
         }
     }
 

@@ -155,9 +155,10 @@ impl GrantedCacheLeases {
             let mut table = self.table(raft);
             let recent = || table.periods.iter().map(|period| &period.components);
             if !proposed.transactions.is_empty() {
-                // The periods lack the entries of earlier terms.
+                // The periods lack the entries of earlier terms, and a resync applies nothing.
                 let applied = raft.metrics().borrow_watched().last_applied;
-                let is_behind = applied.is_none_or(|id| Some(id.leader_id.term) != table.term);
+                let is_behind = applied.is_none_or(|id| Some(id.leader_id.term) != table.term)
+                    || peers.me.store.is_resyncing();
                 let may_move = |name: &u32| is_behind || recent().any(|c| c.moved.contains(name));
                 proposed.resolve(&peers.me.store.meta().read(), may_move);
             }
