@@ -44,7 +44,7 @@ MANDIR =	${MANDIR_${SYSTEM}}
 # In the sample, new files get their group as on the system's own file system.
 GRPID_Linux =	no
 GRPID_OpenBSD =	yes
-# The command of the hook in the sample.
+# The command of the hook in the sample and the manual.
 RELOAD_Linux =	systemctl reload nginx
 RELOAD_OpenBSD = rcctl reload httpd
 # The manual cites the README of the port, which bsd.port.mk installs itself.
@@ -67,6 +67,7 @@ MAN8 =		dfsctl.8 dfsd.8 fused.8 mount_dfs.8 raftd.8
 
 # Files name PREFIX as it is by default.
 FILL =		sed -e 's,/usr/local,${PREFIX},g' \
+		    -e 's,${RELOAD_OpenBSD},${RELOAD_${SYSTEM}},' \
 		    -e 's,${README_OpenBSD},${README_${SYSTEM}},'
 
 .PHONY: all install install-common install-Linux install-OpenBSD
