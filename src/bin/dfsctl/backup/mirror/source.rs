@@ -241,6 +241,7 @@ mod tests {
         };
         Source {
             name: "prod:/".into(),
+            path: TreePath(b"/".into()),
             index: 1000,
             applied: 1000,
             identity: id.map(identity),
