@@ -17,7 +17,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use crate::fs::{InodeNo, SetAttr};
+use crate::fs::{Fallocate, InodeNo, SetAttr};
 use crate::lock::database_of;
 use crate::xattr::ACL_ACCESS;
 use Edit::*;
@@ -42,10 +42,10 @@ pub enum Edit<'a> {
 /// The part of an existing inode that changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Part<'a> {
-    /// Any amount of file data, or the size.
-    Data,
-    /// Only as much file data as the operation carries.
-    Payload,
+    /// A range of any length, which is allocated or cleared.
+    Range(&'a Fallocate),
+    /// Only as much file data as the operation carries, at this offset or else at the end.
+    Payload(Option<u64>),
     Attrs(&'a SetAttr),
     Xattr(&'a [u8]),
     /// An empty file takes over a backing file.  As a write, that would count as growth from size
@@ -111,8 +111,21 @@ impl<'a> Edit<'a> {
         Some(dir).into_iter().chain(self.dirs())
     }
 
-    fn inode_if(self, is_wanted: impl FnOnce(Part) -> bool) -> Option<InodeNo> {
+    pub fn part(self) -> Option<(InodeNo, Part<'a>)> {
         let Inode(ino, part) = self else { return None };
+        Some((ino, part))
+    }
+
+    /// The file and the offset at which it writes its payload, unless it appends.
+    pub fn write_offset(self) -> Option<(InodeNo, u64)> {
+        match self.part()? {
+            (ino, Part::Payload(offset)) => Some((ino, offset?)),
+            (_, Part::Range(_) | Part::Attrs(_) | Part::Xattr(_) | Part::Backing) => None,
+        }
+    }
+
+    fn inode_if(self, is_wanted: impl FnOnce(Part) -> bool) -> Option<InodeNo> {
+        let (ino, part) = self.part()?;
         is_wanted(part).then_some(ino)
     }
 
@@ -126,13 +139,13 @@ impl<'a> Edit<'a> {
         self.inode_if(|part| match part {
             Part::Attrs(set) => set.mode.or(set.uid).or(set.gid).is_some(),
             Part::Xattr(name) => name == ACL_ACCESS,
-            Part::Data | Part::Payload | Part::Backing => false,
+            Part::Range(_) | Part::Payload(_) | Part::Backing => false,
         })
     }
 
     fn changed_data(self) -> Option<InodeNo> {
         self.inode_if(|part| match part {
-            Part::Data | Part::Payload => true,
+            Part::Range(_) | Part::Payload(_) => true,
             Part::Attrs(set) => set.size.is_some(),
             Part::Xattr(_) | Part::Backing => false,
         })
@@ -140,7 +153,7 @@ impl<'a> Edit<'a> {
 
     /// Whether it may change all extents of a file.
     pub fn is_long(self) -> bool {
-        self.changed_data().is_some() && !matches!(self, Inode(_, Part::Payload))
+        self.changed_data().is_some() && !matches!(self, Inode(_, Part::Payload(_)))
     }
 
     pub fn fence(self) -> Option<Fence<'a>> {

@@ -98,8 +98,9 @@ impl FsOp {
                 let rename = Edit::Rename((*parent, name), (*new_parent, new_name), *exchange);
                 edit("rename", parent, rename)
             }
-            Write { ino, .. } => inode("write", ino, Part::Payload),
-            Fallocate { ino, .. } => inode("fallocate", ino, Part::Data),
+            Write { ino, append: true, .. } => inode("write", ino, Part::Payload(None)),
+            Write { ino, offset, .. } => inode("write", ino, Part::Payload(Some(*offset))),
+            Fallocate { ino, what } => inode("fallocate", ino, Part::Range(what)),
             Setattr { ino, set, .. } => inode("setattr", ino, Part::Attrs(set)),
             Setxattr { ino, name, .. } => inode("setxattr", ino, Part::Xattr(name)),
             Removexattr { ino, name, .. } => inode("removexattr", ino, Part::Xattr(name)),

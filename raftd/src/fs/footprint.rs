@@ -78,7 +78,7 @@ impl Op {
     pub fn is_self_contained(&self) -> bool {
         match self.edit() {
             Edit::Create(_) | Edit::Unlink(_) | Edit::Rmdir(_) => true,
-            Edit::Inode(_, Part::Payload | Part::Attrs(_)) => true,
+            Edit::Inode(_, Part::Payload(_) | Part::Attrs(_)) => true,
             _ => matches!(self.describe(), Class::Grouped(_)),
         }
     }

@@ -25,7 +25,7 @@
 
 use super::digest::DigestSum;
 use super::lmdb::{create_file, decode_format, dir_of, needs_write_map, open_env_read_only};
-use super::lmdb::{Lmdb, RecordDb, FILE};
+use super::lmdb::{Lmdb, RecordDb, FILE, NEW_FILE};
 use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
 use super::{digest_of, Meta, MetaError, MetaResult, MAP_SIZE};
 use crate::env::file::{fs, sync_dir};
@@ -55,8 +55,11 @@ pub fn add_checksums(dir: &Path) -> MetaResult<()> {
     Ok(sync_dir(dir)?)
 }
 
+/// Removes the copy, and the temporary files of `create_file`.
 fn remove_copy(dir: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_dir_all(dir.join("migrating")))?;
+    ignore_missing(fs::remove_dir_all(dir.join("new")))?;
+    ignore_missing(fs::remove_file(dir.join(NEW_FILE)))?;
     ignore_missing(fs::remove_file(dir.join(COPY)))?;
     ignore_missing(fs::remove_file(dir.join(format!("{COPY}-lock"))))
 }

@@ -24,10 +24,11 @@ use super::{Client, FsResult, Mounts};
 use crate::env::clock::Instant;
 use crate::env::task::block_in_place;
 use crate::fs::file;
-use crate::fs::op::{Op, WriteAt};
+use crate::fs::op::Op;
 use crate::fs::snapshot;
 use crate::store::fs_error;
 use common::ctl::Wait;
+use common::edit::Part;
 use common::fs::{FallocateMode, FsError, InodeNo, FILE_MAX};
 use common::msg::RaftdToFused;
 use std::ops::Range;
@@ -38,43 +39,33 @@ const PASSES_MAX: usize = 3;
 
 /// The file and the bytes that `op` cuts off or zeroes.
 fn cleared_by(op: &Op) -> Option<(InodeNo, Range<u64>)> {
-    match op {
-        Op::Setattr { ino, set, .. } => Some((*ino, set.size?..FILE_MAX)),
-        Op::Fallocate { ino, what } if what.how != FallocateMode::Reserve => {
+    match op.edit().part()? {
+        (ino, Part::Attrs(set)) => Some((ino, set.size?..FILE_MAX)),
+        (ino, Part::Range(what)) if what.how != FallocateMode::Reserve => {
             let end = what.offset.checked_add(what.len)?;
-            (end <= FILE_MAX).then_some((*ino, what.offset..end))
+            (end <= FILE_MAX).then_some((ino, what.offset..end))
         }
-        _ => None,
+        (_, Part::Range(_) | Part::Payload(_) | Part::Xattr(_) | Part::Backing) => None,
     }
 }
 
 impl Mounts {
     /// Whether `op` writes below the end of its file while a snapshot exists.
     pub(super) fn overwrites(&self, op: &Op) -> bool {
-        let Op::Write {
-            ino,
-            at: WriteAt::Offset(at),
-            ..
-        } = op
-        else {
+        let Some((ino, at)) = op.edit().write_offset() else {
             return false;
         };
-        let is_inside = || self.pending_size(*ino).is_some_and(|size| *at < size);
+        let is_inside = || self.pending_size(ino).is_some_and(|size| at < size);
         self.has_snapshots.load(Ordering::Relaxed) && is_inside()
     }
 
     /// Whether `op` is a write, of `len` bytes, that needs a copy.
     pub(super) fn needs_copy(&self, op: &Op, len: usize) -> bool {
-        let Op::Write {
-            ino,
-            at: WriteAt::Offset(at),
-            ..
-        } = op
-        else {
+        let Some((ino, at)) = op.edit().write_offset() else {
             return false;
         };
-        let bytes = *at..at.saturating_add(len as u64);
-        snapshot::write_needs_copy(&self.store.meta().read(), *ino, bytes).unwrap_or(false)
+        let bytes = at..at.saturating_add(len as u64);
+        snapshot::write_needs_copy(&self.store.meta().read(), ino, bytes).unwrap_or(false)
     }
 }
 

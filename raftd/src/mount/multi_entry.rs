@@ -22,6 +22,7 @@ use crate::fs::op::Op;
 use crate::fs::{fallocate, file, inode, trim, Outcome, Reply};
 use crate::raft::proposer::ProposeOptions;
 use bytes::Bytes;
+use common::edit::Part;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, ReqId, BLOCK};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -44,10 +45,10 @@ pub(super) enum Remainder {
 impl Remainder {
     /// The work that may remain after the log entry for `op`.
     pub(super) fn of(op: &Op) -> Option<Remainder> {
-        match op {
-            Op::Fallocate { ino, what } => Some(Remainder::Fallocate(*ino, fallocate::rest(what)?)),
-            Op::Setattr { ino, set, .. } if set.size.is_some() => Some(Remainder::Trim(*ino)),
-            _ => None,
+        match op.edit().part()? {
+            (ino, Part::Range(what)) => Some(Remainder::Fallocate(ino, fallocate::rest(what)?)),
+            (ino, Part::Attrs(set)) => set.size.map(|_| Remainder::Trim(ino)),
+            (_, Part::Payload(_) | Part::Xattr(_) | Part::Backing) => None,
         }
     }
 }

@@ -320,7 +320,7 @@ impl Client {
         let awaits_mounts = matches!(op, Op::Transaction(_) | Op::Nop);
         let creates = edit.created().filter(|_| self.conf.ahead);
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
-        let has_data = matches!(edit, Edit::Inode(_, Part::Data | Part::Payload));
+        let has_data = matches!(edit, Edit::Inode(_, Part::Range(_) | Part::Payload(_)));
         let done = move |index, outcome| {
             if let (Some((dir, name)), Ok(Reply::Entry { attr, created })) = (&creates, &outcome) {
                 if *created {

@@ -24,7 +24,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// How each text with a private part begins, and what precedes that part.  Peers report their
-/// problems as finished texts, whoever asks.
+/// problems as formatted text, without knowing which user has asked.
 const PRIVATE: [(&str, &str); 4] = [
     ("command ", " "),
     ("hook ", " /"),

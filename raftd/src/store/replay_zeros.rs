@@ -23,7 +23,7 @@
 //! files.
 
 use crate::fs::extent::{self, EXTENT_BLOCKS};
-use crate::fs::op::{Command, Op, WriteAt};
+use crate::fs::op::Command;
 use crate::fs::{file, DataOp};
 use crate::meta::{MetaResult, View};
 use common::fs::BLOCK;
@@ -35,12 +35,7 @@ pub const DISK_BLOCK: u64 = 64 << 10;
 /// The holes beside a write, in order.  `v` is the state before the write.
 pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> {
     let mut holes: Vec<Range<u64>> = Vec::new();
-    let Op::Write {
-        ino,
-        at: WriteAt::Offset(start),
-        ..
-    } = cmd.op
-    else {
+    let Some((ino, start)) = cmd.op.edit().write_offset() else {
         return Ok(holes);
     };
     let end = start.saturating_add(cmd.payload.len.into());

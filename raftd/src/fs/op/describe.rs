@@ -15,7 +15,7 @@
 //! The description of each log operation.  Apply and the leases of peers depend on it, so that of a
 //! released operation must not change (regress/golden/operations.ok).
 
-use super::{Op, RenameHow};
+use super::{Op, RenameHow, WriteAt};
 use crate::fs::inode_set::InodeSet;
 use common::edit::{Edit, Part};
 use common::fs::InodeNo;
@@ -69,8 +69,9 @@ impl Op {
                 let (from, to) = ((*parent, &name[..]), (*new_parent, &new_name[..]));
                 Mutation(Edit::Rename(from, to, *how == RenameHow::Exchange))
             }
-            Write { ino, .. } => inode(ino, Part::Payload),
-            Fallocate { ino, .. } => inode(ino, Part::Data),
+            Write { ino, at: WriteAt::Offset(at), .. } => inode(ino, Part::Payload(Some(*at))),
+            Write { ino, .. } => inode(ino, Part::Payload(None)),
+            Fallocate { ino, what } => inode(ino, Part::Range(what)),
             Setattr { ino, set, .. } => inode(ino, Part::Attrs(set)),
             SetXattr { ino, name, .. } => inode(ino, Part::Xattr(name)),
             RemoveXattr { ino, name, .. } => inode(ino, Part::Xattr(name)),
