@@ -35,6 +35,7 @@ pub enum Tunable {
     MapGrowthBytes,
     ResyncSyncFiles,
     SegmentBytes,
+    SpaceDivisor,
 }
 
 pub struct Overrides {
@@ -60,6 +61,11 @@ impl Tunable {
         };
         value().unwrap_or(default)
     }
+}
+
+/// A threshold of disk space or of queued bytes.  The simulator divides them all alike.
+pub fn scaled(bytes: u64) -> u64 {
+    bytes / Tunable::SpaceDivisor.or(1).max(1)
 }
 
 pub fn is_simulated() -> bool {
