@@ -24,7 +24,7 @@ OLD=${OLD:-$TOP/target/before}
 [ "$(uname -s)" = Linux ] || skip "needs /proc and cluster-wide locks"
 [ -x "$OLD/dfsd" ] || skip "the last release is not built: sh regress/before"
 
-# Of the last release.  This one keeps both, so a node can go back at any time.
+# Of the last release.  A node can go back until all are upgraded.
 OLD_FORMAT=14 OLD_VERSION=17
 LOCKER=$TOP/regress/cluster/upgrade.py
 
@@ -81,7 +81,7 @@ check_locks() {
 }
 
 make_leader() { dfsctl "$1" transfer "$1" && wait_until "$LIMIT" is_leader "$1"; }
-has_old_version() { dfsctl "$1" -j status | grep -q "\"version\":$OLD_VERSION,\"newest_version\""; }
+has_version() { dfsctl "$1" -j status | grep -q "\"version\":$2,\"newest_version\""; }
 
 # is_seen FROM TO NAME: one node opens the files that the other has closed under a delegation.
 is_seen() {
@@ -148,7 +148,7 @@ random_file "$CLUSTER/large" 2048
 mkdir "$(mnt 1)/shared" || fail "mkdir"
 holders=
 for n in $NODE_LIST; do
-	must_within "$LIMIT" has_old_version "$n"
+	must_within "$LIMIT" has_version "$n" "$OLD_VERSION"
 	python3 -B "$LOCKER" hold "$(mnt "$n")/held$n" >"$CLUSTER/held$n" &
 	holders="$holders $!"
 	must_within "$LIMIT" grep -q ready "$CLUSTER/held$n"
@@ -167,7 +167,7 @@ for n in 1 2; do
 	dfsctl "$n" rekey || fail "node $n: rekey"
 done
 for n in $NODE_LIST; do
-	has_old_version "$n" || fail "$(dfsctl "$n" status)"
+	has_version "$n" "$OLD_VERSION" || fail "$(dfsctl "$n" status)"
 	grep -qx "format $OLD_FORMAT" "$CLUSTER/n$n/db/identity" || fail "node $n cannot go back"
 done
 for pid in $holders; do
@@ -181,12 +181,22 @@ writer failover "$(mnt 3)/shared"
 kill_leader 1 old
 kill_leader 2 new
 
-# A node goes back even after all have been upgraded.
+# The last upgrade raises the version and the format.
 writer last "$(mnt 2)/shared"
-for release in new old new; do
-	restart 1 "$release"
-	writer_goes_on last 5
+restart 1 new
+for n in $NODE_LIST; do
+	must_within "$LIMIT" has_version "$n" $((OLD_VERSION + 1))
+	must_within "$LIMIT" grep -qx "format $((OLD_FORMAT + 1))" "$CLUSTER/n$n/db/identity"
 done
+
+# A restart into the last release is now refused, and the node keeps running.
+install_release 1 old
+dfsctl 1 restart && fail "node 1 went back"
+grep -q "format $((OLD_FORMAT + 1)), need format $OLD_FORMAT" "$CLUSTER/n1/log" ||
+    fail "the refusal does not name the format"
+install_release 1 new
+ctl wait 1 || fail "node 1: not current"
+writer_goes_on last 5
 writers_stop
 
 # The members know each other now, so dfsd.conf needs neither peers nor the secret.

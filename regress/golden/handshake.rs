@@ -162,7 +162,7 @@ async fn hello_and_frames() {
         let cause = caller.err().expect("refused").to_string();
         assert_eq!(
             cause,
-            "handshake: peer has versions 16 to 16, need 17 to 17"
+            "handshake: peer has versions 16 to 16, need 17 to 18"
         );
     }
     samples.finish();
