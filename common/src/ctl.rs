@@ -23,6 +23,7 @@ pub mod describe;
 pub mod health;
 pub mod hook;
 pub mod lock;
+pub mod margin;
 pub mod member;
 mod requests;
 pub mod snapshot;
@@ -163,6 +164,8 @@ pub enum CtlReq {
     ShowLoad(load::Query),
     /// Replaces this node's key.
     Rekey,
+    /// Answered with Margin and then End.  raftd 0.2.0 closes the connection instead.
+    Margin(margin::Demand),
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -250,6 +253,7 @@ pub enum CtlRep {
     MountRoot(MountId, Option<MountRoot>),
     NodeLoad(load::NodeLoad),
     LoadRow(NodeId, load::Row),
+    Margin(margin::Margin),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -462,7 +466,7 @@ pub struct CtlLog {
 }
 
 /// The usage and limits of a directory tree.  A limit of 0 means none.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlQuota {
     /// The directory, as a path from the root of the replicated file system.
     pub path: String,
@@ -613,6 +617,7 @@ message!(CtlReq, 7, {
     CtlReq::ShowMinFree => "IMSG_CTL_SHOW_MINFREE",
     CtlReq::SetMinFree { .. } => "IMSG_CTL_SET_MINFREE",
     CtlReq::ShowNames => "IMSG_CTL_SHOW_NAME",
+    CtlReq::Margin(..) => "IMSG_CTL_MARGIN",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -649,4 +654,5 @@ message!(CtlRep, 8, {
     CtlRep::MinFree(..) => "IMSG_CTL_SHOW_MINFREE",
     CtlRep::Name(..) => "IMSG_CTL_SHOW_NAME",
     CtlRep::MountRoot(..) => "IMSG_CTL_MOUNT_ROOT",
+    CtlRep::Margin(..) => "IMSG_CTL_MARGIN",
 });

@@ -118,6 +118,7 @@ impl CtlReq {
             AttachFiles => unlogged(&[Cluster]),
             Audit(AuditReq::Login(_) | AuditReq::End(_)) | RestartResult => unlogged(&[]),
             Lock(_) => unlogged(&[Last]),
+            Margin(_) => unlogged(&[Cluster, Quorum]),
 
             Audit(AuditReq::Begin { command, arguments }) =>
                 change(command.name(), arguments.clone(), None, &[Last, LogStart]),

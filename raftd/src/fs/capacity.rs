@@ -70,7 +70,7 @@ pub(super) fn minimum(v: &View<'_>) -> MetaResult<Option<Capacity>> {
 /// The nodes whose disk capacity limits the file system.  Nodes presumed dead (evicted) and nodes
 /// whose disk other programs have filled (pressure) are left out, if a majority remains.  Otherwise
 /// only the evicted ones are left out, if any node remains.
-pub(super) fn counted(v: &View<'_>) -> MetaResult<Vec<(NodeId, Capacity)>> {
+pub fn counted(v: &View<'_>) -> MetaResult<Vec<(NodeId, Capacity)>> {
     let evicted = v.range(&[], &[EVICTED])?;
     let evicted = evicted.map(|item| decode(item?.1, "eviction"));
     let evicted: Vec<NodeId> = evicted.collect::<MetaResult<_>>()?;

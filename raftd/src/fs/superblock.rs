@@ -27,10 +27,10 @@ use common::fs::{FsError, InodeNo, Statfs, BLOCK};
 use serde::{Deserialize, Serialize};
 
 /// This many extent records fill half a database page, the cost assumed for an inode.
-const EXTENTS_PER_RECORD: u64 = 32;
+pub const EXTENTS_PER_RECORD: u64 = 32;
 
 /// Removing this many files of a snapshot adds about one block of versions, with the longest names.
-const REMOVALS_PER_RECORD: u64 = 4;
+pub const REMOVALS_PER_RECORD: u64 = 4;
 
 /// Free bytes below which space counts as low.  Most file systems have more, and it covers what all
 /// nodes can write before they notice.
@@ -85,7 +85,7 @@ pub struct Kept {
 
 impl Kept {
     /// The `bytes` that count as one record.  Database pages are at least half full.
-    pub(super) const RECORD_BYTES: u64 = BLOCK / 2;
+    pub const RECORD_BYTES: u64 = BLOCK / 2;
 
     /// The size in bytes, as users see it.
     pub fn size(&self) -> u64 {

@@ -178,6 +178,7 @@ impl Control {
                     vec![reply]
                 }
                 CtlReq::AttachFiles => self.attach_files(client.passed.take()).await,
+                CtlReq::Margin(demand) => self.local.show_margin(demand).await,
                 CtlReq::RestartResult => self.restart_result(client).await,
                 _ if req.is_show() => self.show_with_names(req, uid).await,
                 _ => self.execute_and_warn(self.begin(client, &req), req).await,
@@ -347,7 +348,7 @@ impl Control {
             | ShowTokens | AttachFiles | Audit(_) | Lock(_) | Restart | RestartResult | Verify => {
                 CtlResult::Failed
             }
-            Init { .. } | Join { .. } | Recover(_) => CtlResult::Failed,
+            Init { .. } | Join { .. } | Margin(_) | Recover(_) => CtlResult::Failed,
         };
         CtlRep::Result(result)
     }

@@ -23,6 +23,7 @@
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
 //! | `lock_client`, `minfree` | serve dfsctl lock and dfsctl minfree |
+//! | `margin` | the space that a restore takes beyond its file data |
 //! | `names` | publishes the name of this node, and reads those of all nodes |
 //! | `snapshot` | the snapshot commands, and the problems of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
@@ -43,6 +44,7 @@ mod directories;
 mod free_space;
 mod hooks;
 mod lock_client;
+mod margin;
 mod metrics;
 mod minfree;
 mod names;

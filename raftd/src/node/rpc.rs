@@ -139,6 +139,7 @@ async fn route(
         | PeerMsg::RequestTransfer(_)
         | PeerMsg::CanReach(_)
         | PeerMsg::Locate(_)
+        | PeerMsg::Margin(_)
         | PeerMsg::Certify
         | PeerMsg::Rejoin(_)
         | PeerMsg::Report { .. }
@@ -180,6 +181,7 @@ async fn route(
         | PeerMsg::Refused
         | PeerMsg::ReportRep(_)
         | PeerMsg::Load(_)
+        | PeerMsg::MarginRep(_)
         | PeerMsg::VerifyRep(_)
         | PeerMsg::OrphansGivenUp(_)
         | PeerMsg::Unlocked(_)
@@ -219,6 +221,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Locate(addr) => peers.locate(peer, addr).await.map(PeerMsg::Located),
+        PeerMsg::Margin(demand) => Some(PeerMsg::MarginRep(node.own_margin(demand))),
         PeerMsg::Certify => introduce::certify(consensus, peer).map(PeerMsg::CertifyRep),
         PeerMsg::Report { probe } => Some(PeerMsg::ReportRep(node.report(probe).await.report)),
         PeerMsg::MeasureLoad { query, is_for_root } if query.is_valid() => {

@@ -29,6 +29,7 @@ use crate::fs::payload::Payload;
 use crate::meta::digest::{Digest, DigestSum};
 use crate::store::datadir::certificate::Certificate;
 use common::ctl::health::NodeReport;
+use common::ctl::margin::{Demand, Margin};
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
 use common::load;
@@ -220,6 +221,9 @@ pub enum PeerMsg {
     /// The reply is Refused if it cannot tell.
     Locate(SocketAddr),
     Located(Location),
+    /// Since version 18.  Asks what these changes take on the receiver's disk (node/margin.rs).
+    Margin(Demand),
+    MarginRep(Margin),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -46,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A new compaction index is proposed when it frees this many entries, or when this many bytes were
 /// logged since the last one.
 const ADVANCE_ENTRIES: u64 = 4096;
-const ADVANCE_BYTES: u64 = 64 << 20;
+pub const ADVANCE_BYTES: u64 = 64 << 20;
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a peer may be silent or stuck before its log is dropped, which forces a resync.
 const RETENTION_GRACE: Duration = Duration::from_secs(60);

@@ -32,7 +32,7 @@ const CAPACITY_STEP: u64 = 4 << 20;
 
 type Measured<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-pub(super) struct Measurement {
+pub struct Measurement {
     /// The space available to the file system, used and free.
     pub capacity: Capacity,
     /// The part of `capacity` that is neither used nor set aside.
@@ -90,7 +90,7 @@ impl Measurement {
 }
 
 /// Measures the disk, and repeats that if much was allocated or freed meanwhile.
-pub(super) fn measure(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<Measurement> {
+pub fn measure(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<Measurement> {
     if store.data().is_cow() {
         store.data().exact_free_space()?;
     }

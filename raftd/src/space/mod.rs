@@ -31,7 +31,7 @@ pub mod capacity;
 pub mod compaction;
 pub mod gc;
 pub mod listing;
-mod measurement;
+pub(crate) mod measurement;
 mod pressure;
 pub mod schedule;
 pub mod shortage;

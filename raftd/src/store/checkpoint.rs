@@ -77,7 +77,7 @@ use tokio::sync::oneshot;
 
 /// A checkpoint is due after this much log, in bytes or entries.  A segment that is recycled soon
 /// is still in the page cache, whereas a new one must first be filled with zeros.
-const LOG_BYTES: u64 = 256 << 20;
+pub const LOG_BYTES: u64 = 256 << 20;
 const LOG_ENTRIES: u64 = 500_000;
 /// A checkpoint is due after this many bytes of indirect writes.  They must be copied if they are
 /// overwritten before the log is purged.

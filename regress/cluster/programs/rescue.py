@@ -54,8 +54,6 @@ digests = {}
 held, unfinished = set(), set()
 # Open files that set how full the file system is.
 ballast = []
-# The messages of the restores that were refused for lack of space.
-refusals = []
 
 # --- observing
 
@@ -111,9 +109,9 @@ def space():
     return status["bytes"], status["bytes_free"]
 
 def disk_free():
-    """What the disks really have left.  Freed files stay there until the next checkpoint."""
+    """What the disks have left for file data.  Freed files stay until the next checkpoint."""
     disks = [os.statvfs(f"{CLUSTER}/n{node}/db") for node in (1, 2)]
-    return min(disk.f_bavail * disk.f_frsize for disk in disks) - RESERVE
+    return min((disk.f_bavail - disk.f_blocks // 32) * disk.f_frsize for disk in disks) - RESERVE
 
 class State:
     """All that can be got back at one time."""
@@ -219,9 +217,6 @@ def await_restart():
     eventually(lambda: not any(attempt(n, "ls", "/").returncode for n in (1, 2)))
     ctl("wait", 1, 2)
 
-def log_files():
-    return [len(os.listdir(f"{CLUSTER}/n{node}/db/wal")) for node in (1, 2)]
-
 def run(node, words, victim, has_begun, **streams):
     """Runs dfsctl.  Once it has begun, kills the victim, if any: dfsctl or a node's raftd."""
     pids = dict(line.split() for line in pids_of(victim).splitlines()) if victim in (1, 2) else {}
@@ -240,6 +235,7 @@ def run(node, words, victim, has_begun, **streams):
         eventually(lambda: not any(s["state"] == "in use" for s in snapshots().values()))
         eventually(lambda: os.listdir(SNAP))
     print(f"node {node}:", *words, f"(victim {victim}): exit {process.returncode}", errors.decode())
+    check(b"unexpected reply" not in errors, errors)
     return process.returncode, output, errors
 
 def restore(words, victim=None):
@@ -248,7 +244,7 @@ def restore(words, victim=None):
     to, before = (rest or [source])[0], State()
     if name not in before.snapshots:
         return 1, None
-    log, free, real, start = log_files(), space()[1], disk_free(), os.statvfs(A)
+    start = os.statvfs(A)
     def has_begun(process):
         # The undo command precedes the first change.  An adoption takes an inode, but no blocks.
         if not select.select([process.stdout], [], [], 0)[0]:
@@ -263,20 +259,16 @@ def restore(words, victim=None):
         unfinished.difference_update([e for e in unfinished if below({(e[1], None)}, to)])
         outcomes["restored"] += 1
     elif after.undo_names() != before.undo_names():
-        # A restore cannot foresee a new segment of the log, or that the free space is overstated.
-        has_shrunk = log_files() != log or real < free - MIB // 4
-        is_excused = b"no space" in errors and real < SEGMENT * 3 // 2 and has_shrunk
-        check(victim or is_excused, "failed halfway", errors)
+        check(victim, "failed halfway", errors)
         is_whole = below(after.live, to) == below(files_of(before.snapshots[name]), source)
         if after.live != before.live and not is_whole:
             unfinished.add((name, to))
             outcomes["left unfinished"] += 1
-        outcomes["killed" if victim else "stopped by a shrinking capacity"] += 1
+        outcomes["killed"] += 1
     else:
         same((after.live, after.undo_names(), output), (before.live, before.undo_names(), b""))
         if re.search(rb"needs .*\d.*, but .*\d.* are free", errors):
             outcomes["refused"] += 1
-            refusals.append(errors)
         else:
             expected = rb"not found in snapshot|no such snapshot|is a directory|between two quotas"
             check(victim or re.search(expected, errors), errors)
@@ -375,19 +367,9 @@ check(data < need < data * 1.05 + SEGMENT, refusal)
 os.rename(f"{A}/t", f"{A}/t.old")
 check(b"move the renamed files back" in attempt(1, "snapshot", "restore", source, "/t").stderr)
 os.rename(f"{A}/t.old", f"{A}/t")
-leave_free(need + MIB)
-
-def restores_with_enough_space():
-    """A capacity measured before the disk has freed the ballast can be committed after that.  So
-    only the restore itself can tell whether the stated need was free."""
-    if min(space()[1], disk_free()) < need:
-        return False
-    refusals.clear()
-    if restore([source, "/t", "/t/copy"])[0] == 0:
-        return True
-    free = re.search(rb"\((\d+) bytes\) are free", b"".join(refusals))
-    check(free and int(free[1]) < need, "the stated need was not enough", refusals)
-    return False
-
-retry(restores_with_enough_space, "restore with the stated need")
+# The capacity moves while the disks free ballast, so the exact level is reached by filling.
+leave_free(need + 2 * SEGMENT)
+eventually(lambda: min(space()[1], disk_free()) > need + SEGMENT)
+leave_free(need + MIB + max(0, space()[1] - disk_free()))
+same(restore([source, "/t", "/t/copy"])[0], 0, "the stated need was not enough")
 print(dict(outcomes))

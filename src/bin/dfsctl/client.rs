@@ -16,6 +16,7 @@
 
 use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
+use common::ctl::margin::Margin;
 use common::ctl::member::CtlToken;
 use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals};
 use common::ctl::{
@@ -52,6 +53,7 @@ pub struct Records {
     pub names: NodeNames,
     pub mounts: Vec<CtlMount>,
     pub log: Option<CtlLog>,
+    pub margin: Option<Margin>,
     pub minfree: MinFree,
     pub quotas: Vec<CtlQuota>,
     pub locks: Vec<CtlLock>,
@@ -143,6 +145,7 @@ impl Records {
             CtlRep::Name(name) => self.names.0.push(name),
             CtlRep::Mount(mount) => self.mounts.push(mount),
             CtlRep::Log(log) => self.log = Some(log),
+            CtlRep::Margin(margin) => self.margin = Some(margin),
             CtlRep::MinFree(minfree) => self.minfree = minfree,
             CtlRep::Quota(quota) => self.quotas.push(quota),
             CtlRep::Lock(lock) => self.locks.push(lock),

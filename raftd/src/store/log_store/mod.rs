@@ -187,6 +187,11 @@ impl LogStore {
         self.wal.unallocated()
     }
 
+    /// Disk space that the log takes for `bytes` of new entries, if it is compacted at `peak` bytes.
+    pub fn growth(&self, bytes: u64, peak: u64) -> u64 {
+        self.wal.growth(bytes, peak)
+    }
+
     pub fn indirect(&self) -> &Arc<IndirectWrites> {
         self.wal.indirect()
     }

@@ -531,6 +531,8 @@ impl Flusher {
         self.dropped_ranges.clear();
         self.start = self.offset;
         self.durable = WalPos::new(self.segment.id(), self.offset);
+        let filled = &self.shared.counters.filled;
+        filled.store(self.offset + RESERVE, Ordering::Relaxed);
         self.retire();
         Ok(())
     }

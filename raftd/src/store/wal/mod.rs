@@ -91,7 +91,7 @@ use crate::env::task::spawn_thread;
 use crate::env::tuning::Tunable;
 use crate::util::{invalid, Condvar, Mutex, MutexGuard};
 use bytes::Bytes;
-use common::fs::InodeNo;
+use common::fs::{InodeNo, IO_MAX};
 use flush::Flusher;
 use record::record_len;
 use segment::SegmentPool;
@@ -306,6 +306,8 @@ struct Counters {
     payload: AtomicU64,
     indirect: AtomicU64,
     segments: AtomicU64,
+    /// The bytes of the current segment that entries can no longer use.
+    filled: AtomicU64,
     no_space: AtomicBool,
     stalled: AtomicBool,
     queued: AtomicUsize,
@@ -436,6 +438,19 @@ impl Wal {
 
     pub fn queued_bytes(&self) -> usize {
         self.shared.counters.queued.load(Ordering::Relaxed)
+    }
+
+    pub fn growth(&self, bytes: u64, peak: u64) -> u64 {
+        let (filled, size) = (&self.shared.counters.filled, self.segment_size);
+        let excess = bytes.saturating_sub(size.saturating_sub(filled.load(Ordering::Relaxed)));
+        // A write that does not fit leaves the end of its segment unused.
+        let unused = IO_MAX.min(self.entry_max) as u64;
+        let further = bytes
+            .min(excess.saturating_add(unused))
+            .saturating_sub(size);
+        let begun = u64::from(excess > 0) + further.div_ceil(size - unused);
+        let until_peak = (peak / size + 1).saturating_sub(self.stats().segments);
+        begun.min(until_peak).saturating_sub(self.pool.surplus()) * size
     }
 
     pub fn bytes(&self) -> u64 {

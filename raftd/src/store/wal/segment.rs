@@ -388,6 +388,11 @@ impl SegmentPool {
         (missing as u64 * self.size).saturating_sub(begun)
     }
 
+    /// The number of spares that are not replaced at once when they are taken.
+    pub fn surplus(&self) -> u64 {
+        self.ready().saturating_sub(self.wanted.min(SPARES_MIN)) as u64
+    }
+
     pub fn ready(&self) -> usize {
         self.spares.lock().ready.len()
     }

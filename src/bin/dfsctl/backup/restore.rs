@@ -18,10 +18,11 @@
 //! | --------- | ---------------------------------------------------------- |
 //! | `decide`  | which live files can stay                                  |
 //! | `owner`   | which data need not be copied                              |
-//! | `plan`    | what the restore will allocate, free and destroy           |
-//! | `cost`    | the space that each change takes                           |
+//! | `steps`   | the walk, whose steps are summed or executed               |
+//! | `plan`    | the sum: what the steps allocate, free and destroy         |
+//! | `quota`   | the balance of each quota                                  |
 //! | `space`   | whether the plan fits, and in which order                  |
-//! | `status`  | the usage of quotas, locks, and nodes that are down        |
+//! | `status`  | quotas, locks, nodes that are down, and raftd's margin     |
 //! | `notice`  | what the user is told before the first change              |
 //! | `execute` | the changes to the live tree                               |
 //!
@@ -30,14 +31,15 @@
 //! undoes it, and after an interruption the next run sees a smaller difference.  raftd holds the
 //! source until a restore of the destination has succeeded.
 
-mod cost;
 mod decide;
 mod execute;
 mod notice;
 mod owner;
 mod plan;
+mod quota;
 mod space;
 mod status;
+mod steps;
 
 use super::diff::{quotas, Pair, Step, Walk};
 use super::tree::{Node, Tree};
@@ -55,7 +57,7 @@ use common::msg::FsOp;
 use common::snapshot::BackupOp;
 use common::transaction::TreePath;
 use decide::{Decider, Verdict};
-use plan::{Plan, Planner};
+use plan::Plan;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufWriter, Write};
@@ -130,6 +132,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     if checked.elapsed() > CHECK_VALID {
         order = space::check(&mut session, socket, &job, &mut plan)?;
     }
+    let mut choices = std::mem::take(&mut plan.choices);
+    choices.early = std::mem::take(&mut order.early);
     drop(plan);
     restrict("stdio");
 
@@ -140,7 +144,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     let (source, to) = (job.snapshot.index, job.to.clone());
     set_hold(&mut session, BackupOp::BeginRestore { source, to })
         .map_err(|failure| failure.at(format_args!("{}: hold", job.snapshot.name)))?;
-    let how = (decider, order);
+    let how = (decider, choices, order);
     execute::execute(&mut session, for_writing, &job, &before, place, how)
         .map_err(|failure| notice::incomplete(failure, &job, &before))?;
     let to = job.to.clone();
@@ -244,11 +248,6 @@ impl Job {
         format!(".dfsd-restore-{:016x}", hasher.finish()).into_bytes()
     }
 
-    /// Whether a name of `node` may be restored as a link to its original inode.
-    fn may_relink(&self, node: &Node) -> bool {
-        node.attr.nlink > 1 && self.from == self.to
-    }
-
     /// Plans against the live tree, so that a refusal leaves no trace.  Programs can make that walk
     /// fail by removing files, and then a temporary snapshot stands in.
     fn plan(
@@ -258,12 +257,10 @@ impl Job {
         decider: &mut Decider,
         place: &Place,
     ) -> Outcome<Plan> {
-        let (quotas, locks) = (status::quotas(socket)?, status::locks(socket)?);
-        let planned = Planner::new(session, self, decider, quotas.clone(), &locks).run(place);
-        planned.or_else(|failure| {
+        plan::plan(session, socket, self, place, decider).or_else(|failure| {
             let stable = Tree::open(session, None).map_err(|_| failure)?;
             let place = self.place(session, &stable)?;
-            Planner::new(session, self, decider, quotas, &locks).run(&place)
+            plan::plan(session, socket, self, &place, decider)
         })
     }
 
@@ -285,7 +282,7 @@ impl Job {
         undo_command(before, &path, place.found.is_some())
     }
 
-    /// Prints what `execute` would change, in the format of snapshot diff.
+    /// Prints the names that differ, in the format of snapshot diff.
     fn list(&self, session: &mut Session, decider: &mut Decider, place: &Place) -> Outcome {
         let mut out = BufWriter::new(io::stdout().lock());
         let mut print = |sign, path: &[u8]| writeln!(out, "{sign} {}", escape(path));

@@ -17,7 +17,7 @@
 use super::Target;
 use crate::client::{self, Records, Reply};
 use crate::files::report::{Failure, Outcome};
-use crate::files::session::unexpected_reply;
+use crate::files::session::{unexpected_reply, CLOSED};
 use crate::output::visible;
 use crate::watchdog::Watchdog;
 use common::ctl::{CtlReq, CtlSummary};
@@ -33,7 +33,8 @@ pub fn show(socket: &Path, req: &CtlReq) -> Outcome<Box<Records>> {
         Reply::Records(records) => Ok(records),
         Reply::Result(result) => Err(Failure::error(result)),
         Reply::Error(text) => Err(Failure::Error(text)),
-        _ => Err(unexpected_reply()),
+        Reply::Closed => Err(Failure::error(CLOSED)),
+        Reply::Token(_) => Err(unexpected_reply()),
     }
 }
 

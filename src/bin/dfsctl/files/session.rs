@@ -35,7 +35,7 @@ use std::time::Duration;
 /// raftd answers each request within 30 seconds, and may wait 5 more for the mounts.
 const TIMEOUT: Duration = Duration::from_secs(40);
 const NO_ANSWER: &str = "raftd does not answer";
-const CLOSED: &str = "connection closed by dfsd";
+pub const CLOSED: &str = "connection closed by dfsd";
 const LOCK_EXPIRED: &str = "lock expired: this node had no quorum";
 
 /// The contents of each `CtlRep::MountRoot`.

@@ -41,8 +41,8 @@ pub enum Verdict {
 /// Keeps hard links exact: each inode of the snapshot gets one live inode of its own.
 #[derive(Default)]
 pub struct Decider {
-    /// The live inode for each inode of the snapshot that has several names.
-    links: BTreeMap<u64, u64>,
+    /// The live inode for each inode of the snapshot that has several names; None for a new one.
+    links: BTreeMap<u64, Option<u64>>,
     /// The live inodes that stand for a file of the snapshot, and might be chosen for another.
     taken: BTreeSet<u64>,
     /// The result of each comparison, by live inode, its data version, and inode of the snapshot.
@@ -51,30 +51,22 @@ pub struct Decider {
 
 impl Decider {
     /// Prepares for another walk, which need not compare the same files again.
-    pub fn restart(&mut self) {
+    pub fn restart(&mut self, taken: impl Iterator<Item = u64>) {
         self.links.clear();
-        self.taken.clear();
+        self.taken = taken.collect();
     }
 
     /// `old` is the live file and `new` that of the snapshot.  They have the same type.
     pub fn decide(&mut self, session: &mut Session, old: &Node, new: &Node) -> Outcome<Verdict> {
-        let key = |node: &Node| {
-            (
-                node.attr.mode,
-                node.attr.uid,
-                node.attr.gid,
-                node.attr.mtime,
-            )
-        };
-        let verdict = match key(old) == key(new) && old.xattrs == new.xattrs {
-            true => Verdict::Keep,
-            false => Verdict::Adjust,
+        let verdict = match attributes_differ(old, new) {
+            true => Verdict::Adjust,
+            false => Verdict::Keep,
         };
         if new.attr.is_dir() {
             return Ok(verdict);
         }
-        match self.linked(new.ino()) {
-            Some(ino) if ino == old.ino() => return Ok(Verdict::Keep),
+        match self.linked(new) {
+            Some(ino) if ino == Some(old.ino()) => return Ok(Verdict::Keep),
             Some(_) => return Ok(Verdict::Replace),
             None if self.is_taken(old.ino()) => return Ok(Verdict::Replace),
             None => {}
@@ -88,28 +80,24 @@ impl Decider {
             return Ok(Verdict::Replace);
         }
         if !is_same || is_shared {
-            self.take(old.ino());
+            self.taken.insert(old.ino());
         }
-        if new.attr.nlink > 1 {
-            self.link(new.ino(), old.ino());
-        }
+        self.link(new, Some(old.ino()));
         Ok(verdict)
     }
 
-    pub fn linked(&self, source: u64) -> Option<u64> {
-        self.links.get(&source).copied()
+    pub fn linked(&self, source: &Node) -> Option<Option<u64>> {
+        self.links.get(&source.ino()).copied()
     }
 
-    pub fn link(&mut self, source: u64, live: u64) {
-        self.links.insert(source, live);
+    pub fn link(&mut self, source: &Node, live: Option<u64>) {
+        if source.attr.nlink > 1 {
+            self.links.insert(source.ino(), live);
+        }
     }
 
     pub fn is_taken(&self, live: u64) -> bool {
         self.taken.contains(&live)
-    }
-
-    pub fn take(&mut self, live: u64) {
-        self.taken.insert(live);
     }
 
     /// A file with another size or time is taken to differ, without reading it.
@@ -127,6 +115,11 @@ impl Decider {
             Entry::Vacant(unknown) => *unknown.insert(compare(session, old, new)?),
         })
     }
+}
+
+pub fn attributes_differ(old: &Node, new: &Node) -> bool {
+    let key = |Node { attr, .. }: &Node| (attr.mode, attr.uid, attr.gid, attr.mtime);
+    key(old) != key(new) || old.xattrs != new.xattrs
 }
 
 /// Whether two files of the same size have the same data.

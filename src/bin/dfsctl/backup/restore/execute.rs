@@ -18,12 +18,12 @@
 //! A file that was renamed is *parked* before that: a link in a temporary directory, to which only
 //! root has access, keeps it until it has its old names again.
 
-use super::decide::{Decider, Verdict};
+use super::decide::{attributes_differ, Decider};
 use super::owner::{self, PATIENCE, POLL_INTERVAL, RELEASE_TIMEOUT};
-use super::plan::Move;
 use super::space::Order;
-use super::{join, prefix, quotas_of, Job, Place, Quotas};
-use crate::backup::diff::{Pair, Step, Walk};
+use super::steps::{Choices, Origin, Reuse, Step, Steps};
+use super::{quotas_of, Job, Place, Quotas};
+use crate::backup::diff::Pair;
 use crate::backup::tree::{Node, Tree};
 use crate::backup::writer::{Entries, Handle, Kind, Metadata, Writer};
 use crate::confirm::advise;
@@ -33,8 +33,7 @@ use crate::files::session::Session;
 use common::fs::{FsError, InodeNo, S_IFLNK, S_IFREG};
 use common::log_warnx;
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{split_ino, DataOwner};
-use common::transaction::TreePath;
+use common::snapshot::DataOwner;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::thread::sleep;
@@ -47,7 +46,6 @@ struct Restore<'a> {
     session: &'a mut Session,
     writer: Writer,
     job: &'a Job,
-    decider: Decider,
     order: Order,
     /// The quotas in the snapshot, and those that were set before the restore.
     quotas: Quotas,
@@ -56,13 +54,11 @@ struct Restore<'a> {
     recreated: Vec<(Handle, Vec<u8>, Vec<u8>)>,
     /// The temporary names that may still exist, each with its directory.
     temporary: Vec<(Handle, Vec<u8>)>,
-    /// The copies of files with several names that `decider` does not know yet, by source inode.
+    /// The copies of files with several names, by source inode.
     copies: HashMap<u64, Handle>,
     /// The name of the directories for parked files, and each of them by the directory that has it.
     parking_name: Vec<u8>,
     parking: HashMap<u64, InodeNo>,
-    /// The source inodes of the parked files that do not have their attributes yet.
-    parked: HashSet<u64>,
     /// The source inodes that were adopted since the last `flush`, and the changes that wait for
     /// it, each with its label.
     adopting: HashSet<u64>,
@@ -91,43 +87,33 @@ enum Change {
     SetMetadata(Handle, Metadata),
 }
 
-/// A live directory that the walk is in.
-struct Level {
-    dir: Handle,
-    /// Whether its entries have changed, and with them its time.
-    is_touched: bool,
-}
-
 pub fn execute(
     session: &mut Session,
     for_writing: Session,
     job: &Job,
     before: &Tree,
     place: Place,
-    (mut decider, order): (Decider, Order),
+    (decider, choices, order): (Decider, Choices, Order),
 ) -> Outcome {
-    decider.restart();
     let mut restore = Restore {
         quotas: quotas_of(session, &job.snapshot)?,
         live_quotas: quotas_of(session, before)?,
         session,
         writer: Writer::new(for_writing),
         job,
-        decider,
         order,
         recreated: Vec::new(),
         temporary: Vec::new(),
         copies: HashMap::new(),
         parking_name: format!(".dfsd-restore-{:016x}", before.index).into(),
         parking: HashMap::new(),
-        parked: HashSet::new(),
         adopting: HashSet::new(),
         deferred: Vec::new(),
         patience: RELEASE_TIMEOUT - PATIENCE,
         progress: Progress::new(escape(&job.to.0), None),
         bytes: 0,
     };
-    restore.run(&place).inspect_err(|_| {
+    restore.run(&place, decider, choices).inspect_err(|_| {
         // If this fails too, the next run removes the temporary files.
         let _ = restore.clean_up();
     })
@@ -150,21 +136,21 @@ fn metadata(node: &Node) -> Metadata {
 }
 
 impl Restore<'_> {
-    fn run(&mut self, place: &Place) -> Outcome {
-        let mut parent = live(&place.parent);
-        for count in self.job.missing_parents(place) {
-            parent = self.create_parent(&parent, &prefix(&self.job.to, count))?;
-        }
+    fn run(&mut self, place: &Place, mut decider: Decider, mut choices: Choices) -> Outcome {
         self.writer.set_label(escape(&self.job.to.0));
-        for moved in std::mem::take(&mut self.order.moves) {
-            self.park(moved)?;
+        for (source, reuse) in std::mem::take(&mut choices.reused) {
+            if self.secure(source, reuse)? {
+                choices.reused.insert(source, reuse);
+            }
         }
         self.flush()?;
-        if place.found.is_some() {
-            self.remove_extra(&parent, place)?;
+        let (parent, is_new) = (live(&place.parent), place.found.is_none());
+        if !is_new {
+            let steps = Steps::new(self.job, place, &mut decider, &choices, false);
+            self.remove_extra(parent.clone(), steps, &choices.early)?;
         }
-        self.write_missing(parent, place)?;
-        self.flush()?;
+        let steps = Steps::new(self.job, place, &mut decider, &choices, is_new);
+        self.write_missing(parent, steps)?;
         // Last, since a quota may be below the usage, and hard links cannot cross its boundary.
         for (dir, from, to) in std::mem::take(&mut self.recreated) {
             self.set_quota(&dir, &from, &to)?;
@@ -172,54 +158,35 @@ impl Restore<'_> {
         self.writer.publish()
     }
 
-    /// The name of the current step in its directory.  Later errors begin with its path.
-    fn name(&mut self, walk: &Walk) -> Vec<u8> {
-        self.writer
-            .set_label(escape(&join(&self.job.to, walk.path())));
-        match walk.path() {
-            [] => self.job.to.names().last().unwrap_or_default().into(),
-            _ => walk.name().into(),
-        }
-    }
-
-    /// Creates a directory above the restored path, like the one in the snapshot if there is one.
-    fn create_parent(&mut self, dir: &Handle, path: &TreePath) -> Outcome<Handle> {
-        let name = path.names().last().unwrap_or_default();
-        self.writer.set_label(escape(&path.0));
-        let model = self.job.parent_model(self.session, path);
-        // A repeated restore leaves existing parents alone, so this one must appear complete.
-        let temporary = self.temporary_name(dir, name, &model, true)?;
+    /// A repeated restore leaves existing parents alone, so a new one must appear complete.
+    fn create_parent(&mut self, dir: &Handle, steps: &Steps, model: &Node) -> Outcome<Handle> {
+        let temporary = self.temporary_name(dir, steps, model)?;
         let new = self.writer.create(dir, &temporary, Kind::Dir)?;
-        self.writer.set_metadata(&new, &metadata(&model), None)?;
-        self.set_quota(&new, &path.0, &path.0)?;
+        self.writer.set_metadata(&new, &metadata(model), None)?;
+        self.set_quota(&new, &steps.path, &steps.path)?;
         self.writer
-            .rename(&new, (dir, &temporary), (dir, name), false)?;
+            .rename(&new, (dir, &temporary), (dir, steps.name()), false)?;
         self.flush()?;
         Ok(new)
     }
 
-    /// Parks a file, unless it has changed since the plan.
-    fn park(&mut self, moved: Move) -> Outcome {
-        let Move {
-            source,
-            ino,
-            nlink,
-            top,
-        } = moved;
+    /// Returns whether an inode can still be reused as planned, and parks it if it needs that.
+    fn secure(&mut self, source: InodeNo, reuse: Reuse) -> Outcome<bool> {
+        let Reuse { ino, nlink, .. } = reuse;
+        let Some(top) = reuse.park_in else {
+            return Ok(owner::original(self.session, source)? == Some(nlink));
+        };
         if owner::ask(self.session, source)? != Some(DataOwner::File { ino, nlink }) {
-            return Ok(());
+            return Ok(false);
         }
         let Some(dir) = self.parking_dir(top)? else {
             // Its data is free once the first pass has removed it.
             self.order.adoptions.insert(source);
-            return Ok(());
+            return Ok(false);
         };
-        let source = split_ino(source).1 .0;
-        self.decider.take(ino.0);
-        self.decider.link(source, ino.0);
-        self.parked.insert(source);
-        self.writer
-            .link(&ino.into(), &dir.into(), ino.to_string().as_bytes())
+        let name = ino.to_string().into_bytes();
+        self.writer.link(&ino.into(), &dir.into(), &name)?;
+        Ok(true)
     }
 
     /// The directory for parked files in `top`.  None if there is no space or quota for it.
@@ -250,29 +217,24 @@ impl Restore<'_> {
         Ok(self.parking.remove(&top).is_some())
     }
 
-    fn remove_extra(&mut self, parent: &Handle, place: &Place) -> Outcome {
-        let mut walk = Walk::new(place.found.clone(), self.job.source.clone(), false);
-        let mut dirs = vec![parent.clone()];
-        while let Some(step) = walk.next(self.session)? {
+    fn remove_extra(&mut self, parent: Handle, mut steps: Steps, early: &HashSet<u64>) -> Outcome {
+        let mut dirs = vec![parent];
+        while let (Some(step), Some(dir)) = (steps.next(self.session)?, dirs.last()) {
             match step {
-                Step::Entry(Pair { old, new }) => match (old, new, dirs.last()) {
-                    (Some(old), Some(_), _) if old.attr.is_dir() => dirs.push(live(&old)),
-                    (Some(old), new, Some(dir)) if new.is_none() || self.is_early(&old) => {
-                        let (name, is_dir) = (self.name(&walk), old.attr.is_dir());
-                        self.writer.remove(dir, &name, InodeNo(old.ino()), is_dir)?;
-                        walk.skip();
-                    }
-                    _ => walk.skip(),
-                },
-                Step::Leave(_) => drop(dirs.pop()),
-                Step::Unreadable(failure) => return Err(failure),
+                Step::Put(Some(old), ..) if !early.contains(&old.ino()) => {}
+                Step::Remove(old) | Step::Put(Some(old), ..) => {
+                    let (ino, is_dir) = (InodeNo(old.ino()), old.attr.is_dir());
+                    self.writer.set_label(escape(&steps.path));
+                    self.writer.remove(dir, steps.name(), ino, is_dir)?;
+                    steps.skip(&old);
+                }
+                Step::Enter(Some(old), _) => dirs.push(live(&old)),
+                Step::Enter(None, new) => steps.skip(&new),
+                Step::Leave { .. } => drop(dirs.pop()),
+                Step::Parent(_) | Step::Adjust(..) | Step::Put(None, ..) => {}
             }
         }
         self.flush()
-    }
-
-    fn is_early(&self, old: &Node) -> bool {
-        self.order.early.contains(&old.ino())
     }
 
     /// Waits until the removed files whose quota `new` needs are freed.  If some are not, the
@@ -303,103 +265,51 @@ impl Restore<'_> {
         Ok(())
     }
 
-    fn write_missing(&mut self, dir: Handle, place: &Place) -> Outcome {
-        let (old, new) = (place.found.clone(), self.job.source.clone());
-        let mut walk = Walk::new(old, new, place.found.is_none());
-        let is_touched = false;
-        let mut levels = vec![Level { dir, is_touched }];
-        while let Some(step) = walk.next(self.session)? {
+    fn write_missing(&mut self, parent: Handle, mut steps: Steps) -> Outcome {
+        let mut dirs = vec![parent];
+        while let (Some(step), Some(dir)) = (steps.next(self.session)?, dirs.last().cloned()) {
+            self.writer.set_label(escape(&steps.path));
+            if let Step::Enter(None, new) | Step::Adjust(_, new) | Step::Put(_, new, _) = &step {
+                self.wait_for_quota(new)?;
+            }
             match step {
-                Step::Entry(pair) => {
-                    let Some(level) = levels.last_mut() else {
-                        break;
+                Step::Parent(model) => dirs.push(self.create_parent(&dir, &steps, &model)?),
+                Step::Remove(old) => steps.skip(&old),
+                Step::Enter(Some(old), _) => dirs.push(live(&old)),
+                Step::Enter(None, _) => {
+                    dirs.push(self.writer.create(&dir, steps.name(), Kind::Dir)?)
+                }
+                Step::Leave { pair, is_touched } => {
+                    dirs.pop();
+                    self.leave(dir, &steps, &pair, is_touched)?;
+                }
+                Step::Adjust(old, new) => drop(self.adjust(live(&old), &new)?),
+                Step::Put(old, new, origin) => {
+                    let from = match origin {
+                        Origin::Leftover(_) => self.job.temporary_name(steps.name(), &new),
+                        _ => self.temporary_name(&dir, &steps, &new)?,
                     };
-                    let entered = self.entry(level, &mut walk, &pair)?;
-                    levels.extend(entered.map(|dir| Level { dir, is_touched }));
+                    let file = match self.existing(&dir, &from, &new, origin)? {
+                        Some(file) => file,
+                        None => self.create(&dir, &from, &new, steps.source_path())?,
+                    };
+                    let rename = Change::Rename {
+                        file,
+                        dir,
+                        from,
+                        to: steps.name().into(),
+                        replaces: old.is_some(),
+                    };
+                    self.submit(rename, self.adopting.contains(&new.ino()))?;
                 }
-                Step::Leave(pair) => {
-                    if let (Some(level), Some(new)) = (levels.pop(), &pair.new) {
-                        self.leave(&level, &walk, pair.old.as_ref(), new)?;
-                    }
-                }
-                Step::Unreadable(failure) => return Err(failure),
             }
         }
-        Ok(())
+        self.flush()
     }
 
-    /// Restores one name in `level`.  Returns the live directory if the walk is to enter one.
-    fn entry(
-        &mut self,
-        level: &mut Level,
-        walk: &mut Walk,
-        pair: &Pair,
-    ) -> Outcome<Option<Handle>> {
-        let name = self.name(walk);
-        if let Some(new) = &pair.new {
-            self.wait_for_quota(new)?;
-        }
-        let (new, verdict) = match (&pair.old, &pair.new) {
-            (_, None) => {
-                level.is_touched = true;
-                walk.skip();
-                return Ok(None);
-            }
-            (Some(old), Some(_)) if old.attr.is_dir() => return Ok(Some(live(old))),
-            (None, Some(new)) if new.attr.is_dir() => {
-                level.is_touched = true;
-                return self.writer.create(&level.dir, &name, Kind::Dir).map(Some);
-            }
-            (Some(old), Some(new))
-                if !self.copies.contains_key(&new.ino()) && !self.is_early(old) =>
-            {
-                (new, self.decider.decide(self.session, old, new)?)
-            }
-            (_, Some(new)) => (new, Verdict::Replace),
-        };
-        match (verdict, &pair.old) {
-            // `decider` takes a parked file for restored, but it may have had this name all along.
-            (Verdict::Keep, Some(old)) if self.parked.remove(&new.ino()) => {
-                self.writer.set_metadata(&live(old), &metadata(new), None)?
-            }
-            (Verdict::Keep, _) => {}
-            (Verdict::Adjust, Some(old)) => {
-                self.writer.set_metadata(&live(old), &metadata(new), None)?
-            }
-            (_, old) => {
-                level.is_touched = true;
-                let (dir, to, replaces) = (level.dir.clone(), name, old.is_some());
-                let (file, from) = self.temporary_file(&dir, &to, new, walk)?;
-                let rename = Change::Rename {
-                    file,
-                    dir,
-                    from,
-                    to,
-                    replaces,
-                };
-                self.submit(rename, self.adopting.contains(&new.ino()))?;
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns the file that is to get `name`, and its temporary name.
-    fn temporary_file(
-        &mut self,
-        dir: &Handle,
-        name: &[u8],
-        node: &Node,
-        walk: &Walk,
-    ) -> Outcome<(Handle, Vec<u8>)> {
-        let is_outside = walk.path().is_empty();
-        if is_outside {
-            if let Some(file) = owner::leftover(self.session, self.job, node)?.map(Handle::from) {
-                self.writer.set_metadata(&file, &metadata(node), None)?;
-                return Ok((file, self.job.temporary_name(name, node)));
-            }
-        }
-        let temporary = self.temporary_name(dir, name, node, is_outside)?;
-        Ok((self.prepare(dir, &temporary, node, walk)?, temporary))
+    fn adjust(&mut self, file: Handle, to: &Node) -> Outcome<Handle> {
+        self.writer.set_metadata(&file, &metadata(to), None)?;
+        Ok(file)
     }
 
     fn submit(&mut self, change: Change, is_deferred: bool) -> Outcome {
@@ -440,29 +350,26 @@ impl Restore<'_> {
     }
 
     /// A directory gets its attributes last, since its entries change its time.
-    fn leave(&mut self, level: &Level, walk: &Walk, old: Option<&Node>, new: &Node) -> Outcome {
-        self.name(walk);
-        let is_equal = match old {
-            Some(old) => {
-                !self.unpark(old.ino())?
-                    && self.decider.decide(self.session, old, new)? == Verdict::Keep
-            }
-            None => false,
+    fn leave(&mut self, dir: Handle, steps: &Steps, pair: &Pair, is_touched: bool) -> Outcome {
+        let (old, Some(new)) = (pair.old.as_ref(), &pair.new) else {
+            return Ok(());
         };
-        if !is_equal || level.is_touched {
+        self.wait_for_quota(new)?;
+        let had_parked = old.map_or(Ok(false), |old| self.unpark(old.ino()))?;
+        if is_touched || had_parked || old.is_none_or(|old| attributes_differ(old, new)) {
             if self.deferred.len() >= BATCH {
                 self.flush()?;
             }
-            let change = Change::SetMetadata(level.dir.clone(), metadata(new));
+            let change = Change::SetMetadata(dir.clone(), metadata(new));
             self.submit(change, !self.deferred.is_empty())?;
         }
-        let [from, to] = [&self.job.from, &self.job.to].map(|top| join(top, walk.path()));
+        let (from, to) = (steps.source_path(), steps.path.clone());
         // Another inode may be the work of an interrupted restore.
         let is_recreated = old.is_none_or(|old| {
             old.ino() != new.ino() && to != b"/" && !self.live_quotas.contains_key(&to)
         });
         if is_recreated && self.quotas.contains_key(&from) {
-            self.recreated.push((level.dir.clone(), from, to));
+            self.recreated.push((dir, from, to));
         }
         Ok(())
     }
@@ -485,19 +392,13 @@ impl Restore<'_> {
     }
 
     /// Returns the unused name under which `node` is prepared.  The first pass has removed what an
-    /// earlier run has left, except `is_outside` the restored directory.
-    fn temporary_name(
-        &mut self,
-        dir: &Handle,
-        name: &[u8],
-        node: &Node,
-        is_outside: bool,
-    ) -> Outcome<Vec<u8>> {
+    /// earlier run has left, but only below the destination.
+    fn temporary_name(&mut self, dir: &Handle, steps: &Steps, node: &Node) -> Outcome<Vec<u8>> {
         if self.temporary.len() >= BATCH {
             self.flush()?;
         }
-        let temporary = self.job.temporary_name(name, node);
-        if is_outside {
+        let temporary = self.job.temporary_name(steps.name(), node);
+        if steps.path.len() <= self.job.to.0.len() {
             self.remove_if_present(dir, &temporary)?;
             self.flush()?;
         }
@@ -505,24 +406,33 @@ impl Restore<'_> {
         Ok(temporary)
     }
 
-    /// Creates a copy of `node` under the name `name`, or a link to the file that stands for it.
-    fn prepare(&mut self, dir: &Handle, name: &[u8], node: &Node, walk: &Walk) -> Outcome<Handle> {
-        let known = self
-            .decider
-            .linked(node.ino())
-            .map(|ino| InodeNo(ino).into());
-        if let Some(file) = known.or_else(|| self.copies.get(&node.ino()).cloned()) {
-            if self.parked.remove(&node.ino()) {
-                self.writer.set_metadata(&file, &metadata(node), None)?;
+    /// Gives `name` to the existing inode that stands for `node`.  None if a new one is needed.
+    fn existing(
+        &mut self,
+        dir: &Handle,
+        name: &[u8],
+        node: &Node,
+        origin: Origin,
+    ) -> Outcome<Option<Handle>> {
+        let file = match (origin, self.copies.get(&node.ino())) {
+            (_, Some(copy)) => copy.clone(),
+            (Origin::New | Origin::Link(None), _) => return Ok(None),
+            (Origin::Link(Some(ino)), _) => InodeNo(ino).into(),
+            (Origin::Leftover(ino), _) => return self.adjust(ino.into(), node).map(Some),
+            (Origin::Reused(it), _) if it.park_in.is_some() => self.adjust(it.ino.into(), node)?,
+            (Origin::Reused(Reuse { ino, .. }), _) => {
+                // This fails if its other names, outside the destination, are in another quota.
+                let (parent, name) = (self.writer.resolve(dir)?, name.into());
+                let linked = self.writer.call(FsOp::Link { ino, parent, name })?.ok();
+                return linked.map(|_| self.adjust(ino.into(), node)).transpose();
             }
-            self.writer.link(&file, dir, name)?;
-            return Ok(file);
-        }
-        if self.relink(dir, name, node)? {
-            let file = live(node);
-            self.writer.set_metadata(&file, &metadata(node), None)?;
-            return Ok(file);
-        }
+        };
+        self.writer.link(&file, dir, name)?;
+        Ok(Some(file))
+    }
+
+    /// Creates a copy of `node`, which is at `path` in the snapshot, under the name `name`.
+    fn create(&mut self, dir: &Handle, name: &[u8], node: &Node, path: Vec<u8>) -> Outcome<Handle> {
         let (kind, rdev) = (node.kind(), node.attr.rdev);
         let kind = match kind {
             S_IFREG => Kind::File,
@@ -539,7 +449,7 @@ impl Restore<'_> {
         let fill = Change::Fill {
             file: file.clone(),
             node: node.clone().into(),
-            path: join(&self.job.from, walk.path()),
+            path,
         };
         self.submit(fill, adopts)?;
         if node.attr.nlink > 1 {
@@ -564,30 +474,6 @@ impl Restore<'_> {
         Ok(found == Some(DataOwner::Snapshots))
     }
 
-    /// Links the original inode of `node` again, if that has lost a name but still has its data.
-    /// Returns whether it has done so.
-    fn relink(&mut self, dir: &Handle, name: &[u8], node: &Node) -> Outcome<bool> {
-        let ino = InodeNo(node.ino());
-        if !self.job.may_relink(node) || self.decider.is_taken(ino.0) {
-            return Ok(false);
-        }
-        let Ok(FsRep::Attr(attr)) = self.session.call(FsOp::Getattr { ino })? else {
-            return Ok(false);
-        };
-        let has_lost_name = (1..node.attr.nlink).contains(&attr.nlink);
-        if !has_lost_name || attr.data_version != node.attr.data_version {
-            return Ok(false);
-        }
-        // This fails across quotas, or if a queued rename has just taken the last name.
-        let (parent, name) = (self.writer.resolve(dir)?, name.into());
-        let is_linked = self.writer.call(FsOp::Link { ino, parent, name })?.is_ok();
-        if is_linked {
-            self.decider.take(ino.0);
-            self.decider.link(ino.0, ino.0);
-        }
-        Ok(is_linked)
-    }
-
     /// Waits until all changes are committed.
     fn flush(&mut self) -> Outcome {
         self.writer.flush()?;
@@ -600,9 +486,6 @@ impl Restore<'_> {
         self.writer.flush()?;
         self.adopting.clear();
         self.temporary.clear();
-        for (source, file) in self.copies.drain() {
-            self.decider.link(source, self.writer.resolve(&file)?.0);
-        }
         Ok(())
     }
 

@@ -23,6 +23,9 @@ use crate::files::report::{Failure, Outcome};
 use crate::output::size;
 use common::fs::FsError;
 
+/// The most locked files that are named.
+const LOCKED_MAX: usize = 20;
+
 /// Warns of a destination that may be meant as a local path, and of locked files.
 pub fn warn(job: &Job, place: &Place, plan: &Plan) {
     if let Some(count) = job.missing_parents(place).next() {
@@ -32,7 +35,7 @@ pub fn warn(job: &Job, place: &Place, plan: &Plan) {
              the restore creates {top} there"
         ));
     }
-    for (path, lock) in &plan.locked {
+    for (path, lock) in plan.locked.iter().take(LOCKED_MAX) {
         let (path, pid, node) = (escape(path), lock.pid, lock.node);
         advise(format!(
             "{path}: locked by process {pid} on node {node}, which keeps the old file \
@@ -40,7 +43,7 @@ pub fn warn(job: &Job, place: &Place, plan: &Plan) {
         ));
     }
     // The list has a limit, and the audit log keeps only its beginning and its end.
-    if let count @ 2.. = plan.locked_count {
+    if let count @ 2.. = plan.locked.len() {
         advise(format!("{count} locked files: see dfsctl show locks"));
     }
 }

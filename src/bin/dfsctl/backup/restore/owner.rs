@@ -14,13 +14,13 @@
 
 //! Finds out who has the data of a file of the snapshot, so that it need not be copied.
 
-use super::{cost, join, prefix, Job};
+use super::{join, prefix, Job};
 use crate::backup::tree::{Node, Tree};
 use crate::files::report::Outcome;
 use crate::files::session::{unexpected_reply, Session};
-use common::fs::InodeNo;
+use common::fs::{Attr, InodeNo, INLINE_MAX};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{BackupOp, DataOwner};
+use common::snapshot::{split_ino, BackupOp, DataOwner};
 use common::transaction::TreePath;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -39,6 +39,23 @@ pub fn ask(session: &mut Session, ino: InodeNo) -> Outcome<Option<DataOwner>> {
         // Copying reports the error, with the path.
         Err(_) => Ok(None),
     }
+}
+
+/// The attributes of an inode, unless it has been freed.
+fn getattr(session: &mut Session, ino: InodeNo) -> Outcome<Option<Attr>> {
+    Ok(match session.call(FsOp::Getattr { ino })? {
+        Ok(FsRep::Attr(attr)) => Some(attr),
+        _ => None,
+    })
+}
+
+/// The link count of the live inode that `source`, with its slot, shows, if it has the same data.
+pub fn original(session: &mut Session, source: InodeNo) -> Outcome<Option<u32>> {
+    let Some(now) = getattr(session, split_ino(source).1)? else {
+        return Ok(None);
+    };
+    let then = getattr(session, source)?.map(|attr| attr.data_version);
+    Ok((then == Some(now.data_version)).then_some(now.nlink))
 }
 
 /// The temporary file of an interrupted restore of the single file `node`, if it has adopted the
@@ -61,7 +78,7 @@ pub fn find(
     node: &Node,
     patience: &mut Duration,
 ) -> Outcome<Option<DataOwner>> {
-    if cost::data(node) == 0 {
+    if !node.attr.is_file() || node.attr.size <= INLINE_MAX as u64 || node.attr.blocks == 0 {
         return Ok(None);
     }
     let start = Instant::now();

@@ -12,99 +12,42 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Predicts what `execute` will allocate, free and destroy.  It changes nothing.
+//! Sums the steps of a restore: what they allocate, free and destroy.  It changes nothing.
 
-use super::decide::{Decider, Verdict};
-use super::{cost, join, owner, prefix, quotas_of, Job, Place};
-use crate::backup::diff::{Pair, Step, Walk};
+use super::decide::{attributes_differ, Decider};
+use super::quota::{Allocation, Balances, Release, Transfer, GLOBAL};
+use super::steps::{Choices, Origin, Reuse, Step, Steps};
+use super::{owner, prefix, quotas_of, status, Job, Place};
 use crate::backup::tree::Node;
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
+use common::ctl::margin::Demand;
 use common::ctl::{CtlLock, CtlQuota};
-use common::fs::InodeNo;
-use common::msg::{FsOp, FsRep};
+use common::fs::{InodeNo, BLOCK, INLINE_MAX};
 use common::snapshot::DataOwner;
-use common::xattr::{ACL_ACCESS, ACL_DEFAULT};
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::path::Path;
 use std::time::Duration;
-
-/// The index in `Plan::quotas` of the quota of the entire file system, which covers every file.
-pub const GLOBAL: usize = 0;
-/// The most locked files that are named.
-const LOCKED_MAX: usize = 20;
 
 #[derive(Default)]
 pub struct Plan {
+    pub choices: Choices,
     pub quotas: Vec<CtlQuota>,
     /// In the order of the second pass.
     pub allocations: Vec<Allocation>,
     /// The inodes that lose their last name in the first pass.
     pub removals: Vec<Release>,
-    pub moves: Vec<Move>,
+    /// Without the file data, which is in `allocations`.
+    pub demand: Demand,
     /// Some data must be copied only because a removed file is not released yet.
     pub has_orphans: bool,
-    /// Likewise, because a file was moved out of the destination.
+    /// Some data must be copied only because a file was moved out of the destination.
     pub has_moved_out: bool,
-    /// The bytes of metadata that belong to no allocation.
-    pub versions: u64,
     pub removed: Tally,
     pub replaced: Tally,
-    /// The first removed or replaced files that are locked, with their paths, and the number of all.
+    /// The removed or replaced files that are locked, with their paths.
     pub locked: Vec<(Vec<u8>, CtlLock)>,
-    pub locked_count: usize,
-}
-
-/// A change that fails if space or quota is lacking.  Sizes are bytes.
-#[derive(Default)]
-pub struct Allocation {
-    /// The inode in the snapshot, with its slot, and its size.
-    pub source: InodeNo,
-    pub size: u64,
-    /// An index in `Plan::quotas`.
-    pub quota: usize,
-    pub inodes: u64,
-    /// Data blocks.  Until `is_exact`, this includes those of zeros, which are not written.
-    pub data: u64,
-    pub is_exact: bool,
-    pub transfer: Transfer,
-    /// The quota for inline data and attributes.
-    pub inline: u64,
-    /// Without `cost::data_metadata`.
-    pub metadata: u64,
-    /// The inode that loses its last name by this change.
-    pub release: Option<Release>,
-}
-
-/// How a new file gets its data.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Transfer {
-    #[default]
-    Copy,
-    /// It takes over what only snapshots have, which needs quota but no space.
-    Adopt,
-    /// Likewise, once all nodes have released a file that the first pass removes.
-    AdoptRemoved,
-}
-
-/// A live inode that has the data of a file of the snapshot, and loses all its names.  It gets the
-/// names of that file instead.
-#[derive(Clone, Copy)]
-pub struct Move {
-    /// The inode in the snapshot, with its slot.
-    pub source: InodeNo,
-    pub ino: InodeNo,
-    pub nlink: u32,
-    /// A live directory above its first new name, and in the same quota.
-    pub top: u64,
-}
-
-/// A live inode that leaves its quota, once all nodes have released it.
-#[derive(Clone, Copy)]
-pub struct Release {
-    pub ino: u64,
-    pub quota: usize,
-    pub bytes: u64,
 }
 
 /// A number of names, and the size of the files among them.
@@ -117,24 +60,11 @@ pub struct Tally {
 /// A live inode that loses names.
 struct Unlinked {
     release: Release,
-    nlink: u32,
-    /// The names that it loses in the first pass, and in the second.
-    removed: u32,
-    replaced: u32,
-    /// The allocation that takes the last of the latter.
+    /// The names that it keeps, and those that it loses only to a copy of itself.
+    left: u32,
+    own: u32,
+    /// The allocation that takes the last name that it loses in the second pass.
     last: Option<usize>,
-}
-
-/// A file of the snapshot whose inode is still live.  Whether `execute` links it again depends on
-/// the names that it has by then, so it counts as a copy until the walk has ended.
-struct Relink {
-    allocation: usize,
-    live_nlink: u32,
-    source_nlink: u32,
-    /// The inode is known to be in the quota of its new name.
-    is_in_quota: bool,
-    /// The metadata of the change, if it is a link.
-    metadata: u64,
 }
 
 /// A directory that the walk is in.
@@ -143,446 +73,313 @@ struct Level {
     quota: usize,
     /// The outermost restored directory of that quota, if it is live.
     top: Option<u64>,
-    /// The length of the default ACL, which new inodes have until they get their own attributes.
-    inherited: usize,
-    /// Whether its entries change.
-    is_touched: bool,
 }
 
-pub struct Planner<'a> {
-    session: &'a mut Session,
-    job: &'a Job,
-    decider: &'a mut Decider,
-    locks: &'a HashMap<u64, CtlLock>,
+/// The state of one walk.
+#[derive(Default)]
+struct Sum {
     plan: Plan,
+    locks: HashMap<u64, CtlLock>,
     /// The index of each directory's quota, by its path.
     quota_paths: HashMap<String, usize>,
     unlinked: BTreeMap<u64, Unlinked>,
-    relinks: HashMap<u64, Relink>,
+    /// The live inodes that get new names, and so are not freed.
+    reused: HashSet<u64>,
     /// The quota of the copy of each file with several names, by source inode.
     copies: HashMap<u64, usize>,
-    /// The quota of each kept live inode that has several names in the snapshot.
-    kept: HashMap<u64, usize>,
-    /// The allocations whose data a live inode has.  Whether that keeps a name is known only later.
-    candidates: Vec<(usize, Move)>,
-    /// Each such allocation with that inode, even if there is no directory to park it in.
-    owners: Vec<(usize, u64)>,
+    /// The first name of such a copy that is in another quota.
+    crossing: Option<Vec<u8>>,
+    /// By allocation: the live inode that has its data.
+    owners: BTreeMap<usize, Reuse>,
+    /// By allocation: its original inode, with the link count that it had in the snapshot.
+    originals: HashMap<usize, (Reuse, u32)>,
     patience: Duration,
 }
 
-impl Tally {
-    fn add(&mut self, node: &Node) {
-        self.names += 1;
-        if node.attr.is_file() {
-            self.bytes = self.bytes.saturating_add(node.attr.size);
-        }
-    }
-}
-
-impl Level {
-    fn enter(self, live: &Node) -> Level {
-        let acl = live.xattrs.iter().find(|(name, _)| name == ACL_DEFAULT);
-        Level {
-            quota: self.quota,
-            top: self.top,
-            inherited: acl.map_or(0, |(_, value)| value.len()),
-            is_touched: false,
-        }
-    }
-
-    /// The most bytes that the attributes of a copy of `node` take in this directory.
-    fn xattrs(self, node: &Node) -> u64 {
-        let acls = match node.attr.is_dir() {
-            true => ACL_ACCESS.len() + ACL_DEFAULT.len() + 2 * self.inherited,
-            false => ACL_ACCESS.len() + self.inherited,
+/// Only the end of a walk shows which live inodes can be reused.  If any can, a second walk sums
+/// the steps that result.
+pub fn plan(
+    session: &mut Session,
+    socket: &Path,
+    job: &Job,
+    place: &Place,
+    decider: &mut Decider,
+) -> Outcome<Plan> {
+    let mut walk = |decider: &mut Decider, choices: &Choices, patience| -> Outcome<Sum> {
+        let mut sum = Sum {
+            locks: status::locks(socket)?,
+            reused: choices.reused.values().map(|it| it.ino.0).collect(),
+            patience,
+            ..Sum::default()
         };
-        cost::xattrs(node).max(cost::xattr_bytes(acls))
+        sum.plan.quotas = status::quotas(socket)?;
+        let steps = Steps::new(job, place, decider, choices, false);
+        sum.add_all(session, job, place, steps).map(|()| sum)
+    };
+    let mut choices = Choices::default();
+    let mut sum = walk(decider, &choices, owner::PATIENCE)?;
+    choices.reused = sum.reusable(decider);
+    if !choices.reused.is_empty() {
+        sum = walk(decider, &choices, sum.patience)?;
+    }
+    sum.plan.choices = choices;
+    sum.finish(job)
+}
+
+fn xattr_length(node: &Node) -> usize {
+    node.xattrs.iter().map(|(n, v)| n.len() + v.len()).sum()
+}
+
+/// The bytes that the extended attributes of `node` are charged to its quota.
+fn xattr_charge(node: &Node) -> u64 {
+    match xattr_length(node) {
+        ..=INLINE_MAX => 0,
+        length => (length as u64).next_multiple_of(BLOCK),
     }
 }
 
-impl<'a> Planner<'a> {
-    pub fn new(
-        session: &'a mut Session,
-        job: &'a Job,
-        decider: &'a mut Decider,
-        quotas: Vec<CtlQuota>,
-        locks: &'a HashMap<u64, CtlLock>,
-    ) -> Planner<'a> {
-        decider.restart();
-        let paths = quotas.iter().map(|quota| quota.path.clone());
-        Planner {
-            session,
-            job,
-            decider,
-            locks,
-            quota_paths: paths.zip(0..).collect(),
-            plan: Plan {
-                quotas,
-                ..Plan::default()
-            },
-            unlinked: BTreeMap::new(),
-            relinks: HashMap::new(),
-            copies: HashMap::new(),
-            kept: HashMap::new(),
-            candidates: Vec::new(),
-            owners: Vec::new(),
-            patience: owner::PATIENCE,
-        }
-    }
-
-    pub fn run(mut self, place: &Place) -> Outcome<Plan> {
-        let mut levels = vec![self.parents(place)?];
-        let mut walk = Walk::new(place.found.clone(), self.job.source.clone(), false);
-        while let Some(step) = walk.next(self.session)? {
-            match step {
-                Step::Entry(pair) => {
-                    let Some(level) = levels.last_mut() else {
-                        break;
-                    };
-                    let entered = self.entry(level, &join(&self.job.to, walk.path()), &pair)?;
-                    levels.extend(entered);
-                }
-                Step::Leave(pair) => {
-                    if let (Some(level), Some(old), Some(new)) = (levels.pop(), pair.old, pair.new)
-                    {
-                        self.leave(level, &old, &new)?;
-                    }
-                }
-                Step::Unreadable(failure) => return Err(failure),
-            }
-        }
-        self.confirm_relinks();
-        self.plan.has_moved_out = self.job.from == self.job.to
-            && self.owners.iter().any(|(at, ino)| {
-                let has_data = self.plan.allocations.get(*at).is_some_and(|it| it.data > 0);
-                has_data && !self.unlinked.contains_key(ino)
-            });
-        self.confirm_moves();
-        self.assign_releases();
-        Ok(self.plan)
-    }
-
+impl Sum {
     fn quota_at(&self, path: &[u8]) -> Option<usize> {
         let found = self.quota_paths.get(&*String::from_utf8_lossy(path));
         found.copied()
     }
 
-    /// Plans the missing directories above the destination.  Returns the innermost directory.
-    fn parents(&mut self, place: &Place) -> Outcome<Level> {
-        let mut level = Level::default().enter(&place.parent);
-        let mut above = (1..=place.depth).map(|count| prefix(&self.job.to, count));
-        level.quota = (above.find_map(|path| self.quota_at(&path.0))).unwrap_or(GLOBAL);
-        self.plan.versions += cost::inode_versions(&place.parent);
-        let missing = self.job.missing_parents(place);
-        if missing.is_empty() {
-            return Ok(level);
-        }
-        let limits = quotas_of(self.session, &self.job.snapshot)?;
-        for path in missing.map(|count| prefix(&self.job.to, count)) {
-            let model = self.job.parent_model(self.session, &path);
-            let mut allocation = copy(level, &model);
-            // Unlike the other directories, a parent gets its quota before its contents.
-            if let (Some(&(bytes, inodes)), GLOBAL) = (limits.get(&path.0), level.quota) {
-                level.quota = self.plan.quotas.len();
-                allocation.quota = level.quota;
-                self.plan.quotas.push(CtlQuota {
-                    path: String::from_utf8_lossy(&path.0).into_owned(),
-                    used_bytes: 0,
-                    limit_bytes: bytes,
-                    used_inodes: 0,
-                    limit_inodes: inodes,
-                    counting: false,
-                });
-            }
-            self.plan.allocations.push(allocation);
-            level = level.enter(&model);
-        }
-        Ok(level)
-    }
-
-    /// Plans one name in `level`.  Returns the directory that the walk enters, if any.
-    fn entry(&mut self, level: &mut Level, path: &[u8], pair: &Pair) -> Outcome<Option<Level>> {
-        match (&pair.old, &pair.new) {
-            (Some(old), new) if old.attr.is_dir() => {
-                let mut inner = level.enter(old);
-                inner.quota = self.quota_at(path).unwrap_or(level.quota);
-                if level.top.is_none() || inner.quota != level.quota {
-                    inner.top = Some(old.ino());
+    fn add_all(
+        &mut self,
+        session: &mut Session,
+        job: &Job,
+        place: &Place,
+        mut steps: Steps,
+    ) -> Outcome {
+        let paths = self.plan.quotas.iter().map(|quota| quota.path.clone());
+        self.quota_paths = paths.zip(0..).collect();
+        let above = (1..=place.depth).find_map(|count| self.quota_at(&prefix(&job.to, count).0));
+        let (mut level, mut outer) = (Level::default(), Vec::new());
+        level.quota = above.unwrap_or(GLOBAL);
+        self.change(&place.parent);
+        while let Some(step) = steps.next(session)? {
+            match &step {
+                Step::Enter(None, _) => outer.push(level),
+                Step::Enter(Some(old), _) | Step::Remove(old) if old.attr.is_dir() => {
+                    outer.push(level);
+                    let quota = self.quota_at(&steps.path).unwrap_or(level.quota);
+                    let top = level.top.filter(|_| quota == level.quota);
+                    (level.quota, level.top) = (quota, top.or(Some(old.ino())));
                 }
-                match new {
-                    Some(new) if cost::xattrs(new) > cost::xattrs(old) => {
-                        self.adjust(inner.quota, old, new)
+                _ => {}
+            }
+            match step {
+                Step::Parent(model) => {
+                    // Unlike the other directories, a parent gets its quota before its contents.
+                    let limits = quotas_of(session, &job.snapshot)?.remove(&steps.path);
+                    if let (Some((limit_bytes, limit_inodes)), GLOBAL) = (limits, level.quota) {
+                        level.quota = self.plan.quotas.len();
+                        self.plan.quotas.push(CtlQuota {
+                            path: String::from_utf8_lossy(&steps.path).into_owned(),
+                            limit_bytes,
+                            limit_inodes,
+                            ..CtlQuota::default()
+                        });
                     }
-                    Some(_) => {}
-                    None => {
-                        level.is_touched = true;
-                        self.unlink(inner.quota, path, old, None);
+                    self.create(level, &model, Transfer::Copy);
+                }
+                Step::Remove(old) => self.unlink(level, &steps, &old, None),
+                Step::Enter(None, new) => self.create(level, &new, Transfer::Copy),
+                Step::Enter(Some(_), _) => {}
+                Step::Leave { pair, is_touched } => {
+                    if let (Some(old), Some(new)) = (&pair.old, &pair.new) {
+                        // A restore that only removes has no allocation, and is never refused.
+                        if is_touched && xattr_charge(new) <= xattr_charge(old) {
+                            self.change(old);
+                        } else if attributes_differ(old, new) {
+                            self.adjust(level, old, new);
+                        }
+                    }
+                    level = outer.pop().unwrap_or_default();
+                }
+                Step::Adjust(old, new) => self.adjust(level, &old, &new),
+                Step::Put(old, new, origin) => {
+                    if let Some(old) = old {
+                        self.unlink(level, &steps, &old, Some(&new));
+                    }
+                    match origin {
+                        Origin::New => self.new_file(session, job, level, &new)?,
+                        _ => self.link(level, &steps.path, &new),
                     }
                 }
-                return Ok(Some(inner));
             }
-            (Some(old), None) => {
-                level.is_touched = true;
-                self.unlink(level.quota, path, old, None);
-            }
-            (None, Some(new)) if new.attr.is_dir() => {
-                level.is_touched = true;
-                self.plan.allocations.push(copy(*level, new));
-                return Ok(Some(*level));
-            }
-            (old, Some(new)) => self.file(level, path, old.as_ref(), new)?,
-            (None, None) => {}
-        }
-        Ok(None)
-    }
-
-    fn leave(&mut self, level: Level, old: &Node, new: &Node) -> Outcome {
-        if level.is_touched {
-            self.plan.versions += cost::inode_versions(old) + cost::xattr_versions(new);
-        } else if cost::xattrs(new) <= cost::xattrs(old)
-            && self.decider.decide(self.session, old, new)? == Verdict::Adjust
-        {
-            self.adjust(level.quota, old, new);
         }
         Ok(())
     }
 
-    fn file(&mut self, level: &mut Level, path: &[u8], old: Option<&Node>, new: &Node) -> Outcome {
-        if let Some(old) = old.filter(|_| !self.copies.contains_key(&new.ino())) {
-            let verdict = self.decider.decide(self.session, old, new)?;
-            if verdict == Verdict::Adjust {
-                self.adjust(level.quota, old, new);
-            }
-            if verdict != Verdict::Replace {
-                if new.attr.nlink > 1 {
-                    self.kept.insert(old.ino(), level.quota);
-                }
-                return Ok(());
-            }
-        }
-        level.is_touched = true;
-        let allocation = self.prepare(*level, path, new)?;
-        if let Some(old) = old {
-            self.unlink(level.quota, path, old, Some(self.plan.allocations.len()));
-        }
-        self.plan.allocations.push(allocation);
-        Ok(())
-    }
-
-    /// Plans a copy of `new`, or a link to the file that stands for it.
-    fn prepare(&mut self, level: Level, path: &[u8], new: &Node) -> Outcome<Allocation> {
-        let copied_in = self.copies.get(&new.ino());
-        if copied_in.is_some_and(|quota| *quota != level.quota) {
-            let text = "hard link between two quotas: restore each of their directories by itself";
-            return Err(Failure::error(text).at(escape(path)));
-        }
-        let link = cost::LINK + cost::inode_versions(new);
-        if copied_in.is_some() || self.decider.linked(new.ino()).is_some() {
-            return Ok(Allocation {
-                source: new.attr.ino,
-                quota: level.quota,
-                metadata: copied_in.map_or(link, |_| cost::LINK),
-                ..Allocation::default()
-            });
-        }
-        if let Some(live_nlink) = self.live_nlink(new)? {
-            self.decider.take(new.ino());
-            self.decider.link(new.ino(), new.ino());
-            let relink = Relink {
-                allocation: self.plan.allocations.len(),
-                live_nlink,
-                source_nlink: new.attr.nlink,
-                is_in_quota: self.plan.quotas.len() == 1,
-                metadata: link,
-            };
-            self.relinks.insert(new.ino(), relink);
-        } else if new.attr.nlink > 1 {
+    /// Adds a new file, and notes the live inodes that might stand for it.
+    fn new_file(&mut self, session: &mut Session, job: &Job, level: Level, new: &Node) -> Outcome {
+        let (at, mut transfer) = (self.plan.allocations.len(), Transfer::Copy);
+        let reuse = |ino, nlink, park_in| Reuse {
+            ino,
+            nlink,
+            park_in,
+        };
+        if new.attr.nlink > 1 {
             self.copies.insert(new.ino(), level.quota);
+            if let Some(nlink) =
+                owner::original(session, new.attr.ino)?.filter(|_| job.from == job.to)
+            {
+                let original = reuse(InodeNo(new.ino()), nlink, None);
+                self.originals.insert(at, (original, new.attr.nlink));
+            }
         }
-        let mut allocation = copy(level, new);
-        if path == self.job.to.0 && owner::leftover(self.session, self.job, new)?.is_some() {
-            (allocation.inodes, allocation.data) = (0, 0);
-            return Ok(allocation);
-        }
-        match owner::find(self.session, new, &mut self.patience)? {
-            Some(DataOwner::Snapshots) => allocation.transfer = Transfer::Adopt,
+        match owner::find(session, new, &mut self.patience)? {
+            Some(DataOwner::Snapshots) => transfer = Transfer::Adopt,
             Some(DataOwner::Orphan) => self.plan.has_orphans = true,
             Some(DataOwner::File { ino, nlink }) => {
-                let (at, source) = (self.plan.allocations.len(), new.attr.ino);
-                let moved = level.top.map(|top| Move {
-                    source,
-                    ino,
-                    nlink,
-                    top,
-                });
-                self.candidates.extend(moved.map(|moved| (at, moved)));
-                self.owners.push((at, ino.0));
+                self.owners.insert(at, reuse(ino, nlink, level.top));
             }
             None => {}
         }
-        Ok(allocation)
+        self.create(level, new, transfer);
+        Ok(())
     }
 
-    /// The link count of the original inode of `node`, if `execute` may link that again.
-    fn live_nlink(&mut self, node: &Node) -> Outcome<Option<u32>> {
-        if !self.job.may_relink(node) || self.decider.is_taken(node.ino()) {
-            return Ok(None);
-        }
-        let ino = InodeNo(node.ino());
-        let Ok(FsRep::Attr(attr)) = self.session.call(FsOp::Getattr { ino })? else {
-            return Ok(None);
+    fn create(&mut self, level: Level, new: &Node, transfer: Transfer) {
+        let (size, xattrs) = (new.attr.size, xattr_charge(new));
+        let blocks = u64::from(new.attr.is_file()) * size.div_ceil(BLOCK).saturating_mul(BLOCK);
+        let allocated = new.attr.blocks.saturating_mul(512).saturating_sub(xattrs);
+        let (data, inline) = match size > INLINE_MAX as u64 {
+            true => (blocks.min(allocated), xattrs),
+            false => (0, blocks + xattrs),
         };
-        let is_usable = attr.nlink > 0 && attr.data_version == node.attr.data_version;
-        Ok(is_usable.then_some(attr.nlink))
-    }
-
-    /// Plans to give `old` the attributes of `new`.
-    fn adjust(&mut self, quota: usize, old: &Node, new: &Node) {
-        let inline = cost::xattrs(new).saturating_sub(cost::xattrs(old));
-        let versions = cost::inode_versions(old) + cost::xattr_versions(new);
+        self.plan.demand.names += 1;
+        self.plan.demand.values += xattrs + new.target.len() as u64;
         self.plan.allocations.push(Allocation {
             source: new.attr.ino,
-            quota,
+            size,
+            quota: level.quota,
+            inodes: 1,
+            data,
+            transfer,
             inline,
-            metadata: cost::extra_records(inline) + versions,
             ..Allocation::default()
         });
     }
 
-    /// Plans to take the name `path` from `old`: in the first pass, or by the allocation `by`.
-    fn unlink(&mut self, quota: usize, path: &[u8], old: &Node, by: Option<usize>) {
-        let (plan, ino) = (&mut self.plan, old.ino());
-        let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-        plan.versions += cost::name_versions(name);
-        let unlinked = self.unlinked.entry(ino).or_insert_with(|| {
-            plan.versions += cost::inode_versions(old);
-            if let Some(lock) = self.locks.get(&ino) {
-                plan.locked_count += 1;
-                if plan.locked.len() < LOCKED_MAX {
-                    plan.locked.push((path.into(), lock.clone()));
-                }
-            }
-            let bytes = cost::charge(old);
+    fn link(&mut self, level: Level, path: &[u8], new: &Node) {
+        if self
+            .copies
+            .get(&new.ino())
+            .is_some_and(|quota| *quota != level.quota)
+        {
+            self.crossing.get_or_insert(path.into());
+        }
+        self.plan.demand.names += 1;
+        self.adjust(level, new, new);
+    }
+
+    fn adjust(&mut self, level: Level, old: &Node, new: &Node) {
+        let inline = xattr_charge(new).saturating_sub(xattr_charge(old));
+        self.change(old);
+        self.plan.demand.values += inline;
+        self.plan.allocations.push(Allocation {
+            source: new.attr.ino,
+            quota: level.quota,
+            inline,
+            ..Allocation::default()
+        });
+    }
+
+    /// Counts a live inode whose present state the undo snapshot will keep.
+    fn change(&mut self, old: &Node) {
+        let inline = Some(old.attr.size).filter(|size| *size <= INLINE_MAX as u64);
+        self.plan.demand.changed += 1;
+        self.plan.demand.values += inline.unwrap_or(0) + xattr_length(old) as u64;
+    }
+
+    /// Takes a name from `old`: in the first pass, or for `new` by the next allocation.
+    fn unlink(&mut self, level: Level, steps: &Steps, old: &Node, new: Option<&Node>) {
+        self.change(old);
+        let (plan, ino, quota) = (&mut self.plan, old.ino(), level.quota);
+        plan.demand.values += steps.name().len() as u64;
+        let tally = new.map_or(&mut plan.removed, |_| &mut plan.replaced);
+        let size = u64::from(old.attr.is_file()) * old.attr.size;
+        (tally.names, tally.bytes) = (tally.names + 1, tally.bytes.saturating_add(size));
+        if self.reused.contains(&ino) {
+            return;
+        }
+        let lost = self.unlinked.entry(ino).or_insert_with(|| {
+            let lock = self.locks.get(&ino).cloned();
+            plan.locked.extend(lock.map(|it| (steps.path.clone(), it)));
+            let bytes = old.attr.blocks.saturating_mul(512);
             Unlinked {
                 release: Release { ino, quota, bytes },
-                nlink: if old.attr.is_dir() { 1 } else { old.attr.nlink },
-                removed: 0,
-                replaced: 0,
+                left: if old.attr.is_dir() { 1 } else { old.attr.nlink },
+                own: 0,
                 last: None,
             }
         });
-        let (names, tally) = match by {
-            Some(_) => (&mut unlinked.replaced, &mut plan.replaced),
-            None => (&mut unlinked.removed, &mut plan.removed),
-        };
-        *names += 1;
-        tally.add(old);
-        unlinked.last = by.or(unlinked.last);
+        lost.left = lost.left.saturating_sub(1);
+        lost.own += u32::from(new.is_some_and(|new| new.ino() == ino));
+        lost.last = new.map(|_| plan.allocations.len()).or(lost.last);
     }
 
-    /// Turns the copies of those files into links whose inodes are sure to keep a name.
-    fn confirm_relinks(&mut self) {
-        for (ino, relink) in &self.relinks {
-            let Some(allocation) = self.plan.allocations.get_mut(relink.allocation) else {
-                continue;
+    /// The live inodes that save a new file: its original, if that has lost some of its names but
+    /// keeps others, or else the owner of its data, if that loses all its names.
+    fn reusable(&self, decider: &Decider) -> BTreeMap<InodeNo, Reuse> {
+        let (mut reused, mut parked) = (BTreeMap::new(), Vec::new());
+        let (mut balances, mut tops) = (Balances::new(&self.plan.quotas), HashSet::new());
+        for (at, file) in self.plan.allocations.iter().enumerate() {
+            let lost = |it: &Reuse| self.unlinked.get(&it.ino.0);
+            // No link can cross the boundary of a quota.
+            let is_usable = |it: &Reuse| {
+                !decider.is_taken(it.ino.0)
+                    && lost(it).is_none_or(|l| l.release.quota == file.quota)
             };
-            let lost = self.unlinked.get(ino);
-            let (removed, replaced) = lost.map_or((0, 0), |lost| (lost.removed, lost.replaced));
-            let left = relink.live_nlink.saturating_sub(removed);
-            let is_in_quota = relink.is_in_quota || self.kept.get(ino) == Some(&allocation.quota);
-            if is_in_quota && replaced < left && left < relink.source_nlink {
-                (allocation.inodes, allocation.data, allocation.inline) = (0, 0, 0);
-                allocation.metadata = relink.metadata;
+            let keeps_some = |(it, nlink): &&(Reuse, u32)| {
+                is_usable(it)
+                    && (1..*nlink).contains(&lost(it).map_or(it.nlink, |l| l.left + l.own))
+            };
+            let loses_all = |it: &&Reuse| {
+                is_usable(it) && it.park_in.is_some() && lost(it).is_some_and(|l| l.left == 0)
+            };
+            if let Some((original, _)) = self.originals.get(&at).filter(keeps_some) {
+                reused.insert(file.source, *original);
+            } else if let Some(owner) = self.owners.get(&at).filter(loses_all) {
+                balances.add(file.quota, (0, -i128::from(tops.insert(owner.park_in))));
+                parked.push((file, *owner));
             } else {
-                // The names that it has kept become links to the copy.
-                allocation.metadata += u64::from(left) * relink.metadata;
+                balances.debit(file);
             }
         }
-    }
-
-    /// The quotas that have an inode to spare for the directory of parked files.  It exists from
-    /// before the first removal until the end, so no freed inode counts.
-    fn quotas_with_parking(&self) -> HashSet<usize> {
-        let fits = |quota: usize, need: u64| {
-            self.plan.quotas.get(quota).is_some_and(|it| {
-                let free = it.limit_inodes.saturating_sub(it.used_inodes);
-                it.limit_inodes == 0 || (!it.counting && need <= free)
-            })
-        };
-        // For each quota, the new inodes, and how many of them parking saves.
-        let mut counts: HashMap<usize, (u64, u64)> = HashMap::new();
-        for allocation in &self.plan.allocations {
-            counts.entry(allocation.quota).or_default().0 += allocation.inodes;
-        }
-        for (at, moved) in &self.candidates {
-            let quota = self.unlinked.get(&moved.ino.0).map(|it| it.release.quota);
-            let allocation = self.plan.allocations.get(*at);
-            if let Some(allocation) = allocation.filter(|it| Some(it.quota) == quota) {
-                counts.entry(allocation.quota).or_default().1 += allocation.inodes;
-            }
-        }
-        let mut total: u64 = counts.values().map(|(new, _)| new).sum();
-        counts.retain(|quota, (new, saved)| *saved > 0 && fits(*quota, *new - *saved + 1));
-        total -= counts.values().map(|(_, saved)| saved - 1).sum::<u64>();
-        counts.into_keys().filter(|_| fits(GLOBAL, total)).collect()
-    }
-
-    /// Saves the copies of those files whose data is in a live inode that loses all its names.
-    fn confirm_moves(&mut self) {
-        self.candidates.retain(|(_, moved)| {
-            let lost = self.unlinked.get(&moved.ino.0);
-            lost.is_some_and(|it| it.removed + it.replaced >= it.nlink)
-        });
-        let (mut tops, with_parking) = (HashSet::new(), self.quotas_with_parking());
-        for (at, moved) in &self.candidates {
-            let ino = moved.ino.0;
-            let lost = self.unlinked.get(&ino);
-            let (Some(lost), Some(allocation)) = (lost, self.plan.allocations.get_mut(*at)) else {
-                continue;
-            };
-            let is_locked = self.locks.contains_key(&ino);
-            if lost.release.quota == allocation.quota && with_parking.contains(&allocation.quota) {
-                // It has a further name for a while, in a temporary directory below `top`.
-                (allocation.inodes, allocation.data) = (0, 0);
-                allocation.metadata += u64::from(tops.insert(moved.top)) * cost::LINK + cost::LINK;
-                self.plan.locked.retain(|(_, lock)| lock.ino != moved.ino);
-                self.plan.locked_count -= usize::from(is_locked);
-                self.plan.moves.push(*moved);
-                self.unlinked.remove(&ino);
-            } else if lost.replaced == 0 && !is_locked {
-                // No link can cross the boundary of a quota.  Whether the file is open is unknown.
-                allocation.transfer = Transfer::AdoptRemoved;
-            }
-        }
+        // A directory for parked files exists from before the first removal until the end, so it
+        // needs an inode that no removal has to free.
+        parked.retain(|(file, _)| !balances.exceeds_inodes(file.quota));
+        reused.extend(parked.iter().map(|(file, owner)| (file.source, *owner)));
+        reused
     }
 
     /// Credits the inodes that lose all their names.  A locked file is open, and is not freed.
-    fn assign_releases(&mut self) {
-        for (ino, lost) in &self.unlinked {
-            if lost.removed + lost.replaced < lost.nlink || self.locks.contains_key(ino) {
-                continue;
-            }
-            match lost.last.and_then(|at| self.plan.allocations.get_mut(at)) {
+    fn finish(self, job: &Job) -> Outcome<Plan> {
+        if let Some(path) = &self.crossing {
+            let text = "hard link between two quotas: restore each of their directories by itself";
+            return Err(Failure::error(text).at(escape(path)));
+        }
+        let mut plan = self.plan;
+        let is_freed = |it: &&Unlinked| it.left == 0 && !self.locks.contains_key(&it.release.ino);
+        for lost in self.unlinked.values().filter(is_freed) {
+            match lost.last.and_then(|at| plan.allocations.get_mut(at)) {
                 Some(allocation) => allocation.release = Some(lost.release),
-                None => self.plan.removals.push(lost.release),
+                None => plan.removals.push(lost.release),
             }
         }
-    }
-}
-
-/// A new inode like `node` in the directory `level`.
-fn copy(level: Level, node: &Node) -> Allocation {
-    let xattrs = level.xattrs(node);
-    Allocation {
-        source: node.attr.ino,
-        size: node.attr.size,
-        quota: level.quota,
-        inodes: 1,
-        data: cost::data(node),
-        is_exact: false,
-        transfer: Transfer::Copy,
-        inline: cost::inline_data(node) + xattrs,
-        metadata: cost::inode(node) + cost::extra_records(xattrs),
-        release: None,
+        for (at, owner) in self.owners {
+            let lost = self.unlinked.get(&owner.ino.0);
+            plan.has_moved_out |= lost.is_none() && job.from == job.to;
+            let is_removed = lost.filter(is_freed).is_some_and(|it| it.last.is_none());
+            if let Some(file) = plan.allocations.get_mut(at).filter(|_| is_removed) {
+                file.transfer = Transfer::AdoptRemoved;
+            }
+        }
+        // A parked file has a further name for a while.
+        plan.demand.names += self.reused.len() as u64;
+        Ok(plan)
     }
 }

@@ -18,16 +18,18 @@
 //! only when all nodes have released it.  So under a tight quota the restore waits for that, and
 //! if that is not enough, it removes some files before it writes their replacements.
 
-use super::plan::{Allocation, Move, Plan, Release, Transfer, GLOBAL};
-use super::{cost, status, Job};
+use super::plan::Plan;
+use super::quota::{covers, Allocation, Balances, Release, Transfer};
+use super::{status, Job};
 use crate::backup::writer::{data_runs, STEPS_MAX};
 use crate::files::escape;
 use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::{unexpected_reply, Session};
 use crate::output::size;
-use common::ctl::{CtlLog, CtlQuota};
-use common::fs::{Attr, InodeNo, NodeId, Statfs, BLOCK};
+use common::ctl::margin::Margin;
+use common::ctl::CtlQuota;
+use common::fs::{Attr, InodeNo, NodeId, BLOCK};
 use common::msg::{FsOp, FsRep};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -43,14 +45,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How `execute` stays within the free space and the quotas.
 #[derive(Default)]
 pub struct Order {
-    /// The live inodes that are removed in the first pass, although they are to be replaced.
+    /// The value for `Choices::early`.
     pub early: HashSet<u64>,
     /// The live inodes that must be freed before each inode of the snapshot is restored.  Even
     /// with none, the earlier changes must be committed first.
     pub waits: HashMap<InodeNo, Vec<u64>>,
     /// The inodes of the snapshot whose data is not to be copied.
     pub adoptions: HashSet<InodeNo>,
-    pub moves: Vec<Move>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,15 +75,9 @@ struct Shortage {
 /// A plan, with the state of the cluster at one time.
 struct Budget<'a> {
     plan: &'a Plan,
-    statfs: Statfs,
-    log: &'a CtlLog,
     /// While a node is down, no removed file is freed.
     absent: Option<NodeId>,
 }
-
-/// The bytes and inodes that are left of each quota.
-#[derive(Clone)]
-struct Balances(Vec<(i128, i128)>);
 
 /// Fails with both figures unless the plan fits.
 pub fn check(session: &mut Session, socket: &Path, job: &Job, plan: &mut Plan) -> Outcome<Order> {
@@ -90,20 +85,17 @@ pub fn check(session: &mut Session, socket: &Path, job: &Job, plan: &mut Plan) -
     let (mut least, mut shrunk) = (i128::MAX, start);
     loop {
         update_quotas(plan, status::quotas(socket)?);
-        let FsRep::Statfs(statfs) = session.call(FsOp::Statfs)?.map_err(Failure::error)? else {
-            return Err(unexpected_reply());
-        };
-        let (absent, log) = (status::absent_node(socket)?, status::log(socket)?);
-        let budget = Budget {
-            plan,
-            statfs,
-            log: &log,
-            absent,
-        };
+        let absent = status::absent_node(socket)?;
+        let budget = Budget { plan, absent };
+        let mut shortage = budget.disk_shortage(session, socket, 0)?;
+        let needs_removals = shortage.is_some() && !budget.removals().is_empty();
+        if needs_removals {
+            shortage = budget.disk_shortage(session, socket, budget.removals().len())?;
+        }
         let is_late = start.elapsed() > SETTLE_MAX;
-        let Some(shortage) = budget.shortage() else {
+        let Some(shortage) = budget.quota_shortage().or(shortage) else {
             if is_late || !is_counting(plan) {
-                return Ok(budget.order());
+                return Ok(budget.order(needs_removals));
             }
             sleep(POLL_INTERVAL);
             continue;
@@ -148,16 +140,14 @@ fn discount_zeros(session: &mut Session, plan: &mut Plan, shortage: &Shortage) -
         !a.is_exact && quota.map_or(a.transfer == Transfer::Copy, |quota| covers(quota, a.quota))
     };
     let files = Vec::from_iter(plan.allocations.iter_mut().filter(is_unread));
-    let weight = |file: &Allocation| match quota {
-        Some(_) => i128::from(file.data),
-        None => i128::from(file.data) + i128::from(cost::data_metadata(file.size, file.data)),
-    };
-    let mut unread: i128 = files.iter().map(|file| weight(file)).sum();
+    let mut unread: i128 = files.iter().map(|file| i128::from(file.data)).sum();
     let mut excess = shortage.excess();
+    // The margin shrinks with the data.
+    let margin = quota.map_or(shortage.need - unread, |_| 0);
     for file in files.into_iter().filter(|file| file.data > 0) {
-        let before = weight(file);
+        let before = i128::from(file.data);
         // With more data than this, the plan does not fit even if the other files are all zeros.
-        let Ok(most) = u64::try_from(unread - excess + i128::from(shortage.log)) else {
+        let Ok(most) = u64::try_from(unread - excess + margin) else {
             break;
         };
         let Some(data) = nonzero_bytes(session, file, most)? else {
@@ -168,7 +158,7 @@ fn discount_zeros(session: &mut Session, plan: &mut Plan, shortage: &Shortage) -
             file.transfer = Transfer::Copy;
         }
         (file.data, file.is_exact) = (data.min(file.data), true);
-        (unread, excess) = (unread - before, excess - (before - weight(file)));
+        (unread, excess) = (unread - before, excess - (before - i128::from(file.data)));
         if excess <= 0 {
             break;
         }
@@ -196,24 +186,6 @@ fn nonzero_bytes(session: &mut Session, file: &Allocation, most: u64) -> Outcome
     Ok(Some(bytes))
 }
 
-/// Whether a file of the quota `inner` counts against `quota`.
-fn covers(quota: usize, inner: usize) -> bool {
-    quota == GLOBAL || quota == inner
-}
-
-fn charge(allocation: &Allocation) -> (i128, i128) {
-    let bytes = i128::from(allocation.data) + i128::from(allocation.inline);
-    (bytes, allocation.inodes.into())
-}
-
-/// raftd checks no quota for an adoption, so the file that it replaces can stay until then.
-fn checked_bytes(allocation: &Allocation) -> i128 {
-    match allocation.transfer == Transfer::Adopt && allocation.inline == 0 {
-        true => 0,
-        false => charge(allocation).0,
-    }
-}
-
 impl Shortage {
     /// None if there is none.  Adding nothing succeeds even beyond a limit.
     fn new(limit: Limit, need: i128, free: i128) -> Option<Shortage> {
@@ -227,51 +199,6 @@ impl Shortage {
 
     fn excess(&self) -> i128 {
         self.need - self.free
-    }
-}
-
-impl Balances {
-    fn new(quotas: &[CtlQuota]) -> Balances {
-        let left = |limit: u64, used: u64| match limit {
-            0 => i128::MAX / 2,
-            _ => i128::from(limit) - i128::from(used),
-        };
-        let of = |q: &CtlQuota| {
-            let bytes = left(q.limit_bytes, q.used_bytes);
-            (bytes, left(q.limit_inodes, q.used_inodes))
-        };
-        Balances(quotas.iter().map(of).collect())
-    }
-
-    fn add(&mut self, quota: usize, (bytes, inodes): (i128, i128)) {
-        for at in [Some(GLOBAL), (quota != GLOBAL).then_some(quota)] {
-            if let Some(left) = at.and_then(|at| self.0.get_mut(at)) {
-                *left = (left.0 + bytes, left.1 + inodes);
-            }
-        }
-    }
-
-    fn credit(&mut self, release: &Release) {
-        self.add(release.quota, (release.bytes.into(), 1));
-    }
-
-    fn debit(&mut self, allocation: &Allocation) {
-        let (bytes, inodes) = charge(allocation);
-        self.add(allocation.quota, (-bytes, -inodes));
-    }
-
-    /// A quota that has too little left for `allocation`.
-    fn lacking(&self, allocation: &Allocation) -> Option<usize> {
-        self.short_of(
-            allocation.quota,
-            (checked_bytes(allocation), allocation.inodes.into()),
-        )
-    }
-
-    fn short_of(&self, quota: usize, (bytes, inodes): (i128, i128)) -> Option<usize> {
-        let is_short = |left: &(i128, i128)| bytes > left.0.max(0) || inodes > left.1.max(0);
-        let mut quotas = [quota, GLOBAL].into_iter();
-        quotas.find(|quota| self.0.get(*quota).is_some_and(is_short))
     }
 }
 
@@ -296,41 +223,42 @@ impl Budget<'_> {
         }
     }
 
-    fn shortage(&self) -> Option<Shortage> {
-        let shortage = self.quota_shortage();
-        shortage.or_else(|| self.disk_shortage(self.removals().len()))
-    }
-
-    /// `freed` inodes have given back their removal reserve.  As in raftd, removals need no space,
-    /// and only data blocks need free bytes.
-    fn disk_shortage(&self, freed: usize) -> Option<Shortage> {
+    /// The shortage once `freed` inodes are gone.  As in raftd, removals need no space, and only
+    /// data blocks need free bytes.
+    fn disk_shortage(
+        &self,
+        session: &mut Session,
+        socket: &Path,
+        freed: usize,
+    ) -> Outcome<Option<Shortage>> {
         if self.plan.allocations.is_empty() {
-            return None;
+            return Ok(None);
         }
-        // One record is for the undo snapshot itself.
-        let (mut data, mut metadata) = (0, i128::from(self.plan.versions + cost::RECORD));
-        let mut adopted = 0usize;
-        for file in &self.plan.allocations {
-            let copied = if self.adopts(file) { 0 } else { file.data };
-            adopted += usize::from(self.adopts(file));
-            data += i128::from(copied);
-            metadata += i128::from(file.metadata + cost::data_metadata(file.size, copied));
+        let mut demand = self.plan.demand;
+        for file in self.plan.allocations.iter().filter(|file| file.data > 0) {
+            if self.adopts(file) {
+                demand.adopted += 1;
+            } else {
+                demand.files += 1;
+                demand.data = demand.data.saturating_add(file.data);
+            }
         }
-        // An adoption frees the record of a hidden file, but only after its inode was created.
-        metadata -= adopted.saturating_sub(STEPS_MAX) as i128 * i128::from(cost::RECORD);
-        let metadata = (metadata - freed as i128 * i128::from(cost::RESERVE)).max(1);
-        let bytes = if data > 0 { data + metadata } else { 0 };
-        let records = (metadata - 1) / i128::from(cost::RECORD) + 1;
-        let written = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let log = cost::log_growth(self.log, self.statfs.bytes, written, self.absent.is_some());
-        let (free_bytes, free_inodes) = (self.statfs.bytes_free, self.statfs.inodes_free);
-        let shortage = Shortage::new(
-            (None, Unit::Bytes),
-            bytes + i128::from(log),
-            free_bytes.into(),
-        );
-        let shortage = shortage.map(|shortage| Shortage { log, ..shortage });
-        shortage.or_else(|| Shortage::new((None, Unit::Inodes), records, free_inodes.into()))
+        // The writer can create this many inodes before the first adoption.
+        demand.adopted = demand.adopted.saturating_sub(STEPS_MAX as u64);
+        demand.freed = freed as u64;
+        let Margin { records, log, free } = status::margin(socket, demand)?;
+        let FsRep::Statfs(statfs) = session.call(FsOp::Statfs)?.map_err(Failure::error)? else {
+            return Err(unexpected_reply());
+        };
+        let parts = [demand.data, records.saturating_mul(BLOCK), log];
+        let need = parts.into_iter().map(i128::from).sum();
+        let (free, inodes) = (statfs.bytes_free.min(free), statfs.inodes_free);
+        Ok(
+            match Shortage::new((None, Unit::Bytes), need, free.into()) {
+                Some(shortage) if demand.data > 0 => Some(Shortage { log, ..shortage }),
+                _ => Shortage::new((None, Unit::Inodes), records.into(), inodes.into()),
+            },
+        )
     }
 
     fn quota_shortage(&self) -> Option<Shortage> {
@@ -338,7 +266,7 @@ impl Budget<'_> {
         let mut need = Balances(vec![(0, 0); self.plan.quotas.len()]);
         self.removals().iter().for_each(|r| free.credit(r));
         for allocation in &self.plan.allocations {
-            need.add(allocation.quota, charge(allocation));
+            need.add(allocation.quota, allocation.charge());
             if let Some(release) = self.release(allocation) {
                 free.credit(release);
             }
@@ -350,22 +278,22 @@ impl Budget<'_> {
         })
     }
 
-    /// Waits and removes early only where an allocation needs it.  There must be no `shortage`.
-    fn order(&self) -> Order {
+    /// Waits and removes early only where an allocation needs it.  There must be no shortage.
+    /// With `needs_removals`, the disks have space only when the removed files are freed.
+    fn order(&self, mut needs_removals: bool) -> Order {
         let (mut order, allocations) = (Order::default(), &self.plan.allocations);
-        order.moves.clone_from(&self.plan.moves);
         let adoptions = allocations.iter().filter(|it| self.adopts(it));
         order.adoptions = adoptions.map(|it| it.source).collect();
         // The balances now, and once the `pending` inodes are freed.
         let mut now = Balances::new(&self.plan.quotas);
         let (mut later, mut pending) = (now.clone(), self.removals().to_vec());
         pending.iter().for_each(|release| later.credit(release));
-        let mut needs_reserves = self.disk_shortage(0).is_some();
         // For each quota, the next allocation whose old file may be removed early.
         let mut cursors: HashMap<usize, usize> = HashMap::new();
         let mut has_writes = false;
         for (at, allocation) in allocations.iter().enumerate() {
-            while let Some(quota) = later.lacking(allocation) {
+            let (own, checked) = (allocation.quota, allocation.checked());
+            while let Some(quota) = later.short_of(own, checked) {
                 let cursor = cursors.entry(quota).or_default();
                 let next = at.max(*cursor);
                 *cursor = next + 1;
@@ -378,17 +306,17 @@ impl Budget<'_> {
                     pending.push(*release);
                 }
             }
-            if std::mem::take(&mut needs_reserves) || now.lacking(allocation).is_some() {
+            if std::mem::take(&mut needs_removals) || now.short_of(own, checked).is_some() {
                 let waits = order.waits.entry(allocation.source).or_default();
                 waits.extend(pending.drain(..).map(|release| release.ino));
                 now = later.clone();
             }
             // An adoption that overdraws a quota must not overtake the writes that still fit.
-            let overdraws = now.short_of(allocation.quota, charge(allocation)).is_some();
+            let overdraws = now.short_of(own, allocation.charge()).is_some();
             if overdraws && std::mem::take(&mut has_writes) {
                 order.waits.entry(allocation.source).or_default();
             }
-            has_writes |= checked_bytes(allocation) > 0;
+            has_writes |= checked.0 > 0;
             now.debit(allocation);
             later.debit(allocation);
             let release = self.release(allocation);

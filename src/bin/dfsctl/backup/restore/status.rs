@@ -12,12 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The state of the cluster that only the control socket tells: quotas, locks, peers and log.
+//! The state of the cluster that only the control socket tells: quotas, locks, peers and margin.
 
 use crate::backup::status::show;
-use crate::files::report::Outcome;
-use crate::files::session::unexpected_reply;
-use common::ctl::{CtlLock, CtlLog, CtlQuota, CtlReq, MemberRole, PeerState};
+use crate::files::report::{Failure, Outcome};
+use crate::files::session::{unexpected_reply, CLOSED};
+use common::ctl::margin::{Demand, Margin};
+use common::ctl::{CtlLock, CtlQuota, CtlReq, MemberRole, PeerState};
 use common::fs::NodeId;
 use std::collections::HashMap;
 use std::path::Path;
@@ -45,8 +46,14 @@ pub fn absent_node(socket: &Path) -> Outcome<Option<NodeId>> {
     Ok(absent.map(|peer| peer.id))
 }
 
-/// The status of this node's Raft log.  Its size is an estimate for the other nodes.
-pub fn log(socket: &Path) -> Outcome<CtlLog> {
-    let log = show(socket, &CtlReq::ShowLog)?.log;
-    log.ok_or_else(unexpected_reply)
+/// What `demand` takes beyond its file data.
+pub fn margin(socket: &Path, demand: Demand) -> Outcome<Margin> {
+    match show(socket, &CtlReq::Margin(demand)) {
+        // raftd 0.2.0 does not know the request.  If raftd has died, the session fails next.
+        Err(failure) if failure == Failure::error(CLOSED) => Ok(Margin {
+            records: demand.names.saturating_sub(demand.adopted),
+            ..Margin::NONE
+        }),
+        reply => reply?.margin.ok_or_else(unexpected_reply),
+    }
 }

@@ -1,0 +1,110 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The margin of a restore: the space that its changes take beyond their file data.
+//!
+//! A new log segment lowers the capacity, and each node begins its segments at other entries.  So
+//! every node whose disk counts is asked, and the one that will have the least left decides.
+
+use super::Node;
+use crate::env::task::block_in_place;
+use crate::fs::capacity;
+use crate::fs::extent::EXTENT_BYTES;
+use crate::fs::superblock::{Kept, EXTENTS_PER_RECORD, REMOVALS_PER_RECORD};
+use crate::peer::wire::PeerMsg;
+use crate::space::compaction::ADVANCE_BYTES;
+use crate::space::measurement::measure;
+use crate::store::{checkpoint::LOG_BYTES, checksum};
+use common::ctl::margin::{Demand, Margin};
+use common::ctl::CtlRep;
+use common::fs::{InodeNo, NodeId, BLOCK};
+use futures_util::future::join_all;
+use std::time::Duration;
+
+/// The protocol version that has `PeerMsg::Margin`.
+const SINCE: u16 = 18;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The log is compacted before it exceeds this size by a segment, unless a node is down.
+const LOG_PEAK: u64 = LOG_BYTES + ADVANCE_BYTES;
+
+/// An estimate of the records of fs/superblock.rs that the changes and their undo snapshot add.
+fn records(demand: Demand) -> u64 {
+    let blocks = demand.data / BLOCK;
+    let extents = demand.files.saturating_add(demand.data / EXTENT_BYTES);
+    let kept = demand.changed.saturating_sub(demand.freed);
+    let parts = [
+        demand.names.saturating_sub(demand.adopted),
+        // The removal reserve of a new inode is as large as the versions of a changed one.
+        kept.saturating_add(demand.names)
+            .div_ceil(REMOVALS_PER_RECORD),
+        demand.values.div_ceil(Kept::RECORD_BYTES),
+        extents.div_ceil(EXTENTS_PER_RECORD),
+        // Checksum files, with four bytes for each block.
+        demand
+            .files
+            .min(blocks / checksum::in_record(InodeNo::ROOT))
+            + blocks / (BLOCK / 4),
+    ];
+    parts.into_iter().fold(1, u64::saturating_add)
+}
+
+impl Node {
+    pub(super) async fn show_margin(&self, demand: Demand) -> Vec<CtlRep> {
+        let own = self.own_margin(demand);
+        let nodes = capacity::counted(&self.consensus.store.meta().read()).unwrap_or_default();
+        let nodes = nodes.into_iter().filter(|_| demand.data > 0);
+        let margins = join_all(nodes.map(|(node, _)| self.margin_of(node, demand, own))).await;
+        let left = |margin: &Margin| i128::from(margin.free) - i128::from(margin.log);
+        let fullest = margins.into_iter().flatten().min_by_key(left);
+        vec![CtlRep::Margin(fullest.unwrap_or(own)), CtlRep::End]
+    }
+
+    /// None for a peer that is down or too old.
+    async fn margin_of(&self, node: NodeId, demand: Demand, own: Margin) -> Option<Margin> {
+        let peers = &self.consensus.peers;
+        if node == peers.me.node {
+            return Some(own);
+        }
+        let knows_request = peers.version(node) >= Some(SINCE) && self.consensus.is_up(node);
+        let link = peers.control(node).ok().filter(|_| knows_request)?;
+        match link.call(PeerMsg::Margin(demand), ANSWER_TIMEOUT).await {
+            Ok(PeerMsg::MarginRep(margin)) => Some(margin),
+            _ => None,
+        }
+    }
+
+    /// The margin on this node's disk.  Only data blocks need free bytes, and so a measurement.
+    pub(super) fn own_margin(&self, demand: Demand) -> Margin {
+        let (consensus, store) = (&self.consensus, &self.consensus.store);
+        let mut margin = Margin::NONE;
+        margin.records = records(demand);
+        if demand.data > 0 {
+            let peak = match consensus
+                .peers
+                .members()
+                .iter()
+                .all(|id| consensus.is_up(*id))
+            {
+                true => LOG_PEAK,
+                false => LOG_PEAK.max(self.log_limit.get(consensus)),
+            };
+            let metadata = margin.records.saturating_mul(BLOCK);
+            let (log, reserve) = (store.log(), self.conf().reserve);
+            margin.log = log.growth(demand.data.saturating_add(metadata), peak);
+            let disk = block_in_place(|| measure(store, reserve, log.unallocated()));
+            margin.free = disk.map_or(margin.free, |disk| disk.free.bytes);
+        }
+        margin
+    }
+}
