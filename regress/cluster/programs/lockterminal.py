@@ -18,6 +18,7 @@ import os
 import pty
 import select
 import shlex
+import shutil
 import signal
 import time
 
@@ -78,6 +79,16 @@ try:
     types("fg\none\n", "<one>")
     types("\x03", "^C")
     exits(128 + signal.SIGINT)
+
+    # The same if fg comes while dfsctl is about to stop with its command.
+    if shutil.which("strace"):
+        trace = f"{CLUSTER}/trace"
+        delay = "-e trace=kill -e inject=kill:delay_enter=1s:when=2"
+        types(f"strace -DD -o {trace} {delay} {LOCK} {READER} &\n", "<1>")
+        eventually(lambda: b", SIGTTIN" in get(trace))
+        types("fg\none\n", "<one>")
+        types("two\n", "<two>")
+        exits(7)
 
     # A signal to a job ends the command's children before the lock is released.
     child = f"{CLUSTER}/child"

@@ -15,7 +15,7 @@
 //! Process groups and job control, for a program that runs a command of the user.
 
 use nix::errno::Errno;
-use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use nix::sys::signal::{kill, SigSet, SigmaskHow, Signal};
 use nix::sys::stat::{fstat, SFlag};
 use nix::unistd::{self, ForkResult, Pid};
 use std::io::{self, Read, Write};
@@ -69,7 +69,7 @@ pub fn try_wait(pid: Pid) -> io::Result<Option<ExitStatus>> {
 
 /// Whether there is such a process or, for a negative number, process group.
 pub fn exists(pid: Pid) -> bool {
-    nix::sys::signal::kill(pid, None) != Err(Errno::ESRCH)
+    kill(pid, None) != Err(Errno::ESRCH)
 }
 
 pub fn own_group() -> Pid {
@@ -90,6 +90,18 @@ pub fn set_foreground(terminal: &OwnedFd, group: Pid) -> io::Result<()> {
     let set = Errno::result(unsafe { libc::tcsetpgrp(terminal.as_raw_fd(), group.as_raw()) });
     mask.thread_set_mask()?;
     Ok(set.map(drop)?)
+}
+
+/// Stops this process with `signal`, unless `is_needless`.  The signal is already pending during that
+/// test, so a shell that continues the job just after it also discards the signal.
+pub fn stop_unless(signal: Signal, is_needless: impl FnOnce() -> bool) -> io::Result<()> {
+    let mask = SigSet::from(signal).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let sent = kill(Pid::this(), signal).and_then(|()| match is_needless() {
+        true => kill(Pid::this(), Signal::SIGCONT),
+        false => Ok(()),
+    });
+    mask.thread_set_mask()?;
+    Ok(sent?)
 }
 
 /// Whether `fd` can be part of a pipeline, which some shells build from sockets.

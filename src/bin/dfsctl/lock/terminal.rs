@@ -99,9 +99,8 @@ impl Terminal {
             _ => SIGTSTP,
         };
         // In the foreground, the command has only used the terminal before it was passed on.
-        if signal == SIGTSTP || !(self.is_with(own_group()) || self.is_with(command)) {
-            let _ = proc::kill(Pid::this(), signal);
-        }
+        let is_foreground = || self.is_with(own_group()) || self.is_with(command);
+        let _ = job::stop_unless(signal, || signal != SIGTSTP && is_foreground());
         self.pass_to(command);
         let _ = proc::kill(Pid::from_raw(-command.as_raw()), SIGCONT);
     }
