@@ -538,6 +538,19 @@ fn rekey(log: &mut Log) {
     log.leader(Op::ReplaceKey { old, new });
 }
 
+fn file_limits(log: &mut Log) {
+    let (node, s) = (NodeId(1), log.start(1, 400));
+    let ino = log.file(s, "counted");
+    log.leader(Op::FileLimit {
+        node,
+        limit: Some(9),
+    });
+    log.entry(Some(s), write(ino, WriteAt::Offset(1 << 20)), &[1]);
+    log.by(s, unlink("counted"));
+    log.by(s, Op::ReleaseOrphans { inodes: vec![ino] });
+    log.leader(Op::FileLimit { node, limit: None });
+}
+
 fn tmpfiles(log: &mut Log) {
     let s = log.start(1, 99);
     let ino = superblock::load(&log.meta.read()).unwrap().next_ino;
@@ -793,6 +806,7 @@ fn script(log: &mut Log) {
     log.leader(Op::SetNodeName(node, "web1".into()));
     staging(log);
     rekey(log);
+    file_limits(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

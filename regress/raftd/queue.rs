@@ -71,7 +71,7 @@ fn a_stalled_queue_delays_no_other_and_leaves_its_payloads_in_the_log() {
     assert_eq!(node.read(other), [2; 4096]);
     assert!(store.queues().is_long(slow) && !store.queues().is_long(other));
     assert!(store.queues().memory() < 2 << 20);
-    assert_eq!(store.queues().backlog().bytes, 20 * MIB);
+    assert_eq!(store.account().backlog().bytes, 20 * MIB);
     drop(paused);
     drop(pause(&node, &store, slow));
     assert!(node.read(slow)[4096..] == want);

@@ -22,7 +22,7 @@ use common::fs::BLOCK;
 use common::log_warn;
 use common::sys::file::{LOST, O_DIRECT};
 use nix::errno::Errno;
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{statvfs, Statvfs};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{read_dir, read_to_string, remove_file, rename, File, OpenOptions};
@@ -47,23 +47,34 @@ const OPEN_RETRY: Duration = Duration::from_millis(20);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_RETRY: Duration = Duration::from_secs(1);
 
-/// The size of a local file system, in bytes: available to raftd, and total.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The bytes and inodes of a local file system: available to raftd, and total.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
     pub free: u64,
     pub all: u64,
+    pub inodes_free: u64,
+    /// 0 if the file system allocates inodes on demand.  `inodes_free` is then large.
+    pub inodes: u64,
 }
 
 impl Disk {
     pub fn of(dir: &Path) -> io::Result<Disk> {
-        let st = statvfs(dir)?;
-        // The widths of these fields differ between systems.
-        #[allow(clippy::unnecessary_cast)]
+        Ok(statvfs(dir)?.into())
+    }
+}
+
+impl From<Statvfs> for Disk {
+    // The widths of these fields differ between systems.
+    #[allow(clippy::unnecessary_cast)]
+    fn from(st: Statvfs) -> Disk {
         let bytes = |blocks| (blocks as u64).saturating_mul(st.fragment_size() as u64);
-        Ok(Disk {
+        let (inodes, free) = (st.files() as u64, st.files_available() as u64);
+        Disk {
             free: bytes(st.blocks_available()),
             all: bytes(st.blocks()),
-        })
+            inodes_free: if inodes == 0 { 1 << 32 } else { free },
+            inodes,
+        }
     }
 }
 

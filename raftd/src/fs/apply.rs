@@ -212,6 +212,8 @@ fn execute(
         effects: Effects::default(),
         extent_budget: trim::STEP,
         miscounted: false,
+        checksum_files: 0,
+        inodes_for_root: 0,
         options,
     };
     // A prediction has no origin, so only the log can grant what is reserved for root.
@@ -221,6 +223,7 @@ fn execute(
         exec.sup.capacity = None;
     } else if is_unprivileged {
         exec.sup.capacity = minfree::user_capacity(exec.tx, sup)?;
+        exec.inodes_for_root = minfree::get(exec.tx)?.map_or(0, |minfree| minfree.inodes);
     }
     let done = exec.dispatch(&cmd.op, session, &cmd.payload);
     if options.is_acknowledged || is_unprivileged {
@@ -228,6 +231,7 @@ fn execute(
     }
     match done {
         Ok(reply) => {
+            exec.count_files()?;
             if exec.miscounted && !options.is_speculative {
                 exec.note_miscount();
             }

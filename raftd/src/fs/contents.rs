@@ -21,6 +21,7 @@ use super::error::OpResult;
 use super::execution::Execution;
 use super::extent::{self, Allocation, Freed};
 use super::file::FileNo;
+use super::file_limit::checksum_files;
 use super::inode::{self, Contents, Inode};
 use super::op::WriteAt;
 use super::payload::Payload;
@@ -94,7 +95,7 @@ impl Execution<'_, '_> {
         let blocks = end.div_ceil(BLOCK) - offset / BLOCK;
         let limits = self.admit_write(blocks, offset < inode.size() && plan.blocks < blocks)?;
         let copies = self.plan_copies(ino, inode, Overwrite::Write(offset..end), plan.blocks)?;
-        self.allocate(ino, inode, &plan)?;
+        self.allocate(ino, inode, &plan, end)?;
         self.make_copies(copies)?;
         self.count_write(&limits)?;
         if let Contents::Backing { size, .. } = &mut inode.contents {
@@ -157,7 +158,7 @@ impl Execution<'_, '_> {
         }
         let plan = self.plan(ino, inode, 0..0)?;
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(new..inode.size()), 0)?;
-        self.allocate(ino, inode, &plan)?;
+        self.allocate(ino, inode, &plan, new)?;
         self.make_copies(copies)?;
         Ok(self.set_backing_size(inode.file(ino), inode, new)?)
     }
@@ -196,13 +197,14 @@ impl Execution<'_, '_> {
         Ok(plan)
     }
 
-    /// Allocates the blocks of `plan`, and moves inline data to a backing file.  Fails before any
-    /// change if space or quota is lacking.
+    /// Allocates the blocks of `plan` for a file that is to reach `end`, and moves inline data to a
+    /// backing file.  Fails before any change if space or quota is lacking.
     pub(super) fn allocate(
         &mut self,
         ino: InodeNo,
         inode: &mut Inode,
         plan: &Allocation,
+        end: u64,
     ) -> OpResult<()> {
         // The plan includes the block of an inline file, which is already charged to the quota.
         let spills = matches!(inode.contents, Contents::Inline(_));
@@ -213,6 +215,9 @@ impl Execution<'_, '_> {
         // The first extent takes the place of the inline data, so it needs no new space.
         let extents = plan.extents.saturating_sub(u64::from(spills));
         self.sup.check_extents(extents)?;
+        let checksums = checksum_files(end).saturating_sub(checksum_files(inode.size()));
+        self.check_files(u64::from(spills) + checksums)?;
+        self.checksum_files += checksums as i64;
         self.charge(inode.tree, more as i64, 0)?;
         self.sup.used_blocks += plan.blocks;
         self.sup.extents += plan.extents;

@@ -21,7 +21,7 @@ use super::lock::LockOwner;
 use super::op::Op;
 use super::payload::Payload;
 use super::superblock::Capacity;
-use super::{absence, capacity, minfree, node_name, overwrite, revoked};
+use super::{absence, capacity, file_limit, minfree, node_name, overwrite, revoked};
 use common::fs::{FsError, SessionId};
 
 /// Gives the reply `Done` to an operation that has no result of its own.
@@ -74,6 +74,7 @@ impl Execution<'_, '_> {
                 Ok(Reply::Done)
             }
             Op::OverwriteLimit { node, limit } => done(overwrite::set(self.tx, *node, *limit)),
+            Op::FileLimit { node, limit } => done(file_limit::set(self.tx, *node, *limit)),
             Op::ReplaceStore { node, store, step } => {
                 done(self.replace_store(*node, *store, *step))
             }

@@ -33,6 +33,10 @@ pub(super) struct Execution<'t, 'm> {
     pub(super) extent_budget: usize,
     /// A usage counter was found to be wrong; see `recount`.
     pub(super) miscounted: bool,
+    /// The checksum files that it has created, minus those removed.  Those of copies do not count.
+    pub(super) checksum_files: i64,
+    /// The local inodes that it must leave free; see `minfree`.
+    pub(super) inodes_for_root: u64,
     pub(super) options: ExecOptions,
 }
 

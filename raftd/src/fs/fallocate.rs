@@ -137,7 +137,7 @@ impl Execution<'_, '_> {
             _ => 0..0,
         };
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(cleared), plan.blocks)?;
-        self.allocate(ino, inode, &plan)?;
+        self.allocate(ino, inode, &plan, new)?;
         self.make_copies(copies)?;
         let ino = inode.file(ino);
         if bytes.end > new {

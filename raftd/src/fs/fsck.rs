@@ -100,6 +100,8 @@ fn execute(
         effects: Effects::default(),
         extent_budget: trim::STEP,
         miscounted: false,
+        checksum_files: 0,
+        inodes_for_root: 0,
         options: ExecOptions::default(),
     };
     change(&mut exec)?;

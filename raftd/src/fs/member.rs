@@ -29,7 +29,7 @@ use super::effects::{Change, Member};
 use super::error::OpResult;
 use super::execution::Execution;
 use super::op::{Identity, ReplaceStep, TokenHash};
-use super::{capacity, overwrite, rekey, replace, session, token};
+use super::{capacity, file_limit, overwrite, rekey, replace, session, token};
 use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY};
 use crate::meta::{decode, MetaResult, View};
 use common::conf::NODE_RANGE;
@@ -227,6 +227,7 @@ impl Execution<'_, '_> {
     fn retire_member(&mut self, node: NodeId, store: u64) -> MetaResult<()> {
         self.end_sessions(node, false)?;
         overwrite::set(self.tx, node, None)?;
+        file_limit::set(self.tx, node, None)?;
         capacity::forget(self.tx, node)?;
         self.sup.capacity = capacity::minimum(self.tx)?;
         replace::put(self.tx, node, store, ReplaceStep::Member)?;

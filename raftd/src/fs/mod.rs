@@ -37,7 +37,7 @@
 //! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction`, `staging` |
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
 //! | file data | `contents`, `file`, `fallocate`, `extent`, `trim` |
-//! | space accounting | `superblock`, `capacity`, `minfree`, `quota`, `overwrite`, `recount` |
+//! | space accounting | `superblock`, `capacity`, `file_limit`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
@@ -62,6 +62,7 @@ mod execution;
 pub mod extent;
 pub mod fallocate;
 pub mod file;
+pub mod file_limit;
 pub mod footprint;
 pub mod fsck;
 pub mod identity;

@@ -459,6 +459,12 @@ pub enum Op {
         old: [u8; 32],
         new: [u8; 32],
     },
+    // The variants from here on need cluster version 18.
+    /// The node's limit for local files, if any; see `file_limit`.
+    FileLimit {
+        node: NodeId,
+        limit: Option<i64>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

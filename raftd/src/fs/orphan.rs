@@ -18,7 +18,7 @@
 //! when the list is empty.  A session removes itself with `Op::ReleaseOrphans`.  Ended, evicted and
 //! stopped sessions are removed in inode order, by the leader's `Op::ReapOrphans` entries.
 
-use super::effects::{Change, DataOp};
+use super::effects::Change;
 use super::execution::Execution;
 use super::extent::Freed;
 use super::inode::{self, inode_key, Contents, Inode};
@@ -161,7 +161,7 @@ impl Execution<'_, '_> {
                 let freed = self.free_beyond(ino, 0)?;
                 // Release all blocks now, even if some extent records are left to `Op::Trim`.
                 self.release_blocks(inode.tree, &Freed { blocks, ..freed })?;
-                self.effects.data.push(DataOp::Remove { ino });
+                self.remove_file(ino, inode.size());
             }
             Contents::Directory { .. } => {
                 self.forget_quota(ino, inode)?;

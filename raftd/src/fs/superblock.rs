@@ -21,6 +21,7 @@
 //! space, so each report corrects any overestimate.  Space freed inside the database is reusable
 //! only for metadata, which is why `Capacity::inodes` is reported separately.
 
+use crate::env::tuning::scaled;
 use crate::meta::schema::SUPERBLOCK;
 use crate::meta::{decode, encode, MetaError, MetaResult, View, WriteView};
 use common::fs::{FsError, InodeNo, Statfs, BLOCK};
@@ -172,7 +173,7 @@ impl Superblock {
 
     /// Whether the file system is close to its capacity or its global quota.
     pub fn is_low_on_space(&self) -> bool {
-        let is_low = |(bytes, records)| bytes < LOW_SPACE || records < LOW_RECORDS;
+        let is_low = |(bytes, records)| bytes < scaled(LOW_SPACE) || records < LOW_RECORDS;
         self.free().is_some_and(is_low) || self.limit.is_low_on_space(self.charged_blocks())
     }
 
@@ -238,7 +239,7 @@ impl QuotaLimit {
 
     /// Whether less than an eighth of the limit is left.  That threshold is between 1 and 64 MiB.
     pub(super) fn is_low_on_space(&self, used_blocks: u64) -> bool {
-        self.left(used_blocks) < LOW_SPACE.min((self.bytes / 8).max(LOW_SPACE / 64))
+        self.left(used_blocks) < scaled(LOW_SPACE).min((self.bytes / 8).max(scaled(LOW_SPACE) / 64))
     }
 
     /// Reduces the totals and free counts in `statfs` to this limit.

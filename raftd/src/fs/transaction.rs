@@ -147,6 +147,7 @@ impl Execution<'_, '_> {
                 Err(OpError::Fs(error)) => {
                     self.tx.rollback();
                     (self.sup, self.effects, self.miscounted) = (sup, Default::default(), false);
+                    self.checksum_files = 0;
                     return Ok(Reply::Aborted(Abort::Step { number, error }));
                 }
                 Err(e) => return Err(e),

@@ -101,6 +101,8 @@ pub const CAPACITY: u8 = b'k';
 pub const DISK_PRESSURE: u8 = b'u';
 /// The `OverwriteLimits`.
 pub const OVERWRITE_LIMITS: &[u8] = b"O";
+/// The `FileLimits`.
+pub const FILE_LIMITS: &[u8] = b"#";
 /// The `MinFree`, if anything is reserved for root.
 pub const MINFREE: &[u8] = b"M";
 /// A flag: a usage counter is wrong.

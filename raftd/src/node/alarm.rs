@@ -23,11 +23,15 @@ use crate::peer::handshake::NO_NODE_ID;
 use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{self, Critical, Warning};
 use common::fs::NodeId;
+use std::time::Duration;
 
 /// The kinds of alarm that other modules look for.
 pub const NOT_MEMBER: &str = "member";
 pub const RESYNC: &str = "resync";
 pub const STALLED: &str = "stalled";
+
+/// A change of a backing file that takes this long blocks its readers and a checkpoint.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 const HAS_LEFT: &str = "has left the cluster: stop dfsd and empty the data directory";
 const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
@@ -60,6 +64,17 @@ impl Node {
 
         let remedy = "free space on the disk of the data directory, or repair it";
         add(Critical, STALLED, store.alarm().as_deref(), remedy);
+        let slowest = store.queues().slowest().filter(|_| store.alarm().is_none());
+        let stuck = slowest
+            .filter(|(_, age)| *age >= STUCK_AFTER)
+            .map(|(file, age)| {
+                format!(
+                    "disk: the queue of {} has been stuck for {} s",
+                    store.describe(file),
+                    age.as_secs()
+                )
+            });
+        add(Warning, "slow", stuck.as_deref(), "check the disk");
         let metadata = store.meta().alarm();
         add(Critical, "corrupt", metadata.as_deref(), corruption);
         let log = store.log().is_damaged().then_some(LOG_CORRUPT);

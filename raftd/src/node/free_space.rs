@@ -16,13 +16,14 @@
 
 use super::alarm::see;
 use super::Node;
+use crate::env::file::Disk;
+use crate::env::tuning::scaled;
 use crate::fs::superblock::{self, Capacity, QuotaLimit, LOW_SPACE};
 use crate::fs::{capacity, quota};
 use crate::meta::{MetaResult, View};
 use crate::store::reserves::{self, Use};
 use common::ctl::health::{CtlDisk, CtlProblem, Severity};
 use common::fs::{InodeNo, BLOCK, IO_MAX};
-use std::io;
 
 /// Less free space than this percentage is a problem of that severity.
 const THRESHOLDS: [(u64, Severity); 2] = [(2, Severity::Critical), (10, Severity::Warning)];
@@ -92,19 +93,26 @@ pub fn quota_shortages(quota: &quota::Quota) -> Vec<(u64, String, String)> {
 }
 
 impl Node {
-    /// Measures the disk of the data directory.  This may wait for that disk.
-    pub(super) fn disk(&self) -> io::Result<CtlDisk> {
-        let disk = self.consensus.store.data().free_space()?.disk;
+    /// The part of the data directory's `disk` that the file system may use.
+    pub(super) fn usable(&self, disk: Disk) -> CtlDisk {
         let reserve = reserves::reserve(self.conf().reserve, disk.all);
-        Ok(CtlDisk {
+        CtlDisk {
             bytes: disk.all,
             bytes_free: Use::FileData { reserve }.available(disk),
-        })
+        }
     }
 }
 
+pub fn inode_problem(disk: Disk) -> Option<CtlProblem> {
+    let free = disk.inodes_free.saturating_sub(reserves::inode_floor(disk));
+    let severity = severity(free, disk.inodes).filter(|_| disk.inodes > 0)?;
+    let text = format!("disk: {free} of {} inodes free", disk.inodes);
+    let remedy = "delete files, or give the disk of the data directory more inodes";
+    Some(CtlProblem::new(severity, "disk", text, remedy))
+}
+
 pub fn disk_problem(disk: CtlDisk) -> Option<CtlProblem> {
-    let severity = match disk.bytes_free < LOW_SPACE {
+    let severity = match disk.bytes_free < scaled(LOW_SPACE) {
         true => Severity::Critical,
         false => severity(disk.bytes_free, disk.bytes)?,
     };

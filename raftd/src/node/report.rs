@@ -144,7 +144,9 @@ impl Node {
         problems.extend(self.lost_mounts());
         problems.extend(self.lost_lookups());
         problems.extend(self.hook_problems());
-        let disk = self.disk();
+        let disk = self.consensus.store.data().disk();
+        problems.extend(disk.iter().copied().filter_map(free_space::inode_problem));
+        let disk = disk.map(|disk| self.usable(disk));
         problems.extend(match &disk {
             Ok(disk) => free_space::disk_problem(*disk),
             Err(e) => {

@@ -211,7 +211,7 @@ impl Node {
         spawn(capacity::report_capacity(consensus(), conf()));
         let log_limit = self.log_limit.clone();
         spawn(compaction::advance_compaction_index(consensus(), log_limit));
-        spawn(compaction::purge(consensus()));
+        spawn(compaction::purge(consensus(), conf()));
         spawn(gc::sweep(consensus().store));
         spawn(gc::run(consensus(), Scheduler::new(self.schedules.clone())));
         spawn(absent::run(consensus()));

@@ -12,19 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reports this node's capacity and overwrite limit through the log.
+//! Reports this node's capacity, file limit and overwrite limit through the log.
 //!
 //! The file system is as large as the smallest reported disk (fs/capacity.rs).  A disk that other
 //! programs have filled is reported as under pressure instead, so that it stalls only its node.
 
 use super::measurement::{measure, Measurement};
-use super::pressure::PressureDetector;
+use super::pressure::{has_inode_pressure, PressureDetector};
 use crate::env::clock::{sleep, tick, timeout, Instant};
 use crate::env::task::block_in_place;
-use crate::fs::capacity;
 use crate::fs::op::Op;
 use crate::fs::overwrite::OverwriteLimits;
 use crate::fs::superblock::Capacity;
+use crate::fs::{capacity, file_limit};
 use crate::raft::Consensus;
 use crate::store::datadir::baseline::Baseline;
 use common::conf::Conf;
@@ -49,13 +49,13 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 const STEP_SHARE: u64 = 8;
 
 /// Task: measures the local disk, more often while it fills, and proposes each change of capacity,
-/// disk pressure and overwrite limit.  A witness stores no file data, and reports nothing.
+/// disk pressure and limits.  A witness stores no file data, and reports nothing.
 pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let node = consensus.id();
     if consensus.store.is_witness() {
         return;
     }
-    let (mut reported, mut proposed_pressure) = (None, None);
+    let (mut reported, mut reported_files, mut proposed_pressure) = (None, None, None);
     let dir = consensus.store.dir();
     let mut detector = PressureDetector::new(block_in_place(|| Baseline::load(dir)));
     let mut overwrites = LimitReporter::default();
@@ -87,7 +87,9 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             let applied = capacity::has_disk_pressure(&consensus.store.meta().read(), node);
             let applied = applied.unwrap_or(false);
             let was_active = proposed_pressure.unwrap_or(applied);
-            let active = detector.has_pressure(&disk, was_active);
+            let files = reported_files.unwrap_or(disk.files.nodes.get(&node).copied());
+            let lacks_inodes = has_inode_pressure(&disk, files, was_active);
+            let active = detector.has_pressure(&disk, was_active) || lacks_inodes;
             if let Some(baseline) = detector.unsaved() {
                 // After a failure, the next measurement tries again.
                 if block_in_place(|| baseline.save(dir)).is_ok() {
@@ -102,6 +104,14 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             // Report pressure before the capacity, and its end after it, so that the reduced
             // capacity never limits the cluster.
             ops.extend(mark.take_if(|_| active));
+            let may_limit = consensus.store.cluster_version() >= file_limit::SINCE;
+            if let Some(limit) = disk
+                .next_file_limit(files)
+                .filter(|_| may_limit && !lacks_inodes)
+            {
+                reported_files = Some(limit);
+                ops.push(Op::FileLimit { node, limit });
+            }
             if !disk.is_stalled && reported.is_none_or(|last| disk.is_worth_reporting(last)) {
                 reported = Some(disk.capacity);
                 ops.push(Op::Capacity {

@@ -22,10 +22,11 @@
 //! A dead peer holds back the compaction index until the log reaches its limit.  Then the log is no
 //! longer retained for it, and it needs a resync.  The same goes for a live peer that keeps falling
 //! behind.  The limit comes from the leader's dfsd.conf, or else from the smallest disk of a live
-//! node, because the cluster may stall when that disk is full.
+//! node, because the cluster may stall when that disk is full.  A log that runs out of space below
+//! its limit is freed by its own node, since the cluster may be unable to commit anything.
 
 use crate::env::clock::{tick, timeout, Instant};
-use crate::env::tuning::Tunable;
+use crate::env::tuning::{scaled, Tunable};
 use crate::fs::op::Op;
 use crate::fs::{capacity, superblock};
 use crate::raft::Consensus;
@@ -54,6 +55,10 @@ const PEAK_WINDOW: Duration = Duration::from_secs(3600);
 /// How long to wait for openraft to register a checkpoint as its snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
+fn grace() -> Duration {
+    RETENTION_GRACE.min(expiry::dead_after())
+}
+
 /// Task: on the leader, proposes a higher compaction index whenever that is worth an entry.
 pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLimit>) {
     let logged = || {
@@ -72,7 +77,7 @@ pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLi
         };
         let now = consensus.store.compaction_index().max(proposed);
         let bytes = logged();
-        let is_much_logged = bytes.saturating_sub(written) >= ADVANCE_BYTES;
+        let is_much_logged = bytes.saturating_sub(written) >= scaled(ADVANCE_BYTES);
         let step = Tunable::CompactionEntries.or(ADVANCE_ENTRIES);
         if index >= now.saturating_add(step) || (index > now && is_much_logged) {
             (written, proposed) = (bytes, index);
@@ -171,7 +176,7 @@ fn unneeded_index(
         return None;
     }
     let full = consensus.store.log().bytes() > limit;
-    let grace = RETENTION_GRACE.min(expiry::dead_after());
+    let grace = grace();
     let first = consensus.store.log().first_index();
     let last = m.last_log_index.unwrap_or(0);
 
@@ -229,16 +234,47 @@ fn purgeable_index(consensus: &Consensus) -> u64 {
     committed.max(peers.compaction_index()).max(min_applied)
 }
 
+/// The highest index that a majority of the voters, all of them up, has applied; else 0.
+fn applied_by_quorum(consensus: &Consensus) -> u64 {
+    let applied = |id| consensus.peers.applied(id) * u64::from(consensus.is_up(id));
+    let mut all = Vec::from_iter(
+        consensus
+            .metrics()
+            .membership_config
+            .voter_ids()
+            .map(applied),
+    );
+    all.sort_unstable();
+    all.iter().nth_back(all.len() / 2).copied().unwrap_or(0)
+}
+
 /// Task: frees the local log as far as a checkpoint covers it and no member needs it.  Normally
 /// openraft does that; a log that is `stalled` for lack of space is freed directly.
-pub async fn purge(consensus: Consensus) {
+pub async fn purge(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let mut checkpoints = consensus.store.checkpoints();
     let mut purged = 0;
+    // Since when the log has lacked space, without progress of the members that hold it back.
+    let (mut held_at, mut held_since) = (0, None);
     loop {
         let _ = timeout(POLL_INTERVAL, checkpoints.changed()).await;
         let checkpoint = checkpoints.borrow_and_update().index().unwrap_or(0);
-        let upto = checkpoint.min(purgeable_index(&consensus));
+        let mut upto = checkpoint.min(purgeable_index(&consensus));
         let log = consensus.store.log();
+        // A configured limit is followed for as long as the log can be written.
+        let is_short = log.stats().stalled || log.stats().no_space && conf.borrow().log_limit == 0;
+        if upto == checkpoint || upto > held_at && upto >= log.first_index() {
+            (held_at, held_since) = (upto, None);
+        }
+        if is_short && held_since.get_or_insert_with(Instant::now).elapsed() > grace() {
+            upto = upto.max(checkpoint.min(applied_by_quorum(&consensus)));
+            if consensus.raft.is_leader() {
+                let members = consensus.metrics().membership_config;
+                let behind = members
+                    .nodes()
+                    .filter(|(id, _)| consensus.peers.applied(**id) < upto);
+                behind.for_each(|(id, _)| consensus.peers.mark_needs_resync(*id));
+            }
+        }
         if log.stats().stalled {
             // Bypass openraft: it waits for apply, which waits for space in the log.
             consensus.store.trigger_checkpoint();

@@ -14,6 +14,9 @@
 
 //! Measures this node's disk while apply continues.
 
+use crate::env::file::Disk;
+use crate::env::tuning::scaled;
+use crate::fs::file_limit::{self, FileLimits};
 use crate::fs::overwrite::{self, OverwriteLimits};
 use crate::fs::superblock::{self, Capacity};
 use crate::store::reserves::{self, Usage};
@@ -49,8 +52,13 @@ pub struct Measurement {
     /// False if `ours` is only a lower bound: while backing files are being removed, the log or the
     /// database changes its size, or space is being preallocated.
     pub is_exact: bool,
-    /// The size of the disk, in bytes.
-    pub size: u64,
+    pub local: Disk,
+    /// Records and extents.  Each can take a block that `ours` misses, for checksums or an inode.
+    pub objects: u64,
+    /// The highest count of local files that the disk can hold; None if it has no such limit.
+    pub file_limit: Option<i64>,
+    pub files: FileLimits,
+    pub dead_files: u64,
     /// Bytes written to backing files since the start; see `Data::written`.
     pub written: u64,
     /// Bytes that may be overwritten; None if that takes no space.
@@ -63,8 +71,8 @@ impl Measurement {
     /// the overwrite `budget`, whichever is less.  None unless one of them is low but not zero.
     pub fn step(&self) -> Option<u64> {
         let left = [Some(self.free.bytes), self.budget].into_iter().flatten();
-        let low = left.filter(|bytes| (1..HEADROOM_LOW).contains(bytes));
-        Some((low.min()? / HEADROOM_SHARE).max(1 << 20))
+        let low = left.filter(|bytes| (1..scaled(HEADROOM_LOW)).contains(bytes));
+        Some((low.min()? / HEADROOM_SHARE).max(scaled(1 << 20)))
     }
 
     /// Ignores as much of a drop from the `reported` capacity as a preallocation may have caused.
@@ -84,8 +92,24 @@ impl Measurement {
         let dropped = reported.bytes.saturating_sub(now.bytes);
         // With a larger error, one operation could need more than the reserve covers.
         dropped > self.reserve / 2
-            || moved(reported.bytes, now.bytes, free.bytes, CAPACITY_STEP)
-            || moved(reported.inodes, now.inodes, free.inodes, 1024)
+            || moved(reported.bytes, now.bytes, free.bytes, scaled(CAPACITY_STEP))
+            || moved(reported.inodes, now.inodes, free.inodes, self.inode_step())
+    }
+
+    /// The error of a report must stay well within the floor of the inodes, if they are the limit.
+    fn inode_step(&self) -> u64 {
+        (reserves::inode_floor(self.local) / 4).max((self.local.inodes_free / 8).min(1024))
+    }
+
+    /// The file limit to report in place of the `reported` one, if that is worth a log entry.  It
+    /// does not fall below the count: that would refuse no more, and hide disk pressure.
+    pub fn next_file_limit(&self, reported: Option<i64>) -> Option<Option<i64>> {
+        let Some((old, now)) = reported.zip(self.file_limit) else {
+            return (reported != self.file_limit).then_some(self.file_limit);
+        };
+        let now = now.max(old.min(self.files.count));
+        let step = self.inode_step().max(now.abs_diff(self.files.count) / 8);
+        (old.abs_diff(now) > step).then_some(Some(now))
     }
 }
 
@@ -97,7 +121,7 @@ pub fn measure(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<Me
     let mut attempts = 1;
     loop {
         let (disk, error) = measure_once(store, reserve, unallocated_log)?;
-        if error <= CAPACITY_STEP || attempts == ATTEMPTS {
+        if error <= scaled(CAPACITY_STEP) || attempts == ATTEMPTS {
             return Ok(disk);
         }
         attempts += 1;
@@ -115,16 +139,22 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     // Apply changes the usage and the backlog together, under the lock that this view holds.
     let view = meta.read();
     let (before, limits) = (superblock::load(&view)?, overwrite::load(&view)?);
-    let backlog = store.queues().backlog();
+    let backlog = store.account().backlog();
+    let (files, dead_files) = (file_limit::load(&view)?, store.account().dead_files());
     drop(view);
-    let (map, was_freeing) = (meta.space()?, backlog.is_freeing || is_freeing());
+    let (map, was_freeing) = (
+        meta.space()?,
+        backlog.cut + backlog.removals > 0 || is_freeing(),
+    );
     let local = data.free_space()?;
     let after = superblock::load(&meta.read())?;
-    let drained = backlog.bytes.saturating_sub(store.queues().backlog().bytes);
+    let drained = backlog
+        .bytes
+        .saturating_sub(store.account().backlog().bytes);
     let [first, last] = [before, after].map(|sup| sup.data_blocks().saturating_mul(BLOCK));
     let usage = Usage {
         disk: local.disk,
-        disk_inodes: local.inodes,
+        dead_files: dead_files.min(store.account().dead_files()),
         is_cow: data.is_cow(),
         reserve: reserves::reserve(reserve, local.disk.all),
         totals: if last < first { after } else { before },
@@ -150,7 +180,11 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         file_bytes: last,
         ours: ours.saturating_sub(backlog.bytes),
         is_exact: !has_freed && backlog.preallocated == 0 && last_overhead == overhead,
-        size: local.disk.all,
+        local: local.disk,
+        objects: after.records().saturating_add(after.extents),
+        file_limit: (local.disk.inodes > 0).then(|| files.count.saturating_add(budget.files)),
+        files,
+        dead_files,
         written: data.written(),
         budget: budget.overwrites,
         limits,
@@ -181,7 +215,16 @@ pub(super) mod tests {
             file_bytes: 0,
             ours: 0,
             is_exact: false,
-            size: 2000 * MIB,
+            local: Disk {
+                free: (mib + 100) * MIB,
+                all: 2000 * MIB,
+                inodes_free: 5000,
+                inodes: 8000,
+            },
+            objects: 0,
+            file_limit: None,
+            files: FileLimits::default(),
+            dead_files: 0,
             written: 0,
             budget: None,
             limits: OverwriteLimits::default(),

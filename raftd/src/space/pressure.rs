@@ -14,17 +14,22 @@
 
 //! Detects disk pressure: other programs, not the file system, have filled this node's disk.
 //!
-//! Each measurement is compared with a baseline: the most space that dfsd has had.  A raftd that
-//! starts on a nearly full disk keeps the baseline of the previous incarnation, which may have
-//! ended before it could report the pressure.
+//! What counts is who has taken the last free space.  Each measurement is compared with a baseline:
+//! the space that other programs left to dfsd when there was last enough.  What they took earlier
+//! only makes the disk smaller.  A raftd that starts on a nearly full disk keeps the baseline of
+//! the previous incarnation, which may have ended before it could report the pressure.
 
 use super::measurement::Measurement;
+use crate::env::tuning::scaled;
 use crate::store::datadir::baseline::Baseline;
-use crate::store::reserves::{PRESSURE_BEGINS, PRESSURE_ENDS, PRESSURE_MARGIN};
+use crate::store::reserves::{inode_floor, Use, PRESSURE_BEGINS, PRESSURE_ENDS, PRESSURE_MARGIN};
 use crate::store::Store;
+use common::fs::BLOCK;
 
 /// Inexact measurements that are skipped in a row.
 const INEXACT_MAX: u32 = 3;
+/// Checksums and the metadata of the local file system take up to this part of new file data.
+const OVERHEAD_SHARE: u64 = 8;
 /// A smaller change of the baseline is not saved.
 const BASELINE_STEP: u64 = PRESSURE_MARGIN / 4;
 
@@ -34,10 +39,9 @@ pub(super) struct PressureDetector {
     baseline: Option<Baseline>,
     /// The baseline in the data directory.
     saved: Option<Baseline>,
-    /// `Measurement::ours` and `written` of the last exact measurement.
-    last: (u64, u64),
-    /// The value of `ours` that ends the current pressure, once an exact measurement has shown it.
-    ends_at: Option<u64>,
+    /// `Measurement::written` and `objects` when the baseline was last updated.
+    written: u64,
+    objects: Option<u64>,
     /// Consecutive inexact measurements with little free space.
     inexact: u32,
 }
@@ -68,7 +72,7 @@ impl PressureDetector {
     /// Whether to skip a measurement: space is low, but the next checkpoint will free that of files
     /// being removed.  Only a few are skipped, because removals could continue indefinitely.
     pub fn should_wait(&mut self, disk: &Measurement, store: &Store) -> bool {
-        if disk.is_exact || disk.free.bytes >= PRESSURE_BEGINS {
+        if disk.is_exact || disk.free.bytes >= scaled(PRESSURE_BEGINS) {
             self.inexact = 0;
             return false;
         }
@@ -80,62 +84,67 @@ impl PressureDetector {
     }
 
     /// Whether other programs have filled the disk.  Pressure begins when it is nearly full and the
-    /// space left to dfsd (`ours`) has fallen from its peak by more than the file data have grown.
-    /// It ends when apply is not stalled and there is free space again, or
-    /// `ours` is well above the value at which it began: new files may take the space at once.
+    /// space left to dfsd (`ours`) is below the baseline.  It ends when apply is not stalled and
+    /// there is free space again, or `ours` has recovered: new files may take the space at once.
     pub fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
-        let baseline = self.update_baseline(disk);
-        let growth = disk.file_bytes.saturating_sub(baseline.file_bytes);
-        let begins_at = baseline.ours.saturating_sub(growth + PRESSURE_MARGIN);
-        let has_lost = disk.is_exact && disk.ours < begins_at;
-        let ends_at = has_lost.then_some(begins_at + PRESSURE_MARGIN / 2);
-        let free = disk.free.bytes;
+        let lost = self.update_baseline(disk).saturating_sub(disk.ours);
         if was_active {
-            self.ends_at = self.ends_at.or(ends_at);
-            let is_returned = disk.is_exact && self.ends_at.is_some_and(|at| disk.ours >= at);
-            return disk.is_stalled || free < PRESSURE_ENDS && !is_returned;
+            let is_short = disk.free.bytes < scaled(PRESSURE_ENDS);
+            return disk.is_stalled
+                || is_short && (lost > scaled(PRESSURE_MARGIN) / 2 || is_exhausted(disk));
         }
-        self.ends_at = ends_at.filter(|_| free < PRESSURE_BEGINS);
-        self.ends_at.is_some()
+        let is_certain = disk.is_exact || is_exhausted(disk);
+        disk.free.bytes < scaled(PRESSURE_BEGINS) && lost > scaled(PRESSURE_MARGIN) && is_certain
     }
 
-    fn update_baseline(&mut self, disk: &Measurement) -> Baseline {
-        let mut baseline = self.baseline.unwrap_or_else(|| self.first_baseline(disk));
-        if disk.is_exact {
-            // Space that vanishes as files are overwritten was not taken by other programs.
-            let (ours, written) = std::mem::replace(&mut self.last, (disk.ours, disk.written));
-            let vanished = ours.saturating_sub(disk.ours);
-            let copies = disk
-                .budget
-                .map_or(0, |_| vanished.min(disk.written - written));
-            baseline = Baseline {
-                size: disk.size,
-                ours: baseline.ours.saturating_sub(copies).max(disk.ours),
-                file_bytes: baseline.file_bytes.min(disk.file_bytes),
-            };
+    /// Returns the baseline's `ours`.  An inexact measurement may set it: one that is too low cannot
+    /// cause false pressure.
+    fn update_baseline(&mut self, disk: &Measurement) -> u64 {
+        let (size, file_bytes, mut ours) = (disk.local.all, disk.file_bytes, disk.ours);
+        let saved = self.saved.filter(|saved| is_close(saved.size, size));
+        let written = disk.written - std::mem::replace(&mut self.written, disk.written);
+        let objects = self.objects.replace(disk.objects).unwrap_or(u64::MAX);
+        if let Some(old) = self
+            .baseline
+            .or(saved)
+            .filter(|_| disk.free.bytes < scaled(PRESSURE_ENDS))
+        {
+            // The space that dfsd's own changes can take without being measured.
+            let overhead = file_bytes.saturating_sub(old.file_bytes) / OVERHEAD_SHARE
+                + disk.objects.saturating_sub(objects) * BLOCK
+                + disk.budget.map_or(0, |_| written);
+            ours = ours.max(old.ours.saturating_sub(overhead));
         }
-        *self.baseline.insert(baseline)
-    }
-
-    /// The saved baseline if the same disk is nearly full, and otherwise the first measurement.  That
-    /// may be inexact: a baseline that is too low cannot cause false pressure.
-    fn first_baseline(&mut self, disk: &Measurement) -> Baseline {
-        let saved = self.saved.filter(|saved| is_close(saved.size, disk.size));
-        if let Some(saved) = saved.filter(|_| disk.free.bytes < PRESSURE_ENDS) {
-            self.last = (saved.ours, 0);
-            return saved;
-        }
-        self.last = (disk.ours, disk.written);
-        Baseline {
-            size: disk.size,
-            ours: disk.ours,
-            file_bytes: disk.file_bytes,
-        }
+        self.baseline = Some(Baseline {
+            size,
+            ours,
+            file_bytes,
+        });
+        ours
     }
 }
 
+/// Whether the disk is fuller than apply and the log can make it.
+fn is_exhausted(disk: &Measurement) -> bool {
+    disk.local.free < Use::Apply.floor(disk.local.all) / 2 && disk.budget.is_none()
+}
+
+/// Whether other programs have taken the inodes that the `reported` file limit has promised, and
+/// most of their floor.
+pub(super) fn has_inode_pressure(
+    disk: &Measurement,
+    reported: Option<i64>,
+    was_active: bool,
+) -> bool {
+    let floor = inode_floor(disk.local);
+    let is_short =
+        disk.local.inodes_free + disk.dead_files < if was_active { floor } else { floor / 4 };
+    let has_lost = |(old, now): (i64, i64)| now.saturating_add_unsigned(floor / 2) < old;
+    is_short && reported.zip(disk.file_limit).is_some_and(has_lost)
+}
+
 fn is_close(a: u64, b: u64) -> bool {
-    a.abs_diff(b) < BASELINE_STEP
+    a.abs_diff(b) < scaled(BASELINE_STEP)
 }
 
 #[cfg(test)]
@@ -170,20 +179,57 @@ mod tests {
             detector.has_pressure(&disk, was_active)
         };
         // The disk was full before the first measurement.
-        assert!(!active(0, Some(900), 500, false) && active(0, Some(900), 500, true));
-        // The file system takes the rest, and other programs a little.
-        assert!(!active(100, Some(1000), 500, true));
-        assert!(!active(0, Some(950), 550, false));
+        assert!(!active(0, Some(900), 500, false));
+        // Other programs take much, but the file system takes the rest.
+        assert!(!active(600, Some(1500), 500, false) && !active(100, Some(1000), 500, false));
+        assert!(!active(0, Some(990), 590, false));
         // During the removal of a file, and after it.
-        assert!(!active(0, None, 500, false) && !active(50, Some(950), 500, false));
-        assert!(!active(64, None, 500, true));
+        assert!(!active(0, None, 540, false) && !active(50, Some(990), 540, false));
         // Other programs take the space; the file system takes the rest or frees some.
-        assert!(!active(40, Some(930), 500, false) && active(0, Some(930), 500, false));
-        assert!(active(0, Some(930), 530, true) && active(63, Some(930), 500, true));
-        assert!(!active(64, Some(930), 499, true) && active(0, Some(930), 530, false));
+        assert!(!active(40, Some(980), 540, false) && active(10, Some(950), 540, false));
+        assert!(active(0, Some(950), 550, true) && active(63, Some(950), 487, true));
+        assert!(!active(64, Some(950), 486, true) && active(0, Some(850), 486, false));
         // The space comes back, first in part, and new files have taken it by each measurement.
-        assert!(active(0, None, 600, true) && active(0, Some(956), 600, true));
-        assert!(!active(0, Some(1000), 600, true));
+        assert!(active(0, None, 500, true) && active(0, Some(900), 500, true));
+        assert!(!active(0, Some(950), 550, true));
+    }
+
+    #[test]
+    fn pressure_is_found_at_any_fill_level_and_pace() {
+        for (used, step) in (0..=1000)
+            .step_by(50)
+            .flat_map(|used| [(used, 1), (used, 2000)])
+        {
+            let mut detector = PressureDetector::default();
+            for data in [0, used] {
+                assert!(!detector.has_pressure(&exact(1000 - data, 1100, data), false));
+            }
+            let mut taken = (1..=1100).map(|n| (1100 - used).min(n * step));
+            let disk = |taken| exact((1000 - used).saturating_sub(taken), 1100 - taken, used);
+            assert!(
+                taken.any(|taken| detector.has_pressure(&disk(taken), false)),
+                "{used}"
+            );
+        }
+    }
+
+    #[test]
+    fn inodes_that_other_programs_take_are_pressure() {
+        let mut disk = with_free(500);
+        let mut reported = Some(100);
+        let found = (0..164).rev().find(|free| {
+            (disk.local.inodes_free, disk.file_limit) = (*free, Some(*free as i64 - 64));
+            reported = disk.next_file_limit(reported).unwrap_or(reported);
+            has_inode_pressure(&disk, reported, false)
+        });
+        assert_eq!(found, Some(15));
+        // An earlier release has used them all.
+        assert!(!has_inode_pressure(&disk, None, false));
+        assert!(!has_inode_pressure(
+            &disk,
+            disk.next_file_limit(None).unwrap(),
+            false
+        ));
     }
 
     #[test]
@@ -208,10 +254,8 @@ mod tests {
             !active(exact(0, 1000, 500)),
             "a longer log or a larger reserve"
         );
-        let smaller_disk = Measurement {
-            size: 1600 * MIB,
-            ..exact(0, 600, 500)
-        };
+        let mut smaller_disk = exact(0, 600, 500);
+        smaller_disk.local.all = 1600 * MIB;
         let overwritten = Measurement {
             written: 400 * MIB,
             budget: Some(0),

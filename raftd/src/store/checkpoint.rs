@@ -14,8 +14,8 @@
 
 //! The checkpoint thread makes applied state durable, so that the log up to it can be purged.
 //!
-//! Apply and readers continue, except during the freeze.  An I/O error is fatal: after
-//! a failed sync the disk's contents are unknown, but the previous checkpoint and the log after it
+//! Apply and readers continue, except during the freeze and in `make_space`.  An I/O error is fatal:
+//! after a failed sync the disk's contents are unknown, but the previous checkpoint and the log after it
 //! are intact.  The exception is a full disk in step 3, which changes nothing and is retried.
 //!
 //! The steps follow, each with the result of a crash right after it.  "Replay" applies the log
@@ -57,12 +57,13 @@
 //! The log is then purged directly (`LogStore::release`), and openraft catches up by the same steps
 //! later.  Its automatic snapshots and purging must be off (raft/config.rs).
 
+use super::account::{Need, Urgency};
 use super::compactor::Compactor;
 use super::data::DirtyFiles;
 use super::Store;
-use crate::env::clock::{sleep_blocking, Instant};
+use crate::env::clock::{sleep_blocking, timeout, Instant};
 use crate::env::task::spawn_thread;
-use crate::env::tuning::Tunable;
+use crate::env::tuning::{scaled, Tunable};
 use crate::meta::{self, Meta, MetaError};
 use crate::metrics::CHECKPOINT;
 use crate::util::{Condvar, Mutex};
@@ -87,7 +88,7 @@ const PURGE_MAX: Duration = Duration::from_secs(2);
 const PURGE_POLL: Duration = Duration::from_millis(20);
 /// A checkpoint is due at this size of the overlay.  A commit also needs memory for a second
 /// overlay and for LMDB's dirty pages.
-const OVERLAY_BYTES: usize = 8 << 20;
+const OVERLAY_BYTES: u64 = 8 << 20;
 /// A checkpoint is due at this size of the overlay while a dropped snapshot is purged.  A large
 /// commit delays the flushes of the log, which background work should avoid.
 const SNAPSHOT_PURGE_OVERLAY_BYTES: usize = 128 << 10;
@@ -130,6 +131,8 @@ struct TriggerState {
     /// Only the purge of a snapshot calls for a checkpoint, which can then take its time.
     is_purge_due: bool,
     running: bool,
+    /// The current checkpoint waits for sync(2) or for space, which may in turn need apply.
+    is_blocked: bool,
     stop: bool,
     waiting: Vec<oneshot::Sender<bool>>,
 }
@@ -147,9 +150,9 @@ impl Trigger {
         state.entries += 1;
         state.bytes += bytes;
         let due = state.entries >= Tunable::CheckpointEntries.or(LOG_ENTRIES)
-            || state.bytes >= LOG_BYTES
-            || state.indirect >= INDIRECT_BYTES
-            || overlay >= OVERLAY_BYTES;
+            || state.bytes >= scaled(LOG_BYTES)
+            || state.indirect >= scaled(INDIRECT_BYTES)
+            || overlay as u64 >= scaled(OVERLAY_BYTES);
         if due && !state.due {
             state.due = true;
             self.wake.notify_one();
@@ -175,14 +178,14 @@ impl Trigger {
         self.wake.notify_one();
     }
 
-    /// Requests a checkpoint whose outcome is sent to `done`.  False if the thread is not running.
-    fn add_waiter(&self, done: oneshot::Sender<bool>) -> bool {
-        let mut state = self.state.lock();
+    /// Requests a checkpoint, and returns its outcome.  That fails if the thread is not running.
+    fn request(&self) -> oneshot::Receiver<bool> {
+        let ((done, outcome), mut state) = (oneshot::channel(), self.state.lock());
         if state.running {
             state.waiting.push(done);
             self.wake.notify_one();
         }
-        state.running
+        outcome
     }
 
     /// Marks the thread as stopped, and fails the remaining waiters.
@@ -261,8 +264,7 @@ impl Checkpoint {
     /// Checkpoints everything applied so far, and waits for completion.  False if the disk refuses
     /// a job, or the thread has stopped.
     pub async fn request(&self) -> bool {
-        let (done, wait) = oneshot::channel();
-        self.store.trigger.add_waiter(done) && wait.await.unwrap_or(false)
+        self.store.trigger.request().await.unwrap_or(false)
     }
 
     /// Makes a final checkpoint and joins the thread.  Call it after openraft has stopped.
@@ -271,6 +273,31 @@ impl Checkpoint {
         self.store.trigger.wake.notify_one();
         let _ = self.thread.join();
     }
+}
+
+/// Takes the checkpoint that the disk needs before apply queues jobs with this `need`, if any.
+pub(super) async fn make_space(store: &Store, need: Need) {
+    let urgency = store.account().urgency(need, || store.data.disk());
+    // Jobs can free some bytes without a checkpoint, but no inodes.
+    let is_optional = match urgency.unwrap_or(Urgency::None) {
+        Urgency::None => return,
+        Urgency::Early => return store.trigger_checkpoint(),
+        Urgency::Bytes => true,
+        Urgency::Inodes => false,
+    };
+    let is_blocked = || {
+        let is_stuck = store.queues.slowest().is_some_and(|(_, age)| age >= RETRY);
+        is_stuck || store.trigger.state.lock().is_blocked
+    };
+    let mut outcome = None;
+    store.account().set_behind(true);
+    while !(is_optional && is_blocked()) {
+        let outcome = outcome.get_or_insert_with(|| store.trigger.request());
+        if timeout(RETRY, outcome).await.is_ok() {
+            break;
+        }
+    }
+    store.account().set_behind(false);
 }
 
 fn run(store: &Store) {
@@ -282,6 +309,7 @@ fn run(store: &Store) {
         let (waiting, kind) = store.trigger.wait(is_pending || compactor.is_pending);
         result = checkpoint(store, kind);
         last = kind;
+        store.trigger.state.lock().is_blocked = false;
         if result && (kind != Kind::Background || released.elapsed() >= INTERVAL) {
             // Return the freed overlay and LMDB's mapped pages to the system.
             common::sys::memory::trim_heap();
@@ -331,6 +359,7 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
         fatalx!("checkpoint: the previous checkpoint is not committed");
     }
     store.trigger.reset();
+    store.account().begin_checkpoint();
     let last_job = store.queues.last_seq();
     drop(at);
 
@@ -357,10 +386,12 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     if !commit(store, &dirty.dead) {
         return false;
     }
+    let mut counted = dirty.dead.len() - dirty.left_over;
     // Files that hold log payloads wait for the purge, or those would have to be copied out.
     let is_needed = |ino: &InodeNo| store.log.indirect().has_ranges(*ino);
     let (needed, dead): (Vec<_>, Vec<_>) = dirty.dead.into_iter().partition(is_needed);
-    let mut left = unlink(store, &dead, kind);
+    store.account().end_checkpoint();
+    let mut left = unlink(store, &dead, kind, &mut counted);
     CHECKPOINT.record(started.elapsed());
     let millis = started.elapsed().as_millis();
     log_debug!("checkpoint {:?} in {millis} ms", position.index());
@@ -369,7 +400,7 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     while needed.iter().any(is_needed) && Instant::now() < end && !store.trigger.state.lock().stop {
         sleep_blocking(PURGE_POLL);
     }
-    left.extend(unlink(store, &needed, kind));
+    left.extend(unlink(store, &needed, kind, &mut counted));
     store.data.queue_unlink(left);
     true
 }
@@ -397,6 +428,7 @@ fn register(store: &Store, dirty: &DirtyFiles) -> bool {
     let ticket = store.data.register(dirty);
     let ticket = ticket.unwrap_or_else(|e| fatal!(e, "checkpoint"));
     while !ticket.wait_timeout(SYNC_GRACE) {
+        store.trigger.state.lock().is_blocked = true;
         if store.trigger.state.lock().stop {
             log_info!("checkpoint: skipped: sync(2) has not returned");
             return false;
@@ -405,11 +437,14 @@ fn register(store: &Store, dirty: &DirtyFiles) -> bool {
     true
 }
 
-/// Unlinks the files of removed inodes.  Returns those to retry at the next checkpoint.
-fn unlink(store: &Store, dead: &[InodeNo], kind: Kind) -> Vec<InodeNo> {
+/// Unlinks the files of removed inodes.  Returns those to retry at the next checkpoint.  The account
+/// has `counted` files of this checkpoint.
+fn unlink(store: &Store, dead: &[InodeNo], kind: Kind, counted: &mut usize) -> Vec<InodeNo> {
     let (mut left, mut began) = (Vec::new(), Instant::now());
     for ino in dead.chunks(1) {
         left.extend(store.data.unlink(ino));
+        store.account().count_dead(-i64::from(*counted > 0));
+        *counted = counted.saturating_sub(1);
         if kind == Kind::Background {
             store.trigger.yield_disk(&mut began);
         }
@@ -433,6 +468,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
                     log_warnx!("checkpoint: {e}");
                 }
                 store.set_alarm(Some(format!("checkpoint: {e}")));
+                store.trigger.state.lock().is_blocked = true;
                 if store.trigger.pause() {
                     return false;
                 }

@@ -39,6 +39,7 @@ use super::Store;
 use crate::env::file::is_unreadable;
 use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::file;
+use crate::fs::file_limit::{checksum_files, BLOCKS_WITHOUT_CHECKSUM_FILE};
 use crate::fs::snapshot::is_copy;
 use crate::fs::DataOp;
 use crate::meta::{Meta, MetaError, View, BLOCK_CHECKSUMS};
@@ -54,7 +55,7 @@ pub(super) const SUM_LEN: usize = 4;
 pub fn in_record(ino: InodeNo) -> u64 {
     match is_copy(ino) {
         true => 0,
-        false => 16,
+        false => BLOCKS_WITHOUT_CHECKSUM_FILE,
     }
 }
 
@@ -306,6 +307,10 @@ impl Store {
             }
             DataOp::Truncate { size, .. } => {
                 table.truncate_checksums(ino, *size)?;
+                // Its inode was admitted with this size, and may be gone by the first write.
+                if checksum_files(*size) > 0 && !table.has_checksum_file(ino) {
+                    self.data.truncate(checksum_file(ino), 0)?;
+                }
                 self.checksum_edge(ino, &edges, *size)?;
             }
             DataOp::Zero { .. } => {

@@ -63,7 +63,8 @@ impl Compactor {
 }
 
 fn step(store: &Store) -> MetaResult<CompactionStep> {
-    let local = store.data.free_space();
-    let available = local.map_or(0, |local| Use::Compaction.available(local.disk));
-    store.meta.compact(available)
+    let available = store
+        .account()
+        .available(Use::Compaction, || store.data.disk());
+    store.meta.compact(available.unwrap_or(0))
 }

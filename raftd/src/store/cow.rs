@@ -19,6 +19,7 @@
 //! Overwrites still take space after a btrfs or ZFS snapshot and in files that were created without
 //! it, so the cluster also limits them (fs/overwrite.rs).
 
+use super::reserves::Use;
 use crate::env::file::fs::{remove_file, File};
 use crate::env::file::Disk;
 use common::log_warn;
@@ -28,8 +29,6 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
-/// Below this many free bytes, an exact figure is worth a btrfs transaction commit.
-const LOW: u64 = 1 << 30;
 /// LMDB's lock file is replaced only if this many bytes are free.
 const LOCK_SPACE: u64 = 4 << 20;
 
@@ -78,7 +77,9 @@ pub(super) fn commit(dir: &Path) -> bool {
 
 /// Forces a commit if space is low, and returns whether it did.
 pub(super) fn commit_if_low(dir: &Path) -> bool {
-    is_cow(dir) && Disk::of(dir).is_ok_and(|disk| disk.free < LOW) && commit(dir)
+    is_cow(dir)
+        && Disk::of(dir).is_ok_and(|disk| Use::Optimization.available(disk) == 0)
+        && commit(dir)
 }
 
 /// Whether an overwrite in that directory may need free space.

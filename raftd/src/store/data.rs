@@ -67,6 +67,8 @@ pub struct DirtyFiles {
     dirs: BTreeSet<u8>,
     /// Files of removed inodes, to be unlinked after the checkpoint.
     pub dead: Vec<InodeNo>,
+    /// The first so many of them are left from an earlier checkpoint, and may not exist.
+    pub left_over: usize,
 }
 
 struct OpenFile {
@@ -129,7 +131,7 @@ pub struct Data {
     counted: AtomicU64,
     /// Bytes preallocated since `count_preallocated` last forced a commit.
     preallocated: AtomicU64,
-    /// Appends allocate exactly their own range first; see XFS_LOW in space.rs.
+    /// Appends allocate exactly their own range first; see `check_reserve` in space.rs.
     allocates: AtomicBool,
     /// The most backing files that are kept open.
     open_max: usize,
@@ -287,6 +289,13 @@ impl Data {
         punch(&*file, offset, len).unwrap_or_else(|| write_zeros(&file, offset, len))
     }
 
+    /// Frees a range that nothing reads any more, if the disk can punch holes.
+    pub(super) fn free_range(&self, ino: InodeNo, range: Range<u64>) -> io::Result<()> {
+        let (guard, file) = (self.indirect.lock_file(ino), self.open_write(ino, false)?);
+        guard.save_ranges(&file, range.clone())?;
+        punch(&file, range.start, range.end - range.start).unwrap_or(Ok(()))
+    }
+
     /// Preallocates a range, after which the file should have `blocks` blocks.  Does nothing if the
     /// disk does not support that, or lacks the space.  Apply must not wait for space here: a
     /// replay may reserve space that the file has since released to other files.
@@ -330,10 +339,12 @@ impl Data {
     }
 
     /// Queues the files that entry `index` removes for unlinking.  They stay until a checkpoint has
-    /// committed the removal, so that every checkpoint finds the files of its inodes.
-    pub fn remove(&self, ino: InodeNo, index: u64) {
-        let removed = self.forget(ino).map(|file| (file, index));
-        self.files.lock().removed.extend(removed);
+    /// committed the removal, so that every checkpoint finds the files of its inodes.  Returns
+    /// whether there is a checksum file.
+    pub fn remove(&self, ino: InodeNo, index: u64) -> bool {
+        let removed = Vec::from_iter(self.forget(ino).map(|file| (file, index)));
+        self.files.lock().removed.extend(&removed);
+        removed.len() > 1
     }
 
     /// Closes the files of a removed inode, and returns them for the caller to unlink.
@@ -416,6 +427,7 @@ impl Data {
         files.is_unlinking |= !files.dirty.dead.is_empty();
         DirtyFiles {
             dead: mem::take(&mut files.dirty.dead),
+            left_over: mem::take(&mut files.dirty.left_over),
             ..DirtyFiles::default()
         }
     }
@@ -455,6 +467,7 @@ impl Data {
         let mut files = self.files.lock();
         files.is_unlinking = false;
         files.dirty.dead.extend(dead);
+        files.dirty.left_over = files.dirty.dead.len();
     }
 
     pub fn exists(&self, ino: InodeNo) -> bool {

@@ -22,6 +22,7 @@
 
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
+use super::reserves::{Backlog, Use};
 use super::Store;
 use crate::env::clock::sleep_blocking;
 use crate::env::file::is_full;
@@ -42,8 +43,6 @@ use tokio::runtime::Handle;
 
 /// Delay between attempts after a disk error.
 const RETRY: Duration = Duration::from_secs(1);
-/// A smaller backlog is not compared with the free space, because the reserve covers it.
-const BACKLOG_MIN: u64 = 1 << 20;
 
 /// Lets the queues start workers, in the current runtime's pool of blocking threads.
 pub(super) fn start(store: &Arc<Store>) {
@@ -91,12 +90,9 @@ impl Worker {
     }
 
     fn may_overtake(&self, at: Ticket, job: &Job) -> bool {
-        let (queues, data) = (&self.store.queues, &self.store.data);
-        if job.allocates == 0 || queues.is_oldest(at) {
-            return true;
-        }
-        let backlog = queues.backlog().bytes;
-        backlog < BACKLOG_MIN || data.free_space().is_ok_and(|free| free.bytes >= backlog)
+        let (store, Backlog { bytes, files, .. }) = (&self.store, job.backlog());
+        let available = || store.account().available(Use::Apply, || store.data.disk());
+        bytes + files == 0 || store.queues.is_oldest(at) || available().is_ok_and(|left| left > 0)
     }
 
     /// Retries the job until the disk accepts it.  False if earlier jobs may yet free its space.
@@ -104,15 +100,28 @@ impl Worker {
         let bytes = self.payload(job);
         let (store, index) = (&self.store, job.index);
         let bytes = bytes.unwrap_or_else(|e| lost_payload(store, index, e));
-        let mut has_failed = false;
+        let (mut has_failed, mut has_freed) = (false, false);
         loop {
             let is_oldest = store.queues.is_oldest(at);
             match self.attempt(job, &bytes) {
                 Ok(()) => break,
                 Err(e) if is_full(&e) && !is_oldest => return false,
+                Err(e) if is_full(&e) && !has_freed => {
+                    self.free_unneeded_data(at, job);
+                    has_freed = true;
+                    continue;
+                }
+                Err(e)
+                    if is_full(&e)
+                        && store
+                            .log
+                            .remove_spare(has_failed && store.is_inherited(index)) =>
+                {
+                    continue
+                }
                 Err(e) => self.report(at, job, e),
             }
-            has_failed = true;
+            (has_failed, has_freed) = (true, false);
             sleep_blocking(RETRY);
         }
         if has_failed {
@@ -153,7 +162,9 @@ impl Worker {
                 offset,
                 len,
             } => store.copy(job.index, ino, from, offset, len)?,
-            DataOp::Remove { ino } => store.data.remove(ino, job.index),
+            DataOp::Remove { ino } => store
+                .account()
+                .count_dead(store.data.remove(ino, job.index).into()),
             _ => match store.data.apply(op, job.old_size, bytes)? {
                 0 => {}
                 found => store.trigger.count_indirect(found),
@@ -163,10 +174,21 @@ impl Worker {
         edges.map_or(Ok(()), |edges| store.update_checksums(op, *edges, bytes))
     }
 
-    /// Raises the alarm for a job that has failed, and tries to free space.
-    fn report(&self, at: Ticket, job: &Job, e: io::Error) {
+    /// Frees, ahead of their turn, the data that applied entries have removed.
+    fn free_unneeded_data(&self, at: Ticket, job: &Job) {
         let store = &self.store;
         store.data.truncate_dead();
+        if let DataOp::Copy { from, offset, .. } = job.op {
+            if let Some(range) = store.queues.unneeded_source(at, offset) {
+                // After an error the job fails again, and says why.
+                let _ = store.data.free_range(from, range);
+            }
+        }
+    }
+
+    /// Raises the alarm for a job that has failed.
+    fn report(&self, at: Ticket, job: &Job, e: io::Error) {
+        let store = &self.store;
         // A background checkpoint then unlinks its dead files without pauses.
         store.trigger_checkpoint();
         let what = format!(

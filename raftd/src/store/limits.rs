@@ -17,6 +17,7 @@
 //! These limits are local.  The cluster sees them only in the capacity that the node reports.
 
 use crate::env::file::Disk;
+use crate::env::tuning::scaled;
 use std::fmt;
 
 const MIB: u64 = 1 << 20;
@@ -51,7 +52,7 @@ impl fmt::Display for TooSmall {
 impl Disk {
     /// Checks that enough space is free for a new node.
     pub fn check_new(&self, reserve: u64) -> Result<(), TooSmall> {
-        let need = LOG.saturating_add(reserve);
+        let need = scaled(LOG).saturating_add(reserve);
         if self.free >= need {
             return Ok(());
         }
@@ -78,7 +79,7 @@ pub fn log_limit(conf: u64, capacity: u64, used: u64) -> u64 {
     let (least, most) = LOG_LIMIT;
     let unused = (capacity - share).saturating_sub(used);
     match conf {
-        0 => unused.max(share).clamp(least, most),
+        0 => unused.max(share).clamp(scaled(least), scaled(most)),
         conf => conf,
     }
 }
@@ -110,7 +111,11 @@ mod tests {
 
     #[test]
     fn small_disks() {
-        let disk = |free, all| Disk { free, all };
+        let disk = |free, all| Disk {
+            free,
+            all,
+            ..Disk::default()
+        };
         let two = disk(2 * GIB, 2 * GIB);
         two.check_new(reserve(0, two.all)).unwrap();
         let e = disk(300 * MIB - 1, 2 * GIB).check_new(64 * MIB);

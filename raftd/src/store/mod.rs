@@ -25,6 +25,8 @@
 //!    saved durably (`copy`).  Readers wait for one queue (`pause`).
 //! 3. `checkpoint` makes both durable up to an index C, after which the log up to C can be purged.
 //!
+//! `account` keeps the bytes and inodes that an entry needs from all other uses of the disk.
+//!
 //! Two invariants make this safe.  An entry is durable in the local log before it is applied, and
 //! the log is purged only up to the last checkpoint.  After a crash the metadata is at C and the
 //! backing files are at C or later, so replaying the log from C + 1 makes them consistent.  `open`
@@ -61,6 +63,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod account;
 pub mod checkpoint;
 pub mod checksum;
 mod compactor;
@@ -97,6 +100,7 @@ use crate::fs::OpError;
 use crate::meta::digest::DigestHistory;
 use crate::meta::{self, Meta, MetaError};
 use crate::util::Mutex;
+use account::Account;
 use checkpoint::Trigger;
 use common::conf::Conf;
 use common::fs::{FsError, InodeNo, NodeId};
@@ -342,7 +346,7 @@ impl Store {
             compaction_index: AtomicU64::new(cached.compaction_index),
             digests: DigestHistory::default(),
             data,
-            queues: Queues::default(),
+            queues: Queues::new(log.account().clone()),
             tail: log.recovered().last.map(|id| id.index),
             log,
             published: watch::Sender::new(position.clone()),
@@ -492,6 +496,10 @@ impl Store {
     pub async fn between_entries(&self) -> Option<impl Drop + '_> {
         let cursor = self.cursor.lock().await;
         self.queues.failure().is_none().then_some(cursor)
+    }
+
+    pub fn account(&self) -> &Account {
+        self.log.account()
     }
 
     pub fn queues(&self) -> &Queues {

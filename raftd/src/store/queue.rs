@@ -24,20 +24,26 @@
 //! | a writer on this node | the file's queue, if it `is_long` |
 //! | a checkpoint, a replay | all jobs up to their entry |
 //! | a job that lacks space | all earlier jobs, which may free it or need it first |
-//! | apply | only a disk that returns errors, and the limits on memory |
+//! | apply | a disk that returns errors or is short (account.rs), and the limits on memory |
 //!
 //! A copy for a snapshot is made in the queue of its source, before the source changes.  Until it
 //! is done, everything else for that copy goes in the same queue.
 
+use super::account::Account;
 use super::checksum::Edges;
 use super::reserves::Backlog;
 use crate::env::clock::{timeout, Instant};
+use crate::env::tuning::scaled;
+use crate::fs::file_limit::checksum_files;
 use crate::fs::payload::{Location, Payload};
+use crate::fs::snapshot::is_copy;
 use crate::fs::DataOp;
 use crate::util::{Condvar, Mutex};
 use bytes::Bytes;
 use common::fs::{InodeNo, BLOCK};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, Notify};
 
@@ -58,12 +64,12 @@ const SHARED_LONG_BYTES: u64 = 64 << 10;
 /// A copy takes three flushes, so it counts this many times its length.
 const COPY_WEIGHT: u64 = 4;
 /// Beyond this much memory, in one queue or in all, further payloads stay in the log.
-const PAYLOADS_MAX: usize = 1 << 20;
-const ALL_PAYLOADS_MAX: usize = 24 << 20;
+const PAYLOADS_MAX: u64 = 1 << 20;
+const ALL_PAYLOADS_MAX: u64 = 24 << 20;
 /// Apply waits while all queues together take more memory than this.
-const MEMORY_MAX: usize = 32 << 20;
+const MEMORY_MAX: u64 = 32 << 20;
 /// Apply waits while a queue delays a checkpoint and the metadata overlay is larger than this.
-const OVERLAY_MAX: usize = 64 << 20;
+const OVERLAY_MAX: u64 = 64 << 20;
 
 /// One change of a backing file.
 pub(super) struct Job {
@@ -81,67 +87,64 @@ pub(super) struct Job {
     pub edges: Option<Box<Edges>>,
 }
 
+impl Job {
+    /// What the job has yet to do to the space of the disk.
+    pub fn backlog(&self) -> Backlog {
+        let (mut backlog, len) = (Backlog::default(), u64::from(self.payload.len));
+        let new_files = |end| checksum_files(end).saturating_sub(checksum_files(self.old_size));
+        match self.op {
+            DataOp::Write { offset, .. } => backlog.files = new_files(offset + len),
+            DataOp::Spill { .. } => backlog.files = 1,
+            DataOp::Truncate { size, .. } => {
+                (backlog.files, backlog.cut) = (new_files(size), self.old_size.saturating_sub(size))
+            }
+            DataOp::Zero { len, .. } => backlog.cut = len,
+            DataOp::Reserve { .. } => backlog.preallocated = self.allocates,
+            DataOp::Copy { .. } => backlog.files = 2,
+            DataOp::Remove { .. } => backlog.removals = 1,
+        }
+        // The old size may be unknown, and sums must not overflow.
+        backlog.cut = backlog.cut.min(u32::MAX.into());
+        (backlog.bytes, backlog.overwritten) = (self.allocates, len.saturating_sub(self.allocates));
+        backlog
+    }
+}
+
 /// Totals over a set of jobs.
 #[derive(Clone, Copy, Default)]
 struct Load {
     /// Bytes to write, copy or free; at least a block for each job.
     work: u64,
-    memory: usize,
-    allocates: u64,
-    preallocates: u64,
-    overwrites: u64,
-    creates: u64,
-    frees: u64,
+    memory: u64,
 }
 
 impl Load {
     fn of(job: &Job) -> Load {
         let len = u64::from(job.payload.len);
         let is_in_memory = matches!(job.payload.at, Location::Memory(_));
-        let (work, held, creates, frees) = match job.op {
-            DataOp::Write { .. } => (len, usize::from(is_in_memory) * len as usize, false, false),
-            DataOp::Spill { ref contents, .. } => (0, contents.capacity(), true, false),
-            DataOp::Truncate { size, .. } => (
-                job.old_size.saturating_sub(size),
-                0,
-                false,
-                size < job.old_size,
-            ),
-            DataOp::Zero { len, .. } => (len, 0, false, true),
-            DataOp::Reserve { len, .. } => (len, 0, false, false),
-            DataOp::Copy { len, .. } => (len * COPY_WEIGHT, 0, true, false),
-            DataOp::Remove { .. } => (0, 0, false, true),
+        let (work, held) = match job.op {
+            DataOp::Write { .. } => (len, u64::from(is_in_memory) * len),
+            DataOp::Spill { ref contents, .. } => (0, contents.capacity() as u64),
+            DataOp::Truncate { size, .. } => (job.old_size.saturating_sub(size), 0),
+            DataOp::Zero { len, .. } | DataOp::Reserve { len, .. } => (len, 0),
+            DataOp::Copy { len, .. } => (len * COPY_WEIGHT, 0),
+            DataOp::Remove { .. } => (0, 0),
         };
         Load {
-            work: work.clamp(BLOCK, 2 * LONG_BYTES),
+            work: work.min(2 * scaled(LONG_BYTES)).max(BLOCK),
             // A queue's buffer may be half empty.
-            memory: held + 2 * size_of::<Item>(),
-            allocates: job.allocates,
-            preallocates: job.allocates * u64::from(matches!(job.op, DataOp::Reserve { .. })),
-            overwrites: len.saturating_sub(job.allocates),
-            creates: creates.into(),
-            frees: frees.into(),
+            memory: held + 2 * size_of::<Item>() as u64,
         }
     }
 
     fn add(&mut self, other: Load) {
         self.work += other.work;
         self.memory += other.memory;
-        self.allocates += other.allocates;
-        self.preallocates += other.preallocates;
-        self.overwrites += other.overwrites;
-        self.creates += other.creates;
-        self.frees += other.frees;
     }
 
     fn subtract(&mut self, other: Load) {
         self.work -= other.work;
         self.memory -= other.memory;
-        self.allocates -= other.allocates;
-        self.preallocates -= other.preallocates;
-        self.overwrites -= other.overwrites;
-        self.creates -= other.creates;
-        self.frees -= other.frees;
     }
 }
 
@@ -199,7 +202,8 @@ struct State {
     checkpoint: Option<u64>,
     start_worker: Option<Box<dyn Fn() + Send>>,
     workers: usize,
-    busy: usize,
+    /// Since when a worker has each job, and its file.
+    running: BTreeMap<u64, (Instant, InodeNo)>,
     taken_at: Option<Instant>,
     /// Apply's recent waiting time minus its running time, and the end of its last wait.
     apply_delay: Option<(Duration, Instant)>,
@@ -238,10 +242,10 @@ impl State {
     fn is_congested(&self) -> bool {
         let mut sum = 0;
         let exceeds = |queue: &Queue| {
-            sum += queue.load.work.min(LONG_BYTES);
-            sum > ALL_LONG_BYTES
+            sum += queue.load.work.min(scaled(LONG_BYTES));
+            sum > scaled(ALL_LONG_BYTES)
         };
-        self.load.work > ALL_LONG_BYTES && self.queues.values().any(exceeds)
+        self.load.work > scaled(ALL_LONG_BYTES) && self.queues.values().any(exceeds)
     }
 
     fn has_awaited_job(&self) -> bool {
@@ -356,6 +360,7 @@ impl State {
 
 #[derive(Default)]
 pub struct Queues {
+    account: Arc<Account>,
     state: Mutex<State>,
     /// These wake an idle worker, the checkpoint thread, and apply.
     work: Condvar,
@@ -387,6 +392,13 @@ impl Drop for Pause<'_> {
 }
 
 impl Queues {
+    pub(super) fn new(account: Arc<Account>) -> Queues {
+        Queues {
+            account,
+            ..Queues::default()
+        }
+    }
+
     /// Whether the file may lag behind the metadata that the caller has already read.
     pub fn has_jobs(&self, file: InodeNo) -> bool {
         let state = self.state.lock();
@@ -397,28 +409,23 @@ impl Queues {
     pub fn is_long(&self, file: InodeNo) -> bool {
         let state = self.state.lock();
         let work = state.load_of(file).work;
-        work > LONG_BYTES || work > SHARED_LONG_BYTES && state.is_congested()
+        work > scaled(LONG_BYTES) || work > scaled(SHARED_LONG_BYTES) && state.is_congested()
     }
 
     /// False if no queue `is_long`.
     pub fn may_be_long(&self) -> bool {
-        self.state.lock().load.work > LONG_BYTES
+        self.state.lock().load.work > scaled(LONG_BYTES)
     }
 
-    pub fn backlog(&self) -> Backlog {
-        let load = self.state.lock().load;
-        Backlog {
-            bytes: load.allocates,
-            files: load.creates,
-            preallocated: load.preallocates,
-            overwritten: load.overwrites,
-            is_freeing: load.frees > 0,
-        }
+    /// The file of the job that has been running longest, and for how long.
+    pub fn slowest(&self) -> Option<(InodeNo, Duration)> {
+        let (began, file) = *self.state.lock().running.values().min()?;
+        Some((file, began.elapsed()))
     }
 
     /// The memory that the jobs take, in bytes.
     pub fn memory(&self) -> usize {
-        self.state.lock().load.memory
+        self.state.lock().load.memory as usize
     }
 
     /// For how long the queues have held up apply, in a replay or at a limit on memory.
@@ -438,10 +445,15 @@ impl Queues {
     }
 
     /// Waits until apply may go on.  `overlay` is the size of the metadata changes in memory.
-    pub(super) async fn wait_for_room(&self, overlay: usize) {
+    /// A replay goes on past a copy that fails, so that `unneeded_source` can find a truncation.
+    pub(super) async fn wait_for_room(&self, overlay: usize, is_replay: bool) {
         self.wait_until(|state| {
-            let is_overdue = state.checkpoint.is_some() && overlay > OVERLAY_MAX;
-            state.failures.is_empty() && state.load.memory <= MEMORY_MAX && !is_overdue
+            let is_overdue = state.checkpoint.is_some() && overlay as u64 > scaled(OVERLAY_MAX);
+            let may_pass =
+                |seq| is_replay && state.running.get(seq).is_some_and(|it| is_copy(it.1));
+            state.failures.keys().all(may_pass)
+                && state.load.memory <= scaled(MEMORY_MAX)
+                && !is_overdue
         })
         .await;
     }
@@ -452,7 +464,9 @@ impl Queues {
             let progress = self.progress.notified();
             {
                 let mut state = self.state.lock();
-                if is_met(&state) {
+                let is_met = is_met(&state);
+                self.account.set_behind(!is_met);
+                if is_met {
                     return;
                 }
                 self.hurry(&mut state, most);
@@ -522,14 +536,15 @@ impl Queues {
             _ => state.queue_of(file),
         };
         if let Location::Memory(bytes) = &job.payload.at {
-            let is_full = state.load_of(key).memory + bytes.len() > PAYLOADS_MAX
-                || state.load.memory + bytes.len() > ALL_PAYLOADS_MAX;
+            let is_full = state.load_of(key).memory + bytes.len() as u64 > scaled(PAYLOADS_MAX)
+                || state.load.memory + bytes.len() as u64 > scaled(ALL_PAYLOADS_MAX);
             job.payload.at = match is_full {
                 true => Location::Nowhere,
                 // A slice would keep the entire message in memory.
                 false => Location::Memory(Bytes::copy_from_slice(bytes)),
             };
         }
+        self.account.charge(job.backlog());
         state.append(key, file, Action::Run(job));
     }
 
@@ -559,7 +574,7 @@ impl Queues {
         if state.has_awaited_job() {
             return self.hurry(state, WORKERS_MAX);
         }
-        let is_due = match state.busy < state.workers {
+        let is_due = match state.running.len() < state.workers {
             _ if state.ready.is_empty() => false,
             true => state.load.work >= WAKE_BYTES,
             false => state.workers == 0 || state.taken_at.is_some_and(|at| at.elapsed() > TICK),
@@ -571,7 +586,7 @@ impl Queues {
 
     /// Has a ready job run now, by a new worker if all are busy and fewer than `most`.
     fn hurry(&self, state: &mut State, most: usize) {
-        match state.busy < state.workers {
+        match state.running.len() < state.workers {
             _ if state.ready.is_empty() => {}
             true => self.work.notify_one(),
             false => state.add_worker(most),
@@ -595,7 +610,8 @@ impl Queues {
             state.workers -= 1;
             return None;
         };
-        (state.busy, state.taken_at) = (state.busy + 1, Some(Instant::now()));
+        let now = *state.taken_at.insert(Instant::now());
+        state.running.insert(taken.0.seq, (now, taken.1.op.ino()));
         if state.has_awaited_job() {
             self.hurry(&mut state, WORKERS_MAX);
         }
@@ -605,11 +621,32 @@ impl Queues {
     /// Returns the entry up to which all jobs are done.
     pub(super) fn finish(&self, at: Ticket, job: &Job) -> u64 {
         let mut state = self.state.lock();
-        state.busy -= 1;
+        state.running.remove(&at.seq);
         state.failures.remove(&at.seq);
+        self.account.settle(job.backlog());
         state.remove(at, Some(job));
         self.announce(&state);
         state.written_upto()
+    }
+
+    /// For a running copy from offset `end`: the bytes of its source that have already been copied or
+    /// need no copy, if only further copies stand between it and a truncation that removes them.
+    pub(super) fn unneeded_source(&self, at: Ticket, mut end: u64) -> Option<Range<u64>> {
+        let state = self.state.lock();
+        let items = state.queues.get(&at.queue)?.items.iter().skip(1);
+        for item in items {
+            let Some(Action::Run(job)) = &item.action else {
+                break;
+            };
+            match job.op {
+                DataOp::Copy { offset, .. } => end = end.min(offset),
+                DataOp::Truncate { ino, size } if ino == at.queue => {
+                    return Some(size.next_multiple_of(BLOCK)..end).filter(|it| !it.is_empty())
+                }
+                _ => break,
+            }
+        }
+        None
     }
 
     pub(super) fn is_oldest(&self, at: Ticket) -> bool {
@@ -619,7 +656,7 @@ impl Queues {
     /// Puts a job back until it `is_oldest`.
     pub(super) fn postpone(&self, at: Ticket, job: Job) {
         let mut state = self.state.lock();
-        state.busy -= 1;
+        state.running.remove(&at.seq);
         let queue = state.queues.get_mut(&at.queue);
         if let Some(item) = queue.and_then(|queue| queue.items.front_mut()) {
             item.action = Some(Action::Run(job));

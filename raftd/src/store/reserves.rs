@@ -14,19 +14,20 @@
 
 //! All reserves of the local disk, and the capacity that they leave.  Nothing here does I/O.
 //!
-//! Each use of the disk stops when the free space has fallen to its `floor`.  A is a 32nd of the
-//! disk, at most 64 MiB.  R is `reserve` in dfsd.conf; by default an 8th, from 64 to 256 MiB.
+//! Each use of the disk stops when the free space, less the backlog, has fallen to its floor.  A is
+//! a 32nd of the disk, at most 64 MiB.  R is `reserve` in dfsd.conf; by default an 8th, from 64 to
+//! 256 MiB.  I is a 128th of the inodes, from 64 to 4096.
 //!
-//! | Use | Floor | The rest is for |
-//! | --- | --- | --- |
-//! | a checkpoint | 0 | |
-//! | `Apply` | A | checkpoints, which free the log and removed files |
-//! | `Segment` | A + a quarter segment | apply, without which there is no checkpoint |
-//! | the same, with copy-on-write | A + a segment | also the overwrites that are admitted |
-//! | `Compaction` | A + 32 MiB | the log, and the steps in which a map grows |
-//! | `Metadata`, `Overwrite` | A + R / 2 | the log, and the error of the last report |
-//! | `FileData` | A + R | names and overwrites in a full file system |
-//! | `Optimization` | 1 GiB | copies of indirect writes, and all other uses |
+//! | Use | Bytes | Inodes | The rest is for |
+//! | --- | --- | --- | --- |
+//! | a checkpoint | 0 | 0 | |
+//! | `Apply` | A | 0 | checkpoints, which free the log and removed files |
+//! | `Segment` | A + a quarter segment | 0 | apply, without which there is no checkpoint |
+//! | the same, with copy-on-write | A + a segment | 0 | also the overwrites that are admitted |
+//! | `Compaction` | A + 32 MiB | 0 | the log, and the steps in which a map grows |
+//! | `Metadata`, `Overwrite` | A + R / 2 | I | the log, and the error of the last report |
+//! | `FileData` | A + R | I | names and overwrites in a full file system |
+//! | `Optimization` | 1 GiB | I + 1024 | copies of indirect writes, and all other uses |
 //!
 //! `Metadata`, `Overwrite` and `FileData` must be refused by all nodes alike.  `budget` therefore
 //! turns their floors into the figures that a node reports through the log (space/capacity.rs).
@@ -34,6 +35,7 @@
 //! (fs/superblock.rs).
 
 use crate::env::file::Disk;
+use crate::env::tuning::scaled;
 use crate::fs::superblock::{Capacity, Superblock, LOW_SPACE};
 use crate::meta::MapSpace;
 use common::fs::BLOCK;
@@ -65,7 +67,8 @@ pub enum Use {
     Overwrite { reserve: u64 },
     /// Admitting new blocks.
     FileData { reserve: u64 },
-    /// Indirect writes, and spare segments that are not needed yet.
+    /// Indirect writes, spare segments that are not needed yet, the speculative allocation of XFS
+    /// and the delayed accounting of btrfs.
     Optimization,
 }
 
@@ -76,24 +79,41 @@ impl Use {
             Use::Apply => 0,
             Use::Segment { size, is_cow: true } => size,
             Use::Segment { size, .. } => size / 4,
-            Use::Compaction => 32 * MIB,
+            Use::Compaction => scaled(32 * MIB),
             Use::Metadata { reserve } | Use::Overwrite { reserve } => reserve / 2,
             Use::FileData { reserve } => reserve,
-            Use::Optimization => return 1024 * MIB,
+            Use::Optimization => return scaled(1024 * MIB),
         };
-        (all / 32).min(64 * MIB).saturating_add(above_apply)
+        (all / 32).min(scaled(64 * MIB)).saturating_add(above_apply)
     }
 
     /// The bytes that this use may still take.
     pub fn available(self, disk: Disk) -> u64 {
         disk.free.saturating_sub(self.floor(disk.all))
     }
+
+    /// Whether this use may create a file.
+    pub fn has_inode(self, disk: Disk) -> bool {
+        let floor = match self {
+            Use::Apply | Use::Segment { .. } | Use::Compaction => 0,
+            Use::Metadata { .. } | Use::Overwrite { .. } | Use::FileData { .. } => {
+                inode_floor(disk)
+            }
+            Use::Optimization => inode_floor(disk) + 1024,
+        };
+        disk.inodes_free > floor
+    }
+}
+
+/// The inodes that are not given to the file system.
+pub fn inode_floor(disk: Disk) -> u64 {
+    (disk.inodes / 128).clamp(64, 4096)
 }
 
 /// The reserve in bytes: `conf`, or if that is 0 the default for a disk of `all` bytes.
 pub fn reserve(conf: u64, all: u64) -> u64 {
     match conf {
-        0 => (all / 8).clamp(64 * MIB, 256 * MIB),
+        0 => (all / 8).clamp(scaled(64 * MIB), scaled(256 * MIB)),
         conf => conf,
     }
 }
@@ -101,23 +121,41 @@ pub fn reserve(conf: u64, all: u64) -> u64 {
 /// By how much the disk lags behind the metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// Bytes and backing files that are counted as used, and not allocated yet.
+    /// Bytes and local files that are counted as used, and not allocated yet.
     pub bytes: u64,
     pub files: u64,
     /// The part of `bytes` for fallocate(2).  A call in progress has already taken some of it.
     pub preallocated: u64,
     /// Further bytes to write, which take space only on a copy-on-write disk.
     pub overwritten: u64,
-    /// Space that is counted as free may still be allocated.
-    pub is_freeing: bool,
+    /// Bytes to cut from files, and files to remove.  Their space is already counted as free.
+    pub cut: u64,
+    pub removals: u64,
+}
+
+impl Backlog {
+    pub(super) fn combine(&mut self, other: Backlog, by: fn(u64, u64) -> u64) {
+        self.bytes = by(self.bytes, other.bytes);
+        self.files = by(self.files, other.files);
+        self.preallocated = by(self.preallocated, other.preallocated);
+        self.overwritten = by(self.overwritten, other.overwritten);
+        self.cut = by(self.cut, other.cut);
+        self.removals = by(self.removals, other.removals);
+    }
+
+    pub(super) fn subtract_from(self, mut disk: Disk) -> Disk {
+        disk.free = disk.free.saturating_sub(self.bytes);
+        disk.inodes_free = disk.inodes_free.saturating_sub(self.files);
+        disk
+    }
 }
 
 /// All that the capacity of a node depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
     pub disk: Disk,
-    /// Free inodes of the local file system.
-    pub disk_inodes: u64,
+    /// Local inodes that count as free, because apply can wait for the checkpoint that frees them.
+    pub dead_files: u64,
     pub is_cow: bool,
     pub reserve: u64,
     pub totals: Superblock,
@@ -138,6 +176,8 @@ pub struct Budget {
     pub free: Capacity,
     /// Bytes that may be overwritten; None if that takes no space.
     pub overwrites: Option<u64>,
+    /// Local files that may be created; negative if the free inodes are below their floor.
+    pub files: i64,
 }
 
 /// How much the cluster may store on a node.
@@ -161,12 +201,15 @@ pub fn budget(usage: &Usage) -> Budget {
     // Free pages take new records even on a full disk.  A checkpoint copies every page that it
     // changes, so it needs some even if it adds nothing.
     let growth = map.growth.min(available(Use::Metadata { reserve }));
-    let pages = map.free + growth + map.growth.min(OVERLAY_SLACK);
-    let pages = pages.saturating_sub(map.stored.min(CHECKPOINT_PAGES_MAX) + map.overlay);
+    let pages = map.free + growth + map.growth.min(scaled(OVERLAY_SLACK));
+    let pages = pages.saturating_sub(map.stored.min(scaled(CHECKPOINT_PAGES_MAX)) + map.overlay);
     // The records that are set aside need no inodes of the local file system.
     let aside = totals.set_aside();
-    let files = usage.disk_inodes.saturating_sub(backlog.files);
-    let records = files.saturating_add(aside).min(pages / BLOCK);
+    let inodes = disk.inodes_free.saturating_add(usage.dead_files);
+    let files = 0i64.saturating_add_unsigned(inodes) - (backlog.files + inode_floor(disk)) as i64;
+    let records = (files.max(0) as u64)
+        .saturating_add(aside)
+        .min(pages / BLOCK);
 
     // An overwrite takes as much space in the log.
     let copies = usage.indirect + backlog.overwritten;
@@ -181,18 +224,19 @@ pub fn budget(usage: &Usage) -> Budget {
             inodes: records.saturating_sub(aside),
         },
         overwrites: usage.is_cow.then_some(overwrites),
+        files,
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    struct Random(u64);
+    pub struct Random(pub u64);
 
     impl Random {
         /// A number of up to `bits` bits; each length is equally likely.
-        fn bits(&mut self, bits: u64) -> u64 {
+        pub fn bits(&mut self, bits: u64) -> u64 {
             self.0 ^= self.0 << 13;
             self.0 ^= self.0 >> 7;
             self.0 ^= self.0 << 17;
@@ -209,8 +253,13 @@ mod tests {
             };
             totals.snapshots.newest = self.bits(2).checked_sub(1);
             Usage {
-                disk: Disk { free, all },
-                disk_inodes: self.bits(40),
+                disk: Disk {
+                    free,
+                    all,
+                    inodes_free: self.bits(40),
+                    inodes: self.bits(40),
+                },
+                dead_files: self.bits(12),
                 is_cow: self.bits(2) > 0,
                 reserve: reserve(self.bits(4) * 64 * MIB, all),
                 totals,
@@ -272,7 +321,9 @@ mod tests {
                 reserve / 2 + u.indirect + u.backlog.overwritten,
             ) && fits(growth, reserve / 2)
                 && growth <= u.map.growth
-                && b.free.inodes <= u.disk_inodes.saturating_sub(u.backlog.files)
+                && b.free.inodes <= b.files.max(0) as u64
+                && b.files + 64 + u.backlog.files as i64
+                    <= (u.disk.inodes_free + u.dead_files) as i64
         });
     }
 
@@ -298,9 +349,10 @@ mod tests {
     fn writing_the_backlog_changes_nothing() {
         for_all(|mut u, b, blocks| {
             let bytes = (blocks * BLOCK).min(u.backlog.bytes).min(u.disk.free);
-            let files = blocks.min(u.backlog.files).min(u.disk_inodes);
+            let files = blocks.min(u.backlog.files).min(u.disk.inodes_free);
             (u.backlog.bytes, u.disk.free) = (u.backlog.bytes - bytes, u.disk.free - bytes);
-            (u.backlog.files, u.disk_inodes) = (u.backlog.files - files, u.disk_inodes - files);
+            (u.backlog.files, u.disk.inodes_free) =
+                (u.backlog.files - files, u.disk.inodes_free - files);
             budget(&u) == b
         });
     }
@@ -319,7 +371,7 @@ mod tests {
     #[test]
     fn free_pages_take_metadata_but_no_file_data() {
         for_all(|mut u, _, blocks| {
-            (u.disk.free, u.disk_inodes) = (0, u64::MAX);
+            (u.disk.free, u.disk.inodes_free) = (0, 1 << 60);
             u.map.free += CHECKPOINT_PAGES_MAX + u.map.overlay;
             let before = budget(&u).capacity;
             u.map.free += blocks * BLOCK;

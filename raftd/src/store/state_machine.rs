@@ -17,7 +17,8 @@
 //! fs/apply.rs decides every result, from the log alone.  Each entry takes these steps:
 //!
 //! 1. Wait until the entry is durable in the local log.  The peers may have committed it earlier,
-//!    but a checkpoint must never contain an entry that the log lacks.
+//!    but a checkpoint must never contain an entry that the log lacks.  If the disk is short, also
+//!    wait for a checkpoint (account.rs).
 //! 2. Under the exclusive lock, change the metadata and the applied index, and queue the changes
 //!    of the backing files (queue.rs).  A reader that sees a new size therefore also sees the job.
 //! 3. Notify the rest of raftd, then openraft.
@@ -28,21 +29,22 @@
 //! told that they are applied as soon as it has read them, because it would not start before that.
 //! On a full disk replay may stall for days, and the peers need this node's vote.
 
+use super::account::Need;
 use super::position::Position;
 use super::queue::Job;
 use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
-use super::{file_io, replay_zeros, Store};
+use super::{checkpoint, file_io, replay_zeros, Store};
 use crate::env::clock::Instant;
 use crate::env::task::block_in_place;
 use crate::env::tuning::orders_allocation;
 use crate::fs::batch::Step;
-use crate::fs::op::{Command, Op, Origin};
+use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{self, superblock, Change, DataOp, Verdict};
 use crate::meta::{self, MetaError, View};
 use crate::metrics::APPLY;
 use crate::util::invalid;
-use common::fs::{NodeId, Time, BLOCK};
+use common::fs::{FallocateMode, NodeId, Time, BLOCK};
 use common::{fatal, log_warn};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta};
@@ -55,6 +57,8 @@ use tokio::sync::watch;
 
 /// Approximate size of an entry in the log, without its payload.
 const ENTRY_COST: u64 = 128;
+/// The most local files that one operation creates: a backing file and 8 copies, each with checksums.
+const STEP_FILES: u64 = 18;
 
 /// The outcome of one entry.  Delivered in log order, after its changes are readable.
 #[derive(Debug, Default)]
@@ -151,9 +155,22 @@ impl Applier {
         let index = entry.log_id.index;
         self.wait_flushed(index).await?;
         let store = &self.store;
-        store.queues.wait_for_room(store.meta.overlay_bytes()).await;
+        let overlay = store.meta.overlay_bytes();
+        store
+            .queues
+            .wait_for_room(overlay, store.is_inherited(index))
+            .await;
+        let steps = match &entry.payload {
+            EntryPayload::Normal(cmd) => cmd.clone().steps(),
+            _ => Ok(Vec::new()),
+        };
+        let steps = steps.unwrap_or_else(|e| file_io::lost_payload(store, index, e));
+        let need = need(&steps);
+        if need.files > 0 && !store.is_witness() {
+            checkpoint::make_space(store, need).await;
+        }
         let began = Instant::now();
-        let applied = self.apply_entry(entry).await?;
+        let applied = self.apply_entry(entry, &steps).await?;
         APPLY.record(began.elapsed());
         if self.awaits_jobs(index) {
             store.queues.drain().await;
@@ -187,7 +204,7 @@ impl Applier {
     }
 
     /// Applies the next entry.  The cursor lock keeps checkpoints from seeing half of it.
-    async fn apply_entry(&self, entry: Entry) -> io::Result<Applied> {
+    async fn apply_entry(&self, entry: Entry, steps: &[Step]) -> io::Result<Applied> {
         let store = &self.store;
         let mut cursor = store.cursor.lock().await;
         let index = entry.log_id.index;
@@ -213,7 +230,9 @@ impl Applier {
                 bytes += u64::from(cmd.payload.len);
                 is_purge = matches!(cmd.op, Op::PurgeSnapshot);
                 let is_only_voter = cursor.membership.voter_ids().count() < 2;
-                self.apply_command(entry.log_id, cmd, is_only_voter, &mut applied);
+                (applied.time, applied.origin) = (cmd.time, cmd.origin);
+                applied.is_self_contained = cmd.op.is_self_contained();
+                self.apply_command(entry.log_id, steps, is_only_voter, &mut applied);
             }
         }
         cursor.last_applied = Some(entry.log_id);
@@ -221,6 +240,7 @@ impl Applier {
             .log
             .indirect()
             .raise_applied(store.queues.end_entry(index));
+        store.account().count_entry(bytes);
         drop(cursor);
         let overlay = store.meta.overlay_bytes();
         store.trigger.count(bytes, overlay);
@@ -234,16 +254,11 @@ impl Applier {
     fn apply_command(
         &self,
         log_id: LogId,
-        cmd: Command,
+        steps: &[Step],
         is_only_voter: bool,
         applied: &mut Applied,
     ) {
         let index = log_id.index;
-        (applied.time, applied.origin) = (cmd.time, cmd.origin);
-        applied.is_self_contained = cmd.op.is_self_contained();
-        let steps = cmd
-            .steps()
-            .unwrap_or_else(|e| file_io::lost_payload(&self.store, index, e));
         if steps.is_empty() {
             self.save_position(log_id, None);
         }
@@ -370,6 +385,23 @@ impl Applier {
             });
         }
     }
+}
+
+/// The most that these operations allocate.
+fn need(steps: &[Step]) -> Need {
+    let mut need = Need::default();
+    for (cmd, _) in steps {
+        let bytes = match (&cmd.op, cmd.op.edit()) {
+            (Op::CopyExtents { .. }, _) => 0,
+            (Op::Fallocate { what, .. }, _) if what.how != FallocateMode::Punch => what.len,
+            (Op::Setattr { set, .. }, _) if set.size.is_none() => continue,
+            (_, edit) if edit.written_file().is_some() => u64::from(cmd.payload.len) + 2 * BLOCK,
+            _ => continue,
+        };
+        need.bytes = need.bytes.saturating_add(bytes);
+        need.files += STEP_FILES;
+    }
+    need
 }
 
 fn blocking<T>(may_block: bool, f: impl FnOnce() -> T) -> T {

@@ -103,6 +103,7 @@ impl Execution<'_, '_> {
             return Ok(false);
         }
         self.sup.check_records(1)?;
+        self.check_files(1)?;
         let new = self.allocate_ino()?;
         self.preserve(ino, &inode_key(ino))?;
         // Without a record of the file, a hidden inode would replace this one.

@@ -267,6 +267,8 @@ impl Execution<'_, '_> {
             (false, _) => {}
         }
         check_space(&self.sup, files, blocks + more)?;
+        // The change itself may give the source a checksum file.
+        self.check_files(2 * files + 1)?;
         Ok(copies)
     }
 

@@ -132,7 +132,7 @@ impl Execution<'_, '_> {
         let freed = self.free_beyond(ino, size)?;
         self.sup.extents = self.decrement(self.sup.extents, freed.extents);
         if size == 0 {
-            self.effects.data.push(DataOp::Remove { ino });
+            self.remove_file(ino, inode.size());
             return file::put_hidden(self.tx, ino, None);
         }
         let is_cut = size < inode.size();

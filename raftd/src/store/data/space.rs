@@ -12,10 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Accounts for the free space of the local disk, and keeps apply from using the reserve.
+//! Measures the free space of the local disk, and keeps apply from using the reserve.
 
 use super::Data;
 use crate::env::file::{fstatvfs, Disk};
+use crate::env::tuning::scaled;
 use crate::store::cow;
 use crate::store::reserves::Use;
 use common::sys::fskind::FsKind;
@@ -25,9 +26,6 @@ use std::sync::atomic::Ordering;
 
 /// Free space is checked after this many written bytes.  A new file counts as one more block.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
-/// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than this
-/// that is prevented, because the cluster counts on the space.
-const XFS_LOW: u64 = 1 << 30;
 /// A copy-on-write file system is made to commit after this many preallocated bytes.
 const PREALLOCATED_MAX: u64 = 64 << 20;
 
@@ -35,7 +33,6 @@ const PREALLOCATED_MAX: u64 = 64 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreeSpace {
     pub bytes: u64,
-    pub inodes: u64,
     /// The figures with that reserve included.
     pub disk: Disk,
     /// Unsynced bytes that were subtracted from the free space, and may be missing from it twice.
@@ -71,24 +68,19 @@ impl Data {
 
     /// The current free space.  With copy-on-write, assumes that unsynced writes take new space.
     pub fn free_space(&self) -> io::Result<FreeSpace> {
-        let st = fstatvfs(&self.root)?;
-        // The widths of these fields differ between systems.
-        #[allow(clippy::unnecessary_cast)]
-        let (files, files_free) = (st.files() as u64, st.files_available() as u64);
-        #[allow(clippy::unnecessary_cast)]
-        let bytes = |n: libc::fsblkcnt_t| (n as u64).saturating_mul(st.fragment_size() as u64);
+        let mut disk = Disk::from(fstatvfs(&self.root)?);
         let counted = self.counted.load(Ordering::Relaxed);
         let unsynced = u64::from(self.is_cow()) * self.written().saturating_sub(counted);
-        let all = bytes(st.blocks());
-        let free = bytes(st.blocks_available()).saturating_sub(unsynced);
-        let disk = Disk { free, all };
+        disk.free = disk.free.saturating_sub(unsynced);
         Ok(FreeSpace {
             bytes: Use::Apply.available(disk),
-            // File systems that allocate inodes on demand report 0.
-            inodes: if files == 0 { 1 << 32 } else { files_free },
             disk,
             unsynced,
         })
+    }
+
+    pub fn disk(&self) -> io::Result<Disk> {
+        Ok(self.free_space()?.disk)
     }
 
     /// Whether `bytes` are free.  With copy-on-write, waits for a commit before it says no.
@@ -126,12 +118,15 @@ impl Data {
         }
         let mut files = self.files.lock();
         files.unchecked += len;
-        if files.unchecked < SPACE_CHECK_BYTES {
+        if files.unchecked < scaled(SPACE_CHECK_BYTES) {
             return Ok(());
         }
         drop(files);
-        let free = self.free_space()?.bytes;
-        let allocates = self.kind == FsKind::Xfs && free < XFS_LOW;
+        let FreeSpace {
+            bytes: free, disk, ..
+        } = self.free_space()?;
+        // XFS reserves up to the size of a growing file behind its end.
+        let allocates = self.kind == FsKind::Xfs && Use::Optimization.available(disk) == 0;
         if !self.allocates.swap(allocates, Ordering::Relaxed) && allocates {
             // XFS frees what it has reserved when the file is closed.
             let _closed_unlocked = std::mem::take(&mut self.files.lock().open);

@@ -17,8 +17,8 @@
 //! ```text
 //! offset  length  field, little-endian
 //!      0       8  size: the bytes of the disk
-//!      8       8  ours: the most bytes, used or free, that other programs have left to dfsd
-//!     16       8  file_bytes: the fewest bytes of file data
+//!      8       8  ours: the bytes, used or free, that other programs left to dfsd
+//!     16       8  file_bytes: the bytes of file data
 //!     24       4  crc32c of the above
 //! ```
 //!
@@ -35,7 +35,7 @@ use std::path::Path;
 const FILE: &str = "baseline";
 const LEN: usize = 28;
 
-/// The extremes since raftd last started with free space.
+/// See space/pressure.rs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Baseline {
     pub size: u64,

@@ -49,9 +49,8 @@ use super::data_path::backing_path;
 use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File};
 use crate::env::file::inodes::{self, Ticket};
-use crate::env::file::{sync_dir, Disk, FileExt};
-use crate::env::tuning::Tunable;
-use crate::store::reserves::Use;
+use crate::env::file::{sync_dir, FileExt};
+use crate::env::tuning::{scaled, Tunable};
 use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};
 use common::log_debug;
@@ -215,6 +214,7 @@ impl IndirectWrites {
         self: &Arc<Self>,
         ino: InodeNo,
         appends: &[IndirectAppend<'_>],
+        has_space: impl FnOnce() -> bool,
     ) -> io::Result<Vec<Option<Arc<IndirectRange>>>> {
         let ino = self
             .state
@@ -226,10 +226,10 @@ impl IndirectWrites {
         let bytes: u64 = appends.iter().map(|a| a.bytes.len() as u64).sum();
         let is_worthwhile = bytes >= Tunable::IndirectGroupMin.or(GROUP_MIN)
             && self.is_allowed.load(Ordering::Relaxed)
-            && self.bytes() + bytes <= BYTES_MAX
+            && self.bytes() + bytes <= scaled(BYTES_MAX)
             && !self.is_rewritten(ino)
             && !self.eligible_appends(ino, appends).is_empty()
-            && Disk::of(&self.data).is_ok_and(|disk| Use::Optimization.available(disk) > 0);
+            && has_space();
         let Some(guard) = is_worthwhile.then(|| self.try_lock_file(ino)).flatten() else {
             return Ok(Vec::new());
         };

@@ -33,6 +33,7 @@ pub(super) mod remains;
 pub use index::Recovered;
 pub use reader::{LogReader, LoggedPayload};
 
+use super::account::Account;
 use super::indirect::{self, IndirectWrites};
 use super::types::{self, Entry, EntryPayload, LogId, TypeConfig, Vote};
 use super::wal::{
@@ -190,6 +191,15 @@ impl LogStore {
     /// Disk space that the log takes for `bytes` of new entries, if it is compacted at `peak` bytes.
     pub fn growth(&self, bytes: u64, peak: u64) -> u64 {
         self.wal.growth(bytes, peak)
+    }
+
+    pub fn account(&self) -> &Arc<Account> {
+        self.wal.account()
+    }
+
+    /// See `Wal::remove_spare`.
+    pub(super) fn remove_spare(&self, even_last: bool) -> bool {
+        self.wal.remove_spare(even_last)
     }
 
     pub fn indirect(&self) -> &Arc<IndirectWrites> {

@@ -246,7 +246,8 @@ impl Flusher {
                 offset: *offset,
                 bytes: &record.payload,
             });
-            let ranges = indirect.write_appends(ino, &appends.collect::<Vec<_>>());
+            let ranges =
+                indirect.write_appends(ino, &Vec::from_iter(appends), || self.pool.has_plenty());
             let ranges = ranges.map_err(|e| with_context(format_args!("inode {ino}"), &e))?;
             for ((_, record), range) in records.into_iter().zip(ranges) {
                 let Some(range) = range else { continue };

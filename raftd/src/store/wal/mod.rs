@@ -85,6 +85,7 @@ pub use record::{Kind, SegmentId, ENTRY_MAX};
 pub use recovery::remove_spares;
 pub use segment::Segment;
 
+use super::account::Account;
 use super::indirect::{IndirectRange, IndirectWrites};
 use super::with_context;
 use crate::env::task::spawn_thread;
@@ -94,7 +95,7 @@ use bytes::Bytes;
 use common::fs::{InodeNo, IO_MAX};
 use flush::Flusher;
 use record::record_len;
-use segment::SegmentPool;
+use segment::{SegmentPool, KEPT};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -387,6 +388,22 @@ impl Wal {
 
     pub fn indirect(&self) -> &Arc<IndirectWrites> {
         &self.shared.indirect
+    }
+
+    pub fn account(&self) -> &Arc<Account> {
+        &self.pool.account
+    }
+
+    /// Gives the space of one spare segment to a job that lacks it; false if none can go.  The log
+    /// keeps the files that it needs to go on after a purge.  The spare for recovery goes only with
+    /// `even_last`, and only while there is no tail to rewrite.
+    pub fn remove_spare(&self, even_last: bool) -> bool {
+        self.pool.remove_spare(|| {
+            let stats = self.stats();
+            let is_needed = !even_last || !stats.stalled && !self.is_marked();
+            let to_go_on = (KEPT + 2).saturating_sub(stats.segments as usize);
+            to_go_on.max(usize::from(is_needed) * KEPT)
+        })
     }
 
     pub fn entry_max(&self) -> usize {

@@ -25,6 +25,7 @@ use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{self, open_retrying, sync_dir, Disk, FileExt, MetadataExt};
 use crate::env::random::random_u64;
+use crate::store::account::Account;
 use crate::store::cow::{self, lacks_nocow};
 use crate::store::reserves::Use;
 use crate::util::{ignore_missing, ByteReader, Condvar, Mutex};
@@ -178,6 +179,9 @@ pub(super) enum SegmentFile {
 }
 
 pub(super) struct SegmentPool {
+    pub account: Arc<Account>,
+    /// Held while a spare is prepared or removed, which changes the next ID.
+    changing: Mutex<()>,
     files: Arc<ReadFiles>,
     size: u64,
     spares: Mutex<Spares>,
@@ -209,6 +213,8 @@ impl SegmentPool {
         // A killed raftd may have renamed a segment without syncing its name.
         sync_dir(dir)?;
         Ok(Arc::new(SegmentPool {
+            account: Arc::default(),
+            changing: Mutex::default(),
             files: Arc::new(ReadFiles {
                 dir: dir.to_path_buf(),
                 open: Mutex::default(),
@@ -349,7 +355,7 @@ impl SegmentPool {
             let left = refill_at.saturating_duration_since(Instant::now());
             let more = spares.ready.len() < self.wanted;
             if more && left.is_zero() {
-                if self.has_space_to_refill() {
+                if self.has_plenty() {
                     break;
                 }
                 refill_at = Instant::now() + REFILL_INTERVAL;
@@ -363,18 +369,22 @@ impl SegmentPool {
         !spares.closed
     }
 
-    /// Whether the disk has plenty of space for a spare segment that is not needed yet.
-    fn has_space_to_refill(&self) -> bool {
-        Disk::of(&self.files.dir).is_ok_and(|disk| Use::Optimization.available(disk) >= self.size)
+    /// Whether the disk has plenty of space, for an indirect write or a spare that is not needed yet.
+    pub fn has_plenty(&self) -> bool {
+        let available = self
+            .account
+            .available(Use::Optimization, || Disk::of(&self.files.dir));
+        available.is_ok_and(|bytes| bytes >= self.size)
     }
 
     /// Whether a new segment would leave enough space for apply.
     fn has_space_for_new(&self) -> bool {
-        let Ok(disk) = cow::exact_space(&self.files.dir) else {
-            return true;
-        };
         let (size, is_cow) = (self.size, cow::is_cow(&self.files.dir));
-        Use::Segment { size, is_cow }.available(disk) >= size
+        let measure = || cow::exact_space(&self.files.dir);
+        let available = self
+            .account
+            .available(Use::Segment { size, is_cow }, measure);
+        available.unwrap_or(size) >= size
     }
 
     fn has_work(&self, spares: &Spares) -> bool {
@@ -414,8 +424,8 @@ impl SegmentPool {
     }
 
     /// Recycles a free file, removes one if there are enough spares, or creates a new segment.
-    /// Must not be called concurrently.
     fn prepare(self: &Arc<SegmentPool>) -> io::Result<()> {
+        let _changing = self.changing.lock();
         let mut spares = self.spares.lock();
         let id = SegmentId(spares.next);
         let free = spares.free.pop_front();
@@ -423,7 +433,7 @@ impl SegmentPool {
         drop(spares);
         // Keep more files if space allows: the next burst would have to zero-fill new ones.
         let many = ready >= SPARES + SPARES_OVER
-            || ready >= self.wanted + SPARES_OVER && !self.has_space_to_refill();
+            || ready >= self.wanted + SPARES_OVER && !self.has_plenty();
         if let Some(old) = free {
             self.files.evict(old);
         }
@@ -444,6 +454,21 @@ impl SegmentPool {
         spares.ready.push_back(made);
         self.changed.notify_all();
         Ok(())
+    }
+
+    /// Removes the newest spare, if there are more than `kept` returns.
+    pub fn remove_spare(&self, kept: impl FnOnce() -> usize) -> bool {
+        let (_changing, kept) = (self.changing.lock(), kept());
+        let mut spares = self.spares.lock();
+        let newest = (spares.ready.len() > kept).then(|| spares.ready.pop_back());
+        let Some(id) = newest.flatten().map(|spare| spare.segment.id()) else {
+            return false;
+        };
+        spares.next = id.0;
+        drop(spares);
+        let is_removed = self.remove(id).is_ok();
+        self.changed.notify_all();
+        is_removed
     }
 
     pub fn remove(&self, id: SegmentId) -> io::Result<()> {
@@ -604,7 +629,7 @@ mod tests {
             pool.release(spare.segment.id());
             pool.prepare().unwrap();
         }
-        let wanted = match pool.has_space_to_refill() {
+        let wanted = match pool.has_plenty() {
             true => SPARES,
             false => SPARES_MIN,
         };

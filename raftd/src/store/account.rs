@@ -1,0 +1,179 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The account of the local disk: the bytes and inodes that look free but are owed, and those that
+//! look used but return at a checkpoint.  Nothing here does I/O.
+//!
+//! What an admitted change needs is never given to anything else:
+//!
+//! | A change that is | Is protected by |
+//! | --- | --- |
+//! | not applied yet | the capacity and file limit that this node reports (`reserves::budget`) |
+//! | queued | the `Backlog`, which `available` withholds from every other use |
+//! | given what an earlier change has freed | `urgency`: apply first waits for a checkpoint |
+//! | done, but not checkpointed | the same, since a replay may have to allocate it again |
+//!
+//! A checkpoint needs all earlier jobs, so it cannot help a job that already lacks space.  It must
+//! come before the job is queued.
+
+use super::reserves::{inode_floor, Backlog, Use};
+use crate::env::file::Disk;
+use crate::env::tuning::scaled;
+use crate::util::Mutex;
+
+/// A checkpoint is not worth its flushes for less log than this.
+const LOG_MIN: u64 = 4 << 20;
+/// An allowance for the copies that one entry makes for snapshots.  For more, its jobs take the
+/// space of dead files and spare segments themselves (file_io.rs).
+const COPY_BYTES: u64 = 8 << 20;
+
+/// The most that a log entry allocates, apart from the bytes of copies.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Need {
+    pub bytes: u64,
+    pub files: u64,
+}
+
+/// How soon the disk needs a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    None,
+    /// Now, so that apply need not wait later.
+    Early,
+    /// Before the next entry, which could otherwise lack these.
+    Bytes,
+    Inodes,
+}
+
+/// What has happened between two checkpoints.
+#[derive(Clone, Copy, Debug, Default)]
+struct Period {
+    /// Bytes of the applied entries.
+    logged: u64,
+    /// Bytes that were cut from backing files.
+    cut: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    backlog: Backlog,
+    /// The period that a running checkpoint covers, and the one after it.
+    frozen: Period,
+    current: Period,
+    /// The local files of removed inodes that a checkpoint has yet to unlink.
+    dead_files: u64,
+    /// Apply waits, so the backlog lacks the needs of some committed entries.
+    is_behind: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Account(Mutex<State>);
+
+impl Account {
+    pub fn backlog(&self) -> Backlog {
+        self.0.lock().backlog
+    }
+
+    /// The local inodes that checkpoints are going to free.
+    pub fn dead_files(&self) -> u64 {
+        self.0.lock().dead_files
+    }
+
+    /// The bytes that `to` may take from the disk that `measure` returns.
+    pub fn available<E>(
+        &self,
+        to: Use,
+        measure: impl FnOnce() -> Result<Disk, E>,
+    ) -> Result<u64, E> {
+        // In this order, a job that ends meanwhile counts twice rather than not at all.
+        let state = *self.0.lock();
+        let yields = state.is_behind && !matches!(to, Use::Apply);
+        let to = if yields { Use::Optimization } else { to };
+        let disk = state.backlog.subtract_from(measure()?);
+        Ok(to.available(disk) * u64::from(to.has_inode(disk)))
+    }
+
+    /// Whether a checkpoint must precede an entry with this `need`.
+    pub fn urgency<E>(
+        &self,
+        need: Need,
+        measure: impl FnOnce() -> Result<Disk, E>,
+    ) -> Result<Urgency, E> {
+        let State {
+            backlog,
+            frozen,
+            current,
+            dead_files,
+            ..
+        } = *self.0.lock();
+        let disk = backlog.subtract_from(measure()?);
+        let bytes = Use::Apply.available(disk);
+        let inodes = disk.inodes_free.saturating_sub(inode_floor(disk) / 2);
+        let logged = frozen.logged + current.logged;
+        let replay = logged.min(frozen.cut.saturating_add(current.cut));
+        let lacks_bytes = bytes < need.bytes.saturating_add(replay + scaled(COPY_BYTES));
+        Ok(if inodes < need.files && dead_files > 0 {
+            Urgency::Inodes
+        } else if lacks_bytes && (dead_files > 0 || logged >= scaled(LOG_MIN)) {
+            Urgency::Bytes
+        } else if dead_files > inodes || current.logged > (bytes / 2).max(scaled(LOG_MIN)) {
+            Urgency::Early
+        } else {
+            Urgency::None
+        })
+    }
+
+    pub(super) fn set_behind(&self, is_behind: bool) {
+        self.0.lock().is_behind = is_behind;
+    }
+
+    pub(super) fn count_entry(&self, bytes: u64) {
+        self.0.lock().current.logged += bytes;
+    }
+
+    /// Enters a queued job.
+    pub(super) fn charge(&self, job: Backlog) {
+        let mut state = self.0.lock();
+        state.backlog.combine(job, u64::saturating_add);
+        state.dead_files += job.removals;
+    }
+
+    /// Takes out a finished job.
+    pub(super) fn settle(&self, job: Backlog) {
+        let mut state = self.0.lock();
+        state.backlog.combine(job, u64::saturating_sub);
+        state.current.cut = state.current.cut.saturating_add(job.cut);
+    }
+
+    /// Adds the checksum file that a removal has found, or subtracts unlinked files.
+    pub(super) fn count_dead(&self, change: i64) {
+        let dead_files = &mut self.0.lock().dead_files;
+        *dead_files = dead_files.saturating_add_signed(change);
+    }
+
+    pub(super) fn begin_checkpoint(&self) {
+        let mut state = self.0.lock();
+        let Period { logged, cut } = std::mem::take(&mut state.current);
+        // The previous one may have been abandoned.
+        state.frozen.logged += logged;
+        state.frozen.cut = state.frozen.cut.saturating_add(cut);
+    }
+
+    pub(super) fn end_checkpoint(&self) {
+        self.0.lock().frozen = Period::default();
+    }
+}
+
+#[cfg(test)]
+mod tests;

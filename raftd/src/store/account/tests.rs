@@ -1,0 +1,213 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The rule of the account, as a property of a model disk under random loads.
+
+use super::super::reserves::{budget, reserve, tests::Random, Budget, Usage};
+use super::*;
+use crate::fs::superblock::Superblock;
+use crate::meta::MapSpace;
+use common::fs::BLOCK;
+use std::collections::VecDeque;
+
+const MIB: u64 = 1 << 20;
+const SEGMENT: u64 = 64 * MIB;
+
+/// A part of the rule that a run leaves out, to show that the property depends on it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Omitted {
+    Nothing,
+    Backlog,
+    Wait(Urgency),
+}
+
+#[derive(Default)]
+struct Node {
+    account: Account,
+    disk: Disk,
+    /// The bytes of each live file, and of each that awaits a checkpoint.
+    live: Vec<u64>,
+    dead: Vec<u64>,
+    /// Each job, with the bytes of its file.
+    queue: VecDeque<(Backlog, u64)>,
+    segments: u64,
+    /// The last report: the bytes and the number of files that may be live.
+    limits: (u64, i64),
+}
+
+impl Node {
+    fn used(&self) -> u64 {
+        self.live.iter().sum()
+    }
+
+    fn report(&mut self) {
+        let Budget {
+            capacity, files, ..
+        } = budget(&Usage {
+            disk: self.disk,
+            dead_files: self.account.dead_files(),
+            is_cow: false,
+            reserve: reserve(0, self.disk.all),
+            totals: Superblock {
+                used_blocks: self.used() / BLOCK,
+                ..Superblock::default()
+            },
+            backlog: self.account.backlog(),
+            map: MapSpace {
+                stored: 0,
+                overlay: 0,
+                free: 0,
+                growth: 0,
+            },
+            indirect: 0,
+            unallocated_log: 0,
+        });
+        self.limits = (capacity.bytes, self.live.len() as i64 + files);
+    }
+
+    fn push(&mut self, job: Backlog, size: u64) {
+        self.account.charge(job);
+        self.queue.push_back((job, size));
+    }
+
+    /// None, here and below, if a job lacks bytes or an inode.
+    fn run_job(&mut self) -> Option<()> {
+        if let Some((job, size)) = self.queue.pop_front() {
+            Use::Apply.available(self.disk).checked_sub(job.bytes)?;
+            self.disk.inodes_free.checked_sub(job.files)?;
+            self.disk = job.subtract_from(self.disk);
+            self.dead.extend((job.removals > 0).then_some(size));
+            self.account.settle(job);
+        }
+        Some(())
+    }
+
+    fn checkpoint(&mut self) -> Option<()> {
+        self.account.begin_checkpoint();
+        (0..self.queue.len()).try_for_each(|_| self.run_job())?;
+        self.account.end_checkpoint();
+        self.account.count_dead(-(self.dead.len() as i64));
+        self.disk.inodes_free += self.dead.len() as u64 + self.segments;
+        self.disk.free +=
+            self.dead.drain(..).sum::<u64>() + std::mem::take(&mut self.segments) * SEGMENT;
+        Some(())
+    }
+
+    fn create(&mut self, bytes: u64, omitted: Omitted) -> Option<()> {
+        let urgency = self
+            .account
+            .urgency(Need { bytes, files: 1 }, || Ok::<_, ()>(self.disk))
+            .unwrap();
+        if matches!(urgency, Urgency::Bytes | Urgency::Inodes) && omitted != Omitted::Wait(urgency)
+        {
+            self.checkpoint()?;
+        }
+        if self.used() + bytes <= self.limits.0 && (self.live.len() as i64) < self.limits.1 {
+            self.live.push(bytes);
+            self.push(
+                Backlog {
+                    bytes,
+                    files: 1,
+                    ..Backlog::default()
+                },
+                bytes,
+            );
+        }
+        Some(())
+    }
+
+    fn grow_log(&mut self, omitted: Omitted) {
+        let to = Use::Segment {
+            size: SEGMENT,
+            is_cow: false,
+        };
+        let available = match omitted {
+            Omitted::Backlog => to.available(self.disk),
+            _ => self
+                .account
+                .available(to, || Ok::<_, ()>(self.disk))
+                .unwrap(),
+        };
+        if available >= SEGMENT && self.disk.inodes_free > 0 {
+            // The reserve covers one segment between two reports.
+            self.report();
+            (self.disk.free, self.disk.inodes_free) =
+                (self.disk.free - SEGMENT, self.disk.inodes_free - 1);
+            self.segments += 1;
+        }
+    }
+}
+
+fn run(seed: u64, omitted: Omitted) -> Option<()> {
+    let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let (all, inodes) = ((300 + random.bits(10)) * MIB, 100 + random.bits(9));
+    let empty = Disk {
+        free: all,
+        all,
+        inodes_free: inodes,
+        inodes,
+    };
+    let mut node = Node {
+        disk: empty,
+        ..Node::default()
+    };
+    let (size, log_rarity, job_rarity) = (
+        1 + random.bits(3) * 400,
+        1 + random.bits(12),
+        1 + random.bits(4),
+    );
+    let removal = Backlog {
+        removals: 1,
+        ..Backlog::default()
+    };
+    node.report();
+    for step in 1..2000 {
+        match random.bits(2) {
+            0 => node.create((size + random.bits(8)) * BLOCK, omitted)?,
+            _ => node
+                .live
+                .pop()
+                .into_iter()
+                .for_each(|size| node.push(removal, size)),
+        }
+        if step % job_rarity == 0 {
+            node.run_job()?;
+        }
+        if step % log_rarity == 0 {
+            node.grow_log(omitted);
+        }
+    }
+    std::mem::take(&mut node.live)
+        .into_iter()
+        .for_each(|size| node.push(removal, size));
+    node.checkpoint()?;
+    assert_eq!(
+        (node.disk, node.account.backlog(), node.account.dead_files()),
+        (empty, Backlog::default(), 0)
+    );
+    Some(())
+}
+
+#[test]
+fn what_an_admitted_change_needs_is_never_given_away() {
+    let first_failure = |omitted| (1..=400).find(|seed| run(*seed, omitted).is_none());
+    assert_eq!(first_failure(Omitted::Nothing), None);
+    for omitted in [
+        Omitted::Backlog,
+        Omitted::Wait(Urgency::Bytes),
+        Omitted::Wait(Urgency::Inodes),
+    ] {
+        assert!(first_failure(omitted).is_some(), "{omitted:?}");
+    }
+}
