@@ -36,7 +36,7 @@ use crate::store::types::LogId;
 use crate::util::Mutex;
 use common::conf::Conf;
 use common::fs::{NodeId, BLOCK};
-use common::{log_debug, log_warn};
+use common::{log_debug, log_warn, log_warnx};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -54,10 +54,6 @@ const RETENTION_GRACE: Duration = Duration::from_secs(60);
 const PEAK_WINDOW: Duration = Duration::from_secs(3600);
 /// How long to wait for openraft to register a checkpoint as its snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
-
-fn grace() -> Duration {
-    RETENTION_GRACE.min(expiry::dead_after())
-}
 
 /// Task: on the leader, proposes a higher compaction index whenever that is worth an entry.
 pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLimit>) {
@@ -176,7 +172,7 @@ fn unneeded_index(
         return None;
     }
     let full = consensus.store.log().bytes() > limit;
-    let grace = grace();
+    let grace = RETENTION_GRACE.min(expiry::dead_after());
     let first = consensus.store.log().first_index();
     let last = m.last_log_index.unwrap_or(0);
 
@@ -248,33 +244,74 @@ fn applied_by_quorum(consensus: &Consensus) -> u64 {
     all.iter().nth_back(all.len() / 2).copied().unwrap_or(0)
 }
 
+/// Decides when a log that lacks space is no longer retained for a minority that is behind.
+#[derive(Default)]
+struct Retention {
+    /// The index at which that minority holds the log, and since when the log has lacked space there.
+    index: u64,
+    since: Option<Instant>,
+    has_ended: bool,
+}
+
+impl Retention {
+    /// The index up to which to purge.  `has_limit` means that dfsd.conf sets a log limit.
+    fn purge_index(&mut self, consensus: &Consensus, checkpoint: u64, has_limit: bool) -> u64 {
+        let (index, log) = (
+            checkpoint.min(purgeable_index(consensus)),
+            consensus.store.log(),
+        );
+        if index == checkpoint || index > self.index && index >= log.first_index() {
+            *self = Retention {
+                index,
+                ..Retention::default()
+            };
+        }
+        let resyncs = |id| {
+            consensus
+                .peers
+                .view(id)
+                .is_some_and(|view| view.up && view.resync.is_some())
+        };
+        let has_resync = consensus
+            .metrics()
+            .membership_config
+            .nodes()
+            .any(|(id, _)| resyncs(*id));
+        self.has_ended &= !has_resync;
+        // A configured limit and a resync are respected for as long as the log can be written.
+        let lacks_space = log.stats().stalled || log.stats().no_space && !has_limit && !has_resync;
+        let forced = checkpoint.min(applied_by_quorum(consensus));
+        // The log of a witness is the only second copy of its entries.
+        if !lacks_space || forced <= index || consensus.store.is_witness() {
+            self.since = None;
+            return index;
+        }
+        if !self.has_ended
+            && self.since.get_or_insert_with(Instant::now).elapsed() > RETENTION_GRACE
+        {
+            log_warnx!("log: no space: no longer kept for the nodes that are behind");
+            self.has_ended = true;
+        }
+        if self.has_ended {
+            forced
+        } else {
+            index
+        }
+    }
+}
+
 /// Task: frees the local log as far as a checkpoint covers it and no member needs it.  Normally
 /// openraft does that; a log that is `stalled` for lack of space is freed directly.
 pub async fn purge(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let mut checkpoints = consensus.store.checkpoints();
     let mut purged = 0;
-    // Since when the log has lacked space, without progress of the members that hold it back.
-    let (mut held_at, mut held_since) = (0, None);
+    let mut retention = Retention::default();
     loop {
         let _ = timeout(POLL_INTERVAL, checkpoints.changed()).await;
         let checkpoint = checkpoints.borrow_and_update().index().unwrap_or(0);
-        let mut upto = checkpoint.min(purgeable_index(&consensus));
+        let has_limit = conf.borrow().log_limit != 0;
+        let upto = retention.purge_index(&consensus, checkpoint, has_limit);
         let log = consensus.store.log();
-        // A configured limit is followed for as long as the log can be written.
-        let is_short = log.stats().stalled || log.stats().no_space && conf.borrow().log_limit == 0;
-        if upto == checkpoint || upto > held_at && upto >= log.first_index() {
-            (held_at, held_since) = (upto, None);
-        }
-        if is_short && held_since.get_or_insert_with(Instant::now).elapsed() > grace() {
-            upto = upto.max(checkpoint.min(applied_by_quorum(&consensus)));
-            if consensus.raft.is_leader() {
-                let members = consensus.metrics().membership_config;
-                let behind = members
-                    .nodes()
-                    .filter(|(id, _)| consensus.peers.applied(**id) < upto);
-                behind.for_each(|(id, _)| consensus.peers.mark_needs_resync(*id));
-            }
-        }
         if log.stats().stalled {
             // Bypass openraft: it waits for apply, which waits for space in the log.
             consensus.store.trigger_checkpoint();

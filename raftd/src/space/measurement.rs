@@ -19,7 +19,7 @@ use crate::env::tuning::scaled;
 use crate::fs::file_limit::{self, FileLimits};
 use crate::fs::overwrite::{self, OverwriteLimits};
 use crate::fs::superblock::{self, Capacity};
-use crate::store::reserves::{self, Usage};
+use crate::store::reserves::{self, Usage, Use};
 use crate::store::Store;
 use common::fs::BLOCK;
 use std::error::Error;
@@ -140,7 +140,9 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     let view = meta.read();
     let (before, limits) = (superblock::load(&view)?, overwrite::load(&view)?);
     let backlog = store.account().backlog();
-    let (files, dead_files) = (file_limit::load(&view)?, store.account().dead_files());
+    let (files, is_stalled) = (file_limit::load(&view)?, store.queues().failure().is_some());
+    // A stalled node takes no checkpoint.
+    let dead_files = u64::from(!is_stalled) * store.account().dead_files();
     drop(view);
     let (map, was_freeing) = (
         meta.space()?,
@@ -167,18 +169,18 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     let has_freed = was_freeing || last < first || is_freeing();
     let last_overhead = store.overhead_bytes()?;
     let used = first.min(last).saturating_add(overhead.min(last_overhead));
-    let ours = used.saturating_add(local.bytes);
+    let ours = used.saturating_add(local.disk.free);
     let disk = Measurement {
         capacity: budget.capacity,
         free: budget.free,
         reserve: usage.reserve,
-        is_stalled: store.queues().failure().is_some(),
+        is_stalled,
         preallocated: match backlog.preallocated {
             0 => 0,
             bytes => bytes.saturating_add(local.unsynced),
         },
         file_bytes: last,
-        ours: ours.saturating_sub(backlog.bytes),
+        ours: ours.saturating_sub(backlog.bytes + Use::Apply.floor(local.disk.all)),
         is_exact: !has_freed && backlog.preallocated == 0 && last_overhead == overhead,
         local: local.disk,
         objects: after.records().saturating_add(after.extents),

@@ -14,7 +14,7 @@
 
 //! Detects disk pressure: other programs, not the file system, have filled this node's disk.
 //!
-//! What counts is who has taken the last free space.  Each measurement is compared with a baseline:
+//! The cause is the program that took the last space.  Each measurement is compared with a baseline:
 //! the space that other programs left to dfsd when there was last enough.  What they took earlier
 //! only makes the disk smaller.  A raftd that starts on a nearly full disk keeps the baseline of
 //! the previous incarnation, which may have ended before it could report the pressure.
@@ -39,8 +39,9 @@ pub(super) struct PressureDetector {
     baseline: Option<Baseline>,
     /// The baseline in the data directory.
     saved: Option<Baseline>,
-    /// `Measurement::written` and `objects` when the baseline was last updated.
-    written: u64,
+    /// `Measurement::ours` and `written` of the last measurement.
+    last: Option<(u64, u64)>,
+    /// The highest `Measurement::objects` since there was enough space.
     objects: Option<u64>,
     /// Consecutive inexact measurements with little free space.
     inexact: u32,
@@ -100,19 +101,23 @@ impl PressureDetector {
     /// Returns the baseline's `ours`.  An inexact measurement may set it: one that is too low cannot
     /// cause false pressure.
     fn update_baseline(&mut self, disk: &Measurement) -> u64 {
-        let (size, file_bytes, mut ours) = (disk.local.all, disk.file_bytes, disk.ours);
-        let saved = self.saved.filter(|saved| is_close(saved.size, size));
-        let written = disk.written - std::mem::replace(&mut self.written, disk.written);
-        let objects = self.objects.replace(disk.objects).unwrap_or(u64::MAX);
-        if let Some(old) = self
+        let (size, mut file_bytes, mut ours) = (disk.local.all, disk.file_bytes, disk.ours);
+        let old = self
             .baseline
-            .or(saved)
-            .filter(|_| disk.free.bytes < scaled(PRESSURE_ENDS))
-        {
-            // The space that dfsd's own changes can take without being measured.
-            let overhead = file_bytes.saturating_sub(old.file_bytes) / OVERHEAD_SHARE
+            .or(self.saved.filter(|saved| is_close(saved.size, size)));
+        let last = self.last.replace((disk.ours, disk.written));
+        let objects = self.objects.replace(disk.objects).unwrap_or(disk.objects);
+        if let Some(old) = old.filter(|_| disk.free.bytes < scaled(PRESSURE_ENDS)) {
+            // Space that vanishes as files are overwritten was not taken by other programs.
+            let (last_ours, written) = last.unwrap_or((old.ours, 0));
+            let copies = last_ours.saturating_sub(ours).min(disk.written - written);
+            (file_bytes, self.objects) = (
+                file_bytes.max(old.file_bytes),
+                self.objects.max(Some(objects)),
+            );
+            let overhead = (file_bytes - old.file_bytes) / OVERHEAD_SHARE
                 + disk.objects.saturating_sub(objects) * BLOCK
-                + disk.budget.map_or(0, |_| written);
+                + disk.budget.map_or(0, |_| copies);
             ours = ours.max(old.ours.saturating_sub(overhead));
         }
         self.baseline = Some(Baseline {

@@ -15,13 +15,13 @@
 //! The account of the local disk: the bytes and inodes that look free but are owed, and those that
 //! look used but return at a checkpoint.  Nothing here does I/O.
 //!
-//! What an admitted change needs is never given to anything else:
+//! The space that an admitted change needs is never given to anything else:
 //!
 //! | A change that is | Is protected by |
 //! | --- | --- |
 //! | not applied yet | the capacity and file limit that this node reports (`reserves::budget`) |
 //! | queued | the `Backlog`, which `available` withholds from every other use |
-//! | given what an earlier change has freed | `urgency`: apply first waits for a checkpoint |
+//! | given space that an earlier change has freed | `urgency`: apply first waits for a checkpoint |
 //! | done, but not checkpointed | the same, since a replay may have to allocate it again |
 //!
 //! A checkpoint needs all earlier jobs, so it cannot help a job that already lacks space.  It must
@@ -56,7 +56,7 @@ pub enum Urgency {
     Inodes,
 }
 
-/// What has happened between two checkpoints.
+/// The changes between two checkpoints.
 #[derive(Clone, Copy, Debug, Default)]
 struct Period {
     /// Bytes of the applied entries.
@@ -99,9 +99,9 @@ impl Account {
         // In this order, a job that ends meanwhile counts twice rather than not at all.
         let state = *self.0.lock();
         let yields = state.is_behind && !matches!(to, Use::Apply);
-        let to = if yields { Use::Optimization } else { to };
         let disk = state.backlog.subtract_from(measure()?);
-        Ok(to.available(disk) * u64::from(to.has_inode(disk)))
+        let bytes = if yields { Use::Optimization } else { to }.available(disk);
+        Ok(bytes * u64::from(to.has_inode(disk)))
     }
 
     /// Whether a checkpoint must precede an entry with this `need`.
@@ -150,7 +150,7 @@ impl Account {
     }
 
     /// Takes out a finished job.
-    pub(super) fn settle(&self, job: Backlog) {
+    pub(super) fn release(&self, job: Backlog) {
         let mut state = self.0.lock();
         state.backlog.combine(job, u64::saturating_sub);
         state.current.cut = state.current.cut.saturating_add(job.cut);

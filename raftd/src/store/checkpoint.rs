@@ -60,6 +60,7 @@
 use super::account::{Need, Urgency};
 use super::compactor::Compactor;
 use super::data::DirtyFiles;
+use super::queue::STUCK_AFTER;
 use super::Store;
 use crate::env::clock::{sleep_blocking, timeout, Instant};
 use crate::env::task::spawn_thread;
@@ -292,9 +293,20 @@ pub(super) async fn make_space(store: &Store, need: Need) {
     let mut outcome = None;
     store.account().set_behind(true);
     while !(is_optional && is_blocked()) {
-        let outcome = outcome.get_or_insert_with(|| store.trigger.request());
-        if timeout(RETRY, outcome).await.is_ok() {
-            break;
+        let began = Instant::now();
+        let done = timeout(
+            STUCK_AFTER,
+            outcome.get_or_insert_with(|| store.trigger.request()),
+        )
+        .await;
+        store.queues.count_apply_delay(began);
+        match done {
+            Err(_) => {}
+            Ok(Ok(false)) if !is_optional => {
+                store.queues.drain().await;
+                outcome = None;
+            }
+            Ok(_) => break,
         }
     }
     store.account().set_behind(false);

@@ -307,9 +307,10 @@ impl Store {
             }
             DataOp::Truncate { size, .. } => {
                 table.truncate_checksums(ino, *size)?;
-                // Its inode was admitted with this size, and may be gone by the first write.
+                // Its inode was admitted with this size, and may be gone by the first write.  An
+                // entry of an earlier release was admitted without it, so this must not fail.
                 if checksum_files(*size) > 0 && !table.has_checksum_file(ino) {
-                    self.data.truncate(checksum_file(ino), 0)?;
+                    let _ = self.data.truncate(checksum_file(ino), 0);
                 }
                 self.checksum_edge(ino, &edges, *size)?;
             }

@@ -67,7 +67,7 @@ pub struct DirtyFiles {
     dirs: BTreeSet<u8>,
     /// Files of removed inodes, to be unlinked after the checkpoint.
     pub dead: Vec<InodeNo>,
-    /// The first so many of them are left from an earlier checkpoint, and may not exist.
+    /// The number of `dead` files that an earlier checkpoint has left.  They may not exist.
     pub left_over: usize,
 }
 
@@ -372,6 +372,9 @@ impl Data {
     /// Frees the space of removed files before their checkpoint, when the disk is full.  Only a
     /// replay could need their data, and it ends by removing them.
     pub fn truncate_dead(&self) {
+        // The removal of these is committed, so their inodes can be freed too.
+        let left_over = self.files.lock().dirty.dead.clone();
+        self.unlink(&left_over);
         let dead = Vec::from_iter(self.files.lock().all_dead());
         self.truncate_all(&dead);
     }

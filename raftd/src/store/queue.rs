@@ -24,7 +24,7 @@
 //! | a writer on this node | the file's queue, if it `is_long` |
 //! | a checkpoint, a replay | all jobs up to their entry |
 //! | a job that lacks space | all earlier jobs, which may free it or need it first |
-//! | apply | a disk that returns errors or is short (account.rs), and the limits on memory |
+//! | apply | a disk that returns errors or is low on space (account.rs), and the limits on memory |
 //!
 //! A copy for a snapshot is made in the queue of its source, before the source changes.  Until it
 //! is done, everything else for that copy goes in the same queue.
@@ -50,7 +50,7 @@ use tokio::sync::{oneshot, Notify};
 /// An idle worker looks for jobs after this time, so that a small write wakes no thread.
 const TICK: Duration = Duration::from_millis(10);
 /// Apply or a checkpoint starts a further worker if it has waited for this long.
-const STUCK_AFTER: Duration = Duration::from_millis(100);
+pub(super) const STUCK_AFTER: Duration = Duration::from_millis(100);
 /// A worker is woken at once for this much work, in bytes.
 const WAKE_BYTES: u64 = 256 << 10;
 /// The most workers, and the most that are started for jobs that nobody awaits.
@@ -88,7 +88,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// What the job has yet to do to the space of the disk.
+    /// The space that the job has yet to take or free.
     pub fn backlog(&self) -> Backlog {
         let (mut backlog, len) = (Backlog::default(), u64::from(self.payload.len));
         let new_files = |end| checksum_files(end).saturating_sub(checksum_files(self.old_size));
@@ -428,7 +428,7 @@ impl Queues {
         self.state.lock().load.memory as usize
     }
 
-    /// For how long the queues have held up apply, in a replay or at a limit on memory.
+    /// For how long the disk has held up apply: in a replay, at a limit on memory, or for space.
     pub fn apply_delay(&self) -> Duration {
         self.state.lock().apply_delay_at(Instant::now())
     }
@@ -445,7 +445,7 @@ impl Queues {
     }
 
     /// Waits until apply may go on.  `overlay` is the size of the metadata changes in memory.
-    /// A replay goes on past a copy that fails, so that `unneeded_source` can find a truncation.
+    /// A replay continues past a copy that fails, so that `unneeded_source` can find a truncation.
     pub(super) async fn wait_for_room(&self, overlay: usize, is_replay: bool) {
         self.wait_until(|state| {
             let is_overdue = state.checkpoint.is_some() && overlay as u64 > scaled(OVERLAY_MAX);
@@ -475,9 +475,14 @@ impl Queues {
             most = timeout(STUCK_AFTER, progress)
                 .await
                 .map_or(WORKERS_MAX, |()| BACKGROUND_MAX);
-            let (mut state, now) = (self.state.lock(), Instant::now());
-            state.apply_delay = Some((state.apply_delay_at(began) + (now - began), now));
+            self.count_apply_delay(began);
         }
+    }
+
+    /// Records that apply has waited since `began`.  A longer wait must do so every `STUCK_AFTER`.
+    pub(super) fn count_apply_delay(&self, began: Instant) {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.apply_delay = Some((state.apply_delay_at(began) + (now - began), now));
     }
 
     pub(super) fn last_seq(&self) -> u64 {
@@ -623,7 +628,7 @@ impl Queues {
         let mut state = self.state.lock();
         state.running.remove(&at.seq);
         state.failures.remove(&at.seq);
-        self.account.settle(job.backlog());
+        self.account.release(job.backlog());
         state.remove(at, Some(job));
         self.announce(&state);
         state.written_upto()
@@ -665,7 +670,7 @@ impl Queues {
         state.resume_oldest();
     }
 
-    /// Stops apply and checkpoints until the job is finished.  Returns true the first time.
+    /// Stops checkpoints and `wait_for_room` until the job is finished.  Returns true the first time.
     pub(super) fn fail(&self, at: Ticket, alarm: String) -> bool {
         let mut state = self.state.lock();
         // Other jobs may free space.

@@ -17,8 +17,8 @@
 //! fs/apply.rs decides every result, from the log alone.  Each entry takes these steps:
 //!
 //! 1. Wait until the entry is durable in the local log.  The peers may have committed it earlier,
-//!    but a checkpoint must never contain an entry that the log lacks.  If the disk is short, also
-//!    wait for a checkpoint (account.rs).
+//!    but a checkpoint must never contain an entry that the log lacks.  If the disk is low on space,
+//!    also wait for a checkpoint (account.rs).
 //! 2. Under the exclusive lock, change the metadata and the applied index, and queue the changes
 //!    of the backing files (queue.rs).  A reader that sees a new size therefore also sees the job.
 //! 3. Notify the rest of raftd, then openraft.
@@ -57,8 +57,8 @@ use tokio::sync::watch;
 
 /// Approximate size of an entry in the log, without its payload.
 const ENTRY_COST: u64 = 128;
-/// The most local files that one operation creates: a backing file and 8 copies, each with checksums.
-const STEP_FILES: u64 = 18;
+/// The copies for snapshots that one operation makes.  Its proposer has any more made in advance.
+const STEP_COPIES: u64 = 8;
 
 /// The outcome of one entry.  Delivered in log order, after its changes are readable.
 #[derive(Debug, Default)]
@@ -165,7 +165,7 @@ impl Applier {
             _ => Ok(Vec::new()),
         };
         let steps = steps.unwrap_or_else(|e| file_io::lost_payload(store, index, e));
-        let need = need(&steps);
+        let need = need(store, &steps);
         if need.files > 0 && !store.is_witness() {
             checkpoint::make_space(store, need).await;
         }
@@ -387,8 +387,8 @@ impl Applier {
     }
 }
 
-/// The most that these operations allocate.
-fn need(steps: &[Step]) -> Need {
+/// The most that these operations allocate.  Each file and each copy can have a checksum file.
+fn need(store: &Store, steps: &[Step]) -> Need {
     let mut need = Need::default();
     for (cmd, _) in steps {
         let bytes = match (&cmd.op, cmd.op.edit()) {
@@ -399,7 +399,12 @@ fn need(steps: &[Step]) -> Need {
             _ => continue,
         };
         need.bytes = need.bytes.saturating_add(bytes);
-        need.files += STEP_FILES;
+        need.files += 2;
+    }
+    let has_snapshots =
+        || superblock::load(&store.meta.read()).is_ok_and(|sup| sup.snapshots.newest.is_some());
+    if need.files > 0 && has_snapshots() {
+        need.files *= 1 + STEP_COPIES;
     }
     need
 }

@@ -88,7 +88,7 @@ impl Node {
             self.disk.inodes_free.checked_sub(job.files)?;
             self.disk = job.subtract_from(self.disk);
             self.dead.extend((job.removals > 0).then_some(size));
-            self.account.settle(job);
+            self.account.release(job);
         }
         Some(())
     }

@@ -35,7 +35,7 @@ use std::path::Path;
 const FILE: &str = "baseline";
 const LEN: usize = 28;
 
-/// See space/pressure.rs.
+/// The space of dfsd when it last had enough, corrected for its own growth since then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Baseline {
     pub size: u64,

@@ -395,7 +395,7 @@ impl Wal {
     }
 
     /// Gives the space of one spare segment to a job that lacks it; false if none can go.  The log
-    /// keeps the files that it needs to go on after a purge.  The spare for recovery goes only with
+    /// keeps the files that it needs to continue after a purge.  The spare for recovery goes only with
     /// `even_last`, and only while there is no tail to rewrite.
     pub fn remove_spare(&self, even_last: bool) -> bool {
         self.pool.remove_spare(|| {
