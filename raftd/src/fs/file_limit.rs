@@ -37,8 +37,9 @@ use std::collections::BTreeMap;
 pub const SINCE: u16 = 18;
 /// A backing file of more blocks has a checksum file.
 pub const BLOCKS_WITHOUT_CHECKSUM_FILE: u64 = 16;
-/// A prediction leaves this many local files to the acknowledged operations that are not counted yet.
-const ACKNOWLEDGED_FILES: u64 = 16384;
+/// A prediction leaves this many files to each node: two for each operation that it can have
+/// acknowledged before the commit.
+const ACKNOWLEDGED_FILES: u64 = 8192;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct FileLimits {
@@ -85,7 +86,8 @@ impl Execution<'_, '_> {
         }
         let limits = load(self.tx)?;
         let count = limits.count.saturating_add(limits.removed_by(self.index));
-        let more = more + u64::from(self.options.is_speculative) * ACKNOWLEDGED_FILES;
+        let uncounted = ACKNOWLEDGED_FILES * limits.nodes.len() as u64;
+        let more = more + u64::from(self.options.is_speculative) * uncounted;
         let count = count.saturating_add_unsigned(more.saturating_add(self.inodes_for_root));
         let is_over = |node: &NodeId| limits.nodes.get(node).is_some_and(|limit| count > *limit);
         if limits.nodes.keys().any(is_over)

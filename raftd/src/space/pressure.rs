@@ -22,7 +22,7 @@
 use super::measurement::Measurement;
 use crate::env::tuning::scaled;
 use crate::store::datadir::baseline::Baseline;
-use crate::store::reserves::{inode_floor, Use, PRESSURE_BEGINS, PRESSURE_ENDS, PRESSURE_MARGIN};
+use crate::store::reserves::{self, inode_floor, PRESSURE_BEGINS, PRESSURE_ENDS, PRESSURE_MARGIN};
 use crate::store::Store;
 use common::fs::BLOCK;
 
@@ -89,12 +89,14 @@ impl PressureDetector {
     /// there is free space again, or `ours` has recovered: new files may take the space at once.
     pub fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
         let lost = self.update_baseline(disk).saturating_sub(disk.ours);
+        // With copy-on-write, the free space is only a lower bound.
+        let is_exhausted = reserves::is_exhausted(disk.local) && disk.budget.is_none();
         if was_active {
             let is_short = disk.free.bytes < scaled(PRESSURE_ENDS);
             return disk.is_stalled
-                || is_short && (lost > scaled(PRESSURE_MARGIN) / 2 || is_exhausted(disk));
+                || is_short && (lost > scaled(PRESSURE_MARGIN) / 2 || is_exhausted);
         }
-        let is_certain = disk.is_exact || is_exhausted(disk);
+        let is_certain = disk.is_exact || is_exhausted;
         disk.free.bytes < scaled(PRESSURE_BEGINS) && lost > scaled(PRESSURE_MARGIN) && is_certain
     }
 
@@ -127,11 +129,6 @@ impl PressureDetector {
         });
         ours
     }
-}
-
-/// Whether the disk is fuller than apply and the log can make it.
-fn is_exhausted(disk: &Measurement) -> bool {
-    disk.local.free < Use::Apply.floor(disk.local.all) / 2 && disk.budget.is_none()
 }
 
 /// Whether other programs have taken the inodes that the `reported` file limit has promised, and

@@ -22,7 +22,7 @@
 
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
-use super::reserves::{Backlog, Use};
+use super::reserves::{is_exhausted, Backlog, Use};
 use super::Store;
 use crate::env::clock::sleep_blocking;
 use crate::env::file::is_full;
@@ -111,14 +111,7 @@ impl Worker {
                     has_freed = true;
                     continue;
                 }
-                Err(e)
-                    if is_full(&e)
-                        && store
-                            .log
-                            .remove_spare(has_failed && store.is_inherited(index)) =>
-                {
-                    continue
-                }
+                Err(e) if is_full(&e) && self.take_spare_segment(index, has_failed) => continue,
                 Err(e) => self.report(at, job, e),
             }
             (has_failed, has_freed) = (true, false);
@@ -184,6 +177,13 @@ impl Worker {
                 let _ = store.data.free_range(from, range);
             }
         }
+    }
+
+    /// Removes a spare segment for a job of entry `index`, unless another program is taking all space.
+    fn take_spare_segment(&self, index: u64, has_failed: bool) -> bool {
+        let (store, is_replay) = (&self.store, self.store.is_inherited(index));
+        let is_futile = !is_replay && store.data.disk().is_ok_and(is_exhausted);
+        !is_futile && store.log.remove_spare(is_replay && has_failed)
     }
 
     /// Raises the alarm for a job that has failed.

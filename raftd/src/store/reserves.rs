@@ -105,6 +105,11 @@ impl Use {
     }
 }
 
+/// Whether the disk is fuller than new entries and their log can make it.
+pub fn is_exhausted(disk: Disk) -> bool {
+    disk.free < Use::Apply.floor(disk.all) / 2
+}
+
 /// The inodes that are not given to the file system.
 pub fn inode_floor(disk: Disk) -> u64 {
     (disk.inodes / 128).clamp(64, 4096)
