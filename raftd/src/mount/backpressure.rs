@@ -21,6 +21,7 @@ use super::{Client, Mounts};
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use common::fs::{InodeNo, ReqId};
+use common::log_debug;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -55,6 +56,7 @@ impl Client {
     /// If the queue of `ino` is long, waits for the jobs that it has now.
     pub(super) async fn wait_for_disk(&self, id: ReqId, ino: InodeNo, until: Instant) {
         if let Some(file) = self.mounts.long_queue(ino) {
+            log_debug!("inode {ino}: long queue: delaying its writer");
             let _ = self.pause_file(id, file, until).await;
         }
     }

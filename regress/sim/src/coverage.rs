@@ -16,6 +16,7 @@
 //! events that the checkers need.
 
 use crate::{report, time};
+use common::ctl::member::APPLY_STOPPED;
 use common::fs::NodeId;
 use raftd::metrics;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,7 @@ const PATHS: &[(&str, &str)] = &[
     ("apply resumed", "apply stalled"),
     ("wal: space available", "log stalled"),
     ("waiting for its queue", "request behind a queue"),
+    ("delaying its writer", "back pressure"),
     ("fatal in", "fatal exit"),
 ];
 
@@ -69,6 +71,20 @@ static DAMAGE_REPORTS: Mutex<BTreeMap<usize, String>> = Mutex::new(BTreeMap::new
 
 /// The hosts that have reported the loss of changes that an "ahead" mount had acknowledged.
 static LOSSES: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
+
+/// The first line in which each host has reported that apply has stopped.
+static APPLY_STOPS: Mutex<BTreeMap<usize, String>> = Mutex::new(BTreeMap::new());
+
+/// The hosts that have reported a full disk.
+static SHORTAGES: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
+
+pub fn has_lacked_space(host: usize) -> bool {
+    SHORTAGES.lock().unwrap().contains(&host)
+}
+
+pub fn apply_stop(host: usize) -> Option<String> {
+    APPLY_STOPS.lock().unwrap().get(&host).cloned()
+}
 
 pub fn has_lost_changes(host: usize) -> bool {
     LOSSES.lock().unwrap().contains(&host)
@@ -96,6 +112,13 @@ pub fn note_log_line(host: usize, line: &str) {
     }
     if line.contains("log or metadata are lost") {
         REJOINS.lock().unwrap().push((time::now(), host));
+    }
+    if line.contains(APPLY_STOPPED) {
+        let mut stops = APPLY_STOPS.lock().unwrap();
+        stops.entry(host).or_insert_with(|| line.into());
+    }
+    if line.contains("No space left") || line.contains("disk full") {
+        SHORTAGES.lock().unwrap().insert(host);
     }
     if line.contains(LOSS) {
         LOSSES.lock().unwrap().insert(host);

@@ -58,6 +58,13 @@ pub fn watch(host: usize, store: Arc<Store>) {
     CHECKER.lock().unwrap().stores.push((host, store));
 }
 
+/// The store of the latest raftd of `host`.
+pub fn store(host: usize) -> Arc<Store> {
+    let checker = CHECKER.lock().unwrap();
+    let latest = checker.stores.iter().rfind(|(of, _)| *of == host);
+    latest.expect("raftd has run").1.clone()
+}
+
 pub fn start() {
     std::thread::spawn(|| loop {
         std::thread::sleep(INTERVAL);

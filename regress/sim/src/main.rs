@@ -90,7 +90,7 @@ fn command(args: &[&str]) -> Option<bool> {
             if *mode == "tracing-child" {
                 report::print_trace(kernel::caller);
             }
-            simulate(first, find(name)?.1)
+            simulate(first, find(name)?)
         }
         _ => return None,
     })
@@ -105,7 +105,7 @@ fn find(name: &[&str]) -> Option<Scenario> {
 }
 
 /// Runs one seed, with the disks in the working directory.
-fn simulate(seed: u64, scenario: fn()) -> ! {
+fn simulate(seed: u64, (name, scenario): Scenario) -> ! {
     intercept::set_alarm(REAL_SECONDS_MAX);
     intercept::pin_to_cpu();
     common::sys::memory::limit_arenas();
@@ -119,7 +119,10 @@ fn simulate(seed: u64, scenario: fn()) -> ! {
 
     random::set_seed(seed);
     let is_openbsd = random::chance(0.3);
-    let overrides = tuning::draw(is_openbsd);
+    let mut overrides = tuning::draw(is_openbsd);
+    if name == runner::RANDOM && random::chance(0.35) {
+        tuning::scale_down(&mut overrides);
+    }
     kernel::boot(is_openbsd);
     trace!(
         "seed {seed}: {:?}, OpenBSD {is_openbsd}, dead after {:?}",

@@ -14,8 +14,21 @@
 
 //! Draws raftd's sizes and thresholds from the seed, so that short runs compact, resync and evict.
 
-use crate::random::{chance, log_uniform, pick};
+use crate::intercept::Space;
+use crate::random::{chance, log_uniform, pick, range};
+use crate::report::count;
 use raftd::env::tuning::{Overrides, Tunable::*};
+use std::sync::OnceLock;
+
+/// The inodes of an empty data directory, and those that raftd holds back.
+const BASE_INODES: u64 = 280 + 64;
+/// The spare files and directories that it also has on OpenBSD.
+const SPARE_INODES: u64 = 68;
+
+/// The divisor of all sizes in a seed with small disks.
+const DIVISOR: u64 = 256;
+
+static SMALLEST_DISK: OnceLock<Space> = OnceLock::new();
 
 pub fn draw(is_openbsd: bool) -> Overrides {
     let mut values = vec![
@@ -44,6 +57,38 @@ pub fn draw(is_openbsd: bool) -> Overrides {
         is_openbsd,
         sync: crate::kernel::inodes::sync,
     }
+}
+
+/// Makes this a seed with small disks.  They stand for 700 to 1200 MiB, and raftd's reserves, log
+/// segments and queue limits shrink by the same divisor.
+pub fn scale_down(overrides: &mut Overrides) {
+    count("space: small disks");
+    let scaled = [
+        (SpaceDivisor, DIVISOR),
+        (SegmentBytes, (64 << 20) / DIVISOR),
+        (MapGrowthBytes, (16 << 20) / DIVISOR),
+        // Frequent checkpoints would hide the space that waits for one.
+        (CheckpointEntries, log_uniform(40, 4000)),
+    ];
+    overrides
+        .values
+        .retain(|old| scaled.iter().all(|new| new.0 != old.0));
+    overrides.values.extend(scaled);
+    SMALLEST_DISK.get_or_init(|| Space {
+        bytes: (range(700..=1200) << 20) / DIVISOR,
+        inodes: BASE_INODES
+            + u64::from(overrides.is_openbsd) * SPARE_INODES
+            + *pick(&[range(20..=80), 4000]),
+    });
+}
+
+/// The lower bound of the disk sizes, if the workload of this seed can fill them.
+pub fn smallest_disk() -> Option<Space> {
+    SMALLEST_DISK.get().copied()
+}
+
+pub fn has_small_disks() -> bool {
+    smallest_disk().is_some()
 }
 
 /// The `log limit` of one host, in bytes.

@@ -353,13 +353,13 @@ unsafe fn write_next(fd: c_int, data: &[IoSlice<'_>], real: Real<'_>) -> Outcome
 
 unsafe fn space(out: *mut libc::statvfs) -> Outcome {
     const BLOCK: u64 = 4096;
-    let mut total = 0;
-    let free = emulate(Call::File(FileCall::Space(&mut total)))? as u64 / BLOCK;
-    let total = total as u64 / BLOCK;
+    let (total, free) = &mut Default::default();
+    emulate(Call::File(FileCall::Space { total, free }))?;
     let mut st: libc::statvfs = std::mem::zeroed();
     (st.f_bsize, st.f_frsize) = (BLOCK, BLOCK);
-    (st.f_blocks, st.f_bfree, st.f_bavail) = (total, free, free);
-    (st.f_files, st.f_ffree, st.f_favail) = (total, total, total);
+    [st.f_blocks, st.f_bfree, st.f_bavail] =
+        [total.bytes, free.bytes, free.bytes].map(|n| n / BLOCK);
+    (st.f_files, st.f_ffree, st.f_favail) = (total.inodes, free.inodes, free.inodes);
     out.write(st);
     Ok(0)
 }

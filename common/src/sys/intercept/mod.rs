@@ -124,8 +124,17 @@ pub enum FileCall<'a> {
     Allocate(RawFd, usize, usize),
     Truncate(RawFd, usize),
     Sync(RawFd),
-    /// Returns the free bytes, and sets the total.
-    Space(&'a mut usize),
+    Space {
+        total: &'a mut Space,
+        free: &'a mut Space,
+    },
+}
+
+/// An amount of a local file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Space {
+    pub bytes: u64,
+    pub inodes: u64,
 }
 
 #[derive(Clone, Copy)]

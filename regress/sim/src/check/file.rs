@@ -34,7 +34,7 @@ impl fmt::Debug for Run {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct File(Vec<Run>);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum FileOp {
     /// A write at this offset.
     Write(Run, u64),

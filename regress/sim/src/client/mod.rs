@@ -146,6 +146,11 @@ impl Client {
         self.protocol().drops_replies = true;
     }
 
+    /// Sends all requests as a user to whom minfree applies.
+    pub fn drop_privileges(&self) {
+        self.protocol().uid = 1000;
+    }
+
     fn protocol(&self) -> MutexGuard<'_, Protocol> {
         self.protocol.lock().unwrap()
     }

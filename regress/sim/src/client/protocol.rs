@@ -31,8 +31,6 @@ use std::sync::mpsc::{sync_channel, SyncSender};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-const ROOT: Cred = Cred { uid: 0, gid: 0 };
-
 /// An inode and a lock owner.
 type Owner = (InodeNo, u64);
 
@@ -51,6 +49,8 @@ struct Request {
 #[derive(Default)]
 pub struct Protocol {
     name: String,
+    /// The user of all requests.
+    pub uid: u32,
     /// The control and bulk channels; only one for dfsctl, and none between connections.
     writers: Vec<ImsgWriter<FusedToRaftd>>,
     is_resumed: bool,
@@ -83,6 +83,13 @@ impl Protocol {
         Protocol {
             name,
             ..Protocol::default()
+        }
+    }
+
+    fn cred(&self) -> Cred {
+        Cred {
+            uid: self.uid,
+            gid: 0,
         }
     }
 
@@ -136,7 +143,7 @@ impl Protocol {
             }
             let retry = FusedToRaftd::Retry {
                 id,
-                cred: ROOT,
+                cred: self.cred(),
                 op: request.op.clone(),
                 sent: *request.sent.get_or_insert_with(boottime),
             };
@@ -185,7 +192,11 @@ impl Protocol {
         };
         if may_send {
             self.write(
-                FusedToRaftd::Req { id, cred: ROOT, op },
+                FusedToRaftd::Req {
+                    id,
+                    cred: self.cred(),
+                    op,
+                },
                 &request.data,
                 channel,
             );
@@ -227,7 +238,11 @@ impl Protocol {
     fn send_release(&mut self, ino: InodeNo) {
         self.last_id += 1;
         let (id, op) = (ReqId(self.last_id), FsOp::Release { ino });
-        self.notify(FusedToRaftd::Req { id, cred: ROOT, op });
+        self.notify(FusedToRaftd::Req {
+            id,
+            cred: self.cred(),
+            op,
+        });
     }
 
     pub fn unlock(&mut self, ino: InodeNo, owner: u64) {

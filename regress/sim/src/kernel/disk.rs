@@ -18,18 +18,21 @@
 use super::image::{Change, Contents, Ino, Name, Namespace, Operation, BLOCK};
 use super::process::{Object, OpenFile};
 use super::sched::{self, Channel};
+pub use super::space::CAPACITY;
+use super::space::{Allocator, Blocks};
 use super::{stamp, with, Kernel, HARNESS};
-use crate::intercept::{FileCall, Outcome, Real, Timeout};
+use crate::intercept::{FileCall, Outcome, Real, Space, Timeout};
 use crate::{random, report};
+use common::sys::file::preallocate;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::ops::Range;
 use std::os::fd::RawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub const DEFAULT_LATENCY: Duration = Duration::from_millis(1);
-pub const CAPACITY: usize = 64 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Io {
@@ -52,8 +55,6 @@ pub struct FileSet(pub u64);
 struct Inode {
     cache: File,
     contents: Contents,
-    /// Bytes, holes included.
-    allocated: usize,
     /// It may be written through a memory map, which only a sync of the file flushes.
     is_mapped: bool,
 }
@@ -63,9 +64,11 @@ pub(super) struct Disk {
     root: PathBuf,
     files: BTreeMap<Ino, Inode>,
     names: Namespace,
-    used: usize,
-    /// The most that raftd can use while another program fills the disk.
-    limit: Option<usize>,
+    space: Allocator,
+    /// The files that have freed blocks since `commit_reused`, each with the last `stamp`.
+    shrunk: BTreeMap<Ino, u64>,
+    /// The average time of a sync is at least this, with or without a fault.
+    latency_min: Duration,
     latency: Option<Duration>,
     slow_files: Option<(FileSet, Duration)>,
     /// By `Io`, the number of calls that are yet to fail.
@@ -110,17 +113,12 @@ impl Inode {
 }
 
 impl Disk {
-    fn free(&self) -> usize {
-        self.limit.unwrap_or(CAPACITY).saturating_sub(self.used)
-    }
-
     fn file(&mut self, ino: Ino) -> &mut Inode {
         self.files.get_mut(&ino).expect("regular file")
     }
 
-    fn add_file(&mut self, path: &Path, durable: Vec<u8>) -> Ino {
+    fn add_file(&mut self, path: &Path, durable: Vec<u8>, blocks: Blocks) -> Ino {
         let (ino, cache) = (ino_of(path).expect("stat"), File::open(path).expect("open"));
-        let allocated = durable.len().next_multiple_of(BLOCK);
         let contents = Contents {
             durable,
             ..Contents::default()
@@ -130,11 +128,10 @@ impl Disk {
             Inode {
                 cache,
                 contents,
-                allocated,
                 is_mapped: false,
             },
         );
-        self.used += allocated;
+        self.space.add(ino, blocks);
         ino
     }
 
@@ -147,50 +144,70 @@ impl Disk {
         Err(libc::EIO)
     }
 
-    fn allocate(&mut self, ino: Ino, end: usize) -> Outcome {
-        let more = end
-            .next_multiple_of(BLOCK)
-            .saturating_sub(self.file(ino).allocated);
-        if more > self.free() {
-            report::count("disk: ENOSPC");
-            return Err(libc::ENOSPC);
-        }
-        self.file(ino).allocated += more;
-        self.used += more;
-        Ok(0)
+    fn allocate(&mut self, ino: Ino, bytes: Range<usize>) -> Outcome {
+        self.space
+            .allocate(ino, bytes)
+            .inspect(|_| self.commit_reused())
     }
 
-    fn free_beyond(&mut self, ino: Option<Ino>, len: usize) {
-        if let Some(file) = ino.and_then(|ino| self.files.get_mut(&ino)) {
-            let freed = file.allocated.saturating_sub(len.next_multiple_of(BLOCK));
-            file.allocated -= freed;
-            self.used -= freed;
+    fn deallocate(&mut self, ino: Ino, bytes: Range<usize>) {
+        self.space.deallocate(ino, bytes);
+        self.shrunk.insert(ino, stamp());
+    }
+
+    /// Makes the release of space durable before its reuse, as a journal does.
+    fn commit_reused(&mut self) {
+        if self.space.take_reuse() {
+            self.names.sync_removals();
+            for (ino, at) in std::mem::take(&mut self.shrunk) {
+                self.file(ino).contents.sync(at);
+            }
         }
     }
 
-    fn truncate(&mut self, ino: Ino, len: usize) {
-        self.free_beyond(Some(ino), len);
+    fn truncate(&mut self, ino: Ino, old_len: usize, len: usize) {
         self.file(ino)
             .contents
             .unsynced
             .push_back((stamp(), Change::SetLength(len)));
+        // A file that grows keeps the blocks that are preallocated beyond its end.
+        if len <= old_len {
+            self.deallocate(ino, len..usize::MAX);
+        }
     }
 
     /// Empties the disk, and returns its former contents.
     fn format(&mut self) -> Disk {
         fs::remove_dir_all(&self.root).expect("remove");
         fs::create_dir(&self.root).expect("mkdir");
-        let (root, files, names) = (self.root.clone(), BTreeMap::new(), Namespace::default());
-        std::mem::replace(
-            self,
-            Disk {
-                root,
-                files,
-                names,
-                used: 0,
-                ..*self
-            },
-        )
+        let empty = Disk {
+            root: self.root.clone(),
+            files: BTreeMap::new(),
+            names: Namespace::default(),
+            space: self.space.emptied(),
+            shrunk: BTreeMap::new(),
+            ..*self
+        };
+        std::mem::replace(self, empty)
+    }
+
+    /// Creates a file that has survived a power loss, with holes outside its data and `blocks`.
+    fn restore_file(&mut self, path: &Path, bytes: Vec<u8>, mut blocks: Blocks) {
+        let file = File::create(path).expect("create");
+        file.set_len(bytes.len() as u64).expect("ftruncate");
+        for (block, data) in bytes.chunks(BLOCK).enumerate() {
+            if blocks.contains(&block) || *data != [0; BLOCK][..data.len()] {
+                file.write_all_at(data, (block * BLOCK) as u64)
+                    .expect("pwrite");
+                blocks.insert(block);
+            }
+        }
+        for block in blocks.range(bytes.len().div_ceil(BLOCK)..) {
+            preallocate(&file, (block * BLOCK) as u64, BLOCK as u64)
+                .transpose()
+                .expect("fallocate");
+        }
+        self.add_file(path, bytes, blocks);
     }
 
     /// Fills `path` with what is left of the directory `dir` of the `old` disk.
@@ -199,10 +216,13 @@ impl Disk {
             let path = path.join(name);
             if let Some(file) = old.files.get(&ino) {
                 let bytes = file.contents.after_power_loss(is_openbsd);
-                fs::write(&path, &bytes).expect("write");
-                self.add_file(&path, bytes);
+                let mut blocks = old.space.blocks(ino).cloned().unwrap_or_default();
+                let lost = bytes.len()..file.len();
+                blocks.retain(|block| !lost.contains(&(block * BLOCK)));
+                self.restore_file(&path, bytes, blocks);
             } else {
                 fs::create_dir(&path).expect("mkdir");
+                self.space.add(ino_of(&path).expect("stat"), Blocks::new());
                 self.restore(old, ino, &path, is_openbsd);
             }
             self.names
@@ -227,8 +247,9 @@ impl Kernel {
         }
     }
 
-    fn record_new_inode(&mut self, ino: Option<Ino>) {
-        if let Some(ino) = ino.filter(|_| self.is_openbsd) {
+    fn record_new_inode(&mut self, ino: Ino) {
+        self.disk().commit_reused();
+        if self.is_openbsd {
             let host = self.me().host;
             self.inodes[host].add(ino);
         }
@@ -239,13 +260,17 @@ impl Kernel {
         if flags & libc::O_DIRECT != 0 {
             return Err(libc::EINVAL);
         }
-        let (existing, fd) = (ino_of(path), real()?);
-        let ino = existing.unwrap_or_else(|| self.disk().add_file(path, Vec::new()));
+        let existing = ino_of(path);
+        if existing.is_none() && flags & libc::O_CREAT != 0 {
+            self.disk().space.check_free_inode()?;
+        }
+        let fd = real()?;
+        let ino = existing.unwrap_or_else(|| self.disk().add_file(path, Vec::new(), Blocks::new()));
         if existing.is_none() {
-            self.record_new_inode(Some(ino));
+            self.record_new_inode(ino);
             self.record_names(vec![(name_of(path), Some(ino))]);
         } else if flags & libc::O_TRUNC != 0 {
-            self.disk().truncate(ino, 0);
+            self.disk().truncate(ino, usize::MAX, 0);
         }
         let suffix = path.extension().unwrap_or_default();
         if self.is_openbsd && suffix == "mdb" && !path.ends_with("lock.mdb") {
@@ -270,11 +295,18 @@ impl Kernel {
             _ => unreachable!("a call by descriptor"),
         };
         let replaced = ino_of(to);
-        real()?;
-        if matches!(call, FileCall::MakeDir(_)) {
-            self.record_new_inode(ino_of(to));
+        let is_new = replaced.is_none() && matches!(call, FileCall::MakeDir(_));
+        if is_new {
+            self.disk().space.check_free_inode()?;
         }
-        self.disk().free_beyond(replaced, 0);
+        real()?;
+        if let Some(ino) = replaced {
+            self.disk().space.remove(ino);
+        } else if is_new {
+            let ino = ino_of(to).expect("stat");
+            self.disk().space.add(ino, Blocks::new());
+            self.record_new_inode(ino);
+        }
         let paths = from.into_iter().chain([to]);
         self.record_names(paths.map(|path| (name_of(path), ino_of(path))).collect());
         Ok(0)
@@ -287,16 +319,22 @@ impl Kernel {
             FileCall::Read(_) => disk.check(Io::Read).and_then(|_| real()),
             FileCall::Write(_, at, len) => {
                 disk.check(Io::Write)?;
-                disk.allocate(ino, at + len)?;
+                disk.allocate(ino, at..at + len)?;
                 real().inspect(|len| disk.file(ino).record_write(at, *len))
             }
             FileCall::Punch(..) | FileCall::Allocate(..) if is_openbsd => Err(libc::EOPNOTSUPP),
             FileCall::Punch(_, at, len) => {
                 let file = disk.file(ino);
-                real().inspect(|_| file.record_write(at, len.min(file.len())))
+                real()?;
+                file.record_write(at, len.min(file.len()));
+                disk.deallocate(ino, at..at + len);
+                Ok(0)
             }
-            FileCall::Allocate(_, at, len) => disk.allocate(ino, at + len).and_then(|_| real()),
-            FileCall::Truncate(_, len) => real().inspect(|_| disk.truncate(ino, len)),
+            FileCall::Allocate(_, at, len) => disk.allocate(ino, at..at + len).and_then(|_| real()),
+            FileCall::Truncate(_, len) => {
+                let old_len = disk.file(ino).len();
+                real().inspect(|_| disk.truncate(ino, old_len, len))
+            }
             _ => Ok(0),
         }
     }
@@ -309,7 +347,10 @@ fn sync(ino: Ino) -> Outcome {
         if let Some(file) = k.disk().files.get_mut(&ino) {
             file.record_mapped_writes();
         }
-        k.disk().latency.unwrap_or(DEFAULT_LATENCY)
+        let disk = k.disk();
+        disk.latency
+            .unwrap_or(DEFAULT_LATENCY)
+            .max(disk.latency_min)
     });
     let began = stamp();
     sched::sleep(latency * random::range(50..=150) as u32 / 100);
@@ -341,9 +382,9 @@ pub(super) fn dispatch(call: FileCall<'_>, real: Real<'_>) -> Outcome {
     use FileCall::*;
     let fd = match call {
         _ if with(|k| k.me().pid) == HARNESS => return real(),
-        Space(total) => {
-            *total = CAPACITY;
-            return Ok(with(|k| k.disk().free()));
+        FileCall::Space { total, free } => {
+            (*total, *free) = with(|k| (k.disk().space.total(), k.disk().space.free()));
+            return Ok(0);
         }
         Open(path, flags) => return with(|k| k.open(path, flags, real)),
         MakeDir(_) | Remove(_) | Rename(..) => {
@@ -405,6 +446,39 @@ pub fn wipe(host: usize) {
     with(|k| k.disks[host].format());
 }
 
+pub fn set_size(host: usize, size: Space) {
+    trace!("h{host}: disk of {size:?}");
+    with(|k| k.disks[host].space.size = Some(size));
+}
+
+pub fn size(host: usize) -> Space {
+    with(|k| k.disks[host].space.total())
+}
+
+pub fn free(host: usize) -> Space {
+    with(|k| k.disks[host].space.free())
+}
+
+/// The allocated blocks of each file below `dir`.  All paths are relative to the data directory.
+pub fn usage(host: usize, dir: &str) -> BTreeMap<PathBuf, usize> {
+    with(|k| {
+        let disk = &k.disks[host];
+        let entry = |path: PathBuf| {
+            let blocks = disk.space.blocks(ino_of(&path)?).map_or(0, Blocks::len);
+            Some((path.strip_prefix(&disk.root).ok()?.into(), blocks))
+        };
+        files_below(disk.root.join(dir))
+            .into_iter()
+            .filter_map(entry)
+            .collect()
+    })
+}
+
+pub fn set_latency_min(host: usize, latency: Duration) {
+    trace!("h{host}: a sync takes {latency:?}");
+    with(|k| k.disks[host].latency_min = latency);
+}
+
 /// Sets the average time of a sync.
 pub fn set_latency(host: usize, latency: Duration) {
     with(|k| k.disks[host].latency = Some(latency));
@@ -417,7 +491,7 @@ pub fn set_slow_files(host: usize, slow: Option<(FileSet, Duration)>) {
 
 /// Lets another program fill the disk except for `bytes`.  None frees that space again.
 pub fn set_free(host: usize, bytes: Option<u64>) {
-    with(|k| k.disks[host].limit = bytes.map(|bytes| k.disks[host].used + bytes as usize));
+    with(|k| k.disks[host].space.set_free(bytes));
 }
 
 pub fn fail_next(host: usize, io: Io, count: u32) {
@@ -516,7 +590,7 @@ pub fn leave_marker(host: usize, name: &str) {
         let disk = &mut k.disks[host];
         let path = disk.root.join(name);
         File::create(&path).expect("marker");
-        let ino = disk.add_file(&path, Vec::new());
+        let ino = disk.add_file(&path, Vec::new(), Blocks::new());
         disk.names
             .unsynced
             .push((stamp(), vec![(name_of(&path), Some(ino))]));

@@ -128,6 +128,15 @@ impl Namespace {
         }
     }
 
+    /// Makes all operations that remove a name durable.
+    pub fn sync_removals(&mut self) {
+        while let Some((stamp, operation)) = self.unsynced.iter().rfind(|(_, op)| op[0].1.is_none())
+        {
+            let ((dir, _), _) = operation[0];
+            self.sync(dir, *stamp);
+        }
+    }
+
     pub fn lose_power(&mut self) {
         while !self.unsynced.is_empty() && random::chance(0.6) {
             let (stamp, operation) = random::pick(&self.unsynced);

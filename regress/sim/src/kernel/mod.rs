@@ -22,6 +22,7 @@
 //! | `socket`, `poll` | stream sockets; waiting for them |
 //! | `net` | carries TCP segments between hosts; network faults |
 //! | `disk` | file calls; disk faults |
+//! | `space` | the blocks and inodes in use on a disk |
 //! | `image` | what a disk holds after a power loss |
 //! | `inodes` | sync(2) on OpenBSD, and the new files that fsck(8) discards without it |
 //!
@@ -36,6 +37,7 @@ mod poll;
 pub mod process;
 pub mod sched;
 mod socket;
+mod space;
 
 use crate::intercept::{self, direct, Call, Outcome, Real, ThreadId};
 use crate::random;

@@ -16,8 +16,8 @@
 
 use super::fault::Faults;
 use super::node::{Attempt, Node, Phase};
-use super::{choose, ms, secs};
-use crate::kernel::now;
+use super::{choose, ms, secs, space};
+use crate::kernel::{disk, now};
 use crate::workload::Workload;
 use common::ctl::{MemberRole, Role};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -50,6 +50,7 @@ impl Cluster {
     pub fn add_host(&self, role: MemberRole) -> Arc<Node> {
         let mut nodes = self.nodes.lock().unwrap();
         let node = Node::new(nodes.len() + 1, role == MemberRole::Witness);
+        space::draw_disk(&node);
         if !node.is_witness {
             let mounts = self.workload.mounts();
             node.host.edit_conf(|conf| conf.mounts = mounts);
@@ -177,6 +178,8 @@ impl Cluster {
             let host = node.index();
             trace!("status: host {host}: {:?}", node.summary());
             trace!("status: host {host}: {:?}", node.log());
+            trace!("status: host {host}: free: {:?}", disk::free(host));
+            trace!("status: host {host}: blocks: {:?}", disk::usage(host, ""));
             for peer in node.peers().unwrap_or_default() {
                 let (id, role, state, member) = (peer.id, peer.role, peer.state, peer.member);
                 trace!("status: host {host}: node {id}: {role}, {state}, {member:?}");

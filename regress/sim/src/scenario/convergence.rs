@@ -101,10 +101,11 @@ impl Cluster {
         }
     }
 
-    /// Fails the seed if raftd has reported damage, or exited with an error, that no fault of its
-    /// disk explains.
+    /// Fails the seed if raftd has reported damage, stopped apply or exited with an error, and no
+    /// fault of its disk explains that.
     pub fn check_fatals(&self) {
         for node in self.select(|_| true) {
+            self.check_apply(&node);
             let report = coverage::damage_report(node.index());
             if let Some(line) = report.filter(|_| !node.state().had_damage) {
                 fail!("damage without a fault: host {}: {line}", node.index());

@@ -105,6 +105,11 @@ impl Cluster {
             if group.iter().any(|node| node.is_resyncing()) {
                 bound = CONVERGENCE_BOUND;
             }
+            // A full log is kept for a minute for a member that is away (dfs(7)).
+            if group.len() < self.nodes().len() && group.iter().any(|node| node.has_full_log()) {
+                count("space: full log kept for an absent node");
+                bound = CONVERGENCE_BOUND;
+            }
             if now() - start >= bound {
                 // The leader's majority may share only a witness with `group`.
                 let works = |node: &Arc<Node>| self.workload.probe(&node.host, BOUND).is_ok();

@@ -231,6 +231,7 @@ impl Cluster {
         count("membership: forced recovery");
         if let Some(node) = choose(lost).filter(|_| chance(regrowth)) {
             remove_peer_statements(&node);
+            self.match_largest_disk(&node);
             let role = if node.is_witness { Witness } else { Voter };
             self.join(&node, role, survivor);
         }

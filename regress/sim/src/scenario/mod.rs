@@ -24,6 +24,7 @@
 //! | `membership` | the procedures of dfsd(8) that change the members |
 //! | `liveness` | checks that a healthy majority serves while faults are active |
 //! | `convergence` | checks the cluster after all faults are healed |
+//! | `space` | draws small disks; checks that space stops no node, and comes back |
 //! | `named` | scripted regression tests |
 
 mod cluster;
@@ -37,8 +38,10 @@ pub mod named;
 mod node;
 mod operator;
 mod schedule;
+mod space;
 
 use crate::random::{below, chance};
+use crate::tuning::has_small_disks;
 use cluster::Cluster;
 use formation::Layout;
 use operator::Operator;
@@ -49,6 +52,10 @@ const HOSTS_MAX: usize = 10;
 /// Runs the scenario that the seed draws.  Returns if it has passed.
 pub fn run() {
     let cluster = Cluster::form(Layout::draw());
+    if has_small_disks() && chance(0.3) {
+        cluster.workload.allow_quota_errors();
+        _ = space::set_limit(&cluster.node(1));
+    }
     let operator = Operator::start(&cluster);
     schedule::run(&cluster);
     operator.stop();
@@ -57,6 +64,7 @@ pub fn run() {
     if chance(0.08) {
         cluster.force_recovery();
     }
+    cluster.expect_space_returned();
 }
 
 const fn secs(seconds: u64) -> Duration {

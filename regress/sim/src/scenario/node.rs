@@ -183,6 +183,11 @@ impl Node {
         alarm.is_some_and(|alarm| alarm.starts_with("resync"))
     }
 
+    pub fn has_full_log(&self) -> bool {
+        let alarm = self.summary().ok().and_then(|summary| summary.alarm);
+        alarm.is_some_and(|alarm| alarm.contains("no room for a segment"))
+    }
+
     /// Creates a join token, after removing the member `lost`.
     pub fn token(&self, lost: Option<NodeId>) -> Attempt<String> {
         match self.command(CtlReq::CreateToken(lost))?.pop() {

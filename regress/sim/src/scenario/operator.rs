@@ -17,8 +17,9 @@
 
 use super::cluster::Cluster;
 use super::node::{Attempt, Node, Phase};
-use super::{choose, subset, HOSTS_MAX};
+use super::{choose, space, subset, HOSTS_MAX};
 use crate::random::{chance, millis, pick, range};
+use crate::tuning::has_small_disks;
 use common::conf::VOTERS_MAX;
 use common::ctl::MemberRole::{self, Learner, Voter, Witness};
 use common::ctl::{CtlAttach, CtlReq};
@@ -166,6 +167,9 @@ impl Procedure {
         let helper = || self.helper.as_ref().expect("reserved with a helper");
         trace!("operator: {change:?}: host {}, {role}", node.index());
         cluster.workload.burst();
+        if matches!(change, Change::Join | Change::ReplaceDisk) {
+            cluster.match_largest_disk(node);
+        }
         match change {
             Change::Join => cluster.join(node, role, helper()),
             Change::Leave => cluster.leave(node),
@@ -256,9 +260,12 @@ fn remount(cluster: &Cluster, node: &Node) -> Attempt {
     detached.map(drop)
 }
 
-/// Sets or drops limits that the workload does not reach.
+/// Sets or drops limits, which the workload reaches only in a seed with small disks.
 fn quota(cluster: &Cluster, node: &Node) -> Attempt {
     cluster.workload.allow_quota_errors();
+    if has_small_disks() && chance(0.5) {
+        return space::set_limit(node);
+    }
     let (bytes, inodes) = (Some(1 << range(34..=40)), Some(1 << range(20..=30)));
     let path = (*pick(&["/", "/files", "/names", "/fill"])).into();
     let req = match chance(0.7) {

@@ -22,6 +22,7 @@ use crate::kernel::disk::{wait_for_sync, Area, FileSet, Io};
 use crate::kernel::now;
 use crate::random::{below, chance, millis, pick, range, shuffle};
 use crate::report::{add, count};
+use raftd::env::tuning::scaled;
 use raftd::session::expiry::dead_after;
 use std::sync::Arc;
 use std::thread::sleep;
@@ -293,7 +294,7 @@ impl Schedule {
 
     fn full_disk(&mut self, host: usize) {
         let free = *pick(&[0, 1 << range(12..=28)]);
-        self.begin(Fault::FullDisk(host, free));
+        self.begin(Fault::FullDisk(host, scaled(free)));
     }
 
     /// The host that may be damaged: the one that already is, or else `host`.

@@ -22,8 +22,10 @@ use crate::check::Moment;
 use crate::client::{Client, Error, Reply, Result};
 use crate::coverage::has_lost_changes;
 use crate::report::count;
+use crate::tuning::has_small_disks;
 use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};
 use common::msg::{FsOp, FsRep};
+use std::cell::Cell;
 use std::fmt::Debug;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -40,6 +42,8 @@ pub struct Caller<'a> {
     pub history: History,
     /// Its changes may be acknowledged before their commit, so errors may report their loss.
     pub is_ahead: bool,
+    /// The last ENOSPC or EDQUOT that a small disk explains.
+    pub refusal: Cell<Option<FsError>>,
 }
 
 pub fn attr_of(reply: FsRep) -> Attr {
@@ -76,6 +80,7 @@ impl<'a> Caller<'a> {
             client: client.clone(),
             history: History::default(),
             is_ahead: false,
+            refusal: Cell::new(None),
         }
     }
 
@@ -88,7 +93,11 @@ impl<'a> Caller<'a> {
         let reply = self.client.wait(self.client.start(op.clone()));
         let is_due = Instant::now() + DEADLINE_ROUNDING >= deadline;
         let is_read = matches!(op, FsOp::Read { .. } | FsOp::ListTree { .. });
+        let is_removal = matches!(op, FsOp::Unlink { .. } | FsOp::Rmdir { .. });
         reply.map_err(|e| match e {
+            Error::Fs(e @ (FsError::NoSpace | FsError::Quota)) if is_read || is_removal => {
+                self.unexpected(e, &op)
+            }
             // raftd ends a wait for an unverified block with EIO, at the same time as the client.
             Error::Fs(FsError::Io) if is_due && is_read => Error::Indeterminate,
             Error::Fs(FsError::Io) if self.may_depend_on_loss(&op) => Error::Indeterminate,
@@ -106,7 +115,7 @@ impl<'a> Caller<'a> {
         has_lost_changes(self.client.host.index)
     }
 
-    /// Translates EIO, ENOSPC and EXDEV, which the models do not have, where they are permitted.
+    /// Translates EIO, ENOSPC, EDQUOT and EXDEV, which the models do not have, where they are permitted.
     pub fn classify(&self, error: Error, op: &impl Debug) -> Error {
         let has_disk_faults = self.workload.has_disk_faults.load(Ordering::Relaxed);
         let has_quotas = self.workload.has_quotas.load(Ordering::Relaxed);
@@ -114,6 +123,10 @@ impl<'a> Caller<'a> {
             Error::Fs(FsError::CrossTree) if has_quotas => Error::NotExecuted,
             Error::Fs(FsError::Io) if has_disk_faults || self.is_ahead => Error::Indeterminate,
             Error::Fs(FsError::Io) if self.client.is_interrupted() => Error::Indeterminate,
+            Error::Fs(e @ (FsError::NoSpace | FsError::Quota)) if has_small_disks() => {
+                self.refusal.set(Some(e));
+                Error::NotExecuted
+            }
             Error::Fs(FsError::NoSpace) if has_disk_faults => Error::NotExecuted,
             Error::Fs(e @ (FsError::Io | FsError::NoSpace)) => self.unexpected(e, op),
             _ => error,

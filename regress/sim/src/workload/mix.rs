@@ -39,6 +39,8 @@ pub enum Action {
     /// Resolves paths through the kernel's cache for a few seconds.
     ReadCached,
     ChangeCached,
+    /// Fills the file system, or works at its limit.
+    UseSpace,
 }
 
 #[derive(Debug)]

@@ -21,6 +21,7 @@
 //! | `/fill` | new directories with write delegations; a lock file | `filling`, `targeted` |
 //! | `/lock` | locks and fenced writes | `locks` |
 //! | `/cache1`, `/cache2` | names and modes that kernels cache | `caches` |
+//! | `/space` | files that fill small disks | `space` |
 
 mod caches;
 mod caller;
@@ -31,8 +32,10 @@ mod locks;
 mod mix;
 mod names;
 mod pacer;
+mod removal;
 mod restores;
 mod snapshots;
+mod space;
 mod targeted;
 mod transactions;
 mod worker;
@@ -42,7 +45,8 @@ use crate::check::lock::{self, Grant};
 use crate::client::{self, Client, Error};
 use crate::host::Host;
 use crate::kernel;
-use crate::random::pick;
+use crate::random::{chance, pick};
+use crate::tuning::has_small_disks;
 use crate::{ctl, report};
 pub use caches::CacheChange;
 pub use caller::{attr_of, setattr, walk};
@@ -62,6 +66,7 @@ use mix::{Action, Mix};
 use names::Area;
 use pacer::Pacer;
 use snapshots::Snapshots;
+use space::SpaceFiles;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -80,6 +85,7 @@ struct Layout {
     fill: Area,
     lock: InodeNo,
     cached: [Area; 2],
+    space: Option<Area>,
 }
 
 impl Layout {
@@ -101,6 +107,9 @@ impl Layout {
                 make("/cache1", names::mkdir)?,
                 make("/cache2", names::mkdir)?,
             ],
+            space: has_small_disks()
+                .then(|| make("/space", names::mkdir))
+                .transpose()?,
         })
     }
 
@@ -123,6 +132,9 @@ impl Node {
             let conf = |key| Some((key, self.host.conf().mount(id)?.clone()));
             if let Some((key, conf)) = self.host.mount_key(id).and_then(conf) {
                 let client = Client::new(&self.host, conf, Some(key));
+                if has_small_disks() && chance(0.5) {
+                    client.drop_privileges();
+                }
                 self.mounts.lock().unwrap().insert(id, client.clone());
                 client.serve_mount();
                 self.mounts.lock().unwrap().remove(&id);
@@ -152,6 +164,7 @@ pub struct Workload {
     cache_reads: Arc<Pacer>,
     /// Slow, because no TTL is granted for about a second after a change.
     cache_changes: Arc<Pacer>,
+    space_users: Arc<Pacer>,
     last_unique: AtomicU64,
     has_disk_faults: AtomicBool,
     has_quotas: AtomicBool,
@@ -160,6 +173,7 @@ pub struct Workload {
     fillings: Mutex<Vec<Arc<Filling>>>,
     snapshots: Mutex<Snapshots>,
     caches: Mutex<Caches>,
+    space_files: Mutex<SpaceFiles>,
 }
 
 /// Repeats `attempt`, which gets the remaining time, until it succeeds or `limit` has passed.
@@ -201,6 +215,7 @@ impl Workload {
             visits: Pacer::new(2500, 3.0).into(),
             cache_reads: Pacer::new(1200, 1.5).into(),
             cache_changes: Pacer::new(1200, 0.7).into(),
+            space_users: Pacer::new(500, 1.5).into(),
             last_unique: AtomicU64::new(0),
             has_disk_faults: AtomicBool::new(false),
             has_quotas: AtomicBool::new(false),
@@ -209,6 +224,7 @@ impl Workload {
             fillings: Mutex::default(),
             snapshots: Mutex::default(),
             caches: Mutex::default(),
+            space_files: Mutex::default(),
         })
     }
 
@@ -237,6 +253,7 @@ impl Workload {
             (mix.has_heavy_reads, &self.reads, vec![Action::ReadHeavily]),
             (mix.has_filling, &self.fills, vec![Action::Fill]),
             (mix.has_filling, &self.visits, vec![Action::Visit]),
+            (has_small_disks(), &self.space_users, vec![Action::UseSpace]),
             (mix.has_caches, &self.cache_reads, vec![Action::ReadCached]),
             (
                 mix.has_caches,
@@ -281,6 +298,7 @@ impl Workload {
             &self.fills,
             &self.cache_reads,
             &self.cache_changes,
+            &self.space_users,
         ] {
             pacer.burst();
         }
@@ -295,7 +313,11 @@ impl Workload {
                 let probe = |client: &Arc<Client>| {
                     let call = |op| client.wait_until(client.start(op), deadline);
                     call(walk(InodeNo::ROOT, ""))?;
-                    call(setattr(InodeNo::ROOT, None)).map(drop)
+                    match call(setattr(InodeNo::ROOT, None)) {
+                        // The first change since a snapshot needs a free inode (dfs(7)).
+                        Err(Error::Fs(FsError::NoSpace)) if has_small_disks() => Ok(()),
+                        reply => reply.map(drop),
+                    }
                 };
                 match node.as_ref().and_then(|node| node.mount()) {
                     Some(mount) => probe(&mount),
@@ -326,6 +348,7 @@ impl Workload {
             &self.visits,
             &self.cache_reads,
             &self.cache_changes,
+            &self.space_users,
         ] {
             pacer.stop();
         }
@@ -363,6 +386,7 @@ impl Workload {
             fillings
                 .iter()
                 .try_for_each(|filling| caller.read_filling(filling))?;
+            caller.read_space_files()?;
             self.read_snapshots(host)
         };
         retry(HEALTHY_LIMIT, |_| self.dfsctl(host, read))

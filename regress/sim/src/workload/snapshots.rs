@@ -91,6 +91,32 @@ impl Workload {
         }
     }
 
+    /// Takes a snapshot or drops one, so that there are seldom more than two.
+    pub(super) fn take_or_drop_snapshot(&self, host: &Host) -> Result {
+        match self.list_snapshots(host)? {
+            names if names.len() as u64 <= below(2) => self.take_snapshot(host),
+            names => self.drop_snapshot(host, pick(&names).clone()),
+        }
+    }
+
+    /// Ends the schedule, and drops all snapshots.
+    pub(super) fn drop_snapshots(&self, host: &Host) -> Result {
+        let request = CtlReq::SetSchedule(
+            Schedule {
+                period: PERIOD,
+                keep: 0,
+            },
+            None,
+        );
+        let replies = ctl::request(host, CtlReq::ShowSnapshots, DFSCTL_TIMEOUT);
+        let replies = replies.or(Err(Error::NotExecuted))?;
+        if replies.iter().any(|r| matches!(r, CtlRep::Schedule(_))) {
+            command(host, request, "op: snapshot schedule")?;
+        }
+        let mut names = self.list_snapshots(host)?.into_iter();
+        names.try_for_each(|name| self.drop_snapshot(host, name))
+    }
+
     fn take_snapshot(&self, host: &Host) -> Result {
         let (name, start) = (format!("s{}", self.unique()), now());
         self.snapshots().takes.insert(name.clone(), (start, None));

@@ -85,6 +85,7 @@ impl Worker<'_> {
             Action::Transaction => workload.dfsctl(host, |caller| caller.transact(&layout.names)),
             Action::Snapshot => workload.use_snapshots(host),
             Action::Fill => caller.fill(&layout.fill, &mut self.may_have_lost),
+            Action::UseSpace => caller.use_space(),
             Action::Visit => {
                 // The filling host itself may see changes that are lost later.
                 let fillings = workload.fillings.lock().unwrap().clone();
