@@ -81,6 +81,7 @@ thorough: setup
 	for fs in ext4 xfs btrfs; do \
 	    DISKFS=$$fs ROUNDS=30 sh cluster/powercut.sh && \
 	    DISKFS=$$fs sh cluster/diskfull.sh && \
+	    DISKFS=$$fs sh cluster/limit.sh && \
 	    DISKFS=$$fs COUNT=3 sh cluster/overwrite.sh || exit; \
 	done
 	. ./lib.sh && find_cargo && cd .. && SEEDS=100 $$CARGO test --locked \

@@ -314,6 +314,7 @@ cluster_down() {
 
 # disks_up SIZE...: each node of a new cluster gets a disk of its own, of so
 # many MiB, in place of its data directory.  DISKFS names the file system (tmpfs).
+# DISK_INODES limits the inodes: on XFS only to five for each MiB, and not on btrfs.
 disks_up() {
 	[ "$(uname -s)" = Linux ] || skip "needs tmpfs"
 	# shellcheck disable=SC2086
@@ -328,6 +329,24 @@ disks_up() {
 	ctl up || fail "start"
 }
 
+# tiny_disks_up SIZE...: disks_up on tmpfs, with small log segments.  A new node would refuse such
+# small disks, so they shrink after the first start.
+tiny_disks_up() {
+	export DFSD_SEGMENT_MIB=8
+	DISKFS=tmpfs
+	# shellcheck disable=SC2046
+	disks_up $(printf '512 %.0s' "$@")
+	for disk_n in $NODE_LIST; do
+		ctl stop "$disk_n" || fail "stop"
+		mount -o "remount,size=${1}m" "$CLUSTER/n$disk_n/db" || fail "remount"
+		shift
+	done
+	for disk_step in start wait; do
+		# shellcheck disable=SC2086
+		ctl "$disk_step" $NODE_LIST || fail "$disk_step"
+	done
+}
+
 # disk_fs N DEFAULT: the file system of that node.  The nodes take the words of DISKFS in
 # turn.
 disk_fs() { echo "${DISKFS:-$2}" | awk -v n="$1" '{ print $((n - 1) % NF + 1) }'; }
@@ -336,7 +355,9 @@ disk_fs() { echo "${DISKFS:-$2}" | awk -v n="$1" '{ print $((n - 1) % NF + 1) }'
 disk_image() {
 	rm -f "$CLUSTER/disk.$1" && truncate -s "${2}M" "$CLUSTER/disk.$1" || return 1
 	case $3 in
-	ext4)	mkfs.ext4 -q -F -m 0 -E lazy_itable_init=0,lazy_journal_init=0 "$CLUSTER/disk.$1" ;;
+	ext4)	mkfs.ext4 -q -F -m 0 -E lazy_itable_init=0,lazy_journal_init=0 \
+		    ${DISK_INODES:+-N "$DISK_INODES"} "$CLUSTER/disk.$1" ;;
+	xfs)	mkfs.xfs -q ${DISK_INODES:+-i maxpct=1,size=2048} "$CLUSTER/disk.$1" ;;
 	*)	"mkfs.$3" -q "$CLUSTER/disk.$1" >/dev/null ;;
 	esac
 }
@@ -350,7 +371,7 @@ disk_mount() {
 		    chown _dfsd:_dfsd "$CLUSTER/n$1/db" && chmod 700 "$CLUSTER/n$1/db"
 		return
 	fi
-	disk_how=size=${2}m,mode=700
+	disk_how=size=${2}m,mode=700${DISK_INODES:+,nr_inodes=$DISK_INODES}
 	disk_how=$disk_how,uid=$(id -u _dfsd),gid=$(id -g _dfsd)
 	mount -t tmpfs -o "$disk_how" none "$CLUSTER/n$1/db"
 }

@@ -20,7 +20,7 @@
 # shellcheck source=regress/cluster/health.lib
 . "$TOP/regress/cluster/health.lib"
 cluster_up 3 -g 'reserve 64M'
-DISKFS=ext4
+DISKFS=ext4 DISK_INODES=8192
 disks_up 4096 4096 2048
 db=$CLUSTER/n3/db
 all_well 1
@@ -87,9 +87,31 @@ reports 2 2 "critical: node 1: file data: 1 MB with corrupt blocks: .*Data corru
 rm "$(mnt 1)/data" || fail "rm"
 all_well 2
 
-# --- filled by the file system
+# --- filled by other programs, when the file system is 70 % full
 is_roomy() { [ "$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')" -gt 1000 ]; }
 must_within "$LIMIT" is_roomy
+must_within "$LIMIT" dfsctl 1 transfer 1
+size=$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $2 }')
+fallocate -l $((size * 7 / 10))M "$(mnt 1)/most" || fail "fallocate"
+is_allocated() { [ "$(du -sm "$db/data" | cut -f 1)" -ge $((size * 7 / 10)) ]; }
+must_within "$LIMIT" is_allocated
+take_bytes() { fallocate -l "$(df -Pm "$db" | awk 'NR == 2 { print $4 - 4 }')M" "$db/foreign/0"; }
+take_inodes() { ! seq -f "$db/foreign/%g" "$DISK_INODES" | xargs touch 2>/dev/null; }
+for resource in bytes inodes; do
+	all_well 1
+	{ mkdir "$db/foreign" && "take_$resource"; } || fail "cannot take the $resource"
+	reports 1 2 "critical: node 3: disk: filled by other programs: .*Disk full"
+	for i in $(count_to 20); do
+		put "$CLUSTER/data" "$(mnt $((i % 2 + 1)))/$resource.$i" ||
+		    fail "a follower without $resource limits the majority"
+	done
+	rm -r "$db/foreign" || exit 1
+	ctl wait 3 || fail "node 3 does not recover"
+	must_within "$LIMIT" cmp "$CLUSTER/data" "$(mnt 3)/$resource.20"
+done
+all_well 1
+
+# --- filled by the file system
 free=$(df -Pm "$(mnt 1)" | awk 'NR == 2 { print $4 }')
 fallocate -l $((free - 100))M "$(mnt 1)/large" || fail "fallocate"
 reports 2 1 "warning: node 3: file system: .* MB free .*, limited by the disk of this node: enlarge"

@@ -15,6 +15,7 @@
 
 # slowfile.sh: every change of one backing file hangs on all nodes.  Only its readers and heavy
 # writers wait, and they never get old data.  Other files, locks and the leader are unaffected.
+# dfsctl health reports the queue.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

@@ -14,16 +14,20 @@
 
 """slowfile.py: the checks of slowfile.sh, run by nodes.py."""
 
+import contextlib
 import errno
 import fcntl
 import os
 import re
-import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 
-from lockers import leader, pids_of
+from disks import hanging
+from files import attempt
+from lockers import leader
 from nodes import (
     CLUSTER,
+    LIMIT,
     MOUNTS,
     A,
     check,
@@ -37,6 +41,8 @@ from nodes import (
 
 OLD, NEW = b"o" * 8192, b"n" * 8192
 CALLS = "pwrite64,ftruncate,fallocate"
+# Seconds after which health reports a job that hangs.
+REPORTED_AFTER = 30
 
 put(f"{A}/slow", OLD * 4)
 put(f"{A}/other", OLD)
@@ -57,13 +63,9 @@ for fd in direct:
     same(os.pread(fd, len(OLD), 0), OLD)
 
 
-def stall(node):
-    raftd = re.search(rb"raftd (\d+)", pids_of(node))[1]
-    tracer = subprocess.Popen(["strace", "-f", "-o", "/dev/null", "-p", raftd, "-e", f"trace={CALLS}",
-                               "-P", os.path.realpath(f"{CLUSTER}/n{node}/db/data/{ino % 256:02x}/{ino:x}"),
-                               "-e", f"inject={CALLS}:delay_enter=1000s"], stderr=subprocess.PIPE)
-    tracers.append(tracer)
-    check(b"attached" in tracer.stderr.readline())
+def reports_queue(node):
+    health = attempt(node, "health")
+    return health.returncode in (1, 2) and re.search(rb"(?m)^\w+: node %d: .*queue" % node, health.stdout)
 
 
 def use_other_file():
@@ -77,10 +79,11 @@ def use_other_file():
         fcntl.flock(other, fcntl.LOCK_UN)
 
 
-tracers, pool = [], ThreadPoolExecutor()
-try:
+pool = ThreadPoolExecutor()
+with contextlib.ExitStack() as tracers:
     for node in (1, 2, 3):
-        stall(node)
+        tracers.enter_context(hanging(node, ino, CALLS))
+    stalled_at = time.monotonic()
     os.pwrite(direct[0], b"i" * len(NEW), 0)
     os.fsync(direct[0])
     use_other_file()
@@ -104,11 +107,13 @@ try:
     check(not reader.done(), "the reader has not waited")
     check(not cutter.done(), "the truncation has not waited")
     check(not writer.done(), "the writer has not waited")
+    for node in (1, 2, 3):
+        while not reports_queue(node):
+            check(time.monotonic() < stalled_at + REPORTED_AFTER + LIMIT, attempt(node, "health"))
+            # This paces the loop.
+            fails(errno.EIO, os.pread, direct[0], len(OLD), 0)
+    use_other_file()
     same(leader(), lead)
-finally:
-    for tracer in tracers:
-        tracer.terminate()
-        tracer.wait()
 same(stuck.result(), NEW[:4096])
 same(reader.result(), NEW)
 cutter.result()
@@ -117,3 +122,4 @@ for fd in locked:
     os.write(fd, b"x")
     os.fsync(fd)
 check(get(f"{MOUNTS[2]}/slow") == NEW * 9)
+eventually(lambda: not any(map(reports_queue, (1, 2, 3))))

@@ -1,0 +1,162 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+"""stalled.py: the cases of stalled.sh, run by nodes.py."""
+
+import contextlib
+import errno
+import io
+import os
+import subprocess
+import tarfile
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from disks import (
+    APPLY_STOPPED,
+    MIB,
+    NODES,
+    Directory,
+    check_apply_never_stopped,
+    db,
+    hanging,
+    log,
+)
+from files import attempt, does
+from lockers import BIN, ctl, leader
+from nodes import CLONE_FILES, MOUNTS, check, eventually, get, libc, put, retry, same
+
+BLOCK = 4096
+
+
+def has_alarm(node: int, text: str) -> bool:
+    return any(line.startswith("alarm: ") and text in line
+               for line in attempt(node, "status").stdout.decode().splitlines())
+
+
+def await_alarm(nodes: list[int], text: str) -> None:
+    eventually(lambda: all(has_alarm(node, text) for node in nodes), nodes, text)
+
+
+@contextlib.contextmanager
+def repeating(*steps: Callable) -> Iterator[None]:
+    """Repeats each step in a thread of its own, despite the errors of a stalled cluster."""
+    started, ended = threading.Barrier(len(steps) + 1), threading.Event()
+    def repeat(step: Callable) -> None:
+        # dfsctl must not inherit a file of a stalled mount, nor this thread a pipe to dfsctl.
+        same(libc.unshare(CLONE_FILES), 0)
+        started.wait()
+        while not ended.is_set():
+            try:
+                step()
+            except OSError as e:
+                check(e.errno in (errno.EIO, errno.ENOSPC, errno.EROFS), e)
+                ended.wait(0.1)
+    with ThreadPoolExecutor() as pool:
+        results = pool.map(repeat, steps)
+        started.wait()
+        try:
+            yield
+        finally:
+            ended.set()
+        list(results)
+
+
+def upgrade(stalled: list[int]) -> None:
+    """All stalled nodes but the first are restarted before, which uses up their last reserve."""
+    for node in stalled[1:]:
+        ctl("stop", node)
+        stops = log(node).count(APPLY_STOPPED)
+        ctl("start", node)
+        eventually(lambda node=node, stops=stops: log(node).count(APPLY_STOPPED) > stops, node)
+    print("stalled:", *stalled, flush=True)
+    ctl("kill", stalled[-1])
+    subprocess.run(["install", "-m", "755", *os.listdir(BIN), BIN], cwd=os.environ["NEW"], check=True)
+    ctl("start", stalled[-1])
+    for node in set(NODES) - {stalled[-1]}:
+        same(does(node, "restart"), b"ok\n")
+    for node in NODES:
+        eventually(lambda node=node: "format 15\n" in Path(db(node), "identity").read_text(), node)
+
+
+def await_service() -> None:
+    for node in NODES:
+        eventually(lambda node=node: not has_alarm(node, APPLY_STOPPED), node)
+    ctl("wait", *NODES)
+
+
+def exhaust_inodes() -> None:
+    """A replaced file keeps its local inode until the next checkpoint."""
+    directories = [Directory(node) for node in NODES]
+    for directory in directories:
+        for _ in range(80):
+            directory.create(3000)
+    with repeating(*(lambda directory=directory: directory.replace(3000) for directory in directories)):
+        await_alarm(list(NODES), APPLY_STOPPED)
+    same([os.statvfs(db(node)).f_favail for node in NODES], [0, 0, 0])
+    upgrade(list(NODES))
+    await_service()
+    for directory in directories:
+        directory.compare()
+        directory.clear()
+
+
+def exhaust_bytes(is_old: bool) -> None:
+    """The copy for a snapshot hangs on both followers until their logs can grow no further."""
+    lead, image = leader(), os.urandom(32 * MIB)
+    mount, followers = MOUNTS[lead - 1], [node for node in NODES if node != lead]
+    put(f"{mount}/image", image)
+    for each in MOUNTS:
+        check(get(f"{each}/image") == image, each)
+    does(lead, "snapshot", "take", "before")
+
+    # The last acknowledged contents of each block, and all that were attempted since.
+    possible = []
+    def rewrite() -> None:
+        possible.append(os.urandom(BLOCK))
+        put(f"{mount}/small", possible[-1] * (MIB // BLOCK))
+        del possible[:-1]
+    rewrite()
+    with contextlib.ExitStack() as tracers:
+        for node in followers:
+            tracers.enter_context(hanging(node, os.stat(f"{mount}/image").st_ino, "pread64,copy_file_range"))
+        os.truncate(f"{mount}/image", 5000)
+        with repeating(rewrite):
+            await_alarm(followers, "log: no room")
+            tracers.close()
+    if is_old:
+        await_alarm(followers, APPLY_STOPPED)
+        upgrade(followers)
+    await_service()
+
+    for node, each in zip(NODES, MOUNTS, strict=True):
+        check(get(f"{each}/image") == image[:5000], node)
+        small = get(f"{each}/small")
+        check(all(small[at:at + BLOCK] in possible for at in range(0, MIB, BLOCK)), node)
+        with tarfile.open(fileobj=io.BytesIO(does(node, "export", "-f", "before"))) as snapshot:
+            check(snapshot.extractfile("./image").read() == image, node)
+    does(lead, "snapshot", "drop", "before")
+    if not is_old:
+        check_apply_never_stopped()
+
+
+if os.environ["CASE"] == "inodes":
+    exhaust_inodes()
+else:
+    exhaust_bytes(is_old=os.environ["CASE"] == "log")
+for number, point in enumerate(MOUNTS):
+    retry(lambda path=f"{point}/after{number}": put(path, bytes(MIB)) is None, "write after the stall")
+does(1, "verify")
