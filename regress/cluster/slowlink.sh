@@ -63,6 +63,17 @@ copies() {
 on_leader() { copies "$(leader)"; }
 on_follower() { copies "$(others "$(leader)" | head -n 1)"; }
 
+# Little is acknowledged before it is sent.  cat ends when dd has begun its last write.
+sent() { ctl exec "$1" cat /proc/net/dev | awk '$1 == "eth0:" { print $10 }'; }
+node=$(others "$(leader)" | head -n 1)
+before=$(sent "$node")
+{ cat "$CLUSTER/data" && sent "$node" >"$CLUSTER/sent"; } |
+    dd of="$(mnt "$node")/paced" bs=128k iflag=fullblock conv=fsync status=none || fail "copy"
+unsent=$(((SIZE << 20) + before - $(cat "$CLUSTER/sent")))
+echo "$unsent bytes were acknowledged and not sent"
+[ "$unsent" -le $(((3 << 20) + (MBIT << 15))) ] || fail "the writer was not slowed"
+must_trees_equal .
+
 thrice on_leader
 thrice on_follower
 # shellcheck disable=SC2086

@@ -39,7 +39,7 @@
 //! | `group` | the group of a new inode |
 //! | `copy` | mutations that need copies of extents for a snapshot |
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
-//! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
+//! | `pending` | accepted mutations that are not applied yet |
 //! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
 //! | `invalidate`, `known` | cache invalidation; the inodes that need them |
 //! | `dir_attrs` | attributes that follow the invalidation of a directory |
@@ -73,7 +73,6 @@ mod low_space;
 mod multi_entry;
 mod open;
 mod orphan;
-mod pace;
 mod pending;
 mod read;
 mod read_lease;
@@ -116,7 +115,6 @@ use live::LiveMounts;
 use loss::Losses;
 use low_space::LowSpace;
 use orphan::Orphans;
-use pace::Pace;
 use pending::PendingMutations;
 use resume::Resumption;
 use slow_log::SlowLog;
@@ -163,7 +161,8 @@ pub struct Mounts {
     low_space: Mutex<LowSpace>,
     /// Whether a snapshot exists, as the clients were last told.  Written under `low_space`.
     has_snapshots: AtomicBool,
-    pace: Pace,
+    /// The bytes of the writes in the backlogs of all mounts.
+    backlog_bytes: AtomicUsize,
     losses: Mutex<Losses>,
     unlock_queries: UnlockQueries,
     /// Counts the requests of all dfsctl clients.
@@ -293,7 +292,7 @@ impl Mounts {
             accesses: Accesses::default(),
             low_space: Mutex::default(),
             has_snapshots: AtomicBool::new(false),
-            pace: Pace::default(),
+            backlog_bytes: AtomicUsize::new(0),
             losses: Mutex::default(),
             unlock_queries: UnlockQueries::new(first),
             meter: Meter::new(),

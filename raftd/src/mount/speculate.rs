@@ -17,7 +17,6 @@
 //! All replies about delegated inodes carry the same index until the next entry is applied.  They
 //! are sent under the proposer's order lock, so that a newer one is never overtaken.
 
-use super::pace::PacedBytes;
 use super::request::wait;
 use super::Client;
 use crate::env::clock::{timeout_at, Instant};
@@ -68,7 +67,6 @@ struct Predicted {
     /// The inode whose backing file it writes to.  The bytes are there only after the apply, so
     /// fused gets the final reply then.
     written: Option<InodeNo>,
-    paced: Option<PacedBytes>,
 }
 
 /// The applied index and the delegation of this node, at one moment.
@@ -164,7 +162,7 @@ impl Client {
             self.request_delegation(op);
             return false;
         }
-        if !delegations.is_backlog_empty() || self.mounts.pace.is_full(request.bulk.len()) {
+        if !delegations.is_backlog_empty() {
             return false;
         }
         let Some(permit) = self.speculation_permit(request.bulk.len(), request.deadline) else {
@@ -290,7 +288,6 @@ impl Client {
             outcome: outcome.clone(),
             loss_path,
             written,
-            paced: self.mounts.pace.add(request.bulk.len()),
         });
         let proposer = &self.mounts.proposer;
         let client = (self.id, self.request_key(id));
@@ -332,7 +329,6 @@ impl Client {
     /// to a backing file gets its final reply here.
     fn when_resolved(self: Arc<Self>, predicted: Predicted) -> Done {
         Box::new(move |index, outcome| {
-            drop(predicted.paced);
             if outcome.is_err() {
                 let file = match &predicted.outcome {
                     Ok(

@@ -16,7 +16,6 @@
 //! node has applied them.  Most writes are also acknowledged earlier, once queued.
 
 use super::multi_entry::Remainder;
-use super::pace::PacedBytes;
 use super::request::{wait, Request};
 use super::speculate::MutationRequest;
 use super::{Client, FsResult};
@@ -41,6 +40,11 @@ use std::time::Duration;
 /// Bytes of writes per mount that may wait for a permit of the proposer's window.
 const BACKLOG_MAX: usize = 16 << 20;
 
+/// Bytes of writes per node that may be acknowledged before they have such a permit.  They fail
+/// unless they are committed within the mount's timeout, even on a slow link.  Further writes are
+/// acknowledged when they enter the window, whose size follows the commit rate.
+const ACKNOWLEDGED_MAX: usize = 2 << 20;
+
 /// How often a blocked channel thread checks the backlog.
 const BACKLOG_WAIT: Duration = Duration::from_millis(100);
 
@@ -54,8 +58,8 @@ pub(super) struct Mutation {
     awaited: bool,
     /// The inode for which it counts as pending.
     pending: Option<InodeNo>,
-    /// Its bytes, which count against the limit of `Pace`.
-    paced: Option<PacedBytes>,
+    /// The acknowledgement to send when it leaves the backlog.
+    accepted: Option<RaftdToFused>,
 }
 
 impl Client {
@@ -72,7 +76,6 @@ impl Client {
         let sync = matches!(op, FsOp::Write { sync: true, .. });
         let appends = matches!(op, FsOp::Write { append: true, .. });
         let waits = sync || (appends && !self.conf.async_append);
-        let waits = waits || self.mounts.pace.is_full(bulk.len());
         let early = matches!(op, FsOp::Setattr { early: true, .. });
         let mut op = match self.to_log_op(request.cred, op) {
             Ok(op) => op,
@@ -174,13 +177,13 @@ impl Client {
         let expects_accepted =
             channel == ChannelKind::Bulk || request.overwrites || self.mounts.is_any_low();
         let ordered = channel == ChannelKind::Bulk || self.must_keep_order(op);
-        let (pending, accepted) = self.track_pending(&request, expects_accepted && !waits);
+        let (pending, mut accepted) = self.track_pending(&request, expects_accepted && !waits);
         let len = request.bulk.len();
-        let mutation = Mutation {
+        let mut mutation = Mutation {
             request,
             awaited: waits || pending.is_none(),
             pending,
-            paced: self.mounts.pace.add(len),
+            accepted: None,
         };
         let mut backlog = self.backlog.lock();
         let permit = match backlog.is_empty() || !ordered {
@@ -193,6 +196,8 @@ impl Client {
                 self.set_step(mutation.request.id, Wait::Window);
                 self.mounts.delegations.enters_backlog();
                 self.mounts.read_barrier.held_lease().revoke_shares();
+                let queued = self.mounts.backlog_bytes.fetch_add(len, Ordering::Relaxed) + len;
+                mutation.accepted = accepted.take_if(|_| len > 0 && queued > ACKNOWLEDGED_MAX);
                 backlog.push_back(mutation);
                 self.backlogged.notify_one();
             }
@@ -247,6 +252,9 @@ impl Client {
             let Some(mutation) = backlog.pop_front() else {
                 continue;
             };
+            self.mounts
+                .backlog_bytes
+                .fetch_sub(bytes, Ordering::Relaxed);
             self.backlog_shrunk.notify_one();
             let count_left = || {
                 self.mounts.delegations.leaves_backlog();
@@ -336,7 +344,6 @@ impl Client {
             if awaits_mounts && outcome == Ok(Reply::Done) {
                 return client.reply_after_invalidations(id, index);
             }
-            drop(mutation.paced);
             let paced = file.map(|ino| (client.clone(), ino, has_data && outcome.is_ok()));
             let reply = move || {
                 let answer = client.to_reply(outcome, request.opens);
@@ -365,6 +372,9 @@ impl Client {
             ..options
         };
         self.propose(op, request.bulk, options, permit, done);
+        if let Some(accepted) = &mutation.accepted {
+            self.push(accepted);
+        }
     }
 
     /// The options for any log entry that `request` waits for.
