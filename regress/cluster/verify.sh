@@ -82,13 +82,16 @@ verify 1 || fail "not repaired"
 # In the record of the inode, whose value is in the database with two checksums
 # before it: of the key, and of both.
 ino=$(inode small)
+# Likewise in the record of a backing file that only a snapshot has: 5000 bytes, 2 blocks.
+head -c 5000 "$CLUSTER/random" >"$dir/emptied" || fail "write"
+hidden=$(inode emptied)
+dfsctl 1 snapshot take s || fail "snapshot"
+: >"$(mnt $odd)/d/emptied"
 ctl stop $odd || fail "stop"
-python3 -B - "$CLUSTER/n$odd/db/meta/data.mdb" "$ino" <<'END' || fail "not found"
+python3 -B - "$CLUSTER/n$odd/db/meta/data.mdb" "$ino" "$hidden" <<'END' || fail "not found"
 import struct
 import sys
 
-what, other = b"the contents of", b"the CONTENTS of"
-key = b"i" + struct.pack(">Q", int(sys.argv[2]))
 
 
 def crc32c(data):
@@ -100,7 +103,8 @@ def crc32c(data):
     return crc ^ 0xffffffff
 
 
-with open(sys.argv[1], "r+b") as f:
+def alter(f, key, what, other):
+    f.seek(0)
     data = f.read()
     found = 0
     at = data.find(key)
@@ -114,14 +118,20 @@ with open(sys.argv[1], "r+b") as f:
             f.write(struct.pack(">II", crc32c(key), crc32c(key + value)) + value)
             found += 1
         at = data.find(key, at + 1)
-assert found
+    assert found
+
+
+with open(sys.argv[1], "r+b") as f:
+    alter(f, b"i" + struct.pack(">Q", int(sys.argv[2])), b"the contents of", b"the CONTENTS of")
+    alter(f, b"Y" + struct.pack(">Q", int(sys.argv[3])), b"\x88\x27\x02", b"\x88\x27\x03")
 END
 ctl start $odd || fail "start"
 ctl wait $odd || fail "not current"
 verify 1 && fail "finds nothing"
 says "^node $odd: inode $ino\$"
 says "^    /d/small\$"
-dfsctl 1 status | grep -q "^alarm: verify: inode $ino: not repaired" || fail "no alarm"
+says "^node $odd: record Y $hidden\$"
+dfsctl 1 status | grep -q "^alarm: verify: record Y $hidden: not repaired" || fail "no alarm"
 
 alarm() { dfsctl "$1" status | grep -q "^alarm: state: diverged from $2"; }
 for n in $NODE_LIST; do

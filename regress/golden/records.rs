@@ -836,6 +836,8 @@ fn each_operation_and_key() {
         let name = variant.name;
         assert!(log.ops.contains(&name), "{name}: not in the script");
     }
+    let verified = raftd::meta::schema::REPLICATED_TAGS;
+    assert!(log.tags.iter().all(|tag| verified.contains(tag)));
     let written: BTreeSet<char> = log.tags.into_iter().map(char::from).collect();
     assert_eq!(
         written,

@@ -23,6 +23,8 @@
 
 /// Version of keys and values.  Raised when the previous release could not read them.
 pub(super) const FORMAT: u32 = 2;
+/// The tags that replicated records may have.  dfsctl verify compares all of them.
+pub const REPLICATED_TAGS: std::ops::Range<u8> = (b'!' + 1)..b'|';
 /// Name of the LMDB database that holds all records.
 pub(super) const RECORDS: &str = "~records";
 

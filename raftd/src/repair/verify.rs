@@ -19,13 +19,10 @@
 //!
 //! ```text
 //! key               item                                       digest of
-//! c, d, e, i, q, x  a metadata record (meta/schema.rs)         key and value
-//! B, Q, S, T, U     a record of snapshots                      key and value
+//! its own           a replicated record (meta/schema.rs)       key and value
 //! | ino:8 extent:8  an allocated extent of a backing file,     key and bytes
 //!                   1 MiB or up to the end of the file
 //! ```
-//!
-//! Records that change with every entry are left out; the state digest covers them.
 //!
 //! Writes continue meanwhile, so a difference counts only if it persists (`confirm_difference`).
 //! A checksum mismatch has a reserved digest, so it is found on a single node too.
@@ -40,7 +37,8 @@ use crate::fs::file;
 use crate::fs::path;
 use crate::meta::digest::DigestSum;
 use crate::meta::schema::{
-    describe, EXTENT, QUOTA, SNAPSHOT, SNAPSHOT_QUOTAS, VERSION, VERSIONS_OF,
+    describe, BY_COOKIE, BY_NAME, EXTENT, FILE, INODE, LOCKS, ORPHAN, REPLICATED_TAGS, REPLY,
+    VERSION, XATTR,
 };
 use crate::meta::{self, MetaError};
 use crate::peer::wire::{KeyRange, PeerMsg, RangeDigest};
@@ -58,9 +56,11 @@ use std::time::Duration;
 use tokio::sync::{mpsc::Sender, Notify};
 use tokio::task::JoinSet;
 
-/// The tags of the compared records, in key order.
-const TAGS: &[u8] = b"BQSTUcdeiqx";
-const CONTENTS: u8 = b'|';
+/// From this cluster version on all records are compared, and before it those with `USER_TAGS`.
+const ALL_RECORDS_SINCE: u16 = 18;
+/// The tags of files, snapshots and quotas, in key order.  Other records are called internal.
+const USER_TAGS: &[u8] = b"BQSTUcdeiqx";
+const CONTENTS: u8 = REPLICATED_TAGS.end;
 /// Sorts after every key.
 const END: &[u8] = &[0xff];
 /// Longer than any key.
@@ -78,6 +78,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A difference is real if all digests stay the same for `STABLE_ROUNDS` of at most `ROUNDS`.
 const STABLE_ROUNDS: usize = 3;
 const ROUNDS: usize = 30;
+/// Internal records, such as the number of locks, often return to an earlier value.
+const STABLE_ROUNDS_INTERNAL: usize = 25;
 const ROUND: Duration = Duration::from_millis(100);
 /// Verification stops after this many differences.
 const DIFFERENCES_MAX: usize = 100;
@@ -85,6 +87,9 @@ const DIFFERENCES_MAX: usize = 100;
 const RECHECK: Duration = Duration::from_secs(2);
 /// Bytes of a path that are shown.
 const PATH_MAX: usize = 4096;
+
+/// Each node's digest of each key; the default if the node lacks the key.
+type SumsByKey = BTreeMap<Vec<u8>, BTreeMap<NodeId, DigestSum>>;
 
 /// The digest of each key in a range, in key order.
 #[derive(Default)]
@@ -139,8 +144,8 @@ fn read_range(
     Ok(found)
 }
 
-/// Adds the digests of up to `STEP` metadata records, of the kinds in TAGS, to `items`.  A damaged
-/// record gets a value unique to `node`.  Returns the key at which to continue; None at `to`.
+/// Adds the digests of up to `STEP` metadata records to `items`.  A damaged record gets a value
+/// unique to `node`.  Returns the key at which to continue; None at `to`.
 fn read_records(
     store: &Store,
     node: NodeId,
@@ -150,8 +155,12 @@ fn read_records(
 ) -> Result<Option<Vec<u8>>, MetaError> {
     let v = store.meta().read();
     let mut count = 0;
-    for tag in TAGS {
-        for record in v.scan(from, &[*tag])? {
+    let prefixes = match store.cluster_version() >= ALL_RECORDS_SINCE {
+        true => vec![&[][..]],
+        false => USER_TAGS.chunks(1).collect(),
+    };
+    for prefix in prefixes {
+        for record in v.scan(from.max(&[REPLICATED_TAGS.start]), prefix)? {
             let (key, value) = match record {
                 // The key itself may be damaged, so it must not end the range.
                 Err(MetaError::Damaged { key, cause: None }) => {
@@ -458,8 +467,16 @@ impl Verify {
             for (key, nodes) in damaged {
                 self.record(key, nodes);
             }
-            for key in differing(each.into_values()) {
+            let (internal, user): (SumsByKey, SumsByKey) = differing(each)
+                .into_iter()
+                .partition(|(key, _)| is_internal(key));
+            self.confirm_internal(range, internal).await;
+            for key in user.into_keys() {
                 self.confirm_difference(key).await;
+            }
+            // A busy session replaces its replies faster than they are compared: skip the rest.
+            if let Some([REPLY, fields @ ..]) = next.as_deref_mut() {
+                fields.get_mut(8..).unwrap_or_default().fill(u8::MAX);
             }
         }
         self.totals.records += part.items.len() as u64;
@@ -486,6 +503,25 @@ impl Verify {
             }
         }
         answers
+    }
+
+    /// Like `confirm_difference`, for all `suspects` at once.  Thousands of internal records change
+    /// every second.  One that changes is left to the state digest, which diverges when a record
+    /// that differs is rewritten or deleted.
+    async fn confirm_internal(&mut self, mut range: KeyRange, mut suspects: SumsByKey) {
+        for _ in 0..STABLE_ROUNDS_INTERNAL {
+            if suspects.is_empty() {
+                return;
+            }
+            sleep(ROUND).await;
+            let answers = self.request_all(self.nodes.clone(), &range).await;
+            range.after = answers.values().map(|it| it.applied).max().unwrap_or(0);
+            let now = differing(answers);
+            suspects.retain(|key, sums| now.get(key) == Some(sums));
+        }
+        for (key, sums) in suspects {
+            self.record(key, minority(&sums));
+        }
     }
 
     /// Records a difference at `key` unless concurrent writes explain it.  Asks all nodes again,
@@ -586,8 +622,11 @@ fn file_of(key: &[u8]) -> Vec<u8> {
 /// The inode that a key belongs to, if any: the 8 bytes after its tag.
 fn inode_of(key: &[u8]) -> Option<InodeNo> {
     match key.strip_prefix(&[VERSION]).unwrap_or(key).split_first()? {
-        (&(QUOTA | SNAPSHOT | SNAPSHOT_QUOTAS | VERSIONS_OF), _) => None,
-        (_, rest) => Some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?))),
+        (
+            &(INODE | BY_NAME | BY_COOKIE | XATTR | LOCKS | ORPHAN | FILE | EXTENT | CONTENTS),
+            rest,
+        ) => Some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?))),
+        _ => None,
     }
 }
 
@@ -618,18 +657,27 @@ fn is_same(mut sums: impl Iterator<Item = DigestSum>) -> bool {
     sums.all(|sum| Some(sum) == first)
 }
 
-/// The keys that are missing on some node, or whose digests differ.
-fn differing(nodes: impl Iterator<Item = RangeDigest>) -> Vec<Vec<u8>> {
-    let mut sums = BTreeMap::<Vec<u8>, Vec<DigestSum>>::new();
-    let mut count = 0;
-    for digest in nodes {
-        count += 1;
+/// The keys that are missing on some node, or whose digests differ.  Leaves out those beyond the
+/// end of the shortest reply.
+fn differing(nodes: BTreeMap<NodeId, RangeDigest>) -> SumsByKey {
+    let missing = BTreeMap::from_iter(nodes.keys().map(|node| (*node, DigestSum::default())));
+    let end = nodes.values().filter_map(|it| it.next.clone()).min();
+    let mut all = SumsByKey::new();
+    for (node, digest) in nodes {
         for (key, sum) in digest.each {
-            sums.entry(key).or_default().push(sum);
+            let sums = all.entry(key).or_insert_with(|| missing.clone());
+            sums.insert(node, sum);
         }
     }
-    sums.retain(|_, sums| sums.len() < count || !is_same(sums.iter().copied()));
-    sums.into_keys().collect()
+    all.retain(|key, sums| {
+        **key < *end.as_deref().unwrap_or(END) && !is_same(sums.values().copied())
+    });
+    all
+}
+
+fn is_internal(key: &[u8]) -> bool {
+    key.first()
+        .is_some_and(|tag| *tag != CONTENTS && !USER_TAGS.contains(tag))
 }
 
 /// The nodes whose digest differs from the majority's; all nodes if there is no majority.
@@ -644,7 +692,7 @@ fn minority(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
 fn owner_of(store: &Store, key: &[u8]) -> Option<InodeNo> {
     let number = inode_of(key)?;
     match key.first() {
-        Some(&(CONTENTS | EXTENT)) => file::owner(&store.meta().read(), number).ok()?,
+        Some(&(CONTENTS | EXTENT | FILE)) => file::owner(&store.meta().read(), number).ok()?,
         _ => Some(number),
     }
 }
@@ -658,5 +706,35 @@ fn describe_key(store: &Store, key: &[u8]) -> String {
             format!("{}: contents, bytes {from} to {to}", store.describe(ino))
         }
         _ => describe(key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::StoreOptions;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn every_replicated_tag_is_compared_once_all_peers_do_so() {
+        let (dir, node) = (crate::store::test_dir("verify-tags"), NodeId(1));
+        let mut opts = StoreOptions {
+            map_size: 1 << 20,
+            open_files: 64,
+            log: Default::default(),
+        };
+        opts.log.wal.segment_size = 1 << 16;
+        let store = Store::open(&dir, "test", node, &opts).unwrap();
+        for tag in REPLICATED_TAGS {
+            store.meta().write().put(&[tag, 0], vec![1]);
+        }
+        let compared = |version| {
+            store.set_cluster_version(version).unwrap();
+            let items = read_range(&store, node, &[], END, 1).unwrap().items;
+            BTreeSet::from_iter(items.iter().map(|(key, _)| key[0]))
+        };
+        assert_eq!(compared(17), BTreeSet::from(*b"BQSTUcdeiqx"));
+        assert_eq!(compared(18), BTreeSet::from_iter(REPLICATED_TAGS));
+        drop(store);
+        crate::env::file::fs::remove_dir_all(dir).unwrap();
     }
 }
