@@ -1048,6 +1048,29 @@ fn preallocation() {
 }
 
 #[test]
+fn a_punch_beyond_the_end_truncates_and_keeps_other_reservations() {
+    use FallocateMode::{Punch, Reserve};
+    let mut t = Tree::new();
+    let (ino, size) = (t.make(create(ROOT, "f")), 5000);
+    t.write(ino, 0, 5000).0.unwrap();
+    t.op(fallocate(ino, Reserve, 0..512 * BLOCK, true)).unwrap();
+    let reserve = |first, count| DataOp::Reserve {
+        ino,
+        offset: first * BLOCK,
+        len: count * BLOCK,
+        blocks: 502,
+    };
+    let punch = || fallocate(ino, Punch, 10 * BLOCK..20 * BLOCK, true);
+    let want = [
+        DataOp::Truncate { ino, size },
+        reserve(2, 8),
+        reserve(20, 492),
+    ];
+    assert_eq!(t.effects(punch()).data[1..], want);
+    assert_eq!(t.effects(punch()).data[1..], []);
+}
+
+#[test]
 fn fallocate_refused() {
     use FallocateMode::{Punch, Reserve, Zero};
     let mut t = Tree::new();

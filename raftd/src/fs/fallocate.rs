@@ -21,13 +21,16 @@ use super::contents::check_file;
 use super::effects::{DataOp, Reply};
 use super::error::OpResult;
 use super::execution::Execution;
-use super::extent::{self, EXTENT_BYTES};
+use super::extent::{self, find_data, find_hole, SearchResult, EXTENT_BYTES};
 use super::inode::{self, Contents, Inode};
 use super::snapshot::Overwrite;
 use super::trim;
-use crate::meta::MetaError;
+use crate::meta::{MetaError, MetaResult};
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
 use std::ops::Range;
+
+/// Most ranges beyond the end of a file that one entry preallocates again.
+const TAIL_RANGES_MAX: usize = 16;
 
 /// Where one log entry stops, to keep apply short: at the end, or at the next multiple of 1 GiB.
 fn stop(what: &Fallocate) -> u64 {
@@ -114,10 +117,41 @@ impl Execution<'_, '_> {
             true => bytes.end.div_ceil(BLOCK),
             false => bytes.end / BLOCK,
         };
-        let freed = extent::free(self.tx, ino, bytes.start.div_ceil(BLOCK)..last, usize::MAX)?;
+        let first = bytes.start.div_ceil(BLOCK);
+        let tail = find_data(self.tx, ino, first.max(size.div_ceil(BLOCK)), trim::STEP)?;
+        let freed = extent::free(self.tx, ino, first..last, usize::MAX)?;
         *blocks = self.blocks_left(ino, *blocks, &freed)?;
         self.release_blocks(inode.tree, &freed)?;
         self.zero(ino, bytes.start..bytes.end.max(last * BLOCK));
+        if matches!(tail, SearchResult::Found(block) if block < last) {
+            self.reallocate_tail(ino, *size, *blocks)?;
+        }
+        Ok(())
+    }
+
+    /// ext4 ignores a punch beyond the end of a file.  So this frees all disk space there, and
+    /// preallocates the blocks that remain charged.  Does nothing if that is too much for one entry.
+    fn reallocate_tail(&mut self, ino: InodeNo, size: u64, blocks: u64) -> MetaResult<()> {
+        let mut ops = vec![DataOp::Truncate { ino, size }];
+        let mut from = size.div_ceil(BLOCK);
+        while let SearchResult::Found(start) = find_data(self.tx, ino, from, trim::STEP)? {
+            from = match find_hole(self.tx, ino, start, trim::STEP)? {
+                SearchResult::Found(end) | SearchResult::Paused(end)
+                    if ops.len() <= TAIL_RANGES_MAX =>
+                {
+                    end
+                }
+                _ => return Ok(()),
+            };
+            let (offset, len) = (start * BLOCK, (from - start) * BLOCK);
+            ops.push(DataOp::Reserve {
+                ino,
+                offset,
+                len,
+                blocks,
+            });
+        }
+        self.effects.data.extend(ops);
         Ok(())
     }
 

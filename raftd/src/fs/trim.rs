@@ -22,6 +22,7 @@
 //!
 //! Older logs freed all extents in one entry, so apply does that until the first `Op::Trim`.
 
+use super::effects::DataOp;
 use super::execution::Execution;
 use super::extent::{self, Freed};
 use super::file::{self, FileNo};
@@ -103,6 +104,11 @@ impl Execution<'_, '_> {
             *blocks = self.blocks_left(ino, *blocks, &freed)?;
         }
         self.release_blocks(inode.tree, &freed)?;
+        if freed.all {
+            // A resync or a punch may have preallocated the leftover extents again.
+            let size = inode.size();
+            self.effects.data.push(DataOp::Truncate { ino, size });
+        }
         let ino = file::owner(self.tx, ino)?.unwrap_or(ino);
         inode::put(self.tx, ino, &inode)?;
         if freed.all {

@@ -136,7 +136,8 @@ impl Execution<'_, '_> {
             return file::put_hidden(self.tx, ino, None);
         }
         let is_cut = size < inode.size();
-        if is_cut {
+        // Truncating to the same size frees the blocks that were preallocated beyond it.
+        if is_cut || freed.blocks > 0 {
             self.effects.data.push(DataOp::Truncate { ino, size });
         }
         let blocks = self.blocks_left(ino, inode.contents_blocks(), &freed)?;
