@@ -14,7 +14,7 @@
 
 //! The messages between the processes.  Each direction of each channel has its own enum, so a
 //! process cannot express a request that it may not make.  "[fd]" marks a message that carries a
-//! descriptor.  A release that changes them needs a new IMSG_VERSION.
+//! descriptor.  A release that changes an encoding needs a new IMSG_VERSION.
 //!
 //! ```text
 //!   dfsd --ParentToRaftd--> raftd     dfsd --ParentToFused--> fused
@@ -308,7 +308,7 @@ pub enum FsOp {
         /// Include attributes.  Each entry that has them counts as a lookup.
         plus: bool,
     },
-    /// Fetches the capacity and free space.
+    /// Fetches the capacity and free space at the root of the mount.
     Statfs,
     /// Answered with Data.
     Getxattr {
@@ -437,6 +437,10 @@ pub enum FsOp {
         snapshot: u64,
         source: InodeNo,
     },
+    /// Like Statfs, but within the quota of this inode.
+    StatfsAt {
+        ino: InodeNo,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -477,7 +481,8 @@ pub enum RaftdToFused {
     InvalAll { index: u64 },
     /// Asks for Invalidated once the kernel has processed all earlier invalidations.
     AwaitInvalidations { number: u64 },
-    /// The inode's data is now in this backing file, which is open read-only.  [fd]
+    /// The inode's data is now in this backing file, which is open read-only.  Even without a
+    /// descriptor, fused closes the previous one.  [fd]
     Backing { ino: InodeNo, file: InodeNo },
     /// Never sent; it keeps the positions of later variants.
     Revoke { ino: InodeNo },
@@ -546,7 +551,7 @@ pub enum FsRep {
         /// The position of the directory's last entry, which need not be in `entries`.
         last: Cookie,
     },
-    /// Answers Statfs.
+    /// Answers Statfs and StatfsAt.
     Statfs(Statfs),
     /// The offset that Seek found.
     Offset(u64),

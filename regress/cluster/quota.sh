@@ -96,6 +96,10 @@ for n in (1, 2, 3):
     same((one["path"], one["used_bytes"], one["limit_bytes"]), ("/q", 1 << 20, 1 << 20))
     same((one["used_inodes"], one["limit_inodes"], one["counting"]), (13, 20, False))
     same([line.split()[0] for line in quota(n).splitlines()], ["Directory", "/", "/q"])
+    for name in "q", "q/b":
+        df = os.statvfs(f"{MOUNTS[n - 1]}/{name}")
+        same((df.f_blocks * df.f_frsize, df.f_bavail, df.f_files, df.f_ffree), (1 << 20, 0, 20, 7))
+    check(os.statvfs(MOUNTS[n - 1]).f_bavail > 0, "the root shows the quota of /q")
 for i, m in enumerate(MOUNTS):
     refused(f"{m}/q/one{i}", b"1")
     refused(f"{m}/q/large{i}", os.urandom(300 << 10))

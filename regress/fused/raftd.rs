@@ -153,7 +153,7 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Write { .. } => "write",
         FsOp::WaitPending { .. } | FsOp::Close { .. } | FsOp::Fsync { .. } => "fsync",
         FsOp::Readdir { .. } => "readdir",
-        FsOp::Statfs => "statfs",
+        FsOp::Statfs | FsOp::StatfsAt { .. } => "statfs",
         FsOp::Tmpfile { .. } => "tmpfile",
         FsOp::BirthTime { .. } => "birth time",
         FsOp::Getxattr { .. } => "getxattr",
@@ -932,6 +932,11 @@ impl MockRaftd {
         file.write_all_at(bytes, 0).unwrap();
     }
 
+    pub fn revoke_backing(&self, path: &str) {
+        let ino = self.attr(path).ino;
+        self.send(&RaftdToFused::Backing { ino, file: ino }, None, &[]);
+    }
+
     pub fn is_there(&self, path: &str) -> bool {
         let (parent, name) = self.split(path);
         self.state().find(parent, &name).is_ok()
@@ -1573,7 +1578,7 @@ impl State {
                 size,
                 plus,
             } => self.readdir(*ino, *after, *size, *plus)?,
-            FsOp::Statfs => FsRep::Statfs(Statfs {
+            FsOp::Statfs | FsOp::StatfsAt { .. } => FsRep::Statfs(Statfs {
                 bytes: 1 << 30,
                 bytes_free: 1 << 29,
                 inodes: 1000,

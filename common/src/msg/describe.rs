@@ -84,6 +84,7 @@ impl FsOp {
             Readdir { ino, .. } => read("readdir", ino, Applied),
             ListTree { dir, .. } => read("readdir", dir, Tree),
             Statfs => read("statfs", ROOT, Tree),
+            StatfsAt { ino } => read("statfs", ino, Tree),
             SnapshotQuotas { .. } => read("snapshot", ROOT, Tree),
 
             Create { parent, name, .. } => pinning(create("create", parent, name)),
@@ -130,6 +131,10 @@ impl FsOp {
 
     pub fn is_mutation(&self) -> bool {
         matches!(self.describe().class, Class::Mutation(_))
+    }
+
+    pub fn is_statfs(&self) -> bool {
+        matches!(self, FsOp::Statfs | FsOp::StatfsAt { .. })
     }
 
     pub fn is_read_only(&self) -> bool {

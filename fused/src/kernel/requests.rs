@@ -484,7 +484,7 @@ impl Filesystem for Device {
             reply.statfs(blocks, free, avail, files, ffree, bsize, namelen, bsize);
         });
         let reply = self.ops.interruptible(call(req), reply);
-        self.ops.statfs(self.cred(req), reply);
+        self.ops.statfs(self.cred(req), inode(ino), reply);
         if !relay::is_running() {
             stop_if_asked();
         }

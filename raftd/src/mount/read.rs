@@ -88,7 +88,7 @@ pub(super) fn seek_with(
 impl Client {
     /// Serves a read-only request; on a `strict` mount after a read barrier, except for statfs.
     pub(super) fn serve_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        if !self.conf.strict || op == FsOp::Statfs {
+        if !self.conf.strict || op.is_statfs() {
             return self.read_when_ready(id, op, deadline);
         }
         let client = self.clone();
@@ -183,7 +183,8 @@ impl Client {
                 plus,
             } => self.readdir(*ino, *after, *size, *plus),
             FsOp::Seek { ino, offset, hole } => self.seek(*ino, *offset, *hole),
-            FsOp::Statfs => self.statfs(),
+            FsOp::Statfs => self.statfs(InodeNo::ROOT),
+            FsOp::StatfsAt { ino } => self.statfs(*ino),
             _ => Err(FsError::Unsupported),
         };
         let index = seen.index(|| self.inodes_in_reply(&op, &answer));
@@ -331,14 +332,19 @@ impl Client {
         Ok(FsRep::Dirents { entries, last })
     }
 
-    pub(super) fn statfs(&self) -> FsResult {
+    /// The space within the quota of `ino`; if it has none, within that of the mount's root.
+    pub(super) fn statfs(&self, ino: InodeNo) -> FsResult {
         // A restore checks the quotas separately: removed files leave those, but not the disk.
         if self.is_dfsctl() {
             let sup = superblock::load(&self.mounts.view()).map_err(fs_error)?;
             return Ok(FsRep::Statfs(quota::disk_statfs(&sup)));
         }
         let root = self.to_global_ino(InodeNo::ROOT).unwrap_or(InodeNo::ROOT);
-        let statfs = quota::statfs(&self.mounts.view(), root);
+        let ino = self.to_global_ino(ino).unwrap_or(root);
+        let v = self.mounts.view();
+        let has_quota =
+            inode::load(&v, ino).is_ok_and(|it| matches!(quota::of(&v, &it), Ok(Some(_))));
+        let statfs = quota::statfs(&v, if has_quota { ino } else { root });
         statfs.map(FsRep::Statfs).map_err(fs_error)
     }
 

@@ -86,7 +86,7 @@ impl Client {
             self.route_dirty(request, deadline);
         } else if recovered {
             self.route(request, deadline);
-        } else if request.op == FsOp::Statfs {
+        } else if request.op.is_statfs() {
             spawn(self.clone().statfs_after_recovery(request, deadline));
         } else if writes && !*self.mounts.quorum.borrow() {
             self.reply(request.id, 0, Err(FsError::ReadOnly));

@@ -21,12 +21,16 @@ mod setattr;
 mod xattr;
 
 pub use self::setattr::PendingSetattr;
-use common::fs::{Attr, Statfs};
+use common::fs::{Attr, InodeNo, Statfs};
 use common::msg::FsOp;
+use std::collections::BTreeMap;
+
+/// The most inodes whose last result of STATFS is kept.
+const STATFS_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Attrs {
-    statfs: Option<Statfs>,
+    statfs: BTreeMap<InodeNo, Statfs>,
     root_attr: Option<Attr>,
     /// The index of this mount's last RMDIR or RENAME.  After a concurrent remote rename, that has
     /// changed another directory than the one that Linux had under the name.
@@ -34,6 +38,22 @@ pub(super) struct Attrs {
 }
 
 impl Attrs {
+    fn record_statfs(&mut self, ino: InodeNo, statfs: Statfs) -> Statfs {
+        if self.statfs.len() >= STATFS_MAX {
+            self.statfs.pop_last();
+        }
+        self.statfs.insert(ino, statfs);
+        statfs
+    }
+
+    /// The last result for `ino`, or else that for the lowest inode, which is usually the root.
+    fn last_statfs(&self, ino: InodeNo) -> Option<Statfs> {
+        self.statfs
+            .get(&ino)
+            .or(self.statfs.values().next())
+            .copied()
+    }
+
     pub fn note_mutation(&mut self, op: &FsOp, index: u64) {
         if op.edit().may_move_dir() {
             self.moved_index = self.moved_index.max(index);

@@ -252,15 +252,19 @@ impl Ops {
     }
 
     /// Handles STATFS.  If raftd fails or is slow, replies with its last result.
-    pub fn statfs(&self, cred: Cred, reply: Reply<Statfs>) {
-        let cached = lock(&self.state).attrs.statfs.is_some();
+    pub fn statfs(&self, cred: Cred, ino: InodeNo, reply: Reply<Statfs>) {
+        let cached = lock(&self.state).attrs.last_statfs(ino).is_some();
         let deadline = self.fallback_deadline(cached);
-        self.request_until(deadline, cred, FsOp::Statfs, |ops, response| {
+        let op = match ino {
+            InodeNo::ROOT => FsOp::Statfs,
+            _ => FsOp::StatfsAt { ino },
+        };
+        self.request_until(deadline, cred, op, move |ops, response| {
             let mut state = lock(&ops.state);
             let statfs = match response.result {
-                Ok(FsRep::Statfs(statfs)) => Ok(*state.attrs.statfs.insert(statfs)),
+                Ok(FsRep::Statfs(statfs)) => Ok(state.attrs.record_statfs(ino, statfs)),
                 Ok(_) => unexpected_response(),
-                Err(e) => state.attrs.statfs.ok_or(e),
+                Err(e) => state.attrs.last_statfs(ino).ok_or(e),
             };
             drop(state);
             reply(statfs.map_err(errno));

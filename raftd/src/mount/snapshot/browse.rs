@@ -89,7 +89,7 @@ impl Client {
             } => self.readdir_shown(ino, after, size, plus)?,
             FsOp::Getxattr { ino: TOP, .. } => return Err(FsError::NoAttr.into()),
             FsOp::Listxattr { ino: TOP } => data(Bytes::new(), &mut Bytes::new()),
-            FsOp::Statfs => self.statfs()?,
+            FsOp::Statfs | FsOp::StatfsAt { .. } => self.statfs(InodeNo::ROOT)?,
             FsOp::WaitPending { .. } | FsOp::Close { .. } | FsOp::Fsync { .. } => FsRep::Done,
             FsOp::Readlink { ino }
             | FsOp::Read { ino, .. }
