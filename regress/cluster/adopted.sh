@@ -13,7 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# adopted.sh: open files and a resync find backing files that have changed their owner.
+# adopted.sh: open files and a resync find backing files that have changed their owner.  Such
+# files keep no space through idle handles or preallocation.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

@@ -627,6 +627,26 @@ fn touch_by_a_non_owner() {
 }
 
 #[test]
+fn a_revoked_backing_file_is_given_up() {
+    let Some(mut m) = openbsd(Options::default()) else {
+        return;
+    };
+    let (data, mut buf) = (pattern(4 * MEGABYTE), [0; BLOCK]);
+    m.raftd.create("f", &data);
+    let f = m.open("f", READ, 0).unwrap();
+    m.pread(&f, &mut buf, 0).unwrap();
+    assert_eq!(m.raftd.asked("read"), 0);
+    m.raftd.revoke_backing("f");
+    // Its reply follows the revocation.
+    m.statfs().unwrap();
+    m.pread(&f, &mut buf, 3 * MEGABYTE as u64).unwrap();
+    assert_eq!(buf, data[3 * MEGABYTE..][..BLOCK]);
+    assert!(m.raftd.asked("read") > 0);
+    drop(f);
+    m.end();
+}
+
+#[test]
 fn all_calls_fail_when_fused_dies() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;

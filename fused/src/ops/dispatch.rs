@@ -80,10 +80,14 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         }
         RaftdToFused::AwaitInvalidations { number } => ops.await_invalidations(number),
         RaftdToFused::Backing { ino, file } => {
-            // The descriptor is missing if fused is at its limit.  Reads then go through raftd.
-            if let Some(fd) = fd {
-                let backing = Backing::new(fd, file, None);
-                lock(&ops.state).inodes.set_backing(ino, backing);
+            let mut state = lock(&ops.state);
+            match fd {
+                Some(fd) => state.inodes.set_backing(ino, Backing::new(fd, file, None)),
+                // raftd has sent none, or fused is at its limit.  Reads then go through raftd.
+                None => {
+                    state.inodes.drop_backing(ino);
+                    state.data.invalidate(ino);
+                }
             }
         }
         RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE: exiting"),

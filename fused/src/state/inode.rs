@@ -623,6 +623,13 @@ impl<W> Inodes<W> {
         debug_assert!(self.clock.len() <= self.backing_max);
     }
 
+    pub fn drop_backing(&mut self, ino: InodeNo) {
+        let close = |active: &mut Active<W>| active.backing.take().map(|_| active.clock_key);
+        if let Some(key) = self.if_active(ino).and_then(close) {
+            self.clock.remove(&key);
+        }
+    }
+
     fn append_to_clock(&mut self, ino: InodeNo) {
         self.last_key += 1;
         let key = self.last_key;

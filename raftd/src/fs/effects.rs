@@ -190,8 +190,10 @@ pub enum Change {
     Orphan { ino: InodeNo },
     /// The session has created a file without a name, and must release it unless it gets one.
     Staged { ino: InodeNo, session: SessionId },
-    /// The inode has got a backing file, or another one.
+    /// The inode has got its first backing file.
     Spilled { ino: InodeNo },
+    /// The inode has left its backing file to the snapshots, and now has `file`.
+    BackingReplaced { ino: InodeNo, file: InodeNo },
     /// The inode no longer exists.
     Deleted { ino: InodeNo },
     /// A queued lock request was granted, with this fencing number, or has failed.

@@ -355,6 +355,23 @@ impl Client {
         }
     }
 
+    /// Makes fused close its descriptor for `ino`, whose data is now in `file`.  Otherwise the old
+    /// file would keep its disk space until the inode is read or closed.
+    pub(super) fn revoke_backing(&self, ino: InodeNo, file: InodeNo) {
+        if let Some(local) = self.to_local_ino(ino).filter(|_| self.has_open(ino)) {
+            self.push(&RaftdToFused::Backing { ino: local, file });
+            self.owe_backing(ino);
+        }
+    }
+
+    /// Repeats a revocation that may have overtaken the descriptor of the backing file `sent`.
+    pub(super) fn recheck_backing(&self, ino: InodeNo, sent: InodeNo) {
+        match self.mounts.applied_file(ino) {
+            Ok(Some(file)) if file.number != sent => self.revoke_backing(ino, file.number),
+            _ => {}
+        }
+    }
+
     fn send_backing(&self, ino: InodeNo) -> Option<()> {
         let is_owed = std::mem::take(&mut self.open.lock().get_mut(&ino)?.lacks_backing);
         let local = self.to_local_ino(ino).filter(|_| is_owed)?;
@@ -365,6 +382,7 @@ impl Client {
             file: file.number,
         };
         self.control.send(&msg, Some(fd), Bytes::new());
+        self.recheck_backing(ino, file.number);
         Some(())
     }
 }

@@ -207,6 +207,7 @@ impl Client {
                 }
             }
             Change::Spilled { ino } => self.owe_backing(*ino),
+            Change::BackingReplaced { ino, file } => self.revoke_backing(*ino, *file),
             Change::Orphan { ino } if self.root() == Some(*ino) => {
                 self.root.store(0, Ordering::SeqCst);
                 self.push(&RaftdToFused::InvalAll { index });

@@ -216,6 +216,7 @@ impl Client {
     fn reply_opened(&self, id: ReqId, index: u64, attr: Attr) {
         self.confirm(attr.ino);
         let (fd, rest) = self.open_backing(&attr).unzip();
+        let (ino, has_fd) = (attr.ino, fd.is_some());
         let (attr, (file, sums)) = (self.to_local_attr(attr), rest.unwrap_or_default());
         let reply = self.reply_msg(
             id,
@@ -225,6 +226,9 @@ impl Client {
             CacheGrant::default(),
         );
         self.control.send(&reply, fd, Bytes::new());
+        if has_fd {
+            self.recheck_backing(ino, file);
+        }
     }
 
     /// The number of open files, for dfsctl.

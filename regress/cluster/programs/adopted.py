@@ -18,9 +18,10 @@ import contextlib
 import glob
 import os
 import re
+import subprocess
 import sys
 
-from files import does
+from files import does, stored_as
 from lockers import ctl, pids_of
 from nodes import CLUSTER, A, B, C, check, eventually, get, put, same
 
@@ -81,3 +82,57 @@ eventually(lambda: b"resync: complete" in get(f"{CLUSTER}/n3/log"))
 same([path for path, fd in held.items() if not os.path.samestat(os.fstat(fd), os.stat(path))], [])
 check((get(f"{C}/emptied"), get(f"{C}/removed")) == (NEW, OLD))
 does(3, "verify")
+
+
+def check_idle_handles():
+    """No fused keeps the former backing file of an inode open, even if nothing reads the inode."""
+    data = os.urandom(20000)
+    put(f"{A}/log", data)
+    does(1, "snapshot", "take", "idle")
+    users = {1: (A, os.O_WRONLY), 2: (B, os.O_WRONLY | os.O_APPEND), 3: (C, os.O_RDONLY)}
+    fds, old = [], {}
+    for node, (mount, flags) in users.items():
+        check(does(node, "get", "/log") == data)
+        [old[node]] = stored_as(node, data)
+        fds.append(os.open(f"{mount}/log", flags))
+        check(is_open_in_fused(node, old[node]), node)
+    os.ftruncate(fds[0], 0)
+    eventually(lambda: not any(map(is_open_in_fused, old, old.values())), "an old file stays open")
+    os.write(fds[1], b"line")
+    eventually(lambda: uncached(fds[2]) == b"line")
+    # The restored inode adopts the old file, and the handles stay with the emptied one.
+    does(1, "snapshot", "restore", "idle", "/log")
+    check(all(does(node, "get", "/log") == data for node in old))
+    check(not any(map(is_open_in_fused, old, old.values())), "an adopted file is open")
+    for fd in fds:
+        os.close(fd)
+
+
+def check_preallocation(name, change, mib_left):
+    """The disks get back the blocks beyond the end of a file that `change` uncharges."""
+    data, path = os.urandom(5000), f"{A}/{name}"
+    put(path, data)
+    subprocess.run(["fallocate", "-n", "-l", "8M", path], check=True)
+    check(all(does(node, "get", f"/{name}") == data for node in (1, 2, 3)))
+    files = [file for node in (1, 2, 3) for file in stored_as(node, data)]
+
+    def mib_on_disks():
+        return [os.stat(file).st_blocks >> 11 for file in files]
+
+    eventually(lambda: mib_on_disks() == [8] * 3, name, "not preallocated")
+    does(1, "snapshot", "take", name)
+    change(path)
+    eventually(lambda: mib_on_disks() == [mib_left] * 3, name, "the space stays taken")
+    check(all(get(file) == data for file in files))
+
+
+def punch(path):
+    subprocess.run(["fallocate", "-p", "-o", "1M", "-l", "5M", path], check=True)
+
+
+if sys.platform == "linux":
+    check_idle_handles()
+    check_preallocation("unlinked", os.unlink, 0)
+    check_preallocation("truncated", lambda path: os.truncate(path, 0), 0)
+    check_preallocation("punched", punch, 3)
+    does(1, "verify")

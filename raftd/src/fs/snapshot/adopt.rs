@@ -113,7 +113,7 @@ impl Execution<'_, '_> {
         (inode.other_file, inode.contents) = (Some(new), Contents::Backing { size: 0, blocks: 0 });
         let contents = Vec::new();
         self.effects.data.push(DataOp::Spill { ino: new, contents });
-        self.notify(Change::Spilled { ino });
+        self.notify(Change::BackingReplaced { ino, file: new });
         Ok(true)
     }
 
