@@ -27,20 +27,25 @@
 //! Writes continue meanwhile, so a difference counts only if it persists (`confirm_difference`).
 //! A checksum mismatch has a reserved digest, so it is found on a single node too.
 
-use super::{applied_index, blocks, wait_applied, wait_consistent};
+mod digest;
+
+pub use self::digest::digest_range;
+
+use self::digest::{
+    corrupt, read_range, CONTENTS, END, KEY_MAX, PEER_FACTOR, RECORDS, STEP, USER_TAGS,
+};
+use super::applied_index;
 use crate::cluster::membership::member_table;
 use crate::env::clock::{sleep, Instant};
-use crate::env::random::random_u64;
 use crate::env::task::spawn_blocking;
 use crate::fs::extent::{extent_at, EXTENT_BYTES};
 use crate::fs::file;
 use crate::fs::path;
 use crate::meta::digest::DigestSum;
 use crate::meta::schema::{
-    describe, BY_COOKIE, BY_NAME, EXTENT, FILE, INODE, LOCKS, ORPHAN, REPLICATED_TAGS, REPLY,
-    VERSION, XATTR,
+    describe, BY_COOKIE, BY_NAME, EXTENT, FILE, INODE, LOCKS, ORPHAN, REPLY, VERSION, XATTR,
 };
-use crate::meta::{self, MetaError};
+use crate::meta::MetaError;
 use crate::peer::wire::{KeyRange, PeerMsg, RangeDigest};
 use crate::raft::Consensus;
 use crate::store::Store;
@@ -55,23 +60,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc::Sender, Notify};
 use tokio::task::JoinSet;
-
-/// From this cluster version on all records are compared, and before it those with `USER_TAGS`.
-const ALL_RECORDS_SINCE: u16 = 18;
-/// The tags of files, snapshots and quotas, in key order.  Other records are called internal.
-const USER_TAGS: &[u8] = b"BQSTUcdeiqx";
-const CONTENTS: u8 = REPLICATED_TAGS.end;
-/// Sorts after every key.
-const END: &[u8] = &[0xff];
-/// Longer than any key.
-const KEY_MAX: usize = 300;
-/// A range has at most `RECORDS` records or `EXTENTS` extents.  `STEP` records are read under one
-/// lock, which blocks apply.
-const RECORDS: usize = 1000;
-const STEP: usize = 50;
-const EXTENTS: usize = 16;
-/// A peer reads up to this many times as much, since it may have more keys in a range.
-const PEER_FACTOR: usize = 4;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -90,228 +78,6 @@ const PATH_MAX: usize = 4096;
 
 /// Each node's digest of each key; the default if the node lacks the key.
 type SumsByKey = BTreeMap<Vec<u8>, BTreeMap<NodeId, DigestSum>>;
-
-/// The digest of each key in a range, in key order.
-#[derive(Default)]
-struct KeyDigests {
-    items: Vec<(Vec<u8>, DigestSum)>,
-    bytes: u64,
-    /// The keys of the extents that wait to be fetched from a peer.
-    unfetched: Vec<Vec<u8>>,
-    /// The key at which the next range begins; None at the end.
-    next: Option<Vec<u8>>,
-}
-
-impl KeyDigests {
-    fn sum(&self) -> DigestSum {
-        let sums = self.items.iter().map(|(_, sum)| *sum);
-        sums.fold(DigestSum::default(), DigestSum::with)
-    }
-}
-
-/// The digest that `node` gives for an unreadable extent; it differs from every other node's.
-fn unreadable(node: NodeId) -> DigestSum {
-    DigestSum(u64::MAX - node.0)
-}
-
-/// The digest that `node` gives for a record or extent with a checksum mismatch.
-fn corrupt(node: NodeId) -> DigestSum {
-    DigestSum(u64::MAX / 2 - node.0)
-}
-
-/// Computes a digest for each key from `from` up to `to`.  One call returns either metadata records
-/// or extents of file data (tag CONTENTS), at most `factor` times the usual number.
-fn read_range(
-    store: &Store,
-    node: NodeId,
-    from: &[u8],
-    to: &[u8],
-    factor: usize,
-) -> Result<KeyDigests, MetaError> {
-    let mut found = KeyDigests::default();
-    if from.first() != Some(&CONTENTS) {
-        let mut next = Some(from.to_vec());
-        while let Some(from) = next.take_if(|_| found.items.len() < factor * RECORDS) {
-            next = read_records(store, node, &from, to, &mut found.items)?;
-        }
-        found.next = next;
-    }
-    if found.items.is_empty() {
-        return read_contents(store, node, from, to, factor * EXTENTS);
-    }
-    // The extents come in a later range.
-    found.next.get_or_insert_with(|| vec![CONTENTS]);
-    Ok(found)
-}
-
-/// Adds the digests of up to `STEP` metadata records to `items`.  A damaged record gets a value
-/// unique to `node`.  Returns the key at which to continue; None at `to`.
-fn read_records(
-    store: &Store,
-    node: NodeId,
-    from: &[u8],
-    to: &[u8],
-    items: &mut Vec<(Vec<u8>, DigestSum)>,
-) -> Result<Option<Vec<u8>>, MetaError> {
-    let v = store.meta().read();
-    let mut count = 0;
-    let prefixes = match store.cluster_version() >= ALL_RECORDS_SINCE {
-        true => vec![&[][..]],
-        false => USER_TAGS.chunks(1).collect(),
-    };
-    for prefix in prefixes {
-        for record in v.scan(from.max(&[REPLICATED_TAGS.start]), prefix)? {
-            let (key, value) = match record {
-                // The key itself may be damaged, so it must not end the range.
-                Err(MetaError::Damaged { key, cause: None }) => {
-                    if key.as_slice() < to {
-                        items.push((key, corrupt(node)));
-                    }
-                    continue;
-                }
-                record => record?,
-            };
-            if key >= to {
-                return Ok(None);
-            }
-            if count == STEP {
-                return Ok(Some(key.to_vec()));
-            }
-            items.push((key.to_vec(), meta::digest_of(key, Some(value))));
-            count += 1;
-        }
-    }
-    Ok(None)
-}
-
-/// The bytes of a backing file in one extent.
-struct DataRange {
-    ino: InodeNo,
-    offset: u64,
-    len: usize,
-}
-
-/// Computes the digests of up to `max` extents between two keys, reading the disk and not the page
-/// cache.  A corrupt or unreadable extent gets a value that no other node gives.
-fn read_contents(
-    store: &Store,
-    node: NodeId,
-    from: &[u8],
-    to: &[u8],
-    max: usize,
-) -> Result<KeyDigests, MetaError> {
-    let mut found = KeyDigests::default();
-    let mut lagging = None;
-    for (key, extent) in extents(store, from, to, max, &mut found.next)? {
-        let DataRange { ino, offset, len } = extent;
-        let at = (ino, offset / EXTENT_BYTES);
-        if store.queues().has_jobs(ino)
-            && (lagging == Some(ino) || super::pause_blocking(store, ino).is_err())
-        {
-            // It counts as changing.
-            found.items.push((key, DigestSum(random_u64()?)));
-            lagging = Some(ino);
-            continue;
-        }
-        let read = store.data().read_direct(ino, offset, len);
-        let mismatches = blocks::mismatches(store, at, &read);
-        let sum = match read {
-            _ if mismatches && blocks::is_corrupt(store, at) => corrupt(node),
-            // A new digest each time makes the extent count as changing, not as corrupt.
-            _ if mismatches && blocks::is_being_fetched(store, at) => {
-                store.damage.report(at);
-                found.unfetched.push(key.clone());
-                DigestSum(random_u64()?)
-            }
-            Ok(bytes) => meta::digest_of(&key, Some(&bytes)),
-            // It may have been removed just now.
-            Err(e) if e.kind() == io::ErrorKind::NotFound => unreadable(node),
-            Err(e) => {
-                log_warn!(e, "inode {ino}");
-                unreadable(node)
-            }
-        };
-        found.items.push((key, sum));
-        found.bytes += len as u64;
-    }
-    Ok(found)
-}
-
-/// Lists up to `max` allocated extents between two keys, and sets `next` if there are more.  The
-/// key of an extent's data is that of its metadata record, with tag CONTENTS in place of EXTENT.
-fn extents(
-    store: &Store,
-    from: &[u8],
-    to: &[u8],
-    max: usize,
-    next: &mut Option<Vec<u8>>,
-) -> Result<Vec<(Vec<u8>, DataRange)>, MetaError> {
-    let with = |tag: u8, key: &[u8]| [&[tag], key.get(1..).unwrap_or_default()].concat();
-    let from = match from.first() {
-        Some(&CONTENTS) => with(EXTENT, from),
-        _ => vec![EXTENT],
-    };
-    let v = store.meta().read();
-    let mut found = Vec::new();
-    let mut file = None;
-    for (count, record) in v.scan(&from, &[EXTENT])?.enumerate() {
-        let record = match record {
-            // Already reported with the records.
-            Err(MetaError::Damaged { cause: None, .. }) => continue,
-            record => record?.0,
-        };
-        let key = with(CONTENTS, record);
-        if key.as_slice() >= to {
-            break;
-        }
-        if count >= max {
-            *next = Some(key);
-            break;
-        }
-        let (ino, extent) = extent_at(record)?;
-        let size = match file {
-            Some((last, size)) if last == ino => size,
-            // It may be removed and not yet trimmed, or damaged.
-            _ => file::size(&v, ino).ok().flatten().unwrap_or(0),
-        };
-        file = Some((ino, size));
-        let offset = extent.saturating_mul(EXTENT_BYTES);
-        let len = size.saturating_sub(offset).min(EXTENT_BYTES) as usize;
-        if len > 0 {
-            found.push((key, DataRange { ino, offset, len }));
-        }
-    }
-    Ok(found)
-}
-
-/// Serves dfsctl verify: once entry `range.after` is applied, returns the digest of a range of
-/// metadata or file data, and with `range.each` that of each key.  Only then are corrupt extents
-/// queued for repair, or they would be gone before they could be named.  With `range.each` it also
-/// waits until the backing files match the applied log.  None on failure.
-pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
-    if range.from.len().max(range.to.len()) > KEY_MAX || !wait_applied(&store, range.after).await {
-        return None;
-    }
-    if range.each && !wait_consistent(&store).await {
-        return None;
-    }
-    let read_task = spawn_blocking(move || {
-        let part = read_range(&store, node, &range.from, &range.to, PEER_FACTOR)?;
-        for (key, sum) in part.items.iter().filter(|_| range.each) {
-            if *sum == corrupt(node) && key.first() == Some(&CONTENTS) {
-                store.damage.report(extent_at(key)?);
-            }
-        }
-        Ok::<_, MetaError>(RangeDigest {
-            applied: applied_index(&store),
-            sum: part.sum(),
-            next: part.next.filter(|next| *next < range.to),
-            each: if range.each { part.items } else { Vec::new() },
-        })
-    });
-    let digest = read_task.await.ok()?;
-    digest.inspect_err(|e| log_warn!(e, "verify")).ok()
-}
 
 /// One run of dfsctl verify, which sends its results to `client`.
 pub struct Verify {
@@ -706,35 +472,5 @@ fn describe_key(store: &Store, key: &[u8]) -> String {
             format!("{}: contents, bytes {from} to {to}", store.describe(ino))
         }
         _ => describe(key),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::StoreOptions;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn every_replicated_tag_is_compared_once_all_peers_do_so() {
-        let (dir, node) = (crate::store::test_dir("verify-tags"), NodeId(1));
-        let mut opts = StoreOptions {
-            map_size: 1 << 20,
-            open_files: 64,
-            log: Default::default(),
-        };
-        opts.log.wal.segment_size = 1 << 16;
-        let store = Store::open(&dir, "test", node, &opts).unwrap();
-        for tag in REPLICATED_TAGS {
-            store.meta().write().put(&[tag, 0], vec![1]);
-        }
-        let compared = |version| {
-            store.set_cluster_version(version).unwrap();
-            let items = read_range(&store, node, &[], END, 1).unwrap().items;
-            BTreeSet::from_iter(items.iter().map(|(key, _)| key[0]))
-        };
-        assert_eq!(compared(17), BTreeSet::from(*b"BQSTUcdeiqx"));
-        assert_eq!(compared(18), BTreeSet::from_iter(REPLICATED_TAGS));
-        drop(store);
-        crate::env::file::fs::remove_dir_all(dir).unwrap();
     }
 }
