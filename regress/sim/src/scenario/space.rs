@@ -109,42 +109,29 @@ impl Cluster {
                 self.workload.write_and_remove(&node.host)
             });
         }
-        self.expect_usage(true);
-        self.check_fatals();
-    }
-
-    fn expect_usage(&self, is_empty: bool) {
         self.retry("space", || {
-            let results = Vec::from_iter(
-                self.nodes()
-                    .iter()
-                    .map(|node| compare_usage(node, is_empty)),
-            );
+            let results = Vec::from_iter(self.nodes().iter().map(|node| check_empty(node)));
             results.into_iter().collect::<Attempt>()
         });
+        self.check_fatals();
     }
 }
 
-/// Ok if the backing files take no more blocks than are charged.  If the file system `is_empty`,
-/// only its root may be charged, and the disk must have no backing or checksum file.
-fn compare_usage(node: &Node, is_empty: bool) -> Attempt {
+/// Ok if only the root directory is charged, and the disk has no backing or checksum file.
+fn check_empty(node: &Node) -> Attempt {
     let (host, store) = (node.index(), digests::store(node.index()));
     if !node.host.is_ready() {
         return Err(format!("host {host}: not running"));
     }
     let totals = superblock::load(&store.meta().read()).map_err(|e| format!("host {host}: {e}"))?;
-    if is_empty && (totals.disk_blocks(), totals.charged_blocks()) != (1, 0) {
+    if (totals.disk_blocks(), totals.charged_blocks()) != (1, 0) {
         return Err(format!("host {host}: still charged: {totals:?}"));
     }
-    let (files, charged) = (disk::usage(host, "data"), totals.data_blocks());
-    let backing = files.iter().filter(|(path, _)| path.extension().is_none());
-    let used: u64 = backing.map(|(_, blocks)| *blocks as u64).sum();
-    if files.is_empty() || !is_empty && used <= charged {
+    let files = disk::usage(host, "data");
+    if files.is_empty() {
         return Ok(());
     }
     // The wait for the periodic checkpoint would double the cost of a seed.
     store.trigger_checkpoint();
-    Err(format!(
-        "host {host}: {charged} blocks charged, {used} used: {files:?}"
-    ))
+    Err(format!("host {host}: blocks without a charge: {files:?}"))
 }

@@ -224,7 +224,7 @@ fn full_resync_journal_during_blocked_sync() {
     resync_with_little_space(false);
 }
 
-/// Resyncs a file that takes two thirds of the free space.
+/// Resyncs a file whose blocks fit in the free space, but whose length does not.
 fn resync_with_little_space(is_sparse: bool) {
     const SIZE: u64 = 4 << 20;
     let cluster = Cluster::form(Layout::static_peers(3));
@@ -236,7 +236,7 @@ fn resync_with_little_space(is_sparse: bool) {
     (1..=SIZE / step).for_each(|n| file.fill_at(n * step, BYTE));
     schedule_resync(host);
     block_sync(host, true);
-    let free = Use::Apply.floor(disk::CAPACITY as u64) + SIZE * 3 / 2;
+    let free = Use::Apply.floor(disk::CAPACITY as u64) + SIZE / 2;
     let full = cluster.inject(FullDisk(host, free));
     cluster.heal(stop);
     if !is_sparse {
@@ -407,7 +407,7 @@ fn full_journal_during_blocked_sync() {
         await_that("removal of the journals", || !has_journal(1));
         let is_overwritten = || fs::read(file.path(1, "")).is_ok_and(|all| all.contains(&!BYTE));
         block_sync(1, true);
-        let full = cluster.inject(FullDisk(1, OFFSET + 8 * BLOCK));
+        let full = cluster.inject(FullDisk(1, 8 * BLOCK));
         _ = file.try_fill(1, OFFSET, !BYTE);
         // The reply does not wait for the copy.
         std::thread::sleep(secs(5));
