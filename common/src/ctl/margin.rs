@@ -36,9 +36,9 @@ pub struct Demand {
 pub struct Margin {
     /// Metadata records.  Each takes one block and one of the free inodes.
     pub records: u64,
-    /// The bytes by which the log grows on the fullest node, and those that are free there now.
-    /// statfs(2) can show more, since capacities are reported in steps.
+    /// The bytes by which the growth of the log lowers `free`.
     pub log: u64,
+    /// The free bytes of the fullest node.  statfs(2) can show more: it follows them in steps.
     pub free: u64,
 }
 

@@ -15,20 +15,21 @@
 //! The margin of a restore: the space that its changes take beyond their file data.
 //!
 //! A new log segment lowers the capacity, and each node begins its segments at other entries.  So
-//! every node whose disk counts is asked, and the one that will have the least left decides.
+//! every node whose disk counts is asked.
 
 use super::Node;
 use crate::env::task::block_in_place;
 use crate::fs::capacity;
 use crate::fs::extent::EXTENT_BYTES;
+use crate::fs::file_limit::BLOCKS_WITHOUT_CHECKSUM_FILE;
 use crate::fs::superblock::{Kept, EXTENTS_PER_RECORD, REMOVALS_PER_RECORD};
 use crate::peer::wire::PeerMsg;
 use crate::space::compaction::ADVANCE_BYTES;
 use crate::space::measurement::measure;
-use crate::store::{checkpoint::LOG_BYTES, checksum};
+use crate::store::checkpoint::LOG_BYTES;
 use common::ctl::margin::{Demand, Margin};
 use common::ctl::CtlRep;
-use common::fs::{InodeNo, NodeId, BLOCK};
+use common::fs::{NodeId, BLOCK};
 use futures_util::future::join_all;
 use std::time::Duration;
 
@@ -51,12 +52,17 @@ fn records(demand: Demand) -> u64 {
         demand.values.div_ceil(Kept::RECORD_BYTES),
         extents.div_ceil(EXTENTS_PER_RECORD),
         // Checksum files, with four bytes for each block.
-        demand
-            .files
-            .min(blocks / checksum::in_record(InodeNo::ROOT))
-            + blocks / (BLOCK / 4),
+        demand.files.min(blocks / BLOCKS_WITHOUT_CHECKSUM_FILE) + blocks / (BLOCK / 4),
     ];
     parts.into_iter().fold(1, u64::saturating_add)
+}
+
+/// The margin of two nodes.  A log counts only as far as it takes its node below the other.
+fn combine(a: Margin, b: Margin) -> Margin {
+    let free = a.free.min(b.free);
+    let growth = |node: Margin| node.log.saturating_sub(node.free - free);
+    let log = growth(a).max(growth(b));
+    Margin { log, free, ..a }
 }
 
 impl Node {
@@ -65,9 +71,8 @@ impl Node {
         let nodes = capacity::counted(&self.consensus.store.meta().read()).unwrap_or_default();
         let nodes = nodes.into_iter().filter(|_| demand.data > 0);
         let margins = join_all(nodes.map(|(node, _)| self.margin_of(node, demand, own))).await;
-        let left = |margin: &Margin| i128::from(margin.free) - i128::from(margin.log);
-        let fullest = margins.into_iter().flatten().min_by_key(left);
-        vec![CtlRep::Margin(fullest.unwrap_or(own)), CtlRep::End]
+        let all = margins.into_iter().flatten().reduce(combine);
+        vec![CtlRep::Margin(all.unwrap_or(own)), CtlRep::End]
     }
 
     /// None for a peer that is down or too old.
@@ -106,5 +111,22 @@ impl Node {
             margin.free = disk.map_or(margin.free, |disk| disk.free.bytes);
         }
         margin
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_first_takes_the_extra_space_of_its_node() {
+        let node = |log, free| Margin {
+            log,
+            free,
+            ..Margin::NONE
+        };
+        assert_eq!(combine(node(0, 5), node(8, 20)), node(0, 5));
+        assert_eq!(combine(node(8, 12), node(0, 5)), node(1, 5));
+        assert_eq!(combine(node(8, 5), node(16, 6)), node(15, 5));
     }
 }
