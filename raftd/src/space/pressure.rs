@@ -78,7 +78,7 @@ impl PressureDetector {
             return false;
         }
         self.inexact = self.inexact.saturating_add(1);
-        if self.inexact == 1 {
+        if !store.data().is_reclaimed() || store.account().dead_files() > 0 {
             store.trigger_checkpoint();
         }
         self.inexact <= INEXACT_MAX
