@@ -35,6 +35,14 @@ use std::collections::BTreeMap;
 /// The number of a backing file.
 pub type FileNo = InodeNo;
 
+/// Set in the number of a copy for a snapshot.  Copies have their own counter, because holders of
+/// delegations predict the ordinary numbers.
+pub const COPY_BIT: u64 = 1 << 62;
+
+pub fn is_copy(ino: InodeNo) -> bool {
+    ino.0 & COPY_BIT != 0
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileRecord {
     pub(super) state: State,

@@ -73,6 +73,7 @@ pub mod damage;
 pub mod data;
 mod data_path;
 pub mod datadir;
+mod error;
 mod file_io;
 pub mod indirect;
 pub mod limits;
@@ -89,6 +90,8 @@ pub mod state_machine;
 mod sweep;
 pub mod types;
 pub mod wal;
+
+pub use self::error::StoreError;
 
 use self::queue::Queues;
 use crate::env::clock::unix_time;
@@ -112,7 +115,6 @@ use datadir::known_peers::{KnownPeers, StoreId};
 use datadir::resync::{self, Resync};
 use datadir::resync_history::ResyncHistory;
 use datadir::{quarantine, recover};
-use limits::TooSmall;
 use log_store::LogStore;
 use open::Markers;
 use position::Position;
@@ -121,85 +123,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::{fmt, io};
 use tokio::sync::watch;
-use wal::WalError;
 
 const INCARNATION_FILE: &str = "runs";
 const CLONE_MARKER: &str = "copy";
-
-/// Why a data directory cannot be used.
-#[non_exhaustive]
-#[derive(Debug)]
-pub enum StoreError {
-    Io(PathBuf, io::Error),
-    InUse(PathBuf),
-    /// The directory is neither empty nor a data directory.
-    Foreign(PathBuf),
-    /// The identity file cannot be parsed.
-    Damaged(PathBuf),
-    Format(PathBuf, u32),
-    Cluster(PathBuf, String),
-    Node(PathBuf, NodeId),
-    Cloned(PathBuf),
-    /// The log is empty, although this node may have voted or acknowledged entries.
-    LogGone(PathBuf),
-    Meta(MetaError),
-    Log(WalError),
-    TooSmall(TooSmall),
-}
-
-impl fmt::Display for StoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut about = |path: &Path, what: &str| write!(f, "{}: {what}", path.display());
-        match self {
-            StoreError::Io(path, e) => about(path, &e.to_string()),
-            StoreError::InUse(dir) => about(dir, "in use by another raftd"),
-            StoreError::Foreign(dir) => about(dir, "not empty and not a dfsd data directory"),
-            StoreError::Cloned(dir) => {
-                about(dir, "clone of a running node: empty it and join again")
-            }
-            StoreError::Damaged(path) => about(path, "damaged"),
-            StoreError::Format(dir, found) => {
-                let need = identity::FORMAT;
-                about(dir, &format!("format {found}, need format {need}"))
-            }
-            StoreError::Cluster(dir, name) => about(dir, &format!("belongs to cluster \"{name}\"")),
-            StoreError::Node(dir, found) => about(dir, &format!("belongs to node {found}")),
-            StoreError::LogGone(path) => about(path, "Raft log is missing"),
-            StoreError::Meta(e) => e.fmt(f),
-            StoreError::Log(e) => write!(f, "log: {e}"),
-            StoreError::TooSmall(e) => e.fmt(f),
-        }
-    }
-}
-
-impl StoreError {
-    /// Whether the log or the database is damaged.
-    pub fn is_damage(&self) -> bool {
-        !open::damaged_parts(self).is_empty()
-    }
-
-    pub fn is_full_disk(&self) -> bool {
-        match self {
-            StoreError::Io(_, e) | StoreError::Log(WalError::Io(e)) => file::is_full(e),
-            StoreError::Meta(e) => e.is_full_disk(false),
-            _ => false,
-        }
-    }
-}
-
-impl std::error::Error for StoreError {}
-
-impl From<MetaError> for StoreError {
-    fn from(e: MetaError) -> StoreError {
-        StoreError::Meta(e)
-    }
-}
-
-impl From<TooSmall> for StoreError {
-    fn from(e: TooSmall) -> StoreError {
-        StoreError::TooSmall(e)
-    }
-}
 
 /// Resource limits of a store.
 #[derive(Clone, Debug)]

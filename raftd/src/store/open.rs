@@ -27,6 +27,7 @@ use super::datadir::identity::StoreIdentity;
 use super::datadir::known_peers::{KnownPeers, StoreId};
 use super::datadir::resync::{self, Resync};
 use super::datadir::{quarantine, recover};
+use super::error::damaged_parts;
 use super::log_store::LogStore;
 use super::position::Position;
 use super::{at, salvage, StoreError, StoreOptions};
@@ -233,15 +234,5 @@ impl Markers {
             }
         }
         Ok(())
-    }
-}
-
-/// The subdirectories to set aside because of this error.  A lost database takes the log with it.
-pub(super) fn damaged_parts(e: &StoreError) -> &'static [&'static str] {
-    match e {
-        StoreError::Meta(e) if e.is_damage() => &["wal", "meta"],
-        StoreError::Log(e) if e.is_damage() => &["wal"],
-        StoreError::LogGone(_) => &["wal"],
-        _ => &[],
     }
 }

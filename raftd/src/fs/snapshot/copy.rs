@@ -21,7 +21,7 @@ use super::version;
 use super::{referenced, Overwrite, Snapshot};
 use crate::fs::execution::Execution;
 use crate::fs::extent::{self, Bitmap, EXTENT_BYTES};
-use crate::fs::file::{self, FileNo};
+use crate::fs::file::{self, FileNo, COPY_BIT};
 use crate::fs::inode::{self, inode_key, Contents, Inode};
 use crate::fs::superblock::{self, Superblock};
 use crate::fs::{DataOp, OpResult};
@@ -30,17 +30,10 @@ use crate::meta::{Meta, MetaResult, View};
 use common::fs::{FsError, InodeNo};
 use std::ops::Range;
 
-/// Set in the inode number of a copy.  Copies have their own counter, because holders of
-/// delegations predict the ordinary numbers.
-pub const COPY_BIT: u64 = 1 << 62;
 /// Most copies in one `Op::CopyExtents`.  Each takes three flushes.
 const STEP: usize = 8;
 /// The copies that `fits_copies` counts with one view, which delays apply.
 const SLICE: usize = 128;
-
-pub fn is_copy(ino: InodeNo) -> bool {
-    ino.0 & COPY_BIT != 0
-}
 
 /// The versions of extents that an operation needs, computed before it changes anything.
 #[derive(Default)]
