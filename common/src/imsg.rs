@@ -46,7 +46,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-/// Increment this when any message type changes, so that different builds refuse each other.
+/// Increment this when the encoding of a message changes, so that different builds refuse each other.
 pub const IMSG_VERSION: u32 = 16;
 
 pub const IMSG_HEADER_SIZE: usize = 16;
