@@ -421,6 +421,10 @@ impl Restore<'_> {
             (Origin::Leftover(ino), _) => return self.adjust(ino.into(), node).map(Some),
             (Origin::Reused(it), _) if it.park_in.is_some() => self.adjust(it.ino.into(), node)?,
             (Origin::Reused(Reuse { ino, .. }), _) => {
+                // It may have been written since the plan, through a name outside the destination.
+                if owner::original(self.session, node.attr.ino)?.is_none() {
+                    return Ok(None);
+                }
                 // This fails if its other names, outside the destination, are in another quota.
                 let (parent, name) = (self.writer.resolve(dir)?, name.into());
                 let linked = self.writer.call(FsOp::Link { ino, parent, name })?.ok();

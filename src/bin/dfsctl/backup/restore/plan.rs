@@ -120,7 +120,8 @@ pub fn plan(
     let mut sum = walk(decider, &choices, owner::PATIENCE)?;
     choices.reused = sum.reusable(decider);
     if !choices.reused.is_empty() {
-        sum = walk(decider, &choices, sum.patience)?;
+        let patience = std::mem::take(&mut sum).patience;
+        sum = walk(decider, &choices, patience)?;
     }
     sum.plan.choices = choices;
     sum.finish(job)
