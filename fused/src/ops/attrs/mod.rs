@@ -46,11 +46,11 @@ impl Attrs {
         statfs
     }
 
-    /// The last result for `ino`, or else that for the lowest inode, which is usually the root.
+    /// The last result for `ino`, or else that for the root.
     fn last_statfs(&self, ino: InodeNo) -> Option<Statfs> {
         self.statfs
             .get(&ino)
-            .or(self.statfs.values().next())
+            .or(self.statfs.get(&InodeNo::ROOT))
             .copied()
     }
 
