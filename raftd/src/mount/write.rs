@@ -15,6 +15,7 @@
 //! Mutations.  They are proposed in the order of their channel, and get their final reply when this
 //! node has applied them.  Most writes are also acknowledged earlier, once queued.
 
+use super::backpressure::halfway_to;
 use super::multi_entry::Remainder;
 use super::request::{wait, Request};
 use super::speculate::MutationRequest;
@@ -58,8 +59,8 @@ pub(super) struct Mutation {
     awaited: bool,
     /// The inode for which it counts as pending.
     pending: Option<InodeNo>,
-    /// The acknowledgement to send when it leaves the backlog.
-    accepted: Option<RaftdToFused>,
+    /// The acknowledgement to send if it leaves the backlog before that time.
+    accepted: Option<(RaftdToFused, Instant)>,
 }
 
 impl Client {
@@ -197,7 +198,8 @@ impl Client {
                 self.mounts.delegations.enters_backlog();
                 self.mounts.read_barrier.held_lease().revoke_shares();
                 let queued = self.mounts.backlog_bytes.fetch_add(len, Ordering::Relaxed) + len;
-                mutation.accepted = accepted.take_if(|_| len > 0 && queued > ACKNOWLEDGED_MAX);
+                let deferred = accepted.take_if(|_| len > 0 && queued > ACKNOWLEDGED_MAX);
+                mutation.accepted = deferred.zip(Some(halfway_to(mutation.request.deadline)));
                 backlog.push_back(mutation);
                 self.backlogged.notify_one();
             }
@@ -249,9 +251,14 @@ impl Client {
             // Hold the lock until it is proposed, or a later mutation could find the backlog empty
             // and overtake it.
             let mut backlog = self.backlog.lock();
-            let Some(mutation) = backlog.pop_front() else {
+            let Some(mut mutation) = backlog.pop_front() else {
                 continue;
             };
+            // A write that may well time out must report that itself.
+            mutation.awaited |= mutation
+                .accepted
+                .take_if(|(_, until)| Instant::now() > *until)
+                .is_some();
             self.mounts
                 .backlog_bytes
                 .fetch_sub(bytes, Ordering::Relaxed);
@@ -372,7 +379,7 @@ impl Client {
             ..options
         };
         self.propose(op, request.bulk, options, permit, done);
-        if let Some(accepted) = &mutation.accepted {
+        if let Some((accepted, _)) = &mutation.accepted {
             self.push(accepted);
         }
     }
