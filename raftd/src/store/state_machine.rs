@@ -366,10 +366,14 @@ impl Applier {
         payload: &Payload,
         mut new_bytes: u64,
     ) {
+        let mut is_truncated = false;
         for op in ops {
+            is_truncated |= matches!(op, DataOp::Truncate { .. });
             let (payload, allocates) = match op {
                 DataOp::Copy { len, .. } => (Payload::none(), len),
                 DataOp::Write { .. } => (payload.clone(), new_bytes),
+                // The truncation has freed blocks that are still counted as used.
+                DataOp::Reserve { len, .. } if is_truncated => (Payload::none(), len),
                 DataOp::Reserve { .. } => (Payload::none(), new_bytes),
                 _ => (Payload::none(), 0),
             };
