@@ -244,10 +244,10 @@ fn applied_by_quorum(consensus: &Consensus) -> u64 {
     all.iter().nth_back(all.len() / 2).copied().unwrap_or(0)
 }
 
-/// Decides when a log that lacks space is no longer retained for a minority that is behind.
+/// Decides when a log that lacks space is no longer retained for the nodes that are behind.
 #[derive(Default)]
 struct Retention {
-    /// The index at which that minority holds the log, and since when the log has lacked space there.
+    /// The index at which those nodes hold the log, and since when the log has lacked space there.
     index: u64,
     since: Option<Instant>,
     has_ended: bool,
@@ -280,7 +280,11 @@ impl Retention {
         self.has_ended &= !has_resync;
         // A configured limit and a resync are respected for as long as the log can be written.
         let lacks_space = log.stats().stalled || log.stats().no_space && !has_limit && !has_resync;
-        let forced = checkpoint.min(applied_by_quorum(consensus));
+        let forced = match applied_by_quorum(consensus) {
+            // The rest of the majority may be unable to catch up until this node can lead.
+            1.. if log.stats().stalled => checkpoint,
+            applied => checkpoint.min(applied),
+        };
         // The log of a witness is the only second copy of its entries.
         if !lacks_space || forced <= index || consensus.store.is_witness() {
             self.since = None;
