@@ -314,7 +314,7 @@ cluster_down() {
 
 # disks_up SIZE...: each node of a new cluster gets a disk of its own, of so
 # many MiB, in place of its data directory.  DISKFS names the file system (tmpfs).
-# DISK_INODES limits the inodes: on XFS only to five for each MiB, and not on btrfs.
+# DISK_INODES limits the inodes, except on btrfs.
 disks_up() {
 	[ "$(uname -s)" = Linux ] || skip "needs tmpfs"
 	# shellcheck disable=SC2086
@@ -362,12 +362,20 @@ disk_image() {
 	esac
 }
 
+# use_excess_inodes DIRECTORY: leaves DISK_INODES free, since XFS has at least five for each MiB.
+use_excess_inodes() {
+	[ -n "${DISK_INODES-}" ] || return 0
+	mkdir -p "$1/lost+found" &&
+	    seq -f "$1/lost+found/%g" $(($(stat -f -c %d "$1") - DISK_INODES)) | xargs -r touch
+}
+
 # disk_mount N SIZE: an empty one.
 disk_mount() {
 	disk_type=$(disk_fs "$1" tmpfs)
 	if [ "$disk_type" != tmpfs ]; then
 		disk_image "$1" "$2" "$disk_type" &&
 		    mount -o loop,noatime "$CLUSTER/disk.$1" "$CLUSTER/n$1/db" &&
+		    use_excess_inodes "$CLUSTER/n$1/db" &&
 		    chown _dfsd:_dfsd "$CLUSTER/n$1/db" && chmod 700 "$CLUSTER/n$1/db"
 		return
 	fi

@@ -27,10 +27,11 @@ from lockers import ctl
 from nodes import A, check, eventually, put
 
 NOBODY = 65534
-# A file above 64 KiB also has a checksum file.
-SMALL, MEDIUM, LARGE = 3000, 70_000, 2 * MIB
 # btrfs has no limit.
 HAS_FEW_INODES = any(os.statvfs(db(node)).f_files for node in NODES)
+SMALL = 3000 if HAS_FEW_INODES else 40_000
+# A file above 64 KiB also has a checksum file.
+MEDIUM, LARGE = 70_000, 2 * MIB
 
 
 def fits(call: Callable, *args: object) -> bool:
