@@ -16,7 +16,7 @@
 
 use super::fault::Faults;
 use super::node::{Attempt, Node, Phase};
-use super::{choose, ms, secs, space};
+use super::{choose, ms, secs};
 use crate::kernel::{disk, now};
 use crate::workload::Workload;
 use common::ctl::{MemberRole, Role};
@@ -50,7 +50,7 @@ impl Cluster {
     pub fn add_host(&self, role: MemberRole) -> Arc<Node> {
         let mut nodes = self.nodes.lock().unwrap();
         let node = Node::new(nodes.len() + 1, role == MemberRole::Witness);
-        space::draw_disk(&node);
+        node.draw_disk();
         if !node.is_witness {
             let mounts = self.workload.mounts();
             node.host.edit_conf(|conf| conf.mounts = mounts);

@@ -24,7 +24,7 @@
 //! | `membership` | the procedures of dfsd(8) that change the members |
 //! | `liveness` | checks that a healthy majority serves while faults are active |
 //! | `convergence` | checks the cluster after all faults are healed |
-//! | `space` | draws small disks; checks that space stops no node, and comes back |
+//! | `space` | sets limits; checks that space stops no node, and comes back |
 //! | `named` | scripted regression tests |
 
 mod cluster;

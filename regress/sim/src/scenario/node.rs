@@ -15,11 +15,14 @@
 //! One machine: what the scenario has done to it, and the dfsctl commands that run on it.
 
 use super::{ms, secs};
-use crate::ctl;
 use crate::host::Host;
+use crate::kernel::disk;
+use crate::random::{chance, millis, range};
 use crate::report::count;
+use crate::{ctl, tuning};
 use common::ctl::{CtlLock, CtlLog, CtlPeer, CtlRep, CtlReq, CtlResult, CtlSummary, PeerState};
 use common::fs::NodeId;
+use raftd::env::tuning::scaled;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -80,6 +83,27 @@ impl Node {
             is_witness,
             state,
         })
+    }
+
+    /// In a seed with small disks, draws the size and speed of a new machine's disk.
+    pub fn draw_disk(&self) {
+        let Some(mut size) = tuning::smallest_disk() else {
+            return;
+        };
+        if chance(0.5) {
+            size.bytes += range(0..=size.bytes / 2);
+            size.inodes += range(0..=100);
+        }
+        disk::set_size(self.index(), size);
+        if chance(0.4) {
+            disk::set_latency_min(self.index(), millis(3, 30));
+        }
+        // A witness refuses to join with the default limit on such a disk.
+        let limit = match self.is_witness || chance(0.3) {
+            true => scaled(256 << 20),
+            false => 0,
+        };
+        self.host.edit_conf(|conf| conf.log_limit = limit);
     }
 
     pub fn index(&self) -> usize {

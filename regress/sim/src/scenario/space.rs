@@ -12,40 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Draws small disks and limits, and checks that space never stops a node and always comes back.
+//! Sets limits within reach, and checks that space never stops a node and always comes back.
 
 use super::cluster::Cluster;
 use super::node::{Attempt, Node};
 use crate::intercept::Space;
 use crate::kernel::disk;
-use crate::random::{chance, millis, pick, range};
+use crate::random::{pick, range};
 use crate::report::count;
-use crate::{coverage, digests, tuning};
+use crate::{coverage, digests};
 use common::ctl::CtlReq;
 use raftd::env::tuning::scaled;
 use raftd::fs::superblock;
 use std::time::Duration;
-
-/// In a seed with small disks, draws the size and speed of a new machine's disk.
-pub fn draw_disk(node: &Node) {
-    let Some(mut size) = tuning::smallest_disk() else {
-        return;
-    };
-    if chance(0.5) {
-        size.bytes += range(0..=size.bytes / 2);
-        size.inodes += range(0..=100);
-    }
-    disk::set_size(node.index(), size);
-    if chance(0.4) {
-        disk::set_latency_min(node.index(), millis(3, 30));
-    }
-    // A witness refuses to join with the default limit on such a disk.
-    let limit = match node.is_witness || chance(0.3) {
-        true => scaled(256 << 20),
-        false => 0,
-    };
-    node.host.edit_conf(|conf| conf.log_limit = limit);
-}
 
 /// Sets a quota or minfree that the workload of a seed with small disks can reach.
 pub fn set_limit(node: &Node) -> Attempt {
