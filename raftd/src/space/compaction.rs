@@ -244,6 +244,11 @@ fn applied_by_quorum(consensus: &Consensus) -> u64 {
     all.iter().nth_back(all.len() / 2).copied().unwrap_or(0)
 }
 
+/// Whether the log or a job waits for space that a purge can free.
+fn is_stalled(consensus: &Consensus) -> bool {
+    consensus.store.log().stats().stalled || consensus.store.is_overdrawn()
+}
+
 /// Decides when a log that lacks space is no longer retained for the nodes that are behind.
 #[derive(Default)]
 struct Retention {
@@ -279,7 +284,8 @@ impl Retention {
             .any(|(id, _)| resyncs(*id));
         self.has_ended &= !has_resync;
         // A configured limit and a resync are respected for as long as the log can be written.
-        let lacks_space = log.stats().stalled || log.stats().no_space && !has_limit && !has_resync;
+        let lacks_space =
+            is_stalled(consensus) || log.stats().no_space && !has_limit && !has_resync;
         let forced = match applied_by_quorum(consensus) {
             // The rest of the majority may be unable to catch up until this node can lead.
             1.. if log.stats().stalled => checkpoint,
@@ -316,8 +322,8 @@ pub async fn purge(consensus: Consensus, conf: watch::Receiver<Conf>) {
         let has_limit = conf.borrow().log_limit != 0;
         let upto = retention.purge_index(&consensus, checkpoint, has_limit);
         let log = consensus.store.log();
-        if log.stats().stalled {
-            // Bypass openraft: it waits for apply, which waits for space in the log.
+        if is_stalled(&consensus) {
+            // Bypass openraft: it waits for apply, which waits for space.
             consensus.store.trigger_checkpoint();
             if let Err(e) = log.release(upto) {
                 log_warn!(e, "log");
@@ -348,7 +354,7 @@ async fn register_snapshot(consensus: &Consensus, upto: u64) -> bool {
         return false;
     }
     let end = Instant::now() + SNAPSHOT_TIMEOUT;
-    while Instant::now() < end && !consensus.store.log().stats().stalled {
+    while Instant::now() < end && !is_stalled(consensus) {
         if has(metrics.borrow_watched().snapshot) {
             return true;
         }

@@ -53,6 +53,8 @@ pub struct Measurement {
     /// database changes its size, or space is being preallocated.
     pub is_exact: bool,
     pub local: Disk,
+    /// Bytes of the log, the metadata and the journals.
+    pub overhead: u64,
     /// Records and extents.  Each can take a block that `ours` misses, for checksums or an inode.
     pub objects: u64,
     /// The highest count of local files that the disk can hold; None if it has no such limit.
@@ -183,6 +185,7 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         ours: ours.saturating_sub(backlog.bytes + Use::Apply.floor(local.disk.all)),
         is_exact: !has_freed && backlog.preallocated == 0 && last_overhead == overhead,
         local: local.disk,
+        overhead: last_overhead,
         objects: after.records().saturating_add(after.extents),
         file_limit: (local.disk.inodes > 0).then(|| files.count.saturating_add(budget.files)),
         files,
@@ -223,6 +226,7 @@ pub(super) mod tests {
                 inodes_free: 5000,
                 inodes: 8000,
             },
+            overhead: 0,
             objects: 0,
             file_limit: None,
             files: FileLimits::default(),

@@ -39,12 +39,14 @@ pub(super) struct PressureDetector {
     baseline: Option<Baseline>,
     /// The baseline in the data directory.
     saved: Option<Baseline>,
-    /// `Measurement::ours` and `written` of the last measurement.
-    last: Option<(u64, u64)>,
+    /// `Measurement::ours`, `written` and `file_bytes` of the last measurement.
+    last: Option<(u64, u64, u64)>,
     /// The highest `Measurement::objects` since there was enough space.
     objects: Option<u64>,
     /// Consecutive inexact measurements with little free space.
     inexact: u32,
+    /// The last `Measurement::overhead`.
+    overhead: u64,
 }
 
 impl PressureDetector {
@@ -71,8 +73,11 @@ impl PressureDetector {
     }
 
     /// Whether to skip a measurement: space is low, but the next checkpoint will free that of files
-    /// being removed.  Only a few are skipped, because removals could continue indefinitely.
+    /// being removed.  Only a few are skipped, because removals could continue indefinitely, and
+    /// none after the log has grown, because the last report has promised that space.
     pub fn should_wait(&mut self, disk: &Measurement, store: &Store) -> bool {
+        let before = std::mem::replace(&mut self.overhead, disk.overhead);
+        let has_grown = disk.overhead > before && !is_close(disk.overhead, before);
         if disk.is_exact || disk.free.bytes >= scaled(PRESSURE_BEGINS) {
             self.inexact = 0;
             return false;
@@ -81,14 +86,16 @@ impl PressureDetector {
         if !store.data().is_reclaimed() || store.account().dead_files() > 0 {
             store.trigger_checkpoint();
         }
-        self.inexact <= INEXACT_MAX
+        self.inexact <= INEXACT_MAX && !has_grown
     }
 
     /// Whether other programs have filled the disk.  Pressure begins when it is nearly full and the
     /// space left to dfsd (`ours`) is below the baseline.  It ends when apply is not stalled and
     /// there is free space again, or `ours` has recovered: new files may take the space at once.
     pub fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
-        let lost = self.update_baseline(disk).saturating_sub(disk.ours);
+        let lost = self
+            .update_baseline(disk, was_active)
+            .saturating_sub(disk.ours);
         // With copy-on-write, the free space is only a lower bound.
         let is_exhausted = reserves::is_exhausted(disk.local) && disk.budget.is_none();
         if was_active {
@@ -96,30 +103,31 @@ impl PressureDetector {
             return disk.is_stalled
                 || is_short && (lost > scaled(PRESSURE_MARGIN) / 2 || is_exhausted);
         }
-        let is_certain = disk.is_exact || is_exhausted;
-        disk.free.bytes < scaled(PRESSURE_BEGINS) && lost > scaled(PRESSURE_MARGIN) && is_certain
+        let has_lost = disk.is_exact && lost > scaled(PRESSURE_MARGIN);
+        is_exhausted || has_lost && disk.free.bytes < scaled(PRESSURE_BEGINS)
     }
 
     /// Returns the baseline's `ours`.  An inexact measurement may set it: one that is too low cannot
     /// cause false pressure.
-    fn update_baseline(&mut self, disk: &Measurement) -> u64 {
+    fn update_baseline(&mut self, disk: &Measurement, is_active: bool) -> u64 {
         let (size, mut file_bytes, mut ours) = (disk.local.all, disk.file_bytes, disk.ours);
         let old = self
             .baseline
             .or(self.saved.filter(|saved| is_close(saved.size, size)));
-        let last = self.last.replace((disk.ours, disk.written));
+        let last = self.last.replace((disk.ours, disk.written, file_bytes));
         let objects = self.objects.replace(disk.objects).unwrap_or(disk.objects);
         if let Some(old) = old.filter(|_| disk.free.bytes < scaled(PRESSURE_ENDS)) {
-            // Space that vanishes as files are overwritten was not taken by other programs.
-            let (last_ours, written) = last.unwrap_or((old.ours, 0));
-            let copies = last_ours.saturating_sub(ours).min(disk.written - written);
+            // Space also vanishes through copy-on-write, and with freed blocks that were stored as holes.
+            let (last_ours, written, last_bytes) = last.unwrap_or((old.ours, 0, old.file_bytes));
+            let copied = disk.budget.map_or(0, |_| disk.written - written);
+            let freed = u64::from(!is_active) * last_bytes.saturating_sub(file_bytes);
             (file_bytes, self.objects) = (
                 file_bytes.max(old.file_bytes),
                 self.objects.max(Some(objects)),
             );
             let overhead = (file_bytes - old.file_bytes) / OVERHEAD_SHARE
                 + disk.objects.saturating_sub(objects) * BLOCK
-                + disk.budget.map_or(0, |_| copies);
+                + last_ours.saturating_sub(ours).min(copied + freed);
             ours = ours.max(old.ours.saturating_sub(overhead));
         }
         self.baseline = Some(Baseline {
@@ -194,6 +202,13 @@ mod tests {
         // The space comes back, first in part, and new files have taken it by each measurement.
         assert!(active(0, None, 500, true) && active(0, Some(900), 500, true));
         assert!(!active(0, Some(950), 550, true));
+    }
+
+    #[test]
+    fn freed_holes_are_no_pressure() {
+        let mut detector = PressureDetector::default();
+        assert!(!detector.has_pressure(&exact(0, 1000, 900), false));
+        assert!(!detector.has_pressure(&exact(0, 950, 850), false));
     }
 
     #[test]

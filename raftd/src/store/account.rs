@@ -104,6 +104,13 @@ impl Account {
         Ok(bytes * u64::from(to.has_inode(disk)))
     }
 
+    /// Whether the queued jobs need more than is free.  The log can cause that by growing before its
+    /// node's report has taken effect, and must then give the space back.
+    pub fn is_overdrawn<E>(&self, measure: impl FnOnce() -> Result<Disk, E>) -> bool {
+        let Backlog { bytes, files, .. } = self.backlog();
+        bytes + files > 0 && matches!(self.available(Use::Apply, measure), Ok(0))
+    }
+
     /// Whether a checkpoint must precede an entry with this `need`.
     pub fn urgency<E>(
         &self,

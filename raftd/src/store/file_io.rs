@@ -20,11 +20,12 @@
 //! space that an earlier job needs temporarily, and the earlier job would never finish.
 //! So while the disk cannot hold all queued jobs, those that allocate run in order.
 
+use super::checkpoint::{PURGE_MAX, PURGE_POLL};
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
-use super::reserves::{is_exhausted, Backlog, Use};
+use super::reserves::{is_exhausted, Backlog};
 use super::Store;
-use crate::env::clock::sleep_blocking;
+use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::is_full;
 use crate::env::task::spawn_blocking;
 use crate::env::tuning::orders_allocation;
@@ -91,8 +92,7 @@ impl Worker {
 
     fn may_overtake(&self, at: Ticket, job: &Job) -> bool {
         let (store, Backlog { bytes, files, .. }) = (&self.store, job.backlog());
-        let available = || store.account().available(Use::Apply, || store.data.disk());
-        bytes + files == 0 || store.queues.is_oldest(at) || available().is_ok_and(|left| left > 0)
+        bytes + files == 0 || store.queues.is_oldest(at) || !store.is_overdrawn()
     }
 
     /// Retries the job until the disk accepts it.  False if earlier jobs may yet free its space.
@@ -101,6 +101,11 @@ impl Worker {
         let (store, index) = (&self.store, job.index);
         let bytes = bytes.unwrap_or_else(|e| lost_payload(store, index, e));
         let (mut has_failed, mut has_freed) = (false, false);
+        // A preallocation that does not fit is skipped rather than retried.
+        if job.backlog().preallocated > 0 && store.is_overdrawn() {
+            self.free_unneeded_data(at, job);
+            while store.is_overdrawn() && self.shrink_log(index, false) {}
+        }
         loop {
             let is_oldest = store.queues.is_oldest(at);
             match self.attempt(job, &bytes) {
@@ -111,7 +116,7 @@ impl Worker {
                     has_freed = true;
                     continue;
                 }
-                Err(e) if is_full(&e) && self.take_spare_segment(index, has_failed) => continue,
+                Err(e) if is_full(&e) && self.shrink_log(index, has_failed) => continue,
                 Err(e) => self.report(at, job, e),
             }
             (has_failed, has_freed) = (true, false);
@@ -179,11 +184,24 @@ impl Worker {
         }
     }
 
-    /// Removes a spare segment for a job of entry `index`, unless another program is taking all space.
-    fn take_spare_segment(&self, index: u64, has_failed: bool) -> bool {
+    /// Takes a segment from the log for a job of entry `index`: a spare, or one that the purge after
+    /// the last checkpoint frees.  False if there is none, or another program is taking all space.
+    fn shrink_log(&self, index: u64, has_failed: bool) -> bool {
         let (store, is_replay) = (&self.store, self.store.is_inherited(index));
-        let is_futile = !is_replay && store.data.disk().is_ok_and(is_exhausted);
-        !is_futile && store.log.remove_spare(is_replay && has_failed)
+        if !is_replay && store.data.disk().is_ok_and(is_exhausted) {
+            return false;
+        }
+        let (log, began) = (&store.log, Instant::now());
+        let segments = log.stats().segments;
+        while !log.remove_spare(is_replay && has_failed) {
+            if log.stats().segments < segments && !store.is_overdrawn() {
+                break;
+            } else if has_failed || segments < 2 || began.elapsed() >= PURGE_MAX {
+                return false;
+            }
+            sleep_blocking(PURGE_POLL);
+        }
+        true
     }
 
     /// Raises the alarm for a job that has failed.

@@ -428,6 +428,10 @@ impl Store {
         self.log.account()
     }
 
+    pub fn is_overdrawn(&self) -> bool {
+        self.account().is_overdrawn(|| self.data.disk())
+    }
+
     pub fn queues(&self) -> &Queues {
         &self.queues
     }

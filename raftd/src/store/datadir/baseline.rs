@@ -22,8 +22,8 @@
 //!     24       4  crc32c of the above
 //! ```
 //!
-//! The file is not synced.  If it is missing or damaged, a full disk limits the whole file system
-//! as a small disk does.
+//! The file is not synced.  If it is missing or damaged, a nearly full disk limits the whole file
+//! system as a small disk does.
 
 use crate::env::file::fs::{remove_file, File};
 use crate::env::file::{overwrite_unsynced, FileExt};

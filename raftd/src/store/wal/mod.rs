@@ -95,7 +95,7 @@ use bytes::Bytes;
 use common::fs::{InodeNo, IO_MAX};
 use flush::Flusher;
 use record::record_len;
-use segment::{SegmentPool, KEPT};
+use segment::{SegmentPool, FILES_MIN, KEPT};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -401,8 +401,8 @@ impl Wal {
         self.pool.remove_spare(|| {
             let stats = self.stats();
             let is_needed = !even_last || !stats.stalled && !self.is_marked();
-            let to_go_on = (KEPT + 2).saturating_sub(stats.segments as usize);
-            to_go_on.max(usize::from(is_needed) * KEPT)
+            let to_continue = FILES_MIN.saturating_sub(stats.segments as usize);
+            to_continue.max(usize::from(is_needed) * KEPT)
         })
     }
 

@@ -42,6 +42,8 @@ use std::{fmt, io};
 const SEGMENT_MAGIC: &[u8; 8] = b"dfsdwal1";
 /// Spares that are kept for recovery.
 pub(super) const KEPT: usize = 1;
+/// With fewer files the log could not leave a full segment, and so never free it.
+pub(super) const FILES_MIN: usize = KEPT + 2;
 /// Spares that are replaced at once; one fewer on a small disk.
 const SPARES_MIN: usize = 3;
 /// Spares that the pool builds up gradually: enough for a stream of writes until the first segments
@@ -316,7 +318,7 @@ impl SegmentPool {
     pub fn ensure(self: &Arc<SegmentPool>) -> io::Result<()> {
         // A free file that cannot be recycled is removed, and yields no spare.
         while self.ready() == 0 {
-            self.prepare()?;
+            self.prepare(false)?;
         }
         Ok(())
     }
@@ -331,7 +333,7 @@ impl SegmentPool {
         while self.wait_for_work() {
             let can_recycle = !self.spares.lock().free.is_empty();
             let made = match can_recycle || self.has_space_for_new() {
-                true => self.prepare(),
+                true => self.prepare(self.must_shrink(shared)),
                 false => Err(Errno::ENOSPC.into()),
             };
             if self.spares.lock().closed {
@@ -387,6 +389,17 @@ impl SegmentPool {
         available.unwrap_or(size) >= size
     }
 
+    /// Whether jobs need the space of a free file, and the log can continue without it.
+    fn must_shrink(&self, shared: &WalShared) -> bool {
+        let (ready, live) = (
+            self.ready(),
+            shared.counters.segments.load(Ordering::Relaxed) as usize,
+        );
+        ready >= KEPT
+            && ready + live >= FILES_MIN
+            && self.account.is_overdrawn(|| Disk::of(&self.files.dir))
+    }
+
     fn has_work(&self, spares: &Spares) -> bool {
         spares.ready.len() < self.wanted.min(SPARES_MIN) || !spares.free.is_empty()
     }
@@ -423,8 +436,9 @@ impl SegmentPool {
         }
     }
 
-    /// Recycles a free file, removes one if there are enough spares, or creates a new segment.
-    fn prepare(self: &Arc<SegmentPool>) -> io::Result<()> {
+    /// Recycles a free file, removes one if there are enough spares or the log `shrinks`, or creates
+    /// a new segment.
+    fn prepare(self: &Arc<SegmentPool>, shrinks: bool) -> io::Result<()> {
         let _changing = self.changing.lock();
         let mut spares = self.spares.lock();
         let id = SegmentId(spares.next);
@@ -438,7 +452,7 @@ impl SegmentPool {
             self.files.evict(old);
         }
         let made = match free {
-            Some(old) if many => return self.remove(old),
+            Some(old) if many || shrinks => return self.remove(old),
             Some(old) => match self.recycle(old, id)? {
                 Some(segment) => segment,
                 None => return Ok(()),
@@ -627,7 +641,7 @@ mod tests {
         let burst: Vec<_> = (0..20).map(|_| pool.take_any().unwrap()).collect();
         for spare in burst {
             pool.release(spare.segment.id());
-            pool.prepare().unwrap();
+            pool.prepare(false).unwrap();
         }
         let wanted = match pool.has_plenty() {
             true => SPARES,
