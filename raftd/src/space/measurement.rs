@@ -156,6 +156,14 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         .bytes
         .saturating_sub(store.account().backlog().bytes);
     let [first, last] = [before, after].map(|sup| sup.data_blocks().saturating_mul(BLOCK));
+    let last_overhead = store.overhead_bytes()?;
+    let used = first.min(last).saturating_add(overhead.min(last_overhead));
+    let ours = used
+        .saturating_add(local.disk.free)
+        .saturating_sub(backlog.bytes);
+    // Charged blocks can be holes: preallocations on FFS or after a resync, and zeros in copies.
+    // Only a copy-on-write disk, which may compress, can really hold more than its size.
+    let holes = u64::from(!data.is_cow()) * ours.saturating_sub(local.disk.all);
     let usage = Usage {
         disk: local.disk,
         dead_files: dead_files.min(store.account().dead_files()),
@@ -164,14 +172,12 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         totals: if last < first { after } else { before },
         backlog,
         map,
+        holes,
         indirect: store.log().indirect().bytes(),
         unallocated_log,
     };
     let budget = reserves::budget(&usage);
     let has_freed = was_freeing || last < first || is_freeing();
-    let last_overhead = store.overhead_bytes()?;
-    let used = first.min(last).saturating_add(overhead.min(last_overhead));
-    let ours = used.saturating_add(local.disk.free);
     let disk = Measurement {
         capacity: budget.capacity,
         free: budget.free,
@@ -182,7 +188,7 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
             bytes => bytes.saturating_add(local.unsynced),
         },
         file_bytes: last,
-        ours: ours.saturating_sub(backlog.bytes + Use::Apply.floor(local.disk.all)),
+        ours: ours.saturating_sub(holes + Use::Apply.floor(local.disk.all)),
         is_exact: !has_freed && backlog.preallocated == 0 && last_overhead == overhead,
         local: local.disk,
         overhead: last_overhead,

@@ -167,6 +167,8 @@ pub struct Usage {
     /// The part of `totals` that `disk` does not show yet.
     pub backlog: Backlog,
     pub map: MapSpace,
+    /// Bytes of `totals` that are known to be unallocated, apart from the backlog.
+    pub holes: u64,
     /// Bytes of indirect writes, which may have to be copied.
     pub indirect: u64,
     /// Bytes that the first spare segments of the log have yet to take.
@@ -200,7 +202,13 @@ pub fn budget(usage: &Usage) -> Budget {
     // Any shortfall of the reserve reduces the capacity below what is used.
     let used = totals.disk_blocks().saturating_mul(BLOCK);
     let floor = Use::FileData { reserve }.floor(disk.all);
-    let withheld = [floor, backlog.bytes, usage.indirect, usage.unallocated_log];
+    let withheld = [
+        floor,
+        backlog.bytes,
+        usage.holes,
+        usage.indirect,
+        usage.unallocated_log,
+    ];
     let bytes = (withheld.into_iter()).fold(used.saturating_add(disk.free), u64::saturating_sub);
 
     // Free pages take new records even on a full disk.  A checkpoint copies every page that it
@@ -280,6 +288,7 @@ pub(super) mod tests {
                     free: self.bits(34),
                     growth: self.bits(16) * MIB,
                 },
+                holes: self.bits(28),
                 indirect: self.bits(28),
                 unallocated_log: self.bits(28),
             }
@@ -320,7 +329,7 @@ pub(super) mod tests {
             let growth = (b.free.inodes * BLOCK).saturating_sub(u.map.free + OVERLAY_SLACK);
             fits(
                 b.free.bytes,
-                reserve + u.indirect + u.unallocated_log + aside,
+                reserve + u.holes + u.indirect + u.unallocated_log + aside,
             ) && fits(
                 2 * b.overwrites.unwrap_or(0),
                 reserve / 2 + u.indirect + u.backlog.overwritten,

@@ -70,6 +70,7 @@ impl Node {
                 free: 0,
                 growth: 0,
             },
+            holes: 0,
             indirect: 0,
             unallocated_log: 0,
         });
