@@ -44,6 +44,8 @@ use tokio::runtime::Handle;
 
 /// Delay between attempts after a disk error.
 const RETRY: Duration = Duration::from_secs(1);
+/// The most segments that one job takes.  If the log can replace them, its space is of no use.
+const SEGMENTS_MAX: u32 = 16;
 
 /// Lets the queues start workers, in the current runtime's pool of blocking threads.
 pub(super) fn start(store: &Arc<Store>) {
@@ -101,10 +103,14 @@ impl Worker {
         let (store, index) = (&self.store, job.index);
         let bytes = bytes.unwrap_or_else(|e| lost_payload(store, index, e));
         let (mut has_failed, mut has_freed) = (false, false);
+        let mut turns = 0..SEGMENTS_MAX;
+        let mut shrink_log = |has_failed| {
+            !turns.is_empty() && self.shrink_log(index, has_failed) && turns.next().is_some()
+        };
         // A preallocation that does not fit is skipped rather than retried.
         if job.backlog().preallocated > 0 && store.is_overdrawn() {
             self.free_unneeded_data(at, job);
-            while store.is_overdrawn() && self.shrink_log(index, false) {}
+            while store.is_overdrawn() && shrink_log(false) {}
         }
         loop {
             let is_oldest = store.queues.is_oldest(at);
@@ -116,7 +122,7 @@ impl Worker {
                     has_freed = true;
                     continue;
                 }
-                Err(e) if is_full(&e) && self.shrink_log(index, has_failed) => continue,
+                Err(e) if is_full(&e) && shrink_log(has_failed) => continue,
                 Err(e) => self.report(at, job, e),
             }
             (has_failed, has_freed) = (true, false);
