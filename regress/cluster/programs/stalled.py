@@ -17,6 +17,7 @@
 import contextlib
 import errno
 import io
+import mmap
 import os
 import subprocess
 import tarfile
@@ -125,9 +126,12 @@ def exhaust_bytes(is_old: bool) -> None:
 
     # The last acknowledged contents of each block, and all that were attempted since.
     possible = []
+    # Linux splits a direct write at a page of the buffer, and a timeout can omit the second part.
+    buffer = mmap.mmap(-1, MIB)
     def rewrite() -> None:
         possible.append(os.urandom(BLOCK))
-        put(f"{mount}/small", possible[-1] * (MIB // BLOCK))
+        buffer[:] = possible[-1] * (MIB // BLOCK)
+        put(f"{mount}/small", buffer)
         del possible[:-1]
     rewrite()
     with contextlib.ExitStack() as tracers:
@@ -145,7 +149,7 @@ def exhaust_bytes(is_old: bool) -> None:
     for node, each in zip(NODES, MOUNTS, strict=True):
         check(get(f"{each}/image") == image[:5000], node)
         small = get(f"{each}/small")
-        check(all(small[at:at + BLOCK] in possible for at in range(0, MIB, BLOCK)), node)
+        same([at for at in range(0, MIB, BLOCK) if small[at:at + BLOCK] not in possible], [], node)
         with tarfile.open(fileobj=io.BytesIO(does(node, "export", "-f", "before"))) as snapshot:
             check(snapshot.extractfile("./image").read() == image, node)
     does(lead, "snapshot", "drop", "before")
