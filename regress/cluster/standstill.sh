@@ -13,9 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# standstill.sh: a majority whose logs have filled their disks while a node was
-# away.  Nothing is agreed on any more, and that is said; when the node is back
-# all go on by themselves.
+# standstill.sh: the log that is kept for a dead node fills the disks of the majority.
+# No call fails, and the node resyncs when it returns.
 
 LC_ALL=C
 export LC_ALL
@@ -23,7 +22,7 @@ export LC_ALL
 # Six segments of the log, the reserve, and some room.
 SIZE=${SIZE:-480}
 # The limit is more than the log comes to there, so that nobody is given up.
-cluster_up 3 -g 'reserve 64M' -g 'log limit 400M' -o 'timeout 5'
+cluster_up 3 -g 'reserve 64M' -g 'log limit 400M'
 disks_up 2048 "$SIZE" "$SIZE"
 
 random_file "$CLUSTER/data" 4096
@@ -31,32 +30,16 @@ put "$CLUSTER/data" "$(mnt 2)/data" || fail "write"
 ctl kill 1 || fail "kill"
 
 # Each takes room in the log and none in the tree, until there is none.
-python3 -B - "$(mnt 2)/data" >"$CLUSTER/last" <<'EOF' || fail "see above"
-import errno, os, sys
+python3 -B - "$(mnt 2)/data" "$SIZE" >"$CLUSTER/last" <<'EOF' || fail "see above"
+import os, sys
 
-fd = os.open(sys.argv[1], os.O_RDWR)
-n = failed = 0
-# One can also be late.
-while n < 100_000 and failed < 3:
-    try:
-        os.setxattr(fd, "user.n", str(n + 1).encode().ljust(60_000))
-        os.fsync(fd)
-        n, failed = n + 1, 0
-    except OSError as e:
-        # The second one when it is known that nothing is agreed on, see noquorum.sh.
-        assert e.errno in (errno.EIO, errno.EROFS), e
-        failed += 1
-print(n)
+fd, count = os.open(sys.argv[1], os.O_RDWR), (int(sys.argv[2]) << 20) // 60_000
+for n in range(1, count + 1):
+    os.setxattr(fd, "user.n", str(n).encode().ljust(60_000))
+    os.fsync(fd)
+print(count)
 EOF
-echo "$(cat "$CLUSTER/last") changes"
-say_so() {
-	for n in 2 3; do
-		dfsctl "$n" status
-	done >"$CLUSTER/status"
-	[ "$(grep -c '^node.*not current' "$CLUSTER/status")" -eq 2 ] &&
-	    grep -q '^alarm: log: no room' "$CLUSTER/status"
-}
-must_within "$LIMIT" say_so
+grep -q 'stalled until space' "$CLUSTER"/n[23]/log || fail "no log has filled its disk"
 # Whoever leads then knows of nobody what he has.
 for n in 2 3; do
 	ctl kill "$n" || fail "kill"
@@ -65,13 +48,13 @@ done
 
 ctl start 1 || fail "start"
 must_within "$LIMIT" all_current
-# The last one that was synced, or the one that was not.
+grep -q 'resync: complete' "$CLUSTER/n1/log" || fail "no resync"
 for n in $NODE_LIST; do
 	python3 -B - "$(mnt "$n")/data" "$(cat "$CLUSTER/last")" <<'EOF' ||
 import os, sys
 
 got, last = int(os.getxattr(sys.argv[1], "user.n")), int(sys.argv[2])
-assert got in (last, last + 1), (got, last)
+assert got == last, (got, last)
 EOF
 	    fail "node $n: see above"
 	must_within "$LIMIT" put "$CLUSTER/data" "$(mnt "$n")/new.$n"

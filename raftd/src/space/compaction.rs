@@ -31,8 +31,8 @@ use crate::fs::op::Op;
 use crate::fs::{capacity, superblock};
 use crate::raft::Consensus;
 use crate::session::expiry;
-use crate::store::limits;
 use crate::store::types::LogId;
+use crate::store::{limits, SHRINK_MAX};
 use crate::util::Mutex;
 use common::conf::Conf;
 use common::fs::{NodeId, BLOCK};
@@ -51,6 +51,9 @@ pub const ADVANCE_BYTES: u64 = 64 << 20;
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a peer may be silent or stuck before its log is dropped, which forces a resync.
 const RETENTION_GRACE: Duration = Duration::from_secs(60);
+/// The grace while changes wait for that log's space.  It covers the age of the peers' last pings.
+const STALL_GRACE: Duration = Duration::from_secs(2);
+const _: () = assert!(2 * STALL_GRACE.as_millis() < SHRINK_MAX.as_millis());
 const PEAK_WINDOW: Duration = Duration::from_secs(3600);
 /// How long to wait for openraft to register a checkpoint as its snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -230,20 +233,6 @@ fn purgeable_index(consensus: &Consensus) -> u64 {
     committed.max(peers.compaction_index()).max(min_applied)
 }
 
-/// The highest index that a majority of the voters, all of them up, has applied; else 0.
-fn applied_by_quorum(consensus: &Consensus) -> u64 {
-    let applied = |id| consensus.peers.applied(id) * u64::from(consensus.is_up(id));
-    let mut all = Vec::from_iter(
-        consensus
-            .metrics()
-            .membership_config
-            .voter_ids()
-            .map(applied),
-    );
-    all.sort_unstable();
-    all.iter().nth_back(all.len() / 2).copied().unwrap_or(0)
-}
-
 /// Whether the log or a job waits for space that a purge can free.
 fn is_stalled(consensus: &Consensus) -> bool {
     consensus.store.log().stats().stalled || consensus.store.is_overdrawn()
@@ -261,51 +250,45 @@ struct Retention {
 impl Retention {
     /// The index up to which to purge.  `has_limit` means that dfsd.conf sets a log limit.
     fn purge_index(&mut self, consensus: &Consensus, checkpoint: u64, has_limit: bool) -> u64 {
-        let (index, log) = (
-            checkpoint.min(purgeable_index(consensus)),
-            consensus.store.log(),
-        );
-        if index == checkpoint || index > self.index && index >= log.first_index() {
-            *self = Retention {
-                index,
-                ..Retention::default()
-            };
+        let (store, is_stalled) = (&consensus.store, is_stalled(consensus));
+        let index = checkpoint.min(purgeable_index(consensus));
+        // A peer that advances without ending a stall must not prolong it.
+        let has_advanced = index > self.index && index >= store.log().first_index() && !is_stalled;
+        if index == checkpoint || has_advanced {
+            (self.index, self.since, self.has_ended) = (index, None, false);
         }
-        let resyncs = |id| {
-            consensus
-                .peers
-                .view(id)
-                .is_some_and(|view| view.up && view.resync.is_some())
-        };
-        let has_resync = consensus
-            .metrics()
-            .membership_config
-            .nodes()
-            .any(|(id, _)| resyncs(*id));
+        let members = consensus.metrics().membership_config;
+        let views = (members.nodes()).filter_map(|(id, _)| consensus.peers.view(*id));
+        let live = Vec::from_iter(views.filter(|view| view.up));
+        let has_resync = live.iter().any(|view| view.resync.is_some());
         self.has_ended &= !has_resync;
         // A configured limit and a resync are respected for as long as the log can be written.
-        let lacks_space =
-            is_stalled(consensus) || log.stats().no_space && !has_limit && !has_resync;
-        let forced = match applied_by_quorum(consensus) {
-            // The rest of the majority may be unable to catch up until this node can lead.
-            1.. if log.stats().stalled => checkpoint,
-            applied => checkpoint.min(applied),
+        let lacks_space = is_stalled || store.log().stats().no_space && !has_limit && !has_resync;
+        // A witness cannot serve a resync, so it keeps what no live data node has applied.
+        let data_nodes = live.iter().filter(|view| !view.is_witness);
+        let forced = match store.is_witness() {
+            true => checkpoint.min(data_nodes.map(|view| view.applied).max().unwrap_or(0)),
+            false => checkpoint,
         };
-        // The log of a witness is the only second copy of its entries.
-        if !lacks_space || forced <= index || consensus.store.is_witness() {
+        if !lacks_space || forced <= index {
             self.since = None;
             return index;
         }
-        if !self.has_ended
-            && self.since.get_or_insert_with(Instant::now).elapsed() > RETENTION_GRACE
-        {
+        // A purge makes a resync start again, and a witness may have the only second copy.  New
+        // entries can wait for those, but jobs cannot.
+        let is_urgent = store.is_overdrawn() || is_stalled && !has_resync && !store.is_witness();
+        let grace = if is_urgent {
+            STALL_GRACE
+        } else {
+            RETENTION_GRACE
+        };
+        if !self.has_ended && self.since.get_or_insert_with(Instant::now).elapsed() > grace {
             log_warnx!("log: no space: no longer kept for the nodes that are behind");
             self.has_ended = true;
         }
-        if self.has_ended {
-            forced
-        } else {
-            index
+        match self.has_ended {
+            true => forced,
+            false => index,
         }
     }
 }

@@ -22,6 +22,7 @@
 //! | not applied yet | the capacity and file limit that this node reports (`reserves::budget`) |
 //! | queued | the `Backlog`, which `available` withholds from every other use |
 //! | given space that an earlier change has freed | `urgency`: apply first waits for a checkpoint |
+//! | given space that the log took before its report was committed | `is_overdrawn`: the log is purged |
 //! | done, but not checkpointed | the same, since a replay may have to allocate it again |
 //!
 //! A checkpoint needs all earlier jobs, so it cannot help a job that already lacks space.  It must

@@ -84,8 +84,8 @@ const LOG_ENTRIES: u64 = 500_000;
 /// A checkpoint is due after this many bytes of indirect writes.  They must be copied if they are
 /// overwritten before the log is purged.
 const INDIRECT_BYTES: u64 = 32 << 20;
-/// How long step 6 or a job waits for the purge, and how often it checks.
-pub(super) const PURGE_MAX: Duration = Duration::from_secs(2);
+/// How long step 6 waits for the purge, and how often it checks.
+const PURGE_MAX: Duration = Duration::from_secs(2);
 pub(super) const PURGE_POLL: Duration = Duration::from_millis(20);
 /// A checkpoint is due at this size of the overlay.  A commit also needs memory for a second
 /// overlay and for LMDB's dirty pages.

@@ -20,7 +20,7 @@
 //! space that an earlier job needs temporarily, and the earlier job would never finish.
 //! So while the disk cannot hold all queued jobs, those that allocate run in order.
 
-use super::checkpoint::{PURGE_MAX, PURGE_POLL};
+use super::checkpoint::PURGE_POLL;
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
 use super::reserves::{is_exhausted, Backlog};
@@ -44,6 +44,8 @@ use tokio::runtime::Handle;
 
 /// Delay between attempts after a disk error.
 const RETRY: Duration = Duration::from_secs(1);
+/// How long a job waits for a purge of the log before it counts as failed.
+pub const SHRINK_MAX: Duration = Duration::from_secs(5);
 /// The most segments that one job takes.  If the log can replace them, its space is of no use.
 const SEGMENTS_MAX: u32 = 16;
 
@@ -202,7 +204,7 @@ impl Worker {
         while !log.remove_spare(is_replay && has_failed) {
             if log.stats().segments < segments && !store.is_overdrawn() {
                 break;
-            } else if has_failed || segments < 2 || began.elapsed() >= PURGE_MAX {
+            } else if has_failed || segments < 2 || began.elapsed() >= SHRINK_MAX {
                 return false;
             }
             sleep_blocking(PURGE_POLL);

@@ -92,6 +92,7 @@ pub mod types;
 pub mod wal;
 
 pub use self::error::StoreError;
+pub use self::file_io::SHRINK_MAX;
 
 use self::queue::Queues;
 use crate::env::clock::unix_time;

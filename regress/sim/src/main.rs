@@ -120,7 +120,7 @@ fn simulate(seed: u64, (name, scenario): Scenario) -> ! {
     random::set_seed(seed);
     let is_openbsd = random::chance(0.3);
     let mut overrides = tuning::draw(is_openbsd);
-    if name == runner::RANDOM && random::chance(0.35) {
+    if name == runner::RANDOM && random::chance(0.35) || named::needs_small_disks(name) {
         tuning::scale_down(&mut overrides);
     }
     kernel::boot(is_openbsd);

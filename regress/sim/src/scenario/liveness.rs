@@ -105,9 +105,9 @@ impl Cluster {
             if group.iter().any(|node| node.is_resyncing()) {
                 bound = CONVERGENCE_BOUND;
             }
-            // A full log is kept for a minute for a member that is away (dfs(7)).
-            if group.len() < self.nodes().len() && group.iter().any(|node| node.has_full_log()) {
-                count("space: full log kept for an absent node");
+            // A witness keeps a full log for a minute (dfs(7)).
+            if (group.iter()).any(|node| node.is_witness && node.has_full_log()) {
+                count("space: full log of a witness");
                 bound = CONVERGENCE_BOUND;
             }
             if now() - start >= bound {

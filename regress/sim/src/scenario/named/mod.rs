@@ -29,6 +29,7 @@ mod cached_paths;
 mod caches;
 mod clocks;
 mod disks;
+mod full_log;
 mod group_commit;
 mod leadership;
 mod members;
@@ -57,6 +58,7 @@ pub fn all() -> Vec<Scenario> {
         clocks::SCENARIOS,
         group_commit::SCENARIOS,
         disks::SCENARIOS,
+        full_log::SCENARIOS,
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,
         queues::SCENARIOS,
@@ -64,6 +66,10 @@ pub fn all() -> Vec<Scenario> {
         snapshots::SCENARIOS,
     ];
     lists.concat()
+}
+
+pub fn needs_small_disks(name: &str) -> bool {
+    full_log::SCENARIOS.iter().any(|named| named.0 == name)
 }
 
 /// No faults; measures the speed of the simulator.

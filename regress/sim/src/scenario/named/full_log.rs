@@ -1,0 +1,136 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Scripted tests of a log that fills the disks of a majority.  They run with small disks.
+
+use super::test_file::{await_that, call, TestFile};
+use super::Scenario;
+use crate::host::WRITE_MAX;
+use crate::intercept::Space;
+use crate::kernel::disk::{self, FileSet};
+use crate::kernel::now;
+use crate::scenario::cluster::{Cluster, CONVERGENCE_BOUND};
+use crate::scenario::fault::Fault::{Down, SlowFiles};
+use crate::scenario::fault::Outage::{Kill, Stop};
+use crate::scenario::formation::Layout;
+use crate::scenario::secs;
+use common::ctl::MemberRole::Witness;
+use common::fs::KillPriv;
+use common::msg::FsOp;
+use std::sync::Arc;
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+pub const SCENARIOS: &[Scenario] = scenarios![
+    full_log_for_dead_peer,
+    full_log_for_stuck_peer,
+    full_log_without_quorum,
+    full_log_on_witness,
+];
+
+/// Calls fail after this time without a quorum, and locks expire.
+const PAUSE_MAX: Duration = secs(10);
+
+/// Changes pause only briefly if the log that is kept for a dead peer fills the other disks.
+fn full_log_for_dead_peer() {
+    let cluster = without_log_limit(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    cluster.inject(Down(3, Kill));
+    overwrite(&cluster, &file, disk::size(1).bytes, PAUSE_MAX);
+    cluster.finish();
+}
+
+/// The pause is as brief if the peer is up, but cannot apply.
+fn full_log_for_stuck_peer() {
+    let cluster = without_log_limit(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    cluster.inject(SlowFiles(3, FileSet(1 << (file.ino.0 % 64)), secs(1000)));
+    overwrite(&cluster, &file, disk::size(1).bytes, PAUSE_MAX);
+    cluster.finish();
+}
+
+/// A node without a quorum also frees such a log, since its queued jobs may need the space.
+fn full_log_without_quorum() {
+    let cluster = without_log_limit(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    cluster.inject(Down(3, Kill));
+    let is_full = || cluster.node(1).has_full_log();
+    let size = disk::size(1);
+    disk::set_size(
+        2,
+        Space {
+            bytes: 10 * size.bytes,
+            ..size
+        },
+    );
+    scope(|threads| {
+        let writer =
+            threads.spawn(|| overwrite(&cluster, &file, size.bytes / 2, CONVERGENCE_BOUND));
+        await_that("full log", is_full);
+        let down = cluster.inject(Down(2, Kill));
+        sleep(PAUSE_MAX);
+        if is_full() {
+            fail!("space: host 1: the log is still full");
+        }
+        cluster.heal(down);
+        writer.join().unwrap();
+    });
+    cluster.finish();
+}
+
+/// A witness frees its log after a minute, although the leader still keeps its own.
+fn full_log_on_witness() {
+    let cluster = without_log_limit(Layout::static_peers(2).with(Witness));
+    let file = TestFile::create(&cluster, "file");
+    let Space { bytes, inodes } = disk::size(3);
+    for host in [1, 2] {
+        let bytes = 10 * bytes;
+        disk::set_size(host, Space { bytes, inodes });
+    }
+    cluster.inject(Down(2, Kill));
+    overwrite(&cluster, &file, bytes, secs(60) + 2 * PAUSE_MAX);
+    cluster.finish();
+}
+
+/// Forms a cluster whose log limit is beyond its disks.
+fn without_log_limit(layout: Layout) -> Arc<Cluster> {
+    let cluster = Cluster::form(layout);
+    cluster.workload.finish(&[]);
+    for node in cluster.nodes() {
+        node.host.edit_conf(|conf| conf.log_limit = 1 << 40);
+        cluster.heal(cluster.inject(Down(node.index(), Stop)));
+        cluster.expect_members();
+    }
+    cluster
+}
+
+/// Writes twice `bytes` to the log through host 1.  No write may take longer than `pause_max`.
+fn overwrite(cluster: &Cluster, file: &TestFile<'_>, bytes: u64, pause_max: Duration) {
+    let op = FsOp::Write {
+        ino: file.ino,
+        offset: 0,
+        len: WRITE_MAX as u32,
+        append: false,
+        kill_priv: KillPriv::No,
+        sync: true,
+    };
+    let write = || call(cluster, 1, op.clone(), vec![1; WRITE_MAX]).map_err(|e| format!("{e:?}"));
+    for _ in 0..2 * bytes / WRITE_MAX as u64 {
+        let began = now();
+        cluster.retry("write", write);
+        if now() - began > pause_max {
+            fail!("space: a write has waited for {:?}", now() - began);
+        }
+    }
+}
