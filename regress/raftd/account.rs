@@ -168,3 +168,27 @@ fn local_files_are_counted_and_limited() {
     .unwrap();
     node.op(resize(e, 5000), b"").unwrap();
 }
+
+/// With "ahead yes", operations that are acknowledged but not applied have not been counted yet.
+#[test]
+fn a_prediction_leaves_local_files_to_acknowledged_operations() {
+    let dir = Dir::new("predicted");
+    let mut node = Node::open(&dir.0);
+    node.run(head());
+    let (bytes, inodes) = (1 << 40, 1 << 30);
+    let capacity = Op::Capacity {
+        node: ME,
+        bytes,
+        inodes,
+    };
+    node.op(capacity, b"").unwrap();
+    let grow = command(resize(node.create("f"), 5000), b"");
+    let mut is_predicted = |limit| {
+        node.op(Op::FileLimit { node: ME, limit }, b"").unwrap();
+        let mut tx = node.store.meta().speculate(1);
+        let predicted = raftd::fs::apply::speculate(&mut tx, &grow, SessionId(SESSION));
+        predicted.unwrap().0.map(drop)
+    };
+    assert_eq!(is_predicted(Some(8000)), Err(FsError::NoSpace));
+    assert_eq!(is_predicted(Some(9000)), Ok(()));
+}

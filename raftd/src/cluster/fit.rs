@@ -45,7 +45,7 @@ pub(super) fn space_needed(store: &Store) -> MetaResult<SpaceNeeded> {
 
 /// Fails unless this node has the space for the entire log, which a witness must store.
 pub(super) fn check_witness_log(store: &Store, conf: &Conf) -> Result<(), String> {
-    let free = store.data().free_space().map_err(|e| reason(&e))?.bytes;
+    let free = store.data().free_space().map_err(|e| reason(&e))?;
     let needed = match conf.log_limit {
         0 => WITNESS_SPACE,
         limit => limit,
@@ -70,12 +70,13 @@ pub(super) fn check(
 ) -> Result<Option<String>, String> {
     // A node that has just started is still creating its log.
     let log = store.log().unallocated();
-    let local = store.data().free_space().map_err(|e| reason(&e))?;
+    let disk = store.data().disk().map_err(|e| reason(&e))?;
+    let free = reserves::Use::Apply.available(disk);
     let file_data = if is_witness { 0 } else { space.file_data };
     let copy = file_data.saturating_add(space.metadata);
-    let needed = copy.saturating_add(log + reserves::reserve(conf.reserve, local.disk.all));
-    let Some(left) = local.bytes.checked_sub(needed) else {
-        let (needed, free) = (needed.div_ceil(MB), local.bytes / MB);
+    let needed = copy.saturating_add(log + reserves::reserve(conf.reserve, disk.all));
+    let Some(left) = free.checked_sub(needed) else {
+        let (needed, free) = (needed.div_ceil(MB), free / MB);
         return Err(format!(
             "{}: disk too small: needs {needed} MB, has {free} MB available: \
              enlarge it and join with the same token",

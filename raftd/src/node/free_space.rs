@@ -74,20 +74,14 @@ pub fn quota_shortages(quota: &quota::Quota) -> Vec<(u64, String, String)> {
     let (used, mut found) = (quota.used_blocks.saturating_mul(BLOCK), Vec::new());
     let free = bytes.saturating_sub(used);
     if bytes != 0 && (severity(free, bytes).is_some() || refuses_writes(free, bytes)) {
-        found.push((
-            percent(free, bytes),
-            free_bytes(free, bytes),
-            more_bytes(bytes, used),
-        ));
+        let (left, option) = (free_bytes(free, bytes), more_bytes(bytes, used));
+        found.push((percent(free, bytes), left, option));
     }
     let free = inodes.saturating_sub(quota.used_inodes);
     if inodes != 0 && severity(free, inodes).is_some() {
         let left = format!("{free} of {inodes} inodes free");
-        found.push((
-            percent(free, inodes),
-            left,
-            more_inodes(inodes, quota.used_inodes),
-        ));
+        let option = more_inodes(inodes, quota.used_inodes);
+        found.push((percent(free, inodes), left, option));
     }
     found
 }
@@ -153,24 +147,14 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
             let used = sup.charged_blocks().saturating_mul(BLOCK);
             let is_quota = is_quota(sup.limit.bytes, used, fs.bytes_available);
             let left = free_bytes(fs.bytes_available, fs.bytes);
-            problem(
-                severity,
-                left,
-                is_quota,
-                more_bytes(sup.limit.bytes, used),
-                |c| c.bytes,
-            )
+            let option = more_bytes(sup.limit.bytes, used);
+            problem(severity, left, is_quota, option, |c| c.bytes)
         });
     let inodes = severity(fs.inodes_available, fs.inodes).map(|severity| {
         let is_quota = is_quota(sup.limit.inodes, sup.used_inodes, fs.inodes_available);
         let left = format!("{} of {} inodes free", fs.inodes_available, fs.inodes);
-        problem(
-            severity,
-            left,
-            is_quota,
-            more_inodes(sup.limit.inodes, sup.used_inodes),
-            |c| c.inodes,
-        )
+        let option = more_inodes(sup.limit.inodes, sup.used_inodes);
+        problem(severity, left, is_quota, option, |c| c.inodes)
     });
     Ok(bytes.into_iter().chain(inodes).collect())
 }

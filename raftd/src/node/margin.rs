@@ -95,12 +95,8 @@ impl Node {
         let mut margin = Margin::NONE;
         margin.records = records(demand);
         if demand.data > 0 {
-            let peak = match consensus
-                .peers
-                .members()
-                .iter()
-                .all(|id| consensus.is_up(*id))
-            {
+            let members = consensus.peers.members();
+            let peak = match members.iter().all(|id| consensus.is_up(*id)) {
                 true => LOG_PEAK,
                 false => LOG_PEAK.max(self.log_limit.get(consensus)),
             };

@@ -195,8 +195,7 @@ async fn wait_for_source(consensus: &Consensus) {
 
 /// Whether lack of space has caused `e`.  An error of the database does not say so in its kind.
 fn is_disk_full(consensus: &Consensus, e: &io::Error) -> bool {
-    let disk = consensus.store.data().free_space();
-    is_full(e) || disk.is_ok_and(|disk| disk.bytes == 0)
+    is_full(e) || matches!(consensus.store.data().free_space(), Ok(0))
 }
 
 /// Copies a peer's metadata, in parts, into a new database, and verifies its

@@ -235,7 +235,8 @@ fn purgeable_index(consensus: &Consensus) -> u64 {
 
 /// Whether the log or a job waits for space that a purge can free.
 fn is_stalled(consensus: &Consensus) -> bool {
-    consensus.store.log().stats().stalled || consensus.store.is_overdrawn()
+    let store = &consensus.store;
+    store.log().stats().stalled || store.account().is_log_claimed() || store.is_overdrawn()
 }
 
 /// Decides when a log that lacks space is no longer retained for the nodes that are behind.
@@ -250,7 +251,8 @@ struct Retention {
 impl Retention {
     /// The index up to which to purge.  `has_limit` means that dfsd.conf sets a log limit.
     fn purge_index(&mut self, consensus: &Consensus, checkpoint: u64, has_limit: bool) -> u64 {
-        let (store, is_stalled) = (&consensus.store, is_stalled(consensus));
+        let (store, is_claimed) = (&consensus.store, consensus.store.account().is_log_claimed());
+        let is_stalled = is_claimed || store.log().stats().stalled;
         let index = checkpoint.min(purgeable_index(consensus));
         // A peer that advances without ending a stall must not prolong it.
         let has_advanced = index > self.index && index >= store.log().first_index() && !is_stalled;
@@ -261,7 +263,9 @@ impl Retention {
         let views = (members.nodes()).filter_map(|(id, _)| consensus.peers.view(*id));
         let live = Vec::from_iter(views.filter(|view| view.up));
         let has_resync = live.iter().any(|view| view.resync.is_some());
-        self.has_ended &= !has_resync;
+        if has_resync && self.has_ended {
+            (self.since, self.has_ended) = (None, false);
+        }
         // A configured limit and a resync are respected for as long as the log can be written.
         let lacks_space = is_stalled || store.log().stats().no_space && !has_limit && !has_resync;
         // A witness cannot serve a resync, so it keeps what no live data node has applied.
@@ -276,7 +280,7 @@ impl Retention {
         }
         // A purge makes a resync start again, and a witness may have the only second copy.  New
         // entries can wait for those, but jobs cannot.
-        let is_urgent = store.is_overdrawn() || is_stalled && !has_resync && !store.is_witness();
+        let is_urgent = is_claimed || is_stalled && !has_resync && !store.is_witness();
         let grace = if is_urgent {
             STALL_GRACE
         } else {

@@ -146,11 +146,9 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     // A stalled node takes no checkpoint.
     let dead_files = u64::from(!is_stalled) * store.account().dead_files();
     drop(view);
-    let (map, was_freeing) = (
-        meta.space()?,
-        backlog.cut + backlog.removals > 0 || is_freeing(),
-    );
-    let local = data.free_space()?;
+    let map = meta.space()?;
+    let was_freeing = backlog.cut + backlog.removals > 0 || is_freeing();
+    let (local, unsynced) = data.measure()?;
     let after = superblock::load(&meta.read())?;
     let drained = backlog
         .bytes
@@ -159,16 +157,16 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     let last_overhead = store.overhead_bytes()?;
     let used = first.min(last).saturating_add(overhead.min(last_overhead));
     let ours = used
-        .saturating_add(local.disk.free)
+        .saturating_add(local.free)
         .saturating_sub(backlog.bytes);
     // Charged blocks can be holes: preallocations on FFS or after a resync, and zeros in copies.
     // Only a copy-on-write disk, which may compress, can really hold more than its size.
-    let holes = u64::from(!data.is_cow()) * ours.saturating_sub(local.disk.all);
+    let holes = u64::from(!data.is_cow()) * ours.saturating_sub(local.all);
     let usage = Usage {
-        disk: local.disk,
+        disk: local,
         dead_files: dead_files.min(store.account().dead_files()),
         is_cow: data.is_cow(),
-        reserve: reserves::reserve(reserve, local.disk.all),
+        reserve: reserves::reserve(reserve, local.all),
         totals: if last < first { after } else { before },
         backlog,
         map,
@@ -185,15 +183,15 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         is_stalled,
         preallocated: match backlog.preallocated {
             0 => 0,
-            bytes => bytes.saturating_add(local.unsynced),
+            bytes => bytes.saturating_add(unsynced),
         },
         file_bytes: last,
-        ours: ours.saturating_sub(holes + Use::Apply.floor(local.disk.all)),
+        ours: ours.saturating_sub(holes + Use::Apply.floor(local.all)),
         is_exact: !has_freed && backlog.preallocated == 0 && last_overhead == overhead,
-        local: local.disk,
+        local,
         overhead: last_overhead,
         objects: after.records().saturating_add(after.extents),
-        file_limit: (local.disk.inodes > 0).then(|| files.count.saturating_add(budget.files)),
+        file_limit: (local.inodes > 0).then(|| files.count.saturating_add(budget.files)),
         files,
         dead_files,
         written: data.written(),

@@ -22,7 +22,7 @@
 //! | not applied yet | the capacity and file limit that this node reports (`reserves::budget`) |
 //! | queued | the `Backlog`, which `available` withholds from every other use |
 //! | given space that an earlier change has freed | `urgency`: apply first waits for a checkpoint |
-//! | given space that the log took before its report was committed | `is_overdrawn`: the log is purged |
+//! | given space that the log took before its report was committed | `claim_log`: the log is purged |
 //! | done, but not checkpointed | the same, since a replay may have to allocate it again |
 //!
 //! A checkpoint needs all earlier jobs, so it cannot help a job that already lacks space.  It must
@@ -32,6 +32,8 @@ use super::reserves::{inode_floor, Backlog, Use};
 use crate::env::file::Disk;
 use crate::env::tuning::scaled;
 use crate::util::Mutex;
+use std::io;
+use std::sync::Arc;
 
 /// A checkpoint is not worth its flushes for less log than this.
 const LOG_MIN: u64 = 4 << 20;
@@ -49,7 +51,6 @@ pub struct Need {
 /// How soon the disk needs a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    None,
     /// Now, so that apply need not wait later.
     Early,
     /// Before the next entry, which could otherwise lack these.
@@ -79,99 +80,98 @@ struct State {
 }
 
 #[derive(Debug, Default)]
-pub struct Account(Mutex<State>);
+pub struct Account {
+    state: Mutex<State>,
+    log_claims: Arc<()>,
+}
 
 impl Account {
     pub fn backlog(&self) -> Backlog {
-        self.0.lock().backlog
+        self.state.lock().backlog
     }
 
     /// The local inodes that checkpoints are going to free.
     pub fn dead_files(&self) -> u64 {
-        self.0.lock().dead_files
+        self.state.lock().dead_files
     }
 
-    /// The bytes that `to` may take from the disk that `measure` returns.
-    pub fn available<E>(
-        &self,
-        to: Use,
-        measure: impl FnOnce() -> Result<Disk, E>,
-    ) -> Result<u64, E> {
+    /// The bytes that `to` may take from the disk that `measure` returns; None if that fails.
+    pub fn available(&self, to: Use, measure: impl FnOnce() -> io::Result<Disk>) -> Option<u64> {
         // In this order, a job that ends meanwhile counts twice rather than not at all.
-        let state = *self.0.lock();
+        let state = *self.state.lock();
         let yields = state.is_behind && !matches!(to, Use::Apply);
-        let disk = state.backlog.subtract_from(measure()?);
+        let disk = state.backlog.subtract_from(measure().ok()?);
         let bytes = if yields { Use::Optimization } else { to }.available(disk);
-        Ok(bytes * u64::from(to.has_inode(disk)))
+        Some(bytes * u64::from(to.has_inode(disk)))
     }
 
     /// Whether the queued jobs need more than is free.  The log can cause that by growing before its
     /// node's report has taken effect, and must then give the space back.
-    pub fn is_overdrawn<E>(&self, measure: impl FnOnce() -> Result<Disk, E>) -> bool {
+    pub fn is_overdrawn(&self, measure: impl FnOnce() -> io::Result<Disk>) -> bool {
         let Backlog { bytes, files, .. } = self.backlog();
-        bytes + files > 0 && matches!(self.available(Use::Apply, measure), Ok(0))
+        bytes + files > 0 && self.available(Use::Apply, measure) == Some(0)
+    }
+
+    /// Asks for the space of the log that is kept for peers, until the result is dropped.  Unlike
+    /// `is_overdrawn`, this is not misled by a preallocation that has already taken its space.
+    pub(super) fn claim_log(&self) -> Arc<()> {
+        self.log_claims.clone()
+    }
+
+    pub fn is_log_claimed(&self) -> bool {
+        Arc::strong_count(&self.log_claims) > 1
     }
 
     /// Whether a checkpoint must precede an entry with this `need`.
-    pub fn urgency<E>(
-        &self,
-        need: Need,
-        measure: impl FnOnce() -> Result<Disk, E>,
-    ) -> Result<Urgency, E> {
-        let State {
-            backlog,
-            frozen,
-            current,
-            dead_files,
-            ..
-        } = *self.0.lock();
-        let disk = backlog.subtract_from(measure()?);
+    pub fn urgency(&self, need: Need, disk: impl FnOnce() -> io::Result<Disk>) -> Option<Urgency> {
+        let state = *self.state.lock();
+        let (frozen, current, dead_files) = (state.frozen, state.current, state.dead_files);
+        let disk = state.backlog.subtract_from(disk().ok()?);
         let bytes = Use::Apply.available(disk);
         let inodes = disk.inodes_free.saturating_sub(inode_floor(disk) / 2);
         let logged = frozen.logged + current.logged;
         let replay = logged.min(frozen.cut.saturating_add(current.cut));
         let lacks_bytes = bytes < need.bytes.saturating_add(replay + scaled(COPY_BYTES));
-        Ok(if inodes < need.files && dead_files > 0 {
-            Urgency::Inodes
+        let is_early = dead_files > inodes || current.logged > (bytes / 2).max(scaled(LOG_MIN));
+        if inodes < need.files && dead_files > 0 {
+            Some(Urgency::Inodes)
         } else if lacks_bytes && (dead_files > 0 || logged >= scaled(LOG_MIN)) {
-            Urgency::Bytes
-        } else if dead_files > inodes || current.logged > (bytes / 2).max(scaled(LOG_MIN)) {
-            Urgency::Early
+            Some(Urgency::Bytes)
         } else {
-            Urgency::None
-        })
+            is_early.then_some(Urgency::Early)
+        }
     }
 
     pub(super) fn set_behind(&self, is_behind: bool) {
-        self.0.lock().is_behind = is_behind;
+        self.state.lock().is_behind = is_behind;
     }
 
     pub(super) fn count_entry(&self, bytes: u64) {
-        self.0.lock().current.logged += bytes;
+        self.state.lock().current.logged += bytes;
     }
 
     /// Enters a queued job.
     pub(super) fn charge(&self, job: Backlog) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.backlog.combine(job, u64::saturating_add);
         state.dead_files += job.removals;
     }
 
     /// Takes out a finished job.
     pub(super) fn release(&self, job: Backlog) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.backlog.combine(job, u64::saturating_sub);
         state.current.cut = state.current.cut.saturating_add(job.cut);
     }
 
     /// Adds the checksum file that a removal has found, or subtracts unlinked files.
     pub(super) fn count_dead(&self, change: i64) {
-        let dead_files = &mut self.0.lock().dead_files;
+        let dead_files = &mut self.state.lock().dead_files;
         *dead_files = dead_files.saturating_add_signed(change);
     }
 
     pub(super) fn begin_checkpoint(&self) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let Period { logged, cut } = std::mem::take(&mut state.current);
         // The previous one may have been abandoned.
         state.frozen.logged += logged;
@@ -179,7 +179,7 @@ impl Account {
     }
 
     pub(super) fn end_checkpoint(&self) {
-        self.0.lock().frozen = Period::default();
+        self.state.lock().frozen = Period::default();
     }
 }
 

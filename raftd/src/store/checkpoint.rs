@@ -278,27 +278,24 @@ impl Checkpoint {
 
 /// Takes the checkpoint that the disk needs before apply queues jobs with this `need`, if any.
 pub(super) async fn make_space(store: &Store, need: Need) {
-    let urgency = store.account().urgency(need, || store.data.disk());
     // Jobs can free some bytes without a checkpoint, but no inodes.
-    let is_optional = match urgency.unwrap_or(Urgency::None) {
-        Urgency::None => return,
-        Urgency::Early => return store.trigger_checkpoint(),
-        Urgency::Bytes => true,
-        Urgency::Inodes => false,
+    let is_optional = match store.account().urgency(need, || store.data.disk()) {
+        None => return,
+        Some(Urgency::Early) => return store.trigger_checkpoint(),
+        Some(Urgency::Bytes) => true,
+        Some(Urgency::Inodes) => false,
     };
     let is_blocked = || {
         let is_stuck = store.queues.slowest().is_some_and(|(_, age)| age >= RETRY);
         is_stuck || store.trigger.state.lock().is_blocked
     };
     let mut outcome = None;
-    store.account().set_behind(true);
     while !(is_optional && is_blocked()) {
+        // `drain` clears this.
+        store.account().set_behind(true);
         let began = Instant::now();
-        let done = timeout(
-            STUCK_AFTER,
-            outcome.get_or_insert_with(|| store.trigger.request()),
-        )
-        .await;
+        let requested = outcome.get_or_insert_with(|| store.trigger.request());
+        let done = timeout(STUCK_AFTER, requested).await;
         store.queues.count_apply_delay(began);
         match done {
             Err(_) => {}
@@ -398,7 +395,7 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     if !commit(store, &dirty.dead) {
         return false;
     }
-    let mut counted = dirty.dead.len() - dirty.left_over;
+    let mut counted = dirty.counted;
     // Files that hold log payloads wait for the purge, or those would have to be copied out.
     let is_needed = |ino: &InodeNo| store.log.indirect().has_ranges(*ino);
     let (needed, dead): (Vec<_>, Vec<_>) = dirty.dead.into_iter().partition(is_needed);
@@ -469,7 +466,7 @@ fn unlink(store: &Store, dead: &[InodeNo], kind: Kind, counted: &mut usize) -> V
 fn commit(store: &Store, dead: &[InodeNo]) -> bool {
     let mut is_logged = false;
     loop {
-        let full = || matches!(store.data.exact_free_space(), Ok(free) if free.bytes == 0);
+        let full = || matches!(store.data.exact_free_space(), Ok(0));
         match store.meta.commit_frozen() {
             Ok(()) => break,
             Err(e) if e.is_full_disk(full()) => {

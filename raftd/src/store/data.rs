@@ -67,8 +67,8 @@ pub struct DirtyFiles {
     dirs: BTreeSet<u8>,
     /// Files of removed inodes, to be unlinked after the checkpoint.
     pub dead: Vec<InodeNo>,
-    /// The number of `dead` files that an earlier checkpoint has left.  They may not exist.
-    pub left_over: usize,
+    /// The number of `dead` files in the account.  An earlier checkpoint has left the rest.
+    pub counted: usize,
 }
 
 struct OpenFile {
@@ -419,6 +419,7 @@ impl Data {
         for (file, _) in files.removed.extract_if(.., |(_, at)| *at <= index) {
             dirty.files.remove(&file);
             dirty.dead.push(file);
+            dirty.counted += 1;
         }
         files.is_unlinking |= !dirty.dead.is_empty();
         dirty
@@ -430,7 +431,6 @@ impl Data {
         files.is_unlinking |= !files.dirty.dead.is_empty();
         DirtyFiles {
             dead: mem::take(&mut files.dirty.dead),
-            left_over: mem::take(&mut files.dirty.left_over),
             ..DirtyFiles::default()
         }
     }
@@ -470,7 +470,6 @@ impl Data {
         let mut files = self.files.lock();
         files.is_unlinking = false;
         files.dirty.dead.extend(dead);
-        files.dirty.left_over = files.dirty.dead.len();
     }
 
     pub fn exists(&self, ino: InodeNo) -> bool {
@@ -698,6 +697,12 @@ mod tests {
         assert!(!dir.join("ab/1ab").exists());
         assert!(data.unlink(&dirty.dead).is_empty());
         assert!(data.open_read(ino).is_err());
+
+        // A full disk gets back the inode of a dead file that a crash has left.
+        data.write(ino, 0, b"dead").unwrap();
+        data.queue_unlink(data.forget(ino).collect());
+        data.truncate_dead();
+        assert!(!dir.join("ab/1ab").exists());
 
         // More files than are kept open, and a sync of all at once.
         for n in 1000..1000 + 2 * OPEN_MAX as u64 {

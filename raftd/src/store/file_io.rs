@@ -37,6 +37,7 @@ use bytes::Bytes;
 use common::ctl::member::APPLY_STOPPED;
 use common::log::reason;
 use common::{fatal, log_info, log_warn};
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,14 +106,20 @@ impl Worker {
         let (store, index) = (&self.store, job.index);
         let bytes = bytes.unwrap_or_else(|e| lost_payload(store, index, e));
         let (mut has_failed, mut has_freed) = (false, false);
-        let mut turns = 0..SEGMENTS_MAX;
+        let (mut turns, claim) = (0..SEGMENTS_MAX, Cell::new(None));
         let mut shrink_log = |has_failed| {
-            !turns.is_empty() && self.shrink_log(index, has_failed) && turns.next().is_some()
+            // Space is of no use if another program takes it at once.
+            let is_foreign =
+                !store.is_inherited(index) && store.data.disk().is_ok_and(is_exhausted);
+            let may_shrink = !turns.is_empty() && !is_foreign;
+            claim.set(may_shrink.then(|| store.account().claim_log()));
+            may_shrink && self.shrink_log(index, has_failed) && turns.next().is_some()
         };
         // A preallocation that does not fit is skipped rather than retried.
         if job.backlog().preallocated > 0 && store.is_overdrawn() {
             self.free_unneeded_data(at, job);
             while store.is_overdrawn() && shrink_log(false) {}
+            claim.take();
         }
         loop {
             let is_oldest = store.queues.is_oldest(at);
@@ -193,12 +200,9 @@ impl Worker {
     }
 
     /// Takes a segment from the log for a job of entry `index`: a spare, or one that the purge after
-    /// the last checkpoint frees.  False if there is none, or another program is taking all space.
+    /// the last checkpoint frees.  False if there is none.
     fn shrink_log(&self, index: u64, has_failed: bool) -> bool {
         let (store, is_replay) = (&self.store, self.store.is_inherited(index));
-        if !is_replay && store.data.disk().is_ok_and(is_exhausted) {
-            return false;
-        }
         let (log, began) = (&store.log, Instant::now());
         let segments = log.stats().segments;
         while !log.remove_spare(is_replay && has_failed) {

@@ -337,14 +337,8 @@ impl State {
 
     fn take(&mut self) -> Option<(Ticket, Job)> {
         let ((_, seq), queue) = self.ready.pop_first()?;
-        match self
-            .queues
-            .get_mut(&queue)?
-            .items
-            .front_mut()?
-            .action
-            .take()?
-        {
+        let item = self.queues.get_mut(&queue)?.items.front_mut()?;
+        match item.action.take()? {
             Action::Run(job) => Some((Ticket { queue, seq }, job)),
             Action::Pause(_) => None,
         }

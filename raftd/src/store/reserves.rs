@@ -92,16 +92,12 @@ impl Use {
         disk.free.saturating_sub(self.floor(disk.all))
     }
 
-    /// Whether this use may create a file.
+    /// Whether this use may create a file.  For admissions, `budget` decides that.
     pub fn has_inode(self, disk: Disk) -> bool {
-        let floor = match self {
-            Use::Apply | Use::Segment { .. } | Use::Compaction => 0,
-            Use::Metadata { .. } | Use::Overwrite { .. } | Use::FileData { .. } => {
-                inode_floor(disk)
-            }
-            Use::Optimization => inode_floor(disk) + 1024,
-        };
-        disk.inodes_free > floor
+        match self {
+            Use::Optimization => disk.inodes_free > inode_floor(disk) + 1024,
+            _ => disk.inodes_free > 0,
+        }
     }
 }
 

@@ -106,12 +106,8 @@ impl Node {
     }
 
     fn create(&mut self, bytes: u64, omitted: Omitted) -> Option<()> {
-        let urgency = self
-            .account
-            .urgency(Need { bytes, files: 1 }, || Ok::<_, ()>(self.disk))
-            .unwrap();
-        if matches!(urgency, Urgency::Bytes | Urgency::Inodes) && omitted != Omitted::Wait(urgency)
-        {
+        let urgency = (self.account).urgency(Need { bytes, files: 1 }, || Ok(self.disk));
+        if urgency.is_some_and(|it| it != Urgency::Early && omitted != Omitted::Wait(it)) {
             self.checkpoint()?;
         }
         if self.used() + bytes <= self.limits.0 && (self.live.len() as i64) < self.limits.1 {
@@ -135,10 +131,7 @@ impl Node {
         };
         let available = match omitted {
             Omitted::Backlog => to.available(self.disk),
-            _ => self
-                .account
-                .available(to, || Ok::<_, ()>(self.disk))
-                .unwrap(),
+            _ => self.account.available(to, || Ok(self.disk)).unwrap(),
         };
         if available >= SEGMENT && self.disk.inodes_free > 0 {
             // The reserve covers one segment between two reports.

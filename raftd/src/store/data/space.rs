@@ -29,16 +29,6 @@ const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// A copy-on-write file system is made to commit after this many preallocated bytes.
 const PREALLOCATED_MAX: u64 = 64 << 20;
 
-/// Free space on the local disk, not counting the reserve of apply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FreeSpace {
-    pub bytes: u64,
-    /// The figures with that reserve included.
-    pub disk: Disk,
-    /// Unsynced bytes that were subtracted from the free space, and may be missing from it twice.
-    pub unsynced: u64,
-}
-
 impl Data {
     /// Whether an overwrite may need free space.
     pub fn is_cow(&self) -> bool {
@@ -51,7 +41,7 @@ impl Data {
     }
 
     /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block.
-    pub fn exact_free_space(&self) -> io::Result<FreeSpace> {
+    pub fn exact_free_space(&self) -> io::Result<u64> {
         if self.is_cow() {
             self.update_count(cow::commit_if_low);
         }
@@ -66,29 +56,31 @@ impl Data {
         }
     }
 
-    /// The current free space.  With copy-on-write, assumes that unsynced writes take new space.
-    pub fn free_space(&self) -> io::Result<FreeSpace> {
+    /// The disk, and the unsynced bytes that were subtracted from its free space.  With copy-on-write
+    /// they take new space, but the disk may have counted them too.
+    pub fn measure(&self) -> io::Result<(Disk, u64)> {
         let mut disk = Disk::from(fstatvfs(&self.root)?);
         let counted = self.counted.load(Ordering::Relaxed);
         let unsynced = u64::from(self.is_cow()) * self.written().saturating_sub(counted);
         disk.free = disk.free.saturating_sub(unsynced);
-        Ok(FreeSpace {
-            bytes: Use::Apply.available(disk),
-            disk,
-            unsynced,
-        })
+        Ok((disk, unsynced))
     }
 
     pub fn disk(&self) -> io::Result<Disk> {
-        Ok(self.free_space()?.disk)
+        Ok(self.measure()?.0)
+    }
+
+    /// The bytes that apply may still take.
+    pub fn free_space(&self) -> io::Result<u64> {
+        Ok(Use::Apply.available(self.disk()?))
     }
 
     /// Whether `bytes` are free.  With copy-on-write, waits for a commit before it says no.
     pub(super) fn has_space(&self, bytes: u64) -> io::Result<bool> {
-        if self.is_cow() && self.free_space()?.bytes < bytes {
+        if self.is_cow() && self.free_space()? < bytes {
             self.update_count(cow::commit);
         }
-        Ok(bytes == 0 || self.free_space()?.bytes >= bytes)
+        Ok(bytes == 0 || self.free_space()? >= bytes)
     }
 
     /// btrfs may report preallocated space as free until its next commit, so `free_space` subtracts
@@ -122,16 +114,14 @@ impl Data {
             return Ok(());
         }
         drop(files);
-        let FreeSpace {
-            bytes: free, disk, ..
-        } = self.free_space()?;
+        let disk = self.disk()?;
         // XFS reserves up to the size of a growing file behind its end.
         let allocates = self.kind == FsKind::Xfs && Use::Optimization.available(disk) == 0;
         if !self.allocates.swap(allocates, Ordering::Relaxed) && allocates {
             // XFS frees what it has reserved when the file is closed.
             let _closed_unlocked = std::mem::take(&mut self.files.lock().open);
         }
-        if free < len && self.exact_free_space()?.bytes < len {
+        if Use::Apply.available(disk) < len && self.exact_free_space()? < len {
             let text = "disk full: only the reserve is left";
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }

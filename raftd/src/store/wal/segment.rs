@@ -376,7 +376,7 @@ impl SegmentPool {
         let available = self
             .account
             .available(Use::Optimization, || Disk::of(&self.files.dir));
-        available.is_ok_and(|bytes| bytes >= self.size)
+        available.is_some_and(|bytes| bytes >= self.size)
     }
 
     /// Whether a new segment would leave enough space for apply.

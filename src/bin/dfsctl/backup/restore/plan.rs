@@ -265,11 +265,8 @@ impl Sum {
     }
 
     fn link(&mut self, level: Level, path: &[u8], new: &Node) {
-        if self
-            .copies
-            .get(&new.ino())
-            .is_some_and(|quota| *quota != level.quota)
-        {
+        let first = self.copies.get(&new.ino());
+        if first.is_some_and(|quota| *quota != level.quota) {
             self.crossing.get_or_insert(path.into());
         }
         self.plan.demand.names += 1;
