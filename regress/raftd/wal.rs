@@ -203,6 +203,10 @@ impl WalIndex for Nobody {
     }
 
     fn flushed(&self, _: &[WrittenEntry]) {}
+
+    fn progress(&self) -> Option<(u64, u64)> {
+        None
+    }
 }
 
 #[test]
@@ -993,7 +997,7 @@ fn space_is_reserved_for_a_purge_that_frees_segments() {
 }
 
 /// Crashes with an unmarked tail when there is no space for another segment.  Does it twice,
-/// because the first recovery uses the spare that was kept for it.
+/// because the first recovery uses the spare that was kept for it, and the second has none.
 #[test]
 fn tail_recovery_on_a_full_disk() {
     let Some((dir, wal, _tmpfs)) = small_disk() else {

@@ -86,6 +86,10 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             // state, which a proposal of the previous raftd can still change.
             let applied = capacity::has_disk_pressure(&consensus.store.meta().read(), node);
             let applied = applied.unwrap_or(false);
+            let account = consensus.store.account();
+            if capacity::reported(&consensus.store.meta().read(), node).ok() == Some(reported) {
+                account.count_report(None);
+            }
             let was_active = proposed_pressure.unwrap_or(applied);
             let files = reported_files.unwrap_or(disk.files.nodes.get(&node).copied());
             let lacks_inodes = has_inode_pressure(&disk, files, was_active);
@@ -114,6 +118,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             }
             if !disk.is_stalled && reported.is_none_or(|last| disk.is_worth_reporting(last)) {
                 reported = Some(disk.capacity);
+                account.count_report(Some(bytes));
                 ops.push(Op::Capacity {
                     node,
                     bytes,

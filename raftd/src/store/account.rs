@@ -22,13 +22,16 @@
 //! | not applied yet | the capacity and file limit that this node reports (`reserves::budget`) |
 //! | queued | the `Backlog`, which `available` withholds from every other use |
 //! | given space that an earlier change has freed | `urgency`: apply first waits for a checkpoint |
-//! | given space that the log took before its report was committed | `claim_log`: the log is purged |
 //! | done, but not checkpointed | the same, since a replay may have to allocate it again |
 //!
 //! A checkpoint needs all earlier jobs, so it cannot help a job that already lacks space.  It must
 //! come before the job is queued.
+//!
+//! The log grows faster than reports are committed, so it can take promised space.  It may borrow
+//! that for spares and for entries up to the checkpoint, which a job takes back with `claim_log`.
+//! Later entries cannot be freed, and stay within `log_allowance`.
 
-use super::reserves::{inode_floor, Backlog, Use};
+use super::reserves::{inode_floor, is_exhausted, Backlog, Use};
 use crate::env::file::Disk;
 use crate::env::tuning::scaled;
 use crate::util::Mutex;
@@ -77,6 +80,13 @@ struct State {
     dead_files: u64,
     /// Apply waits, so the backlog lacks the needs of some committed entries.
     is_behind: bool,
+    /// As of the last applied entry: the bytes that the file system uses, and that it may use.
+    used: u64,
+    capacity: u64,
+    /// The highest capacity that this node has reported and not yet applied.
+    proposed: u64,
+    /// The log needs a checkpoint at this entry.
+    checkpoint_at: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -110,6 +120,44 @@ impl Account {
     pub fn is_overdrawn(&self, measure: impl FnOnce() -> io::Result<Disk>) -> bool {
         let Backlog { bytes, files, .. } = self.backlog();
         bytes + files > 0 && self.available(Use::Apply, measure) == Some(0)
+    }
+
+    /// The bytes that the log, which now has `log` bytes, may keep from the changes that can still be
+    /// admitted.  None on a disk with plenty of space, or one that other programs have filled.
+    pub(super) fn log_allowance(
+        &self,
+        log: u64,
+        size: u64,
+        measure: impl FnOnce() -> io::Result<Disk>,
+    ) -> Option<u64> {
+        let (state, disk) = (*self.state.lock(), measure().ok()?);
+        let promised = state
+            .capacity
+            .max(state.proposed)
+            .saturating_sub(state.used);
+        let floor = Use::Segment {
+            size,
+            is_cow: false,
+        }
+        .floor(disk.all);
+        let has_plenty = Use::Optimization.available(state.backlog.subtract_from(disk)) > 0;
+        let owed = promised.saturating_add(state.backlog.bytes + floor);
+        (!has_plenty && !is_exhausted(disk)).then(|| (disk.free + log).saturating_sub(owed))
+    }
+
+    pub(super) fn request_checkpoint(&self, index: u64) {
+        self.state.lock().checkpoint_at.get_or_insert(index);
+    }
+
+    pub(super) fn set_usage(&self, used: u64, capacity: u64) {
+        let mut state = self.state.lock();
+        (state.used, state.capacity) = (used, capacity);
+    }
+
+    /// Enters a report of `capacity`, or with None notes that all reports have been applied.
+    pub fn count_report(&self, capacity: Option<u64>) {
+        let proposed = &mut self.state.lock().proposed;
+        *proposed = capacity.map_or(0, |bytes| bytes.max(*proposed));
     }
 
     /// Asks for the space of the log that is kept for peers, until the result is dropped.  Unlike
@@ -146,8 +194,11 @@ impl Account {
         self.state.lock().is_behind = is_behind;
     }
 
-    pub(super) fn count_entry(&self, bytes: u64) {
-        self.state.lock().current.logged += bytes;
+    /// Counts an applied entry.  Returns whether the log has asked for a checkpoint there.
+    pub(super) fn count_entry(&self, index: u64, bytes: u64) -> bool {
+        let mut state = self.state.lock();
+        state.current.logged += bytes;
+        state.checkpoint_at.take_if(|at| *at <= index).is_some()
     }
 
     /// Enters a queued job.

@@ -23,7 +23,7 @@
 use super::checkpoint::PURGE_POLL;
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
-use super::reserves::{is_exhausted, Backlog};
+use super::reserves::{is_exhausted, Backlog, Use};
 use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::is_full;
@@ -108,12 +108,8 @@ impl Worker {
         let (mut has_failed, mut has_freed) = (false, false);
         let (mut turns, claim) = (0..SEGMENTS_MAX, Cell::new(None));
         let mut shrink_log = |has_failed| {
-            // Space is of no use if another program takes it at once.
-            let is_foreign =
-                !store.is_inherited(index) && store.data.disk().is_ok_and(is_exhausted);
-            let may_shrink = !turns.is_empty() && !is_foreign;
-            claim.set(may_shrink.then(|| store.account().claim_log()));
-            may_shrink && self.shrink_log(index, has_failed) && turns.next().is_some()
+            claim.set(Some(store.account().claim_log()));
+            !turns.is_empty() && self.shrink_log(index, has_failed) && turns.next().is_some()
         };
         // A preallocation that does not fit is skipped rather than retried.
         if job.backlog().preallocated > 0 && store.is_overdrawn() {
@@ -200,18 +196,22 @@ impl Worker {
     }
 
     /// Takes a segment from the log for a job of entry `index`: a spare, or one that the purge after
-    /// the last checkpoint frees.  False if there is none.
+    /// the last checkpoint frees.  False if there is none, or another program is taking all space.
     fn shrink_log(&self, index: u64, has_failed: bool) -> bool {
         let (store, is_replay) = (&self.store, self.store.is_inherited(index));
-        let (log, began) = (&store.log, Instant::now());
-        let segments = log.stats().segments;
-        while !log.remove_spare(is_replay && has_failed) {
-            if log.stats().segments < segments && !store.is_overdrawn() {
-                break;
-            } else if has_failed || segments < 2 || began.elapsed() >= SHRINK_MAX {
-                return false;
+        let free = || store.data.disk().map_or(0, |disk| disk.free);
+        let (before, began) = (free(), Instant::now());
+        if !is_replay && store.data.disk().is_ok_and(is_exhausted) {
+            return false;
+        }
+        while !store.log.remove_spare(is_replay && has_failed) {
+            if has_failed || began.elapsed() >= SHRINK_MAX {
+                return free() > before;
             }
             sleep_blocking(PURGE_POLL);
+            if store.account().available(Use::Apply, || store.data.disk()) > Some(0) {
+                break;
+            }
         }
         true
     }

@@ -40,7 +40,7 @@ use crate::env::tuning::orders_allocation;
 use crate::fs::batch::Step;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
-use crate::fs::{self, superblock, Change, DataOp, Verdict};
+use crate::fs::{self, capacity, superblock, Change, DataOp, Verdict};
 use crate::meta::{self, MetaError, View};
 use crate::metrics::APPLY;
 use crate::util::invalid;
@@ -93,6 +93,7 @@ impl StateMachine {
     /// To be called within the runtime.
     pub fn new(store: Arc<Store>, sink: Sink) -> StateMachine {
         file_io::start(&store);
+        note_usage(&store);
         let recovered = store.log.recovered();
         let recovered_commit = recovered.committed.map(|id| id.index);
         let applier = Applier {
@@ -240,7 +241,10 @@ impl Applier {
             .log
             .indirect()
             .raise_applied(store.queues.end_entry(index));
-        store.account().count_entry(bytes);
+        note_usage(store);
+        if store.account().count_entry(index, bytes) {
+            store.trigger_checkpoint();
+        }
         drop(cursor);
         let overlay = store.meta.overlay_bytes();
         store.trigger.count(bytes, overlay);
@@ -388,6 +392,18 @@ impl Applier {
                 edges: None,
             });
         }
+    }
+}
+
+/// Tells the account how far the file system may grow: to this node's report, which can become the
+/// smallest at any time, or to the capacity if this node does not count for that.
+fn note_usage(store: &Store) {
+    let view = store.meta.read();
+    if let Some(totals) = superblock::load(&view).ok().filter(|_| !store.is_witness()) {
+        let own = capacity::reported(&view, store.identity.node).unwrap_or(None);
+        let bytes = own.into_iter().chain(totals.capacity).map(|it| it.bytes);
+        let used = totals.disk_blocks().saturating_mul(BLOCK);
+        store.account().set_usage(used, bytes.max().unwrap_or(0));
     }
 }
 

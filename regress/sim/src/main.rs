@@ -57,6 +57,9 @@ use std::process::ExitCode;
 /// A run is killed after this many real seconds.
 const REAL_SECONDS_MAX: u32 = 300;
 
+/// The random scenario, with small disks in every seed.
+const SMALL_DISKS: &str = "small_disks";
+
 const USAGE: &str = "\
 usage: sim run first count [scenario]\trun consecutive seeds
        sim twice first count\t\tcheck that each seed gives the same trace twice
@@ -99,6 +102,7 @@ fn command(args: &[&str]) -> Option<bool> {
 fn find(name: &[&str]) -> Option<Scenario> {
     match name {
         [] | [runner::RANDOM] => Some((runner::RANDOM, scenario::run)),
+        [SMALL_DISKS] => Some((SMALL_DISKS, scenario::run)),
         [name] => named::all().into_iter().find(|named| named.0 == *name),
         _ => None,
     }
@@ -120,7 +124,8 @@ fn simulate(seed: u64, (name, scenario): Scenario) -> ! {
     random::set_seed(seed);
     let is_openbsd = random::chance(0.3);
     let mut overrides = tuning::draw(is_openbsd);
-    if name == runner::RANDOM && random::chance(0.35) || named::needs_small_disks(name) {
+    let is_small = name == SMALL_DISKS || named::needs_small_disks(name);
+    if is_small || name == runner::RANDOM && random::chance(0.35) {
         tuning::scale_down(&mut overrides);
     }
     kernel::boot(is_openbsd);

@@ -339,6 +339,12 @@ impl WalIndex for LogShared {
         log_index.evict(self.cache_bytes);
         self.publish(&log_index);
     }
+
+    fn progress(&self) -> Option<(u64, u64)> {
+        let log_index = self.lock();
+        let checkpoint = log_index.progress?.checkpointed.unwrap_or(0);
+        Some((checkpoint, log_index.committed?.index))
+    }
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {

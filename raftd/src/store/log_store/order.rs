@@ -27,7 +27,7 @@ use std::io;
 /// The indexes that the state machine has reached.  None precedes the first entry.
 #[derive(Clone, Copy)]
 pub(super) struct Progress {
-    checkpointed: Option<u64>,
+    pub checkpointed: Option<u64>,
     /// Includes an entry that is partly applied.
     applied: Option<u64>,
 }

@@ -56,6 +56,8 @@ const COPIED_MAX: usize = 1 << 20;
 const IOV_MAX: usize = 1024;
 /// Delay between write attempts on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
+/// Delay between the checks for a checkpoint that the log awaits.
+const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
 
 enum Next {
     Work,
@@ -152,17 +154,16 @@ impl Flusher {
 
     /// The main loop: writes groups, and a durability marker when the log is idle or closed.
     pub fn run(mut self) {
-        let mut done = self.mark_tail();
         loop {
-            if let Err(err) = done {
-                return self.fail(err);
-            }
-            done = match self.take_queue() {
+            let done = match self.take_queue() {
                 Next::Work => self.write_group(),
                 Next::Idle => self.mark(),
                 Next::Closed if self.unmarked.is_none() => return,
                 Next::Closed => self.mark(),
             };
+            if let Err(err) = done {
+                return self.fail(err);
+            }
         }
     }
 
@@ -268,17 +269,7 @@ impl Flusher {
         self.write()?;
         add(&self.shared.counters.groups, 1);
         self.unmarked = Some(Instant::now());
-        self.mark_tail()?;
         self.acknowledge()
-    }
-
-    /// Writes an owed durability marker at once if no spare segment is ready: after a crash,
-    /// recovery would need a spare to rewrite the records that no marker covers.
-    fn mark_tail(&mut self) -> io::Result<()> {
-        match self.unmarked.is_some() && self.pool.ready() == 0 && self.mark_fits() {
-            true => self.mark(),
-            false => Ok(()),
-        }
     }
 
     /// Writes and syncs a standalone durability marker, with the commit index if that has changed.
@@ -304,7 +295,27 @@ impl Flusher {
         self.offset + MARKS <= self.segment.size()
     }
 
-    /// Waits for a spare beyond the KEPT ones.  Meanwhile writes purges, to free some, and votes.
+    /// Whether a checkpoint must come before the next segment, because the part of the log that only
+    /// a checkpoint frees would take promised space.  Asks for one a segment earlier.
+    fn must_await_checkpoint(&self) -> bool {
+        let Some((checkpoint, committed)) = self.index.progress() else {
+            return false;
+        };
+        let ends = self.ring.iter().filter_map(|live| live.last_index);
+        let ends = Vec::from_iter(ends.filter(|end| *end > checkpoint));
+        let (allowed, needed) = (
+            self.pool.files_allowed(self.ring.len()),
+            ends.len() + 1 + KEPT,
+        );
+        if let Some(end) = ends.last().filter(|_| needed >= allowed) {
+            self.pool.account.request_checkpoint(*end);
+        }
+        // Committing the entries of that segment may need the next.
+        needed > allowed && ends.first().is_some_and(|end| *end <= committed)
+    }
+
+    /// Waits for a spare beyond the KEPT ones, and for a checkpoint if necessary.  Meanwhile writes
+    /// purges, to free some, and votes.
     fn wait_for_segment(&mut self) -> io::Result<Spare> {
         self.mark_and_retire()?;
         let shared = self.shared.clone();
@@ -313,11 +324,13 @@ impl Flusher {
         loop {
             self.write_ahead_of_queue(seen)?;
             seen = self.pending.len();
-            let no_space = counters.no_space.load(Ordering::Relaxed);
+            let awaits_checkpoint = self.must_await_checkpoint();
+            let no_space = counters.no_space.load(Ordering::Relaxed) || awaits_checkpoint;
             let mut queue = shared.queue.lock();
             // On close, take even the spare kept for recovery: the final mark makes it unnecessary.
             let left = if queue.closed && !no_space { 0 } else { KEPT };
-            if let Some(spare) = self.pool.take(left) {
+            let may_take = queue.closed || !awaits_checkpoint;
+            if let Some(spare) = may_take.then(|| self.pool.take(left)).flatten() {
                 counters.stalled.store(false, Ordering::Relaxed);
                 return Ok(spare);
             }
@@ -331,7 +344,10 @@ impl Flusher {
             }
             if queue.records.is_empty() {
                 queue.sleeping = true;
-                queue = shared.wake.wait(queue);
+                queue = match awaits_checkpoint {
+                    true => shared.wake.wait_timeout(queue, CHECKPOINT_POLL).0,
+                    false => shared.wake.wait(queue),
+                };
                 queue.sleeping = false;
             }
             self.pending.append(&mut queue.records);
@@ -398,7 +414,8 @@ impl Flusher {
 
     /// Switches from the synced current segment to the next, and starts that with a base record.
     fn roll(&mut self) -> io::Result<()> {
-        let next = match self.pool.take(KEPT) {
+        let spare = (!self.must_await_checkpoint()).then(|| self.pool.take(KEPT));
+        let next = match spare.flatten() {
             Some(spare) => spare,
             None => self.wait_for_segment()?,
         };

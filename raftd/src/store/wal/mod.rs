@@ -68,10 +68,8 @@
 //!
 //! On a full disk the log stalls at the end of a segment.  A purge frees segments only once it is
 //! written, so the end of each segment is reserved for purges, which overtake the waiting entries.
-//! Votes at the front of the queue may use that space too, or no leader could be elected.  One
-//! spare is kept for recovery, which needs it to rewrite an unmarked tail.  While there is none, a
-//! mark follows each group before it is acknowledged; a crash just before that mark leaves a log
-//! that cannot be opened until there is space for a segment.
+//! Votes at the front of the queue may use that space too, or no leader could be elected.  The log
+//! stalls in the same way if it must wait for a checkpoint (account.rs).
 
 mod flush;
 mod reader;
@@ -274,6 +272,8 @@ pub trait WalIndex: Send + Sync + 'static {
     fn recovered(&self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError>;
     /// Receives the entries of a group, after its sync and before its callbacks.
     fn flushed(&self, entries: &[WrittenEntry]);
+    /// The index of the last checkpoint, and the commit index; None without a state machine.
+    fn progress(&self) -> Option<(u64, u64)>;
 }
 
 /// Counters since the start, and the current state of the segments.
@@ -396,13 +396,11 @@ impl Wal {
 
     /// Gives the space of one spare segment to a job that lacks it; false if none can go.  The log
     /// keeps the files that it needs to continue after a purge.  The spare for recovery goes only with
-    /// `even_last`, and only while there is no tail to rewrite.
+    /// `even_last`.
     pub fn remove_spare(&self, even_last: bool) -> bool {
         self.pool.remove_spare(|| {
-            let stats = self.stats();
-            let is_needed = !even_last || !stats.stalled && !self.is_marked();
-            let to_continue = FILES_MIN.saturating_sub(stats.segments as usize);
-            to_continue.max(usize::from(is_needed) * KEPT)
+            let to_continue = FILES_MIN.saturating_sub(self.stats().segments as usize);
+            to_continue.max(usize::from(!even_last) * KEPT)
         })
     }
 

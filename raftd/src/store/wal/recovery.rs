@@ -27,16 +27,18 @@
 //! ```
 //!
 //! The tail, the records between M and p, is copied to a fresh segment and synced.  The base of
-//! that segment is written last, and makes the old segment end at M.
+//! that segment is written last, and makes the old segment end at M.  Without a spare segment, as on a
+//! full disk, the tail is written again in place, and a new mark moves M behind it.
 
 use super::reader::SegmentCursor;
 use super::record::{
-    cut, put, Base, Kind, Mark, RecordHeader, SegmentId, WalPos, WalState, ENTRY_MAX,
+    cut, put, Base, Kind, Mark, RecordHeader, SegmentId, WalPos, WalState, ENTRY_MAX, MARK,
     SEGMENT_HEADER,
 };
 use super::segment::{Segment, SegmentFile, SegmentPool, Spare};
 use super::{ReplayError, ReplayedPayload, ReplayedRecord, WalError, WalIndex, GROUP_MAX};
 use crate::env::file::FileExt;
+use crate::env::random::random_u64;
 use crate::store::indirect::{IndirectRange, IndirectRanges, IndirectWrites};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -105,6 +107,8 @@ struct WalTail {
     has_mark: bool,
     /// The offset of p, the first invalid record.
     end: u64,
+    /// The offset and chain checksum before p, or before a payload whose entry was torn off.
+    whole: (u64, u32),
     /// The tail has an entry, vote, truncation or purge, which may have been acknowledged.
     needs_rewrite: bool,
     committed: Option<Vec<u8>>,
@@ -281,9 +285,14 @@ impl Recovery<'_> {
     fn reopen(mut self, newest_id: SegmentId) -> Result<RecoveredWal, WalError> {
         let newest = self.active.get(&newest_id);
         let newest = newest.ok_or(bit_rot(newest_id, SEGMENT_HEADER))?;
-        let tail = scan_tail(newest)?;
+        let mut tail = scan_tail(newest)?;
         if marked_beyond(&newest.segment, tail.end)? {
             return Err(bit_rot(newest_id, tail.end));
+        }
+        let mark_fits = tail.whole.0 + MARK as u64 <= newest.segment.size();
+        if tail.needs_rewrite && self.free.is_empty() && mark_fits {
+            self.rewrite_in_place(&newest.segment, &tail)?;
+            tail = scan_tail(newest)?;
         }
         let durable = match tail.has_mark || newest.genesis() {
             true => WalPos::new(newest_id, tail.from),
@@ -504,6 +513,30 @@ impl Recovery<'_> {
         Ok((end, chain))
     }
 
+    /// Makes `tail` durable where it is, and adds a mark.  Bytes that were durable keep their value,
+    /// so a crash meanwhile leaves at least those.
+    fn rewrite_in_place(&self, segment: &Segment, tail: &WalTail) -> io::Result<()> {
+        let ((offset, mut chain), file) = (tail.whole, self.pool.open_write(segment.id())?);
+        let from = if tail.has_mark {
+            tail.from
+        } else {
+            SEGMENT_HEADER
+        };
+        let mut bytes = vec![0; (offset - from) as usize];
+        segment.read_exact_at(&mut bytes, from)?;
+        file.write_all_at(&bytes, from)?;
+        file.sync_data()?;
+        let mark = Mark {
+            durable: WalPos::new(segment.id(), offset),
+            offset,
+            nonce: random_u64()?,
+        };
+        let (mut record, salt) = (Vec::new(), segment.salt());
+        put(&mut record, salt, &mut chain, Kind::Mark, 0, &mark.encode());
+        file.write_all_at(&record, offset)?;
+        file.sync_data()
+    }
+
     /// Fails if a missing segment had entries that are still live.
     fn check_none_missing(&self) -> Result<(), WalError> {
         let oldest = self.ring.front().map(|live| live.segment.id());
@@ -525,20 +558,14 @@ fn copy_tail(
 ) -> Result<(), WalError> {
     let mut cursor = SegmentCursor::new(segment);
     let (mut at, mut chain) = (tail.from, tail.chain);
-    let mut valid_len = image.len();
-    while at < tail.end {
+    while at < tail.whole.0 {
         let record = cursor.record(at, |head| head.follows(chain))?;
         let (head, body) = record.ok_or(bit_rot(segment.id(), at))?;
         if !matches!(head.kind, Kind::Mark | Kind::Base) {
             put(image, salt, &mut new_chain, head.kind, head.index, body);
         }
-        // Drop a trailing payload whose entry was torn off.
-        if !matches!(head.kind, Kind::Payload | Kind::Indirect) {
-            valid_len = image.len();
-        }
         (at, chain) = (head.next(at), head.chain);
     }
-    image.truncate(valid_len);
     Ok(())
 }
 
@@ -549,6 +576,7 @@ fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
         chain: newest.head.chain,
         has_mark: false,
         end: newest.first(),
+        whole: (newest.first(), newest.head.chain),
         needs_rewrite: false,
         committed: None,
     };
@@ -571,6 +599,9 @@ fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
             _ => found.needs_rewrite = true,
         }
         (found.end, chain) = (head.next(at), head.chain);
+        if !matches!(head.kind, Kind::Payload | Kind::Indirect) {
+            found.whole = (found.end, chain);
+        }
     }
     Ok(found)
 }

@@ -17,7 +17,7 @@
 //! A separate thread prepares spare segments, so that appends do not wait for it.  A segment is
 //! never reused while a reader holds it.  Only the spares, the current segment and those read most
 //! recently are open, because a long log has more segments than a process may have descriptors.
-//! The last spare is kept for recovery, which must rewrite the log's tail even on a full disk.
+//! The last spare is kept for recovery, which copies the log's tail.
 
 use super::record::{SegmentId, SEGMENT_HEADER};
 use super::WalShared;
@@ -387,6 +387,17 @@ impl SegmentPool {
             .account
             .available(Use::Segment { size, is_cow }, measure);
         available.unwrap_or(size) >= size
+    }
+
+    /// The most files that the log may keep from jobs, if it now has `live` segments.
+    pub fn files_allowed(&self, live: usize) -> usize {
+        let spares = self.spares.lock();
+        let bytes = (live + spares.ready.len() + spares.free.len()) as u64 * self.size;
+        drop(spares);
+        let allowed = (self.account).log_allowance(bytes, self.size, || Disk::of(&self.files.dir));
+        allowed.map_or(usize::MAX, |bytes| {
+            FILES_MIN.max((bytes / self.size) as usize)
+        })
     }
 
     /// Whether jobs need the space of a free file, and the log can continue without it.

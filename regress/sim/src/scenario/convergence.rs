@@ -136,7 +136,11 @@ fn explanation(state: State, fatal: &Fatal) -> Option<&'static str> {
 /// Ok if `node` is current and has no alarm.  Clears the alarms that last until a reload.
 fn check_alarms(node: &Node) -> Attempt {
     let (summary, host) = (node.summary()?, node.index());
-    let Some(alarm) = summary.alarm else {
+    // A file system that the workload has left full must announce the drop of snapshots.
+    let is_short =
+        summary.bytes_free < summary.bytes / 10 || summary.inodes_free <= summary.inodes / 10;
+    let is_due = |alarm: &String| is_short && alarm.contains("to be dropped after");
+    let Some(alarm) = summary.alarm.filter(|alarm| !is_due(alarm)) else {
         let is_current = summary.current && summary.quorum;
         return is_current
             .then_some(())

@@ -12,10 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Scripted tests of a log that fills the disks of a majority.  They run with small disks.
+//! Scripted tests of a log that fills a disk.  They run with small disks.
 
 use super::test_file::{await_that, call, TestFile};
 use super::Scenario;
+use crate::client::Error;
 use crate::host::WRITE_MAX;
 use crate::intercept::Space;
 use crate::kernel::disk::{self, FileSet};
@@ -24,9 +25,9 @@ use crate::scenario::cluster::{Cluster, CONVERGENCE_BOUND};
 use crate::scenario::fault::Fault::{Down, SlowFiles};
 use crate::scenario::fault::Outage::{Kill, Stop};
 use crate::scenario::formation::Layout;
-use crate::scenario::secs;
+use crate::scenario::{ms, secs};
 use common::ctl::MemberRole::Witness;
-use common::fs::KillPriv;
+use common::fs::{FsError, KillPriv};
 use common::msg::FsOp;
 use std::sync::Arc;
 use std::thread::{scope, sleep};
@@ -37,6 +38,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     full_log_for_stuck_peer,
     full_log_without_quorum,
     full_log_on_witness,
+    log_ahead_of_apply,
 ];
 
 /// Calls fail after this time without a quorum, and locks expire.
@@ -103,6 +105,30 @@ fn full_log_on_witness() {
     cluster.finish();
 }
 
+/// A follower receives entries faster than it applies them.  Its log leaves the space that they need.
+fn log_ahead_of_apply() {
+    let cluster = without_log_limit(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let size = disk::size(3);
+    for host in [1, 2] {
+        let bytes = 10 * size.bytes;
+        disk::set_size(host, Space { bytes, ..size });
+    }
+    let down = cluster.inject(Down(3, Stop));
+    let mut offset = 0;
+    while write(&cluster, &file, offset) != Err(Error::Fs(FsError::NoSpace)) {
+        offset += WRITE_MAX as u64;
+    }
+    overwrite(&cluster, &file, size.bytes / 2, PAUSE_MAX);
+    cluster.inject(SlowFiles(3, FileSet(u64::MAX), ms(50)));
+    cluster.heal(down);
+    cluster.retry("catch-up", || match cluster.node(3).is_current() {
+        true => Ok(()),
+        false => Err("host 3 is behind".into()),
+    });
+    cluster.finish();
+}
+
 /// Forms a cluster whose log limit is beyond its disks.
 fn without_log_limit(layout: Layout) -> Arc<Cluster> {
     let cluster = Cluster::form(layout);
@@ -115,17 +141,21 @@ fn without_log_limit(layout: Layout) -> Arc<Cluster> {
     cluster
 }
 
-/// Writes twice `bytes` to the log through host 1.  No write may take longer than `pause_max`.
-fn overwrite(cluster: &Cluster, file: &TestFile<'_>, bytes: u64, pause_max: Duration) {
+fn write(cluster: &Cluster, file: &TestFile<'_>, offset: u64) -> Result<(), Error> {
     let op = FsOp::Write {
         ino: file.ino,
-        offset: 0,
+        offset,
         len: WRITE_MAX as u32,
         append: false,
         kill_priv: KillPriv::No,
         sync: true,
     };
-    let write = || call(cluster, 1, op.clone(), vec![1; WRITE_MAX]).map_err(|e| format!("{e:?}"));
+    call(cluster, 1, op, vec![1; WRITE_MAX]).map(drop)
+}
+
+/// Writes twice `bytes` to the log through host 1.  No write may take longer than `pause_max`.
+fn overwrite(cluster: &Cluster, file: &TestFile<'_>, bytes: u64, pause_max: Duration) {
+    let write = || write(cluster, file, 0).map_err(|e| format!("{e:?}"));
     for _ in 0..2 * bytes / WRITE_MAX as u64 {
         let began = now();
         cluster.retry("write", write);
