@@ -548,15 +548,18 @@ fn a_torn_tail_is_cut_at_every_byte() {
         let bytes = torn.get_mut(&name).unwrap();
         let end = bytes.len().min(cut + tail.len());
         bytes[cut..end].copy_from_slice(&tail[..end - cut]);
-        let dir = restore(&torn);
-        let mut log = open(&dir);
-        let there = check_all(&mut log).len();
-        // A longer prefix of the file never yields fewer entries.
-        assert!(there >= 5 && there >= most, "cut at {cut}: {there}");
-        most = there;
-        append(&mut log, vec![entry(2, there as u64, 50)]);
-        drop(log);
-        assert_eq!(check_all(&mut open(&dir)).len(), there + 1);
+        // Without the spares, the tail is rewritten in place.
+        let alone = Image::from([(name.clone(), bytes.clone())]);
+        for dir in [restore(&torn), restore(&alone)] {
+            let mut log = open(&dir);
+            let there = check_all(&mut log).len();
+            // A longer prefix of the file never yields fewer entries.
+            assert!(there >= 5 && there >= most, "cut at {cut}: {there}");
+            most = there;
+            append(&mut log, vec![entry(2, there as u64, 50)]);
+            drop(log);
+            assert_eq!(check_all(&mut open(&dir)).len(), there + 1);
+        }
     }
     assert_eq!(most, 7);
 }
@@ -642,6 +645,16 @@ fn an_unmarked_tail_is_rewritten() {
     let again = restore(&moved);
     assert_eq!(segments(&mut open(&again)), [1, 3, 3]);
     assert_eq!(check_all(&mut open(&again)).len(), 3);
+    // Without a spare it stays where it is, and gets that mark.
+    let mut spareless = moved.clone();
+    spareless.retain(|name, _| name.as_path() <= Path::new("000002"));
+    let in_place = restore(&spareless);
+    let mut log = open(&in_place);
+    assert_eq!(segments(&mut log), [1, 2, 2]);
+    let mut bad = image(&in_place.0);
+    bad.get_mut(Path::new("000002")).unwrap()[5000] ^= 1;
+    let reopened = LogStore::open_with(&restore(&bad).0, &small());
+    assert!(matches!(reopened, Err(WalError::BitRot { .. })));
     // Damage to the old tail is ignored, and damage to the new one is detected.
     let mut bad = marked.clone();
     let old = bad.get_mut(Path::new("000001")).unwrap();

@@ -51,7 +51,7 @@ pub const ADVANCE_BYTES: u64 = 64 << 20;
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a peer may be silent or stuck before its log is dropped, which forces a resync.
 const RETENTION_GRACE: Duration = Duration::from_secs(60);
-/// The grace while changes wait for that log's space.  It covers the age of the peers' last pings.
+/// `RETENTION_GRACE` while changes wait for space.  It covers the age of the peers' last pings.
 const STALL_GRACE: Duration = Duration::from_secs(2);
 const _: () = assert!(2 * STALL_GRACE.as_millis() < SHRINK_MAX.as_millis());
 const PEAK_WINDOW: Duration = Duration::from_secs(3600);
@@ -308,10 +308,14 @@ pub async fn purge(consensus: Consensus, conf: watch::Receiver<Conf>) {
         let checkpoint = checkpoints.borrow_and_update().index().unwrap_or(0);
         let has_limit = conf.borrow().log_limit != 0;
         let upto = retention.purge_index(&consensus, checkpoint, has_limit);
-        let log = consensus.store.log();
+        let (store, log) = (&consensus.store, consensus.store.log());
+        // Apply cannot see a request that comes after its last entry.
+        if store.account().take_checkpoint_request(store.committed()) {
+            store.trigger_checkpoint();
+        }
         if is_stalled(&consensus) {
             // Bypass openraft: it waits for apply, which waits for space.
-            consensus.store.trigger_checkpoint();
+            store.trigger_checkpoint();
             if let Err(e) = log.release(upto) {
                 log_warn!(e, "log");
             }

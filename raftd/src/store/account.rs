@@ -29,7 +29,7 @@
 //!
 //! The log grows faster than reports are committed, so it can take promised space.  It may borrow
 //! that for spares and for entries up to the checkpoint, which a job takes back with `claim_log`.
-//! Later entries cannot be freed, and stay within `log_allowance`.
+//! Later entries cannot be freed, so beyond `log_allowance` the log waits for a checkpoint.
 
 use super::reserves::{inode_floor, is_exhausted, Backlog, Use};
 use crate::env::file::Disk;
@@ -43,6 +43,8 @@ const LOG_MIN: u64 = 4 << 20;
 /// An allowance for the copies that one entry makes for snapshots.  For more, its jobs take the
 /// space of dead files and spare segments themselves (file_io.rs).
 const COPY_BYTES: u64 = 8 << 20;
+/// With plenty of space, the log may always grow to this size, which the default reserve covers.
+const LOG_ALLOWANCE_MIN: u64 = 512 << 20;
 
 /// The most that a log entry allocates, apart from the bytes of copies.
 #[derive(Clone, Copy, Debug, Default)]
@@ -87,6 +89,8 @@ struct State {
     proposed: u64,
     /// The log needs a checkpoint at this entry.
     checkpoint_at: Option<u64>,
+    /// The running checkpoint waits for sync(2) or for space, which may in turn need new entries.
+    is_checkpoint_blocked: bool,
 }
 
 #[derive(Debug, Default)]
@@ -122,8 +126,9 @@ impl Account {
         bytes + files > 0 && self.available(Use::Apply, measure) == Some(0)
     }
 
-    /// The bytes that the log, which now has `log` bytes, may keep from the changes that can still be
-    /// admitted.  None on a disk with plenty of space, or one that other programs have filled.
+    /// The bytes that the log may occupy without taking promised space, if it now has `log` bytes in
+    /// segments of `size`.  None if it must not wait: nothing is promised, other programs have filled
+    /// the disk, or the checkpoint may itself be waiting for the log.
     pub(super) fn log_allowance(
         &self,
         log: u64,
@@ -142,11 +147,27 @@ impl Account {
         .floor(disk.all);
         let has_plenty = Use::Optimization.available(state.backlog.subtract_from(disk)) > 0;
         let owed = promised.saturating_add(state.backlog.bytes + floor);
-        (!has_plenty && !is_exhausted(disk)).then(|| (disk.free + log).saturating_sub(owed))
+        let least = u64::from(has_plenty) * scaled(LOG_ALLOWANCE_MIN);
+        let may_wait = state.capacity > 0 && !is_exhausted(disk) && !state.is_checkpoint_blocked;
+        may_wait.then(|| (disk.free + log).saturating_sub(owed).max(least))
     }
 
     pub(super) fn request_checkpoint(&self, index: u64) {
-        self.state.lock().checkpoint_at.get_or_insert(index);
+        self.state.lock().checkpoint_at = Some(index);
+    }
+
+    /// Whether the log has requested a checkpoint that is possible with entry `applied`.
+    pub fn take_checkpoint_request(&self, applied: u64) -> bool {
+        let requested = &mut self.state.lock().checkpoint_at;
+        requested.take_if(|at| *at <= applied).is_some()
+    }
+
+    pub(super) fn is_checkpoint_blocked(&self) -> bool {
+        self.state.lock().is_checkpoint_blocked
+    }
+
+    pub(super) fn set_checkpoint_blocked(&self, is_blocked: bool) {
+        self.state.lock().is_checkpoint_blocked = is_blocked;
     }
 
     pub(super) fn set_usage(&self, used: u64, capacity: u64) {
@@ -194,11 +215,8 @@ impl Account {
         self.state.lock().is_behind = is_behind;
     }
 
-    /// Counts an applied entry.  Returns whether the log has asked for a checkpoint there.
-    pub(super) fn count_entry(&self, index: u64, bytes: u64) -> bool {
-        let mut state = self.state.lock();
-        state.current.logged += bytes;
-        state.checkpoint_at.take_if(|at| *at <= index).is_some()
+    pub(super) fn count_entry(&self, bytes: u64) {
+        self.state.lock().current.logged += bytes;
     }
 
     /// Enters a queued job.

@@ -132,8 +132,6 @@ struct TriggerState {
     /// Only the purge of a snapshot calls for a checkpoint, which can then take its time.
     is_purge_due: bool,
     running: bool,
-    /// The current checkpoint waits for sync(2) or for space, which may in turn need apply.
-    is_blocked: bool,
     stop: bool,
     waiting: Vec<oneshot::Sender<bool>>,
 }
@@ -287,7 +285,7 @@ pub(super) async fn make_space(store: &Store, need: Need) {
     };
     let is_blocked = || {
         let is_stuck = store.queues.slowest().is_some_and(|(_, age)| age >= RETRY);
-        is_stuck || store.trigger.state.lock().is_blocked
+        is_stuck || store.account().is_checkpoint_blocked()
     };
     let mut outcome = None;
     while !(is_optional && is_blocked()) {
@@ -318,7 +316,7 @@ fn run(store: &Store) {
         let (waiting, kind) = store.trigger.wait(is_pending || compactor.is_pending);
         result = checkpoint(store, kind);
         last = kind;
-        store.trigger.state.lock().is_blocked = false;
+        store.account().set_checkpoint_blocked(false);
         if result && (kind != Kind::Background || released.elapsed() >= INTERVAL) {
             // Return the freed overlay and LMDB's mapped pages to the system.
             common::sys::memory::trim_heap();
@@ -437,7 +435,7 @@ fn register(store: &Store, dirty: &DirtyFiles) -> bool {
     let ticket = store.data.register(dirty);
     let ticket = ticket.unwrap_or_else(|e| fatal!(e, "checkpoint"));
     while !ticket.wait_timeout(SYNC_GRACE) {
-        store.trigger.state.lock().is_blocked = true;
+        store.account().set_checkpoint_blocked(true);
         if store.trigger.state.lock().stop {
             log_info!("checkpoint: skipped: sync(2) has not returned");
             return false;
@@ -477,7 +475,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
                     log_warnx!("checkpoint: {e}");
                 }
                 store.set_alarm(Some(format!("checkpoint: {e}")));
-                store.trigger.state.lock().is_blocked = true;
+                store.account().set_checkpoint_blocked(true);
                 if store.trigger.pause() {
                     return false;
                 }

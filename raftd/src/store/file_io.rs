@@ -23,7 +23,7 @@
 use super::checkpoint::PURGE_POLL;
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
-use super::reserves::{is_exhausted, Backlog, Use};
+use super::reserves::{is_exhausted, Backlog};
 use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::is_full;
@@ -108,8 +108,10 @@ impl Worker {
         let (mut has_failed, mut has_freed) = (false, false);
         let (mut turns, claim) = (0..SEGMENTS_MAX, Cell::new(None));
         let mut shrink_log = |has_failed| {
-            claim.set(Some(store.account().claim_log()));
-            !turns.is_empty() && self.shrink_log(index, has_failed) && turns.next().is_some()
+            let claim_log = || claim.set(Some(store.account().claim_log()));
+            !turns.is_empty()
+                && self.shrink_log(index, has_failed, claim_log)
+                && turns.next().is_some()
         };
         // A preallocation that does not fit is skipped rather than retried.
         if job.backlog().preallocated > 0 && store.is_overdrawn() {
@@ -197,21 +199,18 @@ impl Worker {
 
     /// Takes a segment from the log for a job of entry `index`: a spare, or one that the purge after
     /// the last checkpoint frees.  False if there is none, or another program is taking all space.
-    fn shrink_log(&self, index: u64, has_failed: bool) -> bool {
+    fn shrink_log(&self, index: u64, has_failed: bool, claim_log: impl Fn()) -> bool {
         let (store, is_replay) = (&self.store, self.store.is_inherited(index));
         let free = || store.data.disk().map_or(0, |disk| disk.free);
         let (before, began) = (free(), Instant::now());
-        if !is_replay && store.data.disk().is_ok_and(is_exhausted) {
-            return false;
-        }
-        while !store.log.remove_spare(is_replay && has_failed) {
-            if has_failed || began.elapsed() >= SHRINK_MAX {
+        let may_take = is_replay || !store.data.disk().is_ok_and(is_exhausted);
+        while !(may_take && store.log.remove_spare(is_replay && has_failed)) {
+            claim_log();
+            let is_over = has_failed || !may_take || began.elapsed() >= SHRINK_MAX;
+            if is_over || free() > before && !store.is_overdrawn() {
                 return free() > before;
             }
             sleep_blocking(PURGE_POLL);
-            if store.account().available(Use::Apply, || store.data.disk()) > Some(0) {
-                break;
-            }
         }
         true
     }

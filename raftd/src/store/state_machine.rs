@@ -242,7 +242,8 @@ impl Applier {
             .indirect()
             .raise_applied(store.queues.end_entry(index));
         note_usage(store);
-        if store.account().count_entry(index, bytes) {
+        store.account().count_entry(bytes);
+        if store.account().take_checkpoint_request(index) {
             store.trigger_checkpoint();
         }
         drop(cursor);
@@ -395,11 +396,12 @@ impl Applier {
     }
 }
 
-/// Tells the account how far the file system may grow: to this node's report, which can become the
-/// smallest at any time, or to the capacity if this node does not count for that.
+/// Tells the account how far the file system may grow: to the larger of its capacity and this node's
+/// report, which can become the capacity at any time.  A resync applies nothing meanwhile.
 fn note_usage(store: &Store) {
+    let applies_data = !store.is_witness() && !store.is_resyncing();
     let view = store.meta.read();
-    if let Some(totals) = superblock::load(&view).ok().filter(|_| !store.is_witness()) {
+    if let Some(totals) = superblock::load(&view).ok().filter(|_| applies_data) {
         let own = capacity::reported(&view, store.identity.node).unwrap_or(None);
         let bytes = own.into_iter().chain(totals.capacity).map(|it| it.bytes);
         let used = totals.disk_blocks().saturating_mul(BLOCK);

@@ -343,7 +343,10 @@ impl WalIndex for LogShared {
     fn progress(&self) -> Option<(u64, u64)> {
         let log_index = self.lock();
         let checkpoint = log_index.progress?.checkpointed.unwrap_or(0);
-        Some((checkpoint, log_index.committed?.index))
+        Some((
+            checkpoint,
+            log_index.committed?.index.min(log_index.flushed?),
+        ))
     }
 }
 

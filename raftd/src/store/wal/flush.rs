@@ -19,7 +19,7 @@ use super::record::{
     pad, put, put_header, record_len, Base, Mark, SegmentId, WalPos, WalState, MARK, SEGMENT_HEADER,
 };
 use super::recovery::{LiveSegment, RecoveredWal};
-use super::segment::{Segment, SegmentPool, Spare, KEPT};
+use super::segment::{Segment, SegmentPool, Spare, FILES_MIN, KEPT};
 use super::{
     add, FlushCallback, Kind, Record, WalIndex, WalOptions, WalShared, WrittenEntry, GROUP_MAX,
 };
@@ -56,8 +56,9 @@ const COPIED_MAX: usize = 1 << 20;
 const IOV_MAX: usize = 1024;
 /// Delay between write attempts on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
-/// Delay between the checks for a checkpoint that the log awaits.
+/// How often the log checks for a checkpoint that it awaits, and when it begins to count as stalled.
 const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
+const CHECKPOINT_GRACE: Duration = Duration::from_secs(2);
 
 enum Next {
     Work,
@@ -274,7 +275,7 @@ impl Flusher {
 
     /// Writes and syncs a standalone durability marker, with the commit index if that has changed.
     fn mark(&mut self) -> io::Result<()> {
-        // Only a segment to which recovery has copied a tail can be this full.
+        // Only a segment whose tail recovery has rewritten can be this full.
         if !self.mark_fits() {
             self.roll()?;
         }
@@ -296,22 +297,23 @@ impl Flusher {
     }
 
     /// Whether a checkpoint must come before the next segment, because the part of the log that only
-    /// a checkpoint frees would take promised space.  Asks for one a segment earlier.
+    /// a checkpoint frees would take promised space.  Requests that checkpoint one segment early.
     fn must_await_checkpoint(&self) -> bool {
         let Some((checkpoint, committed)) = self.index.progress() else {
             return false;
         };
         let ends = self.ring.iter().filter_map(|live| live.last_index);
-        let ends = Vec::from_iter(ends.filter(|end| *end > checkpoint));
-        let (allowed, needed) = (
-            self.pool.files_allowed(self.ring.len()),
-            ends.len() + 1 + KEPT,
-        );
-        if let Some(end) = ends.last().filter(|_| needed >= allowed) {
-            self.pool.account.request_checkpoint(*end);
+        let mut ends = ends.filter(|end| *end > checkpoint);
+        let Some(first) = ends.next() else {
+            return false;
+        };
+        let needed = ends.count() + FILES_MIN;
+        let allowed = self.pool.files_allowed(self.ring.len());
+        if needed >= allowed {
+            self.pool.account.request_checkpoint(first);
         }
-        // Committing the entries of that segment may need the next.
-        needed > allowed && ends.first().is_some_and(|end| *end <= committed)
+        // An uncommitted entry may need a later one to commit it.
+        needed > allowed && first <= committed
     }
 
     /// Waits for a spare beyond the KEPT ones, and for a checkpoint if necessary.  Meanwhile writes
@@ -320,12 +322,14 @@ impl Flusher {
         self.mark_and_retire()?;
         let shared = self.shared.clone();
         let counters = &shared.counters;
-        let mut seen = 0;
+        let (mut seen, began) = (0, Instant::now());
         loop {
             self.write_ahead_of_queue(seen)?;
             seen = self.pending.len();
             let awaits_checkpoint = self.must_await_checkpoint();
-            let no_space = counters.no_space.load(Ordering::Relaxed) || awaits_checkpoint;
+            let is_late = awaits_checkpoint && began.elapsed() >= CHECKPOINT_GRACE;
+            let no_space =
+                counters.no_space.load(Ordering::Relaxed) || is_late && !self.pool.has_plenty();
             let mut queue = shared.queue.lock();
             // On close, take even the spare kept for recovery: the final mark makes it unnecessary.
             let left = if queue.closed && !no_space { 0 } else { KEPT };

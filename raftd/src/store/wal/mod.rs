@@ -272,7 +272,7 @@ pub trait WalIndex: Send + Sync + 'static {
     fn recovered(&self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError>;
     /// Receives the entries of a group, after its sync and before its callbacks.
     fn flushed(&self, entries: &[WrittenEntry]);
-    /// The index of the last checkpoint, and the commit index; None without a state machine.
+    /// The index of the last checkpoint, and the highest that is committed and flushed, if known.
     fn progress(&self) -> Option<(u64, u64)>;
 }
 

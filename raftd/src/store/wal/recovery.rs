@@ -27,8 +27,8 @@
 //! ```
 //!
 //! The tail, the records between M and p, is copied to a fresh segment and synced.  The base of
-//! that segment is written last, and makes the old segment end at M.  Without a spare segment, as on a
-//! full disk, the tail is written again in place, and a new mark moves M behind it.
+//! that segment is written last, and makes the old segment end at M.  If an earlier recovery has used
+//! the last spare of a full disk, the tail is written again in place, and a new mark follows it.
 
 use super::reader::SegmentCursor;
 use super::record::{
@@ -277,7 +277,8 @@ impl Recovery<'_> {
     /// | after a new base, with no whole record to keep | no | yes | in the previous segment |
     /// | in or after a new segment's first group | yes | yes | in a copy of the tail |
     ///
-    /// A clean stop is the first case.  In the last two, no mark covers the newest segment's base,
+    /// A clean stop is the first case, and so is the result of `rewrite_in_place`.
+    /// In the last two, no mark covers the newest segment's base,
     /// so M is the end of the previous segment.  The log's first base is synced by `create`.
     ///
     /// A crash in `rewrite` leaves the same case if the copy has no base yet, and the last case
@@ -291,7 +292,7 @@ impl Recovery<'_> {
         }
         let mark_fits = tail.whole.0 + MARK as u64 <= newest.segment.size();
         if tail.needs_rewrite && self.free.is_empty() && mark_fits {
-            self.rewrite_in_place(&newest.segment, &tail)?;
+            self.rewrite_in_place(newest, &tail)?;
             tail = scan_tail(newest)?;
         }
         let durable = match tail.has_mark || newest.genesis() {
@@ -513,19 +514,21 @@ impl Recovery<'_> {
         Ok((end, chain))
     }
 
-    /// Makes `tail` durable where it is, and adds a mark.  Bytes that were durable keep their value,
-    /// so a crash meanwhile leaves at least those.
-    fn rewrite_in_place(&self, segment: &Segment, tail: &WalTail) -> io::Result<()> {
-        let ((offset, mut chain), file) = (tail.whole, self.pool.open_write(segment.id())?);
+    /// Makes `tail` durable where it is, and adds a mark.  Like every append, this assumes that a
+    /// torn write keeps the bytes that it does not change.
+    fn rewrite_in_place(&self, newest: &ActiveSegment, tail: &WalTail) -> Result<(), WalError> {
+        let (segment, file) = (&newest.segment, self.pool.open_write(newest.segment.id())?);
         let from = if tail.has_mark {
             tail.from
         } else {
             SEGMENT_HEADER
         };
-        let mut bytes = vec![0; (offset - from) as usize];
+        let mut bytes = vec![0; (tail.whole.0 - from) as usize];
         segment.read_exact_at(&mut bytes, from)?;
         file.write_all_at(&bytes, from)?;
         file.sync_data()?;
+        // Pages that a failed sync left clean may have been evicted since the first scan.
+        let (offset, mut chain) = scan_tail(newest)?.whole;
         let mark = Mark {
             durable: WalPos::new(segment.id(), offset),
             offset,
@@ -534,7 +537,7 @@ impl Recovery<'_> {
         let (mut record, salt) = (Vec::new(), segment.salt());
         put(&mut record, salt, &mut chain, Kind::Mark, 0, &mark.encode());
         file.write_all_at(&record, offset)?;
-        file.sync_data()
+        Ok(file.sync_data()?)
     }
 
     /// Fails if a missing segment had entries that are still live.

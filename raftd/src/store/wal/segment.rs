@@ -389,7 +389,7 @@ impl SegmentPool {
         available.unwrap_or(size) >= size
     }
 
-    /// The most files that the log may keep from jobs, if it now has `live` segments.
+    /// `Account::log_allowance` in files, for a log that now has `live` segments.
     pub fn files_allowed(&self, live: usize) -> usize {
         let spares = self.spares.lock();
         let bytes = (live + spares.ready.len() + spares.free.len()) as u64 * self.size;
