@@ -91,6 +91,25 @@ fn the_copies_of_a_truncation_can_take_the_space_of_their_source() {
     }
 }
 
+/// Only its blocks are charged, so it must not need space for its holes.
+#[test]
+fn the_copy_of_a_sparse_extent_needs_only_its_blocks() {
+    let Some((dir, data, _tmpfs)) = small_disk() else {
+        return;
+    };
+    let mut node = Node::open(&dir.0);
+    node.run(head());
+    let ino = node.create("f");
+    let last_byte = || write(ino, WriteAt::Offset(MIB - 1));
+    node.op(last_byte(), b"a").unwrap();
+    node.op(copy::take("s"), b"").unwrap();
+    node.checkpoint();
+    fs::write(data.join("guest"), vec![1; 15 * MIB as usize]).unwrap();
+    node.op(last_byte(), b"b").unwrap();
+    node.checkpoint();
+    assert_eq!(node.store.alarm(), None);
+}
+
 /// The count of fs/file_limit.rs equals the files on the disk, and stops at the limit.
 #[test]
 fn local_files_are_counted_and_limited() {

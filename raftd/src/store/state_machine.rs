@@ -44,8 +44,8 @@ use crate::fs::{self, capacity, superblock, Change, DataOp, Verdict};
 use crate::meta::{self, MetaError, View};
 use crate::metrics::APPLY;
 use crate::util::invalid;
+use common::fatal;
 use common::fs::{FallocateMode, NodeId, Time, BLOCK};
-use common::{fatal, log_warn};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{OptionalSend, RaftLogReader, RaftSnapshotBuilder};
@@ -230,10 +230,9 @@ impl Applier {
                 applied.payload_len = cmd.payload.len;
                 bytes += u64::from(cmd.payload.len);
                 is_purge = matches!(cmd.op, Op::PurgeSnapshot);
-                let is_only_voter = cursor.membership.voter_ids().count() < 2;
                 (applied.time, applied.origin) = (cmd.time, cmd.origin);
                 applied.is_self_contained = cmd.op.is_self_contained();
-                self.apply_command(entry.log_id, steps, is_only_voter, &mut applied);
+                self.apply_command(entry.log_id, steps, &mut applied);
             }
         }
         cursor.last_applied = Some(entry.log_id);
@@ -256,20 +255,17 @@ impl Applier {
     }
 
     /// Applies each operation of a command, and collects the results in `applied`.
-    fn apply_command(
-        &self,
-        log_id: LogId,
-        steps: &[Step],
-        is_only_voter: bool,
-        applied: &mut Applied,
-    ) {
+    fn apply_command(&self, log_id: LogId, steps: &[Step], applied: &mut Applied) {
         let index = log_id.index;
         if steps.is_empty() {
             self.save_position(log_id, None);
         }
         for (i, step) in steps.iter().enumerate() {
             let ends = (i + 1 == steps.len()).then_some(log_id);
-            let (verdict, changes) = self.apply_metadata((index, i), step, ends, is_only_voter);
+            let apply = || self.apply_metadata((index, i), step, ends);
+            // After an error the overlay may hold half an entry, which only a restart discards.
+            let (verdict, changes) = blocking(step.0.op.is_long(), apply)
+                .unwrap_or_else(|e| self.store.exit_on_error(e, &format!("apply {index}")));
             if let (Op::StartSession { node, nonce, .. }, Verdict::Done(Ok(_))) =
                 (&step.0.op, &verdict)
             {
@@ -289,31 +285,9 @@ impl Applier {
         }
     }
 
-    /// Calls `try_apply_metadata`, and restarts or exits on an error.
-    fn apply_metadata(
-        &self,
-        at @ (index, _): (u64, usize),
-        step @ (cmd, _): &Step,
-        ends: Option<LogId>,
-        is_only_voter: bool,
-    ) -> (Verdict, Vec<Change>) {
-        match blocking(cmd.op.is_long(), || self.try_apply_metadata(at, step, ends)) {
-            Ok(done) => done,
-            // The overlay may hold half an entry, which only a restart discards.  A resync fixes
-            // local damage, but not a record that is inconsistent on all nodes.
-            Err(e @ (MetaError::Damaged { .. } | MetaError::Lmdb(_)))
-                if e.is_damage() && !is_only_voter =>
-            {
-                log_warn!(e, "apply {index}");
-                self.store.restart_to_resync()
-            }
-            Err(e) => fatal!(e, "apply {index}"),
-        }
-    }
-
     /// Applies one operation to the metadata, and queues its file I/O (none on a witness).  `at` is
     /// the entry's index and the operation's number; `ends` is the log ID if that is the last one.
-    fn try_apply_metadata(
+    fn apply_metadata(
         &self,
         at @ (index, _): (u64, usize),
         step: &Step,

@@ -41,7 +41,8 @@ impl Data {
         len: u64,
     ) -> io::Result<()> {
         // Counting the journal too makes this node report its capacity before the disk is full.
-        let size = bytes.len() as u64;
+        let blocks = bytes.chunks(BLOCK as usize).filter(|block| has_data(block));
+        let size = blocks.count() as u64 * BLOCK;
         self.account_write(size + inodes::protect_bytes(&self.dir, size))?;
         let _name = self
             .new_copies
@@ -84,9 +85,12 @@ impl Data {
     }
 }
 
+fn has_data(block: &[u8]) -> bool {
+    block.iter().any(|byte| *byte != 0)
+}
+
 /// Writes `bytes` to an empty file, except the blocks that are all zeros.
 fn write_sparse(file: &File, bytes: &[u8]) -> io::Result<()> {
-    let has_data = |block: &[u8]| block.iter().any(|byte| *byte != 0);
     let blocks: Vec<bool> = bytes.chunks(BLOCK as usize).map(has_data).collect();
     let mut at = 0;
     for run in blocks.chunk_by(PartialEq::eq) {

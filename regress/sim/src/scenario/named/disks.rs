@@ -31,7 +31,7 @@ use common::fs::{Fallocate, FallocateMode, InodeNo, KillPriv, BLOCK};
 use common::msg::FsOp;
 use common::xattr::XattrMode;
 use raftd::env::tuning::orders_allocation;
-use raftd::fs::inode::getattr;
+use raftd::fs::inode::{getattr, inode_key};
 use raftd::store::reserves::Use;
 use raftd::store::salvage::offline::OfflineStore;
 use std::fs;
@@ -42,6 +42,7 @@ use std::time::Duration;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     damaged_records,
+    damaged_records_of_founder,
     damaged_records_on_full_disk,
     damaged_log_on_full_disk,
     zero_page_size,
@@ -71,6 +72,26 @@ fn damaged_records() {
         cluster.inject(FlipBit(host, Area::Meta));
     }
     cluster.heal(cluster.inject(Down(host, Stop)));
+    cluster.finish();
+}
+
+/// The founder also resyncs if it finds the damage while it replays its time as the only voter.
+fn damaged_records_of_founder() {
+    let cluster = Cluster::form(Layout::tokens(3));
+    cluster.workload.finish(&[]);
+    let kill = cluster.inject(Down(1, Kill));
+    let path = data_directory(1).join("meta/data.mdb");
+    let mut bytes = fs::read(&path).expect("database");
+    let key = inode_key(InodeNo::ROOT);
+    for at in 0..bytes.len() - key.len() - 1 {
+        bytes[at + key.len() + 1] ^= u8::from(bytes[at..].starts_with(&key));
+    }
+    fs::write(path, bytes).expect("database");
+    let node = cluster.node(1);
+    node.edit().had_damage = true;
+    node.edit().had_bit_flip = true;
+    disk::note_corrupt_metadata(1);
+    cluster.heal(kill);
     cluster.finish();
 }
 

@@ -68,8 +68,9 @@ pub fn all() -> Vec<Scenario> {
     lists.concat()
 }
 
+/// Such disks also come with fewer checkpoints, and so with longer replays.
 pub fn needs_small_disks(name: &str) -> bool {
-    full_log::SCENARIOS.iter().any(|named| named.0 == name)
+    name == "damaged_records_of_founder" || full_log::SCENARIOS.iter().any(|named| named.0 == name)
 }
 
 /// No faults; measures the speed of the simulator.
