@@ -141,8 +141,13 @@ impl Cluster {
             .filter_map(|n| Some(n.log().ok()?.first))
             .max()?;
         let is_behind = |node: &Node| node.log().is_ok_and(|log| log.last + 1 < first);
-        let lacks_data =
-            |node: &Arc<Node>| node.is_witness || is_behind(node) || node.is_resyncing();
+        // With a full log it cannot lead either, and it frees only what a data node has applied.
+        let full = group.iter().filter(|n| n.is_witness && n.has_full_log());
+        let kept = full.filter_map(|n| Some(n.log().ok()?.checkpoint)).max();
+        let needs_witness = |node: &Node| node.log().is_ok_and(|log| Some(log.last) < kept);
+        let lacks_data = |node: &Arc<Node>| {
+            node.is_witness || is_behind(node) || needs_witness(node) || node.is_resyncing()
+        };
         let has_witness = group.iter().any(|node| node.is_witness);
         (has_witness && group.iter().all(lacks_data)).then_some("no complete copy of the file data")
     }

@@ -26,7 +26,7 @@ use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use common::ctl::CtlReq;
+use common::ctl::{CtlReq, MemberRole::Voter};
 use common::fs::{Fallocate, FallocateMode, InodeNo, KillPriv, BLOCK};
 use common::msg::FsOp;
 use common::xattr::XattrMode;
@@ -77,8 +77,15 @@ fn damaged_records() {
 
 /// The founder also resyncs if it finds the damage while it replays its time as the only voter.
 fn damaged_records_of_founder() {
-    let cluster = Cluster::form(Layout::tokens(3));
+    let cluster = Cluster::form(Layout::tokens(1));
     cluster.workload.finish(&[]);
+    cluster.heal(cluster.inject(Down(1, Stop)));
+    cluster.expect_members();
+    TestFile::create(&cluster, "file");
+    for _ in 0..2 {
+        cluster.join(&cluster.add_host(Voter), Voter, &cluster.node(1));
+    }
+    cluster.expect_members();
     let kill = cluster.inject(Down(1, Kill));
     let path = data_directory(1).join("meta/data.mdb");
     let mut bytes = fs::read(&path).expect("database");
