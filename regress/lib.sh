@@ -363,10 +363,11 @@ disk_image() {
 }
 
 # use_excess_inodes DIRECTORY: leaves DISK_INODES free, since XFS has at least five for each MiB.
+# raftd does not use the last 1024 there.
 use_excess_inodes() {
 	[ -n "${DISK_INODES-}" ] || return 0
 	mkdir -p "$1/lost+found" &&
-	    seq -f "$1/lost+found/%g" $(($(stat -f -c %d "$1") - DISK_INODES)) | xargs -r touch
+	    seq -f "$1/lost+found/%g" $(($(stat -f -c %d "$1") - DISK_INODES - 1024)) | xargs -r touch
 }
 
 # disk_mount N SIZE: an empty one.

@@ -28,6 +28,9 @@ use std::sync::atomic::Ordering;
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// A copy-on-write file system is made to commit after this many preallocated bytes.
 const PREALLOCATED_MAX: u64 = 64 << 20;
+/// XFS can refuse inodes that it reports as free: xfs_dialloc checks its limit with a counter that
+/// is off by up to 128 for each processor.
+const XFS_UNCERTAIN_INODES: u64 = 1024;
 
 impl Data {
     /// Whether an overwrite may need free space.
@@ -63,6 +66,8 @@ impl Data {
         let counted = self.counted.load(Ordering::Relaxed);
         let unsynced = u64::from(self.is_cow()) * self.written().saturating_sub(counted);
         disk.free = disk.free.saturating_sub(unsynced);
+        let uncertain = u64::from(self.kind == FsKind::Xfs) * XFS_UNCERTAIN_INODES;
+        disk.inodes_free = disk.inodes_free.saturating_sub(uncertain);
         Ok((disk, unsynced))
     }
 
