@@ -651,6 +651,19 @@ fn an_unmarked_tail_is_rewritten() {
     let in_place = restore(&spareless);
     let mut log = open(&in_place);
     assert_eq!(segments(&mut log), [1, 2, 2]);
+    // A crash at any byte of that mark, with or without garbage after it.
+    let name = Path::new("000002");
+    let (old, new) = (&spareless[name], &image(&in_place.0)[name]);
+    let changed = Vec::from_iter((0..new.len()).filter(|i| old[*i] != new[*i]));
+    assert!(changed.len() > 8);
+    for (&cut, rest) in changed.iter().zip([0, 0xa5].into_iter().cycle()) {
+        let mut torn = spareless.clone();
+        let bytes = torn.get_mut(name).unwrap();
+        bytes[..cut].copy_from_slice(&new[..cut]);
+        bytes[cut..cut + 100].fill(rest);
+        let dir = restore(&torn);
+        assert_eq!(check_all(&mut open(&dir)).len(), 3, "cut at {cut}");
+    }
     let mut bad = image(&in_place.0);
     bad.get_mut(Path::new("000002")).unwrap()[5000] ^= 1;
     let reopened = LogStore::open_with(&restore(&bad).0, &small());

@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Demand {
-    /// The bytes of data blocks to be written, and the number of their files.
+    /// The bytes of data blocks to be written, the number of their files, and their size with holes.
     pub data: u64,
     pub files: u64,
+    pub size: u64,
     /// New inodes and hard links, and how many of them adopt their data from a snapshot.
     pub names: u64,
     pub adopted: u64,

@@ -52,7 +52,8 @@ fn records(demand: Demand) -> u64 {
         demand.values.div_ceil(Kept::RECORD_BYTES),
         extents.div_ceil(EXTENTS_PER_RECORD),
         // Checksum files, with four bytes for each block.
-        demand.files.min(blocks / BLOCKS_WITHOUT_CHECKSUM_FILE) + blocks / (BLOCK / 4),
+        (demand.files).min(demand.size / BLOCK / BLOCKS_WITHOUT_CHECKSUM_FILE),
+        blocks / (BLOCK / 4),
     ];
     parts.into_iter().fold(1, u64::saturating_add)
 }
@@ -113,6 +114,19 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sparse_file_needs_a_checksum_file_too() {
+        let of_size = |size| {
+            records(Demand {
+                data: 100 * BLOCK,
+                files: 100,
+                size: 100 * size,
+                ..Demand::default()
+            })
+        };
+        assert!(of_size(1 << 20) >= of_size(BLOCK) + 90);
+    }
 
     #[test]
     fn a_log_first_takes_the_extra_space_of_its_node() {

@@ -58,6 +58,9 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     let (mut reported, mut reported_files, mut proposed_pressure) = (None, None, None);
     let dir = consensus.store.dir();
     let mut detector = PressureDetector::new(block_in_place(|| Baseline::load(dir)));
+    if let Err(e) = block_in_place(|| consensus.store.find_holes()) {
+        log_warnx!("disk: {e}");
+    }
     let mut overwrites = LimitReporter::default();
     let mut unallocated_log = u64::MAX;
     loop {
@@ -81,7 +84,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
                 consensus.submit(op, FOREVER).await;
             }
         }
-        if let Some(mut disk) = disk.filter(|disk| !detector.should_wait(disk, &consensus.store)) {
+        if let Some(mut disk) = disk {
             // Prefer a proposal that is not applied yet: apply may be stalled.  Otherwise use the
             // state, which a proposal of the previous raftd can still change.
             let applied = capacity::has_disk_pressure(&consensus.store.meta().read(), node);
@@ -93,6 +96,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             let was_active = proposed_pressure.unwrap_or(applied);
             let files = reported_files.unwrap_or(disk.files.nodes.get(&node).copied());
             let lacks_inodes = has_inode_pressure(&disk, files, was_active);
+            let wait = detector.wait(&disk, &consensus.store);
             let active = detector.has_pressure(&disk, was_active) || lacks_inodes;
             if let Some(baseline) = detector.unsaved() {
                 // After a failure, the next measurement tries again.
@@ -102,6 +106,10 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             }
             if let Some(last) = reported {
                 disk.discount_preallocation(last);
+                if let Some(growth) = wait {
+                    let bytes = disk.capacity.bytes.max(last.bytes.saturating_sub(growth));
+                    disk.capacity = Capacity { bytes, ..last };
+                }
             }
             let mut mark = (active != was_active).then_some(Op::DiskPressure { node, active });
             let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), disk.capacity);
@@ -111,12 +119,13 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             let may_limit = consensus.store.cluster_version() >= file_limit::SINCE;
             if let Some(limit) = disk
                 .next_file_limit(files)
-                .filter(|_| may_limit && !lacks_inodes)
+                .filter(|_| may_limit && !lacks_inodes && wait.is_none())
             {
                 reported_files = Some(limit);
                 ops.push(Op::FileLimit { node, limit });
             }
-            if !disk.is_stalled && reported.is_none_or(|last| disk.is_worth_reporting(last)) {
+            let is_new = reported.map_or(wait.is_none(), |last| disk.is_worth_reporting(last));
+            if is_new && !disk.is_stalled {
                 reported = Some(disk.capacity);
                 account.count_report(Some(bytes));
                 ops.push(Op::Capacity {

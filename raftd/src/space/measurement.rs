@@ -49,9 +49,9 @@ pub struct Measurement {
     pub file_bytes: u64,
     /// Bytes not used by other programs: file data, log, metadata, journals and free space.
     pub ours: u64,
-    /// False if `ours` is only a lower bound: while backing files are being removed, the log or the
-    /// database changes its size, or space is being preallocated.
-    pub is_exact: bool,
+    /// By how much `ours` may be too low, because freed space returns late.  None if that is unknown:
+    /// a removal is queued, the log or the database changes its size, or space is being preallocated.
+    pub error: Option<u64>,
     pub local: Disk,
     /// Bytes of the log, the metadata and the journals.
     pub overhead: u64,
@@ -135,8 +135,7 @@ pub fn measure(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<Me
 fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(Measurement, u64)> {
     let (meta, data) = (store.meta(), store.data());
     // A segment or a database is unlinked some time before its blocks are freed.
-    let is_freeing =
-        || store.log().stats().is_removing || meta.is_freeing() || !data.is_reclaimed();
+    let is_shrinking = || store.log().stats().is_removing || meta.is_freeing();
     let overhead = store.overhead_bytes()?;
     // Apply changes the usage and the backlog together, under the lock that this view holds.
     let view = meta.read();
@@ -147,21 +146,21 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     let dead_files = u64::from(!is_stalled) * store.account().dead_files();
     drop(view);
     let map = meta.space()?;
-    let was_freeing = backlog.cut + backlog.removals > 0 || is_freeing();
+    let (was_shrinking, was_freeing) = (is_shrinking(), backlog.cut > 0 || !data.is_reclaimed());
+    let holes = store.holes();
     let (local, unsynced) = data.measure()?;
     let after = superblock::load(&meta.read())?;
-    let drained = backlog
-        .bytes
-        .saturating_sub(store.account().backlog().bytes);
+    let last_backlog = store.account().backlog();
+    let drained = backlog.bytes.saturating_sub(last_backlog.bytes);
     let [first, last] = [before, after].map(|sup| sup.data_blocks().saturating_mul(BLOCK));
     let last_overhead = store.overhead_bytes()?;
     let used = first.min(last).saturating_add(overhead.min(last_overhead));
     let ours = used
         .saturating_add(local.free)
         .saturating_sub(backlog.bytes);
-    // Charged blocks can be holes: preallocations on FFS or after a resync, and zeros in copies.
-    // Only a copy-on-write disk, which may compress, can really hold more than its size.
-    let holes = u64::from(!data.is_cow()) * ours.saturating_sub(local.all);
+    // Small holes and those of copies are not measured.  But only a copy-on-write disk, which may
+    // compress, can really hold more than its size.
+    let holes = holes.max(u64::from(!data.is_cow()) * ours.saturating_sub(local.all));
     let usage = Usage {
         disk: local,
         dead_files: dead_files.min(store.account().dead_files()),
@@ -175,7 +174,15 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         unallocated_log,
     };
     let budget = reserves::budget(&usage);
-    let has_freed = was_freeing || last < first || is_freeing();
+    let is_known = backlog.removals + last_backlog.removals + backlog.preallocated == 0
+        && last_overhead == overhead
+        && !(was_shrinking || is_shrinking());
+    let error = match was_freeing || last < first || !data.is_reclaimed() {
+        true => (store.account().unreclaimed()).saturating_add(first.abs_diff(last)),
+        false => 0,
+    };
+    // The backlog of a file with holes is subtracted twice.
+    let error = error.saturating_add(backlog.bytes.min(holes));
     let disk = Measurement {
         capacity: budget.capacity,
         free: budget.free,
@@ -187,7 +194,7 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         },
         file_bytes: last,
         ours: ours.saturating_sub(holes + Use::Apply.floor(local.all)),
-        is_exact: !has_freed && backlog.preallocated == 0 && last_overhead == overhead,
+        error: is_known.then_some(error),
         local,
         overhead: last_overhead,
         objects: after.records().saturating_add(after.extents),
@@ -223,7 +230,7 @@ pub(super) mod tests {
             preallocated: 0,
             file_bytes: 0,
             ours: 0,
-            is_exact: false,
+            error: None,
             local: Disk {
                 free: (mib + 100) * MIB,
                 all: 2000 * MIB,

@@ -26,7 +26,7 @@ use crate::store::reserves::{self, inode_floor, PRESSURE_BEGINS, PRESSURE_ENDS, 
 use crate::store::Store;
 use common::fs::BLOCK;
 
-/// Inexact measurements that are skipped in a row.
+/// Inexact measurements in a row that lead to no report.
 const INEXACT_MAX: u32 = 3;
 /// Checksums and the metadata of the local file system take up to this part of new file data.
 const OVERHEAD_SHARE: u64 = 8;
@@ -72,21 +72,25 @@ impl PressureDetector {
         self.saved = Some(baseline);
     }
 
-    /// Whether to skip a measurement: space is low, but the next checkpoint will free that of files
-    /// being removed.  Only a few are skipped, because removals could continue indefinitely, and
-    /// none after the log has grown, because the last report has promised that space.
-    pub fn should_wait(&mut self, disk: &Measurement, store: &Store) -> bool {
+    /// Whether to put off the reports: space is low, but the next checkpoint will free that of files
+    /// being removed.  Only a few wait, because removals could continue indefinitely.  If so, returns
+    /// the growth of the log, which must be reported at once: the last report has promised that space.
+    pub fn wait(&mut self, disk: &Measurement, store: &Store) -> Option<u64> {
         let before = std::mem::replace(&mut self.overhead, disk.overhead);
-        let has_grown = disk.overhead > before && !is_close(disk.overhead, before);
-        if disk.is_exact || disk.free.bytes >= scaled(PRESSURE_BEGINS) {
+        let growth = disk.overhead.saturating_sub(before);
+        if disk.error == Some(0) || disk.free.bytes >= scaled(PRESSURE_BEGINS) {
             self.inexact = 0;
-            return false;
+            return None;
         }
         self.inexact = self.inexact.saturating_add(1);
         if !store.data().is_reclaimed() || store.account().dead_files() > 0 {
             store.trigger_checkpoint();
         }
-        self.inexact <= INEXACT_MAX && !has_grown
+        self.is_waiting().then_some(growth)
+    }
+
+    fn is_waiting(&self) -> bool {
+        (1..=INEXACT_MAX).contains(&self.inexact)
     }
 
     /// Whether other programs have filled the disk.  Pressure begins when it is nearly full and the
@@ -96,14 +100,16 @@ impl PressureDetector {
         let lost = self
             .update_baseline(disk, was_active)
             .saturating_sub(disk.ours);
-        // With copy-on-write, the free space is only a lower bound.
-        let is_exhausted = reserves::is_exhausted(disk.local) && disk.budget.is_none();
+        // With copy-on-write or before a checkpoint, the free space is only a lower bound.
+        let is_bound = disk.budget.is_some() || self.is_waiting();
+        let is_exhausted = reserves::is_exhausted(disk.local) && !is_bound;
         if was_active {
             let is_short = disk.free.bytes < scaled(PRESSURE_ENDS);
             return disk.is_stalled
+                || self.is_waiting()
                 || is_short && (lost > scaled(PRESSURE_MARGIN) / 2 || is_exhausted);
         }
-        let has_lost = disk.is_exact && lost > scaled(PRESSURE_MARGIN);
+        let has_lost = lost.saturating_sub(disk.error.unwrap_or(lost)) > scaled(PRESSURE_MARGIN);
         is_exhausted || has_lost && disk.free.bytes < scaled(PRESSURE_BEGINS)
     }
 
@@ -165,7 +171,7 @@ mod tests {
     fn exact(free: u64, ours: u64, file_bytes: u64) -> Measurement {
         Measurement {
             ours: ours * MIB,
-            is_exact: true,
+            error: Some(0),
             file_bytes: file_bytes * MIB,
             ..with_free(free)
         }
@@ -183,7 +189,7 @@ mod tests {
         let mut detector = PressureDetector::default();
         let mut active = |free, ours: Option<u64>, file_bytes, was_active| {
             let disk = Measurement {
-                is_exact: ours.is_some(),
+                error: ours.map(|_| 0),
                 ..exact(free, ours.unwrap_or(0), file_bytes)
             };
             detector.has_pressure(&disk, was_active)
@@ -202,6 +208,19 @@ mod tests {
         // The space comes back, first in part, and new files have taken it by each measurement.
         assert!(active(0, None, 500, true) && active(0, Some(900), 500, true));
         assert!(!active(0, Some(950), 550, true));
+    }
+
+    #[test]
+    fn removed_files_explain_only_their_own_size() {
+        for (removed, expected) in [(1, true), (95, false)] {
+            let mut detector = PressureDetector::default();
+            assert!(!detector.has_pressure(&exact(100, 1000, 900), false));
+            let disk = Measurement {
+                error: Some(removed * MIB),
+                ..exact(0, 900, 900)
+            };
+            assert_eq!(detector.has_pressure(&disk, false), expected);
+        }
     }
 
     #[test]
@@ -253,7 +272,7 @@ mod tests {
     fn a_restart_does_not_hide_pressure() {
         for (is_exact, was_reported) in [(true, false), (false, false), (true, true)] {
             let before = Measurement {
-                is_exact,
+                error: is_exact.then_some(0),
                 ..exact(400, 1000, 500)
             };
             let mut detector = restarted_after(&before);

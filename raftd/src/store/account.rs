@@ -33,7 +33,7 @@
 
 use super::reserves::{inode_floor, is_exhausted, Backlog, Use};
 use crate::env::file::Disk;
-use crate::env::tuning::scaled;
+use crate::env::tuning::{orders_allocation, scaled};
 use crate::util::Mutex;
 use std::io;
 use std::sync::Arc;
@@ -63,6 +63,14 @@ pub enum Urgency {
     Inodes,
 }
 
+/// What the running checkpoint waits for.  Either may in turn need new entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Blocked {
+    /// OpenBSD's sync(2), which writes the dirty pages of mounts too.
+    Sync,
+    Space,
+}
+
 /// The changes between two checkpoints.
 #[derive(Clone, Copy, Debug, Default)]
 struct Period {
@@ -70,12 +78,15 @@ struct Period {
     logged: u64,
     /// Bytes that were cut from backing files.
     cut: u64,
+    /// Bytes of the backing files that were removed.
+    removed: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     backlog: Backlog,
-    /// The period that a running checkpoint covers, and the one after it.
+    /// The periods of the last checkpoint, of a running one, and after that.
+    ended: Period,
     frozen: Period,
     current: Period,
     /// The local files of removed inodes that a checkpoint has yet to unlink.
@@ -85,12 +96,12 @@ struct State {
     /// As of the last applied entry: the bytes that the file system uses, and that it may use.
     used: u64,
     capacity: u64,
-    /// The highest capacity that this node has reported and not yet applied.
-    proposed: u64,
+    /// The highest capacity that this node has reported and not yet applied.  None at the start,
+    /// when the log may hold any report.
+    proposed: Option<u64>,
     /// The log needs a checkpoint at this entry.
     checkpoint_at: Option<u64>,
-    /// The running checkpoint waits for sync(2) or for space, which may in turn need new entries.
-    is_checkpoint_blocked: bool,
+    blocked: Option<Blocked>,
 }
 
 #[derive(Debug, Default)]
@@ -107,6 +118,14 @@ impl Account {
     /// The local inodes that checkpoints are going to free.
     pub fn dead_files(&self) -> u64 {
         self.state.lock().dead_files
+    }
+
+    /// At least the bytes that are no longer used, but that the disk may not show as free yet.
+    pub fn unreclaimed(&self) -> u64 {
+        let state = *self.state.lock();
+        let periods = [state.ended, state.frozen, state.current];
+        let parts = periods.into_iter().flat_map(|it| [it.cut, it.removed]);
+        parts.fold(state.backlog.cut, u64::saturating_add)
     }
 
     /// The bytes that `to` may take from the disk that `measure` returns; None if that fails.
@@ -127,8 +146,8 @@ impl Account {
     }
 
     /// The bytes that the log may occupy without taking promised space, if it now has `log` bytes in
-    /// segments of `size`.  None if it must not wait: nothing is promised, other programs have filled
-    /// the disk, or the checkpoint may itself be waiting for the log.
+    /// segments of `size`.  None if it must not wait: nothing is promised, or the disk is so full that
+    /// the checkpoint may need a removal that is not logged yet.
     pub(super) fn log_allowance(
         &self,
         log: u64,
@@ -136,20 +155,20 @@ impl Account {
         measure: impl FnOnce() -> io::Result<Disk>,
     ) -> Option<u64> {
         let (state, disk) = (*self.state.lock(), measure().ok()?);
-        let promised = state
-            .capacity
-            .max(state.proposed)
-            .saturating_sub(state.used);
+        let capacity = state.capacity.max(state.proposed.unwrap_or(u64::MAX));
         let floor = Use::Segment {
             size,
             is_cow: false,
         }
         .floor(disk.all);
         let has_plenty = Use::Optimization.available(state.backlog.subtract_from(disk)) > 0;
-        let owed = promised.saturating_add(state.backlog.bytes + floor);
+        // One segment is kept for the writes that sync(2) waits for.
+        let kept = u64::from(!orders_allocation() && state.blocked.is_none()) * size;
+        let promised = capacity.saturating_sub(state.used);
+        let owed = promised.saturating_add(state.backlog.bytes + floor + kept);
         let least = u64::from(has_plenty) * scaled(LOG_ALLOWANCE_MIN);
-        let may_wait = state.capacity > 0 && !is_exhausted(disk) && !state.is_checkpoint_blocked;
-        may_wait.then(|| (disk.free + log).saturating_sub(owed).max(least))
+        let is_full = is_exhausted(disk) || state.blocked == Some(Blocked::Space);
+        (state.capacity > 0 && !is_full).then(|| (disk.free + log).saturating_sub(owed).max(least))
     }
 
     pub(super) fn request_checkpoint(&self, index: u64) {
@@ -163,11 +182,11 @@ impl Account {
     }
 
     pub(super) fn is_checkpoint_blocked(&self) -> bool {
-        self.state.lock().is_checkpoint_blocked
+        self.state.lock().blocked.is_some()
     }
 
-    pub(super) fn set_checkpoint_blocked(&self, is_blocked: bool) {
-        self.state.lock().is_checkpoint_blocked = is_blocked;
+    pub(super) fn set_checkpoint_blocked(&self, blocked: Option<Blocked>) {
+        self.state.lock().blocked = blocked;
     }
 
     pub(super) fn set_usage(&self, used: u64, capacity: u64) {
@@ -178,7 +197,7 @@ impl Account {
     /// Enters a report of `capacity`, or with None notes that all reports have been applied.
     pub fn count_report(&self, capacity: Option<u64>) {
         let proposed = &mut self.state.lock().proposed;
-        *proposed = capacity.map_or(0, |bytes| bytes.max(*proposed));
+        *proposed = capacity.map_or(Some(0), |bytes| proposed.map(|old| old.max(bytes)));
     }
 
     /// Asks for the space of the log that is kept for peers, until the result is dropped.  Unlike
@@ -239,16 +258,23 @@ impl Account {
         *dead_files = dead_files.saturating_add_signed(change);
     }
 
+    pub(super) fn count_removed(&self, bytes: u64) {
+        let removed = &mut self.state.lock().current.removed;
+        *removed = removed.saturating_add(bytes);
+    }
+
     pub(super) fn begin_checkpoint(&self) {
         let mut state = self.state.lock();
-        let Period { logged, cut } = std::mem::take(&mut state.current);
+        let current = std::mem::take(&mut state.current);
         // The previous one may have been abandoned.
-        state.frozen.logged += logged;
-        state.frozen.cut = state.frozen.cut.saturating_add(cut);
+        state.frozen.logged += current.logged;
+        state.frozen.cut = state.frozen.cut.saturating_add(current.cut);
+        state.frozen.removed = state.frozen.removed.saturating_add(current.removed);
     }
 
     pub(super) fn end_checkpoint(&self) {
-        self.state.lock().frozen = Period::default();
+        let mut state = self.state.lock();
+        state.ended = std::mem::take(&mut state.frozen);
     }
 }
 

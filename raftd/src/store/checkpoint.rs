@@ -57,7 +57,7 @@
 //! The log is then purged directly (`LogStore::release`), and openraft catches up by the same steps
 //! later.  Its automatic snapshots and purging must be off (raft/config.rs).
 
-use super::account::{Need, Urgency};
+use super::account::{Blocked, Need, Urgency};
 use super::compactor::Compactor;
 use super::data::DirtyFiles;
 use super::queue::STUCK_AFTER;
@@ -316,7 +316,7 @@ fn run(store: &Store) {
         let (waiting, kind) = store.trigger.wait(is_pending || compactor.is_pending);
         result = checkpoint(store, kind);
         last = kind;
-        store.account().set_checkpoint_blocked(false);
+        store.account().set_checkpoint_blocked(None);
         if result && (kind != Kind::Background || released.elapsed() >= INTERVAL) {
             // Return the freed overlay and LMDB's mapped pages to the system.
             common::sys::memory::trim_heap();
@@ -435,7 +435,7 @@ fn register(store: &Store, dirty: &DirtyFiles) -> bool {
     let ticket = store.data.register(dirty);
     let ticket = ticket.unwrap_or_else(|e| fatal!(e, "checkpoint"));
     while !ticket.wait_timeout(SYNC_GRACE) {
-        store.account().set_checkpoint_blocked(true);
+        store.account().set_checkpoint_blocked(Some(Blocked::Sync));
         if store.trigger.state.lock().stop {
             log_info!("checkpoint: skipped: sync(2) has not returned");
             return false;
@@ -475,7 +475,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
                     log_warnx!("checkpoint: {e}");
                 }
                 store.set_alarm(Some(format!("checkpoint: {e}")));
-                store.account().set_checkpoint_blocked(true);
+                store.account().set_checkpoint_blocked(Some(Blocked::Space));
                 if store.trigger.pause() {
                     return false;
                 }

@@ -173,9 +173,11 @@ impl Worker {
                 offset,
                 len,
             } => store.copy(job.index, ino, from, offset, len)?,
-            DataOp::Remove { ino } => store
-                .account()
-                .count_dead(store.data.remove(ino, job.index).into()),
+            DataOp::Remove { ino } => {
+                let account = store.account();
+                account.count_removed(store.data.allocated(ino).unwrap_or(0));
+                account.count_dead(store.data.remove(ino, job.index).into());
+            }
             _ => match store.data.apply(op, job.old_size, bytes)? {
                 0 => {}
                 found => store.trigger.count_indirect(found),

@@ -75,6 +75,7 @@ mod data_path;
 pub mod datadir;
 mod error;
 mod file_io;
+mod holes;
 pub mod indirect;
 pub mod limits;
 pub mod log_store;
@@ -258,7 +259,12 @@ impl Store {
             log.indirect().note_file(ino, file);
         }
         match checkpoint::load_dead(&meta) {
-            Ok(dead) => data.queue_unlink(dead),
+            Ok(dead) => {
+                // Most are gone, unless raftd has crashed in a checkpoint.
+                let sizes = dead.iter().filter_map(|file| data.allocated(*file).ok());
+                sizes.for_each(|bytes| log.account().count_removed(bytes));
+                data.queue_unlink(dead)
+            }
             // The next resync reclaims their space.
             Err(e) => log_warn!(e, "metadata: cannot read the list of removed files"),
         }

@@ -205,3 +205,108 @@ fn what_an_admitted_change_needs_is_never_given_away() {
         assert!(first_failure(omitted).is_some(), "{omitted:?}");
     }
 }
+
+/// A follower that logs entries faster than it applies them.  The cluster has admitted them all.
+struct Follower {
+    account: Account,
+    disk: Disk,
+    /// The files of the log.  Those that `segments` does not need are spares.
+    files: u64,
+    /// For each segment after the checkpoint, the bytes that its entries allocate.
+    segments: VecDeque<u64>,
+    /// The number of `segments` that are applied.
+    applied: usize,
+    used: u64,
+}
+
+impl Follower {
+    /// As in wal/, a full segment needs a successor and a spare for recovery.
+    const FILES_MIN: u64 = 3;
+
+    fn log_segment(&mut self, bytes: u64, obeys_allowance: bool) -> bool {
+        let needed = self.segments.len() as u64 + Self::FILES_MIN;
+        let allowed = (self.account).log_allowance(self.files * SEGMENT, SEGMENT, || Ok(self.disk));
+        if obeys_allowance && needed > Self::FILES_MIN.max(allowed.unwrap_or(u64::MAX) / SEGMENT) {
+            return false;
+        }
+        if needed > self.files {
+            let (size, is_cow) = (SEGMENT, false);
+            if (Use::Segment { size, is_cow }).available(self.disk) < SEGMENT {
+                return false;
+            }
+            (self.files, self.disk.free) = (self.files + 1, self.disk.free - SEGMENT);
+        }
+        self.segments.push_back(bytes);
+        true
+    }
+
+    /// None if the jobs lack space although the log has returned all that it can.
+    fn apply_segment(&mut self, capacity: u64) -> Option<()> {
+        let Some(&bytes) = self.segments.get(self.applied) else {
+            return Some(());
+        };
+        if Use::Apply.available(self.disk) < bytes {
+            self.checkpoint();
+            let kept = self.segments.len() as u64 + Self::FILES_MIN - 1;
+            self.disk.free += (self.files - kept) * SEGMENT;
+            self.files = kept;
+        }
+        Use::Apply.available(self.disk).checked_sub(bytes)?;
+        (self.disk.free, self.used) = (self.disk.free - bytes, self.used + bytes);
+        self.account.set_usage(self.used, capacity);
+        self.applied += 1;
+        Some(())
+    }
+
+    fn checkpoint(&mut self) {
+        self.segments.drain(..std::mem::take(&mut self.applied));
+    }
+}
+
+/// With `has_restarted`, the report of the capacity is itself among the entries to be applied.
+fn catch_up(seed: u64, has_restarted: bool, obeys_allowance: bool) -> Option<()> {
+    let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let all = (500 + random.bits(10)) * MIB;
+    let disk = Disk {
+        free: all - Follower::FILES_MIN * SEGMENT,
+        all,
+        ..Disk::default()
+    };
+    let reserve = reserve(0, all);
+    let mut left = Use::FileData { reserve }.available(disk);
+    let capacity = if has_restarted { 1 } else { left };
+    let mut node = Follower {
+        account: Account::default(),
+        disk,
+        files: Follower::FILES_MIN,
+        segments: VecDeque::new(),
+        applied: 0,
+        used: 0,
+    };
+    node.account.set_usage(0, capacity);
+    node.account.count_report(has_restarted.then_some(1));
+    let apply_rarity = 1 + random.bits(5);
+    for step in 1..200 {
+        let bytes = left.min(random.bits(10) * MIB);
+        if node.log_segment(bytes, obeys_allowance) {
+            left -= bytes;
+        }
+        if step % apply_rarity == 0 {
+            node.apply_segment(capacity)?;
+        }
+        if random.bits(4) > 8 {
+            node.checkpoint();
+        }
+    }
+    (0..node.segments.len()).try_for_each(|_| node.apply_segment(capacity))
+}
+
+#[test]
+fn the_log_leaves_the_space_of_its_unapplied_entries() {
+    for has_restarted in [false, true] {
+        let first_failure =
+            |obeys| (1..=400).find(|seed| catch_up(*seed, has_restarted, obeys).is_none());
+        assert_eq!(first_failure(true), None, "{has_restarted}");
+        assert!(first_failure(false).is_some(), "{has_restarted}");
+    }
+}

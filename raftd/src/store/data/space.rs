@@ -15,10 +15,11 @@
 //! Measures the free space of the local disk, and keeps apply from using the reserve.
 
 use super::Data;
-use crate::env::file::{fstatvfs, Disk};
+use crate::env::file::{fs, fstatvfs, Disk, MetadataExt};
 use crate::env::tuning::scaled;
 use crate::store::cow;
 use crate::store::reserves::Use;
+use common::fs::InodeNo;
 use common::sys::fskind::FsKind;
 use std::io;
 use std::path::Path;
@@ -41,6 +42,23 @@ impl Data {
     /// Bytes written since the start.  With copy-on-write, preallocated bytes count too.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that a backing file takes on the disk.
+    pub(in crate::store) fn allocated(&self, ino: InodeNo) -> io::Result<u64> {
+        Ok(fs::metadata(self.path(ino))?.blocks().saturating_mul(512))
+    }
+
+    pub(in crate::store) fn files_with_holes(&self) -> Vec<InodeNo> {
+        self.files.lock().with_holes.iter().copied().collect()
+    }
+
+    pub(in crate::store) fn set_has_holes(&self, ino: InodeNo, has_holes: bool) {
+        let files = &mut self.files.lock().with_holes;
+        match has_holes {
+            true => files.insert(ino),
+            false => files.remove(&ino),
+        };
     }
 
     /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block.

@@ -14,12 +14,12 @@
 
 //! Scripted tests of a log that fills a disk.  They run with small disks.
 
-use super::test_file::{await_that, call, TestFile};
+use super::test_file::{await_that, TestFile};
 use super::Scenario;
-use crate::client::Error;
 use crate::host::WRITE_MAX;
 use crate::intercept::Space;
 use crate::kernel::disk::{self, FileSet};
+use crate::kernel::inodes::block_sync;
 use crate::kernel::now;
 use crate::scenario::cluster::{Cluster, CONVERGENCE_BOUND};
 use crate::scenario::fault::Fault::{Down, SlowFiles};
@@ -27,8 +27,6 @@ use crate::scenario::fault::Outage::{Kill, Stop};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::ctl::MemberRole::Witness;
-use common::fs::{FsError, KillPriv};
-use common::msg::FsOp;
 use std::sync::Arc;
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -39,6 +37,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     full_log_without_quorum,
     full_log_on_witness,
     log_ahead_of_apply,
+    log_ahead_of_blocked_sync,
 ];
 
 /// Calls fail after this time without a quorum, and locks expire.
@@ -107,6 +106,15 @@ fn full_log_on_witness() {
 
 /// A follower receives entries faster than it applies them.  Its log leaves the space that they need.
 fn log_ahead_of_apply() {
+    catch_up(Duration::ZERO);
+}
+
+/// It does so too while OpenBSD's sync(2) delays its checkpoint.
+fn log_ahead_of_blocked_sync() {
+    catch_up(secs(30));
+}
+
+fn catch_up(sync_delay: Duration) {
     let cluster = without_log_limit(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
     let size = disk::size(3);
@@ -115,13 +123,13 @@ fn log_ahead_of_apply() {
         disk::set_size(host, Space { bytes, ..size });
     }
     let down = cluster.inject(Down(3, Stop));
-    let mut offset = 0;
-    while write(&cluster, &file, offset) != Err(Error::Fs(FsError::NoSpace)) {
-        offset += WRITE_MAX as u64;
-    }
+    file.fill_file_system();
     overwrite(&cluster, &file, size.bytes / 2, PAUSE_MAX);
     cluster.inject(SlowFiles(3, FileSet(u64::MAX), ms(50)));
     cluster.heal(down);
+    block_sync(3, !sync_delay.is_zero());
+    sleep(sync_delay);
+    block_sync(3, false);
     cluster.retry("catch-up", || match cluster.node(3).is_current() {
         true => Ok(()),
         false => Err("host 3 is behind".into()),
@@ -141,21 +149,9 @@ fn without_log_limit(layout: Layout) -> Arc<Cluster> {
     cluster
 }
 
-fn write(cluster: &Cluster, file: &TestFile<'_>, offset: u64) -> Result<(), Error> {
-    let op = FsOp::Write {
-        ino: file.ino,
-        offset,
-        len: WRITE_MAX as u32,
-        append: false,
-        kill_priv: KillPriv::No,
-        sync: true,
-    };
-    call(cluster, 1, op, vec![1; WRITE_MAX]).map(drop)
-}
-
 /// Writes twice `bytes` to the log through host 1.  No write may take longer than `pause_max`.
 fn overwrite(cluster: &Cluster, file: &TestFile<'_>, bytes: u64, pause_max: Duration) {
-    let write = || write(cluster, file, 0).map_err(|e| format!("{e:?}"));
+    let write = || file.write_max(0).map_err(|e| format!("{e:?}"));
     for _ in 0..2 * bytes / WRITE_MAX as u64 {
         let began = now();
         cluster.retry("write", write);

@@ -37,6 +37,7 @@ mod mounts;
 mod queues;
 mod read_leases;
 mod resync;
+mod shared_disk;
 mod snapshots;
 mod test_file;
 
@@ -59,6 +60,7 @@ pub fn all() -> Vec<Scenario> {
         group_commit::SCENARIOS,
         disks::SCENARIOS,
         full_log::SCENARIOS,
+        shared_disk::SCENARIOS,
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,
         queues::SCENARIOS,
@@ -70,7 +72,8 @@ pub fn all() -> Vec<Scenario> {
 
 /// Such disks also come with fewer checkpoints, and so with longer replays.
 pub fn needs_small_disks(name: &str) -> bool {
-    name == "damaged_records_of_founder" || full_log::SCENARIOS.iter().any(|named| named.0 == name)
+    let mut small = full_log::SCENARIOS.iter().chain(shared_disk::SCENARIOS);
+    name == "damaged_records_of_founder" || small.any(|named| named.0 == name)
 }
 
 /// No faults; measures the speed of the simulator.

@@ -17,7 +17,8 @@
 //! The damage is in the page cache only, so a test that causes any must not cut the power,
 //! unless it calls `disk::persist`.
 
-use crate::client::{Client, Reply};
+use crate::client::{Client, Error, Reply};
+use crate::host::WRITE_MAX;
 use crate::kernel::{disk, now};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::Down;
@@ -26,7 +27,7 @@ use crate::scenario::fault::Outage::Stop;
 use crate::scenario::node::Attempt;
 use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
-use common::fs::{InodeNo, KillPriv, BLOCK};
+use common::fs::{FsError, InodeNo, KillPriv, BLOCK};
 use common::msg::{ChannelKind, FsOp, FsRep};
 use std::fs;
 use std::path::PathBuf;
@@ -61,9 +62,19 @@ pub struct TestFile<'a> {
 }
 
 impl<'a> TestFile<'a> {
-    /// Returns when the running data nodes have the file.  Ends the workload first, whose checker
-    /// would find the file in a snapshot without knowing of the write.
+    /// Returns when the running data nodes have the file.
     pub fn create(cluster: &'a Cluster, name: &str) -> TestFile<'a> {
+        let file = TestFile::create_unwritten(cluster, name);
+        file.write();
+        for node in cluster.select(|node| !node.is_witness && node.host.is_started()) {
+            file.expect_readable(node.index());
+        }
+        file
+    }
+
+    /// Ends the workload first, whose checker would find the file in a snapshot without knowing of
+    /// its writes.
+    pub fn create_unwritten(cluster: &'a Cluster, name: &str) -> TestFile<'a> {
         cluster.workload.finish(&[]);
         let op = FsOp::Create {
             parent: InodeNo::ROOT,
@@ -76,12 +87,19 @@ impl<'a> TestFile<'a> {
             Ok((FsRep::Entry { attr, .. } | FsRep::Opened { attr, .. }, _)) => attr.ino,
             other => fail!("damage: create: {other:?}"),
         };
-        let file = TestFile { cluster, ino };
-        file.write();
-        for node in cluster.select(|node| !node.is_witness && node.host.is_started()) {
-            file.expect_readable(node.index());
+        TestFile { cluster, ino }
+    }
+
+    /// Writes `WRITE_MAX` bytes through host 1.
+    pub fn write_max(&self, offset: u64) -> Result<(), Error> {
+        self.write_bytes(1, offset, vec![1; WRITE_MAX])
+    }
+
+    pub fn fill_file_system(&self) {
+        let mut offset = 0;
+        while self.write_max(offset) != Err(Error::Fs(FsError::NoSpace)) {
+            offset += WRITE_MAX as u64;
         }
-        file
     }
 
     pub fn write(&self) {
@@ -99,16 +117,20 @@ impl<'a> TestFile<'a> {
 
     /// Writes one block through `host`.
     pub fn try_fill(&self, host: usize, offset: u64, byte: u8) -> Attempt {
+        let result = self.write_bytes(host, offset, vec![byte; BLOCK as usize]);
+        result.map_err(|e| format!("{e:?}"))
+    }
+
+    pub fn write_bytes(&self, host: usize, offset: u64, data: Vec<u8>) -> Result<(), Error> {
         let op = FsOp::Write {
             ino: self.ino,
             offset,
-            len: BLOCK as u32,
+            len: data.len() as u32,
             append: false,
             kill_priv: KillPriv::No,
             sync: true,
         };
-        let reply = call(self.cluster, host, op, vec![byte; BLOCK as usize]);
-        reply.map(drop).map_err(|e| format!("{e:?}"))
+        call(self.cluster, host, op, data).map(drop)
     }
 
     /// Reads the block, and fails the seed if it has a wrong byte.

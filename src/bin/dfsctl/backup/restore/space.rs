@@ -240,6 +240,7 @@ impl Budget<'_> {
                 demand.adopted += 1;
             } else {
                 demand.files += 1;
+                demand.size = demand.size.saturating_add(file.size);
                 demand.data = demand.data.saturating_add(file.data);
             }
         }
