@@ -147,7 +147,7 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     drop(view);
     let map = meta.space()?;
     let (was_shrinking, was_freeing) = (is_shrinking(), backlog.cut > 0 || !data.is_reclaimed());
-    let holes = store.holes();
+    let (written, holes) = (data.written(), store.holes());
     let (local, unsynced) = data.measure()?;
     let after = superblock::load(&meta.read())?;
     let last_backlog = store.account().backlog();
@@ -181,8 +181,8 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         true => (store.account().unreclaimed()).saturating_add(first.abs_diff(last)),
         false => 0,
     };
-    // The backlog of a file with holes is subtracted twice.
-    let error = error.saturating_add(backlog.bytes.min(holes));
+    // What is queued for a file with holes, or written to it meanwhile, is subtracted twice.
+    let error = error.saturating_add(holes.min(backlog.bytes + (data.written() - written)));
     let disk = Measurement {
         capacity: budget.capacity,
         free: budget.free,

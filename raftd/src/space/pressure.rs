@@ -26,7 +26,7 @@ use crate::store::reserves::{self, inode_floor, PRESSURE_BEGINS, PRESSURE_ENDS, 
 use crate::store::Store;
 use common::fs::BLOCK;
 
-/// Inexact measurements in a row that lead to no report.
+/// Inexact measurements in a row whose reports are put off.
 const INEXACT_MAX: u32 = 3;
 /// Checksums and the metadata of the local file system take up to this part of new file data.
 const OVERHEAD_SHARE: u64 = 8;
@@ -101,8 +101,8 @@ impl PressureDetector {
             .update_baseline(disk, was_active)
             .saturating_sub(disk.ours);
         // With copy-on-write or before a checkpoint, the free space is only a lower bound.
-        let is_bound = disk.budget.is_some() || self.is_waiting();
-        let is_exhausted = reserves::is_exhausted(disk.local) && !is_bound;
+        let is_lower_bound = disk.budget.is_some() || self.is_waiting();
+        let is_exhausted = reserves::is_exhausted(disk.local) && !is_lower_bound;
         if was_active {
             let is_short = disk.free.bytes < scaled(PRESSURE_ENDS);
             return disk.is_stalled

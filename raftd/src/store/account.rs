@@ -155,15 +155,19 @@ impl Account {
         measure: impl FnOnce() -> io::Result<Disk>,
     ) -> Option<u64> {
         let (state, disk) = (*self.state.lock(), measure().ok()?);
-        let capacity = state.capacity.max(state.proposed.unwrap_or(u64::MAX));
+        // sync(2) may be waiting for a write to a mount, so it gets all that is not known to be
+        // promised, including one segment that is otherwise kept back.
+        let (unknown, kept) = match state.blocked {
+            Some(_) => (0, 0),
+            None => (u64::MAX, u64::from(!orders_allocation()) * size),
+        };
+        let capacity = state.capacity.max(state.proposed.unwrap_or(unknown));
         let floor = Use::Segment {
             size,
             is_cow: false,
         }
         .floor(disk.all);
         let has_plenty = Use::Optimization.available(state.backlog.subtract_from(disk)) > 0;
-        // One segment is kept for the writes that sync(2) waits for.
-        let kept = u64::from(!orders_allocation() && state.blocked.is_none()) * size;
         let promised = capacity.saturating_sub(state.used);
         let owed = promised.saturating_add(state.backlog.bytes + floor + kept);
         let least = u64::from(has_plenty) * scaled(LOG_ALLOWANCE_MIN);

@@ -308,6 +308,7 @@ impl Data {
         let missing = blocks.saturating_mul(BLOCK).saturating_sub(has);
         if !self.has_space(missing)? {
             log_warnx!("inode {ino}: disk full: {missing} bytes not preallocated");
+            self.set_has_holes(ino, true);
             return Ok(());
         }
         let result = preallocate(&*file, offset, len);

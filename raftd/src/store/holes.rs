@@ -25,7 +25,7 @@ use crate::fs::inode::Inode;
 use crate::meta::MetaResult;
 use common::fs::{InodeNo, BLOCK};
 
-/// Smaller holes are ignored, so that neither a start nor a measurement examines many files.
+/// A start examines only files of this size, and a measurement only those that lack as much.
 const HOLES_MIN: u64 = 1 << 20;
 /// Inodes that are listed under one lock.
 const PAGE: usize = 256;
