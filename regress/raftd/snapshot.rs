@@ -415,6 +415,17 @@ fn apply_refuses_an_early_drop_of_a_protected_snapshot() {
 }
 
 #[test]
+fn an_ended_schedule_takes_no_snapshot() {
+    let (mut t, period) = (Tree::new(), 60);
+    t.op(Op::SetClusterVersion(18)).unwrap();
+    for (name, keep, expected) in [("a", 1, Ok(())), ("b", 0, Err(FsError::NotFound))] {
+        t.op(Op::SetSchedule(Schedule { period, keep })).unwrap();
+        let taken = t.op(take(name, SnapshotKind::Scheduled { period }, None));
+        assert_eq!(taken.map(drop), expected);
+    }
+}
+
+#[test]
 fn a_repeated_proposal_gets_the_generation_too() {
     let mut t = Tree::new();
     t.op(Op::SetClusterVersion(17)).unwrap();

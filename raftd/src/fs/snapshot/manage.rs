@@ -17,13 +17,15 @@
 use super::{get, has_space, holds, list, may_drop, put, quotas, schedules, Pin, Snapshot};
 use crate::fs::execution::Execution;
 use crate::fs::superblock::Kept;
-use crate::fs::{delegation, session, Change, OpResult};
+use crate::fs::{delegation, member, session, Change, OpResult};
 use crate::meta::schema::{key, SCHEDULES, SNAPSHOT_QUOTAS};
 use common::fs::FsError;
 use common::snapshot::{
     is_valid_name, Schedule, SnapshotKind, SCHEDULES_MAX, SLOT_MAX, SNAPSHOTS_MAX,
 };
 
+/// The cluster version from which a scheduled snapshot needs its schedule.
+const SCHEDULE_CHECK_SINCE: u16 = 18;
 /// Most pins of one snapshot.
 const PINS_MAX: usize = 256;
 
@@ -39,6 +41,13 @@ impl Execution<'_, '_> {
         }
         if !self.sup.fits_slots() {
             return Err(FsError::TooBig.into());
+        }
+        // The schedule may have ended since the leader found it due.
+        if let SnapshotKind::Scheduled { period } = kind {
+            let has_ended = schedules(self.tx)?.iter().all(|s| s.period != period);
+            if has_ended && member::cluster_version(self.tx)? >= SCHEDULE_CHECK_SINCE {
+                return Err(FsError::NotFound.into());
+            }
         }
         let all = list(self.tx)?;
         let present = all.iter().filter(|s| !s.is_dropped);
