@@ -349,8 +349,9 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
             let scope = InodeSet::of([*ino]);
             op.may_change(&follower.t.meta.read(), &scope).unwrap()
         };
-        if by_reader && op.is_checked_by_proposer() && !touched.is_all() {
-            assert!(op.edit().dirs().all(|dir| is_predicted(&dir)));
+        let is_checked = by_reader && op.is_checked_by_proposer() && !touched.is_all();
+        if is_checked {
+            assert!(touched.inodes().all(|ino| is_predicted(&ino)));
             touched.subtract(&InodeSet::of(op.edit().dirs()));
         }
         let modified = InodeSet::modified(&follower.t.meta.read(), &op).unwrap();
@@ -371,7 +372,7 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
         } else {
             InodeSet::default()
         };
-        assert!(leases.iter().all(|except| except.covers(&touched)));
+        assert!(is_checked || leases.iter().all(|except| except.covers(&touched)));
         unapplied.push_back(touched);
         while unapplied.len() as u64 > dice.below(20) {
             let Entry { cmd, answered } = &log[leader.applied];

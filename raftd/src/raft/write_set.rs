@@ -17,6 +17,9 @@
 //! which are likely to change again.  The follower's own self-contained operations are left out
 //! (read_lease/), and so are the directories of its own renames and links.
 //!
+//! The file that such a rename or link gives a new name enters the set, but no lease is revoked for
+//! it until another node removes or moves a name, which may be that one.
+//!
 //! Inodes are collected in periods.  A closed one is dropped once APPEND_TIME_MAX has passed since
 //! its last proposal, so that all its entries are in the log, and those entries are applied.
 //!
@@ -50,6 +53,8 @@ pub struct WriteSet {
     scope: InodeSet,
     /// The inode numbers that were unallocated when the period began.  Any write adds them all.
     unallocated: InodeSet,
+    /// The part of `scope` that the follower's own renames and links have added.
+    renamed: InodeSet,
     /// When the last proposal was submitted.
     logged: Option<Instant>,
     closed: Option<Period>,
@@ -57,6 +62,7 @@ pub struct WriteSet {
 
 struct Period {
     scope: InodeSet,
+    renamed: InodeSet,
     logged: Option<Instant>,
     /// An upper bound on the indexes of the period's entries.
     last: u64,
@@ -68,6 +74,7 @@ impl WriteSet {
         WriteSet {
             scope: InodeSet::all(),
             unallocated: InodeSet::all(),
+            renamed: InodeSet::default(),
             logged,
             closed: None,
         }
@@ -94,13 +101,14 @@ impl WriteSet {
         self.unallocated = or_all(delegation::unallocated(v));
         Period {
             scope: std::mem::replace(&mut self.scope, or_all(delegated(v))),
+            renamed: std::mem::take(&mut self.renamed),
             logged: self.logged,
             last: u64::MAX,
         }
     }
 
     /// Before `ops` are logged: adds the inodes that they may change to the write set, and returns
-    /// them.  Any change also adds all unallocated inode numbers, for the files that it may create.
+    /// those that no lease may cover.  Any change also adds all unallocated inode numbers, for the files that it may create.
     /// With `are_own`, the follower has proposed them.
     pub fn note_proposed(
         &mut self,
@@ -117,15 +125,25 @@ impl WriteSet {
             return InodeSet::all();
         }
         let v = meta.read();
-        let mut changed = InodeSet::default();
+        let (mut changed, mut renamed) = (InodeSet::default(), InodeSet::default());
+        let mut uses_names = false;
         let mut note = |op: &Op| {
-            if let Some(mut scope) = may_change(&v, op) {
-                if are_own && op.is_checked_by_proposer() && !scope.is_all() {
-                    scope.subtract(&InodeSet::of(op.edit().dirs()));
-                }
-                changed.add(&scope);
-                changed.add(&self.unallocated);
+            let Some(mut scope) = may_change(&v, op) else {
+                return;
+            };
+            let is_checked = are_own && op.is_checked_by_proposer() && !scope.is_all();
+            if is_checked {
+                scope.subtract(&InodeSet::of(op.edit().dirs()));
             }
+            let into = if is_checked {
+                &mut renamed
+            } else {
+                &mut changed
+            };
+            into.add(&scope);
+            into.add(&self.unallocated);
+            let is_by_path = matches!(op.describe(), Class::ByPath(_));
+            uses_names |= !is_checked && (is_by_path || op.edit().removes_names());
         };
         for op in ops {
             match op {
@@ -134,6 +152,12 @@ impl WriteSet {
             }
         }
         self.add(&changed);
+        self.add(&renamed);
+        self.renamed.add(&renamed);
+        if uses_names {
+            changed.add(&self.renamed);
+            (self.closed.iter()).for_each(|closed| changed.add(&closed.renamed));
+        }
         changed
     }
 

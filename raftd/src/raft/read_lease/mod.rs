@@ -27,7 +27,7 @@
 //! one.  A revocation costs the writer a round trip, and so suspends the grants to that follower.
 //!
 //! A follower's own operations, if they are self-contained (fs/footprint.rs), neither revoke its
-//! lease nor enter its write set.  Nor do the directories of its own renames and links.  While such
+//! lease nor enter its write set.  Nor do its renames and links of files revoke it.  While such
 //! an operation is pending, the follower sends a ReadIndex request for reads that it may affect.
 //!
 //! A read lease counts from when the follower sent its request.  It ends at most `OVERHANG` after
