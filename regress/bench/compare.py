@@ -15,7 +15,7 @@
 """compare.py DIRECTORY: runs the same workloads on dfsd and on the file systems that "systems" has
 mounted below the directory, and prints their rates and ratios.
 
-    ROWS      the rows to measure (all): the keys in workloads.py, and "tree"
+    ROWS      the rows to measure (all): the keys in workloads.py and tasks.py, and "tree"
     RUNS      the number of runs, of which the median counts (3)
     DURATION  the seconds of one run of a workload (5)
     FILES     the size of the tree (3000)
@@ -44,6 +44,7 @@ from pathlib import Path
 from threading import Barrier
 
 from network import delayed, round_trip
+from tasks import TASKS, Site, create_site, measure
 from workloads import (
     DELAYED,
     ROUND_TRIP_MS,
@@ -206,6 +207,21 @@ def compare_tree(directory: Path) -> None:
         report(title, rates)
 
 
+@functools.cache
+def site_of(system: str, directory: Path) -> Site:
+    return create_site(mounts_of(system, directory), directory)
+
+
+def compare_task(name: str, directory: Path) -> None:
+    """The rate is in hundredths of a task, without the rests between the tasks."""
+    rates: Rates = defaultdict(list)
+    for system in turns(SYSTEMS):
+        site = site_of(system, directory)
+        wait_until_idle()
+        rates[system].append(100 / measure(TASKS[name], site)[0])
+    report(f"{TASKS[name].title} (%)", rates, TASKS[name].target)
+
+
 def report(title: str, rates: Rates, target: float | None = None) -> None:
     """Prints the median rates, and the median of the ratios within a run."""
     medians = "".join(f"{statistics.median(rates[system]):10.0f}" for system in SYSTEMS)
@@ -231,13 +247,15 @@ def compare(names: list[str], directory: Path) -> None:
     for name in names:
         if name == "tree":
             compare_tree(directory)
+        elif name in TASKS:
+            compare_task(name, directory)
         else:
             systems = (*SYSTEMS, "bindfs") if name == "serve" else SYSTEMS
             compare_workload((UNDELAYED | DELAYED)[name], systems, directory)
 
 
 def main() -> None:
-    known = [*UNDELAYED, "tree", *DELAYED]
+    known = [*UNDELAYED, "tree", *TASKS, *DELAYED]
     for name in ROWS:
         if name not in known:
             sys.exit(f"compare: {name}: no such row: use {' '.join(known)}")
