@@ -67,6 +67,7 @@ thorough: setup
 	ENTRIES=300000 sh cluster/names.sh
 	OPS=3000 sh cluster/storms.sh
 	ROUNDS=300 sh cluster/seen.sh
+	CHANGES=50000 sh cluster/python cluster/programs/gates.py
 	RTT=20 URING=yes setpriv --bounding-set -sys_ptrace sh cluster/paths.sh
 	DELAYS="0 20" URING=yes setpriv --bounding-set -sys_ptrace sh cluster/conform.sh
 	FILES=300000 sh cluster/away.sh

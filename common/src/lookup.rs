@@ -16,11 +16,14 @@
 //!
 //! fused sends a path below the root of the mount, followed by a NUL.  The process looks it up,
 //! fetches its attributes, and answers with one byte.  At most one request is unanswered.
+//!
+//! A path that begins with `UNANSWERED` gets no answer, and may be sent at any time.
 
 pub mod dirs;
 
 /// The longest path, in bytes.  The kernel accepts no more.
 pub const PATH_LEN_MAX: usize = 4095;
+pub const UNANSWERED: u8 = b'/';
 /// The answer if the lookup has failed with ESTALE.
 pub const STALE: u8 = 1;
 /// The answer after any other result.

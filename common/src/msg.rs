@@ -72,6 +72,11 @@ pub const BULK_BUF: usize = 4 << 20;
 /// fused reports up to this many reads of backing files, once they have taken this long.
 pub const DISK_READS_MAX: usize = 64;
 pub const DISK_READ_INTERVAL: Duration = Duration::from_millis(100);
+/// A kernel may use a TTL this much longer: Linux counts it in clock ticks, from the time at which
+/// the calling thread runs again.
+pub const KERNEL_SLACK: Duration = Duration::from_millis(50);
+/// Gates are closed this long before their lease ends, which is enough for the most that are open.
+pub const GATE_MARGIN: Duration = Duration::from_millis(150);
 /// The length of a read lease near the leader.  A distant node's is longer.
 pub const READ_LEASE: Duration = Duration::from_millis(200);
 
@@ -121,6 +126,8 @@ pub enum FusedToRaftd {
     Traffic(Traffic),
     /// Answers MeasureLoad.
     Load { number: u64, report: Report },
+    /// Answers Recall, in any order.
+    Recalled { number: u64 },
 }
 
 /// A sign that OpenBSD's kernel has a directory of the mount locked for good.
@@ -144,12 +151,20 @@ pub enum LookedUp {
 
 /// Until when, on the boot clock, a reply may be used from a cache.  No other mount gets the
 /// acknowledgement of a change that makes it wrong before then.  Zero means not at all.
+///
+/// After `Claim::Gates`, a Recall can end that time early.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheGrant {
-    /// For the names that the result has found or created.
+    /// For the names that the result has found or created.  With gates, and if the result is the
+    /// attributes of a directory, for all names in that.
     pub names: Duration,
     /// For the mode, owner, group and ACL of the inodes in the result.
     pub access: Duration,
+}
+
+impl CacheGrant {
+    /// In `names`: the gate may stay open beyond the lease, because raftd can close it.
+    pub const UNTIL_CLOSED: Duration = Duration::MAX;
 }
 
 /// An unfinished read of a backing file by fused.
@@ -441,6 +456,10 @@ pub enum FsOp {
     StatfsAt {
         ino: InodeNo,
     },
+    /// Like GetattrLeased, and also after the invalidations of all changed names in the directory.
+    GetattrGate {
+        ino: InodeNo,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -521,6 +540,16 @@ pub enum RaftdToFused {
     Root(MountRoot),
     /// Asks fused to count its requests for the time of the query, and then to send Load.
     MeasureLoad { number: u64, query: Query },
+    /// Answers `Claim::Gates`, and follows each renewal of the cache lease.  Until this time on the
+    /// boot clock, a Recall precedes each change of what has been granted.
+    CacheLease { until: Duration },
+    /// Ends the grants for the names in these directories, and for the permissions of these inodes.
+    /// If those are all inodes, it only closes the gates, and ends the CacheLease.
+    Recall {
+        names: Vec<Range<u64>>,
+        access: Vec<Range<u64>>,
+        number: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -591,6 +620,7 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Hang(..) => "IMSG_HANG",
     FusedToRaftd::Traffic(..) => "IMSG_TRAFFIC",
     FusedToRaftd::Load { .. } => "IMSG_LOAD",
+    FusedToRaftd::Recalled { .. } => "IMSG_FS_RECALLED",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
@@ -620,6 +650,8 @@ message!(RaftdToFused, 6, {
     RaftdToFused::DirAttr { .. } => "IMSG_FS_DIR_ATTR",
     RaftdToFused::Root(..) => "IMSG_FS_ROOT",
     RaftdToFused::MeasureLoad { .. } => "IMSG_MEASURE_LOAD",
+    RaftdToFused::CacheLease { .. } => "IMSG_FS_CACHE_LEASE",
+    RaftdToFused::Recall { .. } => "IMSG_FS_RECALL",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -20,8 +20,9 @@
 //!
 //! A name or permission is used from a cache only while a lease guarantees that no acknowledged
 //! change has made it wrong.  raftd says in each response until when that holds
-//! (raftd/src/raft/cache_lease/), and the kernel's TTL ends then.  Without a lease there is no TTL,
-//! and raftd answers after a read barrier.
+//! (raftd/src/raft/cache_lease/), and the kernel's TTL ends then.  From Linux 6.2 on, TTLs last
+//! longer and are recalled (`ops::names::gate`).  Without a lease there is no TTL, and raftd answers
+//! after a read barrier.
 //!
 //! This suffices because a call that begins after a change has returned then resolves every name,
 //! and checks every permission, in a state that includes the change.  A call that meets the old
@@ -87,6 +88,7 @@
 //! | read barrier  | raftd waits until it has applied all committed entries (ReadIndex)          |
 //! | read lease    | the leader's promise to commit no change that this node's reads would miss  |
 //! | cache lease   | the same promise for existing names and for permissions only                |
+//! | gate          | the attributes of a directory, without which Linux uses none of its names   |
 //! | ticket        | the ID and deadline of a request or deferred reply                          |
 //! | channel       | a socket to raftd: *bulk* for large writes, *control* for everything else   |
 //! | backing file  | raftd's file with the data of one inode; fused gets a read-only descriptor  |
@@ -112,7 +114,7 @@ use crate::state::saved;
 use crate::util::{linger, spawn};
 use common::imsg::Imsgbuf;
 use common::log::{exit, use_timer_thread};
-use common::msg::{FusedToParent, PARENT_FRAME_MAX};
+use common::msg::{FusedToParent, GATE_MARGIN, PARENT_FRAME_MAX};
 use common::proc::{child_init, child_ready, drop_privileges, setproctitle};
 use common::sys::pending::Processes;
 use common::sys::pledge::pledge_child;
@@ -168,6 +170,9 @@ fn follow_orders(mut orders: ParentReader, ops: Arc<Ops>, parent: ParentSender) 
                 let (ops, parent) = (ops.clone(), parent.clone());
                 spawn("handover", move || {
                     kernel::hand_over(&ops);
+                    let (closed, is_closed) = std::sync::mpsc::channel();
+                    ops.end_cache_lease(move |_| _ = closed.send(()));
+                    let _ = is_closed.recv_timeout(GATE_MARGIN);
                     parent.send(&FusedToParent::HandedOver);
                     exit(0)
                 });

@@ -48,6 +48,8 @@ pub static RECALL: Histogram = Histogram::new();
 
 pub static ELECTIONS: Number = Number::new();
 pub static LEADER_CHANGES: Number = Number::new();
+pub static LEASE_RECALLS: Number = Number::new();
+pub static LEASE_WAITS: Number = Number::new();
 pub static REPAIRS: Number = Number::new();
 pub static REPAIR_FAILURES: Number = Number::new();
 pub static RESYNCS_SERVED: Number = Number::new();

@@ -136,7 +136,7 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Lookup { .. } | FsOp::LookupCurrent { .. } | FsOp::LookupLeased { .. } => "lookup",
         FsOp::Walk { .. } => "walk",
         FsOp::DirPath { .. } => "path",
-        FsOp::Getattr { .. } | FsOp::GetattrLeased { .. } => "getattr",
+        FsOp::Getattr { .. } | FsOp::GetattrLeased { .. } | FsOp::GetattrGate { .. } => "getattr",
         FsOp::Setattr { .. } => "setattr",
         FsOp::Readlink { .. } => "readlink",
         FsOp::Create { .. } => "create",
@@ -299,6 +299,7 @@ impl MockRaftd {
                 FusedToRaftd::CancelLock { .. } => {}
                 FusedToRaftd::Latencies(_) | FusedToRaftd::Traffic(_) => {}
                 FusedToRaftd::Load { .. } => panic!("nobody asked for the load"),
+                FusedToRaftd::Recalled { .. } => panic!("nothing was recalled"),
                 FusedToRaftd::Hang(hang) => self.state().hangs.push(hang),
                 FusedToRaftd::DiskReads(_) | FusedToRaftd::LeaseUse { .. } => {}
                 FusedToRaftd::Claims(claims) => {
@@ -1439,7 +1440,7 @@ impl State {
                 let last = last.first().copied().unwrap_or(0);
                 FsRep::LastByte { size, last }
             }
-            FsOp::Getattr { ino } | FsOp::GetattrLeased { ino } => {
+            FsOp::Getattr { ino } | FsOp::GetattrLeased { ino } | FsOp::GetattrGate { ino } => {
                 FsRep::Attr(self.get(*ino)?.attr.clone())
             }
             FsOp::Setattr { ino, set, .. } => {

@@ -13,14 +13,15 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The lookup process on Linux.  It looks up paths in the mount, which makes the kernel move a
-//! renamed directory or fetch a new owner.  common/src/lookup.rs has the protocol.
+//! renamed directory, fetch a new owner or expire a name.  common/src/lookup.rs has the protocol.
+//! Each lookup has a thread, because it may wait for a program that waits for another lookup.
 //!
 //! It runs as _dfsd, with CAP_DAC_READ_SEARCH in order to traverse any directory.  That would also
 //! let it read any file, so seccomp allows only opens with O_PATH, and landlock denies all others
 //! too.  It has no chroot, which would keep the mount busy.  It reports nothing but ESTALE.
 
 use common::log::reason;
-use common::lookup::{DONE, PATH_LEN_MAX, STALE};
+use common::lookup::{DONE, PATH_LEN_MAX, STALE, UNANSWERED};
 use common::sys::lookup::stat_beneath;
 use common::sys::pledge::pledge_child;
 use common::sys::privilege::{become_user_with, drop_capabilities, Capability};
@@ -28,6 +29,12 @@ use common::{fatal, log_warnx, proc};
 use std::io::{BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+
+/// Further unanswered requests are dropped; fused repeats them.
+const THREADS_MAX: usize = 64;
+const STACK_SIZE: usize = 128 << 10;
 
 /// Returns whether the process can search all directories.
 fn confine() -> Result<bool, String> {
@@ -54,15 +61,35 @@ pub fn serve(point: &Path, fused: UnixStream) {
             point.display()
         );
     }
-    let mut requests = BufReader::new(&fused);
-    while let Some(path) = read_path(&mut requests) {
-        let answer = match stat_beneath(point, &path) {
-            Err(e) if e.kind() == ErrorKind::StaleNetworkFileHandle => STALE,
-            _ => DONE,
+    let shared = Arc::new((point.to_owned(), fused));
+    let mut requests = BufReader::new(&shared.1);
+    while let Some(request) = read_path(&mut requests) {
+        let is_answered = request.first() != Some(&UNANSWERED);
+        if !is_answered && Arc::strong_count(&shared) > THREADS_MAX {
+            continue;
+        }
+        let own = shared.clone();
+        let work = move || {
+            let ((point, fused), path) = (&*own, request.strip_prefix(&[UNANSWERED]));
+            let result = stat_beneath(point, path.unwrap_or(&request));
+            if is_answered {
+                answer(fused, result);
+            }
         };
-        // If fused has exited, the next read tells.
-        let _ = (&fused).write_all(&[answer]);
+        match thread::Builder::new().stack_size(STACK_SIZE).spawn(work) {
+            Err(e) if is_answered => answer(&shared.1, Err(e)),
+            _ => (),
+        }
     }
+}
+
+fn answer(mut fused: &UnixStream, result: Result<(), Error>) {
+    let answer = match result {
+        Err(e) if e.kind() == ErrorKind::StaleNetworkFileHandle => STALE,
+        _ => DONE,
+    };
+    // If fused has exited, the next read tells.
+    let _ = fused.write_all(&[answer]);
 }
 
 fn read_path(requests: impl BufRead) -> Option<Vec<u8>> {

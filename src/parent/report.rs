@@ -18,6 +18,7 @@ use super::slot::Slot;
 use super::{Parent, Stop};
 use common::conf::Mount;
 use common::msg::ParentToRaftd;
+use common::sys::notifier::Notifier;
 
 impl Parent {
     /// Sends what has changed.  While raftd's channel is closed, all waits for the next raftd.
@@ -45,6 +46,11 @@ impl Parent {
             let is_live = self.mounts.get(&mount).and_then(Slot::key) == Some(key);
             if !is_live || self.conf.mount(mount).is_none() {
                 continue;
+            }
+            // Without it, the TTLs of directories end with the cache lease.
+            let device = self.mounts.get(&mount).and_then(Slot::device);
+            if let Some(Ok(notifier)) = device.map(Notifier::open) {
+                (self.raftd).send(ParentToRaftd::NotifierFd(mount), Some(notifier));
             }
             for (channel, socket) in pending.sockets {
                 let msg = ParentToRaftd::SocketIpc {

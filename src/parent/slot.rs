@@ -44,7 +44,7 @@ use common::proc::Pid;
 use common::sys::mount::fuse_open;
 use common::{log_info, log_warnx};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -159,6 +159,14 @@ impl Slot {
             State::Paused(session) => Some(session.key),
             State::Stopping(stop) => stop.fused.as_ref().map(|_| stop.key),
             State::Detached | State::Lost { .. } => None,
+        }
+    }
+
+    /// The FUSE device, while a fused runs on it.
+    pub fn device(&self) -> Option<BorrowedFd<'_>> {
+        match &self.state {
+            State::Running(run) => Some(run.session.as_ref()?.device.as_fd()),
+            _ => None,
         }
     }
 

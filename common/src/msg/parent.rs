@@ -76,6 +76,9 @@ pub enum ParentToRaftd {
     LostLookups(Vec<MountId>),
     /// Sets `skips_linked_dirs` in the rule of the next HookFd.
     HookSkipsLinkedDirs,
+    /// On Linux: a descriptor of this mount's FUSE device that can only send notifications.  Precedes
+    /// its SocketIpc.  [fd]
+    NotifierFd(MountId),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -156,8 +159,10 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::HookRemoved(..) => "IMSG_HOOK_REMOVED",
     ParentToRaftd::LostLookups(..) => "IMSG_LOST_LOOKUPS",
     ParentToRaftd::HookSkipsLinkedDirs => "IMSG_HOOK_SKIPS_LINKED_DIRS",
+    ParentToRaftd::NotifierFd(..) => "IMSG_NOTIFIER_FD",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
-   | ParentToRaftd::JournalFd | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. });
+   | ParentToRaftd::JournalFd | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. }
+   | ParentToRaftd::NotifierFd(..));
 
 message!(RaftdToParent, 2, {
     RaftdToParent::Ready => "IMSG_READY",

@@ -44,6 +44,7 @@ pub mod lookup;
 pub mod mapping;
 pub mod memory;
 pub mod mount;
+pub mod notifier;
 pub mod pending;
 pub mod pledge;
 pub mod poll;

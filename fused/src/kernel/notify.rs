@@ -67,6 +67,9 @@ fn notify_inode(ops: &Ops, raw: &File) {
     let must_retry = not_found && ino != InodeNo::ROOT && ops.take_retry(ino);
     let deferred = ops.invalidations.inode_done(ino, inval, must_retry);
     ops.notified(ino);
+    if !must_retry {
+        ops.file_notified(ino);
+    }
     ops.resume_replies(deferred);
 }
 
@@ -88,6 +91,7 @@ fn notify_entry(ops: &Ops, raw: &File) {
         }
         EntryWork::Entry { parent, name, lost } => {
             ops.update_dentry(parent, &name, lost, drop_name, expire_name);
+            ops.name_notified(parent, &name);
             if ops.take_listed(parent) {
                 let _ = inval_inode(raw, parent, Some(0..u64::MAX));
             }

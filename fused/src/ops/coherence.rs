@@ -18,7 +18,7 @@
 //!
 //! | cached             | open                    | other calls by path       | lock          |
 //! | ------------------ | ----------------------- | ------------------------- | ------------- |
-//! | names, permissions | TTL within a lease      | the same                  | the same      |
+//! | names, permissions | leased, or behind gates | the same                  | the same      |
 //! | absence of a name  | LOOKUP has a barrier    | LOOKUP has a barrier      | the same      |
 //! | times, link count  | invalidated first       | -                         | queues empty  |
 //! | size               | pushed, or direct I/O   | in the reply              | pushed        |
@@ -92,7 +92,9 @@ impl State {
         };
         let ttl = match cacheable {
             false => Ttl::ZERO,
-            true if self.needs_lease => leased,
+            true if self.needs_lease => {
+                (self.names.gates).attr_ttl(attr.ino, attr.is_dir(), leased)
+            }
             true => Ttl::after(TTL),
         };
         debug_assert!(ttl.is_zero() || !(stale || self.strict), "stale TTL");

@@ -78,6 +78,12 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::ReadLease { until, except } => {
             lock(&ops.state).set_read_lease(until, except, fd);
         }
+        RaftdToFused::CacheLease { until } => ops.on_cache_lease(until),
+        RaftdToFused::Recall {
+            names,
+            access,
+            number,
+        } => ops.recall(&names, &access, number),
         RaftdToFused::AwaitInvalidations { number } => ops.await_invalidations(number),
         RaftdToFused::Backing { ino, file } => {
             let mut state = lock(&ops.state);

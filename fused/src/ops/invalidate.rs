@@ -45,7 +45,7 @@ impl Ops {
         }
         let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
         let cacheable = !cache.is_uncacheable();
-        let is_cached = cache.remote_change(data);
+        let (has_attrs, is_cached) = (cache.has_attrs(), cache.remote_change(data));
         if cache.take_new(Instant::now()) {
             let again = Instant::now() + SETTLE_TIME;
             self.defer_reply(&mut state, Ticket::until(again), move |ops, _| {
@@ -56,6 +56,16 @@ impl Ops {
             _ if !is_cached => (),
             Some(from) if !cacheable => self.invalidate_pages(&mut state, ino, from),
             data => self.drop_cached_inode(&mut state, ino, data),
+        }
+        if has_attrs && state.names.gates.has_lapsed() && !state.inodes.is_dir(ino) {
+            self.hold_gates_for(&mut state, ino);
+        }
+    }
+
+    /// Makes the gates wait for the invalidation of `ino`, whose permissions may have changed.
+    fn hold_gates_for(&self, state: &mut State, ino: InodeNo) {
+        if self.close_attrs(state, ino) {
+            state.add_stale_file(ino);
         }
     }
 
@@ -70,6 +80,12 @@ impl Ops {
             let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
             if cache.remote_change(None) {
                 self.drop_cached_inode(&mut state, ino, None);
+                if state.names.gates.has_lapsed() {
+                    self.hold_gates_for(&mut state, ino);
+                }
+            }
+            for dir in self.expire_names_of(&mut state, ino) {
+                self.close_attrs(&mut state, dir);
             }
             self.invalidations.push_owner(ino);
         }
@@ -83,8 +99,13 @@ impl Ops {
         state.inodes.invalidate_all_checksums();
         state.clear_caches(index);
         if state.cache_mode == CacheMode::Kernel {
-            self.expire_names(&state);
+            self.expire_names(&mut state);
             state.inodes.invalidate_all(&self.invalidations);
+            if state.names.gates.is_enabled() {
+                let all = Vec::from_iter(state.inodes.in_use());
+                all.into_iter()
+                    .for_each(|ino| self.hold_gates_for(&mut state, ino));
+            }
         }
     }
 

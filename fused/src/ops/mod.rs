@@ -128,7 +128,11 @@ struct AsOf {
 
 impl Response<'_> {
     fn as_of(&self) -> AsOf {
-        let (index, cache) = (self.index, self.cache);
+        let (index, mut cache) = (self.index, self.cache);
+        // With attributes, that grant is for the names inside a directory, not for its own.
+        if matches!(self.result, Ok(FsRep::Attr(_))) {
+            cache.names = Duration::ZERO;
+        }
         AsOf { index, cache }
     }
 
@@ -220,6 +224,8 @@ pub struct Ops {
     outage_changed: Condvar,
     /// Signalled when `State::uses_read_lease` becomes true.
     read_lease_used: Condvar,
+    /// Signalled when the first gate gets a long TTL.
+    gates_opened: Condvar,
     /// Signalled when `OpenParents::is_busy` may have become true.
     open_parents_used: Condvar,
     /// The kernel's requests that a signal can end.
@@ -270,6 +276,7 @@ impl Ops {
             timer: Condvar::new(),
             outage_changed: Condvar::new(),
             read_lease_used: Condvar::new(),
+            gates_opened: Condvar::new(),
             open_parents_used: Condvar::new(),
             calls: Arc::default(),
             processes,
@@ -302,6 +309,7 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(20);
 /// Starts the threads of this module, except those that `connect` starts.
 pub fn start(ops: &Arc<Ops>) {
     data::start(ops);
+    names::recall::start(ops);
     takeover::start(ops);
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());

@@ -15,6 +15,7 @@
 //! The inode table: lookup counts, the attributes sent to the kernel, and the resources of open
 //! files.  `W` is the type of the callbacks that wait for pending mutations.
 
+mod backing;
 mod saved;
 
 use super::access::Access;
@@ -94,6 +95,9 @@ pub struct Inode<W> {
     /// The permissions last sent to the kernel, and how long a lease keeps them current.
     access: Option<(Access, Saved)>,
     pub ttl: Ttl,
+    /// The kernel has not been sent attributes since it may have used revoked permissions.
+    pub is_access_revoked: bool,
+    has_had_xattrs: bool,
     /// The size, owner and group last sent to the kernel.
     pub size: u64,
     owner: Option<u32>,
@@ -138,6 +142,8 @@ impl<W> Inode<W> {
             version: None,
             access: None,
             ttl: Ttl::ZERO,
+            is_access_revoked: false,
+            has_had_xattrs: false,
             size: 0,
             owner: None,
             group: None,
@@ -161,6 +167,8 @@ impl<W> Inode<W> {
     /// Records attributes as of log `index` that are sent to the kernel.  False if they are old.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
         self.set_access(Access::of(attr));
+        self.is_access_revoked = false;
+        self.has_had_xattrs |= attr.xattrs;
         self.update_atime_due(attr);
         (self.size, self.is_size_unknown) = (attr.size, false);
         self.kind = attr.mode & S_IFMT;
@@ -184,12 +192,25 @@ impl<W> Inode<W> {
         }
     }
 
+    /// Whether the kernel was last sent permissions that check otherwise than `access`.
+    pub fn has_other_access(&self, access: Access) -> bool {
+        let checked = |it: Access| (it.mode & 0o777, it.uid, it.gid);
+        (self.access.as_ref()).is_some_and(|(old, _)| checked(*old) != checked(access))
+    }
+
+    /// Whether the kernel may have checked against another ACL than that of the current `attr`.
+    pub fn may_have_old_acl(&self, attr: &Attr) -> bool {
+        self.is_access_revoked && (self.has_had_xattrs || attr.xattrs)
+    }
+
     /// Records permissions that Linux may discard, and so keep the previous ones.
     pub fn offer_access(&mut self, access: Access) {
-        let checked = |it: Access| (it.mode & 0o777, it.uid, it.gid);
-        let old = self.access.as_ref().map(|(old, _)| *old);
-        if let Some(old) = old.filter(|old| checked(*old) != checked(access)) {
-            self.kernel_cache.add_old_access(self.ino, old);
+        if let Some((old, _)) = self
+            .access
+            .as_ref()
+            .filter(|_| self.has_other_access(access))
+        {
+            self.kernel_cache.add_old_access(self.ino, *old);
         }
         self.set_access(access);
     }
@@ -490,6 +511,15 @@ impl<W> Inodes<W> {
         self.table.get(&ino).is_some_and(|inode| inode.is_dir())
     }
 
+    /// Ends the leases of these inodes.  Returns each, and whether it is a directory.
+    pub fn end_grants(&mut self, range: Range<InodeNo>) -> Vec<(InodeNo, bool)> {
+        let end = |(ino, inode): (&InodeNo, &mut Box<Inode<W>>)| {
+            inode.ttl = Ttl::ZERO;
+            (*ino, inode.is_dir())
+        };
+        self.table.range_mut(range).map(end).collect()
+    }
+
     pub fn is_orphan(&self, ino: InodeNo) -> bool {
         self.table.get(&ino).is_some_and(|inode| inode.orphan)
     }
@@ -607,73 +637,6 @@ impl<W> Inodes<W> {
         }
         if inode.nlookup == 0 && inode.active.is_none() && ino != InodeNo::ROOT {
             self.table.remove(&ino);
-        }
-    }
-
-    /// Stores the backing file of an open inode.  At the limit, closes one not read recently.
-    pub fn set_backing(&mut self, ino: InodeNo, backing: Arc<Backing>) {
-        let Some(active) = self.if_active(ino).filter(|active| active.opens > 0) else {
-            return;
-        };
-        active.referenced = true;
-        if active.backing.replace(backing).is_none() {
-            self.append_to_clock(ino);
-            self.evict_backing();
-        }
-        debug_assert!(self.clock.len() <= self.backing_max);
-    }
-
-    pub fn drop_backing(&mut self, ino: InodeNo) {
-        let close = |active: &mut Active<W>| active.backing.take().map(|_| active.clock_key);
-        if let Some(key) = self.if_active(ino).and_then(close) {
-            self.clock.remove(&key);
-        }
-    }
-
-    fn append_to_clock(&mut self, ino: InodeNo) {
-        self.last_key += 1;
-        let key = self.last_key;
-        if let Some(active) = self.if_active(ino) {
-            active.clock_key = key;
-            self.clock.insert(key, ino);
-        }
-    }
-
-    /// Closes backing files down to the limit.  A recently used one gets a second chance.
-    fn evict_backing(&mut self) {
-        while self.clock.len() > self.backing_max {
-            let Some((_, ino)) = self.clock.pop_first() else {
-                return;
-            };
-            let Some(active) = self.if_active(ino) else {
-                continue;
-            };
-            if std::mem::take(&mut active.referenced) {
-                self.append_to_clock(ino);
-            } else {
-                active.backing = None;
-            }
-        }
-    }
-
-    /// Returns the inode's backing file, and marks it as recently used.
-    pub fn backing(&mut self, ino: InodeNo) -> Option<Arc<Backing>> {
-        let active = self.if_active(ino)?;
-        active.referenced = true;
-        active.backing.clone()
-    }
-
-    /// Marks the cached checksums of `ino` as stale, if its data has changed from offset `from` on.
-    pub fn invalidate_checksums(&mut self, ino: InodeNo, from: Option<u64>) {
-        let backing = self.if_active(ino).and_then(|a| a.backing.as_ref());
-        if let Some((backing, from)) = backing.zip(from) {
-            backing.invalidate(from);
-        }
-    }
-
-    pub fn invalidate_all_checksums(&mut self) {
-        for ino in Vec::from_iter(self.clock.values().copied()) {
-            self.invalidate_checksums(ino, Some(0));
         }
     }
 }

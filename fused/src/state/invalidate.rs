@@ -245,6 +245,12 @@ impl Invalidations {
         lock(&self.inodes).is_queued(ino)
     }
 
+    /// Whether an invalidation of this name is queued, and has not begun.
+    pub fn has_entry(&self, parent: InodeNo, name: &[u8]) -> bool {
+        let key = (parent, name.to_vec());
+        lock(&self.entries).queue.map.contains_key(&key)
+    }
+
     /// Makes reply `id` wait for the queued invalidation of `ino`.  Returns false if there is none.
     pub fn defer_for_inode(&self, ino: InodeNo, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);

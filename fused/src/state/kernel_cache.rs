@@ -160,6 +160,10 @@ impl KernelCache {
         self.has_attrs || data.is_some_and(|from| self.has_pages(from))
     }
 
+    pub fn has_attrs(&self) -> bool {
+        self.has_attrs
+    }
+
     pub fn is_uncacheable(&self) -> bool {
         self.uncacheable
     }

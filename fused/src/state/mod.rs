@@ -42,7 +42,7 @@ pub enum CacheMode {
     Fused,
 }
 
-/// The TTL on mounts that need no lease: `dirty` ones, and those of snapshots.
+/// The TTL behind gates, and on mounts that need no lease: `dirty` ones, and those of snapshots.
 pub const TTL: Duration = Duration::from_secs(3600);
 /// The TTL where invalidation is unreliable, as for names if fused cannot make them expire.
 pub const SHORT_TTL: Duration = Duration::from_secs(1);

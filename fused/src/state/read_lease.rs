@@ -12,21 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The mount's share of its node's read lease, and the names found missing under it.
-//!
-//! The kernel must not cache negative dentries.  A remote create would have to wait for their
-//! invalidation, which needs the directory's lock, and a local create may hold that.
+//! The mount's share of its node's read lease.
 
 use crate::util::boottime;
 use common::fs::{InodeNo, ReqId};
 use common::sys::socket::has_writer;
-use std::collections::HashSet;
 use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
-
-/// Most missing names that are cached.
-const MISSING_MAX: usize = 4096;
 
 /// See `RaftdToFused::ReadLease`.
 pub struct ReadLease {
@@ -35,7 +28,6 @@ pub struct ReadLease {
     pipe: OwnedFd,
     /// The first request that was sent after the lease had arrived.
     first_request: ReqId,
-    missing: HashSet<(InodeNo, Vec<u8>)>,
 }
 
 impl ReadLease {
@@ -45,7 +37,6 @@ impl ReadLease {
             except,
             pipe,
             first_request: next,
-            missing: HashSet::new(),
         }
     }
 
@@ -61,14 +52,8 @@ impl ReadLease {
         boottime().saturating_sub(self.until)
     }
 
-    /// Records that `request` has not found `name`.  An earlier request may have seen older state.
-    pub fn note_missing(&mut self, request: ReqId, dir: InodeNo, name: &[u8]) {
-        if request >= self.first_request && self.missing.len() < MISSING_MAX {
-            self.missing.insert((dir, name.to_vec()));
-        }
-    }
-
-    pub fn is_missing(&self, dir: InodeNo, name: &[u8]) -> bool {
-        self.missing.contains(&(dir, name.to_vec())) && self.covers(&[dir])
+    /// Whether `request` was sent after the lease had arrived.  An earlier one may see older state.
+    pub fn precedes(&self, request: ReqId) -> bool {
+        request >= self.first_request
     }
 }

@@ -89,7 +89,7 @@ impl Op {
     }
 
     /// Whether this operation, which is not a group, may change or create an inode in `scope` in
-    /// the state `v`.  For a rename, that is certain only for its directories.
+    /// the state `v`.
     pub fn may_change(&self, v: &View<'_>, scope: &InodeSet) -> MetaResult<bool> {
         if let Edit::Inode(ino, _) = self.edit() {
             return Ok(scope.contains(ino));

@@ -15,21 +15,21 @@
 //! Serves names and permissions under this node's cache lease (raft/cache_lease/), and gives the
 //! replies their TTLs.
 
+use super::gates::GateState;
 use super::{Client, FsResult};
 use crate::env::clock::Instant;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
-use crate::raft::cache_lease::HeldCacheLease;
+use crate::raft::cache_lease::{now, HeldCacheLease, Release};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{CacheGrant, FsOp, FsRep};
 use common::sys::mount::CACHES_NAMES;
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
 impl Client {
-    fn cache_lease(&self) -> &Arc<HeldCacheLease> {
+    pub(super) fn cache_lease(&self) -> &Arc<HeldCacheLease> {
         self.mounts.read_barrier.cache_lease()
     }
 
@@ -50,12 +50,21 @@ impl Client {
         self: Arc<Self>,
         id: ReqId,
         ino: InodeNo,
+        is_gate: bool,
         deadline: Instant,
     ) {
-        let (names, access) = (InodeSet::default(), self.to_inode_set([ino]));
+        let (names, access) = (
+            self.to_inode_set(is_gate.then_some(ino)),
+            self.to_inode_set([ino]),
+        );
         let scope = CacheScope { names, access };
         if scope.access.is_all() || !self.cache_lease().covers(&scope, self.applied()) {
-            let barrier = self.pass_barrier(id, &scope.access, deadline);
+            // Without a lease, no recall has taken back the permissions of the files behind a gate.
+            let inodes = match is_gate && self.cache_lease().end() <= now() {
+                true => InodeSet::all(),
+                false => scope.access,
+            };
+            let barrier = self.pass_barrier(id, &inodes, deadline);
             if let Err(e) = self.unless_quorum_lost(barrier).await {
                 return self.reply(id, 0, Err(e));
             }
@@ -130,7 +139,8 @@ impl Client {
         result: FsResult,
         dir: Option<InodeNo>,
     ) {
-        let cache = self.cache_grant(dir, &result, index);
+        let mut gates = self.gates.lock();
+        let cache = self.cache_grant(&mut gates, dir, &result, index);
         match &result {
             Ok(FsRep::Attr(attr)) if attr.is_dir() && !cache.access.is_zero() => {
                 self.used_dirs.note(attr.ino)
@@ -142,8 +152,10 @@ impl Client {
 
     /// The TTLs for `result`, which is as of log `index`.  Each can delay a change, so none is
     /// given that fused would not use: on OpenBSD, it needs them only to search a directory.
+    /// `gates` must stay locked until the reply is queued, so that no Recall overtakes it.
     pub(super) fn cache_grant(
         &self,
+        gates: &mut GateState,
         dir: Option<InodeNo>,
         result: &FsResult,
         index: u64,
@@ -165,17 +177,21 @@ impl Client {
         let global = |ino| if ino == InodeNo::ROOT { root } else { ino };
         let inodes = Vec::from_iter(attrs.iter().map(|attr| global(attr.ino)));
         let dir = dir.filter(|_| CACHES_NAMES).map(global);
-        self.cache_lease().grant(self.id.0, dir, &inodes, index)
+        if !gates.is_used() {
+            return self.cache_lease().grant(self.id.0, dir, &inodes, index);
+        }
+        let gate = match result {
+            Ok(FsRep::Attr(attr)) if attr.is_dir() => Some(attr.ino),
+            _ => None,
+        };
+        self.grant_gated(gates, (gate.map(global).or(dir), &inodes), gate, index)
     }
 
-    /// Returns how long mutation `id` must wait for the caches of this node's other mounts.
-    pub(super) fn begin_local_change(&self, id: ReqId, op: &Op) -> Duration {
-        let Some(change) = self.cache_lease().begin_change(self.id.0, op) else {
-            return Duration::ZERO;
-        };
-        let delay = change.delay;
+    /// The wait of mutation `id` for the caches of this node's other mounts, if it needs one.
+    pub(super) fn begin_local_change(&self, id: ReqId, op: &Op) -> Option<Release> {
+        let (change, wait) = self.cache_lease().begin_change(self.id.0, op)?;
         self.local_changes.lock().insert(id, change);
-        delay
+        wait
     }
 
     /// Call this before the reply to any request.

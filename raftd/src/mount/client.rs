@@ -22,6 +22,7 @@ use super::request::Request;
 use super::{Client, FsResult};
 use crate::env::task::spawn_thread;
 use crate::fs::inode;
+use crate::fs::inode_set::InodeSet;
 use crate::raft::proposer::BatchTimer;
 use bytes::Bytes;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
@@ -125,6 +126,7 @@ impl Client {
                 self.invalidated
                     .send_modify(|last| *last = number.max(*last));
             }
+            FusedToRaftd::Recalled { number } => self.gates.confirm(number),
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
             FusedToRaftd::Unlocked { number } => self.mounts.unlocked(number),
             FusedToRaftd::Latencies(latencies) => self.set_latencies(latencies),
@@ -171,6 +173,16 @@ impl Client {
             Some(root) if ino == root => Some(InodeNo::ROOT),
             _ => (ino != InodeNo::ROOT).then_some(ino),
         }
+    }
+
+    /// Maps a set of global inode numbers to the mount's.
+    pub(super) fn to_local_set(&self, mut inodes: InodeSet) -> InodeSet {
+        let local_root = InodeSet::of([InodeNo::ROOT]);
+        match self.root().is_none_or(|root| inodes.contains(root)) {
+            true => inodes.add(&local_root),
+            false => inodes.subtract(&local_root),
+        }
+        inodes
     }
 
     /// The global inode number of the mount's root, if it has been found.
@@ -253,17 +265,17 @@ impl Client {
     /// Replies to a mutation of the directories `dirs`.  Their new attributes are included to save
     /// the kernel a getattr, except for a `strict` mount or dfsctl, which cache none.
     pub(super) fn reply_change(&self, id: ReqId, index: u64, result: FsResult, dirs: &[InodeNo]) {
-        let cache = match (&result, dirs) {
-            (Ok(FsRep::Entry { .. }), [dir]) => {
-                self.cache_grant(self.to_local_ino(*dir), &result, index)
-            }
-            _ => CacheGrant::default(),
+        let dir = match (&result, dirs) {
+            (Ok(FsRep::Entry { .. }), [dir]) => Some(self.to_local_ino(*dir)),
+            _ => None,
         };
         let getattr = |dir: &InodeNo| self.getattr_global(*dir).ok();
         let dirs = match result.is_ok() && !self.conf.strict && !self.is_dfsctl() {
             true => dirs.iter().filter_map(getattr).collect(),
             false => Vec::new(),
         };
-        self.push(&self.reply_msg(id, index, result, dirs, cache));
+        let mut gates = self.gates.lock();
+        let cache = dir.map(|dir| self.cache_grant(&mut gates, dir, &result, index));
+        self.push(&self.reply_msg(id, index, result, dirs, cache.unwrap_or_default()));
     }
 }

@@ -25,8 +25,8 @@ use common::fs::InodeNo;
 use common::msg::RaftdToFused;
 use std::time::Duration;
 
-/// A directory is in use for this long after a request for its attributes.  fused repeats that
-/// request sooner, when the TTL of the permissions ends.
+/// A directory is in use for this long after a request for its attributes.  After that, fused
+/// has to ask again.
 const USED_FOR: Duration = Duration::from_millis(200);
 const SLOTS: usize = 16;
 

@@ -31,6 +31,7 @@
 //! | `request` | routes each request, once this node may serve it |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
 //! | `cache_lease` | names and permissions that a kernel may cache, and for how long |
+//! | `gates` | recalls them from a kernel that keeps them beyond the lease |
 //! | `file_data`, `backpressure` | readers and writers of a file whose queue lags |
 //! | `file_handle` | inodes that an NFS server names by number |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
@@ -61,6 +62,7 @@ mod dir_attrs;
 mod dir_path;
 mod file_data;
 mod file_handle;
+mod gates;
 mod group;
 mod invalidate;
 mod known;
@@ -107,6 +109,7 @@ use common::ctl::{CtlMount, MountState};
 use common::fs::{FsError, InodeNo, MountRoot, ReqId};
 use common::load::Meter;
 use common::msg::{ChannelKind, FsRep, MountKey, RaftdToFused};
+use common::sys::notifier::Notifier;
 use file_handle::SubtreeFiles;
 use known::KnownInodes;
 use latency::LatencyQueries;
@@ -219,6 +222,7 @@ pub struct Client {
     open: Mutex<HashMap<InodeNo, OpenCount>>,
     known: Mutex<KnownInodes>,
     used_dirs: dir_attrs::UsedDirs,
+    gates: gates::Gates,
     subtree_files: SubtreeFiles,
     /// The unanswered mutations that make a cached name or permission wrong.
     local_changes: Mutex<HashMap<ReqId, LocalChange>>,
@@ -332,8 +336,8 @@ impl Mounts {
         self: &Arc<Self>,
         conf: Mount,
         key: MountKey,
-        control: OwnedFd,
-        bulk: OwnedFd,
+        [control, bulk]: [OwnedFd; 2],
+        notifier: Option<Notifier>,
     ) -> io::Result<()> {
         if !self.is_live(key) {
             return Ok(());
@@ -341,6 +345,7 @@ impl Mounts {
         let (control, control_reader) = Channel::new(control);
         let (bulk, bulk_reader) = Channel::new(bulk);
         let client = self.add_client(conf, [control, bulk], Peer::Fused(key));
+        client.gates.set_notifier(notifier);
         if client.conf.dirty {
             self.absence.must_report.notify_one();
         }
@@ -400,6 +405,7 @@ impl Mounts {
             open: Mutex::new(HashMap::new()),
             known: Mutex::new(known),
             used_dirs: dir_attrs::UsedDirs::default(),
+            gates: gates::Gates::default(),
             subtree_files: SubtreeFiles::default(),
             local_changes: Mutex::default(),
             invalidated: watch::Sender::new(0),
@@ -439,6 +445,7 @@ impl Mounts {
         self.table.write().retain(|_, c| !Arc::ptr_eq(c, client));
         client.backlogged.notify_one();
         self.read_barrier.held_lease().revoke_share(client.id.0);
+        client.end_gates();
         let held: Vec<InodeNo> = client.open.lock().drain().map(|(ino, _)| ino).collect();
         held.into_iter().for_each(|ino| self.closed(ino));
         if client.has_pins.load(Ordering::Relaxed) {

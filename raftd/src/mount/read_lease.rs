@@ -18,7 +18,6 @@
 use super::Client;
 use crate::fs::inode_set::InodeSet;
 use bytes::Bytes;
-use common::fs::InodeNo;
 use common::msg::RaftdToFused;
 
 /// A lease with more excluded ranges is not shared.  Each takes up to 20 bytes of the message.
@@ -32,23 +31,16 @@ impl Client {
         let mounts = &self.mounts;
         let is_live_tree = !self.conf.dirty && self.conf.snapshots.is_none();
         let may_share = is_live_tree && self.reads_directly() && self.is_ready();
-        let Some(root) = self
-            .root()
-            .filter(|_| may_share && !*mounts.evicted.borrow())
-        else {
+        if !may_share || self.root().is_none() || *mounts.evicted.borrow() {
             return;
-        };
+        }
         let Some(share) = mounts.read_barrier.share_lease(self.id, &mounts.proposer) else {
             return;
         };
         let mut except = share.except;
         // These include the writes that are not proposed yet.
         except.add(&InodeSet::of(mounts.pending_inodes()));
-        let local_root = InodeSet::of([InodeNo::ROOT]);
-        match except.contains(root) {
-            true => except.add(&local_root),
-            false => except.subtract(&local_root),
-        }
+        let except = self.to_local_set(except);
         if except.ranges() <= RANGES_MAX {
             let (until, except) = (share.until, except.into_ranges());
             let lease = RaftdToFused::ReadLease { until, except };

@@ -143,8 +143,9 @@ impl Client {
                 run_or_spawn(self.clone().serve_handle(id, parent, deadline));
             }
             FsOp::DirPath { ino } => self.serve_dir_path(id, ino),
-            FsOp::GetattrLeased { ino } => {
-                run_or_spawn(self.clone().serve_getattr_leased(id, ino, deadline));
+            FsOp::GetattrLeased { ino } | FsOp::GetattrGate { ino } => {
+                let is_gate = matches!(request.op, FsOp::GetattrGate { .. });
+                run_or_spawn((self.clone()).serve_getattr_leased(id, ino, is_gate, deadline));
             }
             FsOp::LookupLeased { parent, name } => {
                 run_or_spawn(self.clone().serve_lookup_leased(id, parent, name, deadline));

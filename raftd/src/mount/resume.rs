@@ -94,7 +94,7 @@ impl Client {
         self.key.is_some() && !*self.resumption.has_all.borrow()
     }
 
-    pub(super) fn claim(&self, claims: Vec<Claim>) {
+    pub(super) fn claim(self: &Arc<Self>, claims: Vec<Claim>) {
         let mut owners = self.resumption.owners.lock();
         let locks = owners.len() + self.resumption.lost_locks.lock().len();
         if !self.takes_claims() || locks + self.open.lock().len() > CLAIMS_MAX {
@@ -120,6 +120,7 @@ impl Client {
                     owners.entry((ino, owner)).or_default();
                     self.resumption.lost_unlocking.lock().insert((ino, owner));
                 }
+                Claim::Gates => self.begin_gates(),
                 Claim::LostLock { ino, owner } => self.lose_lock(ino, owner),
                 Claim::SnapshotSlot { slot, id } => {
                     self.snapshot_slots.lock().insert(slot, id);

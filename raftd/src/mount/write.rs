@@ -20,7 +20,7 @@ use super::multi_entry::Remainder;
 use super::request::{wait, Request};
 use super::speculate::MutationRequest;
 use super::{Client, FsResult};
-use crate::env::clock::{sleep, timeout_at, Instant};
+use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
 use crate::fs::{footprint, minfree, Delegation, Outcome, Reply};
@@ -104,18 +104,18 @@ impl Client {
             overwrites,
             is_unprivileged: request.cred.uid != 0 && has_minfree(),
         };
-        let delay = self.begin_local_change(id, &request.op);
-        if delay.is_zero() {
+        let Some(released) = self.begin_local_change(id, &request.op) else {
             return self.mutate_now(request, waits);
-        }
+        };
         // dfsctl sends more without waiting, and so does a fused that repeats an `early` request.
-        if self.is_dfsctl() || early {
-            wait(sleep(delay));
+        // Otherwise this thread must stay free to read the confirmations of recalls.
+        if self.is_dfsctl() || early && request.channel == ChannelKind::Bulk {
+            wait(released);
             return self.mutate_now(request, waits);
         }
         let client = self.clone();
         spawn(async move {
-            sleep(delay).await;
+            released.await;
             block_in_place(|| client.mutate_now(request, waits));
         });
     }

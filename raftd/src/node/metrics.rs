@@ -147,6 +147,10 @@ impl Node {
             "Finished requests that reached the log slow time of dfsd.conf.",
         )
         .set(SLOW_REQUESTS.get());
+        out.counter("dfsd_lease_recalls_total", "Recalls from a mount's cache.")
+            .set(LEASE_RECALLS.get());
+        out.counter("dfsd_lease_waits_total", "Waits for a lease or TTL to end.")
+            .set(LEASE_WAITS.get());
     }
 
     fn hook_metrics(&self, out: &mut Exposition) {

@@ -77,6 +77,7 @@ use common::conf::{Conf, MountId};
 use common::fs::{FsError, InodeNo};
 use common::msg::MountKey;
 use common::node_name::NodeNames;
+use common::sys::notifier::Notifier;
 use common::{log_warn, log_warnx};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -140,12 +141,18 @@ impl Node {
     }
 
     /// Starts to serve the fused process of `mount` on its two sockets.
-    pub fn attach(&self, mount: MountId, key: MountKey, control: OwnedFd, bulk: OwnedFd) {
+    pub fn attach(
+        &self,
+        mount: MountId,
+        key: MountKey,
+        sockets: [OwnedFd; 2],
+        notifier: Option<Notifier>,
+    ) {
         let Some(conf) = self.conf().mount(mount).cloned() else {
             log_warnx!("dispatch_parent: IMSG_SOCKET_IPC for unknown mount {mount}");
             return;
         };
-        if let Err(e) = self.mounts.attach(conf, key, control, bulk) {
+        if let Err(e) = self.mounts.attach(conf, key, sockets, notifier) {
             log_warn!(e, "mount {mount}");
         }
         self.hooks.mount_attached();

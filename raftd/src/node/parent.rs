@@ -25,6 +25,7 @@ use common::ctl::{CtlRep, CtlResult};
 use common::imsg::{Imsg, Imsgbuf, Message, ReadStatus};
 use common::log::log_setverbose;
 use common::msg::{ChannelKind, MountKey, ParentToRaftd, RaftdToParent};
+use common::sys::notifier::Notifier;
 use common::{fatal, fatalx, log_warn};
 use std::collections::HashMap;
 use std::io;
@@ -113,7 +114,7 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
             ParentToRaftd::JournalFd => journal = Some(Journal::map(take_fd(&mut imsg))),
             ParentToRaftd::LiveMounts(keys) => live_mounts.clone_from(keys),
             ParentToRaftd::Secret(received) => secret = Some(received.clone()),
-            ParentToRaftd::SocketIpc { .. } => sockets.push(imsg),
+            ParentToRaftd::SocketIpc { .. } | ParentToRaftd::NotifierFd(_) => sockets.push(imsg),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(*verbose),
             ParentToRaftd::Startup => break,
             _ => conf = receive_conf(&mut partial, imsg.msg).or(conf),
@@ -221,12 +222,19 @@ impl Parent {
             } => {
                 let fd = take_fd(&mut imsg);
                 match incomplete.sockets.remove(&mount) {
-                    Some((kind, first)) if kind != channel => match channel {
-                        ChannelKind::Control => node.attach(mount, key, fd, first),
-                        ChannelKind::Bulk => node.attach(mount, key, first, fd),
-                    },
+                    Some((kind, first)) if kind != channel => {
+                        let sockets = match channel {
+                            ChannelKind::Control => [fd, first],
+                            ChannelKind::Bulk => [first, fd],
+                        };
+                        node.attach(mount, key, sockets, incomplete.notifiers.remove(&mount));
+                    }
                     _ => drop(incomplete.sockets.insert(mount, (channel, fd))),
                 }
+            }
+            ParentToRaftd::NotifierFd(mount) => {
+                let notifier = Notifier::new(take_fd(&mut imsg));
+                incomplete.notifiers.insert(mount, notifier);
             }
             ParentToRaftd::HookFd {
                 ref rule,
@@ -263,6 +271,7 @@ struct Incomplete {
     conf: Option<Conf>,
     /// The first of the two sockets of each mount.
     sockets: HashMap<MountId, (ChannelKind, OwnedFd)>,
+    notifiers: HashMap<MountId, Notifier>,
     /// For the next hook.
     skips_linked_dirs: bool,
 }

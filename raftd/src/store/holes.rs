@@ -25,7 +25,7 @@ use crate::fs::inode::Inode;
 use crate::meta::MetaResult;
 use common::fs::{InodeNo, BLOCK};
 
-/// A start examines only files of this size, and a measurement only those that lack as much.
+/// A file whose holes total fewer bytes is ignored, so that a measurement examines few files.
 const HOLES_MIN: u64 = 1 << 20;
 /// Inodes that are listed under one lock.
 const PAGE: usize = 256;

@@ -114,7 +114,13 @@ impl Ops {
         let mut state = lock(&self.state);
         if state.cache_mode == CacheMode::Kernel {
             let failed = state.take_lookup_error(thread, ino);
+            let is_lookup_process = state.is_lookup_process(caller.cred.uid);
             drop(state);
+            let failed = failed.or_else(|| {
+                is_lookup_process
+                    .then(|| self.note_lookup_getattr(caller, ino))?
+                    .err()
+            });
             return match failed {
                 Some(e) => reply(Err(e)),
                 None => self.fetch_attr(caller, (ino, !has_handle), None, |_, out| reply(out)),
@@ -169,7 +175,11 @@ impl Ops {
     ) {
         let is_root = ino == InodeNo::ROOT;
         let mut state = lock(&self.state);
-        let needs_lease = checks_access && state.needs_lease && !state.is_access_leased(ino);
+        let waits_at_gate = checks_access && !state.is_lookup_process(cred.uid);
+        let is_gate = waits_at_gate && state.names.gates.is_gate(ino);
+        let is_uncovered = is_gate && state.names.gates.covered(ino).is_zero();
+        let needs_lease =
+            checks_access && state.needs_lease && (is_uncovered || !state.is_access_leased(ino));
         if let Some(attr) = state.cached_attr(ino).filter(|_| !needs_lease) {
             drop(state);
             return reply(self, Ok(AttrOut::uncached(attr)));
@@ -193,6 +203,7 @@ impl Ops {
             let mut state = lock(&ops.state);
             state.note_walk_wait(pid, began);
             state.note_grant(ino, response.as_of());
+            state.note_gate_grant(ino, response.cache);
             let out = response.result.map(attr_of).map(|attr| {
                 let mut out = ops.attr_out_of_getattr(&mut state, pid, attr, response.index);
                 out.ttl = out.ttl.min(ttl_max);
@@ -209,9 +220,18 @@ impl Ops {
             if let Some(out) = out.as_ref().ok().filter(|_| needs_lease) {
                 state.note_access(&out.attr, is_verified);
             }
+            // Only a LOOKUP lets fused refuse an unverified path, or a revoked search permission.
+            let cache = state.inodes.kernel_cache(ino);
+            let may_be_revoked = cache.is_some_and(|it| !it.old_access().is_empty());
+            if out.is_ok() && (may_be_revoked || needs_lease && !is_verified) {
+                ops.expire_gated(&mut state, Some(ino));
+            }
+            let out = out.map_err(errno).map(|AttrOut { attr, ttl }| {
+                let ttl = ops.open_gate(&mut state, ino, response.cache, ttl);
+                AttrOut { attr, ttl }
+            });
             let strict = state.strict;
             drop(state);
-            let out = out.map_err(errno);
             // The kernel may still cache older attributes and serve the next stat(2) from them, so
             // wait for queued invalidations.  Wait only briefly: this reply is correct either way.
             if strict {
@@ -219,33 +239,47 @@ impl Ops {
             }
             let mut ticket = response.ticket;
             ticket.deadline = ticket.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
-            ops.after_inode_notified(ino, ticket, |ops, _| reply(ops, out));
+            ops.after_inode_notified(ino, ticket, move |ops, _| {
+                match waits_at_gate && out.is_ok() {
+                    true => ops.pass_gate(ino, |ops, passed| reply(ops, passed.and(out))),
+                    false => reply(ops, out),
+                }
+            });
         };
         match recorded {
             Some((attr, index)) => {
                 let (ticket, result) = (Ticket::until(deadline), Ok(FsRep::Attr(attr)));
                 then(self, Response::local(ticket, index, result), false);
             }
-            None => self.request_attr(deadline, cred, (ino, needs_lease), Box::new(then)),
+            None => {
+                let op = match is_gate {
+                    true => FsOp::GetattrGate { ino },
+                    false => FsOp::GetattrLeased { ino },
+                };
+                self.request_attr(
+                    deadline,
+                    cred,
+                    (ino, needs_lease.then_some(op)),
+                    Box::new(then),
+                );
+            }
         }
     }
 
-    /// Asks raftd for attributes: from its local state, unless `is_leased` and it has a quorum.
+    /// Asks raftd for attributes: by the request `leased`, or without that or a quorum from its
+    /// local state.
     fn request_attr(
         &self,
         deadline: Instant,
         cred: Cred,
-        (ino, is_leased): (InodeNo, bool),
+        (ino, leased): (InodeNo, Option<FsOp>),
         then: OnAttr,
     ) {
-        let op = match is_leased {
-            true => FsOp::GetattrLeased { ino },
-            false => FsOp::Getattr { ino },
-        };
+        let (is_leased, op) = (leased.is_some(), leased.unwrap_or(FsOp::Getattr { ino }));
         self.request_until(deadline, cred, op, move |ops, response| {
             match response.result {
                 Err(FsError::NoQuorum) if is_leased => {
-                    ops.request_attr(deadline, cred, (ino, false), then)
+                    ops.request_attr(deadline, cred, (ino, None), then)
                 }
                 Ok(_) => then(ops, response, is_leased),
                 Err(_) => then(ops, response, false),

@@ -21,7 +21,7 @@ use super::open_cache::OpenedFile;
 use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Locked, Ops, Reply, Response, State, Ticket};
-use crate::state::access::wanted_by;
+use crate::state::access::{wanted_by, Access};
 use crate::state::backing::Backing;
 use crate::state::handle::Handle;
 use crate::state::CacheMode;
@@ -53,6 +53,7 @@ struct OpenCall {
     cred: Cred,
     ino: InodeNo,
     flags: i32,
+    is_rechecked: bool,
     reply: Reply<OpenOut>,
 }
 
@@ -86,6 +87,20 @@ impl State {
                 .appends
                 .note_open(ino, pid, flags & libc::O_APPEND != 0);
         }
+    }
+
+    /// Whether the kernel has allowed an open by other permissions than the current ones in `attr`.
+    /// No gate guards a file that is reached by a descriptor or a bind mount.  If so, records both.
+    fn has_missed_access(&mut self, attr: &Attr, index: u64) -> bool {
+        let inode = self.inodes.get(attr.ino).filter(|it| it.is_newest(index));
+        let Some(inode) = inode.filter(|_| self.names.gates.is_enabled()) else {
+            return false;
+        };
+        let has_missed = inode.has_other_access(Access::of(attr));
+        if has_missed {
+            inode.offer_access(Access::of(attr));
+        }
+        has_missed
     }
 
     /// Records the data version of a file being opened.  Returns whether the kernel may keep its
@@ -129,6 +144,7 @@ impl Ops {
             cred,
             ino,
             flags,
+            is_rechecked: false,
             reply,
         };
         if let Some(file) = (!write)
@@ -209,6 +225,19 @@ impl Ops {
             return (call.reply)(Err(Errno::ESTALE));
         }
         let mut state = lock(&self.state);
+        let is_checked = call.is_rechecked || call.cred.uid == 0;
+        let inode = state.inodes.get(ino).filter(|_| !is_checked);
+        // Linux repeats the open after ESTALE, and then fetches the ACL again.
+        if inode.is_some_and(|it| it.may_have_old_acl(&attr)) && call.cred.uid != attr.uid {
+            drop(state);
+            self.release_inode(ino);
+            let refuse = move |_: &Ops, _| (call.reply)(Err(Errno::ESTALE));
+            return self.after_inode_notified(ino, response.ticket, refuse);
+        }
+        if !is_checked && state.has_missed_access(&attr, index) {
+            drop(state);
+            return self.recheck_open(call);
+        }
         let is_stale =
             state.changes.inode_changed_since(ino, index) || index < state.data.changed_index;
         let first = (!is_stale).then_some((attr.size, sums));
@@ -224,6 +253,33 @@ impl Ops {
         self.finish_open(state, call, file, response.ticket);
     }
 
+    /// Checks the permissions for a file that raftd has opened, and then opens it again, because
+    /// that response is old by then.  The first pin keeps the file meanwhile.
+    fn recheck_open(&self, mut call: OpenCall) {
+        let (ino, cred, pid) = (call.ino, call.cred, call.pid);
+        let op = FsOp::Open {
+            ino,
+            write: call.flags & libc::O_ACCMODE != libc::O_RDONLY,
+            looked_up: LookedUp::Current,
+        };
+        call.is_rechecked = true;
+        let wanted = (ino, wanted_by(call.flags));
+        self.check_revoked(
+            Caller { cred, pid },
+            wanted,
+            move |ops, checked| match checked {
+                Ok(()) => ops.request(cred, op, move |ops, response| {
+                    ops.on_opened(call, false, response);
+                    ops.release_inode(ino);
+                }),
+                Err(e) => {
+                    ops.release_inode(ino);
+                    (call.reply)(Err(e));
+                }
+            },
+        );
+    }
+
     /// Completes the OPEN of a pinned file.  Creates the handle, and replies once the kernel's
     /// cached attributes, pages and size can be trusted.
     fn finish_open(&self, mut state: Locked, call: OpenCall, file: OpenedFile, ticket: Ticket) {
@@ -233,6 +289,7 @@ impl Ops {
             ino,
             flags,
             reply,
+            ..
         } = call;
         let (attr, index) = (file.attr, file.index);
         // OpenBSD does not implement FIFOs and devices on FUSE.  It would send their reads and

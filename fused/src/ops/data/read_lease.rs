@@ -125,7 +125,8 @@ impl Ops {
     /// Whether `name` is known to be missing, so that its lookup needs no request.
     pub(in crate::ops) fn is_missing(&self, state: &mut State, dir: InodeNo, name: &[u8]) -> bool {
         let lease = state.read_lease.as_ref();
-        let is_missing = lease.is_some_and(|lease| lease.is_missing(dir, name));
+        let is_missing =
+            state.names.is_missing(dir, name) && lease.is_some_and(|it| it.covers(&[dir]));
         if is_missing {
             self.count_leased_read(state);
         }

@@ -35,8 +35,16 @@ impl State {
     /// Records that `request` has not found the name `at`, as of log `index`.
     pub(super) fn note_missing(&mut self, request: ReqId, at: Dentry, index: u64) {
         self.cache_lookup(at, None, index);
-        if let Some(lease) = &mut self.read_lease {
-            lease.note_missing(request, at.parent, at.name);
+        let Dentry { parent, name } = at;
+        let lease = self.read_lease.as_ref();
+        let is_current = lease.is_some_and(|lease| lease.precedes(request))
+            && self
+                .inodes
+                .get(parent)
+                .is_some_and(|it| it.is_newest(index))
+            && !self.changes.name_changed_since(parent, name, index);
+        if is_current {
+            self.names.missing.insert(parent, name);
         }
     }
 
@@ -45,6 +53,7 @@ impl State {
         let removes = op.edit().removes_names();
         for (parent, name) in op.edit().names() {
             self.local_inode_change(parent, None, index);
+            self.names.missing.remove(parent, name);
             if self.cache_mode == CacheMode::Kernel {
                 if let Some(before) = removes.then(|| self.names.target(parent, name)).flatten() {
                     self.local_inode_change(before, None, index);
@@ -79,6 +88,7 @@ impl Ops {
         let next = state.prune_changes();
         state.changes.record_name(parent, name, index, next);
         state.inodes.clear_cache(parent, false);
+        state.names.missing.remove(parent, name);
         if let Some(ino) = lost {
             state.inodes.clear_cache(ino, false);
             state.data.invalidate(ino);
@@ -100,7 +110,8 @@ impl Ops {
         // In a busy directory, the kernel has mostly neither the name nor a listing.
         let has_name = lost.is_some() || dentries.get(parent, name).is_some();
         let has_listing = state.inodes.get(parent).is_some_and(|dir| dir.listed);
-        if known && (has_name || has_listing) {
+        let has_ttl = state.names.gates.names.set_stale((parent, name.into()));
+        if has_ttl || known && (has_name || has_listing) {
             self.invalidations.push_entry(parent, name, lost);
         }
     }
@@ -124,6 +135,7 @@ impl Ops {
                 if let Some(ino) = state.names.target(parent, name) {
                     state.names.dentries.set_stale(parent, name, ino, true);
                 }
+                state.names.gates.names.set_stale((parent, name.into()));
                 self.invalidations.push_entry(parent, name, lost);
             }
         }

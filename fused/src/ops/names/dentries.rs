@@ -49,10 +49,17 @@ impl Ops {
         let ttl = if changed || may_be_revoked || !state.may_cache_names(parent) {
             Ttl::ZERO
         } else if state.needs_lease {
-            Ttl::until(cache.names)
+            // Only a LOOKUP makes Linux fetch the owner for some checks (recall.rs).
+            let is_gated = state.names.gates.is_enabled();
+            Ttl::until(
+                cache
+                    .names
+                    .min(if is_gated { cache.access } else { cache.names }),
+            )
         } else {
             Ttl::after(if self.can_expire() { TTL } else { SHORT_TTL })
         };
+        let ttl = state.names.gates.send_name(at, attr.ino, ttl);
         let (dentries, ino) = (&mut state.names.dentries, attr.ino);
         let was_stale = |old: CachedDentry| old.is_stale && old.ino == ino;
         let is_stale = changed && dentries.get(parent, name).is_some_and(was_stale);
@@ -94,7 +101,8 @@ impl Ops {
     }
 
     /// Queues an invalidation of each name.  FUSE_NOTIFY_INC_EPOCH would detach mounts.
-    pub(in crate::ops) fn expire_names(&self, state: &State) {
+    pub(in crate::ops) fn expire_names(&self, state: &mut State) {
+        self.expire_gated(state, None);
         for (parent, name) in state.names.dentries.all() {
             self.invalidations.push_entry(*parent, name, None);
         }

@@ -52,7 +52,7 @@ fn wait_for<T>(start: impl FnOnce(Ticket, mpsc::Sender<T>)) -> Option<T> {
     receiver.recv().ok()
 }
 
-fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
+pub(super) fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
     match dir {
         [] => name.to_vec(),
         dir => [dir, b"/", name].concat(),
@@ -268,8 +268,6 @@ impl Ops {
     }
 
     fn cached_path(&self, root: &[u8], ino: InodeNo) -> Option<Vec<u8>> {
-        let upward = Vec::from_iter(lock(&self.state).names.dentries.upward(ino).cloned());
-        let path = (upward.iter()).rfold(root.to_vec(), |dir, (_, name)| join(&dir, name));
-        (upward.last().map_or(ino, |top| top.0) == InodeNo::ROOT).then_some(path)
+        lock(&self.state).names.cached_path(root, ino)
     }
 }

@@ -74,8 +74,8 @@ impl Ops {
             tries,
             reply,
         };
-        let (state, uid) = (lock(&self.state), caller.cred.uid);
-        let is_following = state.names.lookup_process.is_caller(uid);
+        let mut state = lock(&self.state);
+        let is_following = state.is_lookup_process(caller.cred.uid);
         let cached = is_following.then(|| state.names.followed(at));
         drop(state);
         if let Some(cached) = cached {
@@ -120,15 +120,21 @@ impl Ops {
             let has_mounts = !ops.mount.strict && ops.find_mount(ino).is_some();
             let mut state = lock(&ops.state);
             let (names, at) = (&state.names, Dentry::new(lookup.parent, &lookup.name));
-            if names.target(at.parent, at.name).is_none() && names.followed(at).is_some() {
+            if names.target(at.parent, at.name).is_none() && names.aliased(at).is_some() {
                 // The kernel moves the directory to its alias.
                 drop(state);
                 return ops.reply_found(lookup, attr, as_of);
             }
             let dentry = names.dentries.get(at.parent, at.name);
+            let is_revalidation = state.names.gates.stale_target(at).is_some();
             let mut entry = EntryOut::from(state.attr_out_of_lookup(attr, as_of));
             if has_mounts && dentry.is_some_and(|it| it.is_stale) {
                 entry.entry_ttl = Ttl::after(SHORT_TTL);
+            }
+            if is_revalidation {
+                // The GETATTR that follows proves that the kernel has processed this reply.
+                entry.attr_ttl = Ttl::ZERO;
+                state.names.gates.note_revalidated(lookup.caller.pid, at);
             }
             drop(state);
             (lookup.reply)(Ok(entry));
@@ -187,7 +193,10 @@ impl Ops {
     /// Replies that the name does not exist as of log `index`.
     fn reply_missing(&self, lookup: Lookup, index: u64) {
         let (parent, name) = (lookup.parent, &lookup.name);
-        lock(&self.state).names.dentries.remove(parent, name, index);
+        let mut state = lock(&self.state);
+        state.names.gates.note_reply(Dentry::new(parent, name));
+        state.names.dentries.remove(parent, name, index);
+        drop(state);
         self.reply_error(lookup, errno(FsError::NotFound));
     }
 
@@ -231,8 +240,7 @@ impl Ops {
         tree.note_forget(ino, pid, nlookup, known);
         if !known {
             is_pinned |= state.cache_mode == CacheMode::Kernel && state.names.unpin(ino);
-            state.names.dentries.note_forget(ino);
-            state.names.dir_streams.note_forget(ino);
+            state.names.note_forget(ino);
         }
         drop(state);
         if is_pinned {

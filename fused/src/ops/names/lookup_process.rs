@@ -19,7 +19,7 @@ use crate::ops::Ops;
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::fs::InodeNo;
-use common::lookup::PATH_LEN_MAX;
+use common::lookup::{PATH_LEN_MAX, UNANSWERED};
 use common::sys::poll::{self, PollFlags};
 use std::collections::HashSet;
 use std::fs::File;
@@ -46,15 +46,13 @@ impl LookupProcess {
     }
 
     /// Whether a request of `uid` comes from the process, which has the same user as fused.
-    pub fn is_caller(&self, uid: u32) -> bool {
-        self.connection
-            .as_ref()
-            .is_some_and(|it| it.is_pending.load(Relaxed))
-            && uid == nix::unistd::geteuid().as_raw()
+    pub fn is_caller(&self, uid: u32, is_revalidating: bool) -> bool {
+        let is_busy = |it: &Arc<Connection>| is_revalidating || it.is_pending.load(Relaxed);
+        self.connection.as_ref().is_some_and(is_busy) && uid == nix::unistd::geteuid().as_raw()
     }
 }
 
-/// The socket to one lookup process.  Only the notifier of names uses it.
+/// The socket to one lookup process.  Only the notifier of names awaits answers.
 pub struct Connection {
     socket: File,
     /// A request is unanswered.  It stays so if the process has died.
@@ -77,6 +75,13 @@ impl Connection {
         (&self.socket).write_all(&[path, b"\0"].concat()).ok()?;
         poll::wait(self.socket.as_fd(), PollFlags::POLLIN, Some(timeout)).ok()?;
         self.take_answer()
+    }
+
+    /// Has `path` looked up, without an answer.  Does nothing if the socket is full.
+    pub fn tell(&self, path: &[u8]) {
+        if path.len() < PATH_LEN_MAX && !path.contains(&0) {
+            let _ = (&self.socket).write(&[&[UNANSWERED], path, b"\0"].concat());
+        }
     }
 
     /// Discards a late answer.

@@ -20,6 +20,8 @@
 //! | `namespace`, `existing`                    | creating, removing and renaming                 |
 //! | `readdir`, `dir_streams`                   | listings                                        |
 //! | `dentries`, `name_cache`, `changes`        | the cached names, and their invalidation        |
+//! | `gate`, `gate_table`, `recall`             | long TTLs on Linux, and how they are taken back |
+//! | `missing`                                  | the names that do not exist                     |
 //! | `lookup_pins`                              | removed inodes that a call has found            |
 //! | `follow`, `dotdot`, `lookup_process`       | moved directories on Linux; ".." on OpenBSD     |
 
@@ -31,21 +33,27 @@ mod dir_tree;
 mod dotdot;
 mod existing;
 mod follow;
+mod gate;
+mod gate_table;
 mod lookup;
 mod lookup_pins;
 mod lookup_process;
+mod missing;
 mod name_cache;
 mod namespace;
 mod open_parents;
 mod readdir;
+pub(super) mod recall;
 mod resolve;
 mod walks;
 
 use self::dentry_table::{Dentries, Name};
 use self::dir_streams::DirStreams;
+use self::gate::Gates;
 pub use self::lookup::{is_dot, EntryOut};
 use self::lookup_pins::Pin;
 use self::lookup_process::LookupProcess;
+use self::missing::MissingNames;
 use self::name_cache::NameCache;
 pub use self::open_parents::Getattr;
 use self::open_parents::OpenParents;
@@ -62,7 +70,9 @@ use std::time::Instant;
 pub(super) struct Names {
     dir_streams: DirStreams,
     dentries: Dentries,
+    pub gates: Gates,
     lookup_process: LookupProcess,
+    missing: MissingNames,
     name_cache: NameCache,
     open_parents: OpenParents,
     pins: BTreeMap<InodeNo, Pin>,
@@ -89,15 +99,44 @@ impl Names {
     }
 
     /// The inode that the lookup process is to find at `at`, unless raftd decides that.
-    fn followed(&self, at: Dentry) -> Option<InodeNo> {
-        match &self.lookup_process.alias {
-            Some((alias, ino)) if alias == at.name => Some(*ino),
-            _ => self.target(at.parent, at.name),
+    fn followed(&mut self, at: Dentry) -> Option<InodeNo> {
+        let cached = self.aliased(at).or(self.target(at.parent, at.name));
+        // The notifier takes a stale name out of the table before the kernel drops it.  A directory
+        // that has another name by now must not move back.
+        let has_moved = |ino: &InodeNo| self.dentries.names(*ino).next().is_some();
+        cached.or(self.gates.stale_target(at).filter(|ino| !has_moved(ino)))
+    }
+
+    fn aliased(&self, at: Dentry) -> Option<InodeNo> {
+        let alias = self.lookup_process.alias.as_ref();
+        alias.filter(|(alias, _)| alias == at.name).map(|it| it.1)
+    }
+
+    /// The path below `root` at which the kernel has last found `ino`.
+    fn cached_path(&self, root: &[u8], ino: InodeNo) -> Option<Vec<u8>> {
+        let upward = Vec::from_iter(self.dentries.upward(ino));
+        let path = (upward.iter()).rfold(root.to_vec(), |dir, (_, name)| follow::join(&dir, name));
+        (upward.last().map_or(ino, |top| top.0) == InodeNo::ROOT).then_some(path)
+    }
+
+    /// Drops what is recorded of an inode that the kernel has forgotten.
+    fn note_forget(&mut self, ino: InodeNo) {
+        for name in self.dentries.names(ino) {
+            self.gates.names.note_forget(name, ino);
         }
+        self.gates.note_forget(ino);
+        self.dentries.note_forget(ino);
+        self.dir_streams.note_forget(ino);
+        self.missing.remove_dir(ino);
+    }
+
+    pub fn is_missing(&self, dir: InodeNo, name: &[u8]) -> bool {
+        self.missing.contains(dir, name)
     }
 
     pub fn clear_cache(&mut self) {
         self.name_cache.clear();
+        self.missing = MissingNames::default();
     }
 
     /// The directories that OpenBSD knows, and their ancestors.

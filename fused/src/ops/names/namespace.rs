@@ -267,6 +267,7 @@ impl Ops {
                 lock(&ops.state).local_mutation(&done, response.dirs, response.index);
                 ops.note_removed_names(&done, response.index);
             }
+            ops.move_gated_names(&done, response.result.is_ok());
             let result = ops.or_retry(pid, response.result.map(drop), Errno::ENOENT);
             reply(result.map_err(|e| match (e, &done) {
                 // OpenBSD leaves the type check to the file system; its unlink(2) gives EPERM.
@@ -276,7 +277,8 @@ impl Ops {
                 (e, _) => e,
             }));
         };
-        self.request(caller.cred, op, then);
+        let sent = op.clone();
+        self.prepare_gates(&op, move |ops, _| ops.request(caller.cred, sent, then));
     }
 
     /// Creates and opens a file without a name.  LINK can give it one.

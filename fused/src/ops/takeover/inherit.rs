@@ -15,7 +15,7 @@
 //! Rebuilding the state from a predecessor's saved state.  What the kernel has cached is invalidated
 //! at once if it needs a lease, and again, with the pages, when raftd has resumed the connection.
 
-use crate::ops::Ops;
+use crate::ops::{Dentry, Ops};
 use crate::state::handle::Rollback;
 use crate::state::saved::{Fact, Inheritance};
 use crate::util::lock;
@@ -31,19 +31,28 @@ impl Ops {
         state.names.note_takeover();
         let (mut unapplied, mut ranges, mut users) = (Vec::new(), Vec::new(), Vec::new());
         let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
-        let mut permissions = Vec::new();
+        let (mut permissions, is_gated) = (Vec::new(), kernel_caches && state.needs_lease);
         inheritance.for_each(|fact| match fact {
             Fact::Init(_) | Fact::Request { .. } => {}
             Fact::Inode(saved) => state.inodes.restore(saved, 0),
             Fact::Directory(saved, generation) => state.inodes.restore(saved, generation),
+            Fact::Name { parent, name, ino } => {
+                if is_gated {
+                    state.names.gates.inherit(Dentry::new(parent, name), ino);
+                }
+                state.names.restore(fact);
+            }
             Fact::OldName { parent, name } => {
+                if is_gated {
+                    // Its inode is not recorded, and the root stands for one that stays known.
+                    (state.names.gates).inherit(Dentry::new(parent, name), InodeNo::ROOT);
+                }
                 self.invalidations.push_entry(parent, name, None);
                 state.names.restore(fact);
             }
-            Fact::Name { .. }
-            | Fact::DirHandle { .. }
-            | Fact::Parent { .. }
-            | Fact::LookupPin { .. } => state.names.restore(fact),
+            Fact::DirHandle { .. } | Fact::Parent { .. } | Fact::LookupPin { .. } => {
+                state.names.restore(fact)
+            }
             Fact::Appending { .. } | Fact::EndOfFile { .. } => state.data.restore(fact),
             Fact::Handle(saved) => {
                 if saved.write && !kernel_caches {
@@ -63,11 +72,12 @@ impl Ops {
             Fact::Lease { until } => state.locks.restore_lease(until),
             Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
         })?;
-        // A fused of release 0.1.0 gives TTLs that no lease covers.
-        if kernel_caches && state.needs_lease {
-            self.expire_names(&state);
-            for ino in state.inodes.in_use() {
+        // No lease covers the long TTLs of the predecessor.
+        if is_gated {
+            self.expire_names(&mut state);
+            for ino in Vec::from_iter(state.inodes.in_use()) {
                 self.invalidations.push_inode(ino, None);
+                state.names.gates.add_stale_file(ino);
             }
         }
         for (ino, access, is_old) in permissions {

@@ -31,6 +31,7 @@ struct Reconnect(Arc<Ops>, ParentSender);
 impl Drop for Reconnect {
     fn drop(&mut self) {
         lock(&self.0.state).takeover.has_reconnected = true;
+        self.0.end_cache_lease(|_| ());
         self.0.begin_outage();
         self.1.send(&FusedToParent::Reconnect);
     }
@@ -74,7 +75,8 @@ impl Ops {
         // fused's own caches may name inodes that the kernel has forgotten and that are not claimed.
         state.clear_caches(0);
         state.read_lease = None;
-        let claims = state.claims();
+        let mut claims = state.claims();
+        claims.extend(self.supports_gates(&state).then_some(Claim::Gates));
         drop(state);
         let readers = raftd::connect([&self.control, &self.bulk], sockets, claims);
         let asker = Arc::new(Reconnect(self.clone(), parent.clone()));

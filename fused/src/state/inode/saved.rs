@@ -98,13 +98,4 @@ impl<W> Inodes<W> {
             .filter(|inode| inode.orphan)
             .map(|inode| inode.ino)
     }
-
-    /// Closes all backing files, which a resync may replace.
-    pub fn close_backing(&mut self) {
-        for ino in std::mem::take(&mut self.clock).into_values() {
-            if let Some(active) = self.if_active(ino) {
-                active.backing = None;
-            }
-        }
-    }
 }

@@ -26,6 +26,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::{delegation, revoked, session};
 use crate::meta::{MetaResult, View};
+use crate::metrics::LEASE_WAITS;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
 use crate::raft::config::{with_drift, Raft, LEASE, OVERHANG};
@@ -257,6 +258,7 @@ async fn ask_holder(
         matches!(reply, Ok(PeerMsg::CacheLeaseNarrowed)).then_some(())
     };
     if !matches!(timeout_at(until, confirmed).await, Ok(Some(()))) {
+        LEASE_WAITS.add(1);
         sleep_until(until).await;
     }
 }

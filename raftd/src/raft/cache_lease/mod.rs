@@ -19,13 +19,14 @@
 //! kernel          node                         leader
 //!                   --- RequestCacheLease --->
 //!                   <-- CacheLease ----------    except what other nodes are changing
-//!    <-- TTL ------                              within the lease, and recorded
+//!    <-- TTL ------
 //!                   <-- NarrowCacheLease ----    before a change to anything else is logged
-//!                   --- CacheLeaseNarrowed -->   once the TTLs for that have run out
+//!    <-- recall ---
+//!                   --- CacheLeaseNarrowed -->   once no kernel uses that
 //! ```
 //!
-//! A TTL is never taken back, so a change waits for no kernel and no fused.  An invalidation would
-//! need the lock of a directory, and Linux can apply an earlier reply after it.
+//! A mount with gates gets long TTLs, which are recalled (mount/gates.rs).  Any other gets short
+//! ones within the lease, and a change waits until they have run out.
 //!
 //! Unlike a read lease (../read_lease/), a cache lease says nothing about data, sizes, times or
 //! missing names.  Writes and creates therefore leave it in force.
@@ -37,5 +38,5 @@ mod held;
 mod proposed;
 
 pub use granted::{delegated_to_others, GrantedCacheLeases};
-pub use held::{HeldCacheLease, LocalChange};
+pub use held::{now, HeldCacheLease, Holder, LocalChange, Release, RENEW_AT};
 pub use proposed::Proposed;

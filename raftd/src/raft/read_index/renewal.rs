@@ -110,7 +110,9 @@ impl ReadIndex {
         self.wait_applied(index, Instant::now() + length)
             .await
             .ok()?;
-        self.cache_lease().accept(asked + length, index, &except);
+        self.cache_lease()
+            .accept(asked + length, index, except)
+            .await;
         Some(())
     }
 }

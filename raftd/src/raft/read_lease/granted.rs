@@ -20,6 +20,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::Change;
 use crate::meta::Meta;
+use crate::metrics::LEASE_WAITS;
 use crate::peer::wire::{LeaseId, PeerMsg};
 use crate::peer::Peers;
 use crate::raft::config::{with_drift, Raft, LEASE, OVERHANG};
@@ -240,6 +241,7 @@ impl Grant {
         };
         // Without a confirmation, wait until the lease has expired.
         if !matches!(timeout_at(self.until, confirmed).await, Ok(Some(_))) {
+            LEASE_WAITS.add(1);
             sleep_until(self.until).await;
         }
     }

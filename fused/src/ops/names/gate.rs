@@ -1,0 +1,406 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Gates let Linux keep names and the attributes of files for much longer than a cache lease.
+//!
+//! Linux checks the search permission of a directory before it uses any name in it, and first waits
+//! for a GETATTR if the directory's attributes are invalid.  Those attributes are thus a *gate* to
+//! its names.  Invalidating a name needs the directory's lock, but closing the gate needs none.
+//!
+//! 1. A gate has a TTL only while the lease covers the directory's names, and none of them is stale.
+//! 2. Before a change, raftd recalls the gate or the file's attributes (recall.rs).  All gates are
+//!    closed before the lease ends.
+//! 3. The GETATTR of a closed gate is answered under the lease or after a read barrier, and then only
+//!    when the kernel has no stale name in that directory, and no file with old permissions.
+//! 4. The holder of the directory's lock may itself be waiting at the gate.  So if the notifier is
+//!    stuck, the lookup process *revalidates* the stale name.  Its first GETATTR gets ESTALE, Linux
+//!    repeats the step with a LOOKUP, and the reply to that expires the name without the lock.  If
+//!    that fails too, the waiting GETATTR gets ESTALE, which makes Linux unlock and retry.
+//! 5. A directory in which no name has a TTL is no gate, and needs only its permissions leased.
+//!
+//! The root's GETATTR must succeed without raftd.  So the TTLs of its names end with the lease, and a
+//! name that is moved there expires.  Any other gate that is answered without a lease or barrier
+//! first has all its names expired.
+
+use super::dentry_table::Name;
+use super::gate_table::{GateTable, NameTtl};
+use crate::ops::{Caller, Dentry, OnResume, Ops, State, Ticket};
+use crate::state::ttl::Ttl;
+use crate::state::TTL;
+use crate::util::lock;
+use common::edit::Edit;
+use common::fs::{InodeNo, ReqId};
+use common::log_warnx;
+use common::msg::FsOp;
+use nix::errno::Errno;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+/// How long the notifier may be stuck before the revalidations begin, and how often a waiter checks.
+const POLL: Duration = Duration::from_millis(2);
+/// Most revalidations at a time in one directory, and the time after which one is repeated.
+const REVALIDATIONS_MAX: usize = 8;
+const REVALIDATION_TIME: Duration = Duration::from_millis(200);
+/// How long a GETATTR waits without progress.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The tables of revalidating threads are cleared at this size.
+const THREADS_MAX: usize = 4096;
+
+#[derive(Default)]
+pub struct Gates {
+    /// raftd has agreed to recall what it grants.
+    pub(super) is_enabled: bool,
+    /// See `RaftdToFused::CacheLease`.
+    pub(super) lease: Ttl,
+    /// For how long that is known to cover the names in each directory.
+    pub(super) covered: BTreeMap<InodeNo, Ttl>,
+    /// The gates whose TTL outlasts the lease.
+    pub(super) open: BTreeSet<InodeNo>,
+    pub(super) names: GateTable,
+    /// Files whose old permissions the kernel may have, until their queued invalidation.  True after
+    /// one invalidation, which may predate the change, has ended.
+    stale_files: HashMap<InodeNo, bool>,
+    /// The deferred replies that check their gate again.
+    waiters: Vec<ReqId>,
+    /// The number of completed invalidations of names.
+    notified: u64,
+    /// Until then, the lookup process may be revalidating.
+    revalidating: Ttl,
+    /// Its threads that have had their ESTALE for a directory, and the names that they have expired.
+    refused: HashSet<(u32, InodeNo)>,
+    expired_by: HashMap<u32, Name>,
+}
+
+/// A GETATTR at a closed gate.
+struct Waiter {
+    dir: InodeNo,
+    deadline: Instant,
+    /// The first stale name and `Gates::notified` at the last check, and since when they are the same.
+    seen: (Option<Name>, u64),
+    since: Instant,
+    then: Box<dyn OnResume>,
+}
+
+fn owned(at: Dentry) -> Name {
+    (at.parent, at.name.into())
+}
+
+impl Gates {
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    pub fn is_gate(&self, dir: InodeNo) -> bool {
+        self.is_enabled && self.names.is_gate(dir)
+    }
+
+    pub fn covered(&self, dir: InodeNo) -> Ttl {
+        self.covered.get(&dir).copied().unwrap_or_default()
+    }
+
+    fn is_clear(&self, dir: InodeNo) -> bool {
+        let has_stale_files = !self.stale_files.is_empty() && self.names.is_gate(dir);
+        !has_stale_files && !self.names.has_stale(dir)
+    }
+
+    /// The TTL for the attributes of `ino`, whose permissions are `leased` for so long.
+    pub fn attr_ttl(&self, ino: InodeNo, is_dir: bool, leased: Ttl) -> Ttl {
+        match is_dir {
+            false if self.is_enabled && !leased.is_zero() => Ttl::after(TTL),
+            true if !self.is_clear(ino) => Ttl::ZERO,
+            true if self.is_gate(ino) => leased.min(self.covered(ino)),
+            _ => leased,
+        }
+    }
+
+    /// Records a reply in which `at` refers to `ino`, and returns the TTL for its `granted` time.
+    pub(super) fn send_name(&mut self, at: Dentry, ino: InodeNo, granted: Ttl) -> Ttl {
+        self.note_reply(at);
+        if !self.is_enabled || granted.is_zero() {
+            return granted;
+        }
+        let ttl = match at.parent {
+            InodeNo::ROOT => granted,
+            _ => Ttl::after(TTL),
+        };
+        self.names.insert(owned(at), NameTtl::new(ino, ttl));
+        ttl
+    }
+
+    pub(super) fn note_reply(&mut self, at: Dentry) {
+        if !self.names.is_settled() {
+            self.names.note_reply(&owned(at));
+        }
+    }
+
+    pub(super) fn note_forget(&mut self, dir: InodeNo) {
+        self.covered.remove(&dir);
+        self.open.remove(&dir);
+        self.names.remove_dir(dir);
+    }
+
+    /// Adopts a name of the predecessor, for which the caller queues an invalidation.
+    pub fn inherit(&mut self, at: Dentry, ino: InodeNo) {
+        let ttl = NameTtl::new(ino, Ttl::after(TTL)).settled();
+        self.names.insert(owned(at), ttl);
+        self.names.set_stale(owned(at));
+    }
+
+    /// Records that the gates must wait for the invalidation of `file`, which is queued.
+    pub fn add_stale_file(&mut self, file: InodeNo) {
+        self.stale_files.insert(file, false);
+    }
+
+    /// Whether a change may come without a recall.
+    pub fn has_lapsed(&self) -> bool {
+        self.is_enabled && self.lease.is_zero()
+    }
+
+    pub(super) fn is_revalidating(&self) -> bool {
+        !self.revalidating.is_zero()
+    }
+
+    /// The inode with which a revalidation is to confirm the stale name `at`.
+    pub(super) fn stale_target(&mut self, at: Dentry) -> Option<InodeNo> {
+        let stale = self.names.stale(&owned(at))?;
+        Some(stale.ttl.ino).filter(|ino| !stale.is_corrected && *ino != InodeNo::ROOT)
+    }
+
+    /// Records that thread `pid` of the lookup process is sent the name `at` without a TTL.
+    pub(super) fn note_revalidated(&mut self, pid: u32, at: Dentry) {
+        let name = owned(at);
+        if let Some(stale) = self.names.stale(&name) {
+            stale.thread = Some(pid).filter(|_| !stale.ttl.is_in_flight());
+            self.names.note_reply(&name);
+            self.expired_by.insert(pid, name);
+        }
+    }
+
+    /// Ends the stale `name`, and returns the replies that may now pass.
+    fn release(&mut self, name: &Name, is_dropped: bool) -> Vec<ReqId> {
+        match self.names.release(name, is_dropped) && !self.names.has_stale(name.0) {
+            true => std::mem::take(&mut self.waiters),
+            false => Vec::new(),
+        }
+    }
+}
+
+impl State {
+    /// Whether a request of `uid` comes from the lookup process, which passes all gates.
+    pub(in crate::ops) fn is_lookup_process(&self, uid: u32) -> bool {
+        let is_revalidating = self.names.gates.is_revalidating();
+        self.names.lookup_process.is_caller(uid, is_revalidating)
+    }
+}
+
+impl Ops {
+    /// Marks the names with a TTL in `dir`, or with None all, as stale, and has them expired.
+    pub(in crate::ops) fn expire_gated(&self, state: &mut State, dir: Option<InodeNo>) {
+        for (parent, name) in state.names.gates.names.set_all_stale(dir) {
+            self.invalidations.push_entry(parent, &name, None);
+        }
+    }
+
+    /// Calls `then` once the kernel can use nothing stale in `dir`.
+    pub(in crate::ops) fn pass_gate(&self, dir: InodeNo, then: impl OnResume) {
+        if lock(&self.state).names.gates.is_clear(dir) {
+            return then(self, Ok(()));
+        }
+        self.check_gate(Waiter {
+            dir,
+            deadline: self.deadline(),
+            seen: (None, u64::MAX),
+            since: Instant::now(),
+            then: Box::new(then),
+        });
+    }
+
+    fn check_gate(&self, mut waiter: Waiter) {
+        let (mut guard, now, dir) = (lock(&self.state), Instant::now(), waiter.dir);
+        let State {
+            names,
+            inodes,
+            quorum,
+            ..
+        } = &mut *guard;
+        let gates = &mut names.gates;
+        let stale = (gates.names).first_stale(dir, REVALIDATIONS_MAX, |ino| inodes.is_known(ino));
+        let seen = (stale.first().cloned(), gates.notified);
+        if seen != waiter.seen {
+            (waiter.seen, waiter.since) = (seen, now);
+        }
+        // During an outage, the lock is held by a call that waits for raftd.
+        let (is_clear, has_quorum) = (gates.is_clear(dir), *quorum);
+        let is_stuck = now > waiter.since + PATIENCE && !stale.is_empty();
+        let result = match is_stuck && has_quorum && !guard.takeover.is_outage() {
+            _ if is_clear => Ok(()),
+            _ if now >= waiter.deadline => Err(Errno::EIO),
+            true if dir != InodeNo::ROOT || !guard.names.gates.has_lapsed() => Err(Errno::ESTALE),
+            _ => {
+                let due = stale.into_iter().filter(|_| now >= waiter.since + POLL);
+                due.for_each(|name| self.revalidate(&mut guard, name));
+                let again = move |ops: &Ops, _| ops.check_gate(waiter);
+                let id = self.defer_reply(&mut guard, Ticket::until(now + POLL), again);
+                return guard.names.gates.waiters.push(id);
+            }
+        };
+        drop(guard);
+        if result == Err(Errno::ESTALE) {
+            let point = self.mount.point.display();
+            log_warnx!(
+                "mount {point}: inode {dir}: cannot expire a name: failing a call with ESTALE"
+            );
+        }
+        (waiter.then)(self, result);
+    }
+
+    /// Asks the lookup process to look up the stale `name`, unless that is under way or useless.
+    fn revalidate(&self, state: &mut State, name: Name) {
+        let names = &mut state.names;
+        let Some(stale) = names.gates.names.stale(&name) else {
+            return;
+        };
+        if stale.is_corrected || stale.ttl.is_in_flight() || !stale.revalidating.is_zero() {
+            return;
+        }
+        stale.revalidating = Ttl::after(REVALIDATION_TIME);
+        names.gates.revalidating = Ttl::after(PATIENCE);
+        let dir = names.cached_path(b".", name.0);
+        if let Some((connection, dir)) = names.lookup_process.connection.as_ref().zip(dir) {
+            connection.tell(&[&dir[..], b"/", &name.1].concat());
+        }
+    }
+
+    /// Handles a GETATTR of `ino` by the lookup process.  Fails if that is to repeat its step.
+    pub(in crate::ops) fn note_lookup_getattr(
+        &self,
+        Caller { pid, .. }: Caller,
+        ino: InodeNo,
+    ) -> Result<(), Errno> {
+        let mut state = lock(&self.state);
+        let gates = &mut state.names.gates;
+        if gates.refused.len().max(gates.expired_by.len()) >= THREADS_MAX {
+            (gates.refused, gates.expired_by) = Default::default();
+        }
+        let expired = gates.expired_by.remove(&pid);
+        let mut is_proven = |name: &Name| {
+            gates
+                .names
+                .stale(name)
+                .is_some_and(|it| it.thread == Some(pid))
+        };
+        let passed = expired
+            .filter(|name| is_proven(name))
+            .map(|name| gates.release(&name, false));
+        let is_refused = gates.is_revalidating()
+            && gates.names.has_stale(ino)
+            && gates.refused.insert((pid, ino));
+        drop(state);
+        self.resume_replies(passed.unwrap_or_default());
+        match is_refused {
+            true => Err(Errno::ESTALE),
+            false => Ok(()),
+        }
+    }
+
+    /// Records that the notifier has dropped or expired `name`.
+    pub fn name_notified(&self, parent: InodeNo, name: &[u8]) {
+        let mut state = lock(&self.state);
+        let gates = &mut state.names.gates;
+        gates.notified += 1;
+        if gates.names.is_settled() || self.invalidations.has_entry(parent, name) {
+            return;
+        }
+        let is_dropped = state.names.dentries.get(parent, name).is_none();
+        let passed = (state.names.gates).release(&(parent, name.into()), is_dropped);
+        drop(state);
+        self.resume_replies(passed);
+    }
+
+    /// Records that the kernel has invalidated the attributes of `ino`.
+    pub fn file_notified(&self, ino: InodeNo) {
+        let mut state = lock(&self.state);
+        let gates = &mut state.names.gates;
+        let Some(is_later) = gates.stale_files.get_mut(&ino) else {
+            return;
+        };
+        if std::mem::replace(is_later, true) || !self.invalidations.is_queued(ino) {
+            gates.stale_files.remove(&ino);
+        }
+        if gates.stale_files.is_empty() {
+            gates.stale_files.shrink_to_fit();
+            let passed = std::mem::take(&mut gates.waiters);
+            drop(state);
+            self.resume_replies(passed);
+        }
+    }
+
+    /// Calls `then` when `op` may be sent.  Linux keeps the TTL of a name that it moves, so the
+    /// directory that gets one becomes a gate first.
+    pub(super) fn prepare_gates(&self, op: &FsOp, then: impl OnResume) {
+        let mut state = lock(&self.state);
+        let mut closed = None;
+        for (from, to) in moves(op).filter(|(from, to)| from.0 != to.0) {
+            let (gates, dir) = (&mut state.names.gates, to.0);
+            let Some(ttl) = gates.names.get(&from) else {
+                continue;
+            };
+            let must_close = !gates.names.is_gate(dir) && gates.covered(dir).is_zero();
+            if gates.names.get(&to).is_none() {
+                gates.names.insert(to, ttl);
+            }
+            if must_close && self.close_attrs(&mut state, dir) {
+                closed = Some(dir);
+            }
+        }
+        drop(state);
+        match closed {
+            Some(dir) => self.after_inode_notified(dir, Ticket::until(self.deadline()), then),
+            None => then(self, Ok(())),
+        }
+    }
+
+    /// Records the end of `op`, an UNLINK, RMDIR or RENAME.  Call it after `note_removed_names`.
+    pub(super) fn move_gated_names(&self, op: &FsOp, has_succeeded: bool) {
+        let names = &mut lock(&self.state).names;
+        let (dentries, table) = (&names.dentries, &mut names.gates.names);
+        let ttls = moves(op)
+            .filter(|_| has_succeeded)
+            .filter_map(|(from, to)| Some((table.get(&from)?, table.stale(&from).is_some(), to)));
+        let ttls = Vec::from_iter(ttls);
+        for (dir, name) in op.edit().names() {
+            if has_succeeded || dentries.get(dir, name).is_none() {
+                table.remove(&(dir, name.into()));
+            }
+        }
+        for (ttl, is_stale, to) in ttls {
+            table.insert(to.clone(), ttl.settled());
+            if (is_stale || to.0 == InodeNo::ROOT) && table.set_stale(to.clone()) {
+                self.invalidations.push_entry(to.0, &to.1, None);
+            }
+        }
+    }
+}
+
+/// The old and the new name of each dentry that `op` moves.
+fn moves(op: &FsOp) -> impl Iterator<Item = (Name, Name)> {
+    let owned = |(dir, name): (InodeNo, &[u8])| (dir, name.into());
+    let both = match op.edit() {
+        Edit::Rename(from, to, exchange) => [Some((from, to)), exchange.then_some((to, from))],
+        _ => [None, None],
+    };
+    both.map(|it| it.map(|(from, to)| (owned(from), owned(to))))
+        .into_iter()
+        .flatten()
+}

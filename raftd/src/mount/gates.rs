@@ -1,0 +1,241 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Recalls names and permissions from a kernel that keeps them beyond the cache lease.
+//!
+//! Linux uses no name in a directory without that directory's attributes, its *gate*
+//! (fused/src/ops/names/gate.rs).  So it is enough that the gates are closed when the lease ends.
+//! Most gates have a long TTL too, and raftd closes them through its own descriptor of the mount.
+//! It also does so if fused does not confirm a recall.
+
+use super::Client;
+use crate::env::clock::{sleep, timeout};
+use crate::env::task::{block_in_place, spawn};
+use crate::fs::cache_scope::CacheScope;
+use crate::metrics::{LEASE_RECALLS, LEASE_WAITS};
+use crate::raft::cache_lease::{now, Holder, Release, RENEW_AT};
+use crate::util::{Mutex, MutexGuard};
+use common::fs::InodeNo;
+use common::log_debug;
+use common::msg::{CacheGrant, RaftdToFused, GATE_MARGIN, KERNEL_SLACK};
+use common::sys::notifier::Notifier;
+use futures_util::FutureExt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{watch, Notify};
+
+/// Most gates with a long TTL.  Closing them takes about 35 ms.
+const OPEN_MAX: usize = 16384;
+/// Those gates are closed if no further one opens for this long, so that the lease may end.
+const IDLE: Duration = Duration::from_secs(600);
+/// How long a recall waits for fused before raftd closes all gates.
+const RECALL_TIMEOUT: Duration = Duration::from_millis(100);
+/// How often a renewal that is due is checked.
+const RENEWAL_POLL: Duration = Duration::from_millis(100);
+/// A recall of more inodes is sent without checking whether the kernel knows any.
+const CHECKED_MAX: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Gates {
+    state: Mutex<GateState>,
+    /// Signalled when the first gate opens, and at the end.
+    changed: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct GateState {
+    is_used: bool,
+    has_ended: bool,
+    notifier: Option<Notifier>,
+    /// The gates with a long TTL, by mount-local number, and when they count as idle.
+    open: BTreeSet<InodeNo>,
+    idle_at: Duration,
+    /// When all other TTLs of gates have run out.
+    short_ttls_end: Duration,
+    last_recall: u64,
+    unconfirmed: BTreeMap<u64, watch::Sender<bool>>,
+    /// Nothing is granted until the recalls up to this one are confirmed.
+    last_late: u64,
+}
+
+impl GateState {
+    pub fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.has_ended || self.unconfirmed.range(..=self.last_late).next().is_some()
+    }
+
+    /// Linux also discards the replies that are on their way, and with them their TTLs.
+    fn close_all(&mut self) {
+        let open = std::mem::take(&mut self.open);
+        if let Some(notifier) = self.notifier.as_ref().filter(|_| !open.is_empty()) {
+            // A directory that the kernel has evicted has no names either.
+            let close = |dir: &InodeNo| drop(notifier.invalidate_attributes(*dir));
+            block_in_place(|| open.iter().for_each(close));
+        }
+    }
+}
+
+impl Gates {
+    pub fn lock(&self) -> MutexGuard<'_, GateState> {
+        self.state.lock()
+    }
+
+    pub fn set_notifier(&self, notifier: Option<Notifier>) {
+        self.lock().notifier = notifier;
+    }
+
+    /// Handles Recalled.
+    pub fn confirm(&self, number: u64) {
+        if let Some(confirmed) = self.lock().unconfirmed.remove(&number) {
+            confirmed.send_replace(true);
+        }
+    }
+}
+
+impl Client {
+    /// Handles `Claim::Gates`, which precedes all requests.
+    pub(super) fn begin_gates(self: &Arc<Self>) {
+        if !std::mem::replace(&mut self.gates.lock().is_used, true) {
+            self.cache_lease().add_holder(self.id.0, self.clone());
+            self.note_renewal();
+            spawn(self.clone().watch_gates());
+        }
+    }
+
+    /// Closes all gates, and the descriptor, which would keep the mount alive after fused dies.
+    pub(super) fn end_gates(&self) {
+        let mut gates = self.gates.lock();
+        gates.close_all();
+        (gates.notifier, gates.has_ended) = (None, true);
+        let ttls_end = gates.short_ttls_end;
+        drop(gates);
+        self.gates.changed.notify_one();
+        self.cache_lease().remove_holder(self.id.0, ttls_end);
+    }
+
+    /// The grant for the names in `dir` and the permissions of `inodes`.  `gate` is the mount-local
+    /// number of `dir` if the reply has its attributes.
+    pub(super) fn grant_gated(
+        &self,
+        gates: &mut GateState,
+        (dir, inodes): (Option<InodeNo>, &[InodeNo]),
+        gate: Option<InodeNo>,
+        index: u64,
+    ) -> CacheGrant {
+        if gates.is_suspended() {
+            return CacheGrant::default();
+        }
+        let lease = self.cache_lease();
+        let mut grant = lease.grant_until_recall(self.id.0, dir, inodes, index);
+        let end = grant.names.max(grant.access) + KERNEL_SLACK;
+        gates.short_ttls_end = gates.short_ttls_end.max(end);
+        // The root's TTL stays short, so that no daemon has to close the paths through it.
+        let may_stay_open = grant.names.min(grant.access) > now() + GATE_MARGIN
+            && gates.notifier.is_some()
+            && gate != Some(InodeNo::ROOT);
+        if let Some(gate) = gate.filter(|_| may_stay_open) {
+            if gates.open.is_empty() {
+                self.gates.changed.notify_one();
+            }
+            if gates.open.len() < OPEN_MAX && gates.open.insert(gate) {
+                gates.idle_at = now() + IDLE;
+            }
+            if gates.open.contains(&gate) {
+                grant.names = CacheGrant::UNTIL_CLOSED;
+            }
+        }
+        grant
+    }
+
+    /// Task: while gates are open, has the lease renewed, and closes them before it ends.
+    async fn watch_gates(self: Arc<Self>) {
+        while !self.gates.lock().has_ended {
+            match self.check_gates() {
+                Some(pause) => sleep(pause).await,
+                None => self.gates.changed.notified().await,
+            }
+        }
+    }
+
+    /// Returns the time until the next check; None if all gates are closed.
+    fn check_gates(&self) -> Option<Duration> {
+        let (mut gates, now) = (self.gates.lock(), now());
+        let left = self.cache_lease().end().saturating_sub(now);
+        if left <= GATE_MARGIN || now >= gates.idle_at {
+            gates.close_all();
+        }
+        if gates.open.is_empty() {
+            return None;
+        }
+        if left >= RENEW_AT {
+            return Some(left - RENEW_AT + Duration::from_millis(1));
+        }
+        self.cache_lease().wanted.notify_one();
+        Some(RENEWAL_POLL.min(left - GATE_MARGIN))
+    }
+
+    /// Waits for fused to confirm recall `number`, or else until no gate is open.
+    async fn await_recall(self: Arc<Self>, number: u64, mut confirmed: watch::Receiver<bool>) {
+        let is_suspended = self.gates.lock().is_suspended();
+        if !is_suspended && timeout(RECALL_TIMEOUT, confirmed.changed()).await.is_ok() {
+            return;
+        }
+        let left = {
+            let mut gates = self.gates.lock();
+            gates.last_late = gates.last_late.max(number);
+            gates.close_all();
+            gates.short_ttls_end.saturating_sub(now())
+        };
+        if !left.is_zero() && timeout(left, confirmed.changed()).await.is_err() {
+            log_debug!("mount {}: recall timed out", self.conf.point.display());
+            LEASE_WAITS.add(1);
+        }
+    }
+}
+
+impl Holder for Client {
+    fn recall(self: Arc<Self>, scope: &CacheScope) -> Option<Release> {
+        let inodes = scope.names.inodes().chain(scope.access.inodes());
+        let mut inodes = inodes.take(CHECKED_MAX + 1).enumerate();
+        let is_known = |ino| self.root() == Some(ino) || self.known.lock().has(ino);
+        if !inodes.any(|(at, ino)| at == CHECKED_MAX || is_known(ino)) {
+            return None;
+        }
+        LEASE_RECALLS.add(1);
+        let [names, access] =
+            [&scope.names, &scope.access].map(|set| self.to_local_set(set.clone()).into_ranges());
+        let ((sender, confirmed), mut gates) = (watch::channel(false), self.gates.lock());
+        gates.last_recall += 1;
+        let number = gates.last_recall;
+        gates.unconfirmed.insert(number, sender);
+        self.push(&RaftdToFused::Recall {
+            names,
+            access,
+            number,
+        });
+        drop(gates);
+        Some(self.await_recall(number, confirmed).boxed())
+    }
+
+    fn note_renewal(&self) {
+        // Under this lock, no earlier end can follow a Recall of everything.
+        let _order = self.gates.lock();
+        let until = self.cache_lease().end();
+        self.push(&RaftdToFused::CacheLease { until });
+    }
+}

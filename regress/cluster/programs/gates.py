@@ -1,0 +1,279 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# cluster_up 3
+"""Linux keeps names for long, and yet uses none once a change to it has returned on another node.
+
+CHANGES is the least number of changes in the storm."""
+
+import errno
+import itertools
+import os
+import re
+import signal
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from lockers import ctl, dfsctl, leader, pids_of
+from nodes import (
+    AT_FDCWD,
+    KERNEL,
+    MOUNTS,
+    RENAME_EXCHANGE,
+    check,
+    eventually,
+    fails,
+    libc,
+    mkfile,
+    same,
+    skip,
+)
+
+CHANGES = int(os.environ.get("CHANGES", "2000"))
+NOBODY = 65534
+if KERNEL < (6, 2):
+    skip("needs Linux 6.2")
+other = leader()
+node = other % 3 + 1
+here, there = (MOUNTS[n - 1] for n in (node, other))
+os.umask(0o022)
+
+
+def metric(of, pattern):
+    text = subprocess.check_output(dfsctl(of, "show", "metrics"), text=True)
+    return sum(map(int, re.findall(rf"(?m)^dfsd_{pattern} (\d+)", text)))
+
+
+def requests(of, work):
+    before = metric(of, r"request_seconds_count\S*")
+    work()
+    return metric(of, r"request_seconds_count\S*") - before
+
+
+def waits():
+    return sum(metric(n, "lease_waits_total") for n in (1, 2, 3))
+
+
+def as_nobody(call, *args, **kwargs):
+    """Changes the user of this thread only."""
+    libc.setfsuid(NOBODY)
+    try:
+        return call(*args, **kwargs)
+    finally:
+        libc.setfsuid(0)
+
+
+def stat_all(top, names):
+    for name in names:
+        as_nobody(os.stat, name, dir_fd=top)
+
+
+def cache(of, top, names):
+    """Waits until that node's kernel answers for all names by itself."""
+    eventually(lambda: requests(of, partial(stat_all, top, names)) == 0, "not cached")
+
+
+def make_tree(top, names):
+    for name in names:
+        Path(there, top, name).parent.mkdir(parents=True, exist_ok=True)
+        mkfile(f"{there}/{top}/{name}")
+    return os.open(f"{here}/{top}", os.O_PATH)
+
+
+def outlast_a_lease():
+    """Returns after every TTL that was given within the present lease."""
+    for _ in range(2):
+        eventually(lambda: requests(node, partial(os.stat, here)) > 0)
+
+
+def cached_for_long():
+    names = [f"lib/d{d}/f{f}" for d in range(30) for f in range(20)]
+    uploads = [f"{n}/f" for n in range(3)]
+    top, beside = make_tree("www", names), make_tree("uploads", uploads)
+    cache(node, top, names)
+    outlast_a_lease()
+    cache(node, top, names)
+    cache(node, beside, uploads)
+
+    def is_undisturbed():
+        def work():
+            for n in range(3):
+                os.rename(f"{there}/uploads/{n}/f", f"{there}/uploads/{n}/g")
+                os.rename(f"{there}/uploads/{n}/g", f"{there}/uploads/{n}/f")
+                stat_all(top, names)
+            outlast_a_lease()
+            stat_all(top, names)
+        return requests(node, work) < 0.02 * 4 * len(names)
+
+    # A busy machine can lose a lease.
+    eventually(is_undisturbed)
+
+
+def recalled_without_a_wait():
+    attempts = itertools.count()
+
+    def is_recalled():
+        name = f"served{next(attempts)}"
+        top, before = make_tree(name, ["a/f", "b/f", "c/f"]), waits()
+        cache(node, top, ["a/f", "b/f", "c/f"])
+        os.unlink(f"{there}/{name}/a/f")
+        fails(errno.ENOENT, os.stat, "a/f", dir_fd=top)
+        os.chmod(f"{there}/{name}/b", 0o700)
+        fails(errno.EACCES, as_nobody, os.stat, "b/f", dir_fd=top)
+        os.chmod(f"{there}/{name}/c/f", 0o600)
+        fails(errno.EACCES, as_nobody, os.open, "c/f", os.O_RDONLY, dir_fd=top)
+        return waits() == before
+
+    eventually(is_recalled)
+
+
+def exchanged_in_the_root():
+    """The kernel follows by way of a temporary name."""
+    for name in "left", "right":
+        cache(node, make_tree(name, [name]), [name])
+    same(libc.renameat2(AT_FDCWD, f"{there}/left".encode(), AT_FDCWD, f"{there}/right".encode(),
+                        RENAME_EXCHANGE), 0)
+    fused = pid_of("fused")
+    os.stat(f"{here}/left/right")
+    os.stat(f"{here}/right/left")
+    same(pid_of("fused"), fused)
+
+
+def given_away_in_a_sticky_directory():
+    names = [f"tmp/{n}" for n in range(20)]
+    top = make_tree("sticky", names)
+    os.chmod(f"{there}/sticky/tmp", 0o1777)
+    for name in names:
+        os.chown(f"{there}/sticky/{name}", NOBODY, 0)
+    ctl("far", "20", node)
+    cache(node, top, names)
+    for name in names:
+        os.chown(f"{there}/sticky/{name}", 0, 0)
+        fails(errno.EPERM, as_nobody, os.unlink, name, dir_fd=top)
+    ctl("heal")
+
+
+def pid_of(program):
+    return int(re.search(program.encode() + rb" (\d+)", pids_of(node))[1])
+
+
+def changed_during(fault, begin, end):
+    """Calls that begin during the fault may wait, but must not find the old state."""
+    names = ["d/removed", "d/closed", "d/held", "e/f"]
+    top = make_tree(fault, names)
+    held = os.open("d/held", os.O_PATH, dir_fd=top)
+    cache(node, top, names)
+    outlast_a_lease()
+    cache(node, top, names)
+    calls = [
+        (errno.ENOENT, partial(os.stat, "d/removed", dir_fd=top)),
+        (errno.EACCES, partial(os.open, "d/closed", os.O_RDONLY, dir_fd=top)),
+        (errno.EACCES, partial(os.open, f"/proc/self/fd/{held}", os.O_RDONLY)),
+        (errno.EACCES, partial(os.stat, "e/f", dir_fd=top)),
+    ]
+    threads = []
+
+    def refused(want, call):
+        threads.append(threading.get_native_id())
+        fails(want, as_nobody, call)
+
+    def is_waiting(thread):
+        return Path(f"/proc/self/task/{thread}/stat").read_text().split()[2] != "R"
+
+    with ThreadPoolExecutor(len(calls)) as pool:
+        begin()
+        try:
+            os.unlink(f"{there}/{fault}/d/removed")
+            for name in "d/closed", "d/held", "e":
+                os.chmod(f"{there}/{fault}/{name}", 0o700)
+            running = [pool.submit(refused, *call) for call in calls]
+            eventually(lambda: len(threads) == len(calls) and all(map(is_waiting, threads)))
+        finally:
+            end()
+        for call in running:
+            call.result()
+
+
+def changed_during_faults():
+    for program in "fused", "raftd":
+        send = partial(os.kill, pid_of(program))
+        changed_during(program, partial(send, signal.SIGSTOP), partial(send, signal.SIGCONT))
+    if KERNEL >= (6, 9):
+        send = partial(os.kill, pid_of("fused"))
+        changed_during("killed", partial(send, signal.SIGSTOP), partial(send, signal.SIGKILL))
+    send = partial(os.kill, pid_of("raftd"))
+    changed_during("restarted", partial(send, signal.SIGSTOP), partial(send, signal.SIGKILL))
+
+
+def change_and_look(own, far, prefix):
+    """Changes three cached files, and looks at each through the other mount."""
+    fd = os.open(f"{prefix}t", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644, dir_fd=own)
+    ino = os.fstat(fd).st_ino
+    os.close(fd)
+    os.rename(f"{prefix}t", f"{prefix}r", src_dir_fd=own, dst_dir_fd=own)
+    same(os.stat(f"{prefix}r", dir_fd=far).st_ino, ino, "stale name")
+    os.chmod(f"{prefix}c", 0o600, dir_fd=own)
+    fails(errno.EACCES, as_nobody, os.open, f"{prefix}c", os.O_RDONLY, dir_fd=far)
+    os.unlink(f"{prefix}u", dir_fd=own)
+    fails(errno.ENOENT, os.stat, f"{prefix}u", dir_fd=far)
+    os.chmod(f"{prefix}c", 0o644, dir_fd=own)
+    os.close(os.open(f"{prefix}u", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644, dir_fd=own))
+
+
+def read_until(done, fd, names):
+    while not done.is_set():
+        listing = os.open(".", os.O_RDONLY, dir_fd=fd)
+        os.fstat(listing)
+        os.listdir(listing)
+        os.close(listing)
+        for name in names[::5]:
+            try:
+                os.stat(name, dir_fd=fd)
+            except FileNotFoundError:
+                check(name.endswith("u"), name, "missing")
+
+
+def storm():
+    """Two mounts change one directory at once, so that the holder of its lock meets a closed gate."""
+    writers, names = range(4), [f"{w}{kind}" for w in range(4) for kind in "rcu"]
+    dirs = [f"d{n}" for n in range(min(CHANGES // 16, 125))]
+    paths = [f"{d}/{name}" for d in dirs for name in names]
+    tops = {node: make_tree("storm", paths), other: os.open(f"{there}/storm", os.O_PATH)}
+    fds = [[os.open(d, os.O_PATH, dir_fd=top) for top in tops.values()] for d in dirs]
+    with ThreadPoolExecutor(len(writers) + 2) as pool:
+        for _ in range(0, CHANGES, 16 * len(dirs)):
+            for of, top in tops.items():
+                # A changed file is cached again only a second later.
+                eventually(lambda of=of, top=top: requests(of, partial(stat_all, top, paths)) < len(paths))
+            for pair in fds:
+                done = threading.Event()
+                readers = [pool.submit(read_until, done, fd, names) for fd in pair]
+                try:
+                    list(pool.map(lambda w, p=pair: change_and_look(p[w % 2], p[~w % 2], w), writers))
+                finally:
+                    done.set()
+                for reader in readers:
+                    reader.result()
+
+
+cached_for_long()
+recalled_without_a_wait()
+exchanged_in_the_root()
+storm()
+changed_during_faults()
+ctl("wait", node)
+given_away_in_a_sticky_directory()
