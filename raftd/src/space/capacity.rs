@@ -17,7 +17,7 @@
 //! The file system is as large as the smallest reported disk (fs/capacity.rs).  A disk that other
 //! programs have filled is reported as under pressure instead, so that it stalls only its node.
 
-use super::measurement::{measure, Measurement};
+use super::measurement::{measure, measure_paused, Measurement};
 use super::pressure::{has_inode_pressure, PressureDetector};
 use crate::env::clock::{sleep, tick, timeout, Instant};
 use crate::env::task::block_in_place;
@@ -71,13 +71,16 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             unallocated_log = unallocated_log.min(now);
         }
         let reserve = conf.borrow().reserve;
-        let disk = match session {
-            Some(_) => {
-                let disk = block_in_place(|| measure(&consensus.store, reserve, unallocated_log));
-                disk.inspect_err(|e| log_warnx!("disk: {e}")).ok()
-            }
-            None => None,
+        let measure = || {
+            let disk = block_in_place(|| measure(&consensus.store, reserve, unallocated_log));
+            disk.inspect_err(|e| log_warnx!("disk: {e}")).ok()
         };
+        let mut disk = session.and_then(|_| measure());
+        if disk.as_ref().is_some_and(|disk| detector.needs_pause(disk)) {
+            disk = measure_paused(&consensus.store, measure)
+                .await
+                .or_else(measure);
+        }
         let step = disk.as_ref().and_then(Measurement::step);
         if let Some(disk) = disk.as_ref().filter(|disk| !disk.is_stalled) {
             for op in overwrites.report(&consensus, &disk.limits, disk.budget) {
@@ -98,12 +101,6 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             let lacks_inodes = has_inode_pressure(&disk, files, was_active);
             let wait = detector.wait(&disk, &consensus.store);
             let active = detector.has_pressure(&disk, was_active) || lacks_inodes;
-            if let Some(baseline) = detector.unsaved() {
-                // After a failure, the next measurement tries again.
-                if block_in_place(|| baseline.save(dir)).is_ok() {
-                    detector.set_saved(baseline);
-                }
-            }
             if let Some(last) = reported {
                 disk.discount_preallocation(last);
                 if let Some(growth) = wait {
@@ -139,6 +136,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             for op in ops {
                 consensus.submit(op, FOREVER).await;
             }
+            block_in_place(|| detector.save(dir));
         }
         let interval = match session {
             None => FIRST_INTERVAL,

@@ -12,8 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Measures this node's disk while apply continues.
+//! Measures this node's disk.
 
+use crate::env::clock::sleep;
 use crate::env::file::Disk;
 use crate::env::tuning::scaled;
 use crate::fs::file_limit::{self, FileLimits};
@@ -23,6 +24,7 @@ use crate::store::reserves::{self, Usage, Use};
 use crate::store::Store;
 use common::fs::BLOCK;
 use std::error::Error;
+use std::time::Duration;
 
 /// With less than `HEADROOM_LOW` bytes left, writers can use them up within one second.  The disk
 /// is then measured again when 1/`HEADROOM_SHARE` of them is written.
@@ -30,6 +32,8 @@ const HEADROOM_LOW: u64 = 2 << 30;
 const HEADROOM_SHARE: u64 = 8;
 /// Attempts to measure the disk at a moment when its usage hardly changes.
 const ATTEMPTS: u32 = 3;
+const PAUSED_ATTEMPTS: u32 = 50;
+const PAUSED_INTERVAL: Duration = Duration::from_millis(20);
 /// A change of capacity smaller than this is not worth a log entry.
 const CAPACITY_STEP: u64 = 4 << 20;
 
@@ -49,9 +53,9 @@ pub struct Measurement {
     pub file_bytes: u64,
     /// Bytes not used by other programs: file data, log, metadata, journals and free space.
     pub ours: u64,
-    /// By how much `ours` may be too low, because freed space returns late.  None if that is unknown:
-    /// a removal is queued, the log or the database changes its size, or space is being preallocated.
-    pub error: Option<u64>,
+    /// False if `ours` may be too low: freed space has yet to return, the log or the database changes
+    /// its size, or space is being preallocated.
+    pub is_exact: bool,
     pub local: Disk,
     /// Bytes of the log, the metadata and the journals.
     pub overhead: u64,
@@ -130,12 +134,31 @@ pub fn measure(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<Me
     }
 }
 
+/// Measures the disk with apply paused, so that removals cannot keep the result inexact.
+pub async fn measure_paused(
+    store: &Store,
+    measure: impl Fn() -> Option<Measurement>,
+) -> Option<Measurement> {
+    let _paused = store.pause_apply().await?;
+    let mut last = measure()?;
+    // The log is purged after the checkpoint, and XFS frees the blocks of a file after its unlink.
+    for _ in 0..PAUSED_ATTEMPTS {
+        sleep(PAUSED_INTERVAL).await;
+        let before = std::mem::replace(&mut last, measure()?);
+        if before.is_exact && last.is_exact && last.ours <= before.ours {
+            break;
+        }
+    }
+    Some(last)
+}
+
 /// Measures the disk while apply continues.  The usage is read before and after the free space, and
 /// the lower figure counts.  Also returns the bytes by which the capacity may thus be too low.
 fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(Measurement, u64)> {
     let (meta, data) = (store.meta(), store.data());
     // A segment or a database is unlinked some time before its blocks are freed.
-    let is_shrinking = || store.log().stats().is_removing || meta.is_freeing();
+    let is_freeing =
+        || store.log().stats().is_removing || meta.is_freeing() || !data.is_reclaimed();
     let overhead = store.overhead_bytes()?;
     // Apply changes the usage and the backlog together, under the lock that this view holds.
     let view = meta.read();
@@ -146,7 +169,7 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     let dead_files = u64::from(!is_stalled) * store.account().dead_files();
     drop(view);
     let map = meta.space()?;
-    let (was_shrinking, was_freeing) = (is_shrinking(), backlog.cut > 0 || !data.is_reclaimed());
+    let was_freeing = is_freeing() || backlog.cut > 0;
     let (written, holes) = (data.written(), store.holes());
     let (local, unsynced) = data.measure()?;
     let after = superblock::load(&meta.read())?;
@@ -158,7 +181,7 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     let ours = used
         .saturating_add(local.free)
         .saturating_sub(backlog.bytes);
-    // Small holes and those of copies are not measured.  But only a copy-on-write disk, which may
+    // The holes of copies are not measured.  But only a copy-on-write disk, which may
     // compress, can really hold more than its size.
     let holes = holes.max(u64::from(!data.is_cow()) * ours.saturating_sub(local.all));
     let usage = Usage {
@@ -174,15 +197,12 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         unallocated_log,
     };
     let budget = reserves::budget(&usage);
-    let is_known = backlog.removals + last_backlog.removals + backlog.preallocated == 0
-        && last_overhead == overhead
-        && !(was_shrinking || is_shrinking());
-    let error = match was_freeing || last < first || !data.is_reclaimed() {
-        true => (store.account().unreclaimed()).saturating_add(first.abs_diff(last)),
-        false => 0,
-    };
     // What is queued for a file with holes, or written to it meanwhile, is subtracted twice.
-    let error = error.saturating_add(holes.min(backlog.bytes + (data.written() - written)));
+    let fills_holes = holes > 0 && (backlog.bytes > 0 || data.written() > written);
+    let is_exact = backlog.removals + last_backlog.removals + backlog.preallocated == 0
+        && last_overhead == overhead
+        && last >= first
+        && !(was_freeing || is_freeing() || fills_holes);
     let disk = Measurement {
         capacity: budget.capacity,
         free: budget.free,
@@ -194,7 +214,7 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
         },
         file_bytes: last,
         ours: ours.saturating_sub(holes + Use::Apply.floor(local.all)),
-        error: is_known.then_some(error),
+        is_exact,
         local,
         overhead: last_overhead,
         objects: after.records().saturating_add(after.extents),
@@ -230,7 +250,7 @@ pub(super) mod tests {
             preallocated: 0,
             file_bytes: 0,
             ours: 0,
-            error: None,
+            is_exact: false,
             local: Disk {
                 free: (mib + 100) * MIB,
                 all: 2000 * MIB,

@@ -25,6 +25,7 @@ use crate::store::datadir::baseline::Baseline;
 use crate::store::reserves::{self, inode_floor, PRESSURE_BEGINS, PRESSURE_ENDS, PRESSURE_MARGIN};
 use crate::store::Store;
 use common::fs::BLOCK;
+use std::path::Path;
 
 /// Inexact measurements in a row whose reports are put off.
 const INEXACT_MAX: u32 = 3;
@@ -45,6 +46,8 @@ pub(super) struct PressureDetector {
     objects: Option<u64>,
     /// Consecutive inexact measurements with little free space.
     inexact: u32,
+    /// The last result of `has_pressure`.
+    is_active: bool,
     /// The last `Measurement::overhead`.
     overhead: u64,
 }
@@ -57,28 +60,44 @@ impl PressureDetector {
         }
     }
 
-    /// The baseline, if it differs enough from the saved one.
-    pub fn unsaved(&self) -> Option<Baseline> {
+    /// Saves the baseline, if it differs enough from the saved one.  A failed save is repeated.
+    pub fn save(&mut self, dir: &Path) {
+        self.saved = (self.unsaved().filter(|now| now.save(dir).is_ok())).or(self.saved);
+    }
+
+    fn unsaved(&self) -> Option<Baseline> {
         let now = self.baseline?;
         let is_saved = self.saved.is_some_and(|saved| {
             is_close(saved.size, now.size)
                 && is_close(saved.ours, now.ours)
-                && is_close(saved.file_bytes, now.file_bytes)
+                && is_close(
+                    saved.file_bytes / OVERHEAD_SHARE,
+                    now.file_bytes / OVERHEAD_SHARE,
+                )
         });
         (!is_saved).then_some(now)
     }
 
-    pub fn set_saved(&mut self, baseline: Baseline) {
-        self.saved = Some(baseline);
+    /// Whether `disk` shows a loss that is either disk pressure or space that has yet to return.
+    fn is_ambiguous(&self, disk: &Measurement) -> bool {
+        let has_lost = |old: Baseline| old.ours > disk.ours + scaled(PRESSURE_MARGIN);
+        let is_low = disk.free.bytes < scaled(PRESSURE_BEGINS);
+        is_low && !disk.is_exact && !self.is_active && self.baseline.is_some_and(has_lost)
+    }
+
+    /// Whether such a loss has lasted so long that only a pause of apply can explain it.
+    pub fn needs_pause(&self, disk: &Measurement) -> bool {
+        self.inexact >= INEXACT_MAX && self.is_ambiguous(disk)
     }
 
     /// Whether to put off the reports: space is low, but the next checkpoint will free that of files
-    /// being removed.  Only a few wait, because removals could continue indefinitely.  If so, returns
-    /// the growth of the log, which must be reported at once: the last report has promised that space.
+    /// being removed.  Removals could continue indefinitely, so only a few wait unless the loss may be
+    /// disk pressure.  If so, returns the growth of the log, which must be reported at once: the last
+    /// report has promised that space.
     pub fn wait(&mut self, disk: &Measurement, store: &Store) -> Option<u64> {
         let before = std::mem::replace(&mut self.overhead, disk.overhead);
         let growth = disk.overhead.saturating_sub(before);
-        if disk.error == Some(0) || disk.free.bytes >= scaled(PRESSURE_BEGINS) {
+        if disk.is_exact || disk.free.bytes >= scaled(PRESSURE_BEGINS) {
             self.inexact = 0;
             return None;
         }
@@ -86,7 +105,7 @@ impl PressureDetector {
         if !store.data().is_reclaimed() || store.account().dead_files() > 0 {
             store.trigger_checkpoint();
         }
-        self.is_waiting().then_some(growth)
+        (self.is_waiting() || self.is_ambiguous(disk)).then_some(growth)
     }
 
     fn is_waiting(&self) -> bool {
@@ -103,26 +122,30 @@ impl PressureDetector {
         // With copy-on-write or before a checkpoint, the free space is only a lower bound.
         let is_lower_bound = disk.budget.is_some() || self.is_waiting();
         let is_exhausted = reserves::is_exhausted(disk.local) && !is_lower_bound;
-        if was_active {
-            let is_short = disk.free.bytes < scaled(PRESSURE_ENDS);
-            return disk.is_stalled
-                || self.is_waiting()
-                || is_short && (lost > scaled(PRESSURE_MARGIN) / 2 || is_exhausted);
-        }
-        let has_lost = lost.saturating_sub(disk.error.unwrap_or(lost)) > scaled(PRESSURE_MARGIN);
-        is_exhausted || has_lost && disk.free.bytes < scaled(PRESSURE_BEGINS)
+        let has_lost = disk.is_exact && lost > scaled(PRESSURE_MARGIN);
+        let is_short = disk.free.bytes < scaled(PRESSURE_ENDS);
+        let continues = is_short && (lost > scaled(PRESSURE_MARGIN) / 2 || is_exhausted);
+        self.is_active = match was_active {
+            true => continues || disk.is_stalled || self.is_waiting(),
+            false => is_exhausted || has_lost && disk.free.bytes < scaled(PRESSURE_BEGINS),
+        };
+        self.is_active
     }
 
-    /// Returns the baseline's `ours`.  An inexact measurement may set it: one that is too low cannot
-    /// cause false pressure.
+    /// Returns the baseline's `ours`.  With enough free space an inexact measurement may set it: one
+    /// that is too low cannot cause false pressure.
     fn update_baseline(&mut self, disk: &Measurement, is_active: bool) -> u64 {
         let (size, mut file_bytes, mut ours) = (disk.local.all, disk.file_bytes, disk.ours);
         let old = self
             .baseline
             .or(self.saved.filter(|saved| is_close(saved.size, size)));
+        let old = old.filter(|_| disk.free.bytes < scaled(PRESSURE_ENDS));
+        if let Some(old) = old.filter(|_| !disk.is_exact) {
+            return self.baseline.insert(old).ours;
+        }
         let last = self.last.replace((disk.ours, disk.written, file_bytes));
         let objects = self.objects.replace(disk.objects).unwrap_or(disk.objects);
-        if let Some(old) = old.filter(|_| disk.free.bytes < scaled(PRESSURE_ENDS)) {
+        if let Some(old) = old {
             // Space also vanishes through copy-on-write, and with freed blocks that were stored as holes.
             let (last_ours, written, last_bytes) = last.unwrap_or((old.ours, 0, old.file_bytes));
             let copied = disk.budget.map_or(0, |_| disk.written - written);
@@ -171,7 +194,7 @@ mod tests {
     fn exact(free: u64, ours: u64, file_bytes: u64) -> Measurement {
         Measurement {
             ours: ours * MIB,
-            error: Some(0),
+            is_exact: true,
             file_bytes: file_bytes * MIB,
             ..with_free(free)
         }
@@ -189,7 +212,7 @@ mod tests {
         let mut detector = PressureDetector::default();
         let mut active = |free, ours: Option<u64>, file_bytes, was_active| {
             let disk = Measurement {
-                error: ours.map(|_| 0),
+                is_exact: ours.is_some(),
                 ..exact(free, ours.unwrap_or(0), file_bytes)
             };
             detector.has_pressure(&disk, was_active)
@@ -211,16 +234,20 @@ mod tests {
     }
 
     #[test]
-    fn removed_files_explain_only_their_own_size() {
-        for (removed, expected) in [(1, true), (95, false)] {
-            let mut detector = PressureDetector::default();
-            assert!(!detector.has_pressure(&exact(100, 1000, 900), false));
-            let disk = Measurement {
-                error: Some(removed * MIB),
-                ..exact(0, 900, 900)
-            };
-            assert_eq!(detector.has_pressure(&disk, false), expected);
+    fn removals_cannot_hide_pressure() {
+        let mut detector = PressureDetector::default();
+        assert!(!detector.has_pressure(&exact(100, 1000, 900), false));
+        let inexact = |ours, file_bytes| Measurement {
+            is_exact: false,
+            ..exact(0, ours, file_bytes)
+        };
+        for disk in [inexact(900, 800), inexact(900, 900)] {
+            assert!(!detector.has_pressure(&disk, false) && !detector.needs_pause(&disk));
         }
+        detector.inexact = INEXACT_MAX;
+        assert!(detector.needs_pause(&inexact(900, 900)));
+        assert!(!detector.needs_pause(&inexact(990, 900)));
+        assert!(detector.has_pressure(&exact(0, 900, 900), false));
     }
 
     #[test]
@@ -272,7 +299,7 @@ mod tests {
     fn a_restart_does_not_hide_pressure() {
         for (is_exact, was_reported) in [(true, false), (false, false), (true, true)] {
             let before = Measurement {
-                error: is_exact.then_some(0),
+                is_exact,
                 ..exact(400, 1000, 500)
             };
             let mut detector = restarted_after(&before);

@@ -78,15 +78,12 @@ struct Period {
     logged: u64,
     /// Bytes that were cut from backing files.
     cut: u64,
-    /// Bytes of the backing files that were removed.
-    removed: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     backlog: Backlog,
-    /// The periods of the last checkpoint, of a running one, and after that.
-    ended: Period,
+    /// The periods of a running checkpoint, and after that.
     frozen: Period,
     current: Period,
     /// The local files of removed inodes that a checkpoint has yet to unlink.
@@ -118,14 +115,6 @@ impl Account {
     /// The local inodes that checkpoints are going to free.
     pub fn dead_files(&self) -> u64 {
         self.state.lock().dead_files
-    }
-
-    /// At least the bytes that are no longer used, but that the disk may not show as free yet.
-    pub fn unreclaimed(&self) -> u64 {
-        let state = *self.state.lock();
-        let periods = [state.ended, state.frozen, state.current];
-        let parts = periods.into_iter().flat_map(|it| [it.cut, it.removed]);
-        parts.fold(state.backlog.cut, u64::saturating_add)
     }
 
     /// The bytes that `to` may take from the disk that `measure` returns; None if that fails.
@@ -262,23 +251,16 @@ impl Account {
         *dead_files = dead_files.saturating_add_signed(change);
     }
 
-    pub(super) fn count_removed(&self, bytes: u64) {
-        let removed = &mut self.state.lock().current.removed;
-        *removed = removed.saturating_add(bytes);
-    }
-
     pub(super) fn begin_checkpoint(&self) {
         let mut state = self.state.lock();
         let current = std::mem::take(&mut state.current);
         // The previous one may have been abandoned.
         state.frozen.logged += current.logged;
         state.frozen.cut = state.frozen.cut.saturating_add(current.cut);
-        state.frozen.removed = state.frozen.removed.saturating_add(current.removed);
     }
 
     pub(super) fn end_checkpoint(&self) {
-        let mut state = self.state.lock();
-        state.ended = std::mem::take(&mut state.frozen);
+        self.state.lock().frozen = Period::default();
     }
 }
 

@@ -75,7 +75,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, MutexGuard};
 
 /// A checkpoint is due after this much log, in bytes or entries.  A segment that is recycled soon
 /// is still in the page cache, whereas a new one must first be filled with zeros.
@@ -274,23 +274,47 @@ impl Checkpoint {
     }
 }
 
-/// Takes the checkpoint that the disk needs before apply queues jobs with this `need`, if any.
-pub(super) async fn make_space(store: &Store, need: Need) {
+impl Store {
+    /// Takes a checkpoint, and holds back apply until the result is dropped.  None if that is blocked.
+    pub async fn pause_apply(&self) -> Option<MutexGuard<'_, ()>> {
+        let paused = self.apply_lock.lock().await;
+        await_checkpoint(self, true).await.then_some(paused)
+    }
+}
+
+/// Waits until apply may queue jobs with this `need`: for the end of a pause, and for the checkpoint
+/// that the disk needs first, if any.  The result prevents a pause.
+pub(super) async fn make_space(store: &Store, need: Need) -> MutexGuard<'_, ()> {
+    let urgency = (need.files > 0 && !store.is_witness())
+        .then(|| store.account().urgency(need, || store.data.disk()));
     // Jobs can free some bytes without a checkpoint, but no inodes.
-    let is_optional = match store.account().urgency(need, || store.data.disk()) {
-        None => return,
-        Some(Urgency::Early) => return store.trigger_checkpoint(),
-        Some(Urgency::Bytes) => true,
-        Some(Urgency::Inodes) => false,
-    };
+    let is_optional = urgency.flatten().and_then(|urgency| match urgency {
+        Urgency::Early => {
+            store.trigger_checkpoint();
+            None
+        }
+        other => Some(other == Urgency::Bytes),
+    });
+    if let (None, Ok(running)) = (is_optional, store.apply_lock.try_lock()) {
+        return running;
+    }
+    store.account().set_behind(true);
+    if let Some(is_optional) = is_optional {
+        await_checkpoint(store, is_optional).await;
+    }
+    let running = store.apply_lock.lock().await;
+    store.account().set_behind(false);
+    running
+}
+
+/// False if the checkpoint `is_optional` and has failed or is blocked.
+async fn await_checkpoint(store: &Store, is_optional: bool) -> bool {
     let is_blocked = || {
         let is_stuck = store.queues.slowest().is_some_and(|(_, age)| age >= RETRY);
         is_stuck || store.account().is_checkpoint_blocked()
     };
     let mut outcome = None;
     while !(is_optional && is_blocked()) {
-        // `drain` clears this.
-        store.account().set_behind(true);
         let began = Instant::now();
         let requested = outcome.get_or_insert_with(|| store.trigger.request());
         let done = timeout(STUCK_AFTER, requested).await;
@@ -299,12 +323,14 @@ pub(super) async fn make_space(store: &Store, need: Need) {
             Err(_) => {}
             Ok(Ok(false)) if !is_optional => {
                 store.queues.drain().await;
+                // `drain` has cleared this.
+                store.account().set_behind(true);
                 outcome = None;
             }
-            Ok(_) => break,
+            Ok(result) => return result == Ok(true),
         }
     }
-    store.account().set_behind(false);
+    false
 }
 
 fn run(store: &Store) {

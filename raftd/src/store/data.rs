@@ -81,8 +81,6 @@ struct FileTable {
     open: HashMap<InodeNo, OpenFile>,
     /// A use counter, to find the least recently used file.
     uses: u64,
-    /// Files that may have less space on the disk than they are charged for (../holes.rs).
-    with_holes: BTreeSet<InodeNo>,
     dirty: DirtyFiles,
     /// Files that become dead at the checkpoint of their removal, each with its log index.
     removed: Vec<(InodeNo, u64)>,
@@ -308,13 +306,9 @@ impl Data {
         let missing = blocks.saturating_mul(BLOCK).saturating_sub(has);
         if !self.has_space(missing)? {
             log_warnx!("inode {ino}: disk full: {missing} bytes not preallocated");
-            self.set_has_holes(ino, true);
             return Ok(());
         }
         let result = preallocate(&*file, offset, len);
-        if result.is_none() && missing > 0 {
-            self.set_has_holes(ino, true);
-        }
         if self.is_cow() && result.is_some() {
             self.count_preallocated(missing.min(len));
         }

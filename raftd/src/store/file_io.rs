@@ -174,15 +174,14 @@ impl Worker {
                 len,
             } => store.copy(job.index, ino, from, offset, len)?,
             DataOp::Remove { ino } => {
-                let account = store.account();
-                account.count_removed(store.data.allocated(ino).unwrap_or(0));
-                account.count_dead(store.data.remove(ino, job.index).into());
+                (store.account()).count_dead(store.data.remove(ino, job.index).into())
             }
             _ => match store.data.apply(op, job.old_size, bytes)? {
                 0 => {}
                 found => store.trigger.count_indirect(found),
             },
         }
+        store.update_holes(op);
         let edges = job.edges.as_deref();
         edges.map_or(Ok(()), |edges| store.update_checksums(op, *edges, bytes))
     }

@@ -12,23 +12,26 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Measures the space that files are charged for, but that FFS has not allocated.
+//! Measures the space that files are charged for, but that the disk has not allocated.
 //!
 //! FFS cannot preallocate, so fallocate(2) and the zeros of a resync leave holes.  The space to fill
 //! them looks free, and must not be promised to other files.  The list of such files is in memory:
 //! a start finds them again.
 
 use super::Store;
-use crate::env::tuning::{orders_allocation, scaled};
+use crate::env::tuning::orders_allocation;
 use crate::fs::file::{self, FileNo};
-use crate::fs::inode::Inode;
+use crate::fs::DataOp;
 use crate::meta::MetaResult;
+use crate::util::Mutex;
 use common::fs::{InodeNo, BLOCK};
+use std::collections::BTreeMap;
 
-/// A file whose holes total fewer bytes is ignored, so that a measurement examines few files.
-const HOLES_MIN: u64 = 1 << 20;
 /// Inodes that are listed under one lock.
 const PAGE: usize = 256;
+
+/// The missing bytes of each file, as of its last job.
+pub(super) type Holes = Mutex<BTreeMap<FileNo, u64>>;
 
 impl Store {
     /// Finds the files that had holes before the start.  Reads all inodes.
@@ -36,11 +39,7 @@ impl Store {
         let mut next = (!orders_allocation()).then_some(InodeNo(0));
         while let Some(from) = next {
             let page = file::list(&self.meta.read(), from, PAGE)?;
-            for (file, inode) in page.files {
-                if self.holes_of(file, &inode) > 0 {
-                    self.data.set_has_holes(file, true);
-                }
-            }
+            (page.files.iter()).for_each(|(file, _)| self.measure_holes(*file));
             next = page.next;
         }
         Ok(())
@@ -48,33 +47,26 @@ impl Store {
 
     /// The bytes of all holes.  This may include some of the backlog.
     pub fn holes(&self) -> u64 {
-        let measure = |file| {
-            // A corrupt record raises its own alarm.
-            let inode = file::get(&self.meta.read(), file).unwrap_or(None);
-            inode.map_or(0, |inode| self.holes_of(file, &inode))
-        };
-        let mut sum = 0u64;
-        for file in self.data.files_with_holes() {
-            let bytes = measure(file);
-            sum = sum.saturating_add(bytes);
-            if bytes == 0 {
-                self.data.set_has_holes(file, false);
-                // A preallocation may have ended meanwhile.
-                if measure(file) > 0 {
-                    self.data.set_has_holes(file, true);
-                }
-            }
-        }
-        sum
+        self.holes.lock().values().sum()
     }
 
-    /// Nothing writes to a copy for a snapshot, so its holes stay.
-    fn holes_of(&self, file: FileNo, inode: &Inode) -> u64 {
-        let charged = inode.contents_blocks().saturating_mul(BLOCK);
-        if charged < scaled(HOLES_MIN) || file::is_copy(file) {
-            return 0;
+    /// To be called after each job.
+    pub(super) fn update_holes(&self, op: &DataOp) {
+        if matches!(op, DataOp::Reserve { .. }) || self.holes.lock().contains_key(&op.ino()) {
+            self.measure_holes(op.ino());
         }
-        let holes = charged.saturating_sub(self.data.allocated(file).unwrap_or(charged));
-        u64::from(holes >= scaled(HOLES_MIN)) * holes
+    }
+
+    fn measure_holes(&self, file: FileNo) {
+        // Held throughout, so that a job's result is not overwritten by an older one.
+        let mut holes = self.holes.lock();
+        // A corrupt record raises its own alarm.  Nothing writes to a copy, so its holes stay.
+        let inode = file::get(&self.meta.read(), file).unwrap_or(None);
+        let inode = inode.filter(|_| !file::is_copy(file));
+        let charged = inode.map_or(0, |inode| inode.contents_blocks().saturating_mul(BLOCK));
+        match charged.saturating_sub(self.data.allocated(file).unwrap_or(charged)) {
+            0 => holes.remove(&file),
+            bytes => holes.insert(file, bytes),
+        };
     }
 }

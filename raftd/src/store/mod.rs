@@ -202,6 +202,9 @@ pub struct Store {
     /// The progress of apply.  Its lock is held while an entry is being applied.
     cursor: tokio::sync::Mutex<Position>,
     trigger: Trigger,
+    /// Held while an entry is applied, and by `pause_apply`.
+    apply_lock: tokio::sync::Mutex<()>,
+    holes: holes::Holes,
     published: watch::Sender<Position>,
     checkpoints: AtomicU64,
     resync: Mutex<Option<Resync>>,
@@ -259,12 +262,7 @@ impl Store {
             log.indirect().note_file(ino, file);
         }
         match checkpoint::load_dead(&meta) {
-            Ok(dead) => {
-                // Most are gone, unless raftd has crashed in a checkpoint.
-                let sizes = dead.iter().filter_map(|file| data.allocated(*file).ok());
-                sizes.for_each(|bytes| log.account().count_removed(bytes));
-                data.queue_unlink(dead)
-            }
+            Ok(dead) => data.queue_unlink(dead),
             // The next resync reclaims their space.
             Err(e) => log_warn!(e, "metadata: cannot read the list of removed files"),
         }
@@ -285,6 +283,8 @@ impl Store {
             published: watch::Sender::new(position.clone()),
             cursor: tokio::sync::Mutex::new(position),
             trigger: Trigger::default(),
+            apply_lock: tokio::sync::Mutex::default(),
+            holes: holes::Holes::default(),
             checkpoints: AtomicU64::new(0),
             resync: Mutex::new(found.resync),
             source_lags: AtomicBool::new(false),

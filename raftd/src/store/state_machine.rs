@@ -166,12 +166,10 @@ impl Applier {
             _ => Ok(Vec::new()),
         };
         let steps = steps.unwrap_or_else(|e| file_io::lost_payload(store, index, e));
-        let need = need(store, &steps);
-        if need.files > 0 && !store.is_witness() {
-            checkpoint::make_space(store, need).await;
-        }
+        let running = checkpoint::make_space(store, need(store, &steps)).await;
         let began = Instant::now();
         let applied = self.apply_entry(entry, &steps).await?;
+        drop(running);
         APPLY.record(began.elapsed());
         if self.awaits_jobs(index) {
             store.queues.drain().await;

@@ -49,18 +49,6 @@ impl Data {
         Ok(fs::metadata(self.path(ino))?.blocks().saturating_mul(512))
     }
 
-    pub(in crate::store) fn files_with_holes(&self) -> Vec<InodeNo> {
-        self.files.lock().with_holes.iter().copied().collect()
-    }
-
-    pub(in crate::store) fn set_has_holes(&self, ino: InodeNo, has_holes: bool) {
-        let files = &mut self.files.lock().with_holes;
-        match has_holes {
-            true => files.insert(ino),
-            false => files.remove(&ino),
-        };
-    }
-
     /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block.
     pub fn exact_free_space(&self) -> io::Result<u64> {
         if self.is_cow() {

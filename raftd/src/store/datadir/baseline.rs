@@ -22,11 +22,11 @@
 //!     24       4  crc32c of the above
 //! ```
 //!
-//! The file is not synced.  If it is missing or damaged, a nearly full disk limits the whole file
-//! system as a small disk does.
+//! If the file is missing or damaged, a nearly full disk limits the whole file system as a small disk
+//! does.
 
-use crate::env::file::fs::{remove_file, File};
-use crate::env::file::{overwrite_unsynced, FileExt};
+use crate::env::file::fs::{remove_file, File, OpenOptions};
+use crate::env::file::{inodes, replace, FileExt};
 use crate::util::{ignore_missing, ByteReader};
 use crc32c::crc32c;
 use std::io;
@@ -58,7 +58,12 @@ impl Baseline {
     }
 
     pub fn save(self, dir: &Path) -> io::Result<()> {
-        overwrite_unsynced(&dir.join(FILE), &self.encode())
+        // A replacement would take a spare inode from the log each time, or wait for one.
+        match OpenOptions::new().write(true).open(dir.join(FILE)) {
+            Ok(file) => (file.write_all_at(&self.encode(), 0)).and_then(|()| file.sync_data()),
+            Err(e) if inodes::lacks_spare(dir) => Err(e),
+            Err(_) => replace(dir, FILE, 0o644, &self.encode()),
+        }
     }
 
     pub fn remove(dir: &Path) -> io::Result<()> {
