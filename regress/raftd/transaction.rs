@@ -19,7 +19,7 @@ use common::transaction::{
     Abort, Access, Condition, Expect, Step, Transaction, TreePath, Version, ITEMS_MAX,
 };
 use raftd::fs::inode_set::InodeSet;
-use raftd::raft::cache_lease::Proposed;
+use raftd::raft::read_lease::Proposed;
 
 const ACCESS: Access = Access {
     mode: None,

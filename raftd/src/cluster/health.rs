@@ -364,7 +364,6 @@ pub async fn watch_contact(consensus: Consensus, health: Arc<Health>) {
         consensus
             .leases
             .check_quorum(term, members.get_joint_config());
-        consensus.leases.cache_granted.tick(raft);
         consensus.leases.granted.tick(raft);
         let hears_leader = !leads && consensus.leases.since_leader_contact() < LEADER_HEARD;
         health.update_candidacy(raft, |candidacy| candidacy.hears_leader = hears_leader);

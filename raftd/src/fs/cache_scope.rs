@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The names and permissions that an operation may make wrong in a cache (raft/cache_lease/).
+//! The names and permissions that an operation may make wrong in a cache (raft/read_lease/).
 //!
 //! They follow from the operation alone, whatever the state in which it is applied.  Creating a
 //! name makes nothing wrong, because no kernel caches that a name is missing.  The set-ID bits
@@ -57,7 +57,7 @@ impl CacheScope {
                 names: InodeSet::of(edit.dirs().filter(|_| edit.removes_names())),
                 access: InodeSet::of(edit.changed_access()),
             },
-            // Only the leader can tell where its paths will lead (raft/cache_lease/proposed.rs).
+            // Only the leader can tell where its paths will lead (raft/read_lease/proposed.rs).
             Class::ByPath(_) => CacheScope::names(InodeSet::all()),
             Class::Delegate(scope) => CacheScope::both(scope.map_or(InodeSet::all(), Clone::clone)),
             Class::Global | Class::Acknowledged(_) | Class::Grouped(_) => CacheScope::default(),

@@ -119,7 +119,12 @@ impl Lmdb {
                 Ok::<_, MetaError>(CommitOrAbort::<_, MetaError>::Commit(db))
             })
         });
-        let db = created?.commit().ok_or(MetaError::Corrupt("database"))?;
+        let db = match created {
+            // A new map has room, and opening an intact database writes nothing.
+            Err(MetaError::Lmdb(heed::Error::Mdb(heed::MdbError::MapFull))) => None,
+            created => created?.commit(),
+        };
+        let db = db.ok_or(MetaError::Corrupt("database"))?;
         Ok(Lmdb {
             write_map,
             ..Lmdb::new(env, db, flush, path, map_size.max(begin))

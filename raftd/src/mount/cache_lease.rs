@@ -12,25 +12,26 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Serves names and permissions under this node's cache lease (raft/cache_lease/), and gives the
-//! replies their TTLs.
+//! Serves names and permissions under the cache part of this node's read lease (raft/read_lease/),
+//! and gives the replies their TTLs.
 
 use super::gates::GateState;
+use super::speculate::MutationRequest;
 use super::{Client, FsResult};
 use crate::env::clock::Instant;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
-use crate::fs::op::Op;
-use crate::raft::cache_lease::{now, HeldCacheLease, Release};
+use crate::raft::read_lease::{now, HeldLease, Release};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{CacheGrant, FsOp, FsRep};
 use common::sys::mount::CACHES_NAMES;
+use futures_util::future::{join, FutureExt};
 use std::future::Future;
 use std::sync::Arc;
 
 impl Client {
-    pub(super) fn cache_lease(&self) -> &Arc<HeldCacheLease> {
-        self.mounts.read_barrier.cache_lease()
+    pub(super) fn lease(&self) -> &Arc<HeldLease> {
+        self.mounts.read_barrier.held_lease()
     }
 
     /// Awaits a read barrier, but fails once the quorum is lost: fused can then do without it.
@@ -58,9 +59,9 @@ impl Client {
             self.to_inode_set([ino]),
         );
         let scope = CacheScope { names, access };
-        if scope.access.is_all() || !self.cache_lease().covers(&scope, self.applied()) {
+        if scope.access.is_all() || !self.lease().covers(&scope, self.applied()) {
             // Without a lease, no recall has taken back the permissions of the files behind a gate.
-            let inodes = match is_gate && self.cache_lease().end() <= now() {
+            let inodes = match is_gate && self.lease().end() <= now() {
                 true => InodeSet::all(),
                 false => scope.access,
             };
@@ -116,8 +117,7 @@ impl Client {
         let found = self.lookup(parent, name);
         let is_covered = |attr: &Attr| {
             let (names, access) = (self.to_inode_set([parent]), self.to_inode_set([attr.ino]));
-            self.cache_lease()
-                .covers(&CacheScope { names, access }, applied)
+            self.lease().covers(&CacheScope { names, access }, applied)
         };
         if !has_barrier && !matches!(&found, Ok(FsRep::Entry { attr, .. }) if is_covered(attr)) {
             return Ok(false);
@@ -177,9 +177,6 @@ impl Client {
         let global = |ino| if ino == InodeNo::ROOT { root } else { ino };
         let inodes = Vec::from_iter(attrs.iter().map(|attr| global(attr.ino)));
         let dir = dir.filter(|_| CACHES_NAMES).map(global);
-        if !gates.is_used() {
-            return self.cache_lease().grant(self.id.0, dir, &inodes, index);
-        }
         let gate = match result {
             Ok(FsRep::Attr(attr)) if attr.is_dir() => Some(attr.ino),
             _ => None,
@@ -187,11 +184,17 @@ impl Client {
         self.grant_gated(gates, (gate.map(global).or(dir), &inodes), gate, index)
     }
 
-    /// The wait of mutation `id` for the caches of this node's other mounts, if it needs one.
-    pub(super) fn begin_local_change(&self, id: ReqId, op: &Op) -> Option<Release> {
-        let (change, wait) = self.cache_lease().begin_change(self.id.0, op)?;
-        self.local_changes.lock().insert(id, change);
-        wait
+    /// The wait of a mutation for the caches of other mounts, if it needs one.
+    pub(super) fn begin_local_change(&self, request: &MutationRequest) -> Option<Release> {
+        let (change, here) = self.lease().begin_change(self.id.0, &request.op)?;
+        self.local_changes.lock().insert(request.id, change);
+        // These callers are not meant to wait for the leader.
+        let is_announced = !request.early && !self.conf.ahead;
+        let elsewhere = is_announced.then(|| self.mounts.read_barrier.announce(&request.op));
+        match (here, elsewhere.flatten()) {
+            (Some(here), Some(elsewhere)) => Some(join(here, elsewhere).map(drop).boxed()),
+            (here, elsewhere) => here.or(elsewhere),
+        }
     }
 
     /// Call this before the reply to any request.

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Recalls names and permissions from a kernel that keeps them beyond the cache lease.
+//! Recalls names and permissions from a mount: from Linux, or on OpenBSD from fused's own cache.
 //!
 //! Linux uses no name in a directory without that directory's attributes, its *gate*
 //! (fused/src/ops/names/gate.rs).  So it is enough that the gates are closed when the lease ends.
@@ -24,7 +24,7 @@ use crate::env::clock::{sleep, timeout};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::cache_scope::CacheScope;
 use crate::metrics::{LEASE_RECALLS, LEASE_WAITS};
-use crate::raft::cache_lease::{now, Holder, Release, RENEW_AT};
+use crate::raft::read_lease::{now, Holder, Release, RENEW_AT};
 use crate::util::{Mutex, MutexGuard};
 use common::fs::InodeNo;
 use common::log_debug;
@@ -71,10 +71,6 @@ pub(super) struct GateState {
 }
 
 impl GateState {
-    pub fn is_used(&self) -> bool {
-        self.is_used
-    }
-
     fn is_suspended(&self) -> bool {
         self.has_ended || self.unconfirmed.range(..=self.last_late).next().is_some()
     }
@@ -111,7 +107,7 @@ impl Client {
     /// Handles `Claim::Gates`, which precedes all requests.
     pub(super) fn begin_gates(self: &Arc<Self>) {
         if !std::mem::replace(&mut self.gates.lock().is_used, true) {
-            self.cache_lease().add_holder(self.id.0, self.clone());
+            self.lease().add_holder(self.id.0, self.clone());
             self.note_renewal();
             spawn(self.clone().watch_gates());
         }
@@ -125,7 +121,7 @@ impl Client {
         let ttls_end = gates.short_ttls_end;
         drop(gates);
         self.gates.changed.notify_one();
-        self.cache_lease().remove_holder(self.id.0, ttls_end);
+        self.lease().remove_holder(self.id.0, ttls_end);
     }
 
     /// The grant for the names in `dir` and the permissions of `inodes`.  `gate` is the mount-local
@@ -137,11 +133,11 @@ impl Client {
         gate: Option<InodeNo>,
         index: u64,
     ) -> CacheGrant {
-        if gates.is_suspended() {
+        if !gates.is_used || gates.is_suspended() {
             return CacheGrant::default();
         }
-        let lease = self.cache_lease();
-        let mut grant = lease.grant_until_recall(self.id.0, dir, inodes, index);
+        let lease = self.lease();
+        let mut grant = lease.grant(self.id.0, dir, inodes, index);
         let end = grant.names.max(grant.access) + KERNEL_SLACK;
         gates.short_ttls_end = gates.short_ttls_end.max(end);
         // The root's TTL stays short, so that no daemon has to close the paths through it.
@@ -175,7 +171,7 @@ impl Client {
     /// Returns the time until the next check; None if all gates are closed.
     fn check_gates(&self) -> Option<Duration> {
         let (mut gates, now) = (self.gates.lock(), now());
-        let left = self.cache_lease().end().saturating_sub(now);
+        let left = self.lease().end().saturating_sub(now);
         if left <= GATE_MARGIN || now >= gates.idle_at {
             gates.close_all();
         }
@@ -185,7 +181,7 @@ impl Client {
         if left >= RENEW_AT {
             return Some(left - RENEW_AT + Duration::from_millis(1));
         }
-        self.cache_lease().wanted.notify_one();
+        self.lease().wanted.notify_one();
         Some(RENEWAL_POLL.min(left - GATE_MARGIN))
     }
 
@@ -235,7 +231,7 @@ impl Holder for Client {
     fn note_renewal(&self) {
         // Under this lock, no earlier end can follow a Recall of everything.
         let _order = self.gates.lock();
-        let until = self.cache_lease().end();
+        let until = self.lease().end();
         self.push(&RaftdToFused::CacheLease { until });
     }
 }

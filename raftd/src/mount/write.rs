@@ -64,7 +64,7 @@ pub(super) struct Mutation {
 }
 
 impl Client {
-    /// Serves a mutation, once no other mount of this node caches what it makes wrong.
+    /// Serves a mutation, once no other mount caches what it makes wrong.
     pub(super) fn mutate(self: &Arc<Self>, request: Request, deadline: Instant) {
         let (id, op, bulk) = (request.id, request.op, request.bulk);
         if self.conf.read_only {
@@ -104,7 +104,7 @@ impl Client {
             overwrites,
             is_unprivileged: request.cred.uid != 0 && has_minfree(),
         };
-        let Some(released) = self.begin_local_change(id, &request.op) else {
+        let Some(released) = self.begin_local_change(&request) else {
             return self.mutate_now(request, waits);
         };
         // dfsctl sends more without waiting, and so does a fused that repeats an `early` request.

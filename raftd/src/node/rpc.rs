@@ -17,11 +17,12 @@
 use super::Node;
 use crate::cluster::{introduce, join, membership, rejoin};
 use crate::env::task::block_in_place;
+use crate::fs::inode_set::InodeSet;
 use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
 use crate::raft::inbound::{check_leader, Inbound};
-use crate::raft::read_index::grant_cache_lease;
+use crate::raft::read_index::grant_lease;
 use crate::raft::transfer::{self, Target};
 use crate::repair::{source, verify};
 use crate::session::delegation::RecallKind;
@@ -96,8 +97,7 @@ async fn route(
             let last = last.map(LogId::from);
             return inbound.transfer_leader(id, from, to, last).await;
         }
-        PeerMsg::ReadIndex => return inbound.read_index(id, false, may_renew).await,
-        PeerMsg::ReadIndexWithLease => return inbound.read_index(id, true, may_renew).await,
+        PeerMsg::ReadIndex => return inbound.read_index(id, may_renew).await,
         PeerMsg::Propose(batch) => return inbound.propose(id, batch).await,
         PeerMsg::LogGone { from, first } => {
             check_leader(peer, &from)?;
@@ -123,13 +123,14 @@ async fn route(
             once_applied: peers.once_applied(peer),
             committed: node.consensus.store.known_committed(),
         },
-        PeerMsg::RevokeReadLease(lease) => {
-            node.consensus.leases.held.revoke(lease);
-            PeerMsg::ReadLeaseRevoked
+        PeerMsg::RequestLease { contents } => {
+            let lease = grant_lease(&node.consensus.raft, &node.consensus.leases, peer, contents);
+            lease.map_or(PeerMsg::Refused, PeerMsg::Lease)
         }
-        PeerMsg::RequestCacheLease => {
-            let lease = grant_cache_lease(&node.consensus.raft, &node.consensus.leases, peer);
-            lease.unwrap_or(PeerMsg::Refused)
+        PeerMsg::ReadIndexWithLease | PeerMsg::RequestCacheLease => PeerMsg::Refused,
+        PeerMsg::RevokeReadLease(_) => {
+            node.consensus.leases.held.exclude(&InodeSet::all().into());
+            PeerMsg::ReadLeaseRevoked
         }
         PeerMsg::Members => PeerMsg::MembersRep(membership::current_members(&node.consensus)),
         PeerMsg::ResyncStatus => PeerMsg::ResyncStatusRep(node.show_local_resync()),
@@ -146,6 +147,8 @@ async fn route(
         | PeerMsg::MeasureLoad { .. }
         | PeerMsg::Verify(_)
         | PeerMsg::NarrowCacheLease(_)
+        | PeerMsg::NarrowLease(_)
+        | PeerMsg::AnnounceChange(_)
         | PeerMsg::GiveUpOrphans { .. }
         | PeerMsg::AwaitUnlocks(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
@@ -177,6 +180,9 @@ async fn route(
         | PeerMsg::ReadLeaseRevoked
         | PeerMsg::CacheLease { .. }
         | PeerMsg::CacheLeaseNarrowed
+        | PeerMsg::Lease(_)
+        | PeerMsg::LeaseNarrowed
+        | PeerMsg::ChangeAnnounced(_)
         | PeerMsg::RollbackCheckRep { .. }
         | PeerMsg::Refused
         | PeerMsg::ReportRep(_)
@@ -216,8 +222,16 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             Some(PeerMsg::RequestTransferRep)
         }
         PeerMsg::NarrowCacheLease(scope) => {
-            consensus.leases.cache_held.narrow(&scope).await;
+            consensus.leases.held.narrow(&scope.into()).await;
             Some(PeerMsg::CacheLeaseNarrowed)
+        }
+        PeerMsg::NarrowLease(scope) => {
+            consensus.leases.held.narrow(&scope).await;
+            Some(PeerMsg::LeaseNarrowed)
+        }
+        PeerMsg::AnnounceChange(op) => {
+            let excluded = consensus.read_barrier.answer_announcement(peer, &op).await;
+            excluded.map(PeerMsg::ChangeAnnounced)
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Locate(addr) => peers.locate(peer, addr).await.map(PeerMsg::Located),

@@ -112,7 +112,7 @@ impl Node {
             journal,
         );
         let read_barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
-        read_barrier.start_renewals();
+        spawn(read_barrier.clone().renew_lease());
         let (quorum_tx, quorum) = watch::channel(true);
         let (recovered_tx, recovered) = watch::channel(false);
         let lease = Arc::new(Lease::new(conf.lock_lease));

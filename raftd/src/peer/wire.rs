@@ -137,14 +137,15 @@ pub enum PeerMsg {
     },
     /// The log index by which those operations are committed.
     RecallRep(u64),
-    /// A ReadIndex that also asks for a read lease (raft/read_lease/).
+    /// Sent only by version 17, and refused.
     ReadIndexWithLease,
-    /// A TimedReadLease of the shortest length.  Only release 0.2.0 sends it.
+    /// Unused.  It keeps the positions of the later variants.
     ReadLease {
         index: u64,
         id: LeaseId,
         except: InodeSet,
     },
+    /// A NarrowLease of all contents, from a leader of version 17.
     RevokeReadLease(LeaseId),
     ReadLeaseRevoked,
     /// An Append without the payloads of the entries at these positions, which the receiver has
@@ -182,15 +183,15 @@ pub enum PeerMsg {
     },
     /// An Append without entries, which only raises the commit index.  No reply.
     Commit(Append),
-    /// Answered with CacheLease or Refused (raft/cache_lease/).
+    /// Sent only by version 17, and refused.
     RequestCacheLease,
-    /// It lasts for `length` from the request, and holds once `index` is applied.
+    /// Unused.  It keeps the positions of the later variants.
     CacheLease {
         index: u64,
         length: Duration,
         except: CacheScope,
     },
-    /// Answered with CacheLeaseNarrowed when no cache of the node uses this scope.
+    /// A NarrowLease of the cache part, from a leader of version 17.
     NarrowCacheLease(CacheScope),
     CacheLeaseNarrowed,
     /// From the leader to a stalled node: which of these orphans may be freed (space/absent.rs)?
@@ -200,8 +201,7 @@ pub enum PeerMsg {
         orphans: Vec<InodeNo>,
     },
     OrphansGivenUp(Vec<InodeNo>),
-    /// A ReadIndexRep that also grants a read lease for all inodes not in `except`.  It lasts for
-    /// `length` from the request.
+    /// Unused.  It keeps the positions of the later variants.
     TimedReadLease {
         index: u64,
         id: LeaseId,
@@ -224,6 +224,38 @@ pub enum PeerMsg {
     /// Since version 18.  Asks what these changes take on the receiver's disk (node/margin.rs).
     Margin(Demand),
     MarginRep(Margin),
+    /// Since version 18, like the rest (raft/read_lease/).  Answered with Lease or Refused.
+    RequestLease {
+        contents: bool,
+    },
+    Lease(Lease),
+    /// Answered with LeaseNarrowed when nothing on the node uses this scope.
+    NarrowLease(LeaseScope),
+    LeaseNarrowed,
+    /// To the leader: narrow the leases for this operation (raft/read_index/announce.rs).
+    AnnounceChange(Op),
+    ChangeAnnounced(CacheScope),
+}
+
+/// A read lease for all but `except`, which holds once `index` is applied.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Lease {
+    pub index: u64,
+    pub lengths: LeaseLengths,
+    pub except: LeaseScope,
+}
+
+/// How long each part of a lease lasts, from its request.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LeaseLengths {
+    pub contents: Duration,
+    pub cache: Duration,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct LeaseScope {
+    pub contents: InodeSet,
+    pub cache: CacheScope,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -490,8 +522,8 @@ pub struct Voted {
     pub last: Option<LogId>,
 }
 
-/// Identifies a read lease by the leader's term and a counter.  Later leases compare greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// Identifies a read lease of version 17.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct LeaseId {
     pub term: u64,
     pub number: u64,

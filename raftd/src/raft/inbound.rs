@@ -155,27 +155,23 @@ impl Inbound {
         first > committed.map_or(0, |id| id.index.saturating_add(1))
     }
 
-    /// Serves a follower's ReadIndex request; with `wants_lease` it also asks for a read lease.  An
-    /// index in the reply renews the leases on the follower's locks and delegation.  So a removed
-    /// node gets none, nor does one that `may_renew` refuses (session/expiry.rs).
+    /// Serves a follower's ReadIndex request.  An index in the reply renews the leases on the
+    /// follower's locks and delegation.  So a removed node gets none, nor does one that `may_renew`
+    /// refuses (session/expiry.rs).
     pub async fn read_index(
         &mut self,
         id: RequestId,
-        wants_lease: bool,
         may_renew: impl FnOnce(NodeId) -> bool,
     ) -> io::Result<()> {
         let (raft, leases, peer) = (self.raft.clone(), self.leases.clone(), self.conn.peer);
         let may_answer = self.is_from_member() && may_renew(peer);
         let answer = async move {
-            let answer = match may_answer {
-                true => read_index::answer(&raft, &leases, wants_lease.then_some(peer)).await,
-                false => PeerMsg::ReadIndexRep(None),
+            let index = match may_answer {
+                true => read_index::answer(&raft, &leases).await,
+                false => None,
             };
-            // No caller waits for a renewal.
-            if !wants_lease {
-                leases.peers.activity(peer).note_read();
-            }
-            Some(answer)
+            leases.peers.activity(peer).note_read();
+            Some(PeerMsg::ReadIndexRep(index))
         };
         self.conn.reply_later(id, answer).await
     }

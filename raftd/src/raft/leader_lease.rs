@@ -18,9 +18,8 @@
 //! no other leader can be elected until LEASE after the send time of the latest request that a
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
-use super::cache_lease::{delegated_to_others, GrantedCacheLeases, HeldCacheLease};
 use super::config::{Raft, LEASE};
-use super::read_lease::{GrantedLeases, HeldLease};
+use super::read_lease::{delegated_to_others, GrantedLeases, HeldLease};
 use super::round::Rounds;
 use crate::env::clock::{boottime, Instant};
 use crate::fs::cache_scope::CacheScope;
@@ -29,7 +28,6 @@ use crate::fs::op::Op;
 use crate::peer::Peers;
 use crate::util::Mutex;
 use common::fs::NodeId;
-use futures_util::future::join;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -44,14 +42,12 @@ const LATE_MAX: Duration = Duration::from_secs(5);
 // A reply is late if its age is between the two.
 const _: () = assert!(LEASE.as_millis() < LATE_MAX.as_millis());
 
-/// The state of the leader lease, read leases and cache leases, in both roles.  It is created before
+/// The state of the leader lease and the read leases, in both roles.  It is created before
 /// openraft starts, because the network and the apply callback write to it.
 pub struct Leases {
     pub peers: Arc<Peers>,
     pub granted: GrantedLeases,
-    pub held: HeldLease,
-    pub cache_granted: GrantedCacheLeases,
-    pub cache_held: Arc<HeldCacheLease>,
+    pub held: Arc<HeldLease>,
     pub(super) rounds: Rounds,
     /// The highest index that this node has applied, or has reported to a follower as committed.
     /// While this node leads, no caller anywhere has been acknowledged beyond it.
@@ -78,9 +74,7 @@ impl Leases {
         Arc::new(Leases {
             peers,
             granted: GrantedLeases::default(),
-            held: HeldLease::default(),
-            cache_granted: GrantedCacheLeases::default(),
-            cache_held: Arc::default(),
+            held: Arc::default(),
             rounds: Rounds::default(),
             acked_index: AtomicU64::new(0),
             transfer_term: AtomicU64::new(0),
@@ -99,32 +93,23 @@ impl Leases {
         })
     }
 
-    /// Returns when no read lease or cache lease covers what `ops` of node `from` may change.  The
-    /// caller must log them without a further wait.  Without `from`, no node's lease is exempt.
-    pub async fn revoke_for(&self, raft: &Raft, from: Option<NodeId>, ops: &[&Op]) {
-        let peers = &self.peers;
-        loop {
-            self.granted.tick(raft);
-            let reads = self
-                .granted
-                .revoke(peers, &self.held, from.unwrap_or(peers.me.node), ops);
-            let caches = self
-                .cache_granted
-                .narrow(raft, peers, &self.cache_held, from, ops);
-            if join(reads, caches).await == (false, false) {
-                return;
-            }
-        }
+    /// Returns when no read lease covers what `ops` of node `from` may change.  The caller must log
+    /// them without a further wait.  Without `from`, no node's lease is exempt.
+    pub async fn narrow_for(&self, raft: &Raft, from: Option<NodeId>, ops: &[&Op]) {
+        while (self.granted)
+            .narrow(raft, &self.peers, &self.held, from, ops)
+            .await
+        {}
     }
 
-    /// Excludes the write delegations of other nodes from this node's cache lease.  Each includes
+    /// Excludes the write delegations of other nodes from this node's lease.  Each includes
     /// numbers for new inodes, which are chosen only in apply, after the leader has narrowed the
     /// leases.  Those inodes do not exist yet, so there is no TTL to wait for.
     pub fn exclude_delegated(&self) {
         let me = &self.peers.me;
         let scope = delegated_to_others(&me.store.meta().read(), me.node);
         let scope = scope.unwrap_or_else(|_| CacheScope::both(InodeSet::all()));
-        self.cache_held.exclude(&scope);
+        self.held.exclude(&scope.into());
     }
 
     /// Raises the leader's read index.  Call it before a caller gets the result of entry `index`,

@@ -24,15 +24,13 @@
 //! round               holds small proposals on the leader, so that they share a commit
 //! read_index          a read: waits until the leader's read index is applied here
 //! leader_lease        lets the leader answer that without a round of heartbeats
-//! read_lease          lets a node and its mounts skip that wait, except for inodes in write_set
-//! cache_lease         lets a node and its kernels cache names and permissions
+//! read_lease          lets a node skip that wait, and lets its mounts cache
 //! transfer            leadership transfer
 //! ```
 //!
 //! Higher layers reach all of it through `Consensus`.
 
 mod batching;
-pub mod cache_lease;
 pub mod config;
 mod convert;
 mod heartbeat;
@@ -46,7 +44,6 @@ mod round;
 pub mod submit;
 pub mod transfer;
 pub mod vote_guard;
-pub mod write_set;
 
 use crate::env::clock::Instant;
 use crate::fs::op::Op;

@@ -26,19 +26,21 @@
 //! Renewals are sent beside it, so that no caller waits for one.  A read lease (read_lease/) avoids
 //! most requests.
 
+mod announce;
 mod renewal;
 
-use super::cache_lease::HeldCacheLease;
 use super::config::{Raft, HEARTBEAT, LEASE, OVERHANG};
 use super::leader_lease::Leases;
 use super::proposer::{ClientId, Proposer};
-use super::read_lease::{self, HeldLease, LogProgress, SharedLease};
-use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
+use super::read_lease::{self, HeldLease, SharedLease};
+use crate::env::clock::{sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
+use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::metrics::BARRIER;
-use crate::peer::wire::{LeaseId, PeerMsg};
+use crate::peer::wire::{Lease, LeaseLengths, PeerMsg};
 use crate::peer::Peers;
+use crate::util::Mutex;
 use common::fs::{FsError, NodeId};
 use common::log_debug;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -60,7 +62,7 @@ const LEASE_SLACK: Duration = Duration::from_millis(100);
 // The leader's lease ends in time even if its clock is a tenth slower than a voter's.
 const _: () = assert!(LEASE.as_millis() < 10 * LEASE_SLACK.as_millis());
 // The shortest read lease ends before the leader lease, even if it is granted just before the next
-// heartbeat is acknowledged.  Otherwise a healthy leader could not grant itself one.
+// heartbeat is acknowledged.  Otherwise a healthy leader's own would have gaps.
 const _: () = assert!(
     HEARTBEAT.as_millis() + read_lease::LENGTH.as_millis()
         < LEASE.as_millis() - LEASE_SLACK.as_millis()
@@ -78,6 +80,8 @@ pub struct ReadIndex {
     leases: Arc<Leases>,
     applied: watch::Receiver<u64>,
     waiters: mpsc::UnboundedSender<Waiter>,
+    /// The result of the last announcement, and when that was sent.
+    announced: Arc<Mutex<Option<(CacheScope, Instant)>>>,
 }
 
 impl ReadIndex {
@@ -90,16 +94,13 @@ impl ReadIndex {
             leases,
             applied,
             waiters,
+            announced: Arc::default(),
         }
     }
 
     /// A copy with requests of its own, which delay no caller of this one.
     pub fn separate(&self) -> ReadIndex {
         ReadIndex::start(self.raft.clone(), self.leases.clone(), self.applied.clone())
-    }
-
-    pub fn cache_lease(&self) -> &Arc<HeldCacheLease> {
-        &self.leases.cache_held
     }
 
     pub fn leader(&self) -> Option<NodeId> {
@@ -149,9 +150,6 @@ impl ReadIndex {
         if !held.is_worth_sharing() {
             return None;
         }
-        if !held.is_valid() && self.raft.is_leader() {
-            self.grant_own_lease();
-        }
         // In this order: an operation that is queued after the share is created revokes it.
         let mut share = held.share(client.0, self.last_applied())?;
         let Some(written) = proposer.written_inodes() else {
@@ -163,23 +161,8 @@ impl ReadIndex {
     }
 
     /// The read lease that this node holds.
-    pub fn held_lease(&self) -> &HeldLease {
+    pub fn held_lease(&self) -> &Arc<HeldLease> {
         &self.leases.held
-    }
-
-    /// On the leader: takes a read lease as a follower would.
-    fn grant_own_lease(&self) -> Option<()> {
-        let (leases, asked) = (&self.leases, boottime().ok()?);
-        let me = &leases.peers.me;
-        if me.store.is_resyncing() {
-            return None;
-        }
-        let (id, except, length) = grant_read_lease(&self.raft, leases, me.node)?;
-        leases.raise_acked_index(me.store.log().commit_index());
-        leases
-            .held
-            .accept(id, leases.acked_index(), except, asked + length);
-        Some(())
     }
 
     /// Read barrier: waits until this node has applied all that any node acknowledged before now.
@@ -272,61 +255,14 @@ async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     }
 }
 
-/// The leader's reply to a ReadIndex request; `reader` is a follower that wants a read lease too.
-pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> PeerMsg {
+/// The leader's reply to a ReadIndex request.
+pub async fn answer(raft: &Raft, leases: &Leases) -> Option<u64> {
     leases.raise_acked_index(leases.peers.me.store.log().commit_index());
-    let index = read_index(raft, leases).await;
-    let reader = reader.filter(|_| index.is_some());
-    let lease = reader.and_then(|node| grant_read_lease(raft, leases, node));
-    match lease {
-        Some((id, except, length)) => PeerMsg::TimedReadLease {
-            // Read the index again: the lease must cover what was acknowledged before its grant.
-            index: leases.acked_index(),
-            id,
-            except,
-            length,
-        },
-        None => PeerMsg::ReadIndexRep(index),
-    }
+    read_index(raft, leases).await
 }
 
-/// On the leader: grants `node` a read lease, and returns its ID, the inodes that it excludes, and
-/// its length.
-fn grant_read_lease(
-    raft: &Raft,
-    leases: &Leases,
-    node: NodeId,
-) -> Option<(LeaseId, InodeSet, Duration)> {
-    let left = (LEASE - LEASE_SLACK).checked_sub(confirmed_at(raft, leases)?.elapsed())?;
-    let length = read_lease_length(&leases.peers, node, left)?;
-    let (term, log) = {
-        let m = raft.metrics();
-        let m = m.borrow_watched();
-        let applied = m.last_applied.map_or(0, |id| id.index);
-        let logged = m.last_log_index.unwrap_or(0);
-        (m.current_term, LogProgress { logged, applied })
-    };
-    if leases.was_suspended() || leases.began_transfer(term) {
-        return None;
-    }
-    let meta = leases.peers.me.store.meta();
-    let (id, except) = leases.granted.grant(meta, node, term, log, length)?;
-    Some((id, except, length))
-}
-
-/// The length of a read lease for `node`, if that much is `left` of the leader lease.  None if it
-/// would be unsafe, or over when it arrives.
-fn read_lease_length(peers: &Peers, node: NodeId, left: Duration) -> Option<Duration> {
-    if node == peers.me.node {
-        return Some(read_lease::LENGTH).filter(|length| *length < left);
-    }
-    let rtt = peers.view(node).filter(|view| view.up)?.round_trip?;
-    // One round trip for this lease to arrive, and one for the next.
-    Some((read_lease::LENGTH + 2 * rtt).min(left + OVERHANG)).filter(|length| *length > rtt)
-}
-
-/// On the leader: grants `node` a cache lease, unless the leader lease has ended.
-pub fn grant_cache_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<PeerMsg> {
+/// On the leader: grants `node` a read lease, unless the leader lease has ended.
+pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -> Option<Lease> {
     let (term, is_member) = {
         let m = raft.metrics();
         let m = m.borrow_watched();
@@ -334,23 +270,35 @@ pub fn grant_cache_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<P
         (m.current_term, is_member)
     };
     let left = (LEASE - LEASE_SLACK).checked_sub(confirmed_at(raft, leases)?.elapsed())?;
-    let is_void = leases.was_suspended() || leases.began_transfer(term);
-    if is_void || !is_member || leases.peers.me.store.is_resyncing() {
+    let (store, is_void) = (&leases.peers.me.store, leases.was_suspended());
+    if is_void || leases.began_transfer(term) || !is_member || store.is_resyncing() {
         return None;
     }
-    let length = left + OVERHANG;
-    let except = leases
-        .cache_granted
-        .grant(raft, &leases.peers, node, length)?;
+    let contents = contents_length(&leases.peers, node, left).filter(|_| contents);
+    let lengths = LeaseLengths {
+        contents: contents.unwrap_or_default(),
+        cache: left + OVERHANG,
+    };
+    let except = leases.granted.grant(raft, store.meta(), node, lengths)?;
     // Only now, so that it includes every change that is no longer excluded.
-    let index = leases
-        .acked_index()
-        .max(leases.peers.me.store.visible_index());
-    Some(PeerMsg::CacheLease {
+    leases.raise_acked_index(store.log().commit_index());
+    let index = leases.acked_index().max(store.visible_index());
+    Some(Lease {
         index,
-        length,
+        lengths,
         except,
     })
+}
+
+/// The length of the contents part for `node`, if that much is `left` of the leader lease.  None if
+/// it would be unsafe, or over when it arrives.
+fn contents_length(peers: &Peers, node: NodeId, left: Duration) -> Option<Duration> {
+    if node == peers.me.node {
+        return Some(read_lease::LENGTH.min(left));
+    }
+    let rtt = peers.view(node).filter(|view| view.up)?.round_trip?;
+    // One round trip for this lease to arrive, and one for the next.
+    Some((read_lease::LENGTH + 2 * rtt).min(left + OVERHANG)).filter(|length| *length > rtt)
 }
 
 /// On the leader, the index that a linearizable read must wait for; None if it cannot confirm that

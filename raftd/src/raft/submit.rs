@@ -36,7 +36,7 @@ const RETRY: Duration = Duration::from_millis(20);
 const _: () = assert!(HEARTBEAT.as_millis() + RETRY.as_millis() < LEASE_GRACE.as_millis());
 
 /// On the leader, stamps the proposals of node `from` with the time and logs them in order, after
-/// waiting for the log to drain and revoking conflicting leases.  False if this node is not
+/// waiting for the log to drain and narrowing conflicting leases.  False if this node is not
 /// the leader.  A part may be logged even then; the state machine recognizes a resend by its
 /// sequence number.
 pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Proposal>) -> bool {
@@ -54,9 +54,9 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
         }
         if batch.iter().any(|p| p.op.is_visible()) {
             let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
-            leases.revoke_for(raft, Some(from), &ops).await;
+            leases.narrow_for(raft, Some(from), &ops).await;
         }
-        // The leader lease may have expired during a revocation.
+        // The leader lease may have expired meanwhile.
         if may_write(raft) {
             break;
         }

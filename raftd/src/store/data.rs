@@ -626,16 +626,20 @@ mod tests {
 
     const OPEN_MAX: usize = 64;
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_checkpoint_leaves_the_dirty_files_to_a_resync() {
-        let dir = crate::store::test_dir("resync-dirty");
+    fn open_store(dir: &Path) -> Store {
         let mut opts = StoreOptions {
             map_size: 1 << 20,
             open_files: OPEN_MAX,
             log: Default::default(),
         };
         opts.log.wal.segment_size = 1 << 16;
-        let open = || Arc::new(Store::open(&dir, "test", NodeId(1), &opts).unwrap());
+        Store::open(dir, "test", NodeId(1), &opts).unwrap()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_checkpoint_leaves_the_dirty_files_to_a_resync() {
+        let dir = crate::store::test_dir("resync-dirty");
+        let open = || Arc::new(open_store(&dir));
         open().begin_resync().unwrap();
         let (store, fetched, dead) = (open(), InodeNo(100), InodeNo(101));
         store.data.write(fetched, 0, b"new").unwrap();
@@ -645,6 +649,19 @@ mod tests {
         assert_eq!(store.data.take_dirty().files, [fetched, dead].into());
         assert!(!store.data.exists(dead));
         drop(store);
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_start_removes_an_unfinished_copy() {
+        let dir = crate::store::test_dir("new-copy");
+        let draft = open_store(&dir)
+            .data
+            .subdir(7)
+            .join(crate::store::data_path::NEW_COPY);
+        fs::write(&draft, "copy").unwrap();
+        drop(open_store(&dir));
+        assert!(!draft.exists());
         fs::remove_dir_all(dir).unwrap();
     }
 

@@ -252,6 +252,8 @@ impl Store {
         found.finish(!cluster.is_empty())?;
         let data = dir.join("data");
         let data = Data::open(&data, opts.open_files, log.indirect().clone()).map_err(at(&data))?;
+        // On FFS a start may have restored the copy itself, so no replay would remove its draft.
+        (0..=u8::MAX).for_each(|subdir| drop(data.remove_new_copy(subdir)));
         // A resync overwrites the files, so it keeps no indirect write in place for apply.
         if found.resync != Some(Resync::Begun) {
             log.indirect().set_applied(position.index().unwrap_or(0));

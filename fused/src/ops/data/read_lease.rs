@@ -37,8 +37,6 @@ const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 
 // raftd learns of the reads under a share before it ends, and so shares the next lease too.
 const _: () = assert!(SWEEP_INTERVAL.as_millis() < READ_LEASE.as_millis());
-// On a nearby node, caching continues while the leader pauses its grants after a revocation.
-const _: () = assert!(READ_LEASE.as_millis() < RENEWAL_WAIT.as_millis());
 
 impl State {
     pub(in crate::ops) fn set_read_lease(

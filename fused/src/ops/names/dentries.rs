@@ -59,7 +59,10 @@ impl Ops {
         } else {
             Ttl::after(if self.can_expire() { TTL } else { SHORT_TTL })
         };
-        let ttl = state.names.gates.send_name(at, attr.ino, ttl);
+        let ttl = state
+            .names
+            .gates
+            .send_name(at, attr.ino, ttl, self.can_expire());
         let (dentries, ino) = (&mut state.names.dentries, attr.ino);
         let was_stale = |old: CachedDentry| old.is_stale && old.ino == ino;
         let is_stale = changed && dentries.get(parent, name).is_some_and(was_stale);

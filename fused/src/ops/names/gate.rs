@@ -32,6 +32,9 @@
 //! The root's GETATTR must succeed without raftd.  So the TTLs of its names end with the lease, and a
 //! name that is moved there expires.  Any other gate that is answered without a lease or barrier
 //! first has all its names expired.
+//!
+//! Before Linux 6.2, only rule 4 can expire a name that is still right, one name at a time.  After a
+//! restart of raftd that would close a large directory for seconds, so there all names end with the lease.
 
 use super::dentry_table::Name;
 use super::gate_table::{GateTable, NameTtl};
@@ -54,6 +57,8 @@ const REVALIDATIONS_MAX: usize = 8;
 const REVALIDATION_TIME: Duration = Duration::from_millis(200);
 /// How long a GETATTR waits without progress.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// The most that a name gets whose TTL ends with the lease.
+const SHORT_NAME_TTL: Duration = Duration::from_millis(700);
 /// The tables of revalidating threads are cleared at this size.
 const THREADS_MAX: usize = 4096;
 
@@ -125,14 +130,20 @@ impl Gates {
     }
 
     /// Records a reply in which `at` refers to `ino`, and returns the TTL for its `granted` time.
-    pub(super) fn send_name(&mut self, at: Dentry, ino: InodeNo, granted: Ttl) -> Ttl {
+    pub(super) fn send_name(
+        &mut self,
+        at: Dentry,
+        ino: InodeNo,
+        granted: Ttl,
+        can_expire: bool,
+    ) -> Ttl {
         self.note_reply(at);
         if !self.is_enabled || granted.is_zero() {
             return granted;
         }
-        let ttl = match at.parent {
-            InodeNo::ROOT => granted,
-            _ => Ttl::after(TTL),
+        let ttl = match at.parent != InodeNo::ROOT && can_expire {
+            true => Ttl::after(TTL),
+            false => granted.min(Ttl::after(SHORT_NAME_TTL)),
         };
         self.names.insert(owned(at), NameTtl::new(ino, ttl));
         ttl
@@ -323,7 +334,11 @@ impl Ops {
             return;
         }
         let is_dropped = state.names.dentries.get(parent, name).is_none();
-        let passed = (state.names.gates).release(&(parent, name.into()), is_dropped);
+        let (gates, name) = (&mut state.names.gates, (parent, name.into()));
+        if !is_dropped && !self.can_expire() {
+            return gates.names.limit_stale(&name, Ttl::after(SHORT_NAME_TTL));
+        }
+        let passed = gates.release(&name, is_dropped);
         drop(state);
         self.resume_replies(passed);
     }

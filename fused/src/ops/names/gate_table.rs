@@ -156,6 +156,13 @@ impl GateTable {
         self.stale.get_mut(name)
     }
 
+    /// Records that the stale `name` cannot outlast `end`.
+    pub fn limit_stale(&mut self, name: &Name, end: Ttl) {
+        if let Some(stale) = self.stale.get_mut(name) {
+            stale.ttl.end = stale.ttl.end.min(end);
+        }
+    }
+
     /// Records a reply for `name`.  The kernel then drops or expires a stale dentry by itself.
     pub fn note_reply(&mut self, name: &Name) {
         if let Some(stale) = self.stale.get_mut(name) {

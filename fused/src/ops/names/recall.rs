@@ -67,19 +67,14 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
 }
 
 impl Ops {
-    /// Whether this mount can use gates.  Before Linux 6.2, a name cannot be expired.
-    pub(in crate::ops) fn supports_gates(&self, state: &State) -> bool {
-        let has_lookups = state.names.lookup_process.connection.is_some();
-        state.cache_mode == CacheMode::Kernel
-            && state.needs_lease
-            && has_lookups
-            && self.can_expire()
-    }
-
-    /// Handles CacheLease.
+    /// Handles CacheLease.  OpenBSD has no gates: there a recall only ends the grants to fused.
     pub(in crate::ops) fn on_cache_lease(&self, until: Duration) {
-        let gates = &mut lock(&self.state).names.gates;
-        (gates.is_enabled, gates.lease) = (true, Ttl::until(until));
+        let state = &mut *lock(&self.state);
+        let (gates, is_linux) = (
+            &mut state.names.gates,
+            state.cache_mode == CacheMode::Kernel,
+        );
+        (gates.is_enabled, gates.lease) = (is_linux, Ttl::until(until));
     }
 
     /// Extends the `ttl` in the reply to a GETATTR of `dir`, if its grant allows that.

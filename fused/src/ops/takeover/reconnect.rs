@@ -76,7 +76,7 @@ impl Ops {
         state.clear_caches(0);
         state.read_lease = None;
         let mut claims = state.claims();
-        claims.extend(self.supports_gates(&state).then_some(Claim::Gates));
+        claims.extend(state.needs_lease.then_some(Claim::Gates));
         drop(state);
         let readers = raftd::connect([&self.control, &self.bulk], sockets, claims);
         let asker = Arc::new(Reconnect(self.clone(), parent.clone()));

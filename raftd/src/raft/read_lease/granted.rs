@@ -12,237 +12,266 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The leader's side: grants leases, and revokes them before a change.
+//! The leader's side: grants leases, and narrows them before a change.
 
-use super::{HeldLease, LogProgress, WriteSet, LENGTH, LENGTH_MAX};
+use super::periods::Periods;
+use super::{HeldLease, LogProgress, WriteSet, LENGTH_MAX, SINCE};
 use crate::env::clock::{sleep_until, timeout_at, Instant};
+use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::Change;
 use crate::meta::Meta;
 use crate::metrics::LEASE_WAITS;
-use crate::peer::wire::{LeaseId, PeerMsg};
+use crate::peer::wire::{LeaseLengths, LeaseScope, PeerMsg};
 use crate::peer::Peers;
 use crate::raft::config::{with_drift, Raft, LEASE, OVERHANG};
 use crate::store::types::LeaderId;
-use crate::util::Mutex;
+use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// After a revocation, a follower gets no lease for this many times as long as that took, within
-/// `LENGTH` and `PAUSE_MAX`.  A writer that changes one file after another then rarely waits.
-const PAUSE_FACTOR: u32 = 10;
-const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// A reader is dropped this long after its last request for a lease.
+/// A reader is dropped this long after its last request for contents.
 const READER_KEPT: Duration = Duration::from_secs(60);
-/// The number of a lease that stands for those of earlier terms.
-const INHERITED: u64 = 0;
+/// A node with a longer round trip gives up all contents at once, so that writers rarely wait for it.
+const DISTANT: Duration = Duration::from_millis(10);
 
 // Conflicts are found through a reader's write set, which must outlast its leases.
 const _: () = assert!(2 * LENGTH_MAX.as_millis() < READER_KEPT.as_millis());
 
-/// The read leases that this node has granted as the leader.
+/// The leases that this node has granted as the leader.
 pub struct GrantedLeases {
     started: Instant,
-    table: Mutex<Grants>,
-    /// Held for the duration of a revocation.
-    revoking: tokio::sync::Mutex<()>,
+    table: Mutex<Table>,
 }
 
 #[derive(Default)]
-struct Grants {
-    /// A follower can have several: it uses an older lease until the newer one arrives.
-    leases: Vec<Grant>,
+struct Table {
+    /// A node can have several: it uses an older lease until the newer one arrives.
+    grants: Vec<Grant>,
+    /// The number of the last grant.
     last: u64,
+    periods: Periods,
+    /// The write set of each node that asks for contents, and when it has last done so.
+    readers: BTreeMap<NodeId, (WriteSet, Instant)>,
     /// When the last proposal was submitted.
     proposed_at: Option<Instant>,
-    readers: BTreeMap<NodeId, Reader>,
+    log: LogProgress,
     /// The last term in which this node has led.
     term: Option<u64>,
     /// The leader that has logged the last applied entry, and a time after its election.
     known_leader: Option<(LeaderId, Instant)>,
 }
 
-/// A node that asks for leases.
-struct Reader {
-    write_set: WriteSet,
-    asked_at: Instant,
-    paused_until: Instant,
-}
-
-#[derive(Clone)]
 struct Grant {
     node: NodeId,
-    id: LeaseId,
-    until: Instant,
-    except: InodeSet,
+    number: u64,
+    contents_until: Instant,
+    cache_until: Instant,
+    except: LeaseScope,
 }
+
+/// For each node: what it must give up, and when its leases no longer cover the change anyway.
+type Conflicts = BTreeMap<NodeId, (LeaseScope, Instant)>;
 
 impl Default for GrantedLeases {
     fn default() -> Self {
         GrantedLeases {
             started: Instant::now(),
             table: Mutex::default(),
-            revoking: tokio::sync::Mutex::default(),
         }
     }
 }
 
 impl GrantedLeases {
-    /// At the start of a term, assumes the leases that earlier leaders, or this one before its
-    /// restart, may have granted.  Call this at each heartbeat.
+    /// Call this at each heartbeat, so that the start of a term is noticed soon.
     pub fn tick(&self, raft: &Raft) {
-        let (mut table, m) = (self.table.lock(), raft.metrics());
-        let m = m.borrow_watched();
+        drop(self.table(raft));
+    }
+
+    /// The table without what has expired, and with the leases that an earlier leader, or this one
+    /// before its restart, may have granted.
+    fn table(&self, raft: &Raft) -> MutexGuard<'_, Table> {
+        let (mut guard, now, m) = (self.table.lock(), Instant::now(), raft.metrics());
+        let (table, m) = (&mut *guard, m.borrow_watched());
         let term = m.current_term;
         if m.state.is_leader() && table.term.replace(term) != Some(term) {
-            let elected = Instant::now().max(self.started + LEASE);
+            let elected = now.max(self.started + LEASE);
+            table.readers.clear();
             for (&node, _) in m.membership_config.nodes() {
-                // The previous leader, which has probably failed, was last a follower much earlier.
-                // No other leader of its term can have committed an entry, and so granted a lease.
+                // The previous leader has probably failed.  Its own contents part has ended with its
+                // leader lease, and no other leader of its term can have granted one.
                 let followed_until = match table.known_leader {
                     Some((last, at)) if (last.node_id, last.term + 1) == (node, term) => {
                         elected.min(at + LEASE)
                     }
                     _ => elected,
                 };
-                table.leases.push(Grant {
-                    node,
-                    id: LeaseId {
-                        term,
-                        number: INHERITED,
-                    },
-                    until: followed_until + with_drift(OVERHANG),
-                    except: InodeSet::default(),
-                });
+                let ends = [followed_until, elected].map(|at| at + with_drift(OVERHANG));
+                table.add(node, ends, LeaseScope::default());
             }
         }
         let leader = m.last_applied.map(|id| id.leader_id);
         if table.known_leader.map(|(known, _)| known) != leader {
-            table.known_leader = leader.map(|leader| (leader, Instant::now()));
+            table.known_leader = leader.map(|leader| (leader, now));
         }
+        table.log = LogProgress {
+            logged: m.last_log_index.unwrap_or(0),
+            applied: m.last_applied.map_or(0, |id| id.index),
+        };
+        table.grants.retain(|grant| now < grant.cache_until);
+        table.readers.retain(|_, (_, at)| now < *at + READER_KEPT);
+        table.periods.expire(table.log, now);
+        guard
     }
 
-    /// Grants `node` a read lease of `length`, replacing its older ones that the new one includes.
-    /// Returns its ID and the inodes that it excludes, those being written.  None if that is all
-    /// inodes, or its last lease was revoked a moment ago.
+    /// Grants `node` a lease, and returns what it excludes.
     pub fn grant(
         &self,
+        raft: &Raft,
         meta: &Meta,
         node: NodeId,
-        term: u64,
-        log: LogProgress,
-        length: Duration,
-    ) -> Option<(LeaseId, InodeSet)> {
-        let now = Instant::now();
-        let table = &mut *self.table.lock();
-        let reader = table.readers.entry(node).or_insert_with(|| Reader {
-            write_set: WriteSet::new(table.proposed_at),
-            asked_at: now,
-            paused_until: now,
-        });
-        reader.asked_at = now;
-        let except = reader.write_set.inodes(&meta.read(), log, now);
-        if except.is_all() || now < reader.paused_until {
-            return None;
+        lengths: LeaseLengths,
+    ) -> Option<LeaseScope> {
+        let table = &mut *self.table(raft);
+        let (v, now) = (meta.read(), Instant::now());
+        let cache = table.periods.excluded_for(&v, node).ok()?;
+        let mut contents = InodeSet::all();
+        if !lengths.contents.is_zero() {
+            let new = || (WriteSet::new(table.proposed_at), now);
+            let (write_set, asked_at) = table.readers.entry(node).or_insert_with(new);
+            (contents, *asked_at) = (write_set.inodes(&v, table.log, now), now);
         }
-        table.last += 1;
-        let (number, until) = (table.last, now + with_drift(length));
-        let id = LeaseId { term, number };
-        let is_replaced =
-            |old: &Grant| old.node == node && old.until <= until && old.except.covers(&except);
-        table
-            .leases
-            .retain(|old| old.until > now && !is_replaced(old));
-        table.leases.push(Grant {
-            node,
-            id,
-            until,
-            except: except.clone(),
-        });
-        Some((id, except))
+        let except = LeaseScope { contents, cache };
+        let ends = [lengths.contents, lengths.cache].map(|length| now + with_drift(length));
+        table.add(node, ends, except.clone());
+        Some(except)
     }
 
     /// In log order: excludes from future leases what an entry has renamed, linked or delegated.
     pub fn applied(&self, meta: &Meta, changes: &[Change]) {
-        for reader in self.table.lock().readers.values_mut() {
-            reader.write_set.note_applied(meta, changes);
+        for (write_set, _) in self.table.lock().readers.values_mut() {
+            write_set.note_applied(meta, changes);
         }
     }
 
-    /// Before the leader logs `ops` for node `from`: excludes the inodes that they may change from
-    /// future leases.  Returns false if no lease includes any, so that they may be logged now.
-    /// Otherwise it has waited, and must be called again.  `held` is the leader's own lease.
-    pub async fn revoke(&self, peers: &Peers, held: &HeldLease, from: NodeId, ops: &[&Op]) -> bool {
-        if self.conflicting(peers, from, ops).is_empty() {
-            return false;
-        }
-        let _guard = self.revoking.lock().await;
-        let (leases, began) = (self.conflicting(peers, from, ops), Instant::now());
-        // A node that renames files gains as much from a new lease as the revocation costs it.
-        let renames = ops
-            .iter()
-            .any(|op| matches!(op, Op::Rename { .. } | Op::Link { .. }));
-        let pause = |node: NodeId, length: Duration| {
-            let (mut table, pauses) = (self.table.lock(), node != from || !renames);
-            if let Some(reader) = table.readers.get_mut(&node).filter(|_| pauses) {
-                reader.paused_until = began + length.clamp(LENGTH, PAUSE_MAX);
+    /// The names and permissions that `from` has just changed or announced.
+    pub fn excluded_by(&self, from: NodeId) -> CacheScope {
+        self.table.lock().periods.excluded_by(Some(from))
+    }
+
+    /// Excludes what `ops` of node `from` may change from present and future leases.  Returns false
+    /// if no lease had included any of it, so that they may be logged now.  Otherwise it has waited,
+    /// and must be called again.  `held` is the leader's own lease.
+    pub async fn narrow(
+        &self,
+        raft: &Raft,
+        peers: &Peers,
+        held: &HeldLease,
+        from: Option<NodeId>,
+        ops: &[&Op],
+    ) -> bool {
+        let (conflicts, last) = {
+            let mut table = self.table(raft);
+            (table.note_proposed(peers, from, ops), table.last)
+        };
+        let has_conflicts = !conflicts.is_empty();
+        let narrow = |(node, (scope, until))| async move {
+            let asked = timeout_at(until, ask_holder(peers, held, node, &scope));
+            if asked.await != Ok(Some(())) {
+                LEASE_WAITS.add(1);
+                return sleep_until(until).await;
+            }
+            let grants = &mut self.table.lock().grants;
+            let is_older = |grant: &&mut Grant| grant.node == node && grant.number <= last;
+            for Grant { except, .. } in grants.iter_mut().filter(is_older) {
+                // Not `CacheScope::add`, which may record more than the holder has given up.
+                except.contents.add(&scope.contents);
+                except.cache.names.add(&scope.cache.names);
+                except.cache.access.add(&scope.cache.access);
             }
         };
-        let revoke = |lease: Grant| async move {
-            pause(lease.node, LENGTH);
-            lease.revoke(peers, held).await;
-            pause(lease.node, PAUSE_FACTOR * began.elapsed());
-            let is_other = |it: &Grant| (it.node, it.id) != (lease.node, lease.id);
-            self.table.lock().leases.retain(is_other);
-        };
-        join_all(leases.into_iter().map(revoke)).await;
-        true
-    }
-
-    /// Adds the inodes that `ops` may change to the write sets, and returns the current leases that
-    /// include any of them.
-    fn conflicting(&self, peers: &Peers, from: NodeId, ops: &[&Op]) -> Vec<Grant> {
-        let (now, meta) = (Instant::now(), peers.me.store.meta());
-        let table = &mut *self.table.lock();
-        table.proposed_at = Some(now);
-        table.leases.retain(|lease| lease.until > now);
-        table
-            .readers
-            .retain(|_, reader| now < reader.asked_at + READER_KEPT);
-        let is_inherited = |lease: &&Grant| lease.id.number == INHERITED;
-        let mut leases = Vec::from_iter(table.leases.iter().filter(is_inherited).cloned());
-        for (node, reader) in &mut table.readers {
-            let (mut ops, is_own) = (ops.to_vec(), from == *node);
-            ops.retain(|op| !is_own || !op.is_self_contained());
-            let changed = reader.write_set.note_proposed(meta, &ops, is_own, now);
-            let conflicts = |lease: &&Grant| {
-                lease.node == *node && !is_inherited(lease) && !lease.except.covers(&changed)
-            };
-            leases.extend(table.leases.iter().filter(conflicts).cloned());
-        }
-        leases
+        join_all(conflicts.into_iter().map(narrow)).await;
+        has_conflicts
     }
 }
 
-impl Grant {
-    /// Asks the follower to give up this read lease, and returns when it can no longer be in use.
-    async fn revoke(&self, peers: &Peers, held: &HeldLease) {
-        if self.node == peers.me.node {
-            return held.revoke(self.id);
-        }
-        let confirmed = async {
-            let link = peers.control(self.node).ok()?;
-            let msg = PeerMsg::RevokeReadLease(self.id);
-            link.call(msg, LENGTH_MAX).await.ok()
-        };
-        // Without a confirmation, wait until the lease has expired.
-        if !matches!(timeout_at(self.until, confirmed).await, Ok(Some(_))) {
-            LEASE_WAITS.add(1);
-            sleep_until(self.until).await;
-        }
+impl Table {
+    fn add(&mut self, node: NodeId, ends: [Instant; 2], except: LeaseScope) {
+        let [contents_until, cache_until] = ends;
+        self.last += 1;
+        self.grants.push(Grant {
+            node,
+            number: self.last,
+            contents_until,
+            cache_until,
+            except,
+        });
     }
+
+    /// Excludes what `ops` may change from future leases, and finds the present ones that cover it.
+    /// A holder gives up all that is being changed, so that it is asked less often.
+    fn note_proposed(&mut self, peers: &Peers, from: Option<NodeId>, ops: &[&Op]) -> Conflicts {
+        let (store, now, mut conflicts) = (&peers.me.store, Instant::now(), Conflicts::new());
+        // The periods lack the entries of earlier terms, and a resync applies nothing.
+        let applied_term = self.known_leader.map(|(leader, _)| leader.term);
+        let is_behind = applied_term != self.term || store.is_resyncing();
+        let (cache, exempt) = (self.periods).note_proposed(store.meta(), from, ops, is_behind);
+        self.proposed_at = Some(now);
+        let mut written = BTreeMap::new();
+        for (node, (write_set, _)) in &mut self.readers {
+            let (mut ops, is_own) = (ops.to_vec(), from == Some(*node));
+            ops.retain(|op| !is_own || !op.is_self_contained());
+            written.insert(
+                *node,
+                write_set.note_proposed(store.meta(), &ops, is_own, now),
+            );
+        }
+        let all = InodeSet::all();
+        for grant @ Grant { node, except, .. } in &self.grants {
+            let written = written.get(node).unwrap_or(&all);
+            if now < grant.contents_until && !except.contents.covers(written) {
+                let rtt = peers.view(*node).and_then(|view| view.round_trip);
+                let is_distant = rtt > Some(DISTANT) && from != Some(*node);
+                let (scope, until) = conflicts
+                    .entry(*node)
+                    .or_insert((LeaseScope::default(), now));
+                let write_set = self.readers.get_mut(node).map(|(write_set, _)| write_set);
+                scope.contents = write_set.map_or(all.clone(), |it| it.widen(written, is_distant));
+                *until = grant.contents_until.max(*until);
+            }
+            if Some(*node) != exempt && !except.cache.covers(&cache) {
+                let (scope, until) = conflicts
+                    .entry(*node)
+                    .or_insert((LeaseScope::default(), now));
+                scope.cache = self.periods.excluded_by(exempt);
+                *until = grant.cache_until.max(*until);
+            }
+        }
+        conflicts
+    }
+}
+
+/// Some if `node` has confirmed that it no longer uses `scope`.
+async fn ask_holder(
+    peers: &Peers,
+    held: &HeldLease,
+    node: NodeId,
+    scope: &LeaseScope,
+) -> Option<()> {
+    if node == peers.me.node {
+        held.narrow(scope).await;
+        return Some(());
+    }
+    let link = peers
+        .control(node)
+        .ok()
+        .filter(|_| peers.version(node) >= Some(SINCE))?;
+    let reply = link
+        .call(PeerMsg::NarrowLease(scope.clone()), LENGTH_MAX)
+        .await;
+    matches!(reply, Ok(PeerMsg::LeaseNarrowed)).then_some(())
 }

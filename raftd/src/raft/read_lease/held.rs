@@ -12,39 +12,30 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A node's side: its lease, and the shares that its mounts have of it.
+//! A node's side: the lease that it holds.  All times are on the boot clock, which keeps running
+//! during a suspend.
 
+use super::caches::{Caches, Holders};
+use super::shares::Shares;
+use super::LENGTH_MAX;
 use crate::env::clock::boottime;
+use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
-use crate::peer::wire::LeaseId;
+use crate::peer::wire::{LeaseLengths, LeaseScope};
 use crate::util::Mutex;
-use common::sys::socket::pipe;
 use std::collections::BTreeMap;
-use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A follower renews its lease for this long after a read.
+/// A node renews the contents part for this long after a read, so that even rare reads find it.
 const RENEWED_FOR: Duration = Duration::from_secs(60);
-/// Only a node with this many reads in a second shares its lease.
-const READ_HEAVY: u32 = 16;
-/// A lease is shared only after this many reads without a change by this node, which revokes it.
-const QUIET_READS: u32 = 4;
+/// A cache part that is in use is renewed when less than this is left.
+pub const RENEW_AT: Duration = Duration::from_millis(400);
 
-/// A mount's share of the read lease.
-pub struct SharedLease {
-    /// Its end, on the boot clock.
-    pub until: Duration,
-    pub except: InodeSet,
-    /// The reading end of a pipe, whose writing end is closed to revoke the share.
-    pub pipe: OwnedFd,
-}
-
-/// The read lease that this node holds.
-#[derive(Default)]
 pub struct HeldLease {
-    lease: Mutex<HeldState>,
+    pub(super) state: Mutex<State>,
+    pub(super) holders: Holders,
     /// The number of reads that a lease has spared a ReadIndex request.
     pub local_reads: AtomicU64,
     /// Signalled when a lease should be requested at once.
@@ -52,116 +43,130 @@ pub struct HeldLease {
 }
 
 #[derive(Default)]
-struct HeldState {
-    id: LeaseId,
-    index: u64,
-    except: InodeSet,
-    /// The end of the lease on the boot clock, which keeps running during a suspend.
-    until: Duration,
-    /// All leases up to this ID are revoked, even if their grant is yet to arrive.
-    revoked: LeaseId,
-    wanted_until: Duration,
-    /// The reads in the second that began at `since`.
-    reads: u32,
-    since: Duration,
-    was_read_heavy: bool,
-    /// For each client with a share: the lease, and the writing end of its pipe.
-    shares: BTreeMap<u64, (LeaseId, OwnedFd)>,
-    /// The reads that a share would have spared, since this node last proposed a change.
-    quiet_reads: u32,
+pub(super) struct State {
+    /// The number of the request that has obtained the lease.
+    pub number: u64,
+    /// The lease holds for state that is as of this log index or later.
+    pub index: u64,
+    pub except: LeaseScope,
+    pub contents_until: Duration,
+    pub cache_until: Duration,
+    /// For each request in flight: what was given up since, which its reply may not exclude.
+    requests: BTreeMap<u64, LeaseScope>,
+    last_request: u64,
+    reads_until: Duration,
+    pub shares: Shares,
+    pub caches: Caches,
+}
+
+pub fn now() -> Duration {
+    boottime().unwrap_or_else(|e| common::fatal!(e, "clock_gettime"))
+}
+
+impl Default for HeldLease {
+    fn default() -> Self {
+        let mut state = State::default();
+        state.caches.inherited = now() + LENGTH_MAX;
+        HeldLease {
+            state: Mutex::new(state),
+            holders: Holders::default(),
+            local_reads: AtomicU64::default(),
+            wanted: Notify::new(),
+        }
+    }
+}
+
+fn add(own: &mut LeaseScope, other: &LeaseScope) {
+    own.contents.add(&other.contents);
+    own.cache.add(&other.cache);
 }
 
 impl HeldLease {
-    /// The index that must be applied before `scope` is read under this node's read lease; None if
-    /// the leader must be asked.  Also counts the read.
+    /// The index that must be applied before the contents of `scope` are read; None if the leader
+    /// must be asked.  Also counts the read.
     pub fn check(&self, scope: &InodeSet) -> Option<u64> {
-        let now = boottime().ok()?;
-        let mut lease = self.lease.lock();
-        if std::mem::replace(&mut lease.wanted_until, now + RENEWED_FOR) <= now {
+        let (mut state, now) = (self.state.lock(), now());
+        if std::mem::replace(&mut state.reads_until, now + RENEWED_FOR) <= now {
             self.wanted.notify_one();
         }
-        let passed = now.saturating_sub(lease.since).as_secs();
-        if passed > 0 {
-            lease.was_read_heavy = passed == 1 && lease.reads >= READ_HEAVY;
-            (lease.reads, lease.since) = (0, now);
-        }
-        lease.reads = lease.reads.saturating_add(1);
-        let is_leased = now < lease.until && !lease.except.intersects(scope);
-        is_leased.then_some(lease.index)
+        state.shares.count_read(now);
+        let is_leased = now < state.contents_until && !state.except.contents.intersects(scope);
+        is_leased.then_some(state.index)
     }
 
-    /// Whether this node has read so recently that it should keep a lease.
-    pub fn is_wanted(&self) -> bool {
-        boottime().is_ok_and(|now| now < self.lease.lock().wanted_until)
+    /// Whether this node has read so recently that it should keep a contents part.
+    pub fn wants_contents(&self) -> bool {
+        now() < self.state.lock().reads_until
     }
 
-    /// Stores a read lease, unless its revocation has overtaken it.  It lasts `until` a boot time,
-    /// and covers all inodes but `except` once `index` is applied.
-    pub fn accept(&self, id: LeaseId, index: u64, except: InodeSet, until: Duration) {
-        let mut lease = self.lease.lock();
-        if id > lease.revoked.max(lease.id) {
-            (lease.id, lease.index, lease.until) = (id, index, until);
-            lease.except = except;
+    /// Excludes `scope` from the present lease, and from those that are being requested.
+    pub fn exclude(&self, scope: &LeaseScope) {
+        let state = &mut *self.state.lock();
+        add(&mut state.except, scope);
+        state.requests.values_mut().for_each(|it| add(it, scope));
+        if !scope.contents.is_empty() {
+            state.shares.revoke();
         }
     }
 
-    /// Revokes the lease `id` and all earlier ones.
-    pub fn revoke(&self, id: LeaseId) {
-        let mut lease = self.lease.lock();
-        lease.revoked = lease.revoked.max(id);
-        lease.shares.clear();
-        if id >= lease.id {
-            lease.until = Duration::ZERO;
-            self.wanted.notify_one();
+    /// Gives up `scope` for the leader, and waits until no mount uses it.
+    pub async fn narrow(&self, scope: &LeaseScope) {
+        self.exclude(scope);
+        if let Some(released) = self.release(&scope.cache, None) {
+            released.await;
         }
     }
 
-    /// Counts a read that a share would spare, and returns whether it is time for one.
-    pub fn is_worth_sharing(&self) -> bool {
-        let mut lease = self.lease.lock();
-        lease.quiet_reads = lease.quiet_reads.saturating_add(1);
-        lease.quiet_reads >= QUIET_READS && (lease.was_read_heavy || lease.reads >= READ_HEAVY)
-    }
-
-    pub fn is_valid(&self) -> bool {
-        boottime().is_ok_and(|now| now < self.lease.lock().until)
-    }
-
-    /// Creates a share for `client`, unless it has one of this lease, or the lease has ended or its
-    /// index is above `applied`.
-    pub fn share(&self, client: u64, applied: u64) -> Option<SharedLease> {
-        let (now, mut lease) = (boottime().ok()?, self.lease.lock());
-        let (id, index, until) = (lease.id, lease.index, lease.until);
-        let has_share = lease.shares.get(&client).is_some_and(|(of, _)| *of == id);
-        if has_share || until <= now || index > applied {
-            return None;
-        }
-        let (pipe, writer) = pipe().ok()?;
-        lease.shares.insert(client, (id, writer));
-        let except = lease.except.clone();
-        Some(SharedLease {
-            until,
-            except,
-            pipe,
+    /// Begins a request for a lease, unless none is due, and returns its number.
+    pub fn begin_request(&self) -> Option<u64> {
+        let (state, now) = (&mut *self.state.lock(), now());
+        (now < state.reads_until || state.cache_until < now + RENEW_AT).then(|| {
+            state.last_request += 1;
+            (state.requests).insert(state.last_request, LeaseScope::default());
+            state.last_request
         })
     }
 
-    /// Counts the reads that a mount has served under its share.
-    pub fn count_shared_reads(&self, reads: u32) {
-        self.local_reads.fetch_add(reads.into(), Ordering::Relaxed);
-        let mut lease = self.lease.lock();
-        lease.reads = lease.reads.saturating_add(reads);
+    pub fn end_request(&self, number: u64) {
+        self.state.lock().requests.remove(&number);
     }
 
-    pub fn revoke_share(&self, client: u64) {
-        self.lease.lock().shares.remove(&client);
+    /// Stores the lease that request `number`, sent at `asked`, has obtained.  The leader will not
+    /// ask for what that excludes, so the mounts give it up first.  Calls must not overlap.
+    pub async fn accept(
+        &self,
+        (number, asked): (u64, Duration),
+        index: u64,
+        lengths: LeaseLengths,
+        mut except: LeaseScope,
+    ) {
+        if number < self.state.lock().number {
+            return;
+        }
+        self.recall_for_renewal(&except.cache).await;
+        let mut state = self.state.lock();
+        if let Some(narrowed) = state.requests.get(&number) {
+            add(&mut except, narrowed);
+            (state.number, state.index, state.except) = (number, index, except);
+            state.contents_until = asked + lengths.contents.min(LENGTH_MAX);
+            state.cache_until = asked + lengths.cache.min(LENGTH_MAX);
+        }
+        drop(state);
+        self.holders.note_renewal();
     }
+}
 
-    /// Revokes all shares, before this node proposes a change that may leave the lease in force.
-    pub fn revoke_shares(&self) {
-        let mut lease = self.lease.lock();
-        lease.shares.clear();
-        lease.quiet_reads = 0;
+impl From<CacheScope> for LeaseScope {
+    fn from(cache: CacheScope) -> LeaseScope {
+        let contents = InodeSet::default();
+        LeaseScope { contents, cache }
+    }
+}
+
+impl From<InodeSet> for LeaseScope {
+    fn from(contents: InodeSet) -> LeaseScope {
+        let cache = CacheScope::default();
+        LeaseScope { contents, cache }
     }
 }
 
@@ -170,35 +175,37 @@ mod tests {
     use super::*;
     use common::fs::InodeNo;
 
-    #[test]
-    fn a_revoked_lease_stays_revoked() {
+    #[tokio::test]
+    async fn what_was_given_up_stays_excluded_from_an_earlier_request() {
         let held = HeldLease::default();
-        let end = || boottime().unwrap() + RENEWED_FOR;
-        let [read, busy] = [2, 3].map(|ino| InodeSet::of([InodeNo(ino)]));
-        let id = |term, number| LeaseId { term, number };
+        let [read, busy, given] = [2, 3, 4].map(|ino| InodeSet::of([InodeNo(ino)]));
+        let (contents, cache) = (LENGTH_MAX, LENGTH_MAX);
+        let accept = |number, index, asked| {
+            let lengths = LeaseLengths { contents, cache };
+            held.accept((number, asked), index, lengths, busy.clone().into())
+        };
+        // So that a slow test cannot outlast a lease.
+        let future = now() + RENEWED_FOR;
         assert_eq!(held.check(&read), None);
-        held.accept(id(1, 1), 7, busy.clone(), end());
-        assert_eq!(held.check(&read), Some(7));
-        assert_eq!(held.check(&busy), None);
-        // The revocation overtakes the grant.
-        held.revoke(id(1, 2));
-        held.accept(id(1, 2), 8, busy.clone(), end());
-        assert_eq!(held.check(&read), None);
-        held.accept(id(2, 1), 9, busy.clone(), end());
-        assert_eq!(held.check(&read), Some(9));
-        held.revoke(id(1, 3));
-        assert_eq!(held.check(&read), Some(9), "stale revocation");
-        held.accept(id(2, 2), 9, busy.clone(), boottime().unwrap());
-        assert_eq!(held.check(&read), None, "expired on arrival");
+        let [first, second] = [(); 2].map(|()| held.begin_request().unwrap());
+        held.narrow(&given.clone().into()).await;
+        accept(second, 8, future).await;
+        accept(first, 7, future).await;
+        let checks = || [&read, &busy, &given].map(|scope| held.check(scope));
+        assert_eq!(checks(), [Some(8), None, None]);
+        accept(held.begin_request().unwrap(), 9, future).await;
+        assert_eq!(checks(), [Some(9), None, Some(9)]);
+        accept(held.begin_request().unwrap(), 9, Duration::ZERO).await;
+        assert_eq!(checks(), [None; 3], "expired on arrival");
     }
 
     #[test]
     fn one_read_wants_a_lease_and_many_share_it() {
         let held = HeldLease::default();
-        assert!(!held.is_wanted());
+        assert!(!held.wants_contents());
         held.check(&InodeSet::all());
-        assert!(held.is_wanted() && !(0..QUIET_READS).any(|_| held.is_worth_sharing()));
-        held.count_shared_reads(READ_HEAVY);
+        assert!(held.wants_contents() && !(0..100).any(|_| held.is_worth_sharing()));
+        held.count_shared_reads(100);
         assert!(held.is_worth_sharing());
     }
 }

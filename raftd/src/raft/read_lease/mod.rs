@@ -12,42 +12,56 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Read leases.  A follower that holds one needs no ReadIndex request (../read_index.rs), except
-//! for the inodes that are being written (write_set.rs).
+//! Read leases.  The leader logs no change to what a node's lease covers, so that node reads without
+//! a ReadIndex request (../read_index.rs), and lets its mounts cache.
 //!
 //! ```text
-//! follower                        leader
-//!    --- ReadIndexWithLease --->
-//!    <-- TimedReadLease --------    covers all inodes except the write set
-//!    <-- RevokeReadLease -------    before a change to a covered inode is logged
-//!    --- ReadLeaseRevoked ----->    now it can be logged
+//! mount           node                     leader
+//!                   --- RequestLease --->
+//!                   <-- Lease -----------    covers all but what is being changed
+//!    <-- grant ----
+//!                   <-- NarrowLease -----    before a change to anything else is logged
+//!    <-- recall ---
+//!                   --- LeaseNarrowed -->    once no mount uses that
 //! ```
 //!
-//! A follower keeps renewing its lease for some time after a read, so that even rare reads find
-//! one.  A revocation costs the writer a round trip, and so suspends the grants to that follower.
+//! | Part     | Covers                         | Except       | A mount gets         | Recalled by    |
+//! | -------- | ------------------------------ | ------------ | -------------------- | -------------- |
+//! | contents | all that can be read of inodes | write_set.rs | a share (shares.rs)  | closing a pipe |
+//! | cache    | existing names and permissions | periods.rs   | TTLs (caches.rs)     | a message      |
 //!
-//! A follower's own operations, if they are self-contained (fs/footprint.rs), neither revoke its
-//! lease nor enter its write set.  Nor do its renames and links of files revoke it.  While such
-//! an operation is pending, the follower sends a ReadIndex request for reads that it may affect.
+//! Writes and creates leave the cache part in force.  The contents part ends sooner, because a failed
+//! holder delays nearly every change until then.
 //!
-//! A read lease counts from when the follower sent its request.  It ends at most `OVERHANG` after
-//! the leader lease, and a new leader assumes for as long that the followers have one.  A leader
-//! revokes all read leases before it transfers leadership.
+//! A node's own changes do not narrow its cache part: it recalls them from its mounts itself.  Nor
+//! do they narrow its contents part if they are self-contained (fs/footprint.rs), or rename or link
+//! files.  While those are pending, the node sends a ReadIndex request for reads that they may affect.
 //!
-//! A node shares its lease with its mounts (mount/read_lease.rs), and for that purpose the leader
-//! also grants one to itself, which ends within the leader lease.  Each share has a pipe.  Closing
-//! that revokes the share at once, with no need to wait for fused.
+//! A lease counts from when the node sent its request, and ends at most `OVERHANG` after the leader
+//! lease.  A new leader assumes for as long that every node has one.  A leader narrows all leases to
+//! nothing before it transfers leadership.  Nodes before version `SINCE` neither get nor grant any.
 
+mod caches;
 mod granted;
 mod held;
+mod periods;
+mod proposed;
+mod shares;
+mod write_set;
 
-pub use super::write_set::{LogProgress, WriteSet};
+pub use caches::{Holder, LocalChange, Release};
 pub use granted::GrantedLeases;
-pub use held::{HeldLease, SharedLease};
+pub use held::{now, HeldLease, RENEW_AT};
+pub use periods::delegated_to_others;
+pub use proposed::Proposed;
+pub use shares::SharedLease;
+pub use write_set::{LogProgress, WriteSet};
 
 use super::config::{LEASE, OVERHANG};
 use std::time::Duration;
 
-/// The length of a lease without distance.  A failed holder delays a change for that long.
+/// The protocol version that has these messages.
+pub const SINCE: u16 = 18;
+/// The length of the contents part without distance.
 pub const LENGTH: Duration = common::msg::READ_LEASE;
 pub const LENGTH_MAX: Duration = LEASE.saturating_add(OVERHANG);

@@ -13,13 +13,14 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The names and modes that the kernel of a mount caches.  It uses each until the time in its
-//! `CacheGrant`, whatever happens to raftd, and gets no invalidations.
+//! `CacheGrant`, whatever happens to raftd, or until a recall.  It gets no invalidations.
 
 use super::protocol::boottime;
 use common::fs::InodeNo;
 use common::msg::{CacheGrant, FsOp, FsRep};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 pub const PERMISSIONS: u32 = 0o777;
@@ -44,7 +45,11 @@ impl fmt::Display for Key {
 pub struct KernelCache {
     /// Each value, and the end of its TTL on the boot clock.
     entries: BTreeMap<Key, (u64, Duration)>,
-    /// Added to each TTL, to test the checker.
+    /// The end of the last grant for the names in each directory.
+    covered: BTreeMap<InodeNo, Duration>,
+    /// How long fused takes to act on a recall.
+    pub recall_delay: Duration,
+    /// Added to each TTL, which then survives a recall too, to test the checker.
     pub overstay: Duration,
 }
 
@@ -52,6 +57,16 @@ impl KernelCache {
     pub fn get(&self, key: &Key) -> Option<u64> {
         let (value, until) = *self.entries.get(key)?;
         (boottime() < until + self.overstay).then_some(value)
+    }
+
+    pub fn recall(&mut self, names: &[Range<u64>], access: &[Range<u64>]) {
+        let has = |set: &[Range<u64>], ino: &InodeNo| set.iter().any(|it| it.contains(&ino.0));
+        self.covered.retain(|dir, _| !has(names, dir));
+        self.entries.retain(|key, _| match key {
+            _ if !self.overstay.is_zero() => true,
+            Key::Name(dir, _) => !has(names, dir),
+            Key::Mode(ino) => !has(access, ino),
+        });
     }
 
     /// Follows a request of this mount.  `reply` is None after an error.
@@ -69,9 +84,10 @@ impl KernelCache {
             ) => {
                 let moved = self.entries.remove(&Key::Name(parent, name));
                 let target = Key::Name(new_parent, new_name);
-                // The name keeps its TTL, even in another directory.
+                // The name keeps its TTL, but is then behind the gate of its new directory.
+                let gate = self.covered.get(&new_parent).copied().unwrap_or_default();
                 match reply.and(moved) {
-                    Some(entry) => self.entries.insert(target, entry),
+                    Some((ino, until)) => self.entries.insert(target, (ino, until.min(gate))),
                     None => self.entries.remove(&target),
                 };
             }
@@ -82,6 +98,8 @@ impl KernelCache {
                     .insert(Key::Mode(attr.ino), (mode, grant.access));
                 if let FsOp::LookupLeased { parent, name } | FsOp::Create { parent, name, .. } = op
                 {
+                    let covered = self.covered.entry(parent).or_default();
+                    *covered = grant.names.max(*covered);
                     self.entries
                         .insert(Key::Name(parent, name), (attr.ino.0, grant.names));
                 }

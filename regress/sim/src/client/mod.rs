@@ -24,6 +24,7 @@ mod read_lease;
 
 use crate::host::Host;
 use crate::kernel;
+use crate::report::count;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
@@ -64,8 +65,8 @@ pub type Reply = Result<(FsRep, Vec<u8>)>;
 pub struct Pending {
     id: ReqId,
     reply: Receiver<Reply>,
-    /// Set before the reply is delivered.
-    grant: Arc<OnceLock<CacheGrant>>,
+    /// Set before the reply is delivered, with `Protocol::recalls` at that time.
+    grant: Arc<OnceLock<(CacheGrant, u64)>>,
 }
 
 impl Pending {
@@ -168,20 +169,45 @@ impl Client {
 
     /// Handles messages until all channels are closed or the mount is gone.
     fn receive(&self, mut readers: Vec<Reader>) {
+        let mut recalls: Vec<(Instant, RaftdToFused)> = Vec::new();
         while !readers.is_empty() && !self.is_unmounted() {
             let fds = readers
                 .iter()
                 .map(|r| PollFd::new(r.as_fd(), PollFlags::POLLIN));
-            poll(&mut Vec::from_iter(fds), Some(TICK)).expect("poll");
+            let due = recalls.iter().map(|(at, _)| *at).min();
+            let pause = due.map_or(TICK, |at| at.saturating_duration_since(Instant::now()));
+            poll(&mut Vec::from_iter(fds), Some(pause)).expect("poll");
             readers.retain_mut(|reader| {
                 let status = reader.read();
                 while let Ok(Some(imsg)) = reader.get() {
                     let data = imsg.bulk().to_vec();
-                    self.protocol().dispatch(imsg.msg, imsg.fd, data);
+                    if matches!(imsg.msg, RaftdToFused::Recall { .. }) {
+                        recalls.push((Instant::now() + self.kernel_cache().recall_delay, imsg.msg));
+                    } else {
+                        self.protocol().dispatch(imsg.msg, imsg.fd, data);
+                    }
                 }
                 status.is_ok_and(|status| status != ReadStatus::Closed)
             });
+            for (_, recall) in recalls.extract_if(.., |(at, _)| *at <= Instant::now()) {
+                self.recall(recall);
+            }
             self.protocol().flush();
+        }
+    }
+
+    fn recall(&self, msg: RaftdToFused) {
+        if let RaftdToFused::Recall {
+            names,
+            access,
+            number,
+        } = msg
+        {
+            count("cache: recall");
+            let mut protocol = self.protocol();
+            protocol.recalls += 1;
+            self.kernel_cache().recall(&names, &access);
+            protocol.notify(FusedToRaftd::Recalled { number });
         }
     }
 
@@ -226,7 +252,12 @@ impl Client {
         let pending = self.start(op.clone());
         let grant = pending.grant.clone();
         let reply = self.wait(pending).map(|(reply, _)| reply);
-        let grant = grant.get().copied().unwrap_or_default();
+        // Like Linux, discard the TTLs of a reply that a recall has overtaken.
+        let protocol = self.protocol();
+        let grant = grant
+            .get()
+            .filter(|(_, recalls)| *recalls == protocol.recalls);
+        let grant = grant.map(|(grant, _)| *grant).unwrap_or_default();
         self.kernel_cache().follow(op, reply.as_ref().ok(), grant);
         reply
     }

@@ -43,7 +43,7 @@ struct Request {
     is_repeated: bool,
     /// None after a timeout.
     caller: Option<SyncSender<Reply>>,
-    grant: Arc<OnceLock<CacheGrant>>,
+    grant: Arc<OnceLock<(CacheGrant, u64)>>,
 }
 
 #[derive(Default)]
@@ -72,6 +72,8 @@ pub struct Protocol {
     lease: Duration,
     pub renewals: Vec<Duration>,
     open_cache: OpenCache,
+    /// The number of recalls so far.
+    pub recalls: u64,
 }
 
 pub fn boottime() -> Duration {
@@ -130,7 +132,12 @@ impl Protocol {
         let locks = owners.map(|(&(ino, owner), &holds)| Claim::Lock { ino, owner, holds });
         let behind = self.behind_writes.values();
         let locks = locks.chain(behind.map(|&(ino, owner)| Claim::Unlocking { ino, owner }));
-        known.chain(lost).chain(locks).chain(pins).collect()
+        known
+            .chain(lost)
+            .chain(locks)
+            .chain(pins)
+            .chain([Claim::Gates])
+            .collect()
     }
 
     /// Repeats the requests that wait out an outage if `held`, and otherwise those that do not.
@@ -375,7 +382,7 @@ impl Protocol {
             );
         };
         self.behind_writes.remove(&id);
-        request.grant.get_or_init(|| grant);
+        request.grant.get_or_init(|| (grant, self.recalls));
         if let Ok(reply) = &result {
             self.note_success(&request, reply);
         }

@@ -17,10 +17,12 @@
 use super::cluster::{Cluster, CONVERGENCE_BOUND};
 use super::membership::role_in_effect;
 use super::node::{Attempt, Node, Phase, State};
-use crate::coverage;
 use crate::host::Fatal;
 use crate::report::count;
+use crate::{coverage, digests};
 use common::ctl::{CtlRep, CtlReq, MemberRole};
+use common::fs::BLOCK;
+use raftd::fs::superblock;
 
 impl Cluster {
     /// Heals all faults, ends the workload and runs all checks.
@@ -137,10 +139,15 @@ fn explanation(state: State, fatal: &Fatal) -> Option<&'static str> {
 fn check_alarms(node: &Node) -> Attempt {
     let (summary, host) = (node.summary()?, node.index());
     // A file system that the workload has left full must announce the drop of snapshots.
-    let is_short =
-        summary.bytes_free < summary.bytes / 10 || summary.inodes_free <= summary.inodes / 10;
-    let is_due = |alarm: &String| is_short && alarm.contains("to be dropped after");
-    let Some(alarm) = summary.alarm.filter(|alarm| !is_due(alarm)) else {
+    // The rule counts metadata as space, unlike the total of df(1).
+    let is_short = || {
+        let sup = superblock::load(&digests::store(host).meta().read()).expect("superblock");
+        let bytes = summary.bytes_free + sup.disk_blocks() * BLOCK;
+        summary.bytes_free / BLOCK < bytes / BLOCK / 10
+            || summary.inodes_free <= summary.inodes / 10
+    };
+    let is_due = |alarm: &String| alarm.contains("to be dropped after") && is_short();
+    let Some(alarm) = summary.alarm.clone().filter(|alarm| !is_due(alarm)) else {
         let is_current = summary.current && summary.quorum;
         return is_current
             .then_some(())

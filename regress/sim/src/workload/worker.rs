@@ -98,9 +98,15 @@ impl Worker<'_> {
             Action::Lock if chance(0.3) => caller.compete(millis(3000, 20_000)),
             Action::Lock => caller.compete(millis(2, 1000)),
             Action::ReadHeavily => self.read_heavily(&mut caller),
-            Action::ReadCached => (0..range(20..=120))
-                .take_while(|_| !workload.is_stopped())
-                .try_for_each(|_| workload.read_cached(&caller.client).map(drop)),
+            Action::ReadCached => {
+                let delay = millis(1, 1000) * u32::from(chance(0.2));
+                caller.client.kernel_cache().recall_delay = delay;
+                let result = (0..range(20..=120))
+                    .take_while(|_| !workload.is_stopped())
+                    .try_for_each(|_| workload.read_cached(&caller.client).map(drop));
+                caller.client.kernel_cache().recall_delay = Duration::ZERO;
+                result
+            }
             Action::ChangeCached => {
                 workload.change_cached(&caller.client, *pick(&CacheChange::ALL))
             }

@@ -170,10 +170,11 @@ fn cache_path_moved_by_unapplied_entry() {
     test.finish(&[mover, writer]);
 }
 
-/// The exchange arrives while the transaction waits for a TTL in the first directory.
+/// The exchange arrives while the transaction waits for a recall of the first directory.
 fn cache_path_moved_while_narrowing() {
     let test = Test::new();
     test.dirs.iter().for_each(|dir| test.await_ttl(*dir));
+    test.reader.kernel_cache().recall_delay = ms(80);
     let writer = test.start(test.follower, transaction(vec![removal()]));
     let mover = test.start_after(ms(20), test.leader, exchange());
     test.finish(&[mover, writer]);

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Scripted tests of cache leases.  In each round the kernel of one mount, the holder, has TTLs when
+//! Scripted tests of cached names and permissions.  In each round the kernel of one mount, the holder, has TTLs when
 //! a fault begins, and keeps reading while another client makes a change.
 
 use super::mounts::{call_mount, new_directory_ahead};
@@ -27,7 +27,7 @@ use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use crate::workload::{attr_of, create, walk, CacheChange, WARM_UP};
+use crate::workload::{attr_of, create, mkdir, walk, CacheChange, WARM_UP};
 use common::conf::{Mount, MountId};
 use common::ctl::CtlReq;
 use common::fs::{FsError, InodeNo, SetAttr};
@@ -37,9 +37,9 @@ use std::sync::Arc;
 use std::thread::{sleep, JoinHandle};
 use std::time::Duration;
 
-/// The longest delays of a change by a live holder and by a failed one.  The figures in dfs(7) add
-/// 0.2 seconds for other mounts of the caller's node.
-const LIVE_WAIT_MAX: Duration = ms(200);
+/// How long a slow mount takes to act on a recall.
+const RECALL_TIME: Duration = ms(200);
+/// The longest delay of a change by a failed holder.  dfs(7) adds 0.2 seconds for other mounts.
 const FAILED_WAIT_MAX: Duration = ms(700);
 /// Allowance for the messages and commits of the change itself.
 const CHANGE_TIME: Duration = ms(20);
@@ -51,6 +51,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     cache_leadership_transfer,
     cache_holder_restarted,
     cache_live_holder_wait,
+    cache_slow_holder_delays_one_change,
     cache_holder_killed_while_narrowing,
     cache_leader_killed_while_narrowing,
     cache_second_mount,
@@ -119,7 +120,7 @@ impl Test {
     }
 
     /// Makes `change` on `writer`, and runs `disturb` when `holder` has given up part of its lease
-    /// but still waits for its TTLs.  Returns how long the change took.
+    /// but still waits for a slow mount.  Returns how long the change took.
     fn narrowing_round<T>(
         &self,
         change: CacheChange,
@@ -127,9 +128,9 @@ impl Test {
         writer: usize,
         disturb: impl FnOnce(&Cluster) -> T,
     ) -> Duration {
-        // TTLs that the last round has left on the writer's node would add a wait of their own.
-        sleep(LIVE_WAIT_MAX);
+        let set_delay = |delay| self.readers[holder - 1].kernel_cache().recall_delay = delay;
         self.while_reading(holder, || {
+            set_delay(RECALL_TIME);
             if !self.gets_ttls(holder) {
                 fail!("cache: {change:?}: no TTLs before the change");
             }
@@ -142,6 +143,7 @@ impl Test {
             if let Err(e) = changing.join().unwrap() {
                 fail!("cache: {change:?}: {e:?}");
             }
+            set_delay(Duration::ZERO);
             now() - start
         })
     }
@@ -269,12 +271,28 @@ fn check_wait(change: CacheChange, took: Duration, wait_max: Duration) {
     }
 }
 
-/// A live holder delays a change only for its TTLs, not for the rest of its lease.
+/// A live holder delays a change only for its messages.
 fn cache_live_holder_wait() {
     each_change(|test, change, [leader, a, b]| {
+        let (holder, writer) = *pick(&[(leader, a), (a, leader), (a, b), (a, a)]);
+        test.while_reading(holder, || {
+            let start = now();
+            test.change(writer, change);
+            check_wait(change, now() - start, Duration::ZERO);
+        });
+    });
+}
+
+/// While one change waits for a slow holder, the other changes of its node go on.
+fn cache_slow_holder_delays_one_change() {
+    each_change(|test, change, [leader, a, b]| {
         let (holder, writer) = *pick(&[(leader, a), (a, leader), (a, b)]);
-        let took = test.narrowing_round(change, holder, writer, |_| ());
-        check_wait(change, took, LIVE_WAIT_MAX);
+        let bystander = &test.readers[writer - 1];
+        test.narrowing_round(change, holder, writer, |_| {
+            let (start, name) = (now(), format!("{change:?}"));
+            call_mount(bystander, mkdir(InodeNo::ROOT, name.into())).expect("mkdir");
+            check_wait(change, now() - start, Duration::ZERO);
+        });
     });
 }
 
@@ -302,7 +320,7 @@ fn cache_leader_killed_while_narrowing() {
     });
 }
 
-/// A change waits for the TTLs of another mount on the same node.
+/// A change recalls the TTLs of another mount on the same node.
 fn cache_second_mount() {
     each_change(|test, change, hosts| {
         let host = *pick(&hosts);
@@ -366,7 +384,7 @@ fn cache_overstayed_ttl() {
         test.round(change, holder, leader, |_| {
             test.readers[holder - 1].kernel_cache().overstay = ms(300);
         });
-        test.readers[holder - 1].kernel_cache().overstay = ms(0);
+        *test.readers[holder - 1].kernel_cache() = KernelCache::default();
     });
     let stale = cluster.workload.overstayed();
     let names = stale

@@ -38,7 +38,7 @@ use std::time::Duration;
 const HOSTS: [usize; 3] = [1, 2, 3];
 const FAR: Duration = ms(150);
 const DIR: &str = "leased";
-/// Time for the leader to measure a new distance, empty its write sets and resume its grants.
+/// Time for the leader to measure a new distance, and to empty its write sets.
 const SETTLE_TIME: Duration = secs(3);
 /// Allowance for the flushes and timers of a commit.
 const COMMIT_TIME: Duration = ms(2);
@@ -278,15 +278,15 @@ fn round_trips_of_opens() {
                 }
             }
         });
-        // The first change revokes the lease, and suspends the grants.
-        sleep(ms(600) + 15 * rtt);
+        // For the first change, a distant node gives up all contents.
+        sleep(SETTLE_TIME);
         check("open beside a writer", rtt);
         is_over.store(true, Relaxed);
         writing.join().unwrap();
     });
 }
 
-/// A change takes only the two round trips of its commit, and a rename one more for a revocation.
+/// A change takes only the two round trips of its commit.
 /// Each rename directly precedes the next create.
 fn round_trips_of_changes() {
     const CALLS: [(&str, u32); 5] = [
@@ -294,7 +294,7 @@ fn round_trips_of_changes() {
         ("mkdir", 2),
         ("chmod", 2),
         ("unlink", 2),
-        ("rename", 3),
+        ("rename", 2),
     ];
     let test = Test::new();
     let ([leader, host, _], dir) = (test.hosts(), test.dir);

@@ -12,12 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A write set: the inodes that the leader excludes from one follower's read leases.  It contains
+//! A write set: the inodes whose contents the leader excludes from one node's leases.  It contains
 //! those that logged but unapplied entries may change, delegated ones, and recently changed ones,
-//! which are likely to change again.  The follower's own self-contained operations are left out
-//! (read_lease/), and so are the directories of its own renames and links.
+//! which are likely to change again.  The node's own self-contained operations are left out,
+//! and so are the directories of its own renames and links.
 //!
-//! The file that such a rename or link gives a new name enters the set, but no lease is revoked for
+//! The file that such a rename or link gives a new name enters the set, but no lease is narrowed for
 //! it until another node removes or moves a name, which may be that one.
 //!
 //! Inodes are collected in periods.  A closed one is dropped once APPEND_TIME_MAX has passed since
@@ -40,9 +40,13 @@ use std::time::Duration;
 pub(super) const APPEND_TIME_MAX: Duration = Duration::from_secs(1);
 /// A set with more ranges than this is replaced by the set of all inodes.
 const RANGES_MAX: usize = 256;
+/// Once this many inodes in an aligned block of numbers have changed, the block is excluded.  tar(1),
+/// `rm -r` and `chmod -R` then wait for the other nodes only a few times in each block.
+const BLOCK_CHANGES: usize = 4;
+const BLOCK: u64 = 256;
 
 /// The last index of the leader's log, and its applied index.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct LogProgress {
     pub logged: u64,
     pub applied: u64,
@@ -53,7 +57,7 @@ pub struct WriteSet {
     scope: InodeSet,
     /// The inode numbers that were unallocated when the period began.  Any write adds them all.
     unallocated: InodeSet,
-    /// The part of `scope` that the follower's own renames and links have added.
+    /// The part of `scope` that the node's own renames and links have added.
     renamed: InodeSet,
     /// When the last proposal was submitted.
     logged: Option<Instant>,
@@ -109,7 +113,7 @@ impl WriteSet {
 
     /// Before `ops` are logged: adds the inodes that they may change to the write set, and returns
     /// those that no lease may cover.  Any change also adds all unallocated inode numbers, for the files that it may create.
-    /// With `are_own`, the follower has proposed them.
+    /// With `are_own`, the node has proposed them.
     pub fn note_proposed(
         &mut self,
         meta: &Meta,
@@ -161,6 +165,17 @@ impl WriteSet {
         changed
     }
 
+    /// What a node is to give up because its lease covers `changed`: the whole set, with the blocks
+    /// of those inodes or, with `is_all`, everything.
+    pub fn widen(&mut self, changed: &InodeSet, is_all: bool) -> InodeSet {
+        let mut wider = self.scope.clone();
+        wider.subtract(&self.unallocated);
+        fill_blocks(&mut wider, changed);
+        self.add(&if is_all { InodeSet::all() } else { wider });
+        self.add(changed);
+        self.scope.clone()
+    }
+
     /// Adds the inodes that an applied entry has renamed, linked or delegated to the set that read
     /// leases exclude: a later entry, already logged, may reach them by their new name.  If a
     /// directory has lost a name but still exists, it was moved, which affects all inodes.
@@ -203,6 +218,24 @@ impl WriteSet {
     }
 }
 
+/// Adds the block of each range in `new` to `changed`, if that has enough of it already.
+pub(super) fn fill_blocks(changed: &mut InodeSet, new: &InodeSet) {
+    for range in new
+        .clone()
+        .into_ranges()
+        .into_iter()
+        .filter(|it| it.end < u64::MAX)
+    {
+        let start = range.start / BLOCK * BLOCK;
+        let block = start..start.saturating_add(BLOCK);
+        let ranges = changed.clone().into_ranges().into_iter();
+        let within = ranges.flat_map(|it| it.start.max(block.start)..it.end.min(block.end));
+        if within.count() >= BLOCK_CHANGES {
+            changed.insert(block);
+        }
+    }
+}
+
 /// Treats unreadable metadata as "all inodes", the safe answer for what a read lease excludes.
 fn or_all(scope: Result<InodeSet, MetaError>) -> InodeSet {
     scope.unwrap_or_else(|_| InodeSet::all())
@@ -218,7 +251,7 @@ fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     Ok(held)
 }
 
-/// The inodes whose read leases must be revoked before `op` is logged, apart from new inodes.  None
+/// The inodes that leases must give up before `op` is logged, apart from new inodes.  None
 /// for locks and housekeeping, and for a batch under a write delegation, whose inodes no lease
 /// covers.  All inodes for any other operation that reads must observe.
 fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {

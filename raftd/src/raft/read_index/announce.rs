@@ -1,0 +1,91 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Has the leases of other nodes narrowed for a change before that is proposed.
+//!
+//! The leader logs a node's proposals in order, so one that waits for a slow holder there holds up
+//! all later ones.  An announcement moves that wait ahead of the queue.  It changes no result: the
+//! leader checks each proposal again.
+
+use super::{ReadIndex, REQUEST_TIMEOUT};
+use crate::env::clock::Instant;
+use crate::fs::cache_scope::CacheScope;
+use crate::fs::op::Op;
+use crate::peer::wire::PeerMsg;
+use crate::raft::read_lease::{Release, SINCE};
+use common::fs::NodeId;
+use futures_util::FutureExt;
+use openraft::async_runtime::watch::WatchReceiver;
+use std::time::Duration;
+
+/// The leader excludes what was announced for longer than this.
+const KEPT: Duration = Duration::from_millis(500);
+/// An announcement costs a round trip to the leader.  That must be this short, or a small part of
+/// the round trip to the most distant holder.
+const NEAR: Duration = Duration::from_millis(1);
+const NEAR_SHARE: u32 = 4;
+
+impl ReadIndex {
+    /// Announces `op`, if that is worthwhile, and returns any wait for the holders.
+    pub fn announce(&self, op: &Op) -> Option<Release> {
+        let (leader, scope) = (self.leader()?, CacheScope::changed_by(op));
+        let is_kept =
+            |(kept, at): &(CacheScope, Instant)| at.elapsed() < KEPT && kept.covers(&scope);
+        if self.announced.lock().as_ref().is_some_and(is_kept) || !self.is_near(leader) {
+            return None;
+        }
+        let (this, op, began) = (self.clone(), op.clone(), Instant::now());
+        let mut wait = Box::pin(async move {
+            let excluded = this.send_announcement(leader, op).await;
+            *this.announced.lock() = Some((excluded.unwrap_or(scope), began));
+        });
+        (&mut wait).now_or_never().is_none().then_some(wait)
+    }
+
+    fn is_near(&self, leader: NodeId) -> bool {
+        let peers = self.peers();
+        let rtt = |node: &NodeId| peers.view(*node).and_then(|view| view.round_trip);
+        let members = self
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .clone();
+        let longest = members.nodes().filter_map(|(node, _)| rtt(node)).max();
+        let is_short = |rtt| rtt < NEAR + longest.unwrap_or_default() / NEAR_SHARE;
+        leader == peers.me.node
+            || peers.version(leader) >= Some(SINCE) && rtt(&leader).is_some_and(is_short)
+    }
+
+    async fn send_announcement(&self, leader: NodeId, op: Op) -> Option<CacheScope> {
+        if leader == self.peers().me.node {
+            return self.answer_announcement(leader, &op).await;
+        }
+        let link = self.peers().control(leader).ok()?;
+        match link
+            .call(PeerMsg::AnnounceChange(op), REQUEST_TIMEOUT)
+            .await
+        {
+            Ok(PeerMsg::ChangeAnnounced(excluded)) => Some(excluded),
+            _ => None,
+        }
+    }
+
+    /// On the leader: narrows the leases for `op`, and returns what `from` need not announce now.
+    pub async fn answer_announcement(&self, from: NodeId, op: &Op) -> Option<CacheScope> {
+        self.raft.is_leader().then_some(())?;
+        self.leases.narrow_for(&self.raft, Some(from), &[op]).await;
+        Some(self.leases.granted.excluded_by(from))
+    }
+}

@@ -1,0 +1,204 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The names and permissions that mounts cache under the cache part, and their recall before a
+//! change by any node (mount/gates.rs).  fused's overview explains why those two suffice.
+
+use super::held::State;
+use super::{now, HeldLease, RENEW_AT};
+use crate::env::clock::sleep;
+use crate::fs::cache_scope::CacheScope;
+use crate::fs::inode_set::InodeSet;
+use crate::fs::op::Op;
+use crate::util::Mutex;
+use common::fs::InodeNo;
+use common::msg::{CacheGrant, KERNEL_SLACK};
+use futures_util::future::{join_all, BoxFuture, FutureExt};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Completes when no mount uses something any more.
+pub type Release = BoxFuture<'static, ()>;
+
+/// A mount that caches.
+pub trait Holder: Send + Sync {
+    /// None if it has nothing of `scope`.
+    fn recall(self: Arc<Self>, scope: &CacheScope) -> Option<Release>;
+    fn note_renewal(&self);
+}
+
+/// By client.
+#[derive(Default)]
+pub(super) struct Holders(Mutex<BTreeMap<u64, Arc<dyn Holder>>>);
+
+#[derive(Default)]
+pub(super) struct Caches {
+    /// The end of the TTLs that the previous raftd, or a lost holder, may have given.
+    pub inherited: Duration,
+    /// What the holders have given up when the lease was accepted.
+    recalled: CacheScope,
+    /// The unanswered changes by this node, and the client whose kernel follows each by itself.
+    local: BTreeMap<u64, (CacheScope, Option<u64>)>,
+    last_local: u64,
+    /// No TTL is given for state before this index, which may miss an answered local change.
+    local_index: u64,
+}
+
+/// Keeps TTLs from being given for what an unanswered change by this node concerns.
+pub struct LocalChange {
+    held: Arc<HeldLease>,
+    number: u64,
+}
+
+impl LocalChange {
+    /// Call this before the reply to the change, with an index that is at least that of its entry.
+    pub fn end(self, index: u64) {
+        let caches = &mut self.held.state.lock().caches;
+        caches.local_index = caches.local_index.max(index);
+    }
+}
+
+impl Drop for LocalChange {
+    fn drop(&mut self) {
+        self.held.state.lock().caches.local.remove(&self.number);
+    }
+}
+
+impl Holders {
+    fn all_but(&self, exempt: Option<u64>) -> Vec<Arc<dyn Holder>> {
+        let holders = self.0.lock();
+        let others = holders.iter().filter(|(id, _)| Some(**id) != exempt);
+        others.map(|(_, holder)| holder.clone()).collect()
+    }
+
+    /// `scope` must be excluded from new grants.
+    fn recall(&self, scope: &CacheScope, exempt: Option<u64>) -> Vec<Release> {
+        let holders = self.all_but(exempt).into_iter();
+        holders.filter_map(|holder| holder.recall(scope)).collect()
+    }
+
+    pub fn note_renewal(&self) {
+        self.all_but(None).iter().for_each(|it| it.note_renewal());
+    }
+}
+
+impl HeldLease {
+    fn is_covered(&self, state: &State, scope: &CacheScope, index: u64) -> bool {
+        let now = now();
+        if state.cache_until < now + RENEW_AT {
+            self.wanted.notify_one();
+        }
+        now < state.cache_until && state.index <= index && !state.except.cache.intersects(scope)
+    }
+
+    /// Whether `scope`, as of log `index`, misses no change that another node has acknowledged.
+    pub fn covers(&self, scope: &CacheScope, index: u64) -> bool {
+        self.is_covered(&self.state.lock(), scope, index)
+    }
+
+    /// Lets a holder cache the names in `dir` and the permissions of `inodes`, as of `index`, until
+    /// the end of the lease or a recall.
+    pub fn grant(
+        &self,
+        client: u64,
+        dir: Option<InodeNo>,
+        inodes: &[InodeNo],
+        index: u64,
+    ) -> CacheGrant {
+        let state = self.state.lock();
+        let may_cache = |scope: CacheScope| {
+            let mut changes = state.caches.local.values();
+            self.is_covered(&state, &scope, index)
+                && index >= state.caches.local_index
+                && !changes.any(|(changed, own)| *own != Some(client) && changed.intersects(&scope))
+        };
+        let names = dir.is_some_and(|dir| may_cache(CacheScope::names(InodeSet::of([dir]))));
+        let access = inodes.iter().all(|ino| may_cache(CacheScope::access(*ino)));
+        let until = state.cache_until.saturating_sub(KERNEL_SLACK);
+        CacheGrant {
+            names: until * u32::from(names),
+            access: until * u32::from(access),
+        }
+    }
+
+    /// The end of the cache part; zero if it covers nothing.
+    pub fn end(&self) -> Duration {
+        let state = self.state.lock();
+        state.cache_until * u32::from(!state.except.cache.access.is_all())
+    }
+
+    pub fn add_holder(&self, client: u64, holder: Arc<dyn Holder>) {
+        self.holders.0.lock().insert(client, holder);
+    }
+
+    /// Changes then wait until `ttls_end`, when the last gate of that holder has closed.
+    pub fn remove_holder(&self, client: u64, ttls_end: Duration) {
+        let mut state = self.state.lock();
+        state.caches.inherited = state.caches.inherited.max(ttls_end);
+        drop(state);
+        self.holders.0.lock().remove(&client);
+    }
+
+    /// Recalls `scope` from all holders but `exempt`.  None if there is nothing to wait for.
+    pub(super) fn release(&self, scope: &CacheScope, exempt: Option<u64>) -> Option<Release> {
+        if scope.is_empty() {
+            return None;
+        }
+        let mut recalls = self.holders.recall(scope, exempt);
+        // Only now, so that it covers a holder that has just gone.
+        let delay = self.state.lock().caches.inherited.saturating_sub(now());
+        recalls.extend((!delay.is_zero()).then(|| sleep(delay).boxed()));
+        (!recalls.is_empty()).then(|| join_all(recalls).map(drop).boxed())
+    }
+
+    /// Recalls what the next lease excludes, unless that was done for the present one.
+    pub(super) async fn recall_for_renewal(&self, except: &CacheScope) {
+        let (mut new, old) = {
+            let mut state = self.state.lock();
+            state.except.cache.add(except);
+            let old = std::mem::replace(&mut state.caches.recalled, except.clone());
+            (except.clone(), old)
+        };
+        // A recall of all permissions has left those of files in the kernels.
+        if !old.access.is_all() && !new.access.is_all() {
+            new.names.subtract(&old.names);
+            new.access.subtract(&old.access);
+        }
+        if !new.is_empty() {
+            join_all(self.holders.recall(&new, None)).await;
+        }
+    }
+
+    /// Does for a change by `client` what the leader does for other nodes, and returns any wait
+    /// for that.  None if `op` makes no cache wrong.
+    pub fn begin_change(
+        self: &Arc<Self>,
+        client: u64,
+        op: &Op,
+    ) -> Option<(LocalChange, Option<Release>)> {
+        let scope = Some(CacheScope::changed_by(op)).filter(|scope| !scope.is_empty())?;
+        // Linux keeps the TTL of a name that it moves to another directory.
+        let own = (op.edit().dirs().count() <= 1).then_some(client);
+        let mut state = self.state.lock();
+        state.caches.last_local += 1;
+        let (held, number) = (self.clone(), state.caches.last_local);
+        state.caches.local.insert(number, (scope.clone(), own));
+        drop(state);
+        Some((
+            LocalChange { held, number },
+            self.release(&scope, Some(client)),
+        ))
+    }
+}

@@ -1,0 +1,130 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The names and permissions that the leader excludes from new leases.
+//!
+//! A change is excluded from the time of its proposal until the leader has applied it, and for a
+//! second at least, since the same directory is likely to change again.
+
+use super::proposed::{Components, Proposed};
+use super::write_set::{fill_blocks, LogProgress, APPEND_TIME_MAX};
+use crate::env::clock::Instant;
+use crate::fs::cache_scope::CacheScope;
+use crate::fs::inode_set::InodeSet;
+use crate::fs::op::Op;
+use crate::fs::{delegation, revoked, session};
+use crate::meta::{Meta, MetaResult, View};
+use common::fs::NodeId;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// Changes are collected in periods of this length.
+const PERIOD: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub struct Periods(VecDeque<Period>);
+
+struct Period {
+    end: Instant,
+    /// By the proposing node; None if no node is exempt.
+    changes: BTreeMap<Option<NodeId>, CacheScope>,
+    components: Components,
+    /// An upper bound on the indexes of its entries.
+    last: u64,
+}
+
+impl Periods {
+    /// Drops the periods whose entries are all applied.
+    pub fn expire(&mut self, log: LogProgress, now: Instant) {
+        self.0.retain_mut(|period| {
+            if period.end + APPEND_TIME_MAX <= now {
+                period.last = period.last.min(log.logged);
+            }
+            log.applied < period.last
+        });
+    }
+
+    /// What a new lease of `node` must exclude.
+    pub fn excluded_for(&self, v: &View<'_>, node: NodeId) -> MetaResult<CacheScope> {
+        let mut except = delegated_to_others(v, node)?;
+        let changes = self.0.iter().flat_map(|period| &period.changes);
+        (changes.filter(|(from, _)| **from != Some(node))).for_each(|(_, it)| except.add(it));
+        Ok(except)
+    }
+
+    /// All that the last period excludes because of `from`.
+    pub fn excluded_by(&self, from: Option<NodeId>) -> CacheScope {
+        let changed = self.0.back().and_then(|period| period.changes.get(&from));
+        changed.cloned().unwrap_or_default()
+    }
+
+    /// Excludes what `ops` may change from new leases.  Returns that, and the node that is exempt:
+    /// `from` or none.  `is_behind` means that entries of earlier terms may be unapplied.
+    pub fn note_proposed(
+        &mut self,
+        meta: &Meta,
+        mut from: Option<NodeId>,
+        ops: &[&Op],
+        is_behind: bool,
+    ) -> (CacheScope, Option<NodeId>) {
+        let mut proposed = Proposed::new(ops);
+        if proposed.is_empty() {
+            return (proposed.scope, from);
+        }
+        let recent = || self.0.iter().map(|period| &period.components);
+        if !proposed.transactions.is_empty() {
+            let may_move = |name: &u32| is_behind || recent().any(|c| c.moved.contains(name));
+            proposed.resolve(&meta.read(), may_move);
+        }
+        // A move can overtake a transaction between this function and the log.  It therefore
+        // excludes all names on behalf of that, also from the lease of its own node.
+        if recent().any(|c| !c.followed.is_disjoint(&proposed.components.moved)) {
+            (from, proposed.scope.names) = (None, InodeSet::all());
+        }
+        let (now, scope, new) = (Instant::now(), proposed.scope, proposed.components);
+        let is_open = self.0.back().is_some_and(|period| now < period.end);
+        let open = is_open.then(|| self.0.pop_back()).flatten();
+        let mut period = open.unwrap_or(Period {
+            end: now + PERIOD,
+            changes: BTreeMap::new(),
+            components: Components::default(),
+            last: u64::MAX,
+        });
+        period.components.moved.extend(new.moved);
+        period.components.followed.extend(new.followed);
+        let changed = period.changes.entry(from).or_default();
+        if !changed.covers(&scope) {
+            changed.add(&scope);
+            fill_blocks(&mut changed.names, &scope.names);
+            fill_blocks(&mut changed.access, &scope.access);
+        }
+        self.0.push_back(period);
+        (scope, from)
+    }
+}
+
+/// The inodes that nodes other than `node` may change without notice, under a write delegation.
+pub fn delegated_to_others(v: &View<'_>, node: NodeId) -> MetaResult<CacheScope> {
+    let mut scope = CacheScope::default();
+    for granted in delegation::all(v)? {
+        if session::session(v, granted.session)?.is_none_or(|holder| holder.node != node) {
+            scope.add(&CacheScope::both(granted.scope));
+        }
+    }
+    // The holder of a revoked delegation may still log what it has acknowledged.
+    for granted in revoked::all(v)? {
+        scope.add(&CacheScope::both(granted.scope));
+    }
+    Ok(scope)
+}
