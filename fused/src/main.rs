@@ -20,9 +20,9 @@
 //!
 //! A name or permission is used from a cache only while a lease guarantees that no acknowledged
 //! change has made it wrong.  raftd says in each response until when that holds
-//! (raftd/src/raft/cache_lease/), and the kernel's TTL ends then.  From Linux 6.2 on, TTLs last
-//! longer and are recalled (`ops::names::gate`).  Without a lease there is no TTL, and raftd answers
-//! after a read barrier.
+//! (raftd/src/raft/read_lease/), and recalls it before a change.  On Linux, most TTLs outlast the
+//! lease (`ops::names::gate`).  Without a lease there is no TTL, and raftd answers after a read
+//! barrier.
 //!
 //! This suffices because a call that begins after a change has returned then resolves every name,
 //! and checks every permission, in a state that includes the change.  A call that meets the old
@@ -87,7 +87,7 @@
 //! | local, remote | a change made through this mount; through any other mount                   |
 //! | read barrier  | raftd waits until it has applied all committed entries (ReadIndex)          |
 //! | read lease    | the leader's promise to commit no change that this node's reads would miss  |
-//! | cache lease   | the same promise for existing names and for permissions only                |
+//! | cache lease   | its cache part: the promise for existing names and for permissions only     |
 //! | gate          | the attributes of a directory, without which Linux uses none of its names   |
 //! | ticket        | the ID and deadline of a request or deferred reply                          |
 //! | channel       | a socket to raftd: *bulk* for large writes, *control* for everything else   |

@@ -46,7 +46,8 @@ use std::time::Duration;
 /// The number of threads that read the device on Linux.
 const READERS: usize = 4;
 const MAX_BACKGROUND: u16 = 512;
-/// The minor protocol versions of Linux 6.2 and 6.16.
+/// The minor protocol versions of Linux 5.10, 6.2 and 6.16.
+const RECALL_SINCE: u32 = 32;
 const EXPIRE_ONLY_SINCE: u32 = 38;
 const LARGE_READDIR_SINCE: u32 = 44;
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -167,6 +168,8 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         ops.set_cannot_map_direct();
     }
     let Version(_, minor) = config.kernel_abi();
+    let can_recall = cache_mode == CacheMode::Fused || minor >= RECALL_SINCE;
+    ops.can_recall.store(can_recall, Ordering::Relaxed);
     ops.can_expire
         .store(minor >= EXPIRE_ONLY_SINCE, Ordering::Relaxed);
     ops.has_large_readdir

@@ -90,8 +90,8 @@ fn notify_entry(ops: &Ops, raw: &File) {
             }
         }
         EntryWork::Entry { parent, name, lost } => {
-            ops.update_dentry(parent, &name, lost, drop_name, expire_name);
-            ops.name_notified(parent, &name);
+            let is_left = ops.update_dentry(parent, &name, lost, drop_name, expire_name);
+            ops.name_notified(parent, &name, is_left);
             if ops.take_listed(parent) {
                 let _ = inval_inode(raw, parent, Some(0..u64::MAX));
             }

@@ -23,10 +23,11 @@ use crate::util::{lock, spawn};
 use common::edit::{Edit, Part};
 use common::fs::{Attr, FsError, ReqId};
 use common::imsg::{Imsg, ImsgError};
-use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused};
+use common::msg::{CacheGrant, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::{fatal, fatalx, log_debug};
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 /// Starts the thread that reads one channel from raftd.  When both threads have ended and dropped
@@ -55,6 +56,10 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             cache,
         } => {
             let data = imsg.frame.get(imsg.bulk_at..).unwrap_or(&[]);
+            let cache = match ops.can_recall.load(Ordering::Relaxed) {
+                true => cache,
+                false => CacheGrant::default(),
+            };
             ops.on_response(id, AsOf { index, cache }, result, dirs, (fd, data));
         }
         RaftdToFused::InvalInode { ino, data, index } => ops.inval_inode(ino, data, index),

@@ -237,6 +237,8 @@ pub struct Ops {
     recent_creds: Mutex<cred::RecentCreds>,
     reads: ReadQueue<BackingRead>,
     pub invalidations: Invalidations,
+    /// False on a Linux that accepts attributes which were sent before their invalidation.
+    pub can_recall: AtomicBool,
     /// The kernel supports FUSE_EXPIRE_ONLY, which invalidates a name without dropping it.
     pub can_expire: AtomicBool,
     /// The kernel's buffer for READDIR is larger than a page.
@@ -284,6 +286,7 @@ impl Ops {
             recent_creds: Mutex::default(),
             reads: ReadQueue::default(),
             invalidations: Invalidations::default(),
+            can_recall: AtomicBool::new(false),
             can_expire: AtomicBool::new(false),
             has_large_readdir: AtomicBool::new(false),
             can_prune: AtomicBool::new(false),

@@ -80,16 +80,7 @@ impl CacheScope {
 
     /// Adds `other`, and more if the result would be too large to store and send.
     pub fn add(&mut self, other: &CacheScope) {
-        for (own, other) in [
-            (&mut self.names, &other.names),
-            (&mut self.access, &other.access),
-        ] {
-            if other.ranges() <= RANGES_MAX {
-                own.add(other);
-            }
-            if own.ranges().max(other.ranges()) > RANGES_MAX {
-                *own = InodeSet::all();
-            }
-        }
+        self.names.add_within(&other.names, RANGES_MAX);
+        self.access.add_within(&other.access, RANGES_MAX);
     }
 }

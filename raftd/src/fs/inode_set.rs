@@ -105,6 +105,16 @@ impl InodeSet {
         other.0.iter().for_each(|range| self.insert(range.clone()));
     }
 
+    /// Adds `other`, or all inodes if either set would have more ranges than `limit`.
+    pub fn add_within(&mut self, other: &InodeSet, limit: usize) {
+        if other.ranges() <= limit {
+            self.add(other);
+        }
+        if self.ranges().max(other.ranges()) > limit {
+            *self = InodeSet::all();
+        }
+    }
+
     pub fn subtract(&mut self, other: &InodeSet) {
         for cut in other.0.iter().filter(|cut| !cut.is_empty()) {
             let sides = self.0.iter().flat_map(|own| {

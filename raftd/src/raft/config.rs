@@ -30,8 +30,8 @@ const ELECTION_MAX: Duration = Duration::from_millis(500);
 /// A voter that has acknowledged a leader votes for no other candidate for this long.  The leader
 /// itself is exempt from that, but not in the pre-vote that precedes each of its elections.
 pub const LEASE: Duration = ELECTION_MAX;
-/// Read leases and cache leases may outlast the leader lease by this much, or little of them would
-/// reach a distant node.  A new leader assumes for as long that every node has them.
+/// A read lease may outlast the leader lease by this much, or little of it would reach a distant
+/// node.  A new leader assumes for as long that every node has one.
 pub const OVERHANG: Duration = Duration::from_millis(200);
 /// A follower does not stand for election for this long after any sign of the leader.
 pub const LEADER_HEARD: Duration = Duration::from_millis(200);

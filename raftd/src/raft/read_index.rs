@@ -35,12 +35,10 @@ use super::proposer::{ClientId, Proposer};
 use super::read_lease::{self, HeldLease, SharedLease};
 use crate::env::clock::{sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
-use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::metrics::BARRIER;
 use crate::peer::wire::{Lease, LeaseLengths, PeerMsg};
 use crate::peer::Peers;
-use crate::util::Mutex;
 use common::fs::{FsError, NodeId};
 use common::log_debug;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -80,8 +78,7 @@ pub struct ReadIndex {
     leases: Arc<Leases>,
     applied: watch::Receiver<u64>,
     waiters: mpsc::UnboundedSender<Waiter>,
-    /// The result of the last announcement, and when that was sent.
-    announced: Arc<Mutex<Option<(CacheScope, Instant)>>>,
+    announced: Arc<announce::Announcements>,
 }
 
 impl ReadIndex {

@@ -47,6 +47,8 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// The overwrite limit is renewed when it is off by this part of the budget.
 const STEP_SHARE: u64 = 8;
+/// Pauses of apply that yield no exact measurement take at most this part of the time.
+const PAUSE_SHARE: u32 = 10;
 
 /// Task: measures the local disk, more often while it fills, and proposes each change of capacity,
 /// disk pressure and limits.  A witness stores no file data, and reports nothing.
@@ -62,7 +64,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
         log_warnx!("disk: {e}");
     }
     let mut overwrites = LimitReporter::default();
-    let mut unallocated_log = u64::MAX;
+    let (mut unallocated_log, mut next_pause) = (u64::MAX, Instant::now());
     loop {
         let (session, start) = (consensus.proposer.session(), traffic(&consensus));
         // A new node is still creating its spare segments.  Later ones are mostly recycled.
@@ -76,10 +78,14 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             disk.inspect_err(|e| log_warnx!("disk: {e}")).ok()
         };
         let mut disk = session.and_then(|_| measure());
-        if disk.as_ref().is_some_and(|disk| detector.needs_pause(disk)) {
+        let now = Instant::now();
+        if now >= next_pause && disk.as_ref().is_some_and(|disk| detector.needs_pause(disk)) {
             disk = measure_paused(&consensus.store, measure)
                 .await
                 .or_else(measure);
+            if !disk.as_ref().is_some_and(|disk| disk.is_exact) {
+                next_pause = now + now.elapsed() * PAUSE_SHARE;
+            }
         }
         let step = disk.as_ref().and_then(Measurement::step);
         if let Some(disk) = disk.as_ref().filter(|disk| !disk.is_stalled) {

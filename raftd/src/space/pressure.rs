@@ -68,12 +68,12 @@ impl PressureDetector {
     fn unsaved(&self) -> Option<Baseline> {
         let now = self.baseline?;
         let is_saved = self.saved.is_some_and(|saved| {
+            // After a start, removed data excuses a loss of its size, and new data only a part.
+            let removed = saved.file_bytes.saturating_sub(now.file_bytes);
+            let added = now.file_bytes.saturating_sub(saved.file_bytes);
             is_close(saved.size, now.size)
                 && is_close(saved.ours, now.ours)
-                && is_close(
-                    saved.file_bytes / OVERHEAD_SHARE,
-                    now.file_bytes / OVERHEAD_SHARE,
-                )
+                && is_close(removed + added / OVERHEAD_SHARE, 0)
         });
         (!is_saved).then_some(now)
     }
@@ -307,6 +307,14 @@ mod tests {
             assert_eq!(detector.unsaved(), None, "needed after another crash");
             assert!(!detector.has_pressure(&exact(0, 1000, 900), true));
         }
+    }
+
+    #[test]
+    fn removals_before_a_crash_do_not_hide_pressure() {
+        let mut detector = restarted_after(&exact(15, 1000, 500));
+        assert!(!detector.has_pressure(&exact(65, 1000, 470), false));
+        let mut detector = PressureDetector::new(detector.unsaved().or(detector.saved));
+        assert!(detector.has_pressure(&exact(20, 955, 470), false));
     }
 
     #[test]

@@ -64,7 +64,9 @@ impl Store {
         let inode = file::get(&self.meta.read(), file).unwrap_or(None);
         let inode = inode.filter(|_| !file::is_copy(file));
         let charged = inode.map_or(0, |inode| inode.contents_blocks().saturating_mul(BLOCK));
-        match charged.saturating_sub(self.data.allocated(file).unwrap_or(charged)) {
+        let allocated = (charged > 0).then(|| self.data.allocated(file).unwrap_or(charged));
+        // FFS keeps the end of a small file in a fragment, which is no hole.
+        match charged.saturating_sub(allocated.unwrap_or(0).next_multiple_of(BLOCK)) {
             0 => holes.remove(&file),
             bytes => holes.insert(file, bytes),
         };

@@ -40,13 +40,10 @@ from nodes import (
     libc,
     mkfile,
     same,
-    skip,
 )
 
 CHANGES = int(os.environ.get("CHANGES", "2000"))
 NOBODY = 65534
-if KERNEL < (6, 2):
-    skip("needs Linux 6.2")
 other = leader()
 node = other % 3 + 1
 here, there = (MOUNTS[n - 1] for n in (node, other))
@@ -121,6 +118,15 @@ def cached_for_long():
 
     # A busy machine can lose a lease.
     eventually(is_undisturbed)
+
+
+def root_without_group_permissions_is_cached():
+    """Linux would otherwise ask for its ACL at each path."""
+    make_tree("through", ["f"])
+    os.chmod(there, 0o705)
+    paths = [f"{here}/through/f"] * 600
+    eventually(lambda: requests(node, partial(stat_all, None, paths)) <= 12)
+    os.chmod(there, 0o755)
 
 
 def recalled_without_a_wait():
@@ -271,6 +277,7 @@ def storm():
 
 
 cached_for_long()
+root_without_group_permissions_is_cached()
 recalled_without_a_wait()
 exchanged_in_the_root()
 storm()

@@ -50,12 +50,7 @@ impl Ops {
             Ttl::ZERO
         } else if state.needs_lease {
             // Only a LOOKUP makes Linux fetch the owner for some checks (recall.rs).
-            let is_gated = state.names.gates.is_enabled();
-            Ttl::until(
-                cache
-                    .names
-                    .min(if is_gated { cache.access } else { cache.names }),
-            )
+            Ttl::until(cache.names.min(cache.access))
         } else {
             Ttl::after(if self.can_expire() { TTL } else { SHORT_TTL })
         };

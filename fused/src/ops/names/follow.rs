@@ -74,6 +74,7 @@ enum Walked {
 impl Ops {
     /// Brings the kernel's `name` up to date.  The directories that have `lost` it are moved.  Then
     /// it is dropped if it is stale, and otherwise only expires, which keeps the mounts below it.
+    /// Returns whether it has been left for a directory that the kernel has refused to move.
     pub fn update_dentry(
         &self,
         parent: InodeNo,
@@ -81,25 +82,26 @@ impl Ops {
         mut lost: Vec<InodeNo>,
         drop_name: impl Fn(InodeNo, &[u8]),
         expire_name: impl Fn(InodeNo, &[u8]),
-    ) {
+    ) -> bool {
         let cached = || lock(&self.state).names.dentries.get(parent, name);
         let stale = cached().filter(|dentry| dentry.is_stale && !lost.contains(&dentry.ino));
         lost.extend(stale.map(|dentry| dentry.ino));
-        for ino in lost {
-            if self.follow_rename(ino, &drop_name).is_err() {
-                self.follow_later(ino, parent, name);
-            }
+        lost.retain(|ino| self.follow_rename(*ino, &drop_name).is_err());
+        for ino in &lost {
+            self.follow_later(*ino, parent, name);
         }
         // Either way the kernel first waits for running readers of the directory, so no stale
         // entry is added to its cache afterwards.
         if !self.take_stale_name(parent, name) {
-            return expire_name(parent, name);
+            expire_name(parent, name);
+            return !lost.is_empty();
         }
         drop_name(parent, name);
         // A lookup may have replaced the stale dentry before that, and getcwd(3) needs the new one.
         if let Some(dentry) = cached().filter(|d| lock(&self.state).inodes.is_dir(d.ino)) {
             self.look_up_cached(dentry.ino);
         }
+        false
     }
 
     /// Moves the dentry of `ino` to its current path, if it is a directory that still has one.

@@ -325,15 +325,16 @@ impl Ops {
         }
     }
 
-    /// Records that the notifier has dropped or expired `name`.
-    pub fn name_notified(&self, parent: InodeNo, name: &[u8]) {
+    /// Records that the notifier has dropped or expired `name`.  One that `is_left` is still in the
+    /// kernel, although the table of dentries lacks it.
+    pub fn name_notified(&self, parent: InodeNo, name: &[u8], is_left: bool) {
         let mut state = lock(&self.state);
         let gates = &mut state.names.gates;
         gates.notified += 1;
         if gates.names.is_settled() || self.invalidations.has_entry(parent, name) {
             return;
         }
-        let is_dropped = state.names.dentries.get(parent, name).is_none();
+        let is_dropped = !is_left && state.names.dentries.get(parent, name).is_none();
         let (gates, name) = (&mut state.names.gates, (parent, name.into()));
         if !is_dropped && !self.can_expire() {
             return gates.names.limit_stale(&name, Ttl::after(SHORT_NAME_TTL));

@@ -73,6 +73,12 @@ fn within<V>(map: &BTreeMap<Name, V>, dir: InodeNo) -> impl Iterator<Item = (&Na
         .take_while(move |(name, _)| name.0 == dir)
 }
 
+fn remove_within<V>(map: &mut BTreeMap<Name, V>, dir: InodeNo) {
+    for name in Vec::from_iter(within(map, dir).map(|(name, _)| name.clone())) {
+        map.remove(&name);
+    }
+}
+
 #[derive(Default)]
 pub struct GateTable {
     /// May have names that the kernel has dropped, until it forgets their inode.
@@ -120,11 +126,10 @@ impl GateTable {
         }
     }
 
-    /// Removes the valid names of a directory that the kernel has forgotten.
+    /// Removes the names of a directory that the kernel has forgotten.
     pub fn remove_dir(&mut self, dir: InodeNo) {
-        for name in Vec::from_iter(within(&self.valid, dir).map(|(name, _)| name.clone())) {
-            self.valid.remove(&name);
-        }
+        remove_within(&mut self.valid, dir);
+        remove_within(&mut self.stale, dir);
     }
 
     /// Marks `name` as stale.  False if it has no TTL.
@@ -248,5 +253,8 @@ mod tests {
         );
         assert!(table.is_gate(dir) && table.release(&name(dir, "b"), true) && !table.is_gate(dir));
         assert_eq!(table.next_gate(dir), Some(InodeNo(6)));
+        assert!(table.set_stale(name(InodeNo(6), "a")) && !table.is_settled());
+        table.remove_dir(InodeNo(6));
+        assert!(table.is_settled());
     }
 }

@@ -24,10 +24,13 @@ use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;
 use crate::raft::read_lease::{Release, SINCE};
+use crate::util::Mutex;
 use common::fs::NodeId;
 use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// The leader excludes what was announced for longer than this.
 const KEPT: Duration = Duration::from_millis(500);
@@ -35,6 +38,21 @@ const KEPT: Duration = Duration::from_millis(500);
 /// the round trip to the most distant holder.
 const NEAR: Duration = Duration::from_millis(1);
 const NEAR_SHARE: u32 = 4;
+/// Most announcements in flight.  More would crowd out the reads on the connection to the leader.
+const IN_FLIGHT_MAX: usize = 8;
+
+pub(super) struct Announcements {
+    /// The result of the last one, and when that was sent.
+    last: Mutex<Option<(CacheScope, Instant)>>,
+    slots: Arc<Semaphore>,
+}
+
+impl Default for Announcements {
+    fn default() -> Self {
+        let (last, slots) = (Mutex::default(), Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
+        Announcements { last, slots }
+    }
+}
 
 impl ReadIndex {
     /// Announces `op`, if that is worthwhile, and returns any wait for the holders.
@@ -42,13 +60,15 @@ impl ReadIndex {
         let (leader, scope) = (self.leader()?, CacheScope::changed_by(op));
         let is_kept =
             |(kept, at): &(CacheScope, Instant)| at.elapsed() < KEPT && kept.covers(&scope);
-        if self.announced.lock().as_ref().is_some_and(is_kept) || !self.is_near(leader) {
+        if self.announced.last.lock().as_ref().is_some_and(is_kept) || !self.is_near(leader) {
             return None;
         }
+        let slot = self.announced.slots.clone().try_acquire_owned().ok()?;
         let (this, op, began) = (self.clone(), op.clone(), Instant::now());
         let mut wait = Box::pin(async move {
             let excluded = this.send_announcement(leader, op).await;
-            *this.announced.lock() = Some((excluded.unwrap_or(scope), began));
+            *this.announced.last.lock() = Some((excluded.unwrap_or(scope), began));
+            drop(slot);
         });
         (&mut wait).now_or_never().is_none().then_some(wait)
     }

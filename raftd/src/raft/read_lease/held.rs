@@ -32,6 +32,8 @@ use tokio::sync::Notify;
 const RENEWED_FOR: Duration = Duration::from_secs(60);
 /// A cache part that is in use is renewed when less than this is left.
 pub const RENEW_AT: Duration = Duration::from_millis(400);
+/// If the excluded contents have more ranges, all are excluded.
+const RANGES_MAX: usize = 1024;
 
 pub struct HeldLease {
     pub(super) state: Mutex<State>,
@@ -77,8 +79,15 @@ impl Default for HeldLease {
 }
 
 fn add(own: &mut LeaseScope, other: &LeaseScope) {
-    own.contents.add(&other.contents);
+    own.contents.add_within(&other.contents, RANGES_MAX);
     own.cache.add(&other.cache);
+}
+
+/// `scope` from a peer, in order and within the limits.
+fn limited(scope: &LeaseScope) -> LeaseScope {
+    let mut limited = LeaseScope::default();
+    add(&mut limited, scope);
+    limited
 }
 
 impl HeldLease {
@@ -111,7 +120,8 @@ impl HeldLease {
 
     /// Gives up `scope` for the leader, and waits until no mount uses it.
     pub async fn narrow(&self, scope: &LeaseScope) {
-        self.exclude(scope);
+        let scope = limited(scope);
+        self.exclude(&scope);
         if let Some(released) = self.release(&scope.cache, None) {
             released.await;
         }
@@ -138,11 +148,12 @@ impl HeldLease {
         (number, asked): (u64, Duration),
         index: u64,
         lengths: LeaseLengths,
-        mut except: LeaseScope,
+        except: LeaseScope,
     ) {
         if number < self.state.lock().number {
             return;
         }
+        let mut except = limited(&except);
         self.recall_for_renewal(&except.cache).await;
         let mut state = self.state.lock();
         if let Some(narrowed) = state.requests.get(&number) {
@@ -197,6 +208,14 @@ mod tests {
         assert_eq!(checks(), [Some(9), None, Some(9)]);
         accept(held.begin_request().unwrap(), 9, Duration::ZERO).await;
         assert_eq!(checks(), [None; 3], "expired on arrival");
+    }
+
+    #[tokio::test]
+    async fn a_scope_beyond_the_limit_excludes_everything() {
+        let held = HeldLease::default();
+        let scattered = InodeSet::of((0..=RANGES_MAX as u64).map(|n| InodeNo(2 * n)));
+        held.narrow(&scattered.into()).await;
+        assert!(held.state.lock().except.contents.is_all());
     }
 
     #[test]

@@ -199,7 +199,7 @@ fn cache_path_resolved_by_new_leader() {
     let (cluster, id) = (&test.cluster, test.cluster.node(test.follower).state().id);
     cluster.inject(SlowDisk(test.follower, ms(100)));
     // The transaction arrives during the election, which the disk prolongs.
-    let writer = test.start_after(ms(200), test.follower, transaction(vec![removal()]));
+    let writer = test.start_after(ms(100), test.follower, transaction(vec![removal()]));
     let transfer = CtlReq::Transfer(Some(id));
     cluster
         .node(test.leader)
