@@ -266,6 +266,9 @@ def storm():
                 # A changed file is cached again only a second later.
                 eventually(lambda of=of, top=top: requests(of, partial(stat_all, top, paths)) < len(paths))
             for pair in fds:
+                # Before Linux 6.2, the names have expired by now.
+                for fd in pair:
+                    stat_all(fd, names)
                 done = threading.Event()
                 readers = [pool.submit(read_until, done, fd, names) for fd in pair]
                 try:
@@ -276,7 +279,8 @@ def storm():
                     reader.result()
 
 
-cached_for_long()
+if KERNEL >= (6, 2):
+    cached_for_long()
 root_without_group_permissions_is_cached()
 recalled_without_a_wait()
 exchanged_in_the_root()

@@ -15,14 +15,20 @@
 //! A node's side: the lease that it holds.  All times are on the boot clock, which keeps running
 //! during a suspend.
 
-use super::caches::{Caches, Holders};
-use super::shares::Shares;
+mod caches;
+mod shares;
+
+pub use caches::{Holder, LocalChange, Release};
+pub use shares::SharedLease;
+
 use super::LENGTH_MAX;
 use crate::env::clock::boottime;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::peer::wire::{LeaseLengths, LeaseScope};
 use crate::util::Mutex;
+use caches::{Caches, Holders};
+use shares::Shares;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -36,8 +42,8 @@ pub const RENEW_AT: Duration = Duration::from_millis(400);
 const RANGES_MAX: usize = 1024;
 
 pub struct HeldLease {
-    pub(super) state: Mutex<State>,
-    pub(super) holders: Holders,
+    state: Mutex<State>,
+    holders: Holders,
     /// The number of reads that a lease has spared a ReadIndex request.
     pub local_reads: AtomicU64,
     /// Signalled when a lease should be requested at once.
@@ -45,20 +51,20 @@ pub struct HeldLease {
 }
 
 #[derive(Default)]
-pub(super) struct State {
+struct State {
     /// The number of the request that has obtained the lease.
-    pub number: u64,
+    number: u64,
     /// The lease holds for state that is as of this log index or later.
-    pub index: u64,
-    pub except: LeaseScope,
-    pub contents_until: Duration,
-    pub cache_until: Duration,
+    index: u64,
+    except: LeaseScope,
+    contents_until: Duration,
+    cache_until: Duration,
     /// For each request in flight: what was given up since, which its reply may not exclude.
     requests: BTreeMap<u64, LeaseScope>,
     last_request: u64,
     reads_until: Duration,
-    pub shares: Shares,
-    pub caches: Caches,
+    shares: Shares,
+    caches: Caches,
 }
 
 pub fn now() -> Duration {

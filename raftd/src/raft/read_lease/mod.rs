@@ -25,10 +25,10 @@
 //!                   --- LeaseNarrowed -->    once no mount uses that
 //! ```
 //!
-//! | Part     | Covers                         | Except       | A mount gets         | Recalled by    |
-//! | -------- | ------------------------------ | ------------ | -------------------- | -------------- |
-//! | contents | all that can be read of inodes | write_set.rs | a share (shares.rs)  | closing a pipe |
-//! | cache    | existing names and permissions | periods.rs   | TTLs (caches.rs)     | a message      |
+//! | Part     | Covers                         | Except       | A mount gets             | Recalled by    |
+//! | -------- | ------------------------------ | ------------ | ------------------------ | -------------- |
+//! | contents | all that can be read of inodes | write_set.rs | a share (held/shares.rs) | closing a pipe |
+//! | cache    | existing names and permissions | periods.rs   | TTLs (held/caches.rs)    | a message      |
 //!
 //! Writes and creates leave the cache part in force.  The contents part ends sooner, because a failed
 //! holder delays nearly every change until then.
@@ -41,20 +41,16 @@
 //! lease.  A new leader assumes for as long that every node has one.  A leader narrows all leases to
 //! nothing before it transfers leadership.  Nodes before version `SINCE` neither get nor grant any.
 
-mod caches;
 mod granted;
 mod held;
 mod periods;
 mod proposed;
-mod shares;
 mod write_set;
 
-pub use caches::{Holder, LocalChange, Release};
 pub use granted::GrantedLeases;
-pub use held::{now, HeldLease, RENEW_AT};
+pub use held::{now, HeldLease, Holder, LocalChange, Release, SharedLease, RENEW_AT};
 pub use periods::delegated_to_others;
 pub use proposed::Proposed;
-pub use shares::SharedLease;
 pub use write_set::{LogProgress, WriteSet};
 
 use super::config::{LEASE, OVERHANG};

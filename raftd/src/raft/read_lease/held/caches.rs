@@ -15,8 +15,7 @@
 //! The names and permissions that mounts cache under the cache part, and their recall before a
 //! change by any node (mount/gates.rs).  fused's overview explains why those two suffice.
 
-use super::held::State;
-use super::{now, HeldLease, RENEW_AT};
+use super::{now, HeldLease, State, RENEW_AT};
 use crate::env::clock::sleep;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
