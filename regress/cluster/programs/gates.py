@@ -123,6 +123,7 @@ def cached_for_long():
 def root_without_group_permissions_is_cached():
     """Linux would otherwise ask for its ACL at each path."""
     make_tree("through", ["f"])
+    os.chown(there, 0, NOBODY - 1)
     os.chmod(there, 0o705)
     paths = [f"{here}/through/f"] * 600
     eventually(lambda: requests(node, partial(stat_all, None, paths)) <= 12)

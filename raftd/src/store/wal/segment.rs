@@ -55,6 +55,9 @@ const SPARES_SHARE: u64 = 16;
 const SPARES_OVER: usize = 2;
 /// Delay between creating two spares that are not needed yet.
 const REFILL_INTERVAL: Duration = Duration::from_secs(10);
+/// A new segment is synced in parts of this size, unless the log has no other to continue in.  The
+/// log's flushes would wait for a whole one: about 0.4 seconds on a disk of 160 MB/s.
+const SYNC_STEP: u64 = 1 << 20;
 /// Delay between attempts to create a spare on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
 /// Segments that are kept open for readers.  A lagging peer reads them one after another.
@@ -562,6 +565,9 @@ impl SegmentPool {
             let len = (self.size - at).min(zeros.len() as u64);
             file.write_all_at(zeros.get(..len as usize).unwrap_or(&zeros), at)?;
             at += len;
+            if at % SYNC_STEP == 0 && self.ready() > KEPT {
+                file.sync_data()?;
+            }
         }
         let salt = random_u64()?;
         file.write_all_at(&encode_header(id, salt, self.size), 0)?;
