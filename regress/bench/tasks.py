@@ -60,6 +60,8 @@ class Task:
     runs: int
     # The aim for the ratio to the fastest other file system.
     target: float
+    # The mode of the mount's root.  Linux asks for its ACL only if the group has permissions.
+    root_mode: int = 0o755
 
 
 def as_nobody(site: Site, *command: str) -> None:
@@ -137,6 +139,7 @@ def readers(site: Site) -> Iterator[None]:
 
 TASKS = {
     "page": Task("pages, 4 a second", serve_page, 0.25, 12, 8),
+    "page-705": Task("the same, root with mode 705", serve_page, 0.25, 12, 8, 0o705),
     "find": Task("find, 2000 files", find, 1.1, 3, 5),
     "git": Task("git status, 2000 files", git_status, 1.1, 3, 5),
     "deploy": Task("120 served files replaced", deploy, 2, 3, 1),
@@ -145,7 +148,10 @@ TASKS = {
 
 def create_site(mounts: Sequence[Path], scratch: Path) -> Site:
     top = Path(tempfile.mkdtemp(dir=mounts[0]))
-    top.chmod(0o755)
+    for directory in top, mounts[0]:
+        directory.chmod(0o755)
+    # A group that no reader is in.
+    os.chown(mounts[0], -1, NOBODY - 1)
     for directory in sorted({(top / name).parent for name in FILES}):
         directory.mkdir(parents=True)
     with ThreadPoolExecutor(8) as pool:
@@ -169,6 +175,7 @@ def measure(task: Task, site: Site, count: Callable[[], int] = int) -> tuple[flo
         task.run(site)
         return time.monotonic() - began, count() - before
 
+    site.written.parent.chmod(task.root_mode)
     if task.run is deploy:
         with readers(site):
             results = [once() for _ in range(task.runs)]
@@ -188,7 +195,8 @@ def main() -> None:
 
     os.umask(0o022)
     ours = create_site([cluster / "n1/mnt", cluster / "n2/mnt"], cluster)
-    local = create_site([cluster, cluster], cluster)
+    disk = Path(tempfile.mkdtemp(dir=cluster))
+    local = create_site([disk, disk], cluster)
     print(f"{'task':<32}{'ms':>10}{'local':>10}{'requests':>10}")
     for task in TASKS.values():
         (seconds, count), (theirs, _) = measure(task, ours, requests), measure(task, local)
