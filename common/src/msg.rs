@@ -184,7 +184,7 @@ pub enum FsOp {
         parent: InodeNo,
         name: Vec<u8>,
     },
-    /// Looks up a name other than "." and "..", under the cache lease or else after a read
+    /// Looks up a name other than "." and "..", under the read lease or else after a read
     /// barrier.  Fails as soon as the quorum is lost.
     LookupLeased {
         parent: InodeNo,
@@ -540,7 +540,7 @@ pub enum RaftdToFused {
     Root(MountRoot),
     /// Asks fused to count its requests for the time of the query, and then to send Load.
     MeasureLoad { number: u64, query: Query },
-    /// Answers `Claim::Gates`, and follows each renewal of the cache lease.  Until this time on the
+    /// Answers `Claim::Gates`, and follows each renewal of the read lease.  Until this time on the
     /// boot clock, a Recall precedes each change of what has been granted.
     CacheLease { until: Duration },
     /// Ends the grants for the names in these directories, and for the permissions of these inodes.

@@ -87,7 +87,7 @@
 //! | local, remote | a change made through this mount; through any other mount                   |
 //! | read barrier  | raftd waits until it has applied all committed entries (ReadIndex)          |
 //! | read lease    | the leader's promise to commit no change that this node's reads would miss  |
-//! | cache lease   | its cache part: the promise for existing names and for permissions only     |
+//! | cache part    | the part of a read lease that covers existing names and permissions         |
 //! | gate          | the attributes of a directory, without which Linux uses none of its names   |
 //! | ticket        | the ID and deadline of a request or deferred reply                          |
 //! | channel       | a socket to raftd: *bulk* for large writes, *control* for everything else   |

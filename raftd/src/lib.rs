@@ -117,7 +117,7 @@
 //! | staged file | a file without a name, which a transaction is to put in place |
 //! | read barrier | a wait until all earlier commits are applied here (Raft's ReadIndex) |
 //! | read lease | replaces read barriers for a time; each fused gets a revocable *share* of it |
-//! | cache lease | the cache part of a read lease: lets a node and its kernel cache existing names and permissions |
+//! | cache part | of a read lease: lets a node and its kernel cache existing names and permissions |
 //! | recovered | has passed its first read barrier since the start |
 //! | delegation | a node's exclusive right to change a set of inodes; *recalled* by others |
 //! | speculative | executed under a delegation, and not yet committed |

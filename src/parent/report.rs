@@ -47,7 +47,7 @@ impl Parent {
             if !is_live || self.conf.mount(mount).is_none() {
                 continue;
             }
-            // Without it, the TTLs of directories end with the cache lease.
+            // Without it, the TTLs of directories end with the read lease.
             let device = self.mounts.get(&mount).and_then(Slot::device);
             if let Some(Ok(notifier)) = device.map(Notifier::open) {
                 (self.raftd).send(ParentToRaftd::NotifierFd(mount), Some(notifier));

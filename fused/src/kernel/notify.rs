@@ -90,8 +90,8 @@ fn notify_entry(ops: &Ops, raw: &File) {
             }
         }
         EntryWork::Entry { parent, name, lost } => {
-            let is_left = ops.update_dentry(parent, &name, lost, drop_name, expire_name);
-            ops.name_notified(parent, &name, is_left);
+            let is_kept = ops.update_dentry(parent, &name, lost, drop_name, expire_name);
+            ops.name_notified(parent, &name, is_kept);
             if ops.take_listed(parent) {
                 let _ = inval_inode(raw, parent, Some(0..u64::MAX));
             }

@@ -237,7 +237,7 @@ pub struct Ops {
     recent_creds: Mutex<cred::RecentCreds>,
     reads: ReadQueue<BackingRead>,
     pub invalidations: Invalidations,
-    /// False on a Linux that accepts attributes which were sent before their invalidation.
+    /// False before Linux 5.10, where a late reply can undo a recall: grants are then ignored.
     pub can_recall: AtomicBool,
     /// The kernel supports FUSE_EXPIRE_ONLY, which invalidates a name without dropping it.
     pub can_expire: AtomicBool,

@@ -68,7 +68,7 @@ impl PressureDetector {
     fn unsaved(&self) -> Option<Baseline> {
         let now = self.baseline?;
         let is_saved = self.saved.is_some_and(|saved| {
-            // After a start, removed data excuses a loss of its size, and new data only a part.
+            // After a restart, removed bytes lower the baseline in full, and added bytes in part.
             let removed = saved.file_bytes.saturating_sub(now.file_bytes);
             let added = now.file_bytes.saturating_sub(saved.file_bytes);
             is_close(saved.size, now.size)

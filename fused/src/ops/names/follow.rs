@@ -74,7 +74,7 @@ enum Walked {
 impl Ops {
     /// Brings the kernel's `name` up to date.  The directories that have `lost` it are moved.  Then
     /// it is dropped if it is stale, and otherwise only expires, which keeps the mounts below it.
-    /// Returns whether it has been left for a directory that the kernel has refused to move.
+    /// Returns true if the name stays cached, because the kernel has refused to move a directory.
     pub fn update_dentry(
         &self,
         parent: InodeNo,

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Gates let Linux keep names and the attributes of files for much longer than a cache lease.
+//! Gates let Linux keep names and the attributes of files for much longer than a read lease.
 //!
 //! Linux checks the search permission of a directory before it uses any name in it, and first waits
 //! for a GETATTR if the directory's attributes are invalid.  Those attributes are thus a *gate* to
@@ -325,16 +325,16 @@ impl Ops {
         }
     }
 
-    /// Records that the notifier has dropped or expired `name`.  One that `is_left` is still in the
+    /// Records that the notifier has dropped or expired `name`.  One that `is_kept` is still in the
     /// kernel, although the table of dentries lacks it.
-    pub fn name_notified(&self, parent: InodeNo, name: &[u8], is_left: bool) {
+    pub fn name_notified(&self, parent: InodeNo, name: &[u8], is_kept: bool) {
         let mut state = lock(&self.state);
         let gates = &mut state.names.gates;
         gates.notified += 1;
         if gates.names.is_settled() || self.invalidations.has_entry(parent, name) {
             return;
         }
-        let is_dropped = !is_left && state.names.dentries.get(parent, name).is_none();
+        let is_dropped = !is_kept && state.names.dentries.get(parent, name).is_none();
         let (gates, name) = (&mut state.names.gates, (parent, name.into()));
         if !is_dropped && !self.can_expire() {
             return gates.names.limit_stale(&name, Ttl::after(SHORT_NAME_TTL));

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Opens and closes gates (gate.rs) as the cache lease allows.  raftd/src/mount/gates.rs is the
+//! Opens and closes gates (gate.rs) as the read lease allows.  raftd/src/mount/gates.rs is the
 //! other side.  Both close all gates before the lease ends, so either may be stopped.
 
 use crate::ops::{Ops, State, Ticket};

@@ -38,7 +38,7 @@ use tokio::sync::Notify;
 const RENEWED_FOR: Duration = Duration::from_secs(60);
 /// A cache part that is in use is renewed when less than this is left.
 pub const RENEW_AT: Duration = Duration::from_millis(400);
-/// If the excluded contents have more ranges, all are excluded.
+/// Above this many ranges, all contents are excluded.
 const RANGES_MAX: usize = 1024;
 
 pub struct HeldLease {
@@ -89,7 +89,7 @@ fn add(own: &mut LeaseScope, other: &LeaseScope) {
     own.cache.add(&other.cache);
 }
 
-/// `scope` from a peer, in order and within the limits.
+/// A peer's `scope`, sorted, and widened if it is too large.
 fn limited(scope: &LeaseScope) -> LeaseScope {
     let mut limited = LeaseScope::default();
     add(&mut limited, scope);
