@@ -19,13 +19,18 @@ use common::imsg::{Imsgbuf, Message, ReadStatus};
 use common::log::{self, reason};
 use common::msg::{FusedToParent, ParentToFused, PARENT_FRAME_MAX};
 use common::proc::{self, Pid};
-use common::sys::poll::{PollFd, PollFlags};
+use common::sys::mount::blocks_lookups;
+use common::sys::poll::{self, PollFd, PollFlags};
 use common::sys::process;
 use common::sys::signal::Signal;
 use common::sys::socket::{set_bufs, socketpair};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
+use std::time::Duration;
+
+/// How long a child may take to confine itself.  A fused then has as long to begin to serve.
+pub const START_LIMIT: Duration = Duration::from_secs(15);
 
 pub type Fused = Child<ParentToFused, FusedToParent>;
 
@@ -35,6 +40,27 @@ pub struct Child<Tx, Rx> {
     /// None once either side has closed it.  That also closes the descriptors in its queue: a
     /// leftover copy of the FUSE device would keep programs waiting for a dead fused.
     chan: Option<Imsgbuf<Tx, Rx>>,
+    /// Instead of `chan`, for a child of the previous parent, whose messages may be of another release.
+    inherited: Option<OwnedFd>,
+}
+
+/// A running child, as one parent passes it to the next.
+pub struct InheritedChild {
+    pub pid: Pid,
+    pub channel: OwnedFd,
+}
+
+impl Fused {
+    pub fn send_hand_over(&mut self) {
+        self.send(ParentToFused::HandOver, None);
+        // After a failure, the child is killed at the deadline.
+        if let Some(Ok(channel)) = self.inherited.as_ref().map(OwnedFd::try_clone) {
+            let mut writer =
+                Imsgbuf::<_, FusedToParent>::continue_writing(channel, PARENT_FRAME_MAX);
+            let _ = writer.compose(&ParentToFused::HandOver, 0, None, &[]);
+            let _ = writer.write();
+        }
+    }
 }
 
 impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
@@ -69,7 +95,49 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
             program,
             pid,
             chan: Some(chan),
+            inherited: None,
         })
+    }
+
+    /// Supervises a child of the previous parent.  Its channel counts as closed.
+    pub fn inherit(program: &'static str, child: InheritedChild) -> Self {
+        Child {
+            program,
+            pid: child.pid,
+            chan: None,
+            inherited: Some(child.channel),
+        }
+    }
+
+    pub fn is_inherited(&self) -> bool {
+        self.inherited.is_some()
+    }
+
+    /// Describes this child for the next parent, with a copy of its channel.
+    pub fn to_inherited(&self) -> Result<InheritedChild, String> {
+        let chan = self.chan.as_ref().filter(|chan| chan.queued_bytes() == 0);
+        let chan = chan.ok_or_else(|| format!("{} does not respond", self.program))?;
+        let (pid, channel) = (self.pid, dup(chan)?);
+        Ok(InheritedChild { pid, channel })
+    }
+
+    /// Waits for `proc::child_confined`, if necessary.  Kills a child that is late.
+    pub fn await_confinement(&mut self) -> Result<(), String> {
+        while let Some(chan) = self.chan.as_ref().filter(|chan| chan.queued_bytes() > 0) {
+            if !blocks_lookups() || !wait_for_child(chan.as_fd(), PollFlags::POLLOUT) {
+                break;
+            }
+            self.flush();
+        }
+        if self
+            .chan
+            .as_ref()
+            .is_none_or(|chan| is_confined(chan.as_fd()))
+        {
+            return Ok(());
+        }
+        self.kill();
+        Err(format!("{} did not start in time", self.program))
     }
 
     /// Queues a message and tries to send it.  A closed channel drops it; wait(2) reports the exit.
@@ -109,7 +177,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
 
     /// Closes the channel, which tells the child to exit.
     pub fn close(&mut self) {
-        self.chan = None;
+        (self.chan, self.inherited) = (None, None);
     }
 
     pub fn is_open(&self) -> bool {
@@ -132,6 +200,21 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         events.set(PollFlags::POLLOUT, chan.queued_bytes() > 0);
         Some(PollFd::new(chan.as_fd(), events))
     }
+}
+
+fn wait_for_child(socket: BorrowedFd<'_>, events: PollFlags) -> bool {
+    poll::wait(socket, events, Some(START_LIMIT)).unwrap_or(false)
+}
+
+/// Where a mount can block lookups, waits until a new child has made its last one.  The child then
+/// writes to `socket`, or has exited.  False if it is late.
+pub fn is_confined(socket: BorrowedFd<'_>) -> bool {
+    !blocks_lookups() || wait_for_child(socket, PollFlags::POLLIN)
+}
+
+pub fn dup(fd: &impl AsFd) -> Result<OwnedFd, String> {
+    let copy = fd.as_fd().try_clone_to_owned();
+    copy.map_err(|e| format!("dup: {}", reason(&e)))
 }
 
 pub fn exec_error(program: &Path, e: &io::Error) -> String {

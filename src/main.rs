@@ -22,6 +22,7 @@
 //!                +- discover   one for each discovery source; runs as nobody
 //!                +- hook       one for each hook; runs its command, as its user
 //!                +- lookup     one for each mount; looks up directories there for its fused
+//!                +- watchdog   on OpenBSD, one for each mount; ends it if it has no fused
 //! ```
 //!
 //! No file data passes through the parent.  A write goes from the kernel to fused, over a
@@ -37,6 +38,7 @@
 //! | `discover`, `srv`  | the discovery processes; decoding DNS SRV answers            |
 //! | `hook`             | the hook process                                             |
 //! | `lookup`           | the lookup process                                           |
+//! | `watchdog`         | the watchdog process, and the FUSE device that it can close  |
 //!
 //! Invariants:
 //!
@@ -47,6 +49,7 @@
 //! - It never accesses a mounted point, not even with stat(2): that could block on fused.
 //! - A mount outlives raftd, fused and, at dfsctl restart, the parent's own program.  For that the
 //!   parent holds its FUSE device and its shared memory, but reads neither.
+//! - On OpenBSD, no path is looked up while a mount has no server (parent/standby.rs).
 //! - Programs must not write to the local disk in place of the cluster.  So a mount that
 //!   no fused can take over stays attached, and the covered directory is immutable.
 //!
@@ -67,6 +70,7 @@ mod mount;
 mod parent;
 mod setup;
 mod srv;
+mod watchdog;
 
 use common::conf::{Conf, CONF_FILE};
 use common::getopt::getopt;

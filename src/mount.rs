@@ -15,16 +15,17 @@
 //! Inspects mount points, and attaches and detaches mounts.  A mounted point is never accessed, not
 //! even with stat(2), which would wait for its fused: the mount table says what is there.
 
+use crate::child::is_confined;
 use crate::covered::{self, Covered};
 use common::conf::Mount;
 use common::fs::IO_MAX;
 use common::log::reason;
 use common::log_warnx;
 use common::proc::{setproctitle, Pid};
-use common::sys::mount::{self, MountEntry, MountFlags, FSTYPE};
+use common::sys::mount::{self, blocks_lookups, MountEntry, MountFlags, FSTYPE};
 use common::sys::poll::{self, PollFlags};
 use common::sys::process::fork_call;
-use common::sys::socket::socketpair;
+use common::sys::socket::{self, socketpair};
 use std::num::NonZeroU32;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -60,16 +61,15 @@ fn top_mount(point: &Path) -> io::Result<Mounted> {
     })
 }
 
-/// Returns the number of dfsd mounts stacked at `point`.
+/// Returns the number of dfsd mounts stacked at the resolved `point`, without looking it up.
 pub fn stacked(point: &Path) -> io::Result<usize> {
-    let point = resolve_parent(point)?;
     let table = mount::mounts()?;
     let is_ours = |entry: &&MountEntry| entry.point == point && entry.fstype == FSTYPE;
     Ok(table.iter().filter(is_ours).count())
 }
 
 /// Resolves symbolic links, as the mount table does, without accessing the last component.
-fn resolve_parent(point: &Path) -> io::Result<PathBuf> {
+pub fn resolve_parent(point: &Path) -> io::Result<PathBuf> {
     match (point.parent(), point.file_name()) {
         (Some(parent), Some(name)) => Ok(parent.canonicalize()?.join(name)),
         _ => Err(io::ErrorKind::InvalidInput.into()),
@@ -161,9 +161,9 @@ pub fn release(point: &Path) {
 }
 
 /// Raises the kernel's readahead from its default of 128 KiB to the size of one READ.  Call this
-/// after fused has answered INIT, which sets the limit.
+/// after fused has answered INIT, which sets the limit.  `point` is resolved.
 pub fn raise_read_ahead(point: &Path) -> io::Result<()> {
-    mount::set_read_ahead(&resolve_parent(point)?, IO_MAX)
+    mount::set_read_ahead(point, IO_MAX)
 }
 
 /// Unmounts all dfsd mounts at `point`, even if they are in use; their pending requests fail.  Does
@@ -194,20 +194,31 @@ pub fn keep_calling_statfs(point: &Path) -> io::Result<OwnedFd> {
     let (ours, theirs) = socketpair()?;
     fork_call(Some(theirs), || {
         setproctitle("statfs");
+        // Another mount may be without a server before this one has handed over.
+        let root = blocks_lookups()
+            .then(|| covered::open_dir(point).ok())
+            .flatten();
         let stdin = io::stdin();
+        let _ = socket::send(stdin.as_fd(), &[io::IoSlice::new(&[0])], None);
         loop {
-            let _ = mount::statfs(point);
+            let _ = mount::statfs(point, root.as_ref());
             let is_closed = poll::wait(stdin.as_fd(), PollFlags::POLLIN, Some(STATFS_INTERVAL));
             if is_closed.unwrap_or(true) {
                 return 0;
             }
         }
     })?;
+    // A late helper still works for a single mount.
+    is_confined(ours.as_fd());
     Ok(ours)
 }
 
 /// Aborts the FUSE connection of dfsd's mount at `point`, which stays attached as a dead mount.
 pub fn abort(point: &Path) -> io::Result<()> {
+    // There the last close of the device does that, and `top_mount` could block until then.
+    if blocks_lookups() {
+        return Ok(());
+    }
     match top_mount(point)? {
         Mounted::Dfsd => mount::abort(point),
         Mounted::Nothing | Mounted::Other => Ok(()),

@@ -266,6 +266,12 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         Imsgbuf { r, w }
     }
 
+    /// Returns the sending half of a channel on which an earlier program has sent the version frame.
+    /// Only for messages whose encoding never changes.
+    pub fn continue_writing(fd: OwnedFd, max_frame: usize) -> ImsgWriter<Tx> {
+        ImsgWriter::without_version(Arc::new(fd), max_frame)
+    }
+
     /// Allows sending and receiving file descriptors.
     pub fn allow_fdpass(&mut self) {
         self.r.allow_fdpass();

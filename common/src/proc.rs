@@ -18,9 +18,11 @@
 //! | -------------------------------- | ---------------------------------------------- |
 //! | socketpair, `spawn`              | `child_init`: log, descriptor 3, signals       |
 //! | sends configuration, descriptors | `drop_privileges`: chroot, groups, gid, uid    |
+//! | on OpenBSD, waits for the child  | `child_confined`                               |
 //! | sends Startup; its loop, `reap`  | title, pledge, `child_ready`, its loop         |
 //! | closes the channel               | sees the end of descriptor 3, and exits        |
 
+use crate::imsg::{Imsgbuf, Message};
 use crate::sys::privilege::{self, User};
 use crate::sys::signal::{self, Signal};
 use crate::sys::{daemon, process, title};
@@ -118,6 +120,16 @@ pub fn child_init(name: &'static str, debug: bool, verbose: bool) -> OwnedFd {
         signal::ignore(sig).unwrap_or_else(|err| crate::fatal!(err, "signal"));
     }
     chan
+}
+
+/// Tells the parent that this child will look up no more paths outside its chroot, by sending the
+/// version frame.  Until Startup arrives, it may be a standby (src/parent/standby.rs).
+pub fn child_confined<Tx: Message, Rx: Message>(channel: &mut Imsgbuf<Tx, Rx>) {
+    if crate::sys::mount::blocks_lookups() {
+        title::set("standby");
+    }
+    // If the parent is gone, the next read tells.
+    let _ = channel.flush_blocking();
 }
 
 /// Ends a child's startup.  Without `debug`, errors no longer go to the stderr of the command that

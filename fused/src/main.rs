@@ -115,7 +115,7 @@ use crate::util::{linger, spawn};
 use common::imsg::Imsgbuf;
 use common::log::{exit, use_timer_thread};
 use common::msg::{FusedToParent, GATE_MARGIN, PARENT_FRAME_MAX};
-use common::proc::{child_init, child_ready, drop_privileges, setproctitle};
+use common::proc::{child_confined, child_init, child_ready, drop_privileges, setproctitle};
 use common::sys::pending::Processes;
 use common::sys::pledge::pledge_child;
 use common::sys::rlimit::raise_nofile;
@@ -204,9 +204,7 @@ fn main() {
     }
     let mut parent = Imsgbuf::new(fd, PARENT_FRAME_MAX);
     parent.allow_fdpass();
-    if let Err(e) = parent.flush_blocking() {
-        fatal!(e, "dfsd: cannot send");
-    }
+    child_confined(&mut parent);
     let (mut orders, parent) = parent.into_split();
     let (setup, parent) = (parent::receive(&mut orders), ParentSender::new(parent));
     let point = setup.mount.point.display().to_string();

@@ -17,7 +17,7 @@
 use crate::util::{linger, lock};
 use common::conf::Mount;
 use common::imsg::{ImsgReader, ImsgWriter, Message};
-use common::log::log_setverbose;
+use common::log::{exit, log_setverbose};
 use common::msg::{ChannelKind, FusedToParent, ParentToFused};
 use common::{fatal, fatalx};
 use std::fmt::Display;
@@ -68,7 +68,8 @@ pub fn receive(parent: &mut ParentReader) -> Setup {
     let (mut mount, mut control, mut bulk, mut device) = (None, None, None, None);
     let (mut lookups, mut saved_state) = (None, None);
     loop {
-        let mut imsg = received(parent.recv_blocking()).unwrap_or_else(|| exit_lost_parent());
+        // The parent no longer needs this process, or has logged why it exits.
+        let mut imsg = received(parent.recv_blocking()).unwrap_or_else(|| exit(0));
         match imsg.msg {
             ParentToFused::ReconfMount(conf) => mount = Some(conf),
             ParentToFused::SocketIpc { channel } => match channel {
@@ -81,6 +82,7 @@ pub fn receive(parent: &mut ParentReader) -> Setup {
                 saved_state = Some((received(imsg.take_fd()), is_successor));
             }
             ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
+            ParentToFused::WatchdogFd => std::mem::forget(received(imsg.take_fd())),
             ParentToFused::Startup => break,
             ParentToFused::HandOver => unexpected(&imsg.msg),
         }

@@ -51,8 +51,8 @@ const WORKERS_MAX: usize = 4;
 const SALVAGE_FILES: usize = 16;
 
 /// Runs a salvage (-s), an offline export (-o), a check before a restart (-V, -n), or else the
-/// daemon: receives its configuration and sockets from the parent, drops privileges, opens the data
-/// directory and serves until told to stop.
+/// daemon: receives its configuration from the parent, drops privileges, waits for its sockets,
+/// opens the data directory and serves until told to stop.
 fn main() {
     proc::abort_on_panic();
     sys::memory::limit_arenas();
@@ -72,7 +72,7 @@ fn main() {
     start_sync_process();
     let mut channel = ParentChannel::new(fd, PARENT_FRAME_MAX);
     channel.allow_fdpass();
-    let startup = parent::startup(&mut channel);
+    let conf = parent::read_conf(&mut channel);
 
     // The last steps as root: raise the descriptor limit and enter the chroot.
     sys::memory::open_maps();
@@ -81,7 +81,9 @@ fn main() {
         NOFILE_LEAST
     });
     let part = (files / PARTS).clamp(1, PART_MAX) as usize;
-    proc::drop_privileges(&startup.conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
+    proc::drop_privileges(&conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
+    proc::child_confined(&mut channel);
+    let startup = parent::startup(&mut channel);
     proc::setproctitle("raft engine");
     pledge();
     common::log::use_timer_thread();

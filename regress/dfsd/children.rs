@@ -25,6 +25,7 @@ mod dir;
 mod kernel;
 mod restart;
 mod restart_faults;
+mod standby;
 
 use common::sys::mount::detaches_dead;
 use dir::{

@@ -248,15 +248,24 @@ impl Running {
         status.expect("status")
     }
 
-    /// The process ids of its children with that program name.
+    /// The process ids of its children with that program name, apart from standbys.
     pub fn children(&self, program: &str) -> Vec<u32> {
+        self.find_children(program, false)
+    }
+
+    pub fn standbys(&self, program: &str) -> Vec<u32> {
+        self.find_children(program, true)
+    }
+
+    fn find_children(&self, program: &str, is_standby: bool) -> Vec<u32> {
         let ppid = self.pid().to_string();
         let out = Command::new("ps")
-            .args(["-A", "-o", "pid=,ppid=,comm="])
+            .args(["-A", "-o", "pid=,ppid=", "-o", "ucomm=", "-o", "args="])
             .output()
             .expect("ps");
         let out = String::from_utf8_lossy(&out.stdout).into_owned();
         out.lines()
+            .filter(|line| line.contains(": standby") == is_standby)
             .filter_map(|line| {
                 let mut fields = line.split_whitespace();
                 let (pid, parent, comm) = (fields.next()?, fields.next()?, fields.next()?);

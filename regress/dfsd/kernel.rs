@@ -18,7 +18,7 @@
 use super::*;
 use std::collections::BTreeMap;
 
-fn skip(test: &str) -> bool {
+pub fn skip(test: &str) -> bool {
     if super::skip(test) {
         return true;
     }
@@ -30,7 +30,7 @@ fn skip(test: &str) -> bool {
 }
 
 /// Starts dfsd under strace with these options.
-fn start_traced(dir: &Dir, options: &[&str]) -> Running {
+pub fn start_traced(dir: &Dir, options: &[&str]) -> Running {
     let dfsd = dir.dfsd_with(install_children(dir));
     let mut strace = Command::new("strace");
     // dfsd stays our child.
@@ -42,7 +42,7 @@ fn start_traced(dir: &Dir, options: &[&str]) -> Running {
     Running::start(strace)
 }
 
-fn trace(dir: &Dir) -> std::path::PathBuf {
+pub fn trace(dir: &Dir) -> std::path::PathBuf {
     dir.path.join("trace")
 }
 

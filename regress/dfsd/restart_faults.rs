@@ -23,15 +23,19 @@ const BUSY: &str = "another such command is running: try again later";
 const STOPPED: &str = "dfsd has stopped: see the log";
 
 /// A node whose programs can be replaced, with a file that stays open.
-struct Node {
-    dfsd: Running,
-    file: OpenFile,
-    dir: Dir,
+pub struct Node {
+    pub dfsd: Running,
+    pub file: OpenFile,
+    pub dir: Dir,
 }
 
 impl Node {
     /// Returns None if the test is skipped.
     fn start(test: &str) -> Option<Node> {
+        Node::start_with(test, &[])
+    }
+
+    pub fn start_with(test: &str, variables: &[(&str, &str)]) -> Option<Node> {
         if skip(test) {
             return None;
         }
@@ -41,6 +45,7 @@ impl Node {
         let mut command = Command::new(program);
         command.arg("-df").arg(dir.path.join("conf"));
         command.env("DFSD_LIBEXEC", &dir.path);
+        command.envs(variables.iter().copied());
         let mut dfsd = Running::start(command);
         dfsd.wait_for("serving");
         wait_current(&dir);
@@ -49,7 +54,7 @@ impl Node {
     }
 
     /// Replaces `program` by a script that runs `commands` and then the real one.
-    fn install(&self, program: &str, commands: &str) {
+    pub fn install(&self, program: &str, commands: &str) {
         let (real, path) = (bin().join(program), self.dir.path.join(program));
         let text = format!("#!/bin/sh\n{commands}\nexec '{}' \"$@\"\n", real.display());
         let _ = fs::remove_file(&path);
@@ -59,7 +64,7 @@ impl Node {
         );
     }
 
-    fn request(&self) -> Child {
+    pub fn request(&self) -> Child {
         let mut command = Command::new(built!("CARGO_BIN_EXE_dfsctl"));
         command.arg("-s").arg(self.dir.socket()).arg("restart");
         command.stdout(Stdio::null()).stderr(Stdio::piped());
@@ -95,7 +100,7 @@ impl Node {
     }
 }
 
-fn must_fail(request: Child, why: &str) {
+pub fn must_fail(request: Child, why: &str) {
     let out = request.wait_with_output().expect("wait");
     assert!(text(&out).contains(why), "no \"{why}\" in: {}", text(&out));
     assert_eq!(out.status.code(), Some(1));

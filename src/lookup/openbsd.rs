@@ -38,6 +38,8 @@ use std::thread;
 pub fn serve(point: &Path, mut socket: UnixStream) {
     raise_nofile(2 * OPEN_MAX as u64).unwrap_or_else(|e| fatal!(e, "setrlimit"));
     pledge("stdio rpath").unwrap_or_else(|e| fatal!(e, "cannot be confined: pledge"));
+    // The parent waits for this byte.
+    let _ = socket.write_all(&[0]);
     // close(2) blocks while a program has the directory locked, and that program may be waiting for
     // the next request.  So another thread closes.
     let (closer, closes) = mpsc::channel::<Dir>();

@@ -20,21 +20,21 @@
 //! the program, or when the mount is aborted.
 
 use super::lookup::Lookup;
-use super::slot::{Running, Session, Slot, State};
-use super::Parent;
-use crate::child::{channel_pair, Fused};
+use super::slot::{Device, Running, Server, Session, Slot, State};
+use super::{Exec, Parent};
+use crate::child::{channel_pair, dup, Fused, START_LIMIT};
 use crate::mount;
+use crate::watchdog::WatchedDevice;
 use common::conf::{Mount, MountId};
 use common::ctl::CtlResult;
-use common::log::reason;
+use common::log::{log_verbose, reason};
 use common::msg::{ChannelKind, FusedToParent, MountKey, ParentToFused, BULK_BUF, CONTROL_BUF};
 use common::proc::{Exit, Pid};
+use common::sys::mount::blocks_lookups;
 use common::{log_debug, log_info, log_warnx};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-/// How long a new fused may take to answer the kernel's INIT request, or to take over.
-const START_LIMIT: Duration = Duration::from_secs(15);
 /// How often each fused is checked for an exit that wait(2) has not reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A mount is given up when this many successors in a row crash within `CRASH_WINDOW` of their
@@ -63,17 +63,18 @@ fn connect(fused: &mut Fused, key: MountKey) -> Result<PendingChannels, String> 
     Ok(PendingChannels { key, sockets })
 }
 
+/// Starts a fused and its lookup process for `m`.  They wait for `Parent::promote`.
+pub fn spawn(m: &Mount, debug: bool) -> Result<Server, String> {
+    let mut fused = Fused::start("fused", debug)?;
+    let lookup = Lookup::start(m, &mut fused, debug)?;
+    fused.await_confinement()?;
+    Ok((fused, lookup))
+}
+
 impl Running {
-    /// Gives a new fused the device, which must be mounted, and tells it to start.
-    pub fn begin(
-        (mut fused, lookup): (Fused, Option<Lookup>),
-        session: Session,
-        is_successor: bool,
-    ) -> Result<Self, String> {
-        fused.send(ParentToFused::FuseFd, Some(super::dup(&session.device)?));
-        fused.send(ParentToFused::Startup, None);
+    pub fn new((fused, lookup): Server, session: Session, is_successor: bool) -> Running {
         let since = Instant::now();
-        Ok(Running {
+        Running {
             fused,
             lookup,
             key: session.key,
@@ -81,9 +82,10 @@ impl Running {
             since,
             is_successor,
             serving: false,
+            is_connected: false,
             check_at: since + CHECK_INTERVAL,
             hand_over: None,
-        })
+        }
     }
 
     /// Returns the session if a successor should follow this fused.  `exit` is None if unknown.
@@ -114,24 +116,36 @@ impl Slot {
 }
 
 impl Parent {
-    /// Starts a fused and its lookup process, and sends it everything but the device.
-    pub fn spawn_fused(
+    /// Gives a new fused the session, whose device must be mounted, and tells it to start.  This
+    /// looks up no path.
+    pub fn promote(
         &mut self,
         m: &Mount,
-        session: &Session,
+        (mut fused, lookup): Server,
+        mut session: Session,
         is_successor: bool,
-    ) -> Result<(Fused, Option<Lookup>), String> {
-        let mut fused = Fused::start("fused", self.options.debug)?;
-        fused.send(ParentToFused::ReconfMount(m.clone()), None);
+    ) -> Result<Running, String> {
+        let (device, saved_state) = (session.copy_device()?, dup(&session.saved_state)?);
         let channels = connect(&mut fused, session.key)?;
-        let lookup = Lookup::start(m, &mut fused, self.options.debug)?;
-        let saved_state = super::dup(&session.saved_state)?;
-        fused.send(
-            ParentToFused::SavedStateFd { is_successor },
-            Some(saved_state),
-        );
+        if blocks_lookups() {
+            let (watched, socket) = WatchedDevice::new(dup(&device)?, &m.point)?;
+            session.device = Device::Watched(watched);
+            fused.send(ParentToFused::WatchdogFd, Some(socket));
+        }
+        for (msg, fd) in [
+            (ParentToFused::ReconfMount(m.clone()), None),
+            (ParentToFused::LogVerbose(log_verbose()), None),
+            (
+                ParentToFused::SavedStateFd { is_successor },
+                Some(saved_state),
+            ),
+            (ParentToFused::FuseFd, Some(device)),
+            (ParentToFused::Startup, None),
+        ] {
+            fused.send(msg, fd);
+        }
         self.pending_channels.insert(m.id, channels);
-        Ok((fused, lookup))
+        Ok(Running::new((fused, lookup), session, is_successor))
     }
 
     /// Starts a successor for every paused mount.
@@ -145,11 +159,12 @@ impl Parent {
         let (Some(m), Some(slot)) = (self.conf.mount(id).cloned(), self.mounts.get_mut(&id)) else {
             return;
         };
-        let State::Paused(session) = std::mem::replace(&mut slot.state, State::Detached) else {
+        let State::Paused(mut session) = std::mem::replace(&mut slot.state, State::Detached) else {
             return;
         };
-        let fused = self.spawn_fused(&m, &session, true);
-        let started = fused.and_then(|fused| Running::begin(fused, session, true));
+        let standby = session.standby.take();
+        let server = standby.map_or_else(|| spawn(&m, self.options.debug), Ok);
+        let started = server.and_then(|server| self.promote(&m, server, session, true));
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
@@ -172,6 +187,9 @@ impl Parent {
             return;
         };
         run.check_at = now + CHECK_INTERVAL;
+        if let Some(Device::Watched(watched)) = run.session.as_mut().map(|it| &mut it.device) {
+            watched.start(&slot.point);
+        }
         let pid = run.fused.pid;
         if run.fused.is_zombie() {
             // Its exit status may have become available just now.
@@ -188,9 +206,12 @@ impl Parent {
         }
     }
 
-    /// Handles the exit of `pid` if it is the lookup process of a running fused.
-    pub fn lookup_exited(&mut self, pid: Pid, exit: Exit) {
+    /// Handles the exit of `pid` if it is the watchdog or the lookup process of a running fused.
+    pub fn helper_exited(&mut self, pid: Pid, exit: Exit) {
         for slot in self.mounts.values_mut() {
+            if let Some(Device::Watched(watched)) = slot.session_mut().map(|it| &mut it.device) {
+                watched.pid.take_if(|watchdog| *watchdog == pid);
+            }
             let State::Running(run) = &mut slot.state else {
                 continue;
             };
@@ -214,6 +235,13 @@ impl Parent {
         };
         // Its last message may be Ready or HandedOver.
         self.dispatch_fused(id);
+        // That message of an inherited fused is not read.
+        let is_done = |slot: &&mut Slot| slot.fused().is_some_and(Fused::is_inherited);
+        if let (Some(slot), Some(Exit::Exited(0))) =
+            (self.mounts.get_mut(&id).filter(is_done), exit)
+        {
+            slot.pause();
+        }
         match self.mounts.get_mut(&id).map(|slot| &mut slot.state) {
             Some(State::Stopping(stop)) => {
                 stop.fused = None;
@@ -249,7 +277,7 @@ impl Parent {
         let (is_successor, is_handing_over) = (run.is_successor, run.hand_over.is_some());
         if let Some(session) = run.into_session(exit) {
             (slot.state, slot.failure) = (State::Paused(session), None);
-            if !is_handing_over {
+            if !is_handing_over || self.exec == Exec::Done {
                 self.start_successor(id);
             }
         } else if slot.clients.is_empty() {
@@ -306,7 +334,7 @@ impl Parent {
                 log_info!("mount {point}: taken over");
             }
             log_info!("mount {point}: serving");
-            if let Err(e) = mount::raise_read_ahead(&slot.point) {
+            if let Err(e) = mount::raise_read_ahead(&slot.resolved) {
                 log_debug!("mount {point}: read-ahead: {e}");
             }
             self.answer_waiting(id, CtlResult::Ok);

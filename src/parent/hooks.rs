@@ -126,7 +126,8 @@ impl HookSlot {
 impl Parent {
     /// Whether there is a raftd that new hook processes can serve.
     fn may_start_hooks(&self) -> bool {
-        self.stop == Stop::No && self.restart.is_none() && self.is_raftd_running()
+        let has_raftd = self.restart.is_none() && self.is_raftd_running();
+        self.stop == Stop::No && has_raftd && self.may_look_up()
     }
 
     /// Brings the processes in line with the configuration.  Unchanged hooks are left alone.

@@ -28,11 +28,15 @@
 //! |                | `data`, `cluster`    | as in the old configuration                          |
 //! |                | `next_key`           | the `MountKey` for the next mount(2)                 |
 //! |                | `journal`            | the descriptor of raftd's journal                    |
+//! |                | `raftd`, `channel`   | if raftd still runs: its pid, and its channel        |
+//! |                | `control`            | with those: the descriptor of the control socket     |
 //! |                | `mounts`             | the number of mounts, which are numbered from 0      |
 //! | DFSD_RESTART_n | `point`              | the mount point                                      |
-//! |                | `status`             | paused, lost, dismissed or detached                  |
-//! |                | `key`                | if paused: its `MountKey`                            |
-//! |                | `device`, `mirror`   | if paused: descriptors of the device and saved state |
+//! |                | `status`             | running, paused, lost, dismissed or detached         |
+//! |                | `key`                | if running or paused: its `MountKey`                 |
+//! |                | `device`, `mirror`   | with that: descriptors of the device and saved state |
+//! |                |                      | (if running, of the socket of src/watchdog.rs)       |
+//! |                | `fused`, `channel`   | if running: its pid, and its channel                 |
 //! |                | `covered`            | protected or writable                                |
 //! |                | `dead_below`         | the number of dead mounts underneath                 |
 //! |                | `subtree`            | as in the old configuration                          |
@@ -40,14 +44,18 @@
 //! |                |                      | nodev, noexec, noatime, strict, local_lock,          |
 //! |                |                      | snapshots_root, snapshots_public                     |
 //!
+//! Children still run only if the reader has announced `preflight::INHERITS_CHILDREN`.
+//!
 //! The check before the restart gets DFSD_RESTART_CHECK, with `version`, and with `listen` and
 //! `socket` as in the old configuration.
 
-use super::slot::Session;
+use super::slot::{Device, Session};
+use crate::child::{dup, InheritedChild};
 use crate::covered::Covered;
 use common::conf::{Conf, Mount, SnapshotAccess};
 use common::log::reason;
 use common::msg::MountKey;
+use common::proc::Pid;
 use common::sys::process;
 use std::collections::BTreeSet;
 use std::env;
@@ -75,6 +83,8 @@ pub struct Inherited {
     pub cluster: String,
     pub next_key: MountKey,
     pub journal: OwnedFd,
+    /// A raftd that still runs, and its control socket.
+    pub raftd: Option<(InheritedChild, OwnedFd)>,
     pub mounts: Vec<InheritedMount>,
 }
 
@@ -86,8 +96,48 @@ pub struct InheritedMount {
     pub options: MountOptions,
 }
 
+/// What is passed on of a `Session`.
+pub struct Passed {
+    key: MountKey,
+    device: OwnedFd,
+    saved_state: OwnedFd,
+}
+
+impl Passed {
+    pub fn of(session: &Session, device: OwnedFd) -> Result<Passed, String> {
+        let (key, saved_state) = (session.key, dup(&session.saved_state)?);
+        Ok(Passed {
+            key,
+            device,
+            saved_state,
+        })
+    }
+
+    pub fn into_session(self, kind: fn(OwnedFd) -> Device) -> Session {
+        Session::new(self.key, kind(self.device), self.saved_state)
+    }
+
+    fn encode(&self) -> String {
+        let (device, mirror) = (self.device.as_raw_fd(), self.saved_state.as_raw_fd());
+        format!("key={} device={device} mirror={mirror}", self.key.0)
+    }
+
+    fn decode(fields: &Fields) -> Result<Passed, String> {
+        Ok(Passed {
+            key: MountKey(fields.parse("key")?),
+            device: fields.fd("device")?,
+            saved_state: fields.fd("mirror")?,
+        })
+    }
+}
+
+fn encode_child(name: &str, child: &InheritedChild) -> String {
+    format!("{name}={} channel={}", child.pid, child.channel.as_raw_fd())
+}
+
 pub enum Status {
-    Paused(Session),
+    Running(Passed, InheritedChild),
+    Paused(Passed),
     /// A dead mount that was waiting for its replacement.
     Lost,
     /// Detached by mount_dfs -u.
@@ -184,6 +234,16 @@ impl Fields {
         }
     }
 
+    fn child(&self, name: &str) -> Result<InheritedChild, String> {
+        // kill(2) takes other numbers for groups of processes.
+        let pid = Some(self.parse(name)?).filter(|pid| *pid > 1);
+        let pid = Pid::from_raw(pid.ok_or_else(|| self.invalid(name))?);
+        Ok(InheritedChild {
+            pid,
+            channel: self.fd("channel")?,
+        })
+    }
+
     fn fd(&self, name: &str) -> Result<OwnedFd, String> {
         let fd = (self.take_fd)(self.parse(name)?);
         fd.map_err(|e| format!("{}: {name}: {}", self.variable, reason(&e)))
@@ -220,12 +280,14 @@ impl InUse {
 impl InheritedMount {
     fn encode(&self) -> String {
         let status = match &self.status {
-            Status::Paused(session) => format!(
-                "paused key={} device={} mirror={}",
-                session.key.0,
-                session.device.as_raw_fd(),
-                session.saved_state.as_raw_fd()
-            ),
+            Status::Running(passed, fused) => {
+                format!(
+                    "running {} {}",
+                    passed.encode(),
+                    encode_child("fused", fused)
+                )
+            }
+            Status::Paused(passed) => format!("paused {}", passed.encode()),
             Status::Lost => "lost".into(),
             Status::Dismissed => "dismissed".into(),
             Status::Detached => "detached".into(),
@@ -246,12 +308,8 @@ impl InheritedMount {
 
     fn decode(fields: &Fields) -> Result<InheritedMount, String> {
         let status = match fields.parse::<String>("status")?.as_str() {
-            "paused" => Status::Paused(Session {
-                key: MountKey(fields.parse("key")?),
-                device: fields.fd("device")?,
-                saved_state: fields.fd("mirror")?,
-                crashes: 0,
-            }),
+            "running" => Status::Running(Passed::decode(fields)?, fields.child("fused")?),
+            "paused" => Status::Paused(Passed::decode(fields)?),
             "lost" => Status::Lost,
             "dismissed" => Status::Dismissed,
             "detached" => Status::Detached,
@@ -296,7 +354,7 @@ impl Inherited {
 
     /// Returns the variables, and the descriptors that they name.
     pub fn encode(&self) -> (Vec<(String, String)>, Vec<BorrowedFd<'_>>) {
-        let head = format!(
+        let mut head = format!(
             "version={VERSION} file={} verbose={} data={} cluster={} next_key={} journal={} \
              mounts={}",
             escape(&self.file),
@@ -307,11 +365,23 @@ impl Inherited {
             self.journal.as_raw_fd(),
             self.mounts.len()
         );
-        let (mut variables, mut fds) = (vec![(VARIABLE.into(), head)], vec![self.journal.as_fd()]);
+        let mut fds = vec![self.journal.as_fd()];
+        if let Some((raftd, control)) = &self.raftd {
+            head += &format!(
+                " {} control={}",
+                encode_child("raftd", raftd),
+                control.as_raw_fd()
+            );
+            fds.extend([raftd.channel.as_fd(), control.as_fd()]);
+        }
+        let mut variables = vec![(VARIABLE.into(), head)];
         for (n, m) in self.mounts.iter().enumerate() {
             variables.push((format!("{VARIABLE}_{n}"), m.encode()));
-            if let Status::Paused(session) = &m.status {
-                fds.extend([session.device.as_fd(), session.saved_state.as_fd()]);
+            if let Status::Running(passed, _) | Status::Paused(passed) = &m.status {
+                fds.extend([passed.device.as_fd(), passed.saved_state.as_fd()]);
+            }
+            if let Status::Running(_, fused) = &m.status {
+                fds.push(fused.channel.as_fd());
             }
         }
         (variables, fds)
@@ -334,6 +404,10 @@ impl Inherited {
             cluster: head.parse("cluster")?,
             next_key: MountKey(head.parse("next_key")?),
             journal: head.fd("journal")?,
+            raftd: match head.bytes("raftd") {
+                Ok(_) => Some((head.child("raftd")?, head.fd("control")?)),
+                Err(_) => None,
+            },
             mounts: mounts.collect::<Result<_, _>>()?,
         })
     }
@@ -394,9 +468,31 @@ mod tests {
     }
 
     #[test]
+    fn running_children_are_read_and_written() {
+        let running = "status=running fused=51 channel=10";
+        let inherited = decode("status=paused", running).unwrap();
+        let Status::Running(_, fused) = &inherited.mounts[0].status else {
+            panic!("not running");
+        };
+        let want = format!(" fused=51 channel={} ", fused.channel.as_raw_fd());
+        assert!(inherited.encode().0[1].1.contains(&want));
+
+        let inherited = decode("mounts=2", "mounts=0 raftd=52 channel=11 control=12").unwrap();
+        let (variables, fds) = inherited.encode();
+        let [channel, control] = [1, 2].map(|n| fds[n].as_raw_fd());
+        let want = format!(" raftd=52 channel={channel} control={control}");
+        assert!(variables[0].1.ends_with(&want));
+    }
+
+    #[test]
     fn errors_name_the_field() {
         for (from, to, error) in [
             ("version=1", "version=2", "DFSD_RESTART: unknown version 2"),
+            (
+                "=paused",
+                "=running fused=-1",
+                "DFSD_RESTART_0: fused: missing or invalid",
+            ),
             ("%ff", "%f", "DFSD_RESTART_0: point: missing or invalid"),
             ("=8", "=x", "DFSD_RESTART_0: device: missing or invalid"),
             ("ts=2", "ts=3", "DFSD_RESTART_2: status: missing or invalid"),

@@ -15,7 +15,7 @@
 //! Starts the lookup process of each fused (src/lookup.rs), and on Linux starts it again when it
 //! dies.  On OpenBSD fused cannot serve without it and exits, and the successor gets a new one.
 
-use crate::child::{channel_pair, exec_error, Fused};
+use crate::child::{channel_pair, exec_error, is_confined, Fused};
 use crate::lookup::FLAG;
 use common::conf::Mount;
 use common::log::reason;
@@ -24,6 +24,9 @@ use common::msg::ParentToFused;
 use common::proc::Pid;
 use common::sys::mount::LOSES_PARENTS;
 use common::sys::process::spawn_as;
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -57,7 +60,11 @@ fn spawn(point: &Path, fused: &mut Fused, debug: bool) -> Result<Pid, String> {
     args.extend(debug.then_some("-d"));
     let pid = spawn_as(program, Path::new("dfsd"), &args, theirs, debug);
     let pid = pid.map_err(|e| exec_error(program, &e))?;
-    fused.send(ParentToFused::LookupFd, Some(ours));
+    let mut ours = File::from(ours);
+    if LOSES_PARENTS && !(is_confined(ours.as_fd()) && ours.read_exact(&mut [0]).is_ok()) {
+        return Err("the lookup process did not start".into());
+    }
+    fused.send(ParentToFused::LookupFd, Some(ours.into()));
     Ok(pid)
 }
 

@@ -21,6 +21,7 @@
 //! | `respawn`            | starting raftd, and starting it again                      |
 //! | `slot`, `mounts`     | the state of a mount; attaching and detaching it           |
 //! | `fused`              | starting a fused, its messages, and its successor          |
+//! | `standby`            | on OpenBSD, starting successors in advance                 |
 //! | `hooks`, `lookup`    | the hook and lookup processes                              |
 //! | `reload`             | SIGHUP and dfsctl reload                                   |
 //! | `restart`, `inherit` | dfsctl restart; what one parent passes to the next         |
@@ -41,22 +42,24 @@ mod respawn;
 mod restart;
 mod restart_check;
 mod slot;
+mod standby;
 
 pub use inherit::Inherited;
 
-use crate::child::Child;
+use crate::child::{dup, Child};
 use crate::setup::{self, EMPTY};
 use crate::{config, discover, mount};
 use common::conf::{Conf, Mount, MountId, Secret};
 use common::log::{self, reason};
-use common::msg::{MountKey, ParentToRaftd, RaftdToParent};
+use common::msg::MountKey;
 use common::proc;
 use common::sys::daemon;
 use common::sys::poll::{PollFd, PollFlags};
 use common::sys::privilege::User;
 use common::sys::signal::{Signal, Signals};
 use common::{fatal, log_info, log_warn, log_warnx};
-use respawn::{raftd_descriptors, RaftdState};
+use raftd::Raftd;
+use respawn::RaftdState;
 use slot::Slot;
 use std::collections::BTreeMap;
 use std::fs;
@@ -95,10 +98,24 @@ pub enum Stop {
     Raftd,
 }
 
+/// When a restart executes the installed dfsd.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Exec {
+    Last,
+    First,
+    /// The previous parent has done so first, and not all successors serve yet.
+    Done,
+}
+
 pub struct Parent {
     options: Options,
     conf: Conf,
-    raftd: Child<ParentToRaftd, RaftdToParent>,
+    raftd: Raftd,
+    standby_raftd: Option<Raftd>,
+    /// No standby is started before this time.
+    standby_at: Instant,
+    /// Each raftd accepts on this socket.  Between two, it keeps a second dfsd from starting.
+    control: OwnedFd,
     raftd_state: RaftdState,
     /// The pause after the next crash of raftd, if that comes soon after its start.
     raftd_backoff: Duration,
@@ -133,13 +150,12 @@ pub struct Parent {
     restart_check: Option<restart_check::RestartCheck>,
     /// Set during dfsctl restart, after the check.
     restart: Option<restart::Restart>,
+    exec: Exec,
+    /// A SIGHUP has arrived during `Exec::Done`.
+    must_reload: bool,
     /// Why the last restart could not execute the installed dfsd.
     exec_failure: Option<String>,
     pending_channels: BTreeMap<MountId, fused::PendingChannels>,
-}
-
-fn dup(fd: &OwnedFd) -> Result<OwnedFd, String> {
-    fd.try_clone().map_err(|e| format!("dup: {}", reason(&e)))
 }
 
 /// The secret is only for static peers: nodes that join authenticate with a token.
@@ -163,9 +179,12 @@ impl Parent {
         options: Options,
         conf: Conf,
         user: User,
-        inherited: Option<Inherited>,
+        mut inherited: Option<Inherited>,
     ) -> Result<Parent, String> {
-        setup::check_running(&conf.socket)?;
+        let running = inherited.as_mut().and_then(|it| it.raftd.take());
+        if running.is_none() {
+            setup::check_running(&conf.socket)?;
+        }
         setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
         setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
         // After dfsctl restart, one bad mount point must not end the other mounts.
@@ -178,13 +197,26 @@ impl Parent {
             Some(inherited) => dup(&inherited.journal)?,
             None => setup::shared_memory(&conf)?,
         };
-        let descriptors = raftd_descriptors(&conf, &sources, &journal, None)?;
+        let (old_raftd, control) = running.unzip();
+        // A running raftd still has the address.
+        let listener = old_raftd.is_none().then(|| setup::listener(conf.listen));
+        let listener = listener.transpose()?;
+        let control = match control {
+            Some(control) => setup::set_socket_group(&conf).map(|()| control)?,
+            None => setup::control_socket(&conf)?,
+        };
         setup::restrict(&conf, options.debug).map_err(|e| format!("unveil: {}", reason(&e)))?;
 
-        let raftd = Child::start("raftd", options.debug).inspect_err(|_| remove_socket(&conf))?;
+        let raftd = match old_raftd {
+            Some(raftd) => Child::inherit("raftd", raftd),
+            None => raftd::spawn(&conf, options.debug).inspect_err(|_| remove_socket(&conf))?,
+        };
         let slot = |m: &Mount| (m.id, Slot::new(&m.point));
         let mut parent = Parent {
             raftd,
+            standby_raftd: None,
+            standby_at: Instant::now(),
+            control,
             raftd_state: RaftdState::Running {
                 since: Instant::now(),
             },
@@ -207,29 +239,27 @@ impl Parent {
             stop: Stop::No,
             restart_check: None,
             restart: None,
+            exec: Exec::Last,
+            must_reload: false,
             exec_failure: None,
             pending_channels: BTreeMap::new(),
             options,
             conf,
         };
         let replaced = inherited.map_or(Vec::new(), |inherited| parent.adopt(inherited));
-        parent.send_startup(descriptors);
+        match listener {
+            Some(listener) => parent.send_startup(listener)?,
+            None => parent.settle(Exec::Done),
+        }
         parent.resume_mounts();
         let is_wanted = |m: &&Mount| {
-            let is_idle = |slot: &Slot| slot.is_detached() && !slot.is_dismissed;
-            (m.auto || replaced.contains(&m.id)) && parent.mounts.get(&m.id).is_some_and(is_idle)
+            let is_idle = |slot: &Slot| slot.key().is_none() || slot.is_stopping();
+            let slot = parent.mounts.get(&m.id).filter(|slot| !slot.is_dismissed);
+            (m.auto || replaced.contains(&m.id)) && slot.is_some_and(is_idle)
         };
-        let ids: Vec<_> = parent
-            .conf
-            .mounts
-            .iter()
-            .filter(is_wanted)
-            .map(|m| m.id)
-            .collect();
-        for id in ids {
-            // A failure is logged, and does not affect the other mounts.
-            let _ = parent.mount_start(id);
-        }
+        let wanted = parent.conf.mounts.iter().filter(is_wanted);
+        parent.added = wanted.map(|m| m.id).collect();
+        parent.start_added();
         parent.update_hooks();
         Ok(parent)
     }
@@ -293,6 +323,7 @@ impl Parent {
             self.reload_deadline(),
             self.restart_check.as_ref().map(|check| check.until),
             self.restart_deadline(),
+            self.standby_deadline(),
         ];
         let mounts = self.mounts.values().filter_map(Slot::deadline);
         mounts.chain(others.into_iter().flatten()).min()
@@ -326,6 +357,9 @@ impl Parent {
             }
         }
         self.raftd_timer();
+        if self.standby_deadline().is_some_and(|at| at <= now) {
+            self.start_standbys();
+        }
         self.update_hooks();
     }
 
@@ -336,7 +370,8 @@ impl Parent {
             }
             self.hook_exited(pid, exit);
             self.fused_exited(pid, Some(exit));
-            self.lookup_exited(pid, exit);
+            self.helper_exited(pid, exit);
+            self.standby_exited(pid, exit);
             self.unmount_exited(pid, exit);
             self.restart_check_exited(pid, exit);
         }
@@ -345,19 +380,10 @@ impl Parent {
     fn exit(&mut self, code: i32) -> ! {
         // Close the FUSE devices and the channels, or programs would wait while the hooks finish.
         self.mounts.clear();
-        if let RaftdState::Down { control, .. } = &mut self.raftd_state {
-            *control = None;
-        }
-        // The control socket has closed with raftd.  A new one keeps the next dfsd from starting
-        // during the last runs of the hooks.
-        let listen = || setup::control_socket(&self.conf);
-        let socket = self.awaits_hooks().then(listen).transpose();
+        self.standby_raftd = None;
+        // The control socket keeps the next dfsd from starting during the last runs of the hooks.
         self.finish_hooks();
-        match &socket {
-            Ok(_) => remove_socket(&self.conf),
-            // The path may belong to the next dfsd.
-            Err(e) => log_warnx!("{e}"),
-        }
+        remove_socket(&self.conf);
         log_info!("terminating");
         log::exit(code)
     }

@@ -20,7 +20,7 @@
 //! A mount cannot outlast the parent: the kernel aborts it when the last descriptor of its device
 //! closes (fuse_dev_release).
 
-use super::slot::{Running, Session, Slot, State, Stopping, BACKOFF_MIN};
+use super::slot::{Device, Running, Session, Slot, State, Stopping, BACKOFF_MIN};
 use super::Parent;
 use crate::covered::Covered;
 use crate::mount::{self, Mounted};
@@ -58,9 +58,10 @@ impl Parent {
         let m = self.conf.mount(id).ok_or(CtlResult::NoSuchMount)?.clone();
         debug_assert!(self.mounts.get(&id).and_then(Slot::fused).is_none());
         let device = self.mounts.get_mut(&id).and_then(Slot::take_device);
+        let resolved = mount::resolve_parent(&m.point).unwrap_or_else(|_| m.point.clone());
         let dead_below = match mount::detaches_dead() {
             true => 0,
-            false => mount::stacked(&m.point).unwrap_or(0),
+            false => mount::stacked(&resolved).unwrap_or(0),
         };
         let started = self.attach(&m, device);
         let slot = self.mounts.entry(id).or_insert_with(|| Slot::new(&m.point));
@@ -68,10 +69,12 @@ impl Parent {
             Ok((run, covered)) => {
                 slot.failure = None;
                 slot.covered = covered;
-                slot.point = m.point;
+                (slot.point, slot.resolved) = (m.point, resolved);
                 slot.dead_below = dead_below;
                 slot.attached_at = run.since;
                 slot.state = State::Running(run);
+                // It needs raftd before the caller's next path lookup.
+                self.connect_mounts();
                 Ok(())
             }
             Err(e) => {
@@ -94,26 +97,21 @@ impl Parent {
             Some(device) => device,
             None => fuse_open().map_err(context("FUSE device"))?,
         };
-        let session = Session {
-            key: self.next_key,
-            device,
-            saved_state: setup::shared_memory(&self.conf)?,
-            crashes: 0,
-        };
-        self.next_key = MountKey(session.key.0 + 1);
-        let fused = self.spawn_fused(m, &session, false)?;
-        let device = session.device.as_fd();
+        let saved_state = setup::shared_memory(&self.conf)?;
+        let server = super::fused::spawn(m, self.options.debug)?;
         let cluster = match self.conf.cluster.as_str() {
             "" => UNNAMED,
             cluster => cluster,
         };
         let covered = if found == Mounted::Dfsd {
             log_info!("mount {}: replacing a dead mount", m.point.display());
-            mount::replace(device, cluster, m)?
+            mount::replace(device.as_fd(), cluster, m)?
         } else {
-            mount::attach(device, cluster, m).map_err(context("mount"))?
+            mount::attach(device.as_fd(), cluster, m).map_err(context("mount"))?
         };
-        Ok((Running::begin(fused, session, false)?, covered))
+        let session = Session::new(self.next_key, Device::Open(device), saved_state);
+        self.next_key = MountKey(session.key.0 + 1);
+        Ok((self.promote(m, server, session, false)?, covered))
     }
 
     /// Handles a mount request of mount_dfs(8); the client is answered when the mount serves.  It
@@ -292,6 +290,7 @@ impl Parent {
     pub fn mount_timers(&mut self, now: Instant) {
         let is_due = |slot: &Slot| slot.deadline().is_some_and(|at| at <= now);
         for id in self.mount_ids(is_due) {
+            let must_wait = self.restart.is_some() || !self.may_look_up();
             let Some(slot) = self.mounts.get_mut(&id) else {
                 continue;
             };
@@ -312,8 +311,7 @@ impl Parent {
                     log_warnx!("mount {point}: unmount does not return: reboot the machine");
                     self.answer_waiting(id, CtlResult::Failed);
                 }
-                // After dfsctl restart, the next parent tries again.
-                State::Lost { retry_at, .. } if self.restart.is_some() => {
+                State::Lost { retry_at, .. } if must_wait => {
                     *retry_at = now + BACKOFF_MIN;
                 }
                 State::Lost { .. } => {

@@ -36,12 +36,15 @@ use std::{fs, io};
 
 /// The answer that permits the restart.  Older releases compare it, so it never changes.
 pub const PASSED: &str = "restart OK";
+/// A second line, which says that this dfsd can inherit running children.
+pub const INHERITS_CHILDREN: &str = "inherits children";
 
 /// In dfsd -n: prints `PASSED` or the obstacle, if the running dfsd has asked for that.
 pub fn answer(options: &Options, conf: &Conf) {
     if let Some(in_use) = InUse::from_environment() {
         let result = in_use.and_then(|in_use| check(options, conf, &in_use));
         println!("{}", result.err().as_deref().unwrap_or(PASSED));
+        println!("{INHERITS_CHILDREN}");
     }
 }
 

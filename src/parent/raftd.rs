@@ -15,6 +15,7 @@
 //! The parent's side of the channel to raftd, which authorizes control requests before forwarding.
 
 use super::{Parent, Stop, STOP_LIMIT};
+use crate::child::Child;
 use common::conf::Conf;
 use common::ctl::CtlResult;
 use common::imsg::Message;
@@ -32,6 +33,16 @@ pub fn config_messages(conf: &Conf) -> impl Iterator<Item = ParentToRaftd> {
         .chain(peers.into_iter().map(ParentToRaftd::ReconfPeer))
         .chain(mounts.into_iter().map(ParentToRaftd::ReconfMount))
         .chain([ParentToRaftd::ReconfEnd])
+}
+
+pub type Raftd = Child<ParentToRaftd, RaftdToParent>;
+
+/// Starts a raftd, which confines itself to the data directory and waits for `Parent::send_startup`.
+pub fn spawn(conf: &Conf, debug: bool) -> Result<Raftd, String> {
+    let mut raftd = Child::start("raftd", debug)?;
+    config_messages(conf).for_each(|msg| raftd.send(msg, None));
+    raftd.await_confinement()?;
+    Ok(raftd)
 }
 
 impl Parent {

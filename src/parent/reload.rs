@@ -16,7 +16,7 @@
 //! A control client is answered once the mounts that its reload starts serve or have failed.
 
 use super::slot::Slot;
-use super::{Parent, Stop};
+use super::{Exec, Parent, Stop};
 use crate::{config, setup};
 use common::conf::{Conf, Mount, MountId, Peer};
 use common::ctl::CtlResult;
@@ -42,6 +42,9 @@ impl Parent {
     /// Handles SIGHUP, or a reload request of the control client `client`.
     pub fn reload(&mut self, client: Option<u32>) {
         // During dfsctl restart, the next parent reads the file anyway.
+        if self.exec == Exec::Done {
+            self.must_reload = true;
+        }
         if self.stop != Stop::No || self.restart.is_some() {
             return;
         }
@@ -121,8 +124,8 @@ impl Parent {
         started
     }
 
-    /// Starts the mounts that a reload has added.  A mount that overlaps one still being detached
-    /// is deferred, because it would be detached along with it.
+    /// Starts the mounts that a reload or restart has added, once they can get a raftd.  A mount that
+    /// overlaps one still being detached is deferred, because it would be detached along with it.
     pub fn start_added(&mut self) {
         for id in std::mem::take(&mut self.added) {
             let Some(m) = self.conf.mount(id) else {
@@ -131,7 +134,7 @@ impl Parent {
             let blocks_it = |(other, slot): (&MountId, &Slot)| {
                 *other != id && !slot.is_detached() && m.overlaps(&slot.point)
             };
-            if self.mounts.iter().any(blocks_it) {
+            if self.mounts.iter().any(blocks_it) || self.exec == Exec::Done {
                 self.added.push(id);
             } else if self.mounts.get(&id).is_none_or(Slot::is_detached) {
                 // A failure is logged.

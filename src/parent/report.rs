@@ -23,11 +23,18 @@ use common::sys::notifier::Notifier;
 impl Parent {
     /// Sends what has changed.  While raftd's channel is closed, all waits for the next raftd.
     pub fn report_mounts(&mut self) {
+        self.connect_mounts();
+        if self.raftd.is_open() {
+            self.report_lost_mounts();
+            self.report_lost_lookups();
+        }
+    }
+
+    /// The part of `report_mounts` without which a mount cannot serve.
+    pub fn connect_mounts(&mut self) {
         if self.raftd.is_open() {
             self.report_live_mounts();
             self.pass_channels();
-            self.report_lost_mounts();
-            self.report_lost_lookups();
         }
     }
 
@@ -59,6 +66,9 @@ impl Parent {
                     channel,
                 };
                 self.raftd.send(msg, Some(socket));
+            }
+            if let Some(slot) = self.mounts.get_mut(&mount) {
+                slot.set_connected(true);
             }
         }
     }

@@ -15,11 +15,12 @@
 //! Starts raftd, and starts it again when it asks for that, is killed, or finds the disk full.  The
 //! mounts stay as they are: each fused waits, and asks for new channels.
 
+use super::raftd::spawn;
 use super::slot::Slot;
-use super::{dup, Parent, Stop, STOP_LIMIT};
-use crate::child::Child;
+use super::{Parent, Stop, STOP_LIMIT};
+use crate::child::dup;
 use crate::{mount, setup};
-use common::conf::Conf;
+use common::log::log_verbose;
 use common::msg::ParentToRaftd;
 use common::proc::{self, Exit};
 use common::{log_info, log_warnx};
@@ -42,32 +43,7 @@ pub enum RaftdState {
     /// It has been reaped, so its pid must not be used.
     Down {
         start_at: Instant,
-        /// The next raftd's control socket, which keeps a second dfsd from starting meanwhile.
-        control: Option<OwnedFd>,
     },
-}
-
-/// Messages for raftd, each with the descriptor that it carries.
-type Messages = Vec<(ParentToRaftd, Option<OwnedFd>)>;
-
-/// Prepares the descriptors that raftd cannot obtain without root.
-pub fn raftd_descriptors(
-    conf: &Conf,
-    sources: &[OwnedFd],
-    journal: &OwnedFd,
-    control: Option<OwnedFd>,
-) -> Result<Messages, String> {
-    let listener = setup::listener(conf.listen)?;
-    let control = control.map_or_else(|| setup::control_socket(conf), Ok)?;
-    let mut messages = vec![
-        (ParentToRaftd::Listener, Some(listener)),
-        (ParentToRaftd::ControlFd, Some(control)),
-        (ParentToRaftd::JournalFd, Some(dup(journal)?)),
-    ];
-    for source in sources {
-        messages.push((ParentToRaftd::SourceFd, Some(dup(source)?)));
-    }
-    Ok(messages)
 }
 
 impl Parent {
@@ -79,18 +55,25 @@ impl Parent {
         matches!(self.raftd_state, RaftdState::Down { .. })
     }
 
-    /// Sends a new raftd its configuration and descriptors, and tells it to start.
-    pub fn send_startup(&mut self, descriptors: Messages) {
+    /// Sends a new raftd its configuration and the descriptors that it cannot obtain without root,
+    /// and tells it to start.  This looks up no path.
+    pub fn send_startup(&mut self, listener: OwnedFd) -> Result<(), String> {
         self.send_config();
+        let raftd = &mut self.raftd;
+        raftd.send(ParentToRaftd::LogVerbose(log_verbose()), None);
         if let Some(secret) = self.secret.clone() {
-            self.raftd.send(ParentToRaftd::Secret(secret), None);
+            raftd.send(ParentToRaftd::Secret(secret), None);
         }
-        for (msg, fd) in descriptors {
-            self.raftd.send(msg, fd);
+        raftd.send(ParentToRaftd::Listener, Some(listener));
+        raftd.send(ParentToRaftd::ControlFd, Some(dup(&self.control)?));
+        raftd.send(ParentToRaftd::JournalFd, Some(dup(&self.journal)?));
+        for source in &self.sources {
+            raftd.send(ParentToRaftd::SourceFd, Some(dup(source)?));
         }
         self.live_mounts = None;
         self.report_live_mounts();
         self.raftd.send(ParentToRaftd::Startup, None);
+        Ok(())
     }
 
     /// Tells raftd to exit, and kills it at `kill_at` if it has not.
@@ -133,13 +116,11 @@ impl Parent {
             (_, Exit::Exited(0 | proc::RESTART)) => (),
             _ => log_warnx!("raftd {exit}"),
         }
-        let mut control = None;
-        if !pause.is_zero() {
-            // On failure, the next start tries again and logs the error.
-            control = setup::control_socket(&self.conf).ok();
+        for slot in self.mounts.values_mut() {
+            slot.set_connected(false);
         }
         let start_at = Instant::now() + pause;
-        self.raftd_state = RaftdState::Down { start_at, control };
+        self.raftd_state = RaftdState::Down { start_at };
     }
 
     /// The pause before the next raftd, which doubles as long as each one fails early.
@@ -164,7 +145,7 @@ impl Parent {
         match self.raftd_state {
             RaftdState::Running { .. } => None,
             RaftdState::Exiting { kill_at } => Some(kill_at),
-            RaftdState::Down { start_at, .. } => Some(start_at),
+            RaftdState::Down { start_at } => Some(start_at),
         }
     }
 
@@ -179,9 +160,8 @@ impl Parent {
                 self.raftd.kill();
             }
             RaftdState::Down { .. } if self.stop == Stop::Raftd => self.exit(0),
-            RaftdState::Down { start_at, control } if *start_at <= now => {
-                let control = control.take();
-                if let Err(e) = self.respawn_raftd(control) {
+            RaftdState::Down { start_at } if *start_at <= now => {
+                if let Err(e) = self.respawn_raftd() {
                     log_warnx!("{e}");
                     self.raftd_failed();
                 }
@@ -190,10 +170,11 @@ impl Parent {
         }
     }
 
-    fn respawn_raftd(&mut self, control: Option<OwnedFd>) -> Result<(), String> {
-        let descriptors = raftd_descriptors(&self.conf, &self.sources, &self.journal, control)?;
+    fn respawn_raftd(&mut self) -> Result<(), String> {
+        let listener = setup::listener(self.conf.listen)?;
         log_info!("raftd: restarting");
-        self.raftd = Child::start("raftd", self.options.debug)?;
+        let standby = self.standby_raftd.take();
+        self.raftd = standby.map_or_else(|| spawn(&self.conf, self.options.debug), Ok)?;
         let since = Instant::now();
         (self.ready, self.raftd_state) = (false, RaftdState::Running { since });
         // These clients were connected to the old raftd, and the new one reuses their numbers.
@@ -204,7 +185,6 @@ impl Parent {
         }
         self.lost_mounts.clear();
         self.lost_lookups.clear();
-        self.send_startup(descriptors);
-        Ok(())
+        self.send_startup(listener)
     }
 }

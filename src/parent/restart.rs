@@ -21,17 +21,21 @@
 //! | HandOver | each fused to finish its requests                            | wait     |
 //! | Raftd    | raftd to exit                                                | wait     |
 //!
-//! The new parent adopts the paused mounts (see inherit.rs), and starts their successors.
+//! The parent executes the new one after the last phase.  That adopts the paused mounts (see
+//! inherit.rs), and starts their successors.
+//!
+//! Where a paused mount can block exec(2) (standby.rs), the parent executes the new one after Settle
+//! instead.  That inherits the running children, starts its standbys, and goes through all phases.
 
-use super::inherit::{Inherited, InheritedMount, MountOptions, Status};
-use super::slot::{Session, Slot, State};
-use super::{dup, Parent, SIGNALS, STOP_LIMIT};
-use crate::child::exec_error;
+use super::inherit::{Inherited, InheritedMount, MountOptions, Passed, Status};
+use super::slot::{Device, Running, Slot, State};
+use super::{Exec, Parent, SIGNALS, STOP_LIMIT};
+use crate::child::{dup, exec_error, Fused};
+use crate::watchdog::WatchedDevice;
 use crate::{libexec, mount};
 use common::conf::MountId;
 use common::ctl::CtlResult;
 use common::log::{self, reason};
-use common::msg::ParentToFused;
 use common::sys::{process, signal, syslog};
 use common::{log_info, log_warnx};
 use std::convert::Infallible;
@@ -66,8 +70,8 @@ pub fn installed_dfsd() -> Result<&'static Path, String> {
 }
 
 impl Slot {
-    /// Asks a serving fused to hand over.  Any other is killed, and the next parent remounts.
-    fn begin_hand_over(&mut self) {
+    /// Starts the statfs helper for a serving fused.  Any other is killed, and later remounted.
+    fn prepare_hand_over(&mut self) {
         // The helper cannot reach a mount that was unmounted lazily.
         let can_hand_over = self.is_serving() && self.is_in_table();
         let State::Running(run) = &mut self.state else {
@@ -75,10 +79,7 @@ impl Slot {
         };
         if can_hand_over {
             match mount::keep_calling_statfs(&self.point) {
-                Ok(helper) => {
-                    run.hand_over = Some(helper);
-                    return run.fused.send(ParentToFused::HandOver, None);
-                }
+                Ok(helper) => return run.hand_over = Some(helper),
                 Err(e) => self.log_error("fork", Err(e)),
             }
         }
@@ -87,29 +88,61 @@ impl Slot {
     }
 
     /// Kills a fused that has not handed over.  Its successor treats that as a crash.
-    fn force_hand_over(&mut self) {
-        if let State::Running(run) = &self.state {
+    fn force_hand_over(&mut self, exec: Exec) {
+        if let (true, Some(fused)) = (self.is_handing_over(), self.fused()) {
             let point = self.point.display();
             log_warnx!("mount {point}: fused did not hand over in time: killing it");
-            run.fused.kill();
-            self.pause();
+            fused.kill();
+            // A standby would start before the process has ended.
+            if exec != Exec::Done {
+                self.pause();
+            }
         }
+    }
+
+    fn status(&mut self) -> Result<Status, String> {
+        Ok(match &mut self.state {
+            State::Paused(session) => {
+                let device = session.copy_device()?;
+                Status::Paused(Passed::of(session, device)?)
+            }
+            State::Running(Running {
+                fused,
+                session: Some(session),
+                serving: true,
+                ..
+            }) => match &session.device {
+                Device::Watched(watched) => Status::Running(
+                    Passed::of(session, dup(&watched.socket)?)?,
+                    fused.to_inherited()?,
+                ),
+                Device::Open(_) => Status::Lost,
+            },
+            _ if self.is_dismissed => Status::Dismissed,
+            State::Detached => Status::Detached,
+            _ => Status::Lost,
+        })
     }
 }
 
 impl Parent {
     /// Accepts the request of `client`, which asks the next parent for the result.
-    pub fn begin_restart(&mut self, client: u32) {
+    pub fn begin_restart(&mut self, client: u32, exec: Exec) {
         self.answer(client, CtlResult::Ok);
         log_info!("restarting");
         self.close_hooks();
+        self.settle(exec);
+    }
+
+    pub fn settle(&mut self, exec: Exec) {
         let until = Instant::now() + SETTLE_LIMIT;
-        self.restart = Some(Restart::Settle { until });
+        (self.restart, self.exec) = (Some(Restart::Settle { until }), exec);
     }
 
     /// Tells `client` how the last restart has ended, once every mount serves or has failed.
     pub fn ctl_restart_result(&mut self, client: u32) {
-        if self.restart.is_some() || self.mounts.values().any(Slot::is_starting) {
+        let is_restarting = self.restart.is_some() || self.exec == Exec::Done;
+        if is_restarting || self.mounts.values().any(Slot::is_starting) {
             return self.answer(client, CtlResult::Busy);
         }
         match &self.exec_failure {
@@ -125,7 +158,7 @@ impl Parent {
         }
     }
 
-    /// Goes through every phase whose wait is over.  After the last it returns only on failure.
+    /// Goes through every phase whose wait is over.
     pub fn advance_restart(&mut self) {
         let now = Instant::now();
         if let Some(Restart::Settle { until }) = self.restart {
@@ -133,27 +166,57 @@ impl Parent {
             if now < until && (self.awaits_hooks() || self.mounts.values().any(is_busy)) {
                 return;
             }
-            self.mounts.values_mut().for_each(Slot::begin_hand_over);
-            let (until, then_stop) = (now + HAND_OVER_LIMIT, false);
+            match self.exec {
+                Exec::First => return self.try_exec(),
+                Exec::Done => self.start_standbys(),
+                Exec::Last => (),
+            }
+            self.mounts.values_mut().for_each(Slot::prepare_hand_over);
+            let ready = self.mounts.values_mut().filter(|it| it.is_handing_over());
+            ready
+                .filter_map(Slot::fused_mut)
+                .for_each(Fused::send_hand_over);
+            let (until, then_stop) = (Instant::now() + HAND_OVER_LIMIT, false);
             self.restart = Some(Restart::HandOver { until, then_stop });
         }
+        if self.exec == Exec::Done {
+            self.resume_mounts();
+        }
         if let Some(Restart::HandOver { until, then_stop }) = self.restart {
-            if now < until && self.mounts.values().any(Slot::is_running) {
+            if now < until && self.mounts.values().any(Slot::is_handing_over) {
                 return;
             }
-            self.mounts.values_mut().for_each(Slot::force_hand_over);
+            for slot in self.mounts.values_mut() {
+                slot.force_hand_over(self.exec);
+            }
             self.restart = Some(Restart::Raftd);
             if then_stop {
                 return self.stop();
             }
             self.close_raftd(now + STOP_LIMIT);
         }
-        if self.restart.is_some() && self.is_raftd_down() {
-            let Err(e) = self.exec();
-            log_warnx!("restart: {e}: continuing with the running dfsd");
-            (self.restart, self.exec_failure) = (None, Some(e));
-            self.resume_mounts();
+        match self.exec {
+            Exec::Done if self.is_raftd_down() => self.restart = None,
+            Exec::Done if self.may_look_up() => {
+                self.exec = Exec::Last;
+                self.start_added();
+                if std::mem::take(&mut self.must_reload) {
+                    self.reload(None);
+                }
+            }
+            Exec::Last if self.restart.is_some() && self.is_raftd_down() => self.try_exec(),
+            _ => (),
         }
+    }
+
+    /// Returns only on failure.
+    fn try_exec(&mut self) {
+        let Err(e) = self.exec();
+        log_warnx!("restart: {e}: continuing with the running dfsd");
+        (self.restart, self.exec_failure) = (None, Some(e));
+        self.resume_mounts();
+        // dfsctl asks the next raftd for the result.
+        self.close_raftd(Instant::now() + STOP_LIMIT);
     }
 
     /// Ends a restart for a shutdown.  Returns false if the shutdown must wait for the hand-over.
@@ -169,7 +232,7 @@ impl Parent {
         true
     }
 
-    fn exec(&self) -> Result<Infallible, String> {
+    fn exec(&mut self) -> Result<Infallible, String> {
         let dfsd = installed_dfsd()?;
         let mut args: Vec<OsString> = env::args_os().collect();
         // OpenBSD finds the program by argv[0], and the working directory has changed.
@@ -177,7 +240,7 @@ impl Parent {
         if let Some(name) = args.first_mut().filter(|name| is_relative(Path::new(name))) {
             *name = dfsd.into();
         }
-        let inherited = self.to_inherited()?;
+        let inherited = self.collect_inherited()?;
         let (variables, fds) = inherited.encode();
         syslog::flush();
         let exec = || process::exec(dfsd, &args, variables, &fds);
@@ -186,26 +249,15 @@ impl Parent {
     }
 
     /// Collects what the next parent needs, with copies of the descriptors.
-    fn to_inherited(&self) -> Result<Inherited, String> {
+    fn collect_inherited(&mut self) -> Result<Inherited, String> {
         let mut mounts = Vec::new();
         for m in &self.conf.mounts {
-            let Some(slot) = self.mounts.get(&m.id) else {
+            let Some(slot) = self.mounts.get_mut(&m.id) else {
                 continue;
-            };
-            let status = match &slot.state {
-                State::Paused(session) => Status::Paused(Session {
-                    key: session.key,
-                    device: dup(&session.device)?,
-                    saved_state: dup(&session.saved_state)?,
-                    crashes: 0,
-                }),
-                _ if slot.is_dismissed => Status::Dismissed,
-                State::Detached => Status::Detached,
-                _ => Status::Lost,
             };
             mounts.push(InheritedMount {
                 point: m.point.clone(),
-                status,
+                status: slot.status()?,
                 covered: slot.covered,
                 dead_below: slot.dead_below,
                 options: MountOptions::of(m),
@@ -219,28 +271,54 @@ impl Parent {
             cluster: self.conf.cluster.clone(),
             next_key: self.next_key,
             journal: dup(&self.journal)?,
+            raftd: match self.exec {
+                Exec::First => Some((self.raftd.to_inherited()?, dup(&self.control)?)),
+                _ => None,
+            },
             mounts,
         })
     }
 
-    /// In the new parent: keeps the paused mounts that the configuration still describes, and
-    /// unmounts those that it no longer has.  Returns the mounts that must be replaced.
+    /// In the new parent: keeps the live mounts that the configuration still describes, and unmounts
+    /// those that it no longer has.  Returns the mounts that must be replaced.
     pub fn adopt(&mut self, inherited: Inherited) -> Vec<MountId> {
         let has_same_store = inherited.has_same_store(&self.conf);
         let mut replaced = Vec::new();
         for old in inherited.mounts {
             let m = self.conf.mounts.iter().find(|m| m.point == old.point);
-            let Some((m, slot)) = m.and_then(|m| Some((m, self.mounts.get_mut(&m.id)?))) else {
-                remove(old);
-                continue;
-            };
-            (slot.covered, slot.dead_below) = (old.covered, old.dead_below);
-            let is_same = has_same_store && old.options == MountOptions::of(m);
-            match old.status {
-                Status::Paused(session) if is_same && slot.is_in_table() => {
-                    slot.state = State::Paused(session);
+            let is_same = has_same_store && m.is_some_and(|m| old.options == MountOptions::of(m));
+            let id = match (m, &old.status) {
+                (Some(m), _) => m.id,
+                (None, Status::Running(..)) => {
+                    self.next_mount += 1;
+                    MountId(self.next_mount - 1)
                 }
-                Status::Paused(_) | Status::Lost => replaced.push(m.id),
+                (None, _) => {
+                    remove(old);
+                    continue;
+                }
+            };
+            let slot = self
+                .mounts
+                .entry(id)
+                .or_insert_with(|| Slot::new(&old.point));
+            (slot.covered, slot.dead_below) = (old.covered, old.dead_below);
+            match old.status {
+                Status::Paused(passed) if is_same && slot.is_in_table() => {
+                    slot.state = State::Paused(passed.into_session(Device::Open));
+                }
+                Status::Running(passed, fused) => {
+                    let watched = |socket| Device::Watched(WatchedDevice { socket, pid: None });
+                    let server = (Fused::inherit("fused", fused), None);
+                    let mut run = Running::new(server, passed.into_session(watched), false);
+                    run.serving = true;
+                    slot.state = State::Running(run);
+                    if !is_same {
+                        replaced.push(id);
+                        self.mount_stop(id, false);
+                    }
+                }
+                Status::Paused(_) | Status::Lost => replaced.push(id),
                 Status::Dismissed => slot.is_dismissed = true,
                 Status::Detached => (),
             }

@@ -16,13 +16,14 @@
 //! answers as in preflight.rs.  The event loop goes on meanwhile, because that program may hang.
 
 use super::inherit::InUse;
-use super::preflight::PASSED;
+use super::preflight::{INHERITS_CHILDREN, PASSED};
 use super::restart::installed_dfsd;
-use super::Parent;
+use super::{Exec, Parent};
 use crate::child::{channel_pair, exec_error};
 use common::log::reason;
 use common::log_warnx;
 use common::proc::{self, Exit, Pid};
+use common::sys::mount::blocks_lookups;
 use common::sys::signal::Signal;
 use std::fs::File;
 use std::io::Read;
@@ -47,26 +48,29 @@ pub struct RestartCheck {
     pub until: Instant,
 }
 
-fn first_line(socket: OwnedFd) -> Option<String> {
+fn lines(socket: OwnedFd) -> impl Iterator<Item = String> {
     let mut bytes = Vec::new();
     // This ends with EAGAIN if a descendant still has the socket open.
     let _ = File::from(socket)
         .take(OUTPUT_MAX as u64)
         .read_to_end(&mut bytes);
-    String::from_utf8_lossy(&bytes)
-        .lines()
-        .next()
-        .map(String::from)
+    Vec::from_iter(String::from_utf8_lossy(&bytes).lines().map(String::from)).into_iter()
 }
 
 impl RestartCheck {
-    fn result(self, exit: Exit) -> Result<(), String> {
+    fn result(self, exit: Exit) -> Result<Exec, String> {
         let program = self.program.display();
         if exit != Exit::Exited(0) {
-            return Err(first_line(self.stderr).unwrap_or_else(|| format!("{program} -n: {exit}")));
+            return Err(lines(self.stderr)
+                .next()
+                .unwrap_or_else(|| format!("{program} -n: {exit}")));
         }
-        match first_line(self.stdout) {
-            Some(line) if line == PASSED => Ok(()),
+        let mut lines = lines(self.stdout);
+        match lines.next() {
+            Some(line) if line == PASSED => match lines.any(|line| line == INHERITS_CHILDREN) {
+                true if blocks_lookups() => Ok(Exec::First),
+                _ => Ok(Exec::Last),
+            },
             Some(obstacle) => Err(obstacle),
             // An older release would keep the FUSE devices open without serving them.
             None => Err(format!(
@@ -116,7 +120,7 @@ impl Parent {
         if let Some(check) = self.restart_check.take_if(|check| check.pid == pid) {
             let client = check.client;
             match check.result(exit) {
-                Ok(()) => self.begin_restart(client),
+                Ok(exec) => self.begin_restart(client, exec),
                 Err(cause) => self.refuse_restart(client, &cause),
             }
         }

@@ -35,9 +35,10 @@
 
 use super::lookup::Lookup;
 use super::Stop;
-use crate::child::Fused;
+use crate::child::{dup, Fused};
 use crate::covered::Covered;
 use crate::mount;
+use crate::watchdog::WatchedDevice;
 use common::log::reason;
 use common::msg::MountKey;
 use common::proc::Pid;
@@ -54,6 +55,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The runtime state of one configured mount.
 pub struct Slot {
     pub point: PathBuf,
+    /// `point` as the mount table has it, resolved at the last mount(2).
+    pub resolved: PathBuf,
     /// Why the last start failed.  The next start clears it, and so does a requested stop.
     pub failure: Option<String>,
     pub state: State,
@@ -88,10 +91,43 @@ pub enum State {
 /// What a successor needs to take over a kernel mount.  Dropping it lets the mount die with fused.
 pub struct Session {
     pub key: MountKey,
-    pub device: OwnedFd,
+    pub device: Device,
     pub saved_state: OwnedFd,
     /// The number of consecutive successors that have crashed soon after their start.
     pub crashes: u32,
+    pub standby: Option<Server>,
+}
+
+/// A fused and its lookup process.
+pub type Server = (Fused, Option<Lookup>);
+
+/// The parent's copy of the FUSE device.
+pub enum Device {
+    Open(OwnedFd),
+    Watched(WatchedDevice),
+}
+
+impl Session {
+    pub fn new(key: MountKey, device: Device, saved_state: OwnedFd) -> Session {
+        Session {
+            key,
+            device,
+            saved_state,
+            crashes: 0,
+            standby: None,
+        }
+    }
+
+    /// Returns a copy of the device, which is no longer watched.  Fails if the watchdog has closed it.
+    pub fn copy_device(&mut self) -> Result<OwnedFd, String> {
+        let device = match &self.device {
+            Device::Open(device) => return dup(device),
+            Device::Watched(watched) => watched.take().ok_or("cannot be taken over: too late")?,
+        };
+        let copy = dup(&device);
+        self.device = Device::Open(device);
+        copy
+    }
 }
 
 pub struct Running {
@@ -103,6 +139,8 @@ pub struct Running {
     pub since: Instant,
     pub is_successor: bool,
     pub serving: bool,
+    /// Whether the present raftd has been sent channels to it.
+    pub is_connected: bool,
     pub check_at: Instant,
     /// Set once fused has been sent HandOver: the socket that keeps the statfs helper running.
     pub hand_over: Option<OwnedFd>,
@@ -124,6 +162,7 @@ impl Slot {
     pub fn new(point: &Path) -> Slot {
         Slot {
             point: point.into(),
+            resolved: mount::resolve_parent(point).unwrap_or_else(|_| point.into()),
             failure: None,
             state: State::Detached,
             attached_at: Instant::now(),
@@ -162,18 +201,39 @@ impl Slot {
         }
     }
 
-    /// The FUSE device, while a fused runs on it.
-    pub fn device(&self) -> Option<BorrowedFd<'_>> {
+    /// The session of a running fused.
+    pub fn session(&self) -> Option<&Session> {
         match &self.state {
-            State::Running(run) => Some(run.session.as_ref()?.device.as_fd()),
+            State::Running(run) => run.session.as_ref(),
             _ => None,
+        }
+    }
+
+    pub fn session_mut(&mut self) -> Option<&mut Session> {
+        match &mut self.state {
+            State::Running(run) => run.session.as_mut(),
+            _ => None,
+        }
+    }
+
+    /// The FUSE device, while a fused runs on it without a watchdog.
+    pub fn device(&self) -> Option<BorrowedFd<'_>> {
+        match &self.session()?.device {
+            Device::Open(device) => Some(device.as_fd()),
+            Device::Watched(_) => None,
+        }
+    }
+
+    pub fn set_connected(&mut self, is_connected: bool) {
+        if let State::Running(run) = &mut self.state {
+            run.is_connected = is_connected;
         }
     }
 
     /// Whether its mount is in the mount table, above any older dead ones.  An unreadable table
     /// counts as yes, so that the next mount logs the error.
     pub fn is_in_table(&self) -> bool {
-        mount::stacked(&self.point).map_or(true, |count| count > self.dead_below)
+        mount::stacked(&self.resolved).map_or(true, |count| count > self.dead_below)
     }
 
     pub fn is_paused(&self) -> bool {
@@ -202,8 +262,8 @@ impl Slot {
         self.failure.is_some() && !self.is_dismissed
     }
 
-    pub fn is_running(&self) -> bool {
-        matches!(self.state, State::Running(_))
+    pub fn is_handing_over(&self) -> bool {
+        matches!(&self.state, State::Running(run) if run.hand_over.is_some())
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -266,7 +326,7 @@ impl Slot {
     }
 
     pub fn log_detached(&self) {
-        let left = match mount::stacked(&self.point) {
+        let left = match mount::stacked(&self.resolved) {
             Ok(1..) => ", but a dead mount is left there",
             _ => "",
         };

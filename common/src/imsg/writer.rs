@@ -62,9 +62,8 @@ pub struct ImsgWriter<Tx> {
 }
 
 impl<Tx: Message> ImsgWriter<Tx> {
-    /// Creates the sending half, and queues the first frame, which has the protocol version.
-    pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize, version: u32) -> Self {
-        let mut writer = ImsgWriter {
+    pub(super) fn without_version(socket: Arc<OwnedFd>, max_frame: usize) -> Self {
+        ImsgWriter {
             socket,
             max_frame,
             fdpass: false,
@@ -73,7 +72,12 @@ impl<Tx: Message> ImsgWriter<Tx> {
             sent: 0,
             queued: 0,
             tx: PhantomData,
-        };
+        }
+    }
+
+    /// Creates the sending half, and queues the first frame, which has the protocol version.
+    pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize, version: u32) -> Self {
+        let mut writer = Self::without_version(socket, max_frame);
         writer.send_version(version);
         writer
     }

@@ -122,10 +122,13 @@ pub enum ParentToFused {
         is_successor: bool,
     },
     /// Asks fused to finish its requests, send HandedOver and exit.  A device reader stops only
-    /// after a STATFS, so the parent keeps calling statfs(2) on the mount until then.
+    /// after a STATFS, so the parent keeps calling statfs(2) on the mount until then.  The
+    /// parent of the next release sends this too, so its encoding never changes.
     HandOver,
     Startup,
     LogVerbose(bool),
+    /// A socket that fused only keeps open, so that its watchdog sees it exit.  [fd]
+    WatchdogFd,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -186,8 +189,9 @@ message!(ParentToFused, 3, {
     ParentToFused::HandOver => "IMSG_HAND_OVER",
     ParentToFused::Startup => "IMSG_STARTUP",
     ParentToFused::LogVerbose(..) => "IMSG_LOG_VERBOSE",
+    ParentToFused::WatchdogFd => "IMSG_WATCHDOG_FD",
 }, fd: ParentToFused::SocketIpc { .. } | ParentToFused::FuseFd | ParentToFused::LookupFd
-   | ParentToFused::SavedStateFd { .. });
+   | ParentToFused::SavedStateFd { .. } | ParentToFused::WatchdogFd);
 
 message!(FusedToParent, 4, {
     FusedToParent::Ready => "IMSG_READY",

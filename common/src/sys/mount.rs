@@ -46,6 +46,13 @@ pub fn detaches_dead() -> bool {
     cfg!(not(target_os = "openbsd")) && std::env::var_os("DFSD_LEAVES_DEAD").is_none()
 }
 
+/// Whether a mount without a server can block every path lookup on the machine, beyond the reach of
+/// signals.  On OpenBSD, mkdir(2) of a mount point keeps the directory above it locked while it
+/// waits for the mount.  See src/parent/standby.rs.  Tests set DFSD_BLOCKS_LOOKUPS.
+pub fn blocks_lookups() -> bool {
+    cfg!(target_os = "openbsd") || std::env::var_os("DFSD_BLOCKS_LOOKUPS").is_some()
+}
+
 /// Whether the kernel may evict the ancestors of a directory in use, so that the lookup process is
 /// needed.  See fused/src/ops/names/open_parents.rs.
 pub const LOSES_PARENTS: bool = cfg!(target_os = "openbsd");
@@ -70,9 +77,11 @@ pub struct MountEntry {
     pub source: String,
 }
 
-/// Sends STATFS to the mount at `point` and waits for the answer.  Only for a helper process.
-pub fn statfs(point: &Path) -> io::Result<()> {
-    Ok(nix::sys::statfs::statfs(point).map(drop)?)
+/// Sends STATFS to the mount at `point`, through its open `root` if there is one, and waits for the
+/// answer.  Only for a helper process.
+pub fn statfs(point: &Path, root: Option<&std::fs::File>) -> io::Result<()> {
+    use nix::sys::statfs::{fstatfs, statfs};
+    Ok(root.map_or_else(|| statfs(point), fstatfs).map(drop)?)
 }
 
 /// Opens a new instance of the FUSE device.  While any descriptor for it is open, the kernel does

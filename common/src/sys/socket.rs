@@ -38,6 +38,12 @@ pub fn has_writer(pipe: BorrowedFd<'_>) -> bool {
     nix::unistd::read(pipe, &mut [0]) == Err(Errno::EAGAIN)
 }
 
+/// Whether a byte can be read from `socket`.  This leaves the byte and any descriptor in it.
+pub fn has_input(socket: BorrowedFd<'_>) -> bool {
+    let flags = socket::MsgFlags::MSG_PEEK | socket::MsgFlags::MSG_DONTWAIT;
+    socket::recv(socket.as_raw_fd(), &mut [0], flags) == Ok(1)
+}
+
 /// Sets both socket buffers to `bytes`, or as near as allowed.  Linux lets root exceed its maximum
 /// and caps others.  OpenBSD fails above its maximum, so the size is halved until accepted.
 pub fn set_bufs(fd: BorrowedFd<'_>, mut bytes: usize) -> io::Result<()> {

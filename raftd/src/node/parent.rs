@@ -75,7 +75,7 @@ fn receive_conf(partial: &mut Option<Conf>, msg: ParentToRaftd) -> Option<Conf> 
     None
 }
 
-/// Receives a configuration and nothing else, for raftd -n.
+/// Receives a configuration and nothing else.  Runs as root, before any thread exists.
 pub fn read_conf(channel: &mut ParentChannel) -> Conf {
     let mut partial = None;
     while let Some(imsg) = channel
@@ -93,8 +93,8 @@ fn take_fd(imsg: &mut Imsg<ParentToRaftd>) -> OwnedFd {
     imsg.take_fd().unwrap_or_else(|e| fatal!(e, "parent"))
 }
 
-/// Receives the configuration, the cluster secret and the sockets from the parent, up to
-/// IMSG_STARTUP.  Runs as root, before any thread exists.
+/// Receives the present configuration, the cluster secret and the sockets from the parent, up to
+/// IMSG_STARTUP.  A standby waits here.
 pub fn startup(channel: &mut ParentChannel) -> Startup {
     let mut partial = None;
     let (mut conf, mut secret, mut listener, mut control) = (None, None, None, None);
@@ -103,7 +103,7 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
     loop {
         let mut imsg = match channel.recv_blocking() {
             Ok(Some(imsg)) => imsg,
-            // The parent has exited, and has logged why.
+            // The parent no longer needs this process, or has logged why it exits.
             Ok(None) => exit::success(),
             Err(e) => fatal!(e, "parent"),
         };
