@@ -49,7 +49,7 @@
 //! - It never accesses a mounted point, not even with stat(2): that could block on fused.
 //! - A mount outlives raftd, fused and, at dfsctl restart, the parent's own program.  For that the
 //!   parent holds its FUSE device and its shared memory, but reads neither.
-//! - On OpenBSD, no path is looked up while a mount has no server (parent/standby.rs).
+//! - On OpenBSD, a successor is confined before a mount needs it (parent/standby.rs).
 //! - Programs must not write to the local disk in place of the cluster.  So a mount that
 //!   no fused can take over stays attached, and the covered directory is immutable.
 //!

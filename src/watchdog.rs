@@ -50,9 +50,14 @@ pub struct WatchedDevice {
 }
 
 fn receive(socket: BorrowedFd<'_>) -> Option<OwnedFd> {
-    socket::recv(socket, &mut [IoSliceMut::new(&mut [0])], true)
-        .ok()?
-        .1
+    while poll::wait(socket, PollFlags::POLLIN, Some(Duration::ZERO)).ok()? {
+        match socket::recv(socket, &mut [IoSliceMut::new(&mut [0])], true) {
+            // OpenBSD also fails so while the other process peeks.
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock => (),
+            received => return received.ok()?.1,
+        }
+    }
+    None
 }
 
 impl WatchedDevice {
@@ -106,9 +111,12 @@ fn watch(point: &Path, parent: u32) -> i32 {
     // With no events, this waits for the hang-up.
     let _ = poll::wait(stdin.as_fd(), PollFlags::empty(), None);
     let since = Instant::now();
-    while socket::has_input(stdin.as_fd()) && parent_id() == parent {
+    while !socket::is_at_end(stdin.as_fd()) && parent_id() == parent {
         if since.elapsed() > LIMIT && receive(stdin.as_fd()).is_some() {
-            log_warnx!("mount {}: no successor in time", point.display());
+            log_warnx!(
+                "mount {}: no successor in time: aborting the mount",
+                point.display()
+            );
         }
         sleep(CHECK_INTERVAL);
     }

@@ -166,6 +166,7 @@ fn follow_orders(mut orders: ParentReader, ops: Arc<Ops>, parent: ParentSender) 
         match parent::next_order(&mut orders) {
             Order::Connect(sockets) => ops.connect(sockets, &parent),
             Order::Lookups(socket) => ops.replace_lookup_process(socket.into()),
+            Order::RaftdIsLate(is_late) => ops.note_late_raftd(is_late),
             Order::HandOver => {
                 let (ops, parent) = (ops.clone(), parent.clone());
                 spawn("handover", move || {

@@ -62,6 +62,7 @@ pub enum Order {
     /// The socket to a new lookup process.
     Lookups(OwnedFd),
     HandOver,
+    RaftdIsLate(bool),
 }
 
 pub fn receive(parent: &mut ParentReader) -> Setup {
@@ -84,7 +85,7 @@ pub fn receive(parent: &mut ParentReader) -> Setup {
             ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToFused::WatchdogFd => std::mem::forget(received(imsg.take_fd())),
             ParentToFused::Startup => break,
-            ParentToFused::HandOver => unexpected(&imsg.msg),
+            ParentToFused::HandOver | ParentToFused::RaftdIsLate(_) => unexpected(&imsg.msg),
         }
     }
     match (mount, control, bulk, device) {
@@ -120,6 +121,7 @@ pub fn next_order(parent: &mut ParentReader) -> Order {
         match imsg.msg {
             ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToFused::HandOver => return Order::HandOver,
+            ParentToFused::RaftdIsLate(is_late) => return Order::RaftdIsLate(is_late),
             ParentToFused::LookupFd => return Order::Lookups(received(imsg.take_fd())),
             ParentToFused::SocketIpc { channel } => match channel {
                 ChannelKind::Control => control = Some(received(imsg.take_fd())),

@@ -117,6 +117,32 @@ fn a_late_successor_leaves_a_dead_mount() {
 }
 
 #[test]
+fn waiting_calls_do_not_block_a_late_raftd() {
+    let Some(mut node) = start_blocking("waiting_calls_do_not_block_a_late_raftd") else {
+        return;
+    };
+    kill(one(node.dfsd.standbys("raftd")), "KILL");
+    node.dfsd.wait_for("lost child: standby for raftd");
+    kill(one(node.dfsd.children("raftd")), "KILL");
+    node.dfsd.wait_for("ready");
+    node.file.must_work();
+    must_be_quiet(&node.dfsd);
+}
+
+#[test]
+fn a_stop_waits_for_the_successors_of_inherited_children() {
+    let Some(mut node) = start_blocking("running_children_stopped") else {
+        return;
+    };
+    node.file = OpenFile::create(&node.dir.path, "local");
+    node.install("dfsd", "[ -z \"$DFSD_RESTART\" ] || kill -TERM $$");
+    must_fail(node.request(), "dfsd has stopped");
+    node.dfsd.wait_for("taken over");
+    assert_eq!(node.dfsd.wait().code(), Some(0));
+    must_be_gone(&node.dir, &[]);
+}
+
+#[test]
 fn a_restart_with_running_children_follows_the_configuration() {
     let Some(mut node) = start_blocking("running_children_reconfigured") else {
         return;

@@ -169,7 +169,11 @@ impl Parent {
             return;
         };
         match started {
-            Ok(run) => slot.state = State::Running(run),
+            Ok(run) => {
+                slot.state = State::Running(run);
+                // It needs raftd before the next path lookup.
+                self.connect_mounts();
+            }
             Err(e) => {
                 log_warnx!("mount {}: {e}", slot.point.display());
                 slot.failure = Some(e);
@@ -277,7 +281,7 @@ impl Parent {
         let (is_successor, is_handing_over) = (run.is_successor, run.hand_over.is_some());
         if let Some(session) = run.into_session(exit) {
             (slot.state, slot.failure) = (State::Paused(session), None);
-            if !is_handing_over || self.exec == Exec::Done {
+            if !is_handing_over || self.exec == Exec::Done || self.restart.is_none() {
                 self.start_successor(id);
             }
         } else if slot.clients.is_empty() {

@@ -101,9 +101,11 @@ pub enum Stop {
 /// When a restart executes the installed dfsd.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Exec {
+    /// After the children have exited.
     Last,
+    /// While the children still serve.
     First,
-    /// The previous parent has done so first, and not all successors serve yet.
+    /// This parent has inherited running children, and not all their successors serve yet.
     Done,
 }
 
@@ -151,8 +153,9 @@ pub struct Parent {
     /// Set during dfsctl restart, after the check.
     restart: Option<restart::Restart>,
     exec: Exec,
-    /// A SIGHUP has arrived during `Exec::Done`.
-    must_reload: bool,
+    /// For a requested stop and a SIGHUP: until when they may be deferred.
+    stop_by: Option<Instant>,
+    reload_by: Option<Instant>,
     /// Why the last restart could not execute the installed dfsd.
     exec_failure: Option<String>,
     pending_channels: BTreeMap<MountId, fused::PendingChannels>,
@@ -240,7 +243,8 @@ impl Parent {
             restart_check: None,
             restart: None,
             exec: Exec::Last,
-            must_reload: false,
+            stop_by: None,
+            reload_by: None,
             exec_failure: None,
             pending_channels: BTreeMap::new(),
             options,
@@ -268,14 +272,15 @@ impl Parent {
     pub fn run(mut self, mut signals: Signals) -> ! {
         // Children of the previous parent may have exited before the handler was installed.
         self.reap();
+        self.advance_restart();
         loop {
             self.report_mounts();
             self.wait(&signals);
             for signal in signals.take() {
                 match signal {
                     Signal::SIGCHLD => self.reap(),
-                    Signal::SIGHUP => self.reload(None),
-                    _ => self.stop(),
+                    Signal::SIGHUP => self.request_reload(),
+                    _ => self.request_stop(),
                 }
             }
             self.dispatch_raftd();
@@ -324,6 +329,7 @@ impl Parent {
             self.restart_check.as_ref().map(|check| check.until),
             self.restart_deadline(),
             self.standby_deadline(),
+            self.deferred_deadline(),
         ];
         let mounts = self.mounts.values().filter_map(Slot::deadline);
         mounts.chain(others.into_iter().flatten()).min()
@@ -340,6 +346,7 @@ impl Parent {
     /// closed once the mounts have stopped.
     fn run_timers(&mut self) {
         let now = Instant::now();
+        self.run_deferred();
         self.mount_timers(now);
         self.restart_check_timer(now);
         self.advance_restart();

@@ -20,7 +20,7 @@ use common::conf::Conf;
 use common::ctl::CtlResult;
 use common::imsg::Message;
 use common::msg::{ParentToFused, ParentToRaftd, RaftdToParent};
-use common::{fatalx, log, log_info};
+use common::{fatalx, log, log_info, log_warnx};
 use std::iter::once;
 use std::mem::take;
 use std::time::Instant;
@@ -41,7 +41,10 @@ pub type Raftd = Child<ParentToRaftd, RaftdToParent>;
 pub fn spawn(conf: &Conf, debug: bool) -> Result<Raftd, String> {
     let mut raftd = Child::start("raftd", debug)?;
     config_messages(conf).for_each(|msg| raftd.send(msg, None));
-    raftd.await_confinement()?;
+    // It has then been killed, and is replaced as after a crash.
+    if let Err(e) = raftd.await_confinement() {
+        log_warnx!("{e}");
+    }
     Ok(raftd)
 }
 
@@ -78,7 +81,7 @@ impl Parent {
                 RaftdToParent::Restart => self.close_raftd(Instant::now() + STOP_LIMIT),
                 RaftdToParent::CtlStop { client } => {
                     self.answer(client, CtlResult::Ok);
-                    self.stop();
+                    self.request_stop();
                 }
                 RaftdToParent::CtlReload { client }
                 | RaftdToParent::CtlRestart { client }

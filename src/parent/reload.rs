@@ -42,9 +42,6 @@ impl Parent {
     /// Handles SIGHUP, or a reload request of the control client `client`.
     pub fn reload(&mut self, client: Option<u32>) {
         // During dfsctl restart, the next parent reads the file anyway.
-        if self.exec == Exec::Done {
-            self.must_reload = true;
-        }
         if self.stop != Stop::No || self.restart.is_some() {
             return;
         }

@@ -15,7 +15,6 @@
 //! Starts raftd, and starts it again when it asks for that, is killed, or finds the disk full.  The
 //! mounts stay as they are: each fused waits, and asks for new channels.
 
-use super::raftd::spawn;
 use super::slot::Slot;
 use super::{Parent, Stop, STOP_LIMIT};
 use crate::child::dup;
@@ -174,7 +173,7 @@ impl Parent {
         let listener = setup::listener(self.conf.listen)?;
         log_info!("raftd: restarting");
         let standby = self.standby_raftd.take();
-        self.raftd = standby.map_or_else(|| spawn(&self.conf, self.options.debug), Ok)?;
+        self.raftd = standby.map_or_else(|| self.start_raftd_late(), Ok)?;
         let since = Instant::now();
         (self.ready, self.raftd_state) = (false, RaftdState::Running { since });
         // These clients were connected to the old raftd, and the new one reuses their numbers.

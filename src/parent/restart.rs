@@ -102,10 +102,10 @@ impl Slot {
 
     fn status(&mut self) -> Result<Status, String> {
         Ok(match &mut self.state {
-            State::Paused(session) => {
-                let device = session.copy_device()?;
-                Status::Paused(Passed::of(session, device)?)
-            }
+            State::Paused(session) => match session.copy_device() {
+                Ok(device) => Status::Paused(Passed::of(session, device)?),
+                Err(_) => Status::Lost,
+            },
             State::Running(Running {
                 fused,
                 session: Some(session),
@@ -163,7 +163,11 @@ impl Parent {
         let now = Instant::now();
         if let Some(Restart::Settle { until }) = self.restart {
             let is_busy = |slot: &Slot| slot.is_starting() || slot.is_stopping();
-            if now < until && (self.awaits_hooks() || self.mounts.values().any(is_busy)) {
+            // A deferred stop would be lost in exec(2).
+            let is_unready =
+                self.exec == Exec::First && (!self.has_servers() || self.stop_by.is_some());
+            let is_busy = self.awaits_hooks() || self.mounts.values().any(is_busy);
+            if now < until && (is_unready || is_busy) {
                 return;
             }
             match self.exec {
@@ -193,16 +197,17 @@ impl Parent {
             if then_stop {
                 return self.stop();
             }
-            self.close_raftd(now + STOP_LIMIT);
+            // After a crash of the inherited raftd, its successor runs already.
+            match self.exec == Exec::Done && !self.raftd.is_inherited() {
+                true => self.restart = None,
+                false => self.close_raftd(now + STOP_LIMIT),
+            }
         }
         match self.exec {
             Exec::Done if self.is_raftd_down() => self.restart = None,
             Exec::Done if self.may_look_up() => {
                 self.exec = Exec::Last;
                 self.start_added();
-                if std::mem::take(&mut self.must_reload) {
-                    self.reload(None);
-                }
             }
             Exec::Last if self.restart.is_some() && self.is_raftd_down() => self.try_exec(),
             _ => (),
@@ -219,11 +224,18 @@ impl Parent {
         self.close_raftd(Instant::now() + STOP_LIMIT);
     }
 
+    /// Shortens a running hand-over, for a shutdown.
+    pub fn hurry_hand_over(&mut self) {
+        if let Some(Restart::HandOver { until, .. }) = &mut self.restart {
+            *until = (Instant::now() + CANCEL_LIMIT).min(*until);
+        }
+    }
+
     /// Ends a restart for a shutdown.  Returns false if the shutdown must wait for the hand-over.
     pub fn cancel_restart(&mut self) -> bool {
         self.cancel_restart_check("dfsd is stopping");
-        if let Some(Restart::HandOver { until, then_stop }) = &mut self.restart {
-            (*until, *then_stop) = ((Instant::now() + CANCEL_LIMIT).min(*until), true);
+        if let Some(Restart::HandOver { then_stop, .. }) = &mut self.restart {
+            *then_stop = true;
             return false;
         }
         self.restart = None;

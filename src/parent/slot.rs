@@ -122,7 +122,7 @@ impl Session {
     pub fn copy_device(&mut self) -> Result<OwnedFd, String> {
         let device = match &self.device {
             Device::Open(device) => return dup(device),
-            Device::Watched(watched) => watched.take().ok_or("cannot be taken over: too late")?,
+            Device::Watched(watched) => watched.take().ok_or("aborted by the watchdog")?,
         };
         let copy = dup(&device);
         self.device = Device::Open(device);

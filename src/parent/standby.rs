@@ -19,18 +19,22 @@
 //! waits for its descriptors.  A crash and dfsctl restart both promote it.
 //!
 //! If there is no standby, as after two crashes in quick succession, the successor is started late.
-//! Should that block, the watchdog (src/watchdog.rs) ends the mount.  A late raftd needs no
-//! watchdog, because fused fails the waiting requests at their timeout.
+//! If a late fused is blocked, the watchdog (src/watchdog.rs) aborts the mount.  If a late raftd is,
+//! each fused fails its waiting requests.
 
-use super::slot::{Slot, State};
-use super::{Parent, Stop};
+use super::raftd::Raftd;
+use super::slot::{Server, Slot, State};
+use super::{Exec, Parent, Stop};
 use common::log_warnx;
+use common::msg::ParentToFused;
 use common::proc::{Exit, Pid};
 use common::sys::mount::blocks_lookups;
 use std::time::{Duration, Instant};
 
 /// The pause after a standby has failed to start or has exited.
 const RETRY: Duration = Duration::from_secs(10);
+/// How long a stop or reload waits for the successors, because it looks up paths.
+const DEFER_LIMIT: Duration = Duration::from_secs(3);
 
 impl Slot {
     fn lacks_standby(&self) -> bool {
@@ -46,10 +50,60 @@ impl Slot {
 }
 
 impl Parent {
+    /// Whether no mount waits for a successor, or that does no harm.
+    pub fn has_servers(&self) -> bool {
+        let has_raftd = self.ready && self.is_raftd_running();
+        !blocks_lookups() || (has_raftd && !self.mounts.values().any(Slot::lacks_server))
+    }
+
     /// Whether work that can wait may look up paths now.
     pub fn may_look_up(&self) -> bool {
-        let has_raftd = self.ready && self.is_raftd_running() && self.restart.is_none();
-        !blocks_lookups() || (has_raftd && !self.mounts.values().any(Slot::lacks_server))
+        self.has_servers() && (!blocks_lookups() || self.restart.is_none())
+    }
+
+    pub fn request_stop(&mut self) {
+        self.stop_by.get_or_insert(Instant::now() + DEFER_LIMIT);
+        self.hurry_hand_over();
+        self.run_deferred();
+    }
+
+    pub fn request_reload(&mut self) {
+        self.reload_by.get_or_insert(Instant::now() + DEFER_LIMIT);
+        self.run_deferred();
+    }
+
+    /// When `run_deferred` stops waiting.  It never interrupts the replacement of inherited children.
+    pub fn deferred_deadline(&self) -> Option<Instant> {
+        let deadline = self.stop_by.into_iter().chain(self.reload_by).min();
+        deadline.filter(|_| self.exec != Exec::Done || self.restart.is_none())
+    }
+
+    /// Carries out a requested stop or reload, once every mount has its servers.
+    pub fn run_deferred(&mut self) {
+        let is_due = |at| self.has_servers() || at <= Instant::now();
+        if !self.deferred_deadline().is_some_and(is_due) {
+            return;
+        }
+        if self.stop_by.take().is_some() {
+            self.stop();
+        }
+        if self.reload_by.take().is_some() {
+            self.reload(None);
+        }
+    }
+
+    /// Starts a raftd although the mounts already wait for it.
+    pub fn start_raftd_late(&mut self) -> Result<Raftd, String> {
+        let mut tell = |is_late| {
+            let fused = self.mounts.values_mut().filter_map(Slot::fused_mut);
+            for fused in fused.filter(|_| blocks_lookups()) {
+                fused.send(ParentToFused::RaftdIsLate(is_late), None);
+            }
+        };
+        tell(true);
+        let raftd = super::raftd::spawn(&self.conf, self.options.debug);
+        tell(false);
+        raftd
     }
 
     /// When the missing standbys are to be started.
@@ -82,15 +136,22 @@ impl Parent {
 
     /// Handles the exit of `pid` if it is a standby or the lookup process of one.
     pub fn standby_exited(&mut self, pid: Pid, exit: Exit) {
-        let mut is_lost = self.standby_raftd.take_if(|it| it.pid == pid).is_some();
-        for session in self.mounts.values_mut().filter_map(Slot::session_mut) {
-            let lost = session.standby.take_if(|(fused, lookup)| {
+        let raftd = self.standby_raftd.take_if(|it| it.pid == pid);
+        let mut lost = raftd.map(|_| "raftd".to_string());
+        for slot in self.mounts.values_mut() {
+            let has_pid = |(fused, lookup): &mut Server| {
                 fused.pid == pid || lookup.as_ref().is_some_and(|it| it.pid == Some(pid))
-            });
-            is_lost |= lost.is_some();
+            };
+            if slot
+                .session_mut()
+                .and_then(|it| it.standby.take_if(has_pid))
+                .is_some()
+            {
+                lost = Some(slot.point.display().to_string());
+            }
         }
-        if is_lost {
-            log_warnx!("lost child: standby {exit}");
+        if let Some(lost) = lost {
+            log_warnx!("lost child: standby for {lost} {exit}");
             self.standby_at = Instant::now() + RETRY;
         }
     }

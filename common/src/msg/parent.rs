@@ -129,6 +129,8 @@ pub enum ParentToFused {
     LogVerbose(bool),
     /// A socket that fused only keeps open, so that its watchdog sees it exit.  [fd]
     WatchdogFd,
+    /// Whether the parent is starting a raftd without a standby, which waiting requests can block.
+    RaftdIsLate(bool),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -190,6 +192,7 @@ message!(ParentToFused, 3, {
     ParentToFused::Startup => "IMSG_STARTUP",
     ParentToFused::LogVerbose(..) => "IMSG_LOG_VERBOSE",
     ParentToFused::WatchdogFd => "IMSG_WATCHDOG_FD",
+    ParentToFused::RaftdIsLate(..) => "IMSG_RAFTD_IS_LATE",
 }, fd: ParentToFused::SocketIpc { .. } | ParentToFused::FuseFd | ParentToFused::LookupFd
    | ParentToFused::SavedStateFd { .. } | ParentToFused::WatchdogFd);
 

@@ -38,10 +38,11 @@ pub fn has_writer(pipe: BorrowedFd<'_>) -> bool {
     nix::unistd::read(pipe, &mut [0]) == Err(Errno::EAGAIN)
 }
 
-/// Whether a byte can be read from `socket`.  This leaves the byte and any descriptor in it.
-pub fn has_input(socket: BorrowedFd<'_>) -> bool {
+/// Whether the stream has ended.  This leaves any byte and descriptor in it.
+pub fn is_at_end(socket: BorrowedFd<'_>) -> bool {
     let flags = socket::MsgFlags::MSG_PEEK | socket::MsgFlags::MSG_DONTWAIT;
-    socket::recv(socket.as_raw_fd(), &mut [0], flags) == Ok(1)
+    let peeked = socket::recv(socket.as_raw_fd(), &mut [0], flags);
+    !matches!(peeked, Ok(1) | Err(Errno::EAGAIN))
 }
 
 /// Sets both socket buffers to `bytes`, or as near as allowed.  Linux lets root exceed its maximum

@@ -34,4 +34,5 @@ pub(super) struct Takeover {
     /// The mount has had an earlier connection to raftd, and may have missed invalidations.
     has_reconnected: bool,
     outage: Option<Outage>,
+    raftd_late_since: Option<std::time::Instant>,
 }

@@ -31,6 +31,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// The kernel sets no such limit: it sends a request for each thread, also for killed ones.
 const THROTTLE_COST: u64 = 64 << 20;
 const COST_MAX: u64 = 128 << 20;
+/// How long requests wait while they may be blocking the start of raftd (src/parent/standby.rs).
+const LATE_LIMIT: Duration = Duration::from_secs(5);
 
 // An expired lease is noticed within the leader's margin, which is at least a tenth of the lease.
 const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
@@ -84,7 +86,11 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
         while state.takeover.outage.is_none() {
             state = wait(&ops.outage_changed, state);
         }
+        let late_since = state.takeover.raftd_late_since;
         ops.check_lock_lease(state);
+        if late_since.is_some_and(|since| since.elapsed() > LATE_LIMIT) {
+            ops.limit_requests(Instant::now());
+        }
         ops.cancel_timed_out(FsOp::is_held);
         lock(&ops.state).recount_held();
         ops.outage_changed.notify_all();
@@ -101,6 +107,10 @@ impl Ops {
             .get_or_insert(Outage { began, cost: 0 });
         state.recount_held();
         self.outage_changed.notify_all();
+    }
+
+    pub fn note_late_raftd(&self, is_late: bool) {
+        lock(&self.state).takeover.raftd_late_since = is_late.then(Instant::now);
     }
 
     pub(in crate::ops) fn end_outage(&self) {

@@ -75,9 +75,14 @@ pub fn start() -> io::Result<()> {
             return 1;
         }
         let raftd = io::stdin().as_fd().try_clone_to_owned();
-        let served = raftd.and_then(|raftd| serve(raftd.into(), nix::unistd::sync));
+        let served = raftd.map(UnixStream::from).and_then(|mut raftd| {
+            raftd.write_all(&[0])?;
+            serve(raftd, nix::unistd::sync)
+        });
         i32::from(served.is_err())
     })?;
+    // A standby raftd counts as confined only once this child is.
+    (&socket).read_exact(&mut [0])?;
     CHILD.get_or_init(|| Mutex::new(Child { socket, pending: 0 }));
     Ok(())
 }
