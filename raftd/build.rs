@@ -12,9 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes the linker send LMDB's msync(2) calls to src/meta/flush.rs.
+//! Makes the linker send LMDB's msync(2) calls to src/meta/flush.rs, and its named
+//! semaphores, which it uses only on OpenBSD, to common/src/sys/semaphore.rs.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-link-arg=-Wl,--wrap=msync");
+    println!("cargo::rustc-link-arg=-Wl,--wrap=sem_open,--wrap=sem_close");
 }

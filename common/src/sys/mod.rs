@@ -58,6 +58,8 @@ pub mod rlimit;
     any(target_arch = "x86_64", target_arch = "aarch64")
 ))]
 mod seccomp;
+#[cfg(any(target_os = "openbsd", test))]
+mod semaphore;
 pub mod shared;
 pub mod signal;
 pub mod socket;

@@ -24,9 +24,8 @@
 //! durable and have the same records, so a crash may leave either.  Readers and apply wait only
 //! for the exchange of a pointer.
 //!
-//! The copy is not reopened, so the next one needs the other name.  On OpenBSD, LMDB names its
-//! semaphores after the inode of the lock file.  Two open databases must therefore not share one.
-//! Lock files are never removed, so that the semaphores which a crash leaves are found again.
+//! The copy is not reopened, so the next one needs the other name: two open databases must not
+//! share a lock file.
 
 use super::key::Key;
 use super::lmdb::{create_file, dir_of, Lmdb, GROWTH_STEP, NEW_FILE};
