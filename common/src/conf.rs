@@ -100,6 +100,9 @@ pub struct Conf {
     /// Where peers reach this node; may be the unspecified address.
     pub listen: SocketAddr,
     pub data: PathBuf,
+    /// `drive flush no`.  It has a message of its own, so that this encoding stays that of 0.2.0.
+    #[serde(skip)]
+    pub skips_drive_flush: bool,
     pub socket: PathBuf,
     /// Only in the parent: the group that may connect to `socket`; None: wheel.
     #[serde(skip)]
@@ -300,6 +303,7 @@ mod tests {
             data: DEFAULTS.data.into(),
             socket: DEFAULTS.socket.into(),
             socket_group: None,
+            skips_drive_flush: false,
             lock_lease: DEFAULTS.lock_lease,
             log_limit: DEFAULTS.log_limit,
             log_slow: DEFAULTS.log_slow,

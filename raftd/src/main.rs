@@ -23,7 +23,7 @@
 use common::msg::PARENT_FRAME_MAX;
 use common::sys::privilege;
 use common::{fatal, fatalx, log_debug, log_info, proc, sys};
-use raftd::env::file::{inodes, MetadataExt};
+use raftd::env::file::{drive, inodes, MetadataExt};
 use raftd::node::daemon;
 use raftd::node::parent::{self, ParentChannel};
 use raftd::store::datadir::crash;
@@ -81,6 +81,9 @@ fn main() {
         NOFILE_LEAST
     });
     let part = (files / PARTS).clamp(1, PART_MAX) as usize;
+    if !conf.skips_drive_flush {
+        drive::start(&conf.data);
+    }
     proc::drop_privileges(&conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
     proc::child_confined(&mut channel);
     let startup = parent::startup(&mut channel);
@@ -128,6 +131,7 @@ fn workers(debug: bool) -> usize {
 fn salvage(data: &Path, cluster: Option<&str>) -> ! {
     common::log::log_init("raftd", true, false);
     start_sync_process();
+    drive::start(data);
     proc::drop_privileges(data, false).unwrap_or_else(|e| fatalx!("{e}"));
     pledge();
     let opts = StoreOptions {

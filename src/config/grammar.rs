@@ -37,6 +37,7 @@ pub const STATEMENTS: &[Rule<Draft>] = &[
         Ok(())
     }),
     many("discover", discover),
+    one("drive flush", drive_flush).unreserved(),
     many("hook", hook).unreserved(),
     many("include", include),
     one("listen on", |p, draft, at| {
@@ -147,6 +148,13 @@ fn cluster(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
         return Err(p.error(at, format!("cluster {}: {rule}", show(&name))));
     }
     draft.cluster = name;
+    Ok(())
+}
+
+fn drive_flush(p: &mut Parser, draft: &mut Draft, _: &Location) -> Parsed<()> {
+    let mut flushes = true;
+    p.yesno(&mut flushes)?;
+    draft.skips_drive_flush = !flushes;
     Ok(())
 }
 

@@ -26,6 +26,7 @@ pub fn print_config(conf: &Conf) -> String {
     let Conf {
         cluster, node, name, listen, data, socket, socket_group, lock_lease, log_limit, log_slow,
         reserve, scrub_rate, scrub_hours, scrub_interval, discover, peers, mounts, hooks,
+        skips_drive_flush,
     } = conf;
     let mut out = String::new();
     if !cluster.is_empty() {
@@ -39,6 +40,9 @@ pub fn print_config(conf: &Conf) -> String {
     }
     out += &format!("listen on {}\n", addr(*listen));
     out += &format!("data {}\n", path(data));
+    if *skips_drive_flush {
+        out += "drive flush no\n";
+    }
     out += &format!("socket {}\n", path(socket));
     if let Some(group) = socket_group {
         out += &format!("socket group {}\n", quote(&group.name));

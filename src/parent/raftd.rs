@@ -29,7 +29,11 @@ use std::time::Instant;
 pub fn config_messages(conf: &Conf) -> impl Iterator<Item = ParentToRaftd> {
     let mut conf = conf.clone();
     let (peers, mounts) = (take(&mut conf.peers), take(&mut conf.mounts));
+    let no_flush = conf
+        .skips_drive_flush
+        .then_some(ParentToRaftd::ReconfNoDriveFlush);
     once(ParentToRaftd::ReconfConf(conf))
+        .chain(no_flush)
         .chain(peers.into_iter().map(ParentToRaftd::ReconfPeer))
         .chain(mounts.into_iter().map(ParentToRaftd::ReconfMount))
         .chain([ParentToRaftd::ReconfEnd])

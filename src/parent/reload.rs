@@ -211,7 +211,7 @@ fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
     // A reload applies the fields that are ignored here.
     #[rustfmt::skip]
     let Conf {
-        cluster, node, listen, data, socket, lock_lease, peers, discover,
+        cluster, node, listen, data, socket, lock_lease, peers, discover, skips_drive_flush,
         name: _, socket_group: _, log_limit: _, log_slow: _, reserve: _, scrub_rate: _,
         scrub_hours: _, scrub_interval: _, mounts: _, hooks: _,
     } = old;
@@ -230,6 +230,7 @@ fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
         ("lock lease", *lock_lease == new.lock_lease),
         ("peer", sorted(peers) == sorted(&new.peers)),
         ("discover", *discover == new.discover),
+        ("drive flush", *skips_drive_flush == new.skips_drive_flush),
     ];
     let (what, _) = same.into_iter().find(|(_, same)| !same)?;
     Some(what)

@@ -33,6 +33,7 @@
 pub mod bind;
 pub mod daemon;
 pub mod dir;
+pub mod drive;
 pub mod fault;
 pub mod file;
 pub mod fskind;

@@ -346,7 +346,7 @@ pub fn mounts() -> io::Result<Vec<MountEntry>> {
 }
 
 #[cfg(target_os = "openbsd")]
-fn entry(fs: &libc::statfs) -> MountEntry {
+pub(super) fn entry(fs: &libc::statfs) -> MountEntry {
     fn bytes(field: &[libc::c_char]) -> Vec<u8> {
         let used = field.iter().take_while(|c| **c != 0);
         used.map(|c| *c as u8).collect()

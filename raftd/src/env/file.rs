@@ -14,6 +14,7 @@
 
 //! File primitives: free space, retrying opens and reads, direct reads, atomic replacement.
 
+pub mod drive;
 pub mod inodes;
 
 use super::clock::{sleep_blocking, Instant};
@@ -75,6 +76,22 @@ impl From<Statvfs> for Disk {
             inodes_free: if inodes == 0 { 1 << 32 } else { free },
             inodes,
         }
+    }
+}
+
+/// `sync_all` and `sync_data` that reach the medium on every system; see drive.rs.
+pub trait Durable {
+    fn persist_all(&self) -> io::Result<()>;
+    fn persist_data(&self) -> io::Result<()>;
+}
+
+impl Durable for File {
+    fn persist_all(&self) -> io::Result<()> {
+        self.sync_all().and_then(|()| drive::flush())
+    }
+
+    fn persist_data(&self) -> io::Result<()> {
+        self.sync_data().and_then(|()| drive::flush())
     }
 }
 
@@ -215,7 +232,9 @@ pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()
     ignore_missing(remove_file(&new))?;
     let mut file = inodes::create(&new, mode)?;
     file.write_all(bytes)?;
-    file.sync_all()?;
+    file.persist_all()?;
+    // Open until the new name is durable, or a drive could free this inode before that.
+    let _old = File::open(dir.join(name));
     rename(&new, dir.join(name))?;
     sync_dir(dir)
 }
@@ -228,7 +247,7 @@ pub fn replace_small(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).open(&path)?;
         file.write_all(bytes)?;
         file.set_len(bytes.len() as u64)?;
-        file.sync_all()
+        file.persist_all()
     };
     let has_same_len = || fs::metadata(&path).is_ok_and(|old| old.len() == bytes.len() as u64);
     if inodes::lacks_spare(dir) && has_same_len() {
@@ -251,9 +270,13 @@ pub fn overwrite_unsynced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Makes creations, renames and removals in a directory durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    open_dir(dir)?.persist_all()
+}
+
+pub fn open_dir(dir: &Path) -> io::Result<File> {
     let here = Path::new(".");
     let dir = if dir == Path::new("") { here } else { dir };
-    open_retrying(OpenOptions::new().read(true), dir)?.sync_all()
+    open_retrying(OpenOptions::new().read(true), dir)
 }
 
 /// The contents of a text file, or None if it does not exist.

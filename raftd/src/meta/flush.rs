@@ -23,7 +23,7 @@
 //! LMDB has no hook between the two calls, so raftd is linked with `--wrap=msync`
 //! (build.rs).  Some linkers accept its absence, so `verify_wrapper` checks at each start.
 
-use crate::env::file::fs::File;
+use crate::env::file::{fs::File, Durable};
 use nix::errno::Errno;
 use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
@@ -40,7 +40,7 @@ thread_local! {
 }
 
 pub fn fsync(file: File) -> Flush {
-    Arc::new(move || file.sync_all())
+    Arc::new(move || file.persist_all())
 }
 
 /// Runs `commit`, and `flush` after each msync(2) in it.

@@ -21,7 +21,7 @@ use super::pages;
 use super::record::{checksums, is_key_intact, stored_digest, verified_value, CHECKSUMS_LEN};
 use super::schema::{BLOCK_CHECKSUMS, FORMAT, FORMAT_KEY, RECORDS};
 use crate::env::file::fs::{self, File};
-use crate::env::file::{self, FileExt};
+use crate::env::file::{self, Durable, FileExt};
 use crate::env::task::off_runtime;
 use crate::env::tuning::{map_shows_writes, Tunable};
 use crate::util::{ignore_missing, Mutex};
@@ -418,5 +418,5 @@ fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
         let n = zeros.len().min((to - at) as usize);
         file.write_all_at(zeros.get(..n).unwrap_or_default(), at)?;
     }
-    file.sync_all()
+    file.persist_all()
 }

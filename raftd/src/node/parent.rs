@@ -65,6 +65,7 @@ fn receive_conf(partial: &mut Option<Conf>, msg: ParentToRaftd) -> Option<Conf> 
         }
         (ParentToRaftd::ReconfPeer(peer), Some(conf)) => conf.peers.push(peer),
         (ParentToRaftd::ReconfMount(mount), Some(conf)) => conf.mounts.push(mount),
+        (ParentToRaftd::ReconfNoDriveFlush, Some(conf)) => conf.skips_drive_flush = true,
         (ParentToRaftd::ReconfPeer(_) | ParentToRaftd::ReconfMount(_), None) => {}
         (ParentToRaftd::ReconfEnd, Some(_)) => return partial.take(),
         (ParentToRaftd::ReconfEnd, None) => {

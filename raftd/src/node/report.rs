@@ -23,10 +23,11 @@
 //! - Together with the write probe, the fused of each mount is asked for an answer, and the peers
 //!   test this node's address.
 
-use super::alarm::STALLED;
+use super::alarm::{see, STALLED};
 use super::{free_space, Node};
 use crate::cluster::own_address;
 use crate::env::clock::{timeout_at, Instant};
+use crate::env::file::drive;
 use crate::env::task::{spawn, spawn_blocking};
 use crate::fs::op::Op;
 use crate::peer::handshake::NO_NODE_ID;
@@ -34,7 +35,7 @@ use crate::raft::proposer::NO_DEADLINE;
 use crate::space::listing;
 use crate::util::Mutex;
 use common::conf::MountId;
-use common::ctl::health::Severity::{Critical, Warning};
+use common::ctl::health::Severity::{Critical, Notice, Warning};
 use common::ctl::health::{CtlProblem, NodeReport};
 use common::ctl::snapshot::CtlSnapshotTotals;
 use common::ctl::MountState;
@@ -144,6 +145,11 @@ impl Node {
         problems.extend(self.lost_mounts());
         problems.extend(self.lost_lookups());
         problems.extend(self.hook_problems());
+        // Shown in the status, but not among `alarms`: it lasts, and must not run their hooks.
+        problems.extend(drive::problem().map(|text| CtlProblem {
+            is_alarm: true,
+            ..CtlProblem::new(Notice, "flush", text, see("Power failure"))
+        }));
         let disk = self.consensus.store.data().disk();
         problems.extend(disk.iter().copied().filter_map(free_space::inode_problem));
         let disk = disk.map(|disk| self.usable(disk));

@@ -292,6 +292,7 @@ mod tests {
             data: DEFAULTS.data.into(),
             socket: DEFAULTS.socket.into(),
             socket_group: None,
+            skips_drive_flush: false,
             lock_lease: DEFAULTS.lock_lease,
             log_limit: DEFAULTS.log_limit,
             log_slow: DEFAULTS.log_slow,

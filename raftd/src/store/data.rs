@@ -37,7 +37,7 @@ use super::data_path::{backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{
-    self, open_retrying, read_full, sync_dir, write_zeros, FileExt, MetadataExt,
+    self, open_retrying, read_full, sync_dir, write_zeros, Durable, FileExt, MetadataExt,
 };
 use crate::env::tuning::orders_allocation;
 use crate::fs::DataOp;
@@ -521,7 +521,7 @@ impl Data {
             let (result, has_moved) = ffs::watch_fragment(file, change)?;
             // A checkpoint may just have taken the spill out of the next replay.
             if has_moved || !is_spilled() {
-                file.sync_data()?;
+                file.persist_data()?;
             }
             return Ok(result);
         }
@@ -530,7 +530,7 @@ impl Data {
         let is_replaying = self.is_replaying.load(Ordering::Relaxed);
         let is_inherited = is_replaying && self.files.lock().dirty.replayed.insert(ino);
         if must_sync || is_inherited {
-            file.sync_data()?;
+            file.persist_data()?;
         }
         Ok(result)
     }

@@ -17,6 +17,7 @@
 //! after a crash.
 
 use super::Store;
+use crate::env::file::Durable;
 use common::fs::InodeNo;
 use common::{fatal, log_debug, log_warn};
 use std::io;
@@ -58,7 +59,7 @@ impl Store {
         };
         drop((guard, paused));
         // This also syncs what a job has zeroed, which a replay would skip without the marker.
-        if let Some(Err(e)) = changed.map(|changed| changed.sync_all()) {
+        if let Some(Err(e)) = changed.map(|changed| changed.persist_all()) {
             fatal!(e, "inode {ino}: fsync");
         }
         self.log.indirect().lock_file(ino).end_sweep()

@@ -46,7 +46,7 @@ pub use self::journal::{journal_bytes, Findings, Unreadable};
 pub use self::registrar::{Registration, Ticket, RECORD_FILES};
 
 use self::registrar::Registrar;
-use super::{open_retrying, sync_dir, OpenOptionsExt};
+use super::{drive, open_retrying, sync_dir, OpenOptionsExt};
 use crate::util::ignore_missing;
 use common::{log_warn, log_warnx};
 use std::fs::{self, File};
@@ -157,7 +157,9 @@ pub fn protect(dir: &Path, files: &[(&Path, &File)]) -> io::Result<()> {
     register(dir)?;
     // See child.rs.
     match child::is_running() {
-        true => files.iter().try_for_each(|(_, file)| file.sync_all()),
+        true => {
+            (files.iter().try_for_each(|(_, file)| file.sync_all())).and_then(|()| drive::flush())
+        }
         false => Ok(()),
     }
 }

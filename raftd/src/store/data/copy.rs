@@ -16,7 +16,7 @@
 
 use super::Data;
 use crate::env::file::fs::{self, File};
-use crate::env::file::{inodes, open_retrying, sync_dir, FileExt};
+use crate::env::file::{inodes, open_retrying, sync_dir, Durable, FileExt};
 use crate::store::data_path::{checksum_file, dir_of, NEW_COPY};
 use crate::util::{ignore_missing, Mutex};
 use common::fatal;
@@ -55,9 +55,9 @@ impl Data {
             let file = open_retrying(options.read(true).write(true).create_new(true), &new)?;
             write_sparse(&file, bytes)?;
             file.set_len(len)?;
-            file.sync_data()?;
+            file.persist_data()?;
             let checksums = self.writable(checksum_file(ino))?;
-            checksums.sync_data()?;
+            checksums.persist_data()?;
             let (path, checksums_path) = (self.path(ino), self.path(checksum_file(ino)));
             inodes::protect(&self.dir, &[(&checksums_path, &checksums), (&path, &file)])?;
             fs::rename(&new, path)
@@ -73,7 +73,7 @@ impl Data {
 
     /// Makes the data of a backing file durable, or exits like `sync_name`.
     pub fn sync_file(&self, ino: InodeNo) -> io::Result<()> {
-        let synced = self.writable(ino)?.sync_data();
+        let synced = self.writable(ino)?.persist_data();
         synced.unwrap_or_else(|e| fatal!(e, "{}: fsync", self.path(ino).display()));
         Ok(())
     }

@@ -16,7 +16,7 @@
 
 use super::{Data, DirtyFiles};
 use crate::env::file::inodes::{self, Ticket};
-use crate::env::file::sync_dir;
+use crate::env::file::{drive, open_dir};
 use crate::store::data_path::{checksum_file, dir_of};
 use crate::store::with_context;
 use crate::util::ignore_missing;
@@ -127,6 +127,7 @@ impl Data {
     }
 
     /// The rest of `sync`, once the ticket from `register` is complete.
+    #[allow(clippy::disallowed_methods, reason = "one flush for all files")]
     pub(in crate::store) fn sync_registered(&self, dirty: &DirtyFiles) -> io::Result<()> {
         // On a copy-on-write file system, syncfs(2) also updates the count of free space.
         if dirty.files.len() >= SYNC_ALL || self.is_cow() {
@@ -154,9 +155,10 @@ impl Data {
         }
         for &dir in &dirty.dirs {
             let dir = self.subdir(dir);
-            ignore_missing(sync_dir(&dir)).map_err(|e| with_context(dir.display(), &e))?;
+            let synced = open_dir(&dir).and_then(|dir| dir.sync_all());
+            ignore_missing(synced).map_err(|e| with_context(dir.display(), &e))?;
         }
-        Ok(())
+        drive::flush()
     }
 
     /// Makes the checksum file of `ino` durable, if it has one.

@@ -38,7 +38,7 @@ use super::key;
 use super::known_peers::StoreId;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::fs::{create_dir, read_dir, remove_dir_all, rename, File, OpenOptions};
-use crate::env::file::{self, Flock, FlockArg};
+use crate::env::file::{self, Durable, Flock, FlockArg};
 use crate::env::random::random_u64;
 use crate::meta;
 use crate::store::data::Data;
@@ -197,7 +197,7 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     let mut file = File::create(&new).map_err(at(&new))?;
     file.write_all(identity.to_string().as_bytes())
         .map_err(at(&new))?;
-    file.sync_all().map_err(at(&new))?;
+    file.persist_all().map_err(at(&new))?;
     file::sync_dir(dir).map_err(at(dir))?;
     for part in PARTS {
         let path = dir.join(part);

@@ -26,7 +26,7 @@
 //! Nor does removing or shortening a file, which its length shows.
 
 use crate::env::file::fs::{self, File};
-use crate::env::file::{self, FileExt};
+use crate::env::file::{self, Durable, FileExt};
 use crate::util::ignore_missing;
 use common::fs::InodeNo;
 use std::io;
@@ -81,7 +81,7 @@ impl ResyncHistory {
         let text = format!("\n{}", lines.concat());
         let file = File::options().write(true).open(self.dir.join(HISTORY))?;
         file.write_all_at(text.as_bytes(), file.metadata()?.len())?;
-        file.sync_data()
+        file.persist_data()
     }
 }
 

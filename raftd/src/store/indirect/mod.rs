@@ -49,7 +49,7 @@ use super::data_path::backing_path;
 use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File};
 use crate::env::file::inodes::{self, Ticket};
-use crate::env::file::{sync_dir, FileExt};
+use crate::env::file::{sync_dir, Durable, FileExt};
 use crate::env::tuning::{scaled, Tunable};
 use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};
@@ -241,14 +241,14 @@ impl IndirectWrites {
             Ok(opened) => opened,
             Err(e) => return refused(e),
         };
-        dirs.iter().try_for_each(File::sync_all)?;
+        dirs.iter().try_for_each(File::persist_all)?;
         self.state.lock().marked.entry(ino).or_default().is_durable = true;
         // Check again, now that the file is locked.
         let eligible = appends.iter().zip(self.eligible_appends(ino, appends));
         let ranges = eligible.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
         let ranges: io::Result<_> = ranges.map(Option::transpose).collect();
         drop(guard);
-        file.sync_data()?;
+        file.persist_data()?;
         ranges.or_else(refused)
     }
 

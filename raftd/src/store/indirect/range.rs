@@ -34,7 +34,7 @@
 
 use super::{IndirectAppend, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
-use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
+use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir, Durable};
 use crate::env::random::random_u64;
 use crate::store::types::ENTRY_MAX;
 use crate::util::{invalid, ByteReader};
@@ -256,7 +256,7 @@ impl SavedCopy {
             for range in ranges {
                 file.write_all(&read_or_zeros(from, range)?)?;
             }
-            file.sync_all()?;
+            file.persist_all()?;
             inodes::protect(&indirect.wal, &[(&path, &file)])?;
             fs::rename(&new, &path)
         };

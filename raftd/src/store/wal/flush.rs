@@ -24,8 +24,8 @@ use super::{
     add, FlushCallback, Kind, Record, WalIndex, WalOptions, WalShared, WrittenEntry, GROUP_MAX,
 };
 use crate::env::clock::{sleep_blocking, Instant};
-use crate::env::file::fs::File;
 use crate::env::file::pwritev;
+use crate::env::file::{fs::File, Durable};
 use crate::env::random::random_u64;
 use crate::metrics::LOG_FLUSH;
 use crate::store::indirect::{IndirectAppend, IndirectRange, IndirectRanges};
@@ -569,7 +569,7 @@ impl Flusher {
             *left = left.checked_sub(1).ok_or_else(failure)?;
         }
         add(&self.shared.counters.flushes, 1);
-        self.file.sync_data()
+        self.file.persist_data()
     }
 
     /// Releases for recycling the segments that had no live entries after the previous group, now

@@ -37,7 +37,7 @@ use super::record::{
 };
 use super::segment::{Segment, SegmentFile, SegmentPool, Spare};
 use super::{ReplayError, ReplayedPayload, ReplayedRecord, WalError, WalIndex, GROUP_MAX};
-use crate::env::file::FileExt;
+use crate::env::file::{Durable, FileExt};
 use crate::env::random::random_u64;
 use crate::store::indirect::{IndirectRange, IndirectRanges, IndirectWrites};
 use std::collections::{BTreeMap, VecDeque};
@@ -224,7 +224,7 @@ impl Recovery<'_> {
         let prev = WalPos::new(segment.id(), SEGMENT_HEADER);
         let (image, chain) = self.image(&segment, prev, 0);
         file.write_all_at(&image, SEGMENT_HEADER)?;
-        file.sync_data()?;
+        file.persist_data()?;
         let offset = SEGMENT_HEADER + image.len() as u64;
         self.ring.push_back(LiveSegment::new(&segment));
         self.finish(offset, chain)
@@ -507,9 +507,9 @@ impl Recovery<'_> {
         let (base_image, records) = image.split_at(base);
         let first = SEGMENT_HEADER + base as u64;
         file.write_all_at(records, first)?;
-        file.sync_data()?;
+        file.persist_data()?;
         file.write_all_at(base_image, SEGMENT_HEADER)?;
-        file.sync_data()?;
+        file.persist_data()?;
         let chain = self.replay(&fresh, first, base_chain, end)?;
         Ok((end, chain))
     }
@@ -526,7 +526,7 @@ impl Recovery<'_> {
         let mut bytes = vec![0; (tail.whole.0 - from) as usize];
         segment.read_exact_at(&mut bytes, from)?;
         file.write_all_at(&bytes, from)?;
-        file.sync_data()?;
+        file.persist_data()?;
         // Pages that a failed sync left clean may have been evicted since the first scan.
         let (offset, mut chain) = scan_tail(newest)?.whole;
         let mark = Mark {
@@ -537,7 +537,7 @@ impl Recovery<'_> {
         let (mut record, salt) = (Vec::new(), segment.salt());
         put(&mut record, salt, &mut chain, Kind::Mark, 0, &mark.encode());
         file.write_all_at(&record, offset)?;
-        Ok(file.sync_data()?)
+        Ok(file.persist_data()?)
     }
 
     /// Fails if a missing segment had entries that are still live.

@@ -23,7 +23,7 @@ use super::record::{SegmentId, SEGMENT_HEADER};
 use super::WalShared;
 use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File, OpenOptions};
-use crate::env::file::{self, open_retrying, sync_dir, Disk, FileExt, MetadataExt};
+use crate::env::file::{self, open_retrying, sync_dir, Disk, Durable, FileExt, MetadataExt};
 use crate::env::random::random_u64;
 use crate::store::account::Account;
 use crate::store::cow::{self, lacks_nocow};
@@ -532,7 +532,7 @@ impl SegmentPool {
         }
         let salt = random_u64()?;
         file.write_all_at(&encode_header(id, salt, self.size), 0)?;
-        file.sync_all()?;
+        file.persist_all()?;
         if old != id {
             fs::rename(self.files.path(old), self.files.path(id))?;
             sync_dir(&self.files.dir)?;
@@ -566,12 +566,12 @@ impl SegmentPool {
             file.write_all_at(zeros.get(..len as usize).unwrap_or(&zeros), at)?;
             at += len;
             if at % SYNC_STEP == 0 && self.ready() > KEPT {
-                file.sync_data()?;
+                file.persist_data()?;
             }
         }
         let salt = random_u64()?;
         file.write_all_at(&encode_header(id, salt, self.size), 0)?;
-        file.sync_all()?;
+        file.persist_all()?;
         fs::rename(new, self.files.path(id))?;
         sync_dir(&self.files.dir)?;
         let segment = self.segment(id, salt, self.size);

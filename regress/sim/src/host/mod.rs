@@ -66,6 +66,7 @@ impl Host {
             data: DEFAULTS.data.into(),
             socket: format!("dfsd.{index}.sock").into(),
             socket_group: None,
+            skips_drive_flush: false,
             lock_lease: DEFAULTS.lock_lease,
             log_limit: crate::tuning::log_limit(),
             log_slow: DEFAULTS.log_slow,

@@ -30,7 +30,7 @@
 //! REMOVED has no contents, and cancels the earlier records of that file.
 
 use super::DIR;
-use crate::env::file::{read_retrying, sync_dir, FileExt, MetadataExt};
+use crate::env::file::{read_retrying, sync_dir, Durable, FileExt, MetadataExt};
 use crate::util::{ignore_missing, invalid};
 use common::{log_warn, log_warnx};
 use crc32c::{crc32c, crc32c_append};
@@ -137,7 +137,7 @@ impl Journal {
         tail.resize((end - at) as usize, 0);
         self.file.write_all_at(&tail, at)?;
         self.len = end;
-        self.file.sync_data()
+        self.file.persist_data()
     }
 }
 
@@ -310,7 +310,7 @@ pub fn restore(root: &Path) -> io::Result<Findings> {
     let found = Findings::of(root)?;
     for id in &found.readable {
         // A killed raftd may not have synced its last record.
-        File::open(path(root, *id))?.sync_all()?;
+        File::open(path(root, *id))?.persist_all()?;
     }
     let lost = &found.lost;
     lost.iter().try_for_each(|file| restore_file(root, file))?;
@@ -338,7 +338,7 @@ fn restore_file(root: &Path, saved: &Saved) -> io::Result<()> {
         Ok(())
     })?;
     file.set_len(at)?;
-    file.sync_all()?;
+    file.persist_all()?;
     fs::rename(&new, &to)?;
     sync_dir(dir)
 }
