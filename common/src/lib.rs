@@ -30,6 +30,7 @@
 //! | `transaction`         | conditions and changes that are committed together          |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
 //! | `identity`            | the identity of a cluster                                   |
+//! | `rdev`                | device numbers on OpenBSD                                   |
 //! | `node_name`           | the names of nodes                                          |
 //! | `checksum`            | checksums of file data blocks                               |
 //! | `histogram`           | latency histograms, and the classes of requests             |
@@ -76,6 +77,7 @@ pub mod lookup;
 pub mod msg;
 pub mod node_name;
 pub mod proc;
+pub mod rdev;
 pub mod snapshot;
 #[allow(unsafe_code)]
 pub mod sys;

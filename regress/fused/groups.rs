@@ -167,6 +167,36 @@ fn unknown_groups_grant_nothing() {
 }
 
 #[test]
+fn moving_a_directory_needs_permission_to_write_it() {
+    let Some(t) = Fixture::new() else { return };
+    t.m.mkdir("to", 0o777).unwrap();
+    let rename = |from: &str, dir: &str, to: &str| {
+        let dir = u64s(&[t.m.node(dir).unwrap()]);
+        let body = [dir, format!("{from}\0{to}\0").into_bytes()].concat();
+        t.call(Op::Rename, "", &body)
+    };
+    for (name, uid, group, mode, result) in [
+        ("own", USER.uid, FOREIGN, 0o700, Ok(())),
+        ("protected", USER.uid, WEB, 0o577, Err(Errno::EACCES)),
+        ("member", 0, WEB, 0o770, Ok(())),
+        ("foreign", 0, FOREIGN, 0o775, Err(Errno::EACCES)),
+    ] {
+        t.m.mkdir("d", 0o777).unwrap();
+        t.m.chown("d", uid, group).unwrap();
+        t.m.chmod("d", mode).unwrap();
+        assert_eq!(rename("d", "", name), Ok(()), "{name}: the same parent");
+        assert_eq!(rename(name, "to", name), result, "{name}");
+        assert_eq!(t.m.raftd.is_there(name), result.is_err(), "{name}");
+    }
+    assert_eq!(t.m.rename("foreign", "to/foreign"), Ok(()), "root");
+    t.m.raftd.mkdir("uncached");
+    assert_eq!(rename("uncached", "to", "uncached"), Err(Errno::EACCES));
+    assert_eq!(rename("none", "to", "none"), Err(Errno::ENOENT));
+    t.file(0, FOREIGN, 0o444);
+    assert_eq!(rename("f", "to", "f"), Ok(()), "a file");
+}
+
+#[test]
 fn an_sgid_file_is_created_with_the_group_that_it_inherits() {
     let Some(t) = Fixture::new() else { return };
     for (dir, group, mode, sent) in [

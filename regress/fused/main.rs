@@ -28,6 +28,7 @@ mod cache_lease;
 mod client;
 mod close_to_open;
 mod coherence;
+mod devices;
 mod dotdot;
 mod early;
 mod faults;

@@ -160,6 +160,8 @@ impl Dir {
 /// Creates a device or a FIFO of the type in `mode`, without permissions.
 pub fn mknod(path: &CStr, mode: u32, rdev: u32) -> io::Result<()> {
     let kind = SFlag::from_bits_truncate((mode & S_IFMT) as _);
+    #[cfg(target_os = "openbsd")]
+    let rdev = crate::rdev::to_openbsd(rdev);
     Ok(stat::mknod(path, kind, Mode::empty(), rdev as _)?)
 }
 
@@ -176,7 +178,6 @@ fn to_attr(stat: &FileStat) -> Attr {
         nlink: stat.st_nlink as _,
         uid: stat.st_uid,
         gid: stat.st_gid,
-        rdev: stat.st_rdev as u32,
         atime: time(stat.st_atime, stat.st_atime_nsec),
         mtime: time(stat.st_mtime, stat.st_mtime_nsec),
         ctime: time(stat.st_ctime, stat.st_ctime_nsec),

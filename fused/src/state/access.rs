@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The permission check of open(2), where Linux leaves it out or may have used an old mode.
+//! Permission checks that the kernel leaves out, or may have made with an old mode.
 
 use common::fs::{Attr, S_IFDIR, S_IFMT};
 use serde::{Deserialize, Serialize};

@@ -150,7 +150,9 @@ impl Ops {
                     let getattr = Getattr { ino, thread, began };
                     return ops.reply_when_parent_open(state, getattr, out, reply);
                 }
-                Ok(out) => {
+                Ok(mut out) => {
+                    // That kernel takes a device number from no other reply.
+                    out.attr.rdev = common::rdev::to_openbsd(out.attr.rdev);
                     state.data.note_size(ino, thread, out.attr.size, is_resent);
                     Ok(out)
                 }

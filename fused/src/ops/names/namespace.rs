@@ -20,10 +20,11 @@ use crate::ops::data::OpenOut;
 use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Dentry, OnResponse, Ops, Reply, Response};
+use crate::state::access::{is_permitted, Access, WRITE};
 use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{check_name, FsError, InodeNo, SYMLINK_MAX, S_IFMT, S_IFREG};
+use common::fs::{check_name, Attr, FsError, InodeNo, SYMLINK_MAX, S_IFMT, S_IFREG};
 use common::msg::FsOp;
 use nix::errno::Errno;
 use std::time::Instant;
@@ -87,8 +88,9 @@ impl Ops {
 
     pub fn mknod(&self, caller: Caller, at: Dentry, mode: Mode, rdev: u32, reply: Reply<EntryOut>) {
         let (mode, umask) = mode;
+        let is_openbsd = self.cache_mode() == CacheMode::Fused;
         // OpenBSD creates regular files with MKNOD and then sends OPEN.  Do both in one request.
-        if mode & S_IFMT == S_IFREG && lock(&self.state).cache_mode == CacheMode::Fused {
+        if mode & S_IFMT == S_IFREG && is_openbsd {
             let (pid, flags) = (caller.pid, libc::O_RDWR | libc::O_EXCL);
             let then = move |ops: &Ops, created: Result<(EntryOut, OpenOut), Errno>| {
                 reply(created.map(|(entry, opened)| {
@@ -98,6 +100,11 @@ impl Ops {
             };
             return self.create(caller, at, (mode, umask), flags, then);
         }
+        let rdev = match common::rdev::from_openbsd(rdev) {
+            _ if !is_openbsd => rdev,
+            Some(stored) => stored,
+            None => return reply(Err(Errno::EINVAL)),
+        };
         let op = FsOp::Mknod {
             parent: at.parent,
             name: at.name.to_vec(),
@@ -251,7 +258,30 @@ impl Ops {
             exchange: flags & RENAME_EXCHANGE != 0,
             whiteout: flags & RENAME_WHITEOUT != 0,
         };
-        self.remove_entry(caller, op, reply);
+        if from.parent == to.parent || caller.cred.uid == 0 || self.cache_mode() != CacheMode::Fused
+        {
+            return self.remove_entry(caller, op, reply);
+        }
+        // A directory's ".." changes, for which OpenBSD does not check write permission.
+        let then = move |ops: &Ops, moved: Result<Attr, FsError>| {
+            let is_member = |group| ops.verified_membership(caller, group);
+            let may_write = |dir| is_permitted(dir, &[], caller.cred.uid, is_member, WRITE);
+            match moved {
+                Ok(dir) if dir.is_dir() && !may_write(Access::of(&dir)) => {
+                    reply(Err(Errno::EACCES));
+                }
+                Ok(_) => ops.remove_entry(caller, op, reply),
+                Err(e) => reply(ops.or_retry(caller.pid, Err(e), Errno::ENOENT)),
+            }
+        };
+        let cached = lock(&self.state).cached_name(from);
+        if let Some(moved) = cached {
+            return then(self, Ok(moved));
+        }
+        let (parent, name) = (from.parent, from.name.to_vec());
+        self.request(caller.cred, FsOp::Lookup { parent, name }, |ops, found| {
+            then(ops, found.result.map(attr_of));
+        });
     }
 
     /// Sends `op`, an UNLINK, RMDIR or RENAME, and updates the caches if it succeeds.

@@ -32,7 +32,7 @@ use nix::errno::Errno;
 use std::time::Instant;
 
 impl State {
-    fn cached_name(&mut self, at: Dentry) -> Option<Attr> {
+    pub(super) fn cached_name(&mut self, at: Dentry) -> Option<Attr> {
         let ino = self.names.name_cache.get(at.parent, at.name)?;
         self.cached_attr(ino)
     }
