@@ -43,7 +43,9 @@ use common::fs::NodeId;
 use common::getopt::shell_word;
 use common::log::reason;
 use common::msg::Hang;
+use common::sys::mount::SENDS_LOCKS;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -59,6 +61,9 @@ const PROBLEMS_MAX: usize = 64;
 /// The kinds of problem of a node that is sound, but whose changes are not committed.
 pub const NO_QUORUM: &str = "quorum";
 pub const NO_WRITE: &str = "write";
+/// The kinds that are no problem, but state the scope of the locks on a mount of the node.
+pub const LOCAL_LOCKS: &str = "local-locks";
+pub const CLUSTER_LOCKS: &str = "cluster-locks";
 
 #[derive(Default)]
 pub struct Checks {
@@ -133,6 +138,10 @@ impl Node {
         report.problems.extend(write);
         report.problems.extend(addresses);
         report.problems.extend(self.consensus.peers.clock_problem());
+        if !probe {
+            // Only for status, which on older nodes too shows no problem that is not an alarm.
+            report.problems.extend(self.lock_scopes());
+        }
         report.unreachable = self.consensus.peers.unreachable();
         limit(report, self.consensus.id());
         found
@@ -177,6 +186,18 @@ impl Node {
             file_system,
             snapshots: snapshots.filter(|totals| *totals != CtlSnapshotTotals::default()),
         }
+    }
+
+    /// One record for each scope of locks on the mounts.  Those on snapshots protect nothing.
+    fn lock_scopes(&self) -> impl Iterator<Item = CtlProblem> {
+        let conf = self.conf();
+        let live = conf.mounts.iter().filter(|mount| mount.snapshots.is_none());
+        let kinds = live.map(|mount| match mount.local_lock || !SENDS_LOCKS {
+            true => LOCAL_LOCKS,
+            false => CLUSTER_LOCKS,
+        });
+        let kinds = BTreeSet::from_iter(kinds).into_iter();
+        kinds.map(|kind| CtlProblem::new(Notice, kind, "", ""))
     }
 
     fn lost_lookups(&self) -> Vec<CtlProblem> {

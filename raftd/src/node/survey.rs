@@ -80,12 +80,12 @@ impl Node {
             .collect()
     }
 
-    /// The records that dfsctl status adds: each member, then all alarms.
+    /// The records that dfsctl status adds: each member, all alarms, and the cluster's notices.
     pub async fn show_alarms(self: &Arc<Self>) -> Vec<CtlRep> {
         let (members, _) = self.survey(false).await;
         let problems = members.iter().flat_map(|m| &m.report.problems);
         let alarms = problems.filter(|p| p.is_alarm).cloned();
-        let alarms = alarms.map(CtlRep::Problem);
+        let alarms = alarms.chain(mixed_locks(&members)).map(CtlRep::Problem);
         members.iter().map(Member::record).chain(alarms).collect()
     }
 
@@ -176,6 +176,15 @@ fn broken_links(members: &[Member]) -> Vec<CtlProblem> {
         }
     }
     problems
+}
+
+/// The notice that a lock on one mount does not exclude a cluster-wide one on another.
+fn mixed_locks(members: &[Member]) -> Option<CtlProblem> {
+    let scopes = [report::LOCAL_LOCKS, report::CLUSTER_LOCKS];
+    let [local, wide] = scopes.map(|kind| list(&ids(members, |m| m.report.has(kind))));
+    let text = format!("mixed locks: local on node {local}; cluster-wide on node {wide}");
+    let is_mixed = !local.is_empty() && !wide.is_empty();
+    is_mixed.then(|| CtlProblem::new(Notice, "locks", text, "use dfsctl lock"))
 }
 
 fn majority(voters: &BTreeSet<NodeId>) -> usize {

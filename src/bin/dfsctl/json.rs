@@ -15,7 +15,7 @@
 //! The output of `dfsctl -j`.  Its keys are a stable interface.
 
 use crate::client::Records;
-use crate::output::{alarms, limit};
+use crate::output::{alarms, limit, notices};
 use common::ctl::describe::Report;
 use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
@@ -93,6 +93,7 @@ pub fn format(report: Report, records: &Records) -> String {
                 })
             };
             o.plain("nodes", array(&records.nodes, with_alarms));
+            o.plain("notices", array(&notices(records), quoted));
             if let Some(s) = &records.summary {
                 o.node_name("node_name", names, Some(s.node));
                 o.node_name("leader_name", names, s.leader);

@@ -84,7 +84,10 @@ pub fn columns(report: Report, records: &Records, with_names: bool) -> String {
             if !records.mounts.is_empty() {
                 out += &table(MOUNTS, &records.mounts);
             }
-            out + &disks_and_alarms(records, names)
+            out += &disks_and_alarms(records, names);
+            let notices = notices(records).into_iter();
+            out.extend(notices.map(|text| format!("notice: {}\n", visible(text))));
+            out
         }
     }
 }
@@ -140,6 +143,12 @@ fn disks_and_alarms(records: &Records, names: Option<&NodeNames>) -> String {
 pub fn alarms<'a>(records: &'a Records, node: &CtlNode) -> Vec<&'a str> {
     let own = records.problems.iter().filter(|p| p.node == Some(node.id));
     own.map(|p| p.text.as_str()).collect()
+}
+
+/// The notices about the whole cluster in the reply to dfsctl status.
+pub fn notices(records: &Records) -> Vec<&str> {
+    let general = records.problems.iter().filter(|p| p.node.is_none());
+    general.map(|p| p.text.as_str()).collect()
 }
 
 /// Scripts find the line of a member in `PEERS` by its leading number, so that is not first here.
