@@ -23,6 +23,7 @@ export LC_ALL
 . "$(dirname "$0")/../lib.sh"
 # Three segments of the log, two reserves, and some room.
 SIZE=${SIZE:-640}
+[ "$(uname -s)" = Linux ] || skip "needs tmpfs"
 cluster_up 3 -g 'reserve 64M'
 disks_up "$SIZE" "$SIZE" "$SIZE"
 

@@ -18,6 +18,7 @@
 
 # shellcheck source=regress/formats/lib.sh
 . "$(dirname "$0")/../formats/lib.sh"
+[ "$(uname -s)" = Linux ] || skip "needs extended attributes and cluster-wide flock(2) locks"
 
 if [ $# -eq 0 ]; then
 	# Waits while an interrupted fixture removes its cluster.

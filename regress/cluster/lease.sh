@@ -17,6 +17,7 @@
 # a new leader: the one with the short lease loses them first.
 
 . "$(dirname "$0")/../lib.sh"
+[ "$(uname -s)" = Linux ] || skip "needs cluster-wide flock(2) and fcntl(2) locks"
 cluster_up 5 -g "lock lease 5"
 
 lockers 240 <<'EOP' || fail "see above"

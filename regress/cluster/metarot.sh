@@ -117,6 +117,12 @@ done
 ctl wait "$victim" || fail "node $victim: not current after a signal"
 must_trees_equal .
 
+# The rest needs extended attributes.
+if [ "$(uname -s)" != Linux ]; then
+	[ ! -e "$CLUSTER/wrong" ] || fail "a read has returned corrupt data"
+	exit 0
+fi
+
 # Only a checkpoint reads of which entry the last one was.  The node is killed before it
 # has the tree of others.
 python3 -B - "$CLUSTER/n$victim/db/meta/data.mdb" "$(mnt "$other")/d" <<'END' &

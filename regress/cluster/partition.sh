@@ -21,6 +21,7 @@ LC_ALL=C
 export LC_ALL
 . "$(dirname "$0")/../lib.sh"
 BOUND=15
+[ "$(uname -s)" = Linux ] || skip "needs network namespaces"
 cluster_up 3 -o "timeout $BOUND"
 grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 

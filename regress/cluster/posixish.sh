@@ -122,13 +122,14 @@ same(get(f"{B}/p/l2"), b"LINKED")
 
 # --- symbolic links
 os.symlink("p/l2", f"{A}/s")
-os.symlink("s" * 4095, f"{A}/long")
+longest = "s" * (4095 if sys.platform == "linux" else 1023)
+os.symlink(longest, f"{A}/long")
 os.symlink("loop", f"{A}/loop")
 everywhere("loop")
 for path in at():
     same(os.readlink(path + "/s"), "p/l2")
     same(os.lstat(path + "/s").st_size, 4)
-    same(os.readlink(path + "/long"), "s" * 4095)
+    same(os.readlink(path + "/long"), longest)
     same(get(path + "/s"), b"LINKED")
     fails(errno.ELOOP, os.stat, path + "/loop")
     fails(errno.EINVAL, os.readlink, path + "/p")
@@ -356,15 +357,16 @@ for path in at("log"):
 
 # --- mknod
 os.mkfifo(f"{A}/fifo", 0o600)
-os.mknod(f"{A}/null", stat.S_IFCHR | 0o666, os.makedev(1, 3))
+os.mknod(f"{A}/null", stat.S_IFCHR | 0o666, os.makedev(1, 300))
 everywhere("null")
 for path in at():
     check(stat.S_ISFIFO(os.lstat(path + "/fifo").st_mode))
     s = os.lstat(path + "/null")
     check(stat.S_ISCHR(s.st_mode))
-    same((os.major(s.st_rdev), os.minor(s.st_rdev)), (1, 3))
+    same((os.major(s.st_rdev), os.minor(s.st_rdev)), (1, 300))
     # Mounts are nodev unless they say otherwise.
-    fails(errno.EACCES, os.open, path + "/null", os.O_RDONLY)
+    refusal = errno.EACCES if sys.platform == "linux" else errno.EOPNOTSUPP
+    fails(refusal, os.open, path + "/null", os.O_RDONLY)
 
 # --- statfs, fsync of a directory, mappings
 rooms = {(s.f_blocks * s.f_frsize, s.f_namemax) for s in map(os.statvfs, MOUNTS)}

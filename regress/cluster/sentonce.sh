@@ -17,6 +17,7 @@
 # and has them no more is sent them all the same.
 
 . "$(dirname "$0")/../lib.sh"
+[ "$(uname -s)" = Linux ] || skip "needs network namespaces"
 cluster_up 3
 grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 
