@@ -25,11 +25,10 @@ pub const FSYNC_FLUSHES: bool = cfg!(not(target_os = "openbsd"));
 pub struct Drive(File);
 
 impl Drive {
-    /// Opens the disk that holds `dir`.  The error text names the device.  The caller is root.
-    pub fn of(dir: &Path) -> Result<Drive, String> {
-        let failed = |what: &str, e| format!("{what}: {}", crate::log::reason(&e));
-        let source = os::mount_source(dir).map_err(|e| failed("statfs", e))?;
-        let path = raw_disk(&source).ok_or_else(|| format!("{source}: not an sd or wd disk"))?;
+    /// Opens the disk that holds `dir`.  An error comes with the device's name.  The caller is root.
+    pub fn of(dir: &Path) -> Result<Drive, (String, io::Error)> {
+        let source = os::mount_source(dir).map_err(|e| ("statfs".into(), e))?;
+        let path = raw_disk(&source).ok_or((source, io::Error::other("not an sd or wd disk")))?;
         let open = || {
             // The duplicate is not 1 or 2, where a stray message would overwrite the disk.
             let disk = File::options().write(true).open(&path)?.try_clone()?;
@@ -38,7 +37,7 @@ impl Drive {
             }
             os::flush(&disk).map(|()| Drive(disk))
         };
-        open().map_err(|e| failed(&path, e))
+        open().map_err(|e| (path, e))
     }
 
     /// Makes all completed writes durable.

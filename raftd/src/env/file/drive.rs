@@ -115,14 +115,14 @@ fn child(data: &Path) -> io::Result<()> {
     let mut raftd = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let confined = Drive::of(data).and_then(|drive| {
         let entered = privilege::chroot(Path::new("/var/empty"));
-        entered.map_err(|e| format!("/var/empty: {}", reason(&e)))?;
+        entered.map_err(|e| ("/var/empty".into(), e))?;
         Ok(drive)
     });
     match confined {
         Ok(drive) => {
             (raftd.write_all(READY.as_bytes())).and_then(|()| serve(raftd, || drive.flush()))
         }
-        Err(why) => raftd.write_all(why.as_bytes()),
+        Err((what, e)) => write!(raftd, "{what}: {}", reason(&e)),
     }
 }
 
