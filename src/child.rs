@@ -21,12 +21,12 @@ use common::msg::{FusedToParent, ParentToFused, PARENT_FRAME_MAX};
 use common::proc::{self, Pid};
 use common::sys::mount::blocks_lookups;
 use common::sys::poll::{self, PollFd, PollFlags};
-use common::sys::process;
+use common::sys::process::{self, PendingExec};
 use common::sys::signal::Signal;
 use common::sys::socket::{set_bufs, socketpair};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long a child may take to confine itself.  A fused then has as long to begin to serve.
@@ -42,6 +42,42 @@ pub struct Child<Tx, Rx> {
     chan: Option<Imsgbuf<Tx, Rx>>,
     /// Instead of `chan`, for a child of the previous parent, whose messages may be of another release.
     inherited: Option<OwnedFd>,
+    exec: Option<Starting>,
+}
+
+/// A child whose exec(2) has not been awaited.
+pub struct Starting {
+    program: PathBuf,
+    exec: PendingExec,
+}
+
+impl Starting {
+    /// Forks and executes `program` under the name `arg0`.  This does not block.
+    pub fn new(
+        program: &Path,
+        arg0: &Path,
+        args: &[&str],
+        chan: OwnedFd,
+        debug: bool,
+    ) -> Result<Starting, String> {
+        let exec = process::begin_spawn(program, arg0, args, chan, debug);
+        let exec = exec.map_err(|e| exec_error(program, &e))?;
+        Ok(Starting {
+            program: program.into(),
+            exec,
+        })
+    }
+
+    pub fn pid(&self) -> Pid {
+        self.exec.pid
+    }
+
+    pub fn wait(self) -> Result<(), String> {
+        self.exec
+            .wait()
+            .map(drop)
+            .map_err(|e| exec_error(&self.program, &e))
+    }
 }
 
 /// A running child, as one parent passes it to the next.
@@ -64,7 +100,8 @@ impl Fused {
 }
 
 impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
-    /// Forks and executes `program`.  Apart from -d and -v, its settings are sent as messages.
+    /// Forks and executes `program`; `await_exec` tells the result.  Apart from -d and -v, its
+    /// settings are sent as messages.
     pub fn start(program: &'static str, debug: bool) -> Result<Self, String> {
         Self::exec(program, &crate::libexec::path(program, debug), None, debug)
     }
@@ -72,7 +109,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     /// Forks and executes dfsd as a hook process.
     pub fn start_hook(debug: bool) -> Result<Self, String> {
         let path = crate::libexec::dfsd().ok_or("dfsd not found: start it by its full path")?;
-        Self::exec("hook", path, Some(crate::hook::FLAG), debug)
+        let mut hook = Self::exec("hook", path, Some(crate::hook::FLAG), debug)?;
+        hook.await_exec().map(|()| hook)
     }
 
     fn exec(
@@ -88,12 +126,13 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
             log::log_verbose().then_some("-v"),
         ];
         let args: Vec<&str> = flags.into_iter().flatten().collect();
-        let pid = proc::spawn(path, &args, theirs, debug).map_err(|e| exec_error(path, &e))?;
+        let exec = Starting::new(path, path, &args, theirs, debug)?;
         let mut chan = Imsgbuf::new(ours, PARENT_FRAME_MAX);
         chan.allow_fdpass();
         Ok(Child {
             program,
-            pid,
+            pid: exec.pid(),
+            exec: Some(exec),
             chan: Some(chan),
             inherited: None,
         })
@@ -105,6 +144,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
             program,
             pid: child.pid,
             chan: None,
+            exec: None,
             inherited: Some(child.channel),
         }
     }
@@ -119,6 +159,10 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         let chan = chan.ok_or_else(|| format!("{} does not respond", self.program))?;
         let (pid, channel) = (self.pid, dup(chan)?);
         Ok(InheritedChild { pid, channel })
+    }
+
+    pub fn await_exec(&mut self) -> Result<(), String> {
+        self.exec.take().map_or(Ok(()), Starting::wait)
     }
 
     /// Waits for `proc::child_confined`, if necessary.  Kills a child that is late.

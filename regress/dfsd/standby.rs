@@ -117,6 +117,29 @@ fn a_late_successor_leaves_a_dead_mount() {
 }
 
 #[test]
+fn a_blocked_standby_does_not_block_the_parent() {
+    let Some(mut node) = start_blocking("a_blocked_standby_does_not_block_the_parent") else {
+        return;
+    };
+    // The next standby for raftd starts only once fused has been replaced.
+    let gate = node.dir.path.join("gate");
+    assert!(Command::new("mkfifo")
+        .arg(&gate)
+        .status()
+        .expect("mkfifo")
+        .success());
+    node.install("raftd", &format!("read line <'{}'", gate.display()));
+    kill(one(node.dfsd.children("raftd")), "KILL");
+    let gate = fs::OpenOptions::new().write(true).open(gate).expect("open");
+    kill(one(node.dfsd.children("fused")), "KILL");
+    node.dfsd.wait_for("taken over");
+    node.file.must_work();
+    drop(gate);
+    wait_for_standbys(&node.dfsd);
+    must_be_quiet(&node.dfsd);
+}
+
+#[test]
 fn waiting_calls_do_not_block_a_late_raftd() {
     let Some(mut node) = start_blocking("waiting_calls_do_not_block_a_late_raftd") else {
         return;

@@ -63,10 +63,17 @@ fn connect(fused: &mut Fused, key: MountKey) -> Result<PendingChannels, String> 
     Ok(PendingChannels { key, sockets })
 }
 
-/// Starts a fused and its lookup process for `m`.  They wait for `Parent::promote`.
+/// Starts a fused and its lookup process for `m`, without blocking.
 pub fn spawn(m: &Mount, debug: bool) -> Result<Server, String> {
-    let mut fused = Fused::start("fused", debug)?;
-    let lookup = Lookup::start(m, &mut fused, debug)?;
+    Ok((Fused::start("fused", debug)?, Lookup::start(m, debug)?))
+}
+
+/// Waits until both processes are ready for `Parent::promote`.
+pub fn await_start((mut fused, mut lookup): Server) -> Result<Server, String> {
+    fused.await_exec()?;
+    if let Some(lookup) = &mut lookup {
+        lookup.connect(&mut fused)?;
+    }
     fused.await_confinement()?;
     Ok((fused, lookup))
 }
@@ -163,7 +170,9 @@ impl Parent {
             return;
         };
         let standby = session.standby.take();
-        let server = standby.map_or_else(|| spawn(&m, self.options.debug), Ok);
+        let server = standby
+            .map_or_else(|| spawn(&m, self.options.debug), Ok)
+            .and_then(await_start);
         let started = server.and_then(|server| self.promote(&m, server, session, true));
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;

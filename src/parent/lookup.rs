@@ -15,7 +15,7 @@
 //! Starts the lookup process of each fused (src/lookup.rs), and on Linux starts it again when it
 //! dies.  On OpenBSD fused cannot serve without it and exits, and the successor gets a new one.
 
-use crate::child::{channel_pair, exec_error, is_confined, Fused};
+use crate::child::{channel_pair, is_confined, Fused, Starting};
 use crate::lookup::FLAG;
 use common::conf::Mount;
 use common::log::reason;
@@ -23,10 +23,9 @@ use common::log_warnx;
 use common::msg::ParentToFused;
 use common::proc::Pid;
 use common::sys::mount::LOSES_PARENTS;
-use common::sys::process::spawn_as;
 use std::fs::File;
 use std::io::Read;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -40,6 +39,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 pub struct Lookup {
     /// None once it has exited.
     pub pid: Option<Pid>,
+    unconnected: Option<(Starting, OwnedFd)>,
     started_at: Instant,
     /// The least time from that start to the next.
     backoff: Duration,
@@ -47,8 +47,8 @@ pub struct Lookup {
     pub is_lost: bool,
 }
 
-/// Executes a lookup process for the mount at `point`, and connects `fused` to it.
-fn spawn(point: &Path, fused: &mut Fused, debug: bool) -> Result<Pid, String> {
+/// Executes a lookup process for the mount at `point`, and returns it with its socket.
+fn spawn(point: &Path, debug: bool) -> Result<(Starting, OwnedFd), String> {
     let program = match LOSES_PARENTS {
         true => crate::libexec::dfsd().ok_or("dfsd not found: start it by its full path")?,
         // The installed dfsd may be of another release than the running fused.
@@ -58,28 +58,42 @@ fn spawn(point: &Path, fused: &mut Fused, debug: bool) -> Result<Pid, String> {
     let (ours, theirs) = pair.map_err(|e| format!("socketpair: {}", reason(&e)))?;
     let mut args = vec![FLAG, point.to_str().ok_or("not UTF-8")?];
     args.extend(debug.then_some("-d"));
-    let pid = spawn_as(program, Path::new("dfsd"), &args, theirs, debug);
-    let pid = pid.map_err(|e| exec_error(program, &e))?;
-    let mut ours = File::from(ours);
-    if LOSES_PARENTS && !(is_confined(ours.as_fd()) && ours.read_exact(&mut [0]).is_ok()) {
+    let starting = Starting::new(program, Path::new("dfsd"), &args, theirs, debug)?;
+    Ok((starting, ours))
+}
+
+/// Waits until the process has started, and connects `fused` to it.
+fn connect((starting, socket): (Starting, OwnedFd), fused: &mut Fused) -> Result<Pid, String> {
+    let (pid, mut socket) = (starting.pid(), File::from(socket));
+    starting.wait()?;
+    if LOSES_PARENTS && !(is_confined(socket.as_fd()) && socket.read_exact(&mut [0]).is_ok()) {
         return Err("the lookup process did not start".into());
     }
-    fused.send(ParentToFused::LookupFd, Some(ours.into()));
+    fused.send(ParentToFused::LookupFd, Some(socket.into()));
     Ok(pid)
 }
 
 impl Lookup {
     /// Returns None for a snapshot mount on Linux, in which no name or owner changes.
-    pub fn start(m: &Mount, fused: &mut Fused, debug: bool) -> Result<Option<Lookup>, String> {
+    pub fn start(m: &Mount, debug: bool) -> Result<Option<Lookup>, String> {
         if m.snapshots.is_some() && !LOSES_PARENTS {
             return Ok(None);
         }
+        let (starting, socket) = spawn(&m.point, debug)?;
         Ok(Some(Lookup {
-            pid: Some(spawn(&m.point, fused, debug)?),
+            pid: Some(starting.pid()),
+            unconnected: Some((starting, socket)),
             started_at: Instant::now(),
             backoff: BACKOFF_MIN,
             is_lost: false,
         }))
+    }
+
+    /// Completes `start`, unless that has been done.
+    pub fn connect(&mut self, fused: &mut Fused) -> Result<(), String> {
+        self.unconnected
+            .take()
+            .map_or(Ok(()), |it| connect(it, fused).map(drop))
     }
 
     /// The periodic check while `fused` serves: replaces a process that has exited.
@@ -94,7 +108,7 @@ impl Lookup {
             false => BACKOFF_MAX.min(2 * self.backoff),
         };
         self.started_at = Instant::now();
-        match spawn(point, fused, debug) {
+        match spawn(point, debug).and_then(|it| connect(it, fused)) {
             Ok(pid) => self.pid = Some(pid),
             Err(e) => log_warnx!("mount {}: lookup process: {e}", point.display()),
         }

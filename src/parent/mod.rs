@@ -212,7 +212,9 @@ impl Parent {
 
         let raftd = match old_raftd {
             Some(raftd) => Child::inherit("raftd", raftd),
-            None => raftd::spawn(&conf, options.debug).inspect_err(|_| remove_socket(&conf))?,
+            None => raftd::spawn(&conf, options.debug)
+                .and_then(raftd::await_start)
+                .inspect_err(|_| remove_socket(&conf))?,
         };
         let slot = |m: &Mount| (m.id, Slot::new(&m.point));
         let mut parent = Parent {
@@ -365,7 +367,7 @@ impl Parent {
         }
         self.raftd_timer();
         if self.standby_deadline().is_some_and(|at| at <= now) {
-            self.start_standbys();
+            self.start_standbys(false);
         }
         self.update_hooks();
     }

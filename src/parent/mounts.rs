@@ -20,6 +20,7 @@
 //! A mount cannot outlast the parent: the kernel aborts it when the last descriptor of its device
 //! closes (fuse_dev_release).
 
+use super::fused::{await_start, spawn};
 use super::slot::{Device, Running, Session, Slot, State, Stopping, BACKOFF_MIN};
 use super::Parent;
 use crate::covered::Covered;
@@ -98,7 +99,7 @@ impl Parent {
             None => fuse_open().map_err(context("FUSE device"))?,
         };
         let saved_state = setup::shared_memory(&self.conf)?;
-        let server = super::fused::spawn(m, self.options.debug)?;
+        let server = await_start(spawn(m, self.options.debug)?)?;
         let cluster = match self.conf.cluster.as_str() {
             "" => UNNAMED,
             cluster => cluster,

@@ -45,6 +45,12 @@ pub type Raftd = Child<ParentToRaftd, RaftdToParent>;
 pub fn spawn(conf: &Conf, debug: bool) -> Result<Raftd, String> {
     let mut raftd = Child::start("raftd", debug)?;
     config_messages(conf).for_each(|msg| raftd.send(msg, None));
+    Ok(raftd)
+}
+
+/// Waits until `raftd` looks up no more paths outside its chroot.
+pub fn await_start(mut raftd: Raftd) -> Result<Raftd, String> {
+    raftd.await_exec()?;
     // It has then been killed, and is replaced as after a crash.
     if let Err(e) = raftd.await_confinement() {
         log_warnx!("{e}");

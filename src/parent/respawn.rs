@@ -172,8 +172,7 @@ impl Parent {
     fn respawn_raftd(&mut self) -> Result<(), String> {
         let listener = setup::listener(self.conf.listen)?;
         log_info!("raftd: restarting");
-        let standby = self.standby_raftd.take();
-        self.raftd = standby.map_or_else(|| self.start_raftd_late(), Ok)?;
+        self.raftd = self.next_raftd()?;
         let since = Instant::now();
         (self.ready, self.raftd_state) = (false, RaftdState::Running { since });
         // These clients were connected to the old raftd, and the new one reuses their numbers.

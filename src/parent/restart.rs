@@ -172,7 +172,7 @@ impl Parent {
             }
             match self.exec {
                 Exec::First => return self.try_exec(),
-                Exec::Done => self.start_standbys(),
+                Exec::Done => self.start_standbys(true),
                 Exec::Last => (),
             }
             self.mounts.values_mut().for_each(Slot::prepare_hand_over);

@@ -16,15 +16,16 @@
 //!
 //! There, no process of dfsd may look up a path while a mount waits for a fused or raftd.  Starting
 //! a process takes many lookups, so each successor is started and confined in advance, and only
-//! waits for its descriptors.  A crash and dfsctl restart both promote it.
+//! waits for its descriptors.  A crash and dfsctl restart both promote it.  The parent does not wait
+//! for a new standby, so that it can promote another at any time.
 //!
 //! If there is no standby, as after two crashes in quick succession, the successor is started late.
 //! If a late fused is blocked, the watchdog (src/watchdog.rs) aborts the mount.  If a late raftd is,
 //! each fused fails its waiting requests.
 
-use super::raftd::Raftd;
+use super::raftd::{self, Raftd};
 use super::slot::{Server, Slot, State};
-use super::{Exec, Parent, Stop};
+use super::{fused, Exec, Parent, Stop};
 use common::log_warnx;
 use common::msg::ParentToFused;
 use common::proc::{Exit, Pid};
@@ -92,8 +93,8 @@ impl Parent {
         }
     }
 
-    /// Starts a raftd although the mounts already wait for it.
-    pub fn start_raftd_late(&mut self) -> Result<Raftd, String> {
+    /// Returns the standby, or else starts a raftd although the mounts already wait for it.
+    pub fn next_raftd(&mut self) -> Result<Raftd, String> {
         let mut tell = |is_late| {
             let fused = self.mounts.values_mut().filter_map(Slot::fused_mut);
             for fused in fused.filter(|_| blocks_lookups()) {
@@ -101,7 +102,12 @@ impl Parent {
             }
         };
         tell(true);
-        let raftd = super::raftd::spawn(&self.conf, self.options.debug);
+        let spawn = || raftd::spawn(&self.conf, self.options.debug);
+        let raftd = self
+            .standby_raftd
+            .take()
+            .map_or_else(spawn, Ok)
+            .and_then(raftd::await_start);
         tell(false);
         raftd
     }
@@ -114,22 +120,33 @@ impl Parent {
         (is_missing && is_wanted).then_some(self.standby_at)
     }
 
-    pub fn start_standbys(&mut self) {
-        if let Err(e) = self.try_start_standbys() {
+    /// Starts the missing standbys.  This blocks only if it must `wait` until all are confined.
+    pub fn start_standbys(&mut self, wait: bool) {
+        if let Err(e) = self.try_start_standbys(wait) {
             log_warnx!("standby: {e}");
             self.standby_at = Instant::now() + RETRY;
         }
     }
 
-    fn try_start_standbys(&mut self) -> Result<(), String> {
+    fn try_start_standbys(&mut self, wait: bool) -> Result<(), String> {
         for m in &self.conf.mounts {
             let session = self.mounts.get_mut(&m.id).and_then(Slot::session_mut);
             if let Some(session) = session.filter(|it| it.standby.is_none()) {
-                session.standby = Some(super::fused::spawn(m, self.options.debug)?);
+                let standby = fused::spawn(m, self.options.debug)?;
+                session.standby = Some(if wait {
+                    fused::await_start(standby)?
+                } else {
+                    standby
+                });
             }
         }
         if self.standby_raftd.is_none() {
-            self.standby_raftd = Some(super::raftd::spawn(&self.conf, self.options.debug)?);
+            let standby = raftd::spawn(&self.conf, self.options.debug)?;
+            self.standby_raftd = Some(if wait {
+                raftd::await_start(standby)?
+            } else {
+                standby
+            });
         }
         Ok(())
     }

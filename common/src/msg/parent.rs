@@ -131,7 +131,7 @@ pub enum ParentToFused {
     LogVerbose(bool),
     /// A socket that fused only keeps open, so that its watchdog sees it exit.  [fd]
     WatchdogFd,
-    /// Whether the parent is starting a raftd without a standby, which waiting requests can block.
+    /// Whether the parent waits for the start of a raftd, which waiting requests can block.
     RaftdIsLate(bool),
 }
 

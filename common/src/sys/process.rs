@@ -46,17 +46,18 @@ pub(super) fn open_device(path: &str) -> io::Result<OwnedFd> {
 /// closed.  Standard input and output are /dev/null unless `keep_stdio`.  A failed exec is returned
 /// as an error.  The caller must be single-threaded.
 pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, keep_stdio: bool) -> io::Result<Pid> {
-    spawn_as(path, path, args, chan, keep_stdio)
+    begin_spawn(path, path, args, chan, keep_stdio)?.wait()
 }
 
-/// Like `spawn`, with `arg0` as the name of the program.
-pub fn spawn_as(
+/// Like `spawn`, with `arg0` as the name of the program.  The caller itself looks up no path, and
+/// does not wait for the exec.
+pub fn begin_spawn(
     path: &Path,
     arg0: &Path,
     args: &[&str],
     chan: OwnedFd,
     keep_stdio: bool,
-) -> io::Result<Pid> {
+) -> io::Result<PendingExec> {
     let name = arg0.file_name().and_then(|name| name.to_str());
     let path = CString::new(path.as_os_str().as_bytes())?;
     let mut argv = vec![CString::new(arg0.as_os_str().as_bytes())?];
@@ -65,17 +66,16 @@ pub fn spawn_as(
     }
     let mut ptrs: Vec<*const c_char> = argv.iter().map(|arg| arg.as_ptr()).collect();
     ptrs.push(std::ptr::null());
-    let null = open_device("/dev/null")?;
     let (report, error) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
     // Move them above the descriptor numbers that the child assigns.
-    let (chan, null, error) = (move_up(chan)?, move_up(null)?, move_up(error)?);
+    let (chan, error) = (move_up(chan)?, move_up(error)?);
     let (new_child, log) = NewChild::new(false)?;
     let log = log.map(move_up).transpose()?;
     let fds = ChildFds {
         log: log.as_ref().map(AsRawFd::as_raw_fd),
         chan: chan.as_raw_fd(),
         error: error.as_raw_fd(),
-        null: (!keep_stdio).then_some(null.as_raw_fd()),
+        keep_stdio,
     };
     // SAFETY: the process is single-threaded.  The child only makes system calls on memory prepared
     // above, and ends in exec or _exit.
@@ -84,10 +84,8 @@ pub fn spawn_as(
         0 => unsafe { child(&fds, path.as_ptr(), ptrs.as_ptr()) },
         pid => Pid::from_raw(pid),
     };
-    drop((chan, log, null, error));
-    exec_result(pid, report)?;
     new_child.started(name, pid.as_raw());
-    Ok(pid)
+    Ok(PendingExec { pid, report })
 }
 
 /// Runs `call` in a forked child, which exits with its result.  All descriptors but `stdin` and one
@@ -174,7 +172,7 @@ struct ChildFds {
     chan: RawFd,
     log: Option<RawFd>,
     error: RawFd,
-    null: Option<RawFd>,
+    keep_stdio: bool,
 }
 
 /// Runs in a forked child: installs the channel and the log socket, closes the rest above stderr,
@@ -194,13 +192,15 @@ unsafe fn child(fds: &ChildFds, path: *const c_char, argv: *const *const c_char)
             Some(log) => bad |= libc::dup2(log, LOG_FD) < 0,
             None => _ = libc::close(LOG_FD),
         }
-        if let Some(null) = fds.null {
+        // Before any path lookup, which can block.
+        closefrom(ERROR_FD + 1);
+        if !fds.keep_stdio {
+            let null = libc::open(c"/dev/null".as_ptr(), libc::O_RDWR | libc::O_CLOEXEC);
             for fd in 0..=1 {
-                bad |= libc::dup2(null, fd) < 0;
+                bad |= null < 0 || libc::dup2(null, fd) < 0;
             }
         }
         if !bad {
-            closefrom(ERROR_FD + 1);
             let mut none: libc::sigset_t = std::mem::zeroed();
             libc::sigemptyset(&mut none);
             libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
@@ -212,16 +212,24 @@ unsafe fn child(fds: &ChildFds, path: *const c_char, argv: *const *const c_char)
     }
 }
 
-/// Reads the error pipe, which closes on a successful exec and otherwise delivers the errno.
-fn exec_result(pid: Pid, report: OwnedFd) -> io::Result<()> {
-    let mut errno = Vec::new();
-    File::from(report).read_to_end(&mut errno)?;
-    if errno.is_empty() {
-        return Ok(());
+/// A forked child that may not have executed its program yet.
+pub struct PendingExec {
+    pub pid: Pid,
+    report: OwnedFd,
+}
+
+impl PendingExec {
+    /// Reads the error pipe, which closes on a successful exec and otherwise delivers the errno.
+    pub fn wait(self) -> io::Result<Pid> {
+        let mut errno = Vec::new();
+        File::from(self.report).read_to_end(&mut errno)?;
+        if errno.is_empty() {
+            return Ok(self.pid);
+        }
+        while waitpid(self.pid, None) == Err(Errno::EINTR) {}
+        let errno = <[u8; 4]>::try_from(errno.as_slice()).unwrap_or_default();
+        Err(io::Error::from_raw_os_error(c_int::from_ne_bytes(errno)))
     }
-    while waitpid(pid, None) == Err(Errno::EINTR) {}
-    let errno = <[u8; 4]>::try_from(errno.as_slice()).unwrap_or_default();
-    Err(io::Error::from_raw_os_error(c_int::from_ne_bytes(errno)))
 }
 
 /// Whether the main thread has exited.  wait(2) does not report that while another thread blocks.
