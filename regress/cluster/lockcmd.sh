@@ -203,7 +203,7 @@ except BlockingIOError:
 none 1 || fail "local locks are shown"
 
 # Every node says that the scopes are mixed.  That is no problem for health.
-mixed='mixed locks: local on node 1, 2; cluster-wide on node 3'
+mixed='mixed locks: local on node 1, 2; cluster-wide on node 3: use dfsctl lock'
 is_mixed() { dfsctl "$1" status | tail -n 1 | grep -qx "notice: $mixed"; }
 for n in $NODE_LIST; do
 	must_within "$LIMIT" is_mixed "$n"

@@ -154,22 +154,29 @@ impl Parent {
     /// Handles the exit of `pid` if it is a standby or the lookup process of one.
     pub fn standby_exited(&mut self, pid: Pid, exit: Exit) {
         let raftd = self.standby_raftd.take_if(|it| it.pid == pid);
-        let mut lost = raftd.map(|_| "raftd".to_string());
+        let mut lost = raftd.map(|mut raftd| ("raftd".to_string(), raftd.await_exec()));
         for slot in self.mounts.values_mut() {
             let has_pid = |(fused, lookup): &mut Server| {
                 fused.pid == pid || lookup.as_ref().is_some_and(|it| it.pid == Some(pid))
             };
-            if slot
+            if let Some((mut fused, _)) = slot
                 .session_mut()
                 .and_then(|it| it.standby.take_if(has_pid))
-                .is_some()
             {
-                lost = Some(slot.point.display().to_string());
+                // A fused that has not exited may be blocked in exec(2).
+                let executed = if fused.pid == pid {
+                    fused.await_exec()
+                } else {
+                    Ok(())
+                };
+                lost = Some((slot.point.display().to_string(), executed));
             }
         }
-        if let Some(lost) = lost {
-            log_warnx!("lost child: standby for {lost} {exit}");
-            self.standby_at = Instant::now() + RETRY;
+        match lost {
+            Some((_, Err(e))) => log_warnx!("standby: {e}"),
+            Some((name, Ok(()))) => log_warnx!("lost child: standby for {name} {exit}"),
+            None => return,
         }
+        self.standby_at = Instant::now() + RETRY;
     }
 }

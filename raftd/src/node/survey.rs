@@ -183,6 +183,8 @@ fn mixed_locks(members: &[Member]) -> Option<CtlProblem> {
     let scopes = [report::LOCAL_LOCKS, report::CLUSTER_LOCKS];
     let [local, wide] = scopes.map(|kind| list(&ids(members, |m| m.report.has(kind))));
     let text = format!("mixed locks: local on node {local}; cluster-wide on node {wide}");
+    // Status shows no remedies.
+    let text = text + ": use dfsctl lock";
     let is_mixed = !local.is_empty() && !wide.is_empty();
     is_mixed.then(|| CtlProblem::new(Notice, "locks", text, "use dfsctl lock"))
 }
