@@ -86,29 +86,3 @@ fn an_append_through_a_shared_handle_overwrites_nothing() {
     });
     assert_eq!(m.raftd.contents("log"), b"one two three");
 }
-
-/// While a reader has the file open, the kernel keeps the handle of `>` for every later `>>`.
-#[test]
-fn a_log_that_is_emptied_under_a_reader_takes_appends() {
-    let Some(m) = openbsd(Options::default()) else {
-        return;
-    };
-    for (flags, result, before) in [
-        (WRITE | OFlag::O_TRUNC, Ok(4), ""),
-        (WRITE, Err(Errno::EIO), "old "),
-    ] {
-        let _ = m.unlink("log");
-        m.raftd.create("log", b"old ");
-        let _reader = m.open("log", OFlag::O_RDONLY, 0).unwrap();
-        m.close(m.open("log", flags, 0).unwrap()).unwrap();
-        let log = m.open("log", APPEND, 0).unwrap();
-        let written = m.write_while(&log, b"ours", || append_remotely(&m, b"theirs "));
-        assert_eq!(written, result);
-
-        // A writer that has not asked for the size stays at its offset.
-        let plain = m.open("log", WRITE, 0).unwrap();
-        assert_eq!(m.pwrite(&plain, b"O", before.len() as u64 + 7), Ok(1));
-        let want = format!("{before}theirs Ours");
-        assert_eq!(m.raftd.contents("log"), want.as_bytes());
-    }
-}

@@ -152,9 +152,7 @@ impl Ops {
         let owner = state.kernel_uid(ino);
         state.names.note_arrival(ino, pid);
         if set_size {
-            let is_open = state.inodes.if_active(ino).is_some_and(|it| it.opens > 0);
-            let empties_open_file = is_open && set_to == Some(0);
-            state.data.note_truncation(ino, pid, empties_open_file);
+            state.data.note_truncation(ino, pid);
         }
         let op = FsOp::Setattr {
             ino,

@@ -23,9 +23,6 @@
 //! Such a WRITE may then be an append or may follow fstat(2), and is `Ambiguous`.  So is one
 //! that follows a LOOKUP and a single GETATTR: open(2) and a plain write send that, but so do
 //! realpath(3) and an append.
-//!
-//! A reader also keeps the handle of a writer that has closed.  If that writer emptied the file, as
-//! `>` does to a log, its flags describe no later open, and the file counts as opened with O_APPEND.
 
 use crate::state::saved::{Fact, Saved};
 use common::fs::{InodeNo, IO_MAX};
@@ -59,7 +56,7 @@ impl End {
 
 #[derive(Default)]
 struct File {
-    /// Exists if an OPEN has had O_APPEND, or the file is a log that was emptied.
+    /// Exists if an OPEN has had O_APPEND.
     appending: Option<Saved>,
     /// The file was looked up while it was open, so it may have been opened without an OPEN.
     is_shared: bool,
@@ -72,18 +69,14 @@ struct File {
     ends: HashMap<u32, End>,
 }
 
+/// The files that are open for writing.
 #[derive(Default)]
-pub struct Appends {
-    /// The files that are open for writing.
-    files: HashMap<InodeNo, File>,
-    /// The files that were emptied while open only for reading, and the thread that did it.
-    emptied: HashMap<InodeNo, u32>,
-}
+pub struct Appends(HashMap<InodeNo, File>);
 
 impl Appends {
     /// Records an OPEN for writing.
     pub fn note_open(&mut self, ino: InodeNo, thread: u32, appends: bool) {
-        let file = self.files.entry(ino).or_default();
+        let file = self.0.entry(ino).or_default();
         file.ends.remove(&thread);
         file.finders.remove(&thread);
         if appends {
@@ -102,26 +95,11 @@ impl Appends {
 
     /// The kernel releases all handles of a file together.
     pub fn note_release(&mut self, ino: InodeNo) {
-        self.files.remove(&ino);
-        self.emptied.remove(&ino);
-    }
-
-    /// Records that `thread` truncates an open file to size 0.
-    pub fn note_emptied(&mut self, ino: InodeNo, thread: u32) {
-        if !self.files.contains_key(&ino) {
-            self.emptied.insert(ino, thread);
-        }
-    }
-
-    /// Records that `thread` closes a descriptor for writing.
-    pub fn note_close(&mut self, ino: InodeNo, thread: u32) {
-        if self.emptied.get(&ino) == Some(&thread) && self.files.contains_key(&ino) {
-            self.note_open(ino, thread, true);
-        }
+        self.0.remove(&ino);
     }
 
     pub fn note_lookup(&mut self, ino: InodeNo, thread: u32) {
-        if let Some(file) = self.files.get_mut(&ino) {
+        if let Some(file) = self.0.get_mut(&ino) {
             file.is_shared = true;
             file.overwriters.remove(&thread);
             if file.finders.len() >= THREADS_MAX {
@@ -133,7 +111,7 @@ impl Appends {
 
     /// Records that `thread` is sent this size, or would continue an append there.
     pub fn note_size(&mut self, ino: InodeNo, thread: u32, size: u64) {
-        let Some(file) = self.files.get_mut(&ino) else {
+        let Some(file) = self.0.get_mut(&ino) else {
             return;
         };
         if file.ends.len() >= THREADS_MAX && !file.ends.contains_key(&thread) {
@@ -152,7 +130,7 @@ impl Appends {
     /// Like `note_size`, but keeps the earlier size too.  The predecessor may have answered a
     /// resent GETATTR just before it died, and the kernel then rejects the second reply.
     pub fn note_possible_size(&mut self, ino: InodeNo, thread: u32, size: u64) {
-        let file = self.files.get_mut(&ino);
+        let file = self.0.get_mut(&ino);
         match file.and_then(|file| file.ends.get_mut(&thread)) {
             None => self.note_size(ino, thread, size),
             Some(end) if end.has(size) => {}
@@ -164,7 +142,7 @@ impl Appends {
     }
 
     pub fn note_truncation(&mut self, ino: InodeNo, thread: u32) {
-        if let Some(file) = self.files.get_mut(&ino) {
+        if let Some(file) = self.0.get_mut(&ino) {
             file.ends.clear();
             if file.overwriters.len() >= THREADS_MAX {
                 file.overwriters.clear();
@@ -175,7 +153,7 @@ impl Appends {
 
     /// Records a WRITE of `len` bytes, and returns where it belongs.
     pub fn place(&mut self, ino: InodeNo, thread: u32, offset: u64, len: usize) -> Placement {
-        let Some(file) = self.files.get_mut(&ino) else {
+        let Some(file) = self.0.get_mut(&ino) else {
             return Placement::AtOffset;
         };
         let end = file.ends.remove(&thread).filter(|end| end.has(offset));

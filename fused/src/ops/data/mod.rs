@@ -110,11 +110,8 @@ impl Data {
         self.appends.note_lookup(ino, thread);
     }
 
-    pub fn note_truncation(&mut self, ino: InodeNo, thread: u32, empties_open_file: bool) {
+    pub fn note_truncation(&mut self, ino: InodeNo, thread: u32) {
         self.appends.note_truncation(ino, thread);
-        if empties_open_file {
-            self.appends.note_emptied(ino, thread);
-        }
     }
 
     /// Records the size in the reply to a GETATTR on OpenBSD, at which `thread` may append.

@@ -450,7 +450,6 @@ impl Ops {
         let locked = state.locks.note_flush(ino, fh, owner);
         let waits_at_close = state.handles.get(fh).is_none_or(|h| h.waits_at_close);
         state.handles.clear_creator(fh);
-        state.data.appends.note_close(ino, caller.pid);
         if locked {
             return self.unlock_owner(state, ino, owner, move |ops, _| {
                 ops.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
