@@ -28,7 +28,7 @@ use super::lmdb::{create_file, decode_format, dir_of, needs_write_map, open_env_
 use super::lmdb::{Lmdb, RecordDb, FILE, NEW_FILE};
 use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
 use super::{digest_of, Meta, MetaError, MetaResult, MAP_SIZE};
-use crate::env::file::{fs, sync_dir, File};
+use crate::env::file::{fs, sync_dir};
 use crate::util::ignore_missing;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, RoTxn};
@@ -45,7 +45,7 @@ pub fn add_checksums(dir: &Path) -> MetaResult<()> {
     let copy = dir.join(COPY);
     remove_copy(dir)?;
     // Open until the new name is durable, or a drive could free this inode before that.
-    let _old = File::open(dir.join(FILE));
+    let _old = fs::File::open(dir.join(FILE));
     let replaced = convert_to(dir, &copy).and_then(|is_converted| match is_converted {
         true => Ok(fs::rename(&copy, dir.join(FILE))?),
         false => Ok(()),
