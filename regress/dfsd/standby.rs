@@ -28,7 +28,7 @@ fn wait_for_standbys(dfsd: &Running) {
 
 /// Returns None if the test is skipped.
 fn start_blocking(test: &str) -> Option<Node> {
-    if cfg!(target_os = "linux") && !resends_requests() {
+    if !common::sys::mount::blocks_lookups() && !resends_requests() {
         skipped(test, "needs Linux 6.9");
         return None;
     }
