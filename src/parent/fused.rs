@@ -37,6 +37,7 @@ use std::time::{Duration, Instant};
 
 /// How often each fused is checked for an exit that wait(2) has not reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const EXIT_TIME: Duration = Duration::from_millis(200);
 /// A mount is given up when this many successors in a row crash within `CRASH_WINDOW` of their
 /// start: the cause may be in the saved state, or a request that the kernel sends to each of them.
 const CRASHES_MAX: u32 = 3;
@@ -91,6 +92,7 @@ impl Running {
             serving: false,
             is_connected: false,
             check_at: since + CHECK_INTERVAL,
+            is_exiting: false,
             hand_over: None,
         }
     }
@@ -205,6 +207,10 @@ impl Parent {
         }
         let pid = run.fused.pid;
         if run.fused.is_zombie() {
+            // The other threads of a process that has just been killed may still be ending.
+            if !std::mem::replace(&mut run.is_exiting, true) {
+                return run.check_at = now + EXIT_TIME;
+            }
             // Its exit status may have become available just now.
             self.reap();
             self.fused_exited(pid, None);

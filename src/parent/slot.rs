@@ -142,6 +142,8 @@ pub struct Running {
     /// Whether the present raftd has been sent channels to it.
     pub is_connected: bool,
     pub check_at: Instant,
+    /// The last check has found that its main thread has exited.
+    pub is_exiting: bool,
     /// Set once fused has been sent HandOver: the socket that keeps the statfs helper running.
     pub hand_over: Option<OwnedFd>,
 }
