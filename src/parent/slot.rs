@@ -74,6 +74,7 @@ pub struct Slot {
     pub is_dismissed: bool,
 }
 
+#[allow(clippy::large_enum_variant, reason = "there is one for each mount")]
 pub enum State {
     Detached,
     Running(Running),
