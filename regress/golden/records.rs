@@ -89,10 +89,11 @@ impl Log {
                 None => apply(tx, self.index, &cmd),
             };
             let (verdict, _) = applied.unwrap();
-            assert!(
-                matches!(verdict, Verdict::Done(Ok(_))),
-                "{name}: {verdict:?}"
-            );
+            let is_expected = match cmd.op {
+                Op::Postponed => verdict == Verdict::Done(Err(FsError::WouldBlock)),
+                _ => matches!(verdict, Verdict::Done(Ok(_))),
+            };
+            assert!(is_expected, "{name}: {verdict:?}");
         }
         self.check_changes(name);
         self.index
@@ -807,6 +808,8 @@ fn script(log: &mut Log) {
     staging(log);
     rekey(log);
     file_limits(log);
+    let session = log.start(1, 401);
+    log.by(session, Op::Postponed);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

@@ -53,6 +53,7 @@ impl Execution<'_, '_> {
                 Err(FsError::Invalid.into())
             }
             Op::Nop => Ok(Reply::Done),
+            Op::Postponed => Err(FsError::WouldBlock.into()),
             Op::OpenSession { node, nonce, lease } | Op::StartSession { node, nonce, lease } => {
                 let release_now = matches!(op, Op::OpenSession { .. });
                 self.start_session(*node, *nonce, *lease, release_now)?;

@@ -58,6 +58,9 @@ pub struct Origin {
 impl Origin {
     /// Since version 17, a flag in `acked`: the proposal must not use what `minfree` reserves.
     pub const UNPRIVILEGED: u64 = 1 << 63;
+    /// Since version 18, a flag in `acked` that the leader removes: no later proposal depends on this
+    /// one, so the leader may log `Op::Postponed` in its place.
+    pub const POSTPONABLE: u64 = 1 << 62;
 
     pub fn is_unprivileged(&self) -> bool {
         self.acked & Origin::UNPRIVILEGED != 0
@@ -465,6 +468,8 @@ pub enum Op {
         node: NodeId,
         limit: Option<i64>,
     },
+    /// Takes the sequence number of a `POSTPONABLE` proposal, and fails with `WouldBlock`.
+    Postponed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

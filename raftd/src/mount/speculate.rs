@@ -41,6 +41,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// After waiting in vain it does not wait again for this long: the whole mount waits with it.
 const DRAIN_PAUSE: Duration = Duration::from_secs(10);
 
+#[derive(Clone)]
 pub(super) struct MutationRequest {
     pub id: ReqId,
     pub op: Op,
@@ -57,6 +58,8 @@ pub(super) struct MutationRequest {
     pub overwrites: bool,
     /// Something is reserved for root, and the caller is another user.
     pub is_unprivileged: bool,
+    /// The leader has postponed it once.
+    pub was_postponed: bool,
 }
 
 /// A mutation that was executed speculatively.

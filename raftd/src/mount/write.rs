@@ -103,6 +103,7 @@ impl Client {
             early,
             overwrites,
             is_unprivileged: request.cred.uid != 0 && has_minfree(),
+            was_postponed: false,
         };
         let Some(released) = self.begin_local_change(&request) else {
             return self.mutate_now(request, waits);
@@ -328,6 +329,12 @@ impl Client {
         let client = self.clone();
         let (request, awaited) = (mutation.request, mutation.awaited);
         let options = self.propose_options(&request);
+        // Only a caller that waits for the result sends no dependent request meanwhile.
+        let is_pipelined = self.is_dfsctl() && !matches!(request.op, Op::Transaction(_));
+        let is_postponable = !(is_pipelined || request.early || request.was_postponed)
+            && mutation.pending.is_none()
+            && self.mounts.read_barrier.may_postpone(&request.op);
+        let retry = is_postponable.then(|| request.clone());
         let (id, op) = (request.id, request.op);
         self.set_step(id, Wait::Commit);
         let (rest, edit) = (Remainder::of(&op), op.edit());
@@ -337,6 +344,9 @@ impl Client {
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
         let has_data = matches!(edit, Edit::Inode(_, Part::Range(_) | Part::Payload(_)));
         let done = move |index, outcome| {
+            if let Some(request) = retry.filter(|_| outcome == Err(FsError::WouldBlock)) {
+                return drop(spawn(client.retry_postponed(request)));
+            }
             if let (Some((dir, name)), Ok(Reply::Entry { attr, created })) = (&creates, &outcome) {
                 if *created {
                     client.mounts.delegations.created(*dir, name, attr);
@@ -376,12 +386,24 @@ impl Client {
         let options = ProposeOptions {
             request: key,
             awaited,
+            is_postponable,
             ..options
         };
         self.propose(op, request.bulk, options, permit, done);
         if let Some((accepted, _)) = &mutation.accepted {
             self.push(accepted);
         }
+    }
+
+    async fn retry_postponed(self: Arc<Self>, mut request: MutationRequest) {
+        request.was_postponed = true;
+        let read_index = self.mounts.read_barrier.clone();
+        let _ = timeout_at(
+            request.deadline,
+            read_index.await_holders(request.op.clone()),
+        )
+        .await;
+        block_in_place(|| self.mutate_now(request, true));
     }
 
     /// The options for any log entry that `request` waits for.
@@ -392,6 +414,7 @@ impl Client {
             request: None,
             awaited: true,
             is_unprivileged: request.is_unprivileged,
+            is_postponable: false,
         }
     }
 

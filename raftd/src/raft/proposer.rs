@@ -99,6 +99,8 @@ pub struct ProposeOptions {
     pub awaited: bool,
     /// It must not use what is reserved for root.
     pub is_unprivileged: bool,
+    /// It may fail with `WouldBlock` instead of holding up later operations at the leader.
+    pub is_postponable: bool,
 }
 
 impl ProposeOptions {
@@ -110,6 +112,7 @@ impl ProposeOptions {
             request: None,
             awaited: true,
             is_unprivileged: false,
+            is_postponable: false,
         }
     }
 
@@ -304,6 +307,7 @@ impl Proposer {
             permit: Some(permit),
             client: options.client,
             is_unprivileged: options.is_unprivileged,
+            is_postponable: options.is_postponable,
             speculative,
             slot,
             is_filler: false,

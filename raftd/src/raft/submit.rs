@@ -17,10 +17,12 @@
 use super::config::{Raft, HEARTBEAT, LEASE};
 use super::leader_lease::Leases;
 use crate::env::clock::{now, sleep, timeout};
-use crate::fs::op::{Command, Op};
+use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::peer::wire::Proposal;
 use common::fs::NodeId;
+use common::log_debug;
+use futures_util::future::join_all;
 use openraft::async_runtime::{watch::WatchReceiver, Instant as _};
 use std::time::Duration;
 
@@ -31,6 +33,9 @@ const QUEUE_BYTES: usize = 64 << 20;
 const LEASE_GRACE: Duration = Duration::from_secs(2);
 /// Interval at which a waiting batch checks the lease and the log's queue again.
 const RETRY: Duration = Duration::from_millis(20);
+/// A proposal is postponed once it has waited for holders this long, plus the two round trips that
+/// a postponement costs its caller.
+const POSTPONE_AFTER: Duration = Duration::from_millis(5);
 
 // A waiting proposal sees the renewal by a later heartbeat.
 const _: () = assert!(HEARTBEAT.as_millis() + RETRY.as_millis() < LEASE_GRACE.as_millis());
@@ -39,7 +44,7 @@ const _: () = assert!(HEARTBEAT.as_millis() + RETRY.as_millis() < LEASE_GRACE.as
 /// waiting for the log to drain and narrowing conflicting leases.  False if this node is not
 /// the leader.  A part may be logged even then; the state machine recognizes a resend by its
 /// sequence number.
-pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Proposal>) -> bool {
+pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, mut batch: Vec<Proposal>) -> bool {
     let peers = &leases.peers;
     let log = peers.me.store.log();
     let mut flushed = log.flushed();
@@ -52,6 +57,7 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
             let _ = timeout(RETRY, flushed.changed()).await;
             continue;
         }
+        postpone_slow(raft, leases, from, &mut batch).await;
         if batch.iter().any(|p| p.op.is_visible()) {
             let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
             leases.narrow_for(raft, Some(from), &ops).await;
@@ -74,6 +80,32 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, batch: Vec<Propo
         }
     }
     true
+}
+
+/// Removes the flag `POSTPONABLE`, and replaces each such proposal that a slow holder delays.  Its
+/// node then announces it (read_index/announce.rs), and proposes it again.
+async fn postpone_slow(raft: &Raft, leases: &Leases, from: NodeId, batch: &mut [Proposal]) {
+    let waits = batch.iter_mut().filter_map(|p| {
+        let acked = &mut p.origin.as_mut()?.acked;
+        if *acked & Origin::POSTPONABLE == 0 {
+            return None;
+        }
+        *acked &= !Origin::POSTPONABLE;
+        let rtt = leases.peers.view(from).and_then(|view| view.round_trip);
+        let limit = POSTPONE_AFTER + 2 * rtt.unwrap_or_default();
+        Some(async move {
+            let ops = [&p.op];
+            tokio::select! {
+                biased;
+                () = leases.narrow_for(raft, Some(from), &ops) => return,
+                // Most proposals have no conflict, and need no timer.
+                () = async { sleep(limit).await } => {}
+            }
+            log_debug!("node {from}: proposal postponed");
+            (p.op, p.payload) = (Op::Postponed, Payload::none());
+        })
+    });
+    join_all(waits).await;
 }
 
 pub(super) fn payload_bytes(batch: &[Proposal]) -> usize {

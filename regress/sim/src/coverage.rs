@@ -48,6 +48,7 @@ const PATHS: &[(&str, &str)] = &[
     ("wal: space available", "log stalled"),
     ("waiting for its queue", "request behind a queue"),
     ("delaying its writer", "back pressure"),
+    ("proposal postponed", "proposal postponed"),
     ("fatal in", "fatal exit"),
 ];
 

@@ -106,7 +106,7 @@ impl Op {
             // An atime update is not worth a conflict.
             Nop | UpdateAtime { .. } | SetCompactionIndex { .. } => Housekeeping,
             Capacity { .. } | DiskPressure { .. } | OverwriteLimit { .. } => Housekeeping,
-            FileLimit { .. } => Housekeeping,
+            FileLimit { .. } | Postponed => Housekeeping,
             Absent { .. } | Present | AlwaysPresent => Housekeeping,
             ReleaseOrphans { .. } | ReleaseOrphansOf { .. } | Trim => LongHousekeeping,
             ReapOrphans { .. } | PurgeSnapshot => LongHousekeeping,

@@ -363,6 +363,8 @@ impl Journal {
 impl From<&Outcome> for Receipt {
     fn from(outcome: &Outcome) -> Receipt {
         match *outcome {
+            // A mutation gets this only from `Op::Postponed`.
+            Err(FsError::WouldBlock) => Receipt::NotExecuted,
             Err(e) => Receipt::Failed(e),
             Ok(Reply::Attr(ref attr)) => Receipt::Attr(attr.ino),
             Ok(Reply::Entry { ref attr, created }) => Receipt::Entry {

@@ -77,6 +77,7 @@ pub struct Pending {
     pub permit: Option<Permit>,
     pub client: Option<ClientId>,
     pub is_unprivileged: bool,
+    pub is_postponable: bool,
     pub speculative: Option<Speculative>,
     /// Where its result is recorded, if a mount has requested it.
     pub slot: Option<Slot>,
@@ -270,6 +271,9 @@ impl Window {
             if group.iter().any(|p| p.is_unprivileged) {
                 first.acked |= Origin::UNPRIVILEGED;
             }
+            if matches!(group[..], [only] if only.is_postponable) {
+                first.acked |= Origin::POSTPONABLE;
+            }
             origin.seq += group.len() as u64;
             let (op, payload) = join_group(&group);
             Proposal {
@@ -294,6 +298,7 @@ impl Pending {
             permit: None,
             client: None,
             is_unprivileged: false,
+            is_postponable: false,
             speculative: None,
             slot: None,
             is_filler: false,

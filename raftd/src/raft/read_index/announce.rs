@@ -17,6 +17,8 @@
 //! The leader logs a node's proposals in order, so one that waits for a slow holder there holds up
 //! all later ones.  An announcement moves that wait ahead of the queue.  It changes no result: the
 //! leader checks each proposal again.
+//!
+//! To a distant leader, a change is announced only after that leader has postponed it (submit.rs).
 
 use super::{ReadIndex, REQUEST_TIMEOUT};
 use crate::env::clock::Instant;
@@ -28,7 +30,6 @@ use crate::util::Mutex;
 use common::fs::NodeId;
 use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -44,12 +45,12 @@ const IN_FLIGHT_MAX: usize = 8;
 pub(super) struct Announcements {
     /// The result of the last one, and when that was sent.
     last: Mutex<Option<(CacheScope, Instant)>>,
-    slots: Arc<Semaphore>,
+    slots: Semaphore,
 }
 
 impl Default for Announcements {
     fn default() -> Self {
-        let (last, slots) = (Mutex::default(), Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
+        let (last, slots) = (Mutex::default(), Semaphore::new(IN_FLIGHT_MAX));
         Announcements { last, slots }
     }
 }
@@ -57,20 +58,35 @@ impl Default for Announcements {
 impl ReadIndex {
     /// Announces `op`, if that is worthwhile, and returns any wait for the holders.
     pub fn announce(&self, op: &Op) -> Option<Release> {
-        let (leader, scope) = (self.leader()?, CacheScope::changed_by(op));
-        let is_kept =
-            |(kept, at): &(CacheScope, Instant)| at.elapsed() < KEPT && kept.covers(&scope);
-        if self.announced.last.lock().as_ref().is_some_and(is_kept) || !self.is_near(leader) {
+        let is_near = self.leader().is_some_and(|leader| self.is_near(leader));
+        let has_slot = self.announced.slots.available_permits() > 0;
+        if !is_near || !has_slot || self.is_announced(op) {
             return None;
         }
-        let slot = self.announced.slots.clone().try_acquire_owned().ok()?;
-        let (this, op, began) = (self.clone(), op.clone(), Instant::now());
-        let mut wait = Box::pin(async move {
-            let excluded = this.send_announcement(leader, op).await;
-            *this.announced.last.lock() = Some((excluded.unwrap_or(scope), began));
-            drop(slot);
-        });
+        let mut wait = Box::pin(self.clone().await_holders(op.clone()));
         (&mut wait).now_or_never().is_none().then_some(wait)
+    }
+
+    /// Whether the leader may find that `op` must wait for a cache, and can then postpone it.
+    pub fn may_postpone(&self, op: &Op) -> bool {
+        !self.is_announced(op) && self.peers().me.store.cluster_version() >= SINCE
+    }
+
+    fn is_announced(&self, op: &Op) -> bool {
+        let scope = CacheScope::changed_by(op);
+        let is_kept =
+            |(kept, at): &(CacheScope, Instant)| at.elapsed() < KEPT && kept.covers(&scope);
+        scope.is_empty() || self.announced.last.lock().as_ref().is_some_and(is_kept)
+    }
+
+    /// Announces `op` at any distance, unless an earlier announcement covers it.
+    pub async fn await_holders(self, op: Op) {
+        let _slot = self.announced.slots.acquire().await;
+        let (began, scope) = (Instant::now(), CacheScope::changed_by(&op));
+        if let Some(leader) = self.leader().filter(|_| !self.is_announced(&op)) {
+            let excluded = self.send_announcement(leader, op).await;
+            *self.announced.last.lock() = Some((excluded.unwrap_or(scope), began));
+        }
     }
 
     fn is_near(&self, leader: NodeId) -> bool {

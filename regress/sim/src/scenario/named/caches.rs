@@ -41,6 +41,8 @@ use std::time::Duration;
 const RECALL_TIME: Duration = ms(200);
 /// The longest delay of a change by a failed holder.  dfs(7) adds 0.2 seconds for other mounts.
 const FAILED_WAIT_MAX: Duration = ms(700);
+/// The one-way delay of a distant node.
+const DISTANCE: Duration = ms(10);
 /// Allowance for the messages and commits of the change itself.
 const CHANGE_TIME: Duration = ms(20);
 
@@ -52,6 +54,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     cache_holder_restarted,
     cache_live_holder_wait,
     cache_slow_holder_delays_one_change,
+    cache_slow_holder_and_distant_leader,
+    cache_writer_killed_while_postponed,
     cache_holder_killed_while_narrowing,
     cache_leader_killed_while_narrowing,
     cache_second_mount,
@@ -146,6 +150,12 @@ impl Test {
             set_delay(Duration::ZERO);
             now() - start
         })
+    }
+
+    /// Delays the links of `host` until the end of the next round, and waits until it has noticed.
+    fn add_distance(&self, host: usize) {
+        self.cluster.inject(Delay(around(host), DISTANCE));
+        sleep(secs(5));
     }
 
     /// Whether a kernel with an empty cache gets TTLs for both paths on `host`.
@@ -292,6 +302,34 @@ fn cache_slow_holder_delays_one_change() {
             let (start, name) = (now(), format!("{change:?}"));
             call_mount(bystander, mkdir(InodeNo::ROOT, name.into())).expect("mkdir");
             check_wait(change, now() - start, Duration::ZERO);
+        });
+    });
+}
+
+/// The same behind a distant leader, which postpones the waiting change.
+fn cache_slow_holder_and_distant_leader() {
+    each_change(|test, change, [leader, writer, other]| {
+        test.add_distance(writer);
+        let bystander = &test.readers[writer - 1];
+        test.narrowing_round(change, *pick(&[leader, other]), writer, |_| {
+            let (start, name) = (now(), format!("{change:?}"));
+            call_mount(bystander, mkdir(InodeNo::ROOT, name.into())).expect("mkdir");
+            check_wait(change, now() - start, 8 * DISTANCE);
+        });
+    });
+}
+
+/// A postponed change is executed once, wherever its own raftd dies.
+fn cache_writer_killed_while_postponed() {
+    each_change(|test, change, [leader, writer, other]| {
+        // The connection of dfsctl ends with raftd.
+        if matches!(change, CacheChange::Transaction) {
+            return;
+        }
+        test.add_distance(writer);
+        test.narrowing_round(change, *pick(&[leader, other]), writer, |cluster| {
+            sleep(*pick(&[2, 4, 5, 6, 8, 12]) * DISTANCE);
+            cluster.inject(KillRaftd(writer))
         });
     });
 }
