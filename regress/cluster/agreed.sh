@@ -277,6 +277,8 @@ def write_mapped():
     memory[:] = G
     yield
     memory.flush()
+    if not LINUX:
+        os.fsync(fd)
 
 
 def ctl(*args):

@@ -99,6 +99,11 @@ if grep -q '^net=netns' "$CLUSTER/cluster"; then
 	reports 1 1 "warning: node 2: cannot reach node 3: .*: check the network"
 	ctl heal || fail "heal"
 	all_well 1
+	# A firewall that keeps the established connections.
+	ctl exec 3 iptables -w -A INPUT -p tcp --syn -j DROP || fail "iptables"
+	reports 1 1 "warning: node 2: address: .* takes no new connection: .* node 3 .*firewall"
+	ctl heal || fail "heal"
+	all_well 1
 fi
 
 # --- dead nodes

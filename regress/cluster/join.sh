@@ -32,6 +32,8 @@ refused 1 "in no cluster" token
 refused 1 "in no cluster" leave
 refused 1 "in no cluster" remove 2
 refused 1 "in no cluster" quota
+stat "$(mnt 1)/file" 2>/dev/null && fail "stat outside a cluster"
+! grep "slow request" "$CLUSTER/n1/log" || fail "a call waits outside a cluster"
 refused 1 "invalid cluster name" init "a b"
 dfsctl 1 init prod || fail "init"
 ctl wait 1 || fail "not current"
@@ -48,6 +50,7 @@ done
 writer busy "$(mnt 1)"
 ctl start 2 3 4 5 || fail "start"
 two=$(token 1)
+refused 1 "has a cluster prod of its own" join "$two"
 refused 2 "not a token" join "${two%?}"
 refused 2 "not a token" join "$(echo "$two" | tr 01 10)"
 dfsctl 2 join "$two" || fail "join"

@@ -13,8 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# outage.sh: while raftd is away, locks end with their lease and fused holds a limited amount of
-# data.  Afterwards no change is executed that has timed out or has lost its lock.
+# outage.sh: while raftd is away, wanted locks end with their lease and fused holds a limited
+# amount of data.  Afterwards no change is executed that has timed out or has lost its lock.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

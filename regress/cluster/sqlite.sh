@@ -21,6 +21,7 @@
 python3 -c "import sqlite3" || skip "no SQLite"
 cluster_up 3 -g "lock lease 5"
 mount_more 1 "$CLUSTER/second" ""
+mount_more 1 "$CLUSTER/short" "timeout 3"
 
 python3 -B "$TOP/regress/cluster/nodes.py" 200 \
     <"$TOP/regress/cluster/programs/sqlite.py" || fail "see above"

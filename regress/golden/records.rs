@@ -539,6 +539,27 @@ fn rekey(log: &mut Log) {
     log.leader(Op::ReplaceKey { old, new });
 }
 
+fn lapsed_locks(log: &mut Log, session: SessionId) {
+    let (ino, rival) = (log.file(session, "lapsed"), log.start(2, 402));
+    let request = LockRequest {
+        owner: 1,
+        pid: 2,
+        range: LockRange::WHOLE,
+        kind: LockKind::Exclusive,
+    };
+    let lock = Op::Lock {
+        ino,
+        mount: 3,
+        request,
+        wait: false,
+    };
+    log.by(session, lock);
+    log.leader(Op::LapseLease { session });
+    log.by(rival, Op::ContestLocks { ino, request });
+    log.by(session, Op::RenewLease);
+    log.by(session, Op::ResetFileLocks { ino });
+}
+
 fn file_limits(log: &mut Log) {
     let (node, s) = (NodeId(1), log.start(1, 400));
     let ino = log.file(s, "counted");
@@ -810,6 +831,7 @@ fn script(log: &mut Log) {
     file_limits(log);
     let session = log.start(1, 401);
     log.by(session, Op::Postponed);
+    lapsed_locks(log, session);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

@@ -506,6 +506,65 @@ fn lease_expiry_releases_locks() {
 }
 
 #[test]
+fn a_lapsed_session_loses_only_what_is_wanted() {
+    let (mut t, all) = (Tree::new(), LockRange::WHOLE);
+    let session = t.sessions[1].0;
+    let lost = |t: &Tree| Vec::from_iter(lock::lost_files(&t.meta.read(), session).unwrap());
+    (0..3).for_each(|file| t.locks(B, file, range(0, 9), Shared));
+    t.locks(D, 1, range(20, 29), Exclusive);
+    t.waits(B, 1, range(20, 29), Exclusive);
+    let waiter = t.waits(A, 0, all, Exclusive);
+    assert_eq!(t.by(0, Op::LapseLease { session }).0, Err(FsError::Invalid));
+    let changes = t.free(Op::LapseLease { session }).1.changes;
+    assert!(changes.contains(&t.got(A, waiter)));
+    assert_eq!((lost(&t), t.keys(b"v")), (vec![t.files[0]], 0));
+    assert_eq!(t.lock(B, 2, all, Shared, false).0, Err(FsError::Io));
+
+    // Neither a compatible request takes anything, nor one that fails for another reason.
+    t.locks(A, 1, range(0, 9), Shared);
+    assert_eq!(
+        t.lock(A, 1, all, Exclusive, false).0,
+        Err(FsError::WouldBlock)
+    );
+    assert_eq!(lost(&t).len(), 1);
+    assert!(t.lock(A, 1, range(0, 0), Exclusive, false).0.is_ok());
+    assert_eq!(lost(&t), t.files[..2]);
+    t.check();
+
+    t.by(1, Op::RenewLease).0.unwrap();
+    assert_eq!(
+        t.lock(A, 2, all, Exclusive, false).0,
+        Err(FsError::WouldBlock)
+    );
+    let ino = t.files[0];
+    t.by(1, Op::ResetFileLocks { ino }).0.unwrap();
+    assert_eq!((lost(&t), t.held(B, 2).len()), (vec![t.files[1]], 1));
+
+    t.free(Op::LapseLease { session }).0.unwrap();
+    t.free(Op::EvictSession { session }).0.unwrap();
+    assert_eq!(lost(&t), t.files[1..]);
+    t.open_session(1, 2);
+    assert_eq!(t.keys(b"f$"), 0);
+    t.check();
+}
+
+#[test]
+fn a_lost_guard_takes_the_locks_of_its_mount() {
+    let ranges = [LockRange::WAL, range((1 << 30) + 2, (1 << 30) + 511)];
+    for (file, wanted) in ranges.into_iter().enumerate() {
+        let mut t = Tree::new();
+        t.locks(B, 0, ranges[0], Exclusive);
+        t.locks(B, 1, ranges[1], Shared);
+        t.locks(C, 2, LockRange::WHOLE, Shared);
+        let session = t.sessions[1].0;
+        t.free(Op::LapseLease { session }).0.unwrap();
+        assert!(t.lock(A, file, wanted, Exclusive, false).0.is_ok());
+        assert_eq!((t.held(B, 1 - file).len(), t.held(C, 2).len()), (0, 1));
+        t.check();
+    }
+}
+
+#[test]
 fn cancellation() {
     let mut t = Tree::new();
     let all = LockRange::WHOLE;

@@ -56,6 +56,7 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
 fn notify_inode(ops: &Ops, raw: &File) {
     let (ino, inval) = ops.invalidations.next_inode();
     let mut result = match inval.data {
+        _ if ino == InodeNo::ROOT && !ops.invalidations.has_root_attrs() => Ok(()),
         Some(from) => (ops.invalidations.skip_page_reads(ino, from).into_iter())
             .try_for_each(|range| inval_inode(raw, ino, Some(range))),
         None => inval_inode(raw, ino, None),

@@ -79,7 +79,10 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::Resumed { index } => ops.on_resumed(index),
         RaftdToFused::SnapshotSlot { slot, id } => lock(&ops.state).set_snapshot_slot(slot, id),
         RaftdToFused::Root(root) => lock(&ops.state).set_root(root),
-        RaftdToFused::Lease { until } => lock(&ops.state).locks.set_lease(until),
+        RaftdToFused::Lease { until } => {
+            lock(&ops.state).locks.set_lease(until);
+            ops.end_lease_waits();
+        }
         RaftdToFused::ReadLease { until, except } => {
             lock(&ops.state).set_read_lease(until, except, fd);
         }
@@ -228,6 +231,7 @@ impl Ops {
 
     pub fn on_quorum(&self, quorum: bool) {
         lock(&self.state).quorum = quorum;
+        self.end_lease_waits();
         let what = if quorum { "quorum" } else { "no quorum" };
         log_debug!("mount {}: {what}", self.mount.point.display());
     }

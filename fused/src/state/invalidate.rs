@@ -24,6 +24,7 @@ use common::fs::{InodeNo, ReqId};
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -160,9 +161,20 @@ pub struct Invalidations {
     /// The unanswered READs into the page cache, by the kernel's ID.  Their pages are locked and
     /// empty, so an invalidation need not wait for them.  It sets the flag to have them repeated.
     pub page_reads: Mutex<HashMap<u64, PageRead>>,
+    has_root_attrs: AtomicBool,
 }
 
 impl Invalidations {
+    /// Whether the kernel has been sent attributes of the root.  Until then it has mode 0, and an
+    /// invalidation would make it discard the first reply and refuse every user but root.
+    pub fn has_root_attrs(&self) -> bool {
+        self.has_root_attrs.load(Ordering::SeqCst)
+    }
+
+    pub fn note_root_attrs(&self) {
+        self.has_root_attrs.store(true, Ordering::SeqCst);
+    }
+
     /// Returns the ranges of `ino` from offset `from` that no slow READ has locked (see `page_reads`).
     /// Others get time to finish: after a truncation, the kernel pads a repeated READ with zeros.
     pub fn skip_page_reads(&self, ino: InodeNo, mut from: u64) -> Vec<Range<u64>> {

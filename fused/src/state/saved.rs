@@ -187,6 +187,12 @@ pub enum Fact<'a> {
     },
     /// The directory that a subtree mount shows.
     Root(MountRoot),
+    /// A part of an SQLite index that the cluster may lack (index.rs).
+    IndexBytes {
+        ino: InodeNo,
+        offset: u64,
+        bytes: &'a [u8],
+    },
 }
 
 /// A fact without effect, because no handle has that number.

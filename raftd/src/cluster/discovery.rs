@@ -166,7 +166,7 @@ impl SourceTask {
             _ => self.query_child(socket).await,
         };
         let cause = reason(&e);
-        let error = format!("source failed: {cause}: restart dfsd to use it again");
+        let error = format!("source failed: {cause}: run dfsctl restart to use it again");
         loop {
             self.fail(error.clone());
             self.requested.notified().await;

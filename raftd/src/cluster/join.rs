@@ -259,6 +259,15 @@ pub async fn join(
     warnings: &mut Vec<String>,
 ) -> Result<(), String> {
     let store = &consensus.store;
+    let is_alone = conf.peers.is_empty() && consensus.peers.members().is_empty();
+    if is_alone && consensus.id() != NO_NODE_ID {
+        return Err(format!(
+            "this node has a cluster {} of its own, and only the first node needs dfsctl init: \
+             to discard its files and join, stop dfsd, move {} away, and start dfsd",
+            consensus.peers.me.cluster,
+            store.dir().display()
+        ));
+    }
     check_unused(consensus, conf)?;
     let token = Token::parse(token).ok_or("not a token, or an incomplete one")?;
 

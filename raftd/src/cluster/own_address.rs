@@ -28,6 +28,7 @@ use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{Notice, Warning};
 use common::fs::NodeId;
 use common::{log_debug, log_info};
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -114,11 +115,27 @@ async fn replace(consensus: &Consensus, old: SocketAddr, new: SocketAddr) -> Res
     Ok(())
 }
 
-/// The problems of this node's addresses in the member table and in its own `peer` statement.
+/// The problems of this node's addresses in the member table and in its own `peer` statement, and
+/// of new connections to its peers.
 pub async fn problems(peers: &Peers, conf: &Conf) -> Vec<CtlProblem> {
-    let (recorded, configured) =
-        tokio::join!(check_recorded(peers, conf), check_configured(peers, conf));
-    recorded.into_iter().chain(configured).collect()
+    let (recorded, configured, blocked) = tokio::join!(
+        check_recorded(peers, conf),
+        check_configured(peers, conf),
+        join_all(peers.members().into_iter().map(|id| check_port(peers, id)))
+    );
+    let all = [recorded, configured].into_iter().chain(blocked);
+    all.flatten().collect()
+}
+
+async fn check_port(peers: &Peers, id: NodeId) -> Option<CtlProblem> {
+    let addr = peers.blocked_addr(id).await?;
+    let text =
+        format!("address: {addr} takes no new connection: a restart would cut node {id} off");
+    let remedy = format!(
+        "allow TCP port {} between all nodes in the firewall",
+        addr.port()
+    );
+    Some(CtlProblem::new(Warning, KIND, text, remedy))
 }
 
 async fn check_recorded(peers: &Peers, conf: &Conf) -> Option<CtlProblem> {

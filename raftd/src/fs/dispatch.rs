@@ -21,7 +21,7 @@ use super::lock::LockOwner;
 use super::op::Op;
 use super::payload::Payload;
 use super::superblock::Capacity;
-use super::{absence, capacity, file_limit, minfree, node_name, overwrite, revoked};
+use super::{absence, capacity, file_limit, minfree, node_name, overwrite};
 use common::fs::{FsError, SessionId};
 
 /// Gives the reply `Done` to an operation that has no result of its own.
@@ -48,6 +48,7 @@ impl Execution<'_, '_> {
             | Op::EvictSession { .. }
             | Op::ReleaseOrphansOf { .. }
             | Op::ExpireLocks { .. }
+            | Op::LapseLease { .. }
                 if session.is_some() =>
             {
                 Err(FsError::Invalid.into())
@@ -260,11 +261,12 @@ impl Execution<'_, '_> {
                 self.cancel_lock(*ino, *ticket)
             }
             Op::ResetLocks => done(self.reset_locks(proposer?)),
-            Op::ExpireLocks { session: expired } => {
-                // Forget its revoked write delegation too: uncommitted writes made under the lost
-                // locks must not be applied after those of the next lock holder.
-                revoked::remove(self.tx, *expired)?;
-                done(self.expire_locks(*expired))
+            Op::ResetFileLocks { ino } => done(self.reset_file_locks(proposer?, *ino)),
+            Op::ExpireLocks { session: expired } => done(self.expire_locks(*expired)),
+            Op::LapseLease { session: lapsed } => done(self.lapse_lease(*lapsed)),
+            Op::RenewLease => done(self.end_lapse(proposer?)),
+            Op::ContestLocks { ino, request } => {
+                done(self.contest(*ino, &request.lock(owner(0, request.owner)?, 0)))
             }
         }
     }

@@ -20,10 +20,11 @@
 //!
 //! Each grant has a fencing number, the log index of the entry that made it.  Of two conflicting
 //! locks, the later one has the higher number.
-//!
-//! A session whose lease expires loses its locks by `Op::ExpireLocks`, possibly without knowing it.
-//! Until it confirms the loss with `Op::ResetLocks`, it is fenced: its writes to those inodes fail,
-//! because they were meant to happen under the lock.
+
+mod expiry;
+
+pub(super) use expiry::is_fenced;
+pub use expiry::{has_lost, is_lapsed, lapsed_rivals, lost_files, LAPSE_SINCE};
 
 use super::effects::{Change, Reply};
 use super::error::OpResult;
@@ -31,10 +32,9 @@ use super::execution::Execution;
 use super::lock_limit::{self, Class};
 use super::op::LockRequest;
 use super::session::SessionRecord;
-use super::{dirent, inode, member, session};
-use crate::meta::schema::{key, FENCED, LOCKS, LOCK_MOUNT, LOCK_WAITER};
+use super::{inode, member, session};
+use crate::meta::schema::{key, LOCKS, LOCK_MOUNT, LOCK_WAITER};
 use crate::meta::{decode, number, MetaError, MetaResult, View};
-use common::edit::{Edit, Fence};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
@@ -43,8 +43,6 @@ use std::time::Duration;
 
 /// The first cluster version in which the locks of commands pass to a node's next session.
 const COMMAND_LOCKS_SINCE: u16 = 17;
-/// The first cluster version in which `Fence::Database` applies.
-const UNLINK_FENCED_SINCE: u16 = 17;
 /// Set in `LockOwner::mount` for a client that is not a mount.
 pub const LOCAL_IDS: u64 = 1 << 63;
 
@@ -239,40 +237,10 @@ fn inodes(v: &View<'_>, session: SessionId, mount: Option<u64>) -> MetaResult<BT
     all.map(|item| Ok(InodeNo(number(item?.0, 17)?))).collect()
 }
 
-/// The distinct pairs of inode and owner among the locks that the session holds.
-pub fn held_by(v: &View<'_>, session: SessionId) -> MetaResult<Vec<(InodeNo, LockOwner)>> {
-    let mut all = BTreeSet::new();
-    for ino in inodes(v, session, None)? {
-        let held = get(v, ino)?.held.into_iter();
-        let own = held.filter(|lock| lock.owner.session == session);
-        all.extend(own.map(|lock| (ino, lock.owner)));
-    }
-    Ok(all.into_iter().collect())
-}
-
 /// Whether a new session with `lease` takes over the locks of commands from the session `old`.
 /// With another lease, they could expire before the time that a command was promised.
 pub fn keeps_command_locks(v: &View<'_>, old: &SessionRecord, lease: Duration) -> MetaResult<bool> {
     Ok(old.lease == lease && member::cluster_version(v)? >= COMMAND_LOCKS_SINCE)
-}
-
-/// Whether the session has lost locks and not yet confirmed it.
-pub fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
-    Ok(v.first_number(&[], &key(FENCED, session.0))?.is_some())
-}
-
-/// Whether `edit` is forbidden by a lock that the session has lost without confirming that.
-pub(super) fn is_fenced(v: &View<'_>, session: SessionId, edit: Edit) -> MetaResult<bool> {
-    let has_lost = |ino: InodeNo| Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some());
-    match edit.fence() {
-        Some(Fence::File(ino)) => has_lost(ino),
-        Some(Fence::Database((dir, name)))
-            if member::cluster_version(v)? >= UNLINK_FENCED_SINCE =>
-        {
-            dirent::find(v, dir, name)?.map_or(Ok(false), |found| has_lost(found.ino))
-        }
-        Some(Fence::Database(_)) | None => Ok(false),
-    }
 }
 
 /// Whether the wait-for graph leads from the blockers of `request` back to its owner.
@@ -303,7 +271,7 @@ fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> MetaResult<b
 }
 
 impl LockRequest {
-    fn lock(&self, owner: LockOwner, index: u64) -> Lock {
+    pub fn lock(&self, owner: LockOwner, index: u64) -> Lock {
         Lock {
             owner,
             pid: self.pid,
@@ -329,7 +297,11 @@ impl Execution<'_, '_> {
             return Err(FsError::Invalid.into());
         }
         inode::load(self.tx, ino)?;
-        let before = get(self.tx, ino)?;
+        // Waiters would never contest a lock that is granted to a lapsed session.
+        if is_lapsed(self.tx, owner.session)? {
+            return Err(FsError::Io.into());
+        }
+        let mut before = get(self.tx, ino)?;
         let lock = Lock {
             uid,
             ..request.lock(owner, self.index)
@@ -338,14 +310,21 @@ impl Execution<'_, '_> {
         if !lock_limit::admits(self.tx, lock.class(), before.len(), 2)? {
             return Err(FsError::NoLocks.into());
         }
+        let lapsed = lapsed_rivals(self.tx, &before, &lock)?;
+        before.held.retain(|it| !lapsed.contains(&it.owner.session));
+        let must_wait = before.conflict(&lock).is_some();
+        if must_wait && !wait {
+            return Err(FsError::WouldBlock.into());
+        }
+        if must_wait && is_deadlock(self.tx, &before, &lock)? {
+            return Err(FsError::Deadlock.into());
+        }
+        if !lapsed.is_empty() {
+            self.contest(ino, &lock)?;
+            before = get(self.tx, ino)?;
+        }
         let mut locks = before.clone();
-        if before.conflict(&lock).is_some() {
-            if !wait {
-                return Err(FsError::WouldBlock.into());
-            }
-            if is_deadlock(self.tx, &before, &lock)? {
-                return Err(FsError::Deadlock.into());
-            }
+        if must_wait {
             locks.waiting.push(lock);
             self.put_locks(ino, &before, &locks)?;
             return Ok(Reply::Waiting { ticket: self.index });
@@ -388,18 +367,18 @@ impl Execution<'_, '_> {
 
     /// Drops all locks and waiting requests of a session, or of one of its mounts.
     pub(super) fn drop_locks(&mut self, session: SessionId, mount: Option<u64>) -> MetaResult<()> {
-        let other = |lock: &Lock| {
-            lock.owner.session != session || mount.is_some_and(|m| m != lock.owner.mount)
-        };
-        for ino in inodes(self.tx, session, mount)? {
-            let before = get(self.tx, ino)?;
-            let mut locks = before.clone();
-            locks.held.retain(other);
-            locks.waiting.retain(other);
-            self.grant(&mut locks);
-            self.put_locks(ino, &before, &locks)?;
-        }
-        Ok(())
+        let is_own = |o: LockOwner| o.session == session && mount.is_none_or(|m| m == o.mount);
+        let mut inodes = inodes(self.tx, session, mount)?.into_iter();
+        inodes.try_for_each(|ino| self.drop_file_locks(ino, is_own))
+    }
+
+    fn drop_file_locks(&mut self, ino: InodeNo, of: impl Fn(LockOwner) -> bool) -> MetaResult<()> {
+        let before = get(self.tx, ino)?;
+        let mut locks = before.clone();
+        locks.held.retain(|lock| !of(lock.owner));
+        locks.waiting.retain(|lock| !of(lock.owner));
+        self.grant(&mut locks);
+        self.put_locks(ino, &before, &locks)
     }
 
     /// Moves the locks and waiting requests of commands to the session that this entry starts with
@@ -424,40 +403,6 @@ impl Execution<'_, '_> {
             self.put_locks(ino, &before, &locks)?;
         }
         Ok(())
-    }
-
-    /// Drops the locks of a session whose lease has expired, and fails its waiting requests.  Its
-    /// writes to the files that it had locked fail (are fenced) until it confirms the loss.
-    pub(super) fn expire_locks(&mut self, session: SessionId) -> MetaResult<()> {
-        let Some(mut record) = session::session(self.tx, session)? else {
-            return Ok(());
-        };
-        let held = held_by(self.tx, session)?;
-        for ino in inodes(self.tx, session, None)? {
-            let waits = get(self.tx, ino)?.waiting.into_iter();
-            for waiter in waits.filter(|w| w.owner.session == session) {
-                self.wake(&waiter, Err(FsError::Io));
-            }
-        }
-        self.drop_locks(session, None)?;
-        if held.is_empty() {
-            return Ok(());
-        }
-        for (ino, _) in &held {
-            self.tx.put(&keys(FENCED, &[session.0, ino.0]), vec![1]);
-        }
-        record.fenced = true;
-        session::put(self.tx, session, &record)?;
-        let lost = held.into_iter().map(|(ino, o)| (ino, o.mount, o.id));
-        let locks = lost.collect();
-        self.notify(Change::LocksLost { session, locks });
-        Ok(())
-    }
-
-    /// Drops all locks of the session, and lets it write again to files on which it had lost locks.
-    pub(super) fn reset_locks(&mut self, session: SessionId) -> MetaResult<()> {
-        self.drop_locks(session, None)?;
-        self.tx.delete_prefix(&key(FENCED, session.0))
     }
 
     /// Drops the locks of a deleted inode and fails its waiting requests.

@@ -219,7 +219,7 @@ pub enum Op {
         ino: InodeNo,
         ticket: u64,
     },
-    /// Drops the locks of a session whose lease has expired.  Leader only.
+    /// Before version 18: drops all locks of a session whose lease has run out.  Leader only.
     ExpireLocks {
         session: SessionId,
     },
@@ -470,6 +470,21 @@ pub enum Op {
     },
     /// Takes the sequence number of a `POSTPONABLE` proposal, and fails with `WouldBlock`.
     Postponed,
+    /// Records that the session's lease has run out; see `lock::expiry`.  Leader only.
+    LapseLease {
+        session: SessionId,
+    },
+    /// The session is back, and keeps the locks that it still has.
+    RenewLease,
+    /// Takes the locks of lapsed sessions that conflict with `request`, but acquires none.
+    ContestLocks {
+        ino: InodeNo,
+        request: LockRequest,
+    },
+    /// `ResetLocks` for one file.
+    ResetFileLocks {
+        ino: InodeNo,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

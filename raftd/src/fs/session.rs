@@ -20,13 +20,13 @@
 //!
 //! The leader proposes `Op::EvictSession` for a node that has long been unresponsive or can no
 //! longer follow the log.  An evicted session keeps no orphan alive, loses its delegation, and its
-//! node's capacity no longer counts.  It keeps its replies and its locks.  Its next proposal
-//! reinstates it, but files that it had open and that were unlinked meanwhile are gone.
+//! node's capacity no longer counts.  It keeps its replies, and its locks until its lease lapses.  Its
+//! next proposal reinstates it, but files that it had open and that were unlinked meanwhile are gone.
 
 use super::effects::{Change, Outcome, Verdict};
 use super::execution::Execution;
 use super::op::Origin;
-use super::{capacity, superblock};
+use super::{capacity, lock, superblock};
 use crate::meta::schema::{key, key2, ABSENT, EVICTED, INO_RANGE, REPLY, SESSION};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{NodeId, SessionId};
@@ -208,6 +208,9 @@ impl Execution<'_, '_> {
         record.fenced = true;
         put(self.tx, id, &record)?;
         self.revoke(id)?;
+        if lock::is_lapsed(self.tx, id)? {
+            self.expire_locks(id)?;
+        }
         self.tx
             .save(&key(EVICTED, id.0), &record.node, "eviction")?;
         self.sup.capacity = capacity::minimum(self.tx)?;
@@ -226,6 +229,7 @@ impl Execution<'_, '_> {
         self.end_delegation(id)?;
         // Its reserved inode numbers are never used.
         self.tx.delete(&key(INO_RANGE, id.0))?;
+        self.end_lapse(id)?;
         self.reset_locks(id)
     }
 }

@@ -139,6 +139,8 @@ pub const LOCK_MOUNT: u8 = b'w';
 pub const LOCK_WAITER: u8 = b'v';
 /// `session:8 ino:8`, a flag: the session has lost a lock on the inode and may not write it.
 pub const FENCED: u8 = b'f';
+/// `session:8`, a flag: the session's lease has lapsed, so rivals may take its locks.
+pub const LAPSED: u8 = b'$';
 /// The number of all locks, held or awaited.
 pub const LOCK_COUNT: &[u8] = b"n";
 /// `uid:8`: the number of locks of a user other than root.

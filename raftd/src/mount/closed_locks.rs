@@ -82,8 +82,9 @@ impl Mounts {
     }
 
     /// Whether a lock conflicts with the request of client `locker`, once its holder has finished
-    /// the closes in progress.
+    /// the closes in progress.  A holder whose lease has lapsed loses it.
     pub(super) async fn is_locked(&self, locker: u64, ino: InodeNo, request: &LockRequest) -> bool {
+        self.locks.contest(ino, *request, HOLDER_TIMEOUT).await;
         let holders = self.locks.holders(locker, ino, request);
         if holders.is_empty() {
             return false;

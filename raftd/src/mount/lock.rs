@@ -15,11 +15,10 @@
 //! File lock requests of a mount.
 //!
 //! Waiting for a lock is the only request without a deadline.  It ends with the grant, a signal,
-//! dfsctl(8), the end of the mount or the expiry of the session's lease.
+//! dfsctl(8), the end of the mount or the lapse of the session's lease.
 
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::{sleep, Instant};
-use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
 use crate::session::locks::{OnLoss, Requester};
 use common::fs::{FsError, InodeNo, ReqId};
@@ -60,7 +59,7 @@ impl Mounts {
         self.await_invalidations().await;
     }
 
-    /// Task: tells each fused of the renewals of the lease, which it must watch if raftd dies.
+    /// Task: tells each fused of the renewals of the lease, without which its locks are in doubt.
     pub(super) async fn announce_lease(self: Arc<Self>) {
         loop {
             self.locks.lease.renewed().await;
@@ -71,8 +70,8 @@ impl Mounts {
 
 impl Client {
     pub(super) fn send_lease(&self) {
-        // Until recovery it is unknown whether the lease covers the previous raftd's locks.
-        if !self.conf.local_lock && *self.mounts.recovered.borrow() {
+        // A lease vouches for all locks whose loss has not been reported.
+        if !self.conf.local_lock && self.has_checked_locks() {
             let until = Duration::from_millis(self.mounts.locks.lease.until());
             self.push(&RaftdToFused::Lease { until });
         }
@@ -93,7 +92,7 @@ impl Client {
             return;
         };
         if let Some(ticket) = locks.mark_cancelled(self.locker, id) {
-            spawn(async move { locks.cancel_at(ino, ticket).await });
+            locks.cancel_later(ino, ticket);
         }
     }
 
@@ -190,7 +189,7 @@ impl Client {
         }
     }
 
-    /// A node with `ahead yes` does not protect its programs, because the expiry of any lock loses
+    /// A node with `ahead yes` does not protect its programs, because the loss of any lock loses
     /// the operations that it has acknowledged early.
     fn range_to_lock(&self, range: LockRange) -> FsResult<LockRange> {
         match range {

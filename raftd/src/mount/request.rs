@@ -86,6 +86,9 @@ impl Client {
             self.route_dirty(request, deadline);
         } else if recovered {
             self.route(request, deadline);
+        } else if self.mounts.store.identity().cluster.is_empty() {
+            // No recovery can come before dfsctl init or join.
+            self.reply(request.id, 0, Err(FsError::NoQuorum));
         } else if request.op.is_statfs() {
             spawn(self.clone().statfs_after_recovery(request, deadline));
         } else if writes && !*self.mounts.quorum.borrow() {
@@ -111,12 +114,10 @@ impl Client {
     async fn statfs_after_recovery(self: Arc<Self>, request: Request, deadline: Instant) {
         let (mut ready, mut quorum) = (self.ready.clone(), self.mounts.quorum.clone());
         let mut finished = self.finished.subscribe();
-        if !self.mounts.store.identity().cluster.is_empty() {
-            tokio::select! {
-                _ = timeout_at(deadline, ready.wait_for(|&is| is)) => (),
-                _ = quorum.wait_for(|&has| !has) => (),
-                _ = finished.wait_for(|&is| is) => (),
-            }
+        tokio::select! {
+            _ = timeout_at(deadline, ready.wait_for(|&is| is)) => (),
+            _ = quorum.wait_for(|&has| !has) => (),
+            _ = finished.wait_for(|&is| is) => (),
         }
         match self.is_ready() {
             true => self.route(request, deadline),

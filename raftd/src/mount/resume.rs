@@ -90,6 +90,10 @@ impl Client {
         *self.ready.borrow()
     }
 
+    pub(super) fn has_checked_locks(&self) -> bool {
+        self.resumption.index.get().is_some()
+    }
+
     pub(super) fn takes_claims(&self) -> bool {
         self.key.is_some() && !*self.resumption.has_all.borrow()
     }
@@ -180,8 +184,8 @@ impl Client {
         let _ = self.to_global_ino(InodeNo::ROOT);
         wait(self.check_locks());
         self.report_earlier_losses();
-        self.send_lease();
         let index = *self.resumption.index.get_or_init(|| self.applied());
+        self.send_lease();
         self.push(&RaftdToFused::Resumed { index });
         let open: Vec<_> = self.open.lock().keys().take(BACKING_MAX).copied().collect();
         open.into_iter().for_each(|ino| self.owe_backing(ino));

@@ -398,12 +398,11 @@ impl Client {
     async fn retry_postponed(self: Arc<Self>, mut request: MutationRequest) {
         request.was_postponed = true;
         let read_index = self.mounts.read_barrier.clone();
-        let _ = timeout_at(
-            request.deadline,
-            read_index.await_holders(request.op.clone()),
-        )
-        .await;
-        block_in_place(|| self.mutate_now(request, true));
+        let released = read_index.await_holders(request.op.clone());
+        match timeout_at(request.deadline, released).await {
+            Ok(()) => block_in_place(|| self.mutate_now(request, true)),
+            Err(_) => self.reply(request.id, 0, Err(FsError::TimedOut)),
+        }
     }
 
     /// The options for any log entry that `request` waits for.

@@ -83,7 +83,7 @@ impl Peers {
             (Some(Refusal::Silent), _) => (
                 "hung",
                 format!("hung: {addr} accepts connections but does not answer"),
-                "check its disk and its load, or restart dfsd on it".into(),
+                "check its disk and its load, or run dfsctl restart on it".into(),
             ),
             (Some(refusal), _) => (
                 "refused",
@@ -125,7 +125,7 @@ impl Peers {
             Refusal::Versions { .. } => UPGRADE.into(),
             Refusal::ClusterName => "correct the cluster name in its dfsd.conf".into(),
             Refusal::OtherNode { .. } => format!("correct the address: dfsctl address {id} ..."),
-            Refusal::Secret => "copy dfsd.key from a working node, and restart dfsd".into(),
+            Refusal::Secret => "copy dfsd.key from a working node, and run dfsctl restart".into(),
             Refusal::Removed | Refusal::OwnClone => {
                 format!("stop node {me}, empty its data directory and join again")
             }

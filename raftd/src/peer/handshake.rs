@@ -379,7 +379,7 @@ async fn write_hello(session: &mut Session, hello: Vec<u8>) -> io::Result<()> {
 
 /// Makes a TCP connection.  Starts another attempt every STAGGER, because the kernel repeats a lost
 /// SYN only after one second or more.  The first result counts; the caller sets the time limit.
-async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
+pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
     loop {
         attempts.push(TcpStream::connect(addr));

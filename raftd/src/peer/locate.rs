@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Tests an address of a peer at its request.  A node behind NAT cannot test its own.
+//! Tests an address of a peer, mostly at its request: a node behind NAT cannot test its own.
 
 use super::link::CONNECT_TIMEOUT;
 use super::wire::{Location, PeerMsg};
@@ -22,7 +22,22 @@ use common::fs::NodeId;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+/// The time for a TCP connection, which the peer's kernel accepts under any load.
+const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
+
 impl Peers {
+    /// The address of member `id`, if that takes no new connection although it answers a ping
+    /// within half of `DIAL_TIMEOUT`.
+    pub async fn blocked_addr(&self, id: NodeId) -> Option<SocketAddr> {
+        let (addr, _) = self.get(id, |peer| peer.reached.filter(|_| peer.up))??;
+        if let Ok(Ok(_)) = timeout(DIAL_TIMEOUT, handshake::dial(addr)).await {
+            return None;
+        }
+        let link = self.control(id).ok()?;
+        let pong = link.call(PeerMsg::Ping, DIAL_TIMEOUT / 2).await;
+        pong.is_ok().then_some(addr)
+    }
+
     /// This node's address in the member table.  Never waits for the disk.
     pub fn recorded_addr(&self) -> Option<SocketAddr> {
         self.get(self.me.node, |own| own.member_addr)?

@@ -23,7 +23,7 @@
 //! | ------------------------ | ------------------------------------------------------------- |
 //! | the connection closes    | is kept for a client that connects again with its key         |
 //! | raftd restarts           | is kept likewise; any possible promise counts as made         |
-//! | the node's lease expires | is not renewed; ResetLocks waits for it                       |
+//! | the node's lease expires | is not renewed; a reset waits for it                          |
 //! | its session must end     | is not renewed; the next session does not start before it ends |
 
 use super::lease::{self, now};
@@ -272,7 +272,7 @@ impl CommandLocks {
     pub fn renew(&self, key: u64, ino: InodeNo) -> Option<Duration> {
         // Read the lease first: an expiry is applied before any renewal that follows it.
         let left = self.locks.lease.left().min(PROMISE_MAX);
-        let is_resetting = self.locks.is_resetting();
+        let is_resetting = self.locks.is_resetting(ino);
         let read = || {
             let meta = self.locks.store.meta().read();
             let is_own = |lock: &Lock| lock.is_for_command() && lock.owner.id == key;

@@ -17,7 +17,7 @@
 //!
 //! ```text
 //! what        when                                          by
-//! locks       no renewal for the session's lease + SLACK    ExpireLocks
+//! locks       no renewal for the session's lease + SLACK    LapseLease (fs/lock/expiry.rs)
 //! delegation  no renewal for WANTED_MAX if another node     ReleaseDelegation
 //!             waits for it, or else for UNWANTED_MAX
 //! open files  the node is presumed dead                     EvictSession (fs/session.rs)
@@ -265,8 +265,12 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
             // Revoke the delegation first: writes made under the locks must not commit after
             // another node has acquired them.
             let release = Op::ReleaseDelegation { session };
-            if submit_ops(&raft, &leases, [release, Op::ExpireLocks { session }]).await {
-                log_warnx!("node {node}: unresponsive: releasing its locks");
+            let expire = match peers.me.store.cluster_version() >= lock::LAPSE_SINCE {
+                true => Op::LapseLease { session },
+                false => Op::ExpireLocks { session },
+            };
+            if submit_ops(&raft, &leases, [release, expire]).await {
+                log_warnx!("node {node}: unresponsive: releasing its locks to rivals");
             }
         }
         for (node, session) in expired_delegations(meta, me, &liveness, applied) {
@@ -313,7 +317,7 @@ fn expired_locks(
         return Vec::new();
     };
     holders.retain(|(_, record, has_locks)| *has_locks && record.node != me);
-    // An expiry is complete when the session has no locks, or has ended.
+    // An expiry is complete when the session has lapsed or ended, or has no locks.
     table
         .expiring
         .retain(|id, _| holders.iter().any(|(session, ..)| session == id));
@@ -352,7 +356,7 @@ fn expired_delegations(
     sessions.collect()
 }
 
-/// All sessions, each with whether it holds or awaits a lock.
+/// All sessions, each with whether it holds or awaits a lock under a lease that has not lapsed.
 pub fn sessions(store: &Store) -> MetaResult<Vec<(SessionId, SessionRecord, bool)>> {
     sessions_in(store.meta())
 }
@@ -360,8 +364,9 @@ pub fn sessions(store: &Store) -> MetaResult<Vec<(SessionId, SessionRecord, bool
 fn sessions_in(meta: &Meta) -> MetaResult<Vec<(SessionId, SessionRecord, bool)>> {
     let meta = meta.read();
     let sessions = session::sessions(&meta)?.into_iter();
+    let has_locks = |id| MetaResult::Ok(lock::has_any(&meta, id)? && !lock::is_lapsed(&meta, id)?);
     sessions
-        .map(|(id, s)| Ok((id, s, lock::has_any(&meta, id)?)))
+        .map(|(id, s)| Ok((id, s, has_locks(id)?)))
         .collect()
 }
 

@@ -20,19 +20,23 @@ use super::lease::{
 };
 use super::staleness::Staleness;
 use crate::env::clock::{boottime, tick, Instant};
-use crate::fs::capacity;
+use crate::env::task::spawn;
+use crate::fs::op::Op;
+use crate::fs::{capacity, lock};
 use crate::peer::handshake::LocalNode;
 use crate::peer::Peers;
 use crate::raft::config::LEASE;
-use crate::raft::proposer::Proposer;
+use crate::raft::proposer::{Proposer, NO_DEADLINE};
 use crate::raft::read_index::ReadIndex;
 use common::conf::LOCK_LEASE_MIN;
+use common::fs::SessionId;
 use common::log_info;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
-/// The pause between probes while the mounts wait for recovery, or refuse changes.
+/// The pause between probes while the mounts wait for recovery or a lease, or refuse changes.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The quorum counts as lost after this long: an election is much shorter, and must cause no error.
@@ -58,6 +62,12 @@ fn has_reported_capacity(me: &LocalNode) -> bool {
     }
 }
 
+/// Whether rivals may take the session's locks.  Then a probe alone renews nothing.
+fn is_lapsed(me: &LocalNode, session: SessionId) -> bool {
+    let found = lock::is_lapsed(&me.store.meta().read(), session);
+    found.unwrap_or_else(|e| me.store.exit_on_error(e, "store"))
+}
+
 /// The task that runs a read barrier (Raft's ReadIndex) several times a second.  Each success
 /// renews the leases on this node's locks and delegation, counted from the request, and records how
 /// fresh the local state is.  `quorum` tells whether one has succeeded lately.
@@ -79,6 +89,7 @@ pub async fn probe(
     let mut applied = read_barrier.last_applied();
     // The oldest read index that is not applied yet, and when it was asked for.
     let mut awaited = None;
+    let mut renewal: Option<JoinHandle<_>> = None;
     loop {
         let (sent, asked) = (SentAt::now(), boottime());
         let deadline = Instant::now() + PROBE_TIMEOUT;
@@ -95,18 +106,28 @@ pub async fn probe(
             last = Instant::now();
         }
         if let Some((_, sent, asked)) = awaited.take_if(|_| is_applied) {
-            lease.renew(sent);
-            delegations.lease.renew(sent);
             staleness.passed(asked.unwrap_or_default());
-            let has_session = proposer.session().is_some() && *settled.borrow();
-            if !*recovered.borrow() && has_session && has_reported_capacity(&peers.me) {
-                recovered.send_replace(true);
-                log_info!("recovered");
+            let session = proposer.session();
+            // The store can be ahead of the reports of lost locks, but the renewal's result is not.
+            let is_renewing = renewal.as_ref().is_some_and(|task| !task.is_finished());
+            if !is_renewing && !session.is_some_and(|session| is_lapsed(&peers.me, session)) {
+                lease.renew(sent);
+                delegations.lease.renew(sent);
+                let has_session = session.is_some() && *settled.borrow();
+                if !*recovered.borrow() && has_session && has_reported_capacity(&peers.me) {
+                    recovered.send_replace(true);
+                    log_info!("recovered");
+                }
+            } else if !is_renewing {
+                let proposer = proposer.clone();
+                let renew = async move { proposer.commit(Op::RenewLease, NO_DEADLINE).await };
+                renewal = Some(spawn(renew));
             }
         }
         let lost = last.elapsed() > LOST_AFTER;
         quorum.send_if_modified(|q| std::mem::replace(q, !lost) == lost);
-        let interval = match lost || answer.is_ok() && !*recovered.borrow() {
+        let is_returning = !*recovered.borrow() || !lease.is_valid();
+        let interval = match lost || answer.is_ok() && is_returning {
             true => RECOVERY_INTERVAL,
             false => PROBE_INTERVAL,
         };

@@ -17,7 +17,7 @@
 //! The ReadIndex requests that every node sends several times a second (keepalive.rs) double as
 //! renewals.  Once the node has applied the index in the answer, its lease runs from the time when
 //! it sent the request.  The leader counts from when it received the request, and adds a margin
-//! (expiry.rs), so the holder always gives up first.
+//! (expiry.rs), so the holder always stops relying on its lease first.
 
 use crate::env::clock::boottime;
 use std::sync::atomic::{AtomicU64, Ordering};

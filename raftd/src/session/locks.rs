@@ -13,14 +13,14 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The file lock requests of this node's session.  The locks themselves are replicated state
-//! (fs/lock.rs); this file tracks which local client waits for which, and reports lost locks.
+//! (fs/lock.rs); this file tracks which local client waits for which.
 //!
 //! ```text
 //!  lock() --> pending --Locked--> answered
 //!                |
 //!                +--Waiting--> ticket --Waited--> answered
 //!                |                |
-//!                +----------------+-- lease expired: EIO --> ResetLocks
+//!                +----------------+-- locks on the file lost: EIO --> reset (loss.rs)
 //! ```
 //!
 //! A request is never withdrawn.  A client that no longer wants the lock proposes an unlock, which
@@ -29,8 +29,10 @@
 //! When a mount connects again, its waiting requests are detached: they stay in the queue without a
 //! caller.  fused repeats them in any order, and each takes over the ticket that matches it.
 
+mod loss;
+
 use super::lease::Lease;
-use crate::env::clock::{sleep, tick, Instant};
+use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn;
 use crate::fs::lock::{self, Lock, LockOwner, LOCAL_IDS};
 use crate::fs::op::{LockRequest, Op};
@@ -42,7 +44,6 @@ use bytes::Bytes;
 use common::conf::LOCK_LEASE_MIN;
 use common::fs::{FsError, InodeNo, NodeId, ReqId, SessionId};
 use common::lock::{LockInfo, LockRange};
-use common::log_warnx;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -91,6 +92,7 @@ struct Locker {
 /// A lock request that has no final result yet.
 struct LockWaiter {
     mount: u64,
+    ino: InodeNo,
     req: ReqId,
     cancelled: bool,
     done: LockDone,
@@ -121,10 +123,9 @@ struct LockTable {
     losses: u64,
     /// The inode, client and owner of each lost lock whose client has not acknowledged the loss.
     unacked: HashSet<(InodeNo, u64, u64)>,
-    /// Locks were lost, and ResetLocks is yet to be proposed.
-    lost: bool,
-    /// The number of pending ResetLocks.  No lock is requested meanwhile: they could release it.
-    resets: u32,
+    /// The resets that are yet to be proposed, and the pending ones.
+    lost: BTreeSet<loss::Scope>,
+    resets: Vec<loss::Scope>,
 }
 
 pub struct Locks {
@@ -170,7 +171,7 @@ impl Locks {
     }
 
     /// Takes over the locks of a resumed session.  Releases those whose clients have gone, and
-    /// proposes ResetLocks if locks have expired meanwhile.
+    /// confirms the loss of those that have expired meanwhile.
     pub async fn inherit(self: &Arc<Self>, session: SessionId) {
         let owners = self
             .of_session(session)
@@ -183,12 +184,7 @@ impl Locks {
                     .await;
             }
         }
-        let has_lost = lock::has_lost(&self.store.meta().read(), session);
-        if has_lost.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
-            self.table.lock().lost = true;
-            self.lease_expired();
-            self.reset();
-        }
+        self.inherit_losses(session);
     }
 
     /// For a new connection of `mount`: detaches its waits, which fused repeats, and releases the
@@ -198,7 +194,8 @@ impl Locks {
         mount: u64,
         is_claimed: impl Fn(InodeNo, u64) -> bool,
     ) -> HashSet<(InodeNo, u64)> {
-        let is_resetting = self.is_resetting();
+        // Before the locks are read: a reset may end meanwhile.
+        let resets = self.table.lock().all_resets();
         let mut all = self
             .proposer
             .session()
@@ -211,7 +208,7 @@ impl Locks {
             // A waiter too, since its lock may be granted before the cancellation.
             if !is_claimed(ino, lock.owner.id) {
                 unclaimed.insert((ino, lock.owner.id));
-            } else if is_held && !is_resetting {
+            } else if is_held && !loss::covers(&resets, ino) {
                 kept.insert((ino, lock.owner.id));
             }
         }
@@ -256,12 +253,6 @@ impl Locks {
         locks.is_ok_and(|locks| locks.waiting.iter().any(|wait| wait.index == ticket))
     }
 
-    /// Whether a ResetLocks is about to release every lock of this session.
-    pub(super) fn is_resetting(&self) -> bool {
-        let table = self.table.lock();
-        table.lost || table.resets > 0
-    }
-
     /// Calls `done` with the result of the request for a lock on `ino` that client `mount` sent to
     /// the previous raftd.  The request keeps its place in the queue.
     pub(super) fn resume_wait(&self, mount: u64, ino: InodeNo, done: LockDone) {
@@ -275,12 +266,12 @@ impl Locks {
         };
         let id = {
             let mut table = self.table.lock();
-            let id = table.add(mount, ReqId(0), done);
+            let id = table.add(mount, ino, ReqId(0), done);
             table.tickets.insert(ticket, id);
             id
         };
         // Look again, because the wait may have ended before its ticket was known.
-        let (index, result) = match find().filter(|_| !self.is_resetting()) {
+        let (index, result) = match find().filter(|_| !self.is_resetting(ino)) {
             Some((_, false)) => return,
             Some((fence, true)) => (fence, Ok(fence)),
             None => (0, Err(FsError::Io)),
@@ -347,7 +338,7 @@ impl Locks {
     }
 
     /// Proposes a file lock for request `req` of client `mount`; with `wait`, a conflict queues it.
-    /// Fails at once without a valid lease, or from a loss of this node's locks until the reset
+    /// Fails at once without a valid lease, or from a loss of locks on `ino` until the reset
     /// that follows is applied, since that would release the new lock too.
     pub async fn lock(
         self: &Arc<Self>,
@@ -371,13 +362,13 @@ impl Locks {
         let permit = self.proposer.acquire(0).await;
         let mut table = self.table.lock();
         let entry = table.mounts.get(&mount).cloned();
-        let may_lock = table.losses == losses && !table.lost && table.resets == 0;
+        let may_lock = table.losses == losses && !loss::covers(&table.all_resets(), ino);
         let Some(entry) = entry.filter(|_| may_lock) else {
             drop(table);
             return done(0, Err(FsError::Io));
         };
         entry.used.store(true, Ordering::Relaxed);
-        let id = table.add(mount, req, done);
+        let id = table.add(mount, ino, req, done);
         if let Some(at) = table.detached.iter().position(repeats) {
             // If it has been granted meanwhile, a new request for the same lock succeeds at once.
             let ticket = table.detached.remove(at).lock.index;
@@ -486,6 +477,20 @@ impl Locks {
         }
     }
 
+    /// Takes from lapsed sessions the locks that conflict with `request`, waiting up to `limit`.
+    pub async fn contest(&self, ino: InodeNo, request: LockRequest, limit: Duration) {
+        let is_needed = |session| {
+            let (v, mount, id) = (self.store.meta().read(), 0, request.owner);
+            let wanted = request.lock(LockOwner { session, mount, id }, 0);
+            let lapsed = lock::get(&v, ino).and_then(|all| lock::lapsed_rivals(&v, &all, &wanted));
+            lapsed.is_ok_and(|sessions| !sessions.is_empty())
+        };
+        if self.proposer.session().is_some_and(is_needed) {
+            let op = Op::ContestLocks { ino, request };
+            let _ = self.proposer.commit(op, limit).await;
+        }
+    }
+
     /// Cancels a blocked lock request of any node.  `ticket` is the log index of the request.
     pub async fn cancel(&self, ticket: u64) -> Result<(), FsError> {
         let all = lock::list(&self.store.meta().read()).map_err(fs_error)?;
@@ -507,18 +512,26 @@ impl Locks {
     }
 
     /// Proposes to cancel the blocked lock request `ticket` on `ino`, and waits for the result.
-    pub async fn cancel_at(&self, ino: InodeNo, ticket: u64) -> Result<(), FsError> {
+    async fn cancel_at(&self, ino: InodeNo, ticket: u64) -> Result<(), FsError> {
         let op = Op::CancelLock { ino, ticket };
         self.proposer.commit(op, NO_DEADLINE).await.map(drop)
     }
 
+    pub fn cancel_later(self: &Arc<Self>, ino: InodeNo, ticket: u64) {
+        let locks = self.clone();
+        spawn(async move { locks.cancel_at(ino, ticket).await });
+    }
+
     /// Completes lock request `id` with its result, applied at `index`.  If it must wait for
     /// another lock, remembers the ticket by which the log will announce the end of the wait.
-    fn resolved(&self, id: u64, index: u64, outcome: Outcome) {
+    fn resolved(self: &Arc<Self>, id: u64, index: u64, outcome: Outcome) {
         match outcome {
             Ok(Reply::Waiting { ticket }) => {
                 let mut table = self.table.lock();
-                if table.requests.contains_key(&id) {
+                if let Some(waiter) = table.requests.get(&id) {
+                    if waiter.cancelled {
+                        self.cancel_later(waiter.ino, ticket);
+                    }
                     table.tickets.insert(ticket, id);
                 }
             }
@@ -529,7 +542,7 @@ impl Locks {
     }
 
     /// Calls the callback of lock request `id`.  If that has already been failed (client gone, or
-    /// lease expired), a lock granted now is released by an entry that follows in the log.
+    /// locks lost), a lock granted now is released by an entry that follows in the log.
     fn finish(&self, id: u64, index: u64, result: Result<u64, FsError>) {
         let waiter = self.table.lock().requests.remove(&id);
         if let Some(waiter) = waiter {
@@ -552,97 +565,20 @@ impl Locks {
                 }
             }
             Change::LocksLost { session, locks } if self.proposer.session() == Some(*session) => {
-                self.report_loss(locks.clone());
+                self.report_loss(locks.iter().map(|lost| lost.0), locks.clone());
             }
             _ => {}
         }
-    }
-
-    /// The task that reports all locks as lost when the lease expires.
-    pub async fn watch(self: Arc<Self>) {
-        let mut was_valid = false;
-        loop {
-            tick(TICK).await;
-            let is_valid = self.lease.is_valid();
-            if was_valid && !is_valid {
-                self.lease_expired();
-            }
-            was_valid = is_valid;
-        }
-    }
-
-    /// Reports all file locks of this node as lost: without a lease, the leader may release them.
-    fn lease_expired(self: &Arc<Self>) {
-        let Some(session) = self.proposer.session() else {
-            return;
-        };
-        let held = match lock::held_by(&self.store.meta().read(), session) {
-            Ok(held) => held,
-            Err(e) => self.store.exit_on_error(e, "store"),
-        };
-        let held = held.into_iter().map(|(ino, o)| (ino, o.mount, o.id));
-        self.report_loss(held.collect());
-    }
-
-    /// Fails all pending lock requests, and tells the clients that the locks in `held` (inode,
-    /// client, owner) are lost.  `reset` waits for those clients that will acknowledge the loss.
-    fn report_loss(self: &Arc<Self>, held: Vec<(InodeNo, u64, u64)>) {
-        let (dropped, mounts) = {
-            let mut table = self.table.lock();
-            let dropped = table.drain(|_| true);
-            if dropped.is_empty() && held.is_empty() {
-                return;
-            }
-            table.losses += 1;
-            table.lost = true;
-            table.unacked.extend(&held);
-            (dropped, table.mounts.clone())
-        };
-        log_warnx!("lock lease: expired: {} locks lost", held.len());
-        fail_all(dropped);
-        for (ino, mount, owner) in held {
-            let notified = mounts.get(&mount).is_some_and(|m| (m.on_loss)(ino, owner));
-            if !notified {
-                self.table.lock().unacked.remove(&(ino, mount, owner));
-            }
-        }
-        self.reset();
-    }
-
-    /// Records a client's acknowledgement of a lost lock: all that it wrote under the lock is now
-    /// in the log, where writes that came too late were refused.
-    pub fn loss_acked(self: &Arc<Self>, mount: u64, ino: InodeNo, owner: u64) {
-        self.table.lock().unacked.remove(&(ino, mount, owner));
-        self.reset();
-    }
-
-    /// After a loss of locks, proposes ResetLocks once all clients have acknowledged it.  Until
-    /// that entry the state machine rejects this session's writes to the files concerned, so an
-    /// earlier reset would admit writes that were made under the lost locks.
-    fn reset(self: &Arc<Self>) {
-        {
-            let mut table = self.table.lock();
-            if !table.lost || !table.unacked.is_empty() {
-                return;
-            }
-            table.lost = false;
-            table.resets += 1;
-        }
-        let locks = self.clone();
-        spawn(async move {
-            let reset = locks.clone();
-            let done = Box::new(move |_, _| reset.table.lock().resets -= 1);
-            locks.propose(Op::ResetLocks, done).await;
-        });
     }
 }
 
 impl LockTable {
     /// Records a request, and returns its key in `requests`.
-    fn add(&mut self, mount: u64, req: ReqId, done: LockDone) -> u64 {
+    fn add(&mut self, mount: u64, ino: InodeNo, req: ReqId, done: LockDone) -> u64 {
         self.last += 1;
         let waiter = LockWaiter {
             mount,
+            ino,
             req,
             cancelled: false,
             done,

@@ -19,11 +19,12 @@ import mmap
 import os
 import re
 import signal
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import restarts
-from lockers import Locker, ctl, end_all, must_wait, shown
-from nodes import CLUSTER, A, B, check, eventually, get, same
+from lockers import Locker, ctl, dfsctl, end_all, must_wait, shown
+from nodes import CLUSTER, A, B, check, eventually, get, put, same
 
 SHORT, MB = f"{CLUSTER}/n3/short", 1 << 20
 
@@ -106,7 +107,6 @@ def nothing_is_repeated_under_a_lost_lock():
         holder.ask(name)
     for name in holders:
         take_lock(name)
-    eventually(lambda: restarts.logged(1, "3 locks lost"))
     with restarts.raftd_down(1):
         ctl("heal")
     ctl("wait", 1)
@@ -120,7 +120,7 @@ def nothing_is_repeated_under_a_lost_lock():
     same(get(f"{B}/msync"), b"last")
     end_all()
 
-def the_lease_ends_without_raftd():
+def only_wanted_locks_end_with_the_lease():
     holder, mapper, blocker = writer(f"{A}/held"), writer(f"{A}/mapped"), writer(f"{B}/awaited")
     waiter = Locker(f"{A}/awaited")
     for locker in holder, mapper, blocker:
@@ -130,16 +130,30 @@ def the_lease_ends_without_raftd():
     holder.must("read", 4, want="=data")
     with restarts.raftd_down(1):
         same(waiter.answer(), "EIO")
-        eventually(lambda: holder.do("read", 4) == "EIO")
-        holder.must("lock", "sh", want="EIO")
+        holder.ask("write", "kept")
         take_lock("mapped")
+        check(holder.is_silent(), "a write under a lock is acknowledged without a lease")
+    same(holder.answer(), "ok")
     ctl("wait", 1)
-    holder.must("write", "late", want="EIO")
+    holder.must("fsync")
     mapper.must("msync", want="EIO")
-    same(get(f"{B}/mapped"), b"next")
+    same((get(f"{B}/held"), get(f"{B}/mapped")), (b"kept", b"next"))
+    Locker(f"{B}/held").must("lock", "sh", want="EAGAIN")
+    holder.must("close")
     blocker.must("close")
     eventually(lambda: not shown(2))
     end_all()
+
+def a_holder_learns_that_its_mapping_was_not_written():
+    mapper = writer(f"{SHORT}/reverted")
+    mapper.must("lock", "ex")
+    mapper.must("dirty")
+    with restarts.raftd_down(3):
+        eventually(lambda: mapper.do("read", 4) == "EIO")
+    ctl("wait", 3)
+    mapper.must("read", 4, want="EIO")
+    end_all()
+
 
 def nothing_is_executed_after_its_timeout():
     callers = {name: writer(f"{SHORT}/late.{name}", os.O_DIRECT) for name in ("truncate", "allocate", "large")}
@@ -173,9 +187,32 @@ def writes_beyond_the_limit_wait():
     caller.leave()
     same({len(get(f"{B}/flood{n}")) for n in range(140)}, {MB})
 
+class Stranger(Locker):
+    def do_first_call(self, path):
+        os.setuid(65534)
+        return get(path).decode()
+
+
+def the_first_call_of_any_user_works():
+    put(f"{B}/public", b"page")
+    os.chmod(f"{B}/public", 0o644)
+    ctl("stop", 1)
+    ctl("pause", 2, 3)
+    ctl("start", 1)
+    eventually(lambda: f" {A} ".encode() in get("/proc/mounts"))
+    stranger = Stranger("/dev/null")
+    stranger.ask("first_call", f"{A}/public")
+    eventually(lambda: b"getattr" in subprocess.check_output(dfsctl(1, "show", "requests")))
+    ctl("resume", 2, 3)
+    same(stranger.answer(), "page")
+    end_all()
+
+
 restarts.make_leader(2)
 nothing_is_repeated_under_a_lost_lock()
-the_lease_ends_without_raftd()
+only_wanted_locks_end_with_the_lease()
+a_holder_learns_that_its_mapping_was_not_written()
 nothing_is_executed_after_its_timeout()
 held_writes_are_limited()
 writes_beyond_the_limit_wait()
+the_first_call_of_any_user_works()

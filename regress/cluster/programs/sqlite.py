@@ -15,6 +15,7 @@
 """The program of sqlite.sh."""
 
 import contextlib
+import ctypes
 import errno
 import itertools
 import mmap
@@ -23,8 +24,9 @@ import signal
 import sqlite3
 import subprocess
 
-from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all
-from nodes import CLUSTER, LIMIT, A, B, C, check, eventually, fails, processes, same
+import restarts
+from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all, must_wait
+from nodes import CLUSTER, LIMIT, A, B, C, check, eventually, fails, libc, processes, same
 
 BUSY, IOERR = "database is locked", "disk I/O error"
 numbers = itertools.count()
@@ -59,7 +61,17 @@ class Client(Locker):
         old.close()
 
     def do_sync_index(self):
-        os.fsync(os.open(f"{self.path}-shm", os.O_RDWR))
+        self.index = os.open(f"{self.path}-shm", os.O_RDWR)
+        os.fsync(self.index)
+
+    def do_drop_index(self):
+        """Makes the kernel write the index back, and then read it again."""
+        libc.syncfs(self.index)
+        with open("/proc/self/maps") as maps:
+            for line in [line for line in maps if line.endswith("-shm\n")]:
+                start, end = (int(at, 16) for at in line.split()[0].split("-"))
+                libc.madvise(ctypes.c_void_p(start), end - start, mmap.MADV_DONTNEED)
+        os.posix_fadvise(self.index, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def do_unlink(self, suffix):
         os.unlink(self.path + suffix)
@@ -138,6 +150,10 @@ for reader in readers:
     reader.close()
 Client(C, "turns").verify().close()
 readers = [Client(mount, "turns").verify() for mount in (A, B, C)]
+# A write to the log needs the guard, whichever locks have preceded it.
+log = Locker(f"{A}/db/turns-wal")
+log.must("write", "frame", want="EIO")
+log.end()
 while len(readers) > 1:
     readers[0].insert(want=BUSY)
     readers.pop().close()
@@ -164,7 +180,37 @@ processes(3, lambda n: work((A, B, C)[n], 0))
 Client(C, "many").must("sql", "select count(*) from t", want=str(2 + 9 * 4))
 end_all()
 
-# If the index cannot be written back, nobody uses its older state.
+# A lone user outlasts its node's lease, and a refused writeback of its index, even with a new fused.
+lone, waiter = create(A, "lone"), Locker(f"{A}/db/many")
+blocker = Locker(f"{B}/db/many")
+blocker.must("lock", "ex")
+must_wait(waiter, "lock", "ex", 0, 0, True)
+ctl("cut", 1)
+same(waiter.answer(), "EIO")
+eventually(lambda: restarts.logged(1, "no quorum"))
+lone.must("drop_index")
+ctl("heal")
+ctl("wait", 1)
+if TAKES_OVER:
+    ctl("kill", "-f", 1)
+lone.verify().insert().close()
+Client(B, "lone").verify()
+end_all()
+
+# If an acknowledged write to the log times out, the index that names it is not used again.
+unsynced = create(f"{CLUSTER}/short", "unsynced")
+unsynced.must("sql", "pragma synchronous=off")
+unsynced.must("sql", "begin immediate")
+unsynced.must("sql", "insert into t values(-1, zeroblob(3000))")
+with restarts.raftd_down(1):
+    unsynced.must("sql", "commit")
+ctl("wait", 1)
+unsynced.ask("sql", "select count(*) from t")
+unsynced.must_fail()
+Client(B, "unsynced").verify()
+end_all()
+
+# If more of an index cannot be written back than fused keeps, nobody uses its older state.
 os.mkdir(f"{C}/db/full")
 os.chmod(f"{C}/db/full", 0o777)
 subprocess.run(dfsctl(3, "quota", "-b", "1M", "/db/full"), check=True)

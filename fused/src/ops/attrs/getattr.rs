@@ -176,6 +176,15 @@ impl Ops {
         reply: impl FnOnce(&Ops, Result<AttrOut, Errno>) + Send + 'static,
     ) {
         let is_root = ino == InodeNo::ROOT;
+        let is_first = is_root && !self.invalidations.has_root_attrs();
+        let reply = move |ops: &Ops, out: Result<AttrOut, Errno>| match out {
+            // Its invalidations may have been skipped.
+            Ok(out) if is_first => {
+                reply(ops, Ok(AttrOut::uncached(out.attr)));
+                ops.invalidations.note_root_attrs();
+            }
+            out => reply(ops, out),
+        };
         let mut state = lock(&self.state);
         let waits_at_gate = checks_access && !state.is_lookup_process(cred.uid);
         let is_gate = waits_at_gate && state.names.gates.is_gate(ino);

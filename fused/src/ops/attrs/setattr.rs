@@ -181,6 +181,9 @@ impl Ops {
             drop(state);
             return reply(Err(errno(e)));
         }
+        if let Some(size) = set_to {
+            state.locks.unwritten.remove(ino, size..u64::MAX);
+        }
         let setattr = PendingSetattr {
             ino,
             fh,

@@ -358,6 +358,7 @@ impl Ops {
                 active.opens = active.opens.saturating_sub(1);
                 if active.opens == 0 {
                     state.data.appends.note_release(ino);
+                    state.locks.unwritten.remove(ino, 0..u64::MAX);
                 }
             }
             state.inodes.drop_if_unused(ino);

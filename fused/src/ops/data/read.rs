@@ -20,6 +20,7 @@
 
 use super::read_queue::THREADS;
 use crate::ops::errno::errno;
+use crate::ops::locks::overlay;
 use crate::ops::request::unexpected_response;
 use crate::ops::{DataReply, FilePos, Ops, State, Wake, TRIM_INTERVAL};
 use crate::state::backing::{Backing, Checksums, Verdict};
@@ -149,6 +150,20 @@ impl Ops {
             drop(state);
             return reply(Err(Errno::EIO));
         }
+        if state.awaits_lease(ino, Some(fh)) {
+            return self.after_lease(state, move |ops, renewed| match renewed {
+                Ok(()) => ops.read(cred, at, size, buffered, reply),
+                Err(e) => reply(Err(e)),
+            });
+        }
+        let kept = state.locks.unwritten.find(ino, range.clone());
+        let reply: DataReply = match kept.is_empty() {
+            true => reply,
+            false => Box::new(move |read| match read {
+                Ok(data) => reply(Ok(&overlay(data, offset, &kept))),
+                Err(e) => reply(Err(e)),
+            }),
+        };
         let resume: Wake = Box::new(move |ops| ops.read_now(cred, at, size, buffered, reply));
         let accessed = state.take_atime_due(&self.mount, ino);
         if let Some(inode) = state.inodes.get(ino).filter(|_| buffered) {

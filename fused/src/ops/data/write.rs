@@ -41,6 +41,7 @@ use crate::state::handle::{Report, Rollback, Unapplied};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
+use common::lock::LockKind;
 use common::log_warnx;
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use common::sys::file::O_DIRECT;
@@ -118,6 +119,18 @@ impl State {
         }
     }
 
+    /// Keeps the pages of an SQLite index, in case their writeback fails.
+    fn note_writeback(&mut self, write: &WriteIn<'_>) {
+        let FilePos { ino, offset, .. } = write.at;
+        if write.mapped {
+            let end = offset + write.data.len() as u64;
+            self.locks.unwritten.remove(ino, offset..end);
+            if self.is_private_index(ino) {
+                self.locks.unwritten.keep(ino, offset, write.data);
+            }
+        }
+    }
+
     /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
     /// descriptor sends FLUSH, also in a child process that would ignore the error.
     fn close_error(&mut self, fh: Fh) -> Option<Report> {
@@ -146,8 +159,7 @@ impl Ops {
     /// an earlier, acknowledged write on the handle has failed, or the mount cannot be written.
     pub fn write(&self, cred: Cred, write: WriteIn<'_>, reply: Reply<u32>) {
         let deadline = self.deadline();
-        let FilePos { ino, fh, offset } = write.at;
-        let end = offset.saturating_add(write.data.len() as u64);
+        let end = write.at.offset.saturating_add(write.data.len() as u64);
         if end > FILE_MAX {
             return reply(Err(Errno::EFBIG));
         }
@@ -155,9 +167,43 @@ impl Ops {
             return reply(Err(Errno::EINVAL));
         }
         if !self.throttle_write(deadline) {
+            lock(&self.state).note_writeback(&write);
             return self.fail_write(&write, FsError::Io, reply);
         }
-        let mut state = self.throttle_held(lock(&self.state));
+        let state = self.throttle_held(lock(&self.state));
+        self.admit_write(state, cred, write, deadline, reply);
+    }
+
+    /// Sends a write or refuses it, once it has any lease or guard that it needs.
+    fn admit_write(
+        &self,
+        mut state: Locked,
+        cred: Cred,
+        write: WriteIn<'_>,
+        deadline: Instant,
+        reply: Reply<u32>,
+    ) {
+        let FilePos { ino, fh, offset } = write.at;
+        let awaits_lease = state.awaits_lease(ino, (!write.mapped).then_some(fh));
+        if awaits_lease || state.is_shared_log(ino) {
+            let (data, rest) = (write.data.to_vec(), WriteIn { data: &[], ..write });
+            let then = move |ops: &Ops, waited: Result<(), Errno>| {
+                let write = WriteIn {
+                    data: &data,
+                    ..rest
+                };
+                match waited {
+                    Ok(()) => ops.admit_write(lock(&ops.state), cred, write, ops.deadline(), reply),
+                    Err(_) => ops.fail_write(&write, FsError::Io, reply),
+                }
+            };
+            if awaits_lease {
+                return self.after_lease(state, then);
+            }
+            drop(state);
+            return self.take_guard(ino, LockKind::Exclusive, then);
+        }
+        state.note_writeback(&write);
         let append = write.flags & libc::O_APPEND != 0 && !write.mapped;
         // Cached pages are dropped only when an append is applied, so one that has any must wait.
         let cache = state.inodes.kernel_cache(ino);
@@ -189,8 +235,11 @@ impl Ops {
     /// the rejected data is neither read nor written back later.
     fn fail_write(&self, write: &WriteIn<'_>, e: FsError, reply: Reply<u32>) {
         if write.mapped {
-            let ino = write.at.ino;
-            lock(&self.state).on_failed_writeback(ino);
+            let FilePos { ino, offset, .. } = write.at;
+            if lock(&self.state).locks.unwritten.has(ino, offset) {
+                return reply(Ok(write.data.len() as u32));
+            }
+            lock(&self.state).on_lost_write(ino);
             if let Some(inode) = lock(&self.state).inodes.get(ino) {
                 inode.version = None;
             }
@@ -347,8 +396,15 @@ impl Ops {
         if write.on_control {
             state.data.control_bytes -= control_cost(write.len);
         }
-        if write.fh.is_none() && response.result.is_err() {
-            state.on_failed_writeback(ino);
+        match (write.fh, &response.result) {
+            (None, Ok(_)) => state.locks.unwritten.remove(ino, write.offset..end),
+            (None, Err(_)) if state.locks.unwritten.has(ino, write.offset) => {
+                drop(state);
+                ready.into_iter().for_each(|wake| wake(self));
+                return write.reply.map_or((), |reply| reply(Ok(write.len)));
+            }
+            (None, Err(_)) => state.on_lost_write(ino),
+            (Some(_), _) => {}
         }
         let (offset, attr) = match response.result {
             Ok(FsRep::Written { offset, attr }) => (offset, attr),
@@ -406,6 +462,7 @@ impl Ops {
     ) {
         if reply.is_none() {
             state.handles.fail(ino, fh, error);
+            state.on_lost_write(ino);
         }
         if let Some(inode) = state.inodes.get(ino) {
             inode.version = None;

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Cluster-wide file locks: requests, and their loss.  unlock.rs releases them.
+//! Cluster-wide file locks: requests.  unlock.rs releases them.
 //!
 //! A flock(2) lock is a lock on `LockRange::FLOCK`, which no fcntl(2) lock can overlap.  Its owner
 //! is the handle, since the kernel gives open file description locks the same owner ID.
@@ -99,12 +99,28 @@ impl Ops {
             serial,
             reply: self.track(Call { id, pid }, kind, reply),
         };
+        self.prepare_lock(call);
+    }
+
+    fn prepare_lock(&self, call: LockCall) {
+        let lock_in @ LockIn { ino, fh, owner, .. } = call.lock_in;
+        let state = lock(&self.state);
+        if state.is_lock_in_doubt(ino, Some(fh)) {
+            return self.after_lease(state, move |ops, renewed| {
+                let is_lost = lock(&ops.state).handles.has_lost_lock(fh);
+                match renewed.is_ok() && !is_lost {
+                    true => ops.prepare_lock(call),
+                    false => ops.end_lock(call, Err(Errno::EIO)),
+                }
+            });
+        }
+        drop(state);
         self.with_guard(lock_in, move |ops, guarded| {
             if guarded.is_err() {
                 return ops.end_lock(call, guarded);
             }
             // An earlier unlock by the same owner must not release this lock.
-            let send = Box::new(|ops: &Ops| ops.send_lock(call));
+            let (serial, send) = (call.serial, Box::new(|ops: &Ops| ops.send_lock(call)));
             ops.after_unlocks(ino, Some(owner), serial, send);
         });
     }

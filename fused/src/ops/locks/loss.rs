@@ -12,14 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The loss of locks when the node's lease expires.
+//! The loss of locks to a rival, after the node's lease has expired.
 
 use super::exec::EXEC_OWNER;
-use crate::ops::{Locked, Ops, State, Ticket};
-use crate::util::{boottime, lock};
+use crate::ops::{Ops, State, Ticket};
+use crate::util::lock;
 use common::edit::Fence;
 use common::fs::InodeNo;
-use common::log_warnx;
 use common::msg::{FsOp, FusedToRaftd};
 use std::time::{Duration, Instant};
 
@@ -32,8 +31,24 @@ impl State {
         self.handles.has_writer_with_lost_lock(ino) && !self.locks.owners.is_locked(ino)
     }
 
+    /// Call this when a write fails that its program believes done: an acknowledged one, or the
+    /// writeback of a mapping.  A holder that outlasts an outage must not go on with older data.
+    pub(in crate::ops) fn on_lost_write(&mut self, ino: InodeNo) {
+        self.fail_database(ino);
+        if !self.locks.has_lease() && self.locks.owners.is_locked(ino) {
+            self.fail_wal_handles(ino);
+            self.fail_handles(ino);
+        }
+        // With exclusive locking, a log has no guard.
+        let database = self.sibling(ino, b"-wal", b"");
+        if database.is_some_and(|database| self.locks.owners.is_locked(database)) {
+            self.fail_handles(ino);
+        }
+    }
+
     /// Makes the handles of an owner fail from now on, and then forgets its locks.
-    pub(super) fn lose_locks(&mut self, ino: InodeNo, owner: u64) {
+    fn lose_locks(&mut self, ino: InodeNo, owner: u64) {
+        self.locks.unwritten.remove(ino, 0..u64::MAX);
         self.extend_guard(ino);
         self.fail_wal_handles(ino);
         // A running program loses only its protection.
@@ -46,21 +61,6 @@ impl State {
 }
 
 impl Ops {
-    /// Watches the lease during an outage.  When it ends, gives up all locks and waits.
-    pub(in crate::ops) fn check_lock_lease(&self, mut state: Locked) {
-        // The saved state keeps the lease until the handles are marked.
-        if let Some(_expired) = state.locks.lease.take_if(|(until, _)| *until <= boottime()) {
-            let holders = state.locks.owners.holders();
-            self.limit_lock_waits(&mut state, Duration::ZERO);
-            self.give_up_locks(state, &holders);
-            if !holders.is_empty() {
-                log_warnx!("lock lease: expired: {} locks lost", holders.len());
-            }
-        } else if state.locks.lease.is_none() {
-            self.limit_lock_waits(&mut state, self.mount.timeout);
-        }
-    }
-
     /// Handles the expiry of an owner's locks.  Its handles fail with EIO from now on, and raftd
     /// gets an acknowledgement when no write made under the locks is in flight.
     pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {

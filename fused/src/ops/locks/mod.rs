@@ -17,15 +17,18 @@
 //!
 //! - A grant is reported once the kernel's caches show the previous holder's writes (acquire.rs).
 //! - An unlock follows the writes that were made under the lock (unlock.rs).
+//! - Without a lease, I/O under a lock waits (lease.rs).
 //! - When a lock is lost, its handles fail until they are closed (loss.rs).
 //!
 //! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs)
-//! and for SQLite databases in WAL mode (sqlite.rs).
+//! and for SQLite databases in WAL mode (sqlite.rs, index.rs).
 //!
 //! Locks on directories never arrive here: fuse_dir_operations has no lock method.
 
 mod acquire;
 mod exec;
+mod index;
+mod lease;
 mod loss;
 mod owners;
 mod sqlite;
@@ -33,18 +36,16 @@ mod unlock;
 
 pub use self::acquire::LockIn;
 use self::acquire::LockWaiter;
+pub(super) use self::index::overlay;
+use self::index::Unwritten;
 use self::owners::LockOwners;
 use super::Wake;
 use crate::state::saved::{Fact, Saved};
-use crate::util::boottime;
 use common::fs::{Fh, InodeNo, ReqId};
 use common::lock::LockRange;
 use common::msg::Claim;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
-
-/// How long a successor that finds an expired lease waits for news of its renewal.
-const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Locks {
@@ -57,8 +58,11 @@ pub(super) struct Locks {
     waiters: HashMap<u64, LockWaiter>,
     /// The deferred answers to `AwaitUnlocks` that wait for a RELEASE of the inode.
     release_waiters: HashMap<InodeNo, Vec<ReqId>>,
-    /// The end of the lease on the locks, on the boot clock.  None once an outage has outlasted it.
+    /// The end of the lease on the locks, on the boot clock.  None once its end has been handled.
     lease: Option<(Duration, Saved)>,
+    /// The deferred requests that wait for a lease.
+    lease_waiters: Vec<ReqId>,
+    pub(super) unwritten: Unwritten,
 }
 
 impl Locks {
@@ -87,14 +91,6 @@ impl Locks {
     pub(super) fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
         let claim = |&(ino, owner)| Claim::LostLock { ino, owner };
         self.lost.iter().map(claim).chain(self.owners.claims())
-    }
-
-    /// Adopts the predecessor's lease, which raftd may have renewed while no fused ran.
-    pub(super) fn restore_lease(&mut self, until: Duration) {
-        match boottime() {
-            now if until > now => self.set_lease(until),
-            now => self.set_lease(now + RENEWAL_WAIT),
-        }
     }
 
     /// Adopts the predecessor's lock owners, with their open handles and their ranges.

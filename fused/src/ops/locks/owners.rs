@@ -206,6 +206,16 @@ impl<W> LockOwners<W> {
         owned.flat_map(|owned| owned.handles.keys().copied())
     }
 
+    /// The owners that rely on a lock, and have requested one through `fh`.
+    pub fn holders_through(&self, ino: InodeNo, fh: Fh) -> impl Iterator<Item = u64> + '_ {
+        let owners = self.handles.get(&fh).into_iter().flatten().copied();
+        owners.filter(move |owner| self.holds(ino, *owner, LockRange::ALL))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
     pub fn has_handle(&self, fh: Fh) -> bool {
         self.handles.contains_key(&fh)
     }

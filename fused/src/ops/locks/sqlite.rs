@@ -22,6 +22,7 @@
 //! SQLite's locks on X-shm (<https://sqlite.org/walformat.html>) show the guard it needs.  Without
 //! that guard they are refused, and SQLite tries again.  They must not wait for it instead: SQLite
 //! has by then decided whether to rebuild the index, which it must do if the holder has crashed.
+//! Some builds take their locks in another order, so a write to X-wal needs the exclusive guard too.
 
 use super::LockIn;
 use crate::ops::errno::errno;
@@ -56,7 +57,7 @@ fn guard_end(kind: LockKind) -> u64 {
 
 impl State {
     /// The file beside `ino` whose name has the suffix `to` instead of `from`.
-    fn sibling(&self, ino: InodeNo, from: &[u8], to: &[u8]) -> Option<InodeNo> {
+    pub(super) fn sibling(&self, ino: InodeNo, from: &[u8], to: &[u8]) -> Option<InodeNo> {
         self.names.of(ino).find_map(|(parent, name)| {
             let name = [name.strip_suffix(from)?, to].concat();
             self.names.target(*parent, &name)
@@ -66,6 +67,22 @@ impl State {
     fn has_guard(&self, wal: InodeNo, kind: LockKind) -> bool {
         let end = LockRange::new(guard_end(kind), guard_end(kind));
         self.locks.owners.holds(wal, GUARD_OWNER, end)
+    }
+
+    pub(super) fn is_guarded_index(&self, ino: InodeNo) -> bool {
+        let wal = self.sibling(ino, b"-shm", b"-wal");
+        wal.is_some_and(|wal| self.has_guard(wal, Shared))
+    }
+
+    /// Whether `ino` is an index that is in use here, and that no other mount may use.
+    pub(in crate::ops) fn is_private_index(&self, ino: InodeNo) -> bool {
+        let wal = self.sibling(ino, b"-shm", b"-wal");
+        wal.is_some_and(|wal| self.has_guard(wal, Exclusive)) && self.locks.owners.is_locked(ino)
+    }
+
+    /// Whether `ino` is a log that other mounts may be reading.
+    pub(in crate::ops) fn is_shared_log(&self, ino: InodeNo) -> bool {
+        self.has_guard(ino, Shared) && !self.has_guard(ino, Exclusive)
     }
 
     /// The log and the kind of guard that `request` needs, unless the mount has that guard.
@@ -92,6 +109,14 @@ impl State {
         }
     }
 
+    /// Forgets the kept pages of the index of `wal`, unless the mount still has the guard.
+    pub(super) fn release_index(&mut self, wal: InodeNo) {
+        let index = self.sibling(wal, b"-wal", b"-shm");
+        if let Some(index) = index.filter(|_| !self.has_guard(wal, Shared)) {
+            self.locks.unwritten.remove(index, 0..u64::MAX);
+        }
+    }
+
     /// Fails the handles of the log of `ino`.  With exclusive locking, SQLite locks only X itself.
     pub(super) fn fail_wal_handles(&mut self, ino: InodeNo) {
         if let Some(wal) = self.sibling(ino, b"", b"-wal") {
@@ -99,15 +124,20 @@ impl State {
         }
     }
 
-    /// Call this before the pages of `ino` are dropped after a failed writeback.  An index
-    /// would silently return to an older state, so all descriptors of its database must fail.
-    pub(in crate::ops) fn on_failed_writeback(&mut self, ino: InodeNo) {
-        let [wal, database] = [&b"-wal"[..], b""].map(|to| self.sibling(ino, b"-shm", to));
-        let is_writer = wal.is_some_and(|wal| self.has_guard(wal, Exclusive));
-        if is_writer && self.locks.owners.is_locked(ino) {
-            for file in [Some(ino), wal, database].into_iter().flatten() {
-                self.fail_handles(file);
-            }
+    /// Fails all descriptors of the database to which `ino` belongs, if this mount writes to that.
+    /// After a lost write, the index no longer matches the other files, and must be rebuilt.
+    pub(super) fn fail_database(&mut self, ino: InodeNo) {
+        let suffixes = [&b"-wal"[..], b"-shm", b""];
+        let database = suffixes
+            .into_iter()
+            .find_map(|from| self.sibling(ino, from, b""));
+        let files = suffixes.map(|to| self.sibling(database?, b"", to));
+        let [wal, ..] = files;
+        if wal.is_some_and(|wal| self.has_guard(wal, Exclusive)) {
+            files
+                .into_iter()
+                .flatten()
+                .for_each(|file| self.fail_handles(file));
         }
     }
 
@@ -120,7 +150,7 @@ impl State {
             })
     }
 
-    fn fail_handles(&mut self, ino: InodeNo) {
+    pub(super) fn fail_handles(&mut self, ino: InodeNo) {
         self.extend_guard(ino);
         for fh in self.handles.usable(ino) {
             self.handles.set_lost_lock(fh);
@@ -200,7 +230,7 @@ impl Ops {
     }
 
     /// Requests a guard.  Only one request is in flight, so that none downgrades another.
-    fn take_guard(&self, ino: InodeNo, kind: LockKind, then: impl OnResume) {
+    pub(in crate::ops) fn take_guard(&self, ino: InodeNo, kind: LockKind, then: impl OnResume) {
         let (mut state, owner) = (lock(&self.state), GUARD_OWNER);
         let is_held = state.has_guard(ino, kind);
         let must_ask = !is_held && !state.locks.owners.is_requesting(ino, owner);

@@ -117,6 +117,7 @@ impl Ops {
             state.locks.owners.take(ino, owner);
             unlocks.push(Unlock::begin(&mut state, ino, owner, LockRange::ALL));
         }
+        state.release_index(ino);
         let waiters = match state.expects_release(ino) {
             true => None,
             false => state.locks.release_waiters.remove(&ino),
@@ -127,21 +128,6 @@ impl Ops {
             self.send_unlock(unlock, |_, _| ());
         }
         self.resume_replies(waiters.unwrap_or_default());
-    }
-
-    /// Gives up the locks of `holders`, and fails their handles.  Locks stay claimed until their
-    /// writes are done, so raftd either still has them or refuses those writes.
-    pub(super) fn give_up_locks(&self, mut state: Locked, holders: &[(InodeNo, u64)]) {
-        let mut unlocks = Vec::new();
-        for &(ino, owner) in holders {
-            state.lose_locks(ino, owner);
-            unlocks.push(Unlock::begin(&mut state, ino, owner, LockRange::ALL));
-        }
-        drop(state);
-        for unlock in unlocks {
-            self.invalidate_inode(unlock.ino, Some(0));
-            self.send_unlock(unlock, |_, _| ());
-        }
     }
 
     /// Unlocks after the inode's pending mutations, so that the next holder sees them.  If all are

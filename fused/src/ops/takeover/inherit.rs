@@ -18,7 +18,7 @@
 use crate::ops::{Dentry, Ops};
 use crate::state::handle::Rollback;
 use crate::state::saved::{Fact, Inheritance};
-use crate::util::lock;
+use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
 use common::log_warnx;
 use nix::errno::Errno;
@@ -28,6 +28,7 @@ impl Ops {
     pub fn take_over(&self, inheritance: &Inheritance, kernel_caches: bool) -> io::Result<()> {
         let mut state = lock(&self.state);
         state.takeover.has_reconnected = true;
+        self.invalidations.note_root_attrs();
         state.names.note_takeover();
         let (mut unapplied, mut ranges, mut users) = (Vec::new(), Vec::new(), Vec::new());
         let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
@@ -69,7 +70,12 @@ impl Ops {
             Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
             Fact::Root(root) => state.set_root(root),
-            Fact::Lease { until } => state.locks.restore_lease(until),
+            // raftd may have renewed an expired lease while no fused ran.
+            Fact::Lease { until } if until <= boottime() => {}
+            Fact::Lease { until } => state.locks.set_lease(until),
+            Fact::IndexBytes { ino, offset, bytes } => {
+                state.locks.unwritten.insert(ino, offset, bytes);
+            }
             Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
         })?;
         // No lease covers the long TTLs of the predecessor.

@@ -14,19 +14,20 @@
 
 //! An outage: the time from the start of fused, or from the end of a connection, until raftd sends
 //! Resumed.  fused holds mutations and lock requests meanwhile, so that it can drop those that time
-//! out.  It also watches the lease on the locks, which is otherwise raftd's job.
+//! out.  Its thread also watches the lease on the locks.
 
 use super::Takeover;
 use crate::ops::{AsOf, Locked, Ops, State};
-use crate::util::{lock, spawn, wait, wait_timeout};
-use common::conf::LOCK_LEASE_MIN;
+use crate::util::{lock, spawn, wait_timeout};
 use common::fs::FsError;
 use common::msg::FsOp;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often timed-out requests are dropped, and the lease is checked.
+/// How often timed-out requests are dropped.
 const TICK: Duration = Duration::from_millis(100);
+/// How often the lease is checked outside an outage.
+const LEASE_TICK: Duration = Duration::from_millis(500);
 /// The cost of the held requests at which writes wait in the kernel, and at which mutations fail.
 /// The kernel sets no such limit: it sends a request for each thread, also for killed ones.
 const THROTTLE_COST: u64 = 64 << 20;
@@ -34,8 +35,8 @@ const COST_MAX: u64 = 128 << 20;
 /// How long requests wait while they may be blocking the start of raftd (src/parent/standby.rs).
 const LATE_LIMIT: Duration = Duration::from_secs(5);
 
-// An expired lease is noticed within the leader's margin, which is at least a tenth of the lease.
-const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
+// An expired lease is noticed within the leader's margin, which is at least a second.
+const _: () = assert!(TICK.as_millis() + LEASE_TICK.as_millis() < 1000);
 
 pub struct Outage {
     began: Instant,
@@ -83,11 +84,14 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
     spawn("outage", move || loop {
         std::thread::sleep(TICK);
         let mut state = lock(&ops.state);
-        while state.takeover.outage.is_none() {
-            state = wait(&ops.outage_changed, state);
+        while !state.takeover.is_outage() && !state.locks.has_lease_ended() {
+            state = wait_timeout(&ops.outage_changed, state, LEASE_TICK);
         }
-        let late_since = state.takeover.raftd_late_since;
+        let (is_outage, late_since) = (state.takeover.is_outage(), state.takeover.raftd_late_since);
         ops.check_lock_lease(state);
+        if !is_outage {
+            continue;
+        }
         if late_since.is_some_and(|since| since.elapsed() > LATE_LIMIT) {
             ops.limit_requests(Instant::now());
         }

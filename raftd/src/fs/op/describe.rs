@@ -90,8 +90,9 @@ impl Op {
                 Locking((request.range == LockRange::EXEC).then_some(*ino))
             }
             Unlock { .. } | UnlockMount { .. } | ReleaseDelegation { .. } => Locking(None),
+            RenewLease | ContestLocks { .. } | ResetFileLocks { .. } => Locking(None),
 
-            CancelLock { .. } | ExpireLocks { .. } | ResetLocks => Control,
+            CancelLock { .. } | ExpireLocks { .. } | LapseLease { .. } | ResetLocks => Control,
             StartSession { .. } | EvictSession { .. } | SetClusterVersion(_) => Control,
             AddToken { .. } | AddSuccessorToken { .. } | IssueToken { .. } => Control,
             RevokeToken { .. } | Join { .. } | Rejoin { .. } | Recover { .. } => Control,

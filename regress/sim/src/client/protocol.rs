@@ -96,7 +96,6 @@ impl Protocol {
     }
 
     pub fn connect(&mut self, writers: Vec<ImsgWriter<FusedToRaftd>>, is_mount: bool) {
-        self.expire_locks();
         self.drop_abandoned(|_| true);
         (self.writers, self.is_resumed) = (writers, !is_mount);
         if is_mount {
@@ -309,17 +308,7 @@ impl Protocol {
         }
     }
 
-    /// Gives up all locks if the lease has ended during an outage.
-    fn expire_locks(&mut self) {
-        if !self.is_resumed && self.lease <= boottime() {
-            for ((ino, owner), _) in self.owners.clone().into_iter().filter(|(_, holds)| *holds) {
-                self.unlock(ino, owner);
-            }
-        }
-    }
-
-    pub fn holds_lock(&mut self, ino: InodeNo, owner: u64) -> bool {
-        self.expire_locks();
+    pub fn holds_lock(&self, ino: InodeNo, owner: u64) -> bool {
         self.owners.get(&(ino, owner)) == Some(&true)
     }
 
@@ -328,7 +317,6 @@ impl Protocol {
     }
 
     pub fn dispatch(&mut self, msg: RaftdToFused, fd: Option<OwnedFd>, data: Vec<u8>) {
-        self.expire_locks();
         let is_change = |id| self.requests.get(id).is_some_and(|r| r.op.is_mutation());
         let is_own_change = matches!(&msg, RaftdToFused::Rep { id, .. } if is_change(id));
         self.open_cache.note(&msg, fd, is_own_change);

@@ -32,6 +32,7 @@ mod disks;
 mod full_log;
 mod group_commit;
 mod leadership;
+mod locks;
 mod members;
 mod mounts;
 mod queues;
@@ -53,6 +54,7 @@ pub fn all() -> Vec<Scenario> {
         leadership::SCENARIOS,
         members::SCENARIOS,
         mounts::SCENARIOS,
+        locks::SCENARIOS,
         caches::SCENARIOS,
         cached_paths::SCENARIOS,
         read_leases::SCENARIOS,

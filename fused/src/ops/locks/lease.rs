@@ -1,0 +1,96 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The time without a lease, in which a rival may have taken any lock.
+//!
+//! Reads, writes and lock requests that rely on a lock wait, within the mount's timeout.  raftd
+//! reports all losses before it sends the next lease.
+
+use super::exec::EXEC_OWNER;
+use super::Locks;
+use crate::ops::{Locked, OnResume, Ops, State, Ticket};
+use crate::util::{boottime, lock};
+use common::fs::{Fh, InodeNo};
+use std::time::Duration;
+
+impl Locks {
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease.as_ref().is_some_and(|it| it.0 > boottime())
+    }
+
+    /// Whether `check_lock_lease` has yet to handle the end of the lease.
+    pub(in crate::ops) fn has_lease_ended(&self) -> bool {
+        self.lease.is_some() && !self.has_lease()
+    }
+}
+
+impl State {
+    /// Whether a request through `fh`, or with None through a mapping, relies on a lock that may
+    /// be lost.  The log of an SQLite database relies on the locks of that database.
+    pub(in crate::ops) fn is_lock_in_doubt(&self, ino: InodeNo, fh: Option<Fh>) -> bool {
+        let owners = &self.locks.owners;
+        if owners.is_empty() || self.locks.has_lease() {
+            return false;
+        }
+        let is_holder = |fh| owners.holders_through(ino, fh).any(|it| it != EXEC_OWNER);
+        let database = self.sibling(ino, b"-wal", b"");
+        fh.map_or_else(|| owners.is_locked(ino), is_holder)
+            || database.is_some_and(|database| owners.is_locked(database))
+    }
+
+    /// Whether a read or write must wait for a lease.  That of an SQLite index need not, since
+    /// SQLite takes a lock before it trusts the index.  A timeout would raise SIGBUS.
+    pub(in crate::ops) fn awaits_lease(&self, ino: InodeNo, fh: Option<Fh>) -> bool {
+        self.is_lock_in_doubt(ino, fh) && !self.is_guarded_index(ino)
+    }
+}
+
+impl Ops {
+    /// Calls `then` once there is a lease, or with EIO at the timeout.
+    pub(in crate::ops) fn after_lease(&self, mut state: Locked, then: impl OnResume) {
+        let mut waiters = std::mem::take(&mut state.locks.lease_waiters);
+        waiters.retain(|id| state.inflight.get(*id).is_some());
+        waiters.push(self.defer_reply(&mut state, Ticket::until(self.deadline()), then));
+        state.locks.lease_waiters = waiters;
+    }
+
+    /// To be called after news of the lease or the quorum, which arrive in either order.
+    pub(in crate::ops) fn end_lease_waits(&self) {
+        let mut state = lock(&self.state);
+        if state.locks.has_lease() && state.quorum {
+            let waiters = std::mem::take(&mut state.locks.lease_waiters);
+            drop(state);
+            self.resume_replies(waiters);
+        }
+    }
+
+    /// At the end of the lease, fails the waits for locks, and drops the cached pages of locked
+    /// files, so that reads come here.  Later waits in an outage have the mount's timeout.
+    pub(in crate::ops) fn check_lock_lease(&self, mut state: Locked) {
+        if !state.locks.has_lease_ended() {
+            if state.locks.lease.is_none() {
+                self.limit_lock_waits(&mut state, self.mount.timeout);
+            }
+            return;
+        }
+        state.locks.lease = None;
+        self.limit_lock_waits(&mut state, Duration::ZERO);
+        let mut holders = state.locks.owners.holders();
+        holders.retain(|(ino, owner)| *owner != EXEC_OWNER && !state.is_guarded_index(*ino));
+        drop(state);
+        for (ino, _) in holders {
+            self.invalidate_inode(ino, Some(0));
+        }
+    }
+}

@@ -1,0 +1,218 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The locks of a session whose lease has run out.  As with a courteous NFSv4 server, it loses only
+//! those that another session wants.
+//!
+//! | Event | The session loses |
+//! | --- | --- |
+//! | `Op::LapseLease` | its waiting requests; the locks of commands, and those that a request waits for |
+//! | a request or a test by another session | the locks that conflict with it |
+//! | its eviction | all locks |
+//! | `Op::RenewLease` | nothing more |
+//!
+//! So no request ever waits for a lapsed session.  A loss includes all of the session's locks on
+//! that file, and the session may not know of it.  Until it confirms the loss, it is fenced: its
+//! writes to the file fail, because they were meant to happen under the lock.
+
+use super::{get, inodes, keys, InodeLocks, Lock, LOCAL_IDS};
+use crate::fs::effects::Change;
+use crate::fs::execution::Execution;
+use crate::fs::{dirent, member, revoked, session};
+use crate::meta::schema::{key, FENCED, LAPSED};
+use crate::meta::{number, MetaResult, View};
+use common::edit::{Edit, Fence};
+use common::fs::{FsError, InodeNo, SessionId};
+use common::lock::LockRange;
+use std::collections::BTreeSet;
+
+/// The cluster version that replaced `Op::ExpireLocks` and `Op::ResetLocks`, which drop all locks.
+pub const LAPSE_SINCE: u16 = 18;
+/// The first cluster version in which `Fence::Database` applies.
+const UNLINK_FENCED_SINCE: u16 = 17;
+/// The bytes that SQLite locks in a database.
+const DATABASE: LockRange = LockRange::new(1 << 30, (1 << 30) + 511);
+
+pub fn is_lapsed(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
+    Ok(v.get(&key(LAPSED, session.0))?.is_some())
+}
+
+/// The other sessions that have lapsed, and hold a lock that conflicts with `wanted`.
+pub fn lapsed_rivals(
+    v: &View<'_>,
+    locks: &InodeLocks,
+    wanted: &Lock,
+) -> MetaResult<BTreeSet<SessionId>> {
+    let mut lapsed = BTreeSet::new();
+    for held in locks.held.iter().filter(|held| held.conflicts(wanted)) {
+        let session = held.owner.session;
+        if session != wanted.owner.session && is_lapsed(v, session)? {
+            lapsed.insert(session);
+        }
+    }
+    Ok(lapsed)
+}
+
+/// The files on which the session has lost locks and not yet confirmed it.
+pub fn lost_files(v: &View<'_>, session: SessionId) -> MetaResult<BTreeSet<InodeNo>> {
+    let all = v.range(&[], &key(FENCED, session.0))?;
+    all.map(|item| Ok(InodeNo(number(item?.0, 9)?))).collect()
+}
+
+/// Whether the session has lost locks and not yet confirmed it.
+pub fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
+    Ok(v.first_number(&[], &key(FENCED, session.0))?.is_some())
+}
+
+/// Whether `edit` is forbidden by a lock that the session has lost without confirming that.
+pub fn is_fenced(v: &View<'_>, session: SessionId, edit: Edit) -> MetaResult<bool> {
+    let has_lost = |ino: InodeNo| Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some());
+    match edit.fence() {
+        Some(Fence::File(ino)) => has_lost(ino),
+        Some(Fence::Database((dir, name)))
+            if member::cluster_version(v)? >= UNLINK_FENCED_SINCE =>
+        {
+            dirent::find(v, dir, name)?.map_or(Ok(false), |found| has_lost(found.ino))
+        }
+        Some(Fence::Database(_)) | None => Ok(false),
+    }
+}
+
+/// Adds all locked files of each mount that has an SQLite guard, if it loses a guard or a database.
+/// The three files of a database must be fenced together, and their inodes are unknown here.
+fn with_databases(
+    v: &View<'_>,
+    session: SessionId,
+    mut files: BTreeSet<InodeNo>,
+) -> MetaResult<BTreeSet<InodeNo>> {
+    let mounts_with = |files: &BTreeSet<InodeNo>, ranges: &[LockRange]| {
+        let is_within = |lock: &Lock, it: &LockRange| lock.range.without(it) == [None, None];
+        let mut mounts = BTreeSet::new();
+        for ino in files {
+            let mut held = get(v, *ino)?.held;
+            held.retain(|lock| lock.owner.session == session);
+            held.retain(|lock| ranges.iter().any(|range| is_within(lock, range)));
+            mounts.extend(held.iter().map(|lock| lock.owner.mount));
+        }
+        MetaResult::Ok(mounts)
+    };
+    for mount in mounts_with(&files, &[LockRange::WAL, DATABASE])? {
+        let all = inodes(v, session, Some(mount))?;
+        if mounts_with(&all, &[LockRange::WAL])?.contains(&mount) {
+            files.extend(all);
+        }
+    }
+    Ok(files)
+}
+
+impl Execution<'_, '_> {
+    pub(in crate::fs) fn lapse_lease(&mut self, session: SessionId) -> MetaResult<()> {
+        if session::session(self.tx, session)?.is_none() {
+            return Ok(());
+        }
+        self.tx.put(&key(LAPSED, session.0), vec![1]);
+        if session::is_evicted(self.tx, session)? {
+            return self.expire_locks(session);
+        }
+        let is_own = |lock: &Lock| lock.owner.session == session;
+        let mut wanted = BTreeSet::new();
+        for ino in inodes(self.tx, session, None)? {
+            let before = get(self.tx, ino)?;
+            let mut locks = before.clone();
+            for waiter in locks.waiting.extract_if(.., |waiter| is_own(waiter)) {
+                self.wake(&waiter, Err(FsError::Io));
+            }
+            self.put_locks(ino, &before, &locks)?;
+            // dfsctl and hooks have given up by now.
+            let is_wanted = |held: &Lock| {
+                held.owner.mount & LOCAL_IDS != 0
+                    || locks.waiting.iter().any(|it| it.conflicts(held))
+            };
+            if locks
+                .held
+                .iter()
+                .any(|held| is_own(held) && is_wanted(held))
+            {
+                wanted.insert(ino);
+            }
+        }
+        match wanted.is_empty() {
+            true => Ok(()),
+            false => self.expire(session, wanted),
+        }
+    }
+
+    pub(in crate::fs) fn end_lapse(&mut self, session: SessionId) -> MetaResult<()> {
+        match is_lapsed(self.tx, session)? {
+            true => self.tx.delete(&key(LAPSED, session.0)),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes the locks on `ino` from the lapsed sessions that would block `wanted`.
+    pub(in crate::fs) fn contest(&mut self, ino: InodeNo, wanted: &Lock) -> MetaResult<()> {
+        for session in lapsed_rivals(self.tx, &get(self.tx, ino)?, wanted)? {
+            self.expire(session, BTreeSet::from([ino]))?;
+        }
+        Ok(())
+    }
+
+    pub(in crate::fs) fn expire_locks(&mut self, session: SessionId) -> MetaResult<()> {
+        self.expire(session, inodes(self.tx, session, None)?)
+    }
+
+    /// Drops the session's locks on `files`, and fails its waiting requests there.
+    fn expire(&mut self, session: SessionId, files: BTreeSet<InodeNo>) -> MetaResult<()> {
+        // Uncommitted writes made under the locks must not be applied after those of the next holder.
+        revoked::remove(self.tx, session)?;
+        let Some(mut record) = session::session(self.tx, session)? else {
+            return Ok(());
+        };
+        let (mut lost, is_own) = (BTreeSet::new(), |it: &&Lock| it.owner.session == session);
+        for ino in with_databases(self.tx, session, files)? {
+            let locks = get(self.tx, ino)?;
+            for waiter in locks.waiting.iter().filter(is_own) {
+                self.wake(waiter, Err(FsError::Io));
+            }
+            for Lock { owner, .. } in locks.held.iter().filter(is_own) {
+                self.tx.put(&keys(FENCED, &[session.0, ino.0]), vec![1]);
+                lost.insert((ino, owner.mount, owner.id));
+            }
+            self.drop_file_locks(ino, |owner| owner.session == session)?;
+        }
+        if !lost.is_empty() {
+            record.fenced = true;
+            session::put(self.tx, session, &record)?;
+            let locks = lost.into_iter().collect();
+            self.notify(Change::LocksLost { session, locks });
+        }
+        Ok(())
+    }
+
+    /// Drops all locks of the session, and lets it write again to files on which it had lost locks.
+    pub(in crate::fs) fn reset_locks(&mut self, session: SessionId) -> MetaResult<()> {
+        self.drop_locks(session, None)?;
+        self.tx.delete_prefix(&key(FENCED, session.0))
+    }
+
+    /// Like `reset_locks`, for one file.
+    pub(in crate::fs) fn reset_file_locks(
+        &mut self,
+        session: SessionId,
+        ino: InodeNo,
+    ) -> MetaResult<()> {
+        self.drop_file_locks(ino, |owner| owner.session == session)?;
+        self.tx.delete_prefix(&keys(FENCED, &[session.0, ino.0]))
+    }
+}
