@@ -53,9 +53,7 @@ pub fn load(path: &Path, macros: &[(String, String)]) -> Result<Conf, String> {
     }
     let conf = conf.ok_or_else(|| parser.errors.first().cloned().unwrap_or_default())?;
     hook::warn(&conf);
-    if log::log_verbose() {
-        check::warn(&conf);
-    }
+    check::warn(&conf);
     Ok(conf)
 }
 
