@@ -435,7 +435,10 @@ fn reload() {
         ("lock lease", "node 1", "node 1\nlock lease 5"),
     ] {
         dir.put("conf", &dir.conf().replace(from, to));
-        let why = format!("{what} cannot change: restart dfsd");
+        let why = match what {
+            "socket" => "socket cannot change: stop dfsd and start it".into(),
+            _ => format!("{what} cannot change: run dfsctl restart"),
+        };
         must(dfsctl(&dir, &["reload"]), 1, &not(&why));
         dfsd.wait_for(&format!("reload: {why}"));
     }

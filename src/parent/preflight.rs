@@ -38,6 +38,7 @@ use std::{fs, io};
 pub const PASSED: &str = "restart OK";
 /// A second line, which says that this dfsd can inherit running children.
 pub const INHERITS_CHILDREN: &str = "inherits children";
+pub const NEW_SOCKET: &str = "socket cannot change: stop dfsd and start it";
 
 /// In dfsd -n: prints `PASSED` or the obstacle, if the running dfsd has asked for that.
 pub fn answer(options: &Options, conf: &Conf) {
@@ -51,7 +52,7 @@ pub fn answer(options: &Options, conf: &Conf) {
 fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
     // dfsctl could not learn the result.
     if conf.socket != in_use.socket {
-        return Err("socket cannot change: stop dfsd and start it".into());
+        return Err(NEW_SOCKET.into());
     }
     let user = proc::check_privileges()?;
     check_kernel()?;

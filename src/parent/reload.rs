@@ -15,6 +15,7 @@
 //! Reloads dfsd.conf while dfsd runs.  The new configuration is adopted entirely or not at all.
 //! A control client is answered once the mounts that its reload starts serve or have failed.
 
+use super::preflight::NEW_SOCKET;
 use super::slot::Slot;
 use super::{Exec, Parent, Stop};
 use crate::{config, setup};
@@ -76,7 +77,10 @@ impl Parent {
         let (file, macros) = (&self.options.file, &self.options.macros);
         let mut conf = config::with_default_name(config::load(file, macros)?);
         if let Some(what) = needs_restart(&self.conf, &conf) {
-            let cause = format!("{what} cannot change: restart dfsd");
+            let cause = match conf.socket == self.conf.socket {
+                true => format!("{what} cannot change: run dfsctl restart"),
+                false => NEW_SOCKET.into(),
+            };
             log_warnx!("reload: {cause}");
             return Err(cause);
         }
