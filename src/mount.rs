@@ -28,6 +28,7 @@ use common::sys::process::fork_call;
 use common::sys::socket::{self, socketpair};
 use std::num::NonZeroU32;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -73,6 +74,18 @@ pub fn resolve_parent(point: &Path) -> io::Result<PathBuf> {
     match (point.parent(), point.file_name()) {
         (Some(parent), Some(name)) => Ok(parent.canonicalize()?.join(name)),
         _ => Err(io::ErrorKind::InvalidInput.into()),
+    }
+}
+
+/// Creates a missing mount point, but not its parent.  unveil(2) forbids that after startup.
+pub fn create(point: &Path) -> Result<(), String> {
+    // mkdir(2) would look up a mounted point.
+    if top_mount(point).map_err(|e| reason(&e))? != Mounted::Nothing {
+        return Ok(());
+    }
+    match fs::DirBuilder::new().mode(0o755).create(point) {
+        Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(reason(&e)),
+        _ => Ok(()),
     }
 }
 

@@ -152,7 +152,9 @@ cp "$N1/dfsd.key" "$T/dfsd.key" || exit 1
 # Mount points.
 chattr -i "$T/mnt" 2>/dev/null || chflags nouchg "$T/mnt"
 rmdir "$T/mnt"
-refuses "no mount point" "mount $T/mnt: No such file or directory"
+conf "s|$T/mnt|$T/no/mnt|"
+refuses "no parent of the mount point" "mount $T/no/mnt: No such file or directory"
+conf
 : >"$T/mnt"
 refuses "mount point is a file" "mount $T/mnt: not a directory"
 rm "$T/mnt"

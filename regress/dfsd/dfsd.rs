@@ -207,10 +207,9 @@ fn mount_points() {
     let name = mnt.display();
 
     fs::remove_dir(&mnt).expect("rmdir");
-    assert_eq!(
-        dir.error(),
-        format!("mount {name}: No such file or directory")
-    );
+    // A missing mount point is created.
+    assert!(dir.error().starts_with("exec: "));
+    fs::remove_dir(&mnt).expect("rmdir");
     fs::write(&mnt, "").expect("write");
     assert_eq!(dir.error(), format!("mount {name}: not a directory"));
     fs::remove_file(&mnt).expect("unlink");

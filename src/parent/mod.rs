@@ -192,7 +192,8 @@ impl Parent {
         setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
         // After dfsctl restart, one bad mount point must not end the other mounts.
         for m in conf.mounts.iter().filter(|m| m.auto && inherited.is_none()) {
-            mount::check(&m.point).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
+            let checked = mount::create(&m.point).and_then(|()| mount::check(&m.point));
+            checked.map_err(|e| format!("mount {}: {e}", m.point.display()))?;
         }
         let sources = discover::start(&conf).map_err(|e| format!("discover: {}", reason(&e)))?;
         let secret = read_secret(&options, &conf)?;
