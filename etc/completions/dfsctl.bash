@@ -36,7 +36,7 @@ _dfsctl_row() {
 	dfsctl-snapshot-diff) options='' operands=(Word Word Path) ;;
 	dfsctl-snapshot-drop) options='' operands=(Word) ;;
 	dfsctl-snapshot-every) options='Iy' operands=(Word Word Word Word Word) ;;
-	dfsctl-snapshot-restore) options='dnIy' operands=(Word Path Path) ;;
+	dfsctl-snapshot-restore) options='dfnIy' operands=(Word Path Path) ;;
 	dfsctl-snapshot-take) options='j' operands=(Word) ;;
 	dfsctl-snapshot-hold) options='' operands=(Word) ;;
 	dfsctl-snapshot-release) options='Iy' operands=(Word) ;;

@@ -143,6 +143,7 @@ _dfsctl_command() {
 		'-y[do not ask, even with -I]'
 		':argument: ' ':argument: ' ':argument: ' ':argument: ' ':argument: ') ;;
 	dfsctl-snapshot-restore) specs=('-d[if the snapshot does not have path, remove it]'
+		'-f[restore even an SQLite database that is in use]'
 		'-n[only list what would change]'
 		'-I[ask before destroying anything]'
 		'-y[do not ask, even with -I]'

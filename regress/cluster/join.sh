@@ -56,7 +56,8 @@ refused 3 "used before" join "$two"
 refused 2 "in cluster prod already" join "$two"
 three=$(token 2)
 must_within "$LIMIT" dfsctl 1 transfer 2
-dfsctl 3 join "$three" || fail "join after a change of leader"
+refused 3 "not a token" join - </dev/null
+echo "$three" | dfsctl 3 join - || fail "join after a change of leader"
 ctl wait 3 || fail "not current"
 writer_goes_on busy 20
 writers_stop

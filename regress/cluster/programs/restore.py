@@ -20,6 +20,7 @@ import json
 import os
 import shlex
 import shutil
+import sqlite3
 import subprocess
 import sys
 
@@ -198,18 +199,77 @@ for option in (["-n"], []):
           in says(*option, "slip", "/slip/www", "/slip/tmp/x/rescue"))
 check("this path is in the cluster's" in logs("slip", "/slip/www", "/slip/var/rescue"))
 
-# Locks of another node are named, up to a limit, if their files are replaced or removed.
+# Locks of another node are named if their files are replaced or removed.
 if sys.platform == "linux":
     restore("slip", "/slip")
     with contextlib.ExitStack() as stack:
-        for name in ["www/index", "www/same", *(f"www/z{number}" for number in range(22))]:
+        for name in ["www/index", "www/same", *(f"www/z{number}" for number in range(110))]:
             put(f"{B}/slip/{name}", b"" if name == "www/same" else b"locked")
             fcntl.flock(stack.enter_context(open(f"{B}/slip/{name}")), fcntl.LOCK_EX)
         printed = says("-n", "slip", "/slip")
-        same(printed.count("locked by"), 20)
+        same(printed.count("locked by"), 111)
         for text in printed, logs("slip", "/slip"):
             check(f"/slip/www/index: locked by process {os.getpid()} on node 2" in text, text)
-            check("/same" not in text and "23 locked files" in text, text)
+            check("/same" not in text and "111 locked files" in text, text)
+
+# An open SQLite database is refused, whichever of its files would be replaced, removed or created.
+if sys.platform == "linux":
+    os.mkdir(f"{B}/app")
+    for name in ("upload", "a.db-journal", "other-wal"):
+        put(f"{B}/app/{name}", b"")
+    take("no-db")
+    os.unlink(f"{B}/app/a.db-journal")
+    IN_USE = f"/app/a.db: SQLite database in use by process {os.getpid()} on node 2"
+    with contextlib.closing(sqlite3.connect(f"{B}/app/a.db", isolation_level=None)) as db:
+        db.executescript("pragma journal_mode=wal; create table t(n); insert into t values(1)")
+        take("db")
+        db.execute("insert into t values(2)")
+        check("M /app/a.db" not in preview("db", "/app"))
+        same(says("-n", "db", "/app").count(IN_USE), 1)
+        for words in (["db", "/app"], ["db", "/app/a.db-wal"], ["-d", "no-db", "/app/a.db"],
+                      ["-d", "no-db", "/app/a.db-shm"], ["no-db", "/app/upload", "/app/a.db"]):
+            refused(IN_USE, *words)
+        done = attempt(1, "snapshot", "restore", "no-db", "/app/a.db-journal")
+        check(done.returncode == 1 and IN_USE.encode() in done.stderr, done)
+        for name in ("upload", "other-wal"):
+            put(f"{B}/app/{name}", b"changed")
+            logs("db", f"/app/{name}")
+        logs("db", "/app", "/app.old")
+        same(db.execute("select count(*) from t").fetchone(), (2,))
+        check(IN_USE in logs("-f", "db", "/app"))
+    logs("db", "/app")
+    with contextlib.closing(sqlite3.connect(f"{B}/app/a.db")) as db:
+        same(db.execute("select count(*) from t").fetchone(), (1,))
+    for path in ("app", "app.old"):
+        shutil.rmtree(f"{B}/{path}")
+
+# A path that leads through a symbolic link is refused, and the target is named.
+os.makedirs(f"{A}/site/v1")
+os.mkdir(f"{A}/site/was-dir")
+put(f"{A}/site/v1/page", b"page")
+os.symlink("v1", f"{A}/site/current")
+take("site")
+LINK = "/site/current: symbolic link to v1"
+for path in ("/site/current/", f"{A}/site/current//", "/site/current/page"):
+    for words in (["snapshot", "restore", "site", path], ["snapshot", "restore", "-d", "site", path],
+                  ["snapshot", "restore", "site", path, "/site/copy"],
+                  ["snapshot", "restore", "site", "/site/v1", path],
+                  ["snapshot", "diff", "site", path], ["export", path],
+                  ["export", "-f", "site", path], ["mirror", path, f"{CLUSTER}/mirror"]):
+        refuses(1, LINK, 1, *words)
+# Without a slash it is the link itself.  A directory that has become a link can be restored.
+os.unlink(f"{A}/site/current")
+os.rmdir(f"{A}/site/was-dir")
+os.symlink("v1", f"{A}/site/was-dir")
+same(does(1, "snapshot", "diff", "site", "/site/current"), b"- /site/current\n")
+restore("site", "/site/current")
+same(os.readlink(f"{A}/site/current"), "v1")
+does(1, "export", "/site/current")
+same(does(1, "snapshot", "diff", "site", "/site/was-dir/"), b"- /site/was-dir\n+ /site/was-dir\n")
+undo = restore("site", "/site/was-dir/")
+equal("site", "/site/was-dir")
+restore(*undo)
+same(os.readlink(f"{A}/site/was-dir"), "v1")
 
 # Under a tight quota, replaced and removed files make room.  Zeros and holes need none.
 os.mkdir(f"{A}/q")
@@ -335,7 +395,8 @@ for message, *words in [
         ("no such snapshot", "never", "/d"),
         ("must not contain . or ..", "d", "/d/.."),
         ("/d: is a directory", "d", "/d/same", "/d"),
-        ("/types/22: not a directory", "d", "/d", "/types/22/x"),
+        ("/types/11: not a directory", "d", "/d", "/types/11/x"),
+        ("/types/22: symbolic link to ../outside", "d", "/d", "/types/22/x"),
         ("usage", "-d", "d", "/none", "/d"),
         ("usage", "d")]:
     refuses(1, message, 1, "snapshot", "restore", *words)

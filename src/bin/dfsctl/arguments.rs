@@ -24,7 +24,7 @@ use common::log::reason;
 use common::snapshot::{is_valid_name, Grace, Schedule};
 use common::text::parse_size;
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::io::{self, BufRead, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::{Component, Path, PathBuf};
@@ -122,7 +122,14 @@ pub fn join(mut args: Args) -> Outcome<CtlReq> {
         _ => return Err(Failure::Usage),
     };
     let [token] = args.operands.try_into().map_err(|_| Failure::Usage)?;
-    let token = token.to_string_lossy().trim().into();
+    let mut token = token.into_encoded_bytes();
+    if token == b"-" {
+        token.clear();
+        let mut stdin = io::stdin().lock().take(TOKEN_MAX as u64);
+        let read = stdin.read_until(b'\n', &mut token);
+        read.map_err(|e| Failure::error(e).at("stdin"))?;
+    }
+    let token = String::from_utf8_lossy(&token).trim().into();
     Ok(CtlReq::Join { token, role, force })
 }
 

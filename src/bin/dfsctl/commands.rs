@@ -135,6 +135,7 @@ digits and ._-.  The numeric address is where other nodes will reach this one.")
     row("join [-f] [-l | -w] token", "flw", &[Word], Options(join),
         "join (-l: learner, -w: witness)", "
 Join the cluster that issued the token, by default as a voter.
+If token is -, it is read from standard input, where ps(1) does not show it.
   -f           join even if the disk seems too small
   -l           as a learner, which has a full copy but no vote
   -w           as a witness, which has a vote but no file data"),
@@ -304,12 +305,13 @@ Take a snapshot in each period, such as 15m, 1h or 1d, and keep the newest.
 A lower number drops the older ones at once; keep 0 ends the schedule and
 leaves them.  When space is low, older ones may be dropped after the grace
 period; \"grace never\" forbids that."),
-    row("restore [-dn] name path [to]", "dnIy", &[Word, Path, Path],
+    row("restore [-dfn] name path [to]", "dfnIy", &[Word, Path, Path],
         Backup(restore::main, Some(Audited::Restore)), "restore a file or directory", "
 Restore path from a snapshot, in place or at the path to.  Both are paths in the
 replicated file system.  Unlike with cp(1), a directory to is replaced: files
 there that are not in the snapshot are removed.
   -d           if the snapshot does not have path, remove it
+  -f           restore even an SQLite database that is in use
   -n           only list what would change"),
     row("take [-j] name", "j", &[Word], Words(|w| name(w).map(TakeSnapshot)),
         "take a snapshot of all files", "

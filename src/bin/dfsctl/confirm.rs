@@ -21,7 +21,7 @@ use crate::audit;
 use crate::files::report::{Failure, Outcome};
 use crate::flags::Flags;
 use crate::output::show_progress;
-use common::log_warnx;
+use common::log::{logit, Priority};
 use common::text::escape;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -65,7 +65,7 @@ pub fn print_advice() {
 
 fn print(advice: String) {
     show_progress("");
-    log_warnx!("dfsctl: {advice}");
+    logit(Priority::Err, format_args!("dfsctl: {advice}"));
 }
 
 /// Whether `destroy` would ask.

@@ -344,10 +344,15 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     let mut find = |name: Option<&OsString>| {
         let tree = Tree::open(session, name.map(OsString::as_os_str));
         let tree = tree.map_err(|failure| status::explain(failure, target))?;
-        tree.find(session, &top)
+        tree.find(session, &top).map(|found| (found, tree))
     };
-    let (old, new) = (find(names.first())?, find(names.get(1))?);
+    let ((old, old_tree), (new, new_tree)) = (find(names.first())?, find(names.get(1))?);
     restrict("stdio");
+    // A link in only one of the trees is a difference.
+    if old.iter().chain(&new).all(|node| node.attr.is_symlink()) {
+        new_tree.refuse_link(session, &top, path.has_slash())?;
+        old_tree.refuse_link(session, &top, path.has_slash())?;
+    }
     if old.is_none() && new.is_none() {
         return Err(Failure::error(FsError::NotFound).at(&path));
     }

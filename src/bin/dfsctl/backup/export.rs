@@ -130,6 +130,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     let base = base.map(|name| open(Some(name))).transpose()?;
     let tree = open(options.snapshot.as_deref())?;
     restrict("stdio");
+    tree.refuse_link(session, &top, path.has_slash())?;
     let source = Source::find(session, &tree, base.as_ref(), &top)?;
     let own_directory = source.own_directory(session)?;
     let survey = source.survey(session)?;

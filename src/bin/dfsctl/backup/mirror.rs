@@ -69,6 +69,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         .map_err(|f| status::explain(f, target))?;
     let name = args.options.last().map(|(_, name)| name.as_os_str());
     let tree = Tree::open(&mut session, name).map_err(|f| status::explain(f, target))?;
+    tree.refuse_link(&mut session, &path, true)?;
     let root = tree.get(&mut session, &path)?;
     if !root.attr.is_dir() {
         return Err(Failure::error(FsError::NotDir).at(escape(&path.0)));

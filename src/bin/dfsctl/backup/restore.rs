@@ -102,8 +102,14 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     // unix: `status` asks the control socket, until the first change.
     restrict("stdio unix");
 
+    let has_slash = from.has_slash();
     let (from, to) = (session.locate(&from)?, session.locate(&typed)?);
     let snapshot = Tree::open(&mut session, Some(name))?;
+    snapshot
+        .refuse_link(&mut session, &from, has_slash)
+        .map_err(|failure| failure.at(format_args!("snapshot {}", snapshot.name)))?;
+    // In place, a directory that has become a link is restored.
+    Tree::live().refuse_link(&mut session, &to, typed.has_slash() && from != to)?;
     let source = snapshot.find(&mut session, &from)?;
     if source.is_none() && !args.has('d') {
         let text = format!("not found in snapshot {}", snapshot.name);
@@ -126,6 +132,10 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     notice::warn(&job, &place, &plan);
     if args.has('n') {
         return Ok(());
+    }
+    if !plan.databases.is_empty() && !args.has('f') {
+        let text = "a database is in use: nothing has changed: stop its programs, or add -f";
+        return Err(Failure::error(text).at(escape(&job.to.0)));
     }
     let checked = Instant::now();
     notice::confirm(&job, &plan)?;
@@ -275,7 +285,9 @@ impl Job {
         // The path in the tree would be misread if it happened to begin with a mount point.
         let as_typed = typed.as_path().ancestors().filter_map(|path| path.to_str());
         let mut as_typed = as_typed.filter_map(|path| UserPath::parse(path).ok());
+        let is_link = place.found.as_ref().is_some_and(|it| it.attr.is_symlink());
         let path = match as_typed.find(|path| session.tree_path(path) == top) {
+            Some(path) if is_link => path.as_str().trim_end_matches('/').into(),
             Some(path) => path.as_str().into(),
             None => String::from_utf8_lossy(&top.0).into_owned(),
         };

@@ -172,6 +172,30 @@ impl Tree {
         found.map_err(|failure| failure.at(escape(&path.0)))
     }
 
+    /// Fails if `path` leads through a symbolic link, or ends in one and was typed `with_slash`.
+    /// Other errors are left to `find`.
+    pub fn refuse_link(&self, session: &mut Session, path: &TreePath, with_slash: bool) -> Outcome {
+        let count = path
+            .names()
+            .count()
+            .saturating_sub(usize::from(!with_slash));
+        let (mut dir, mut at) = (self.root, TreePath(Vec::new()));
+        for name in path.names().take(count) {
+            at.0.extend([b"/", name].concat());
+            match lookup(session, dir, name) {
+                Ok(Some(attr)) if attr.is_dir() => dir = attr.ino,
+                Ok(Some(attr)) if attr.is_symlink() => {
+                    let (link, target) = (escape(&at.0), escape(&self.get(session, &at)?.target));
+                    return Err(Failure::Error(format!(
+                        "{link}: symbolic link to {target}: not followed: give the path of its target"
+                    )));
+                }
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+
     fn resolve(&self, session: &mut Session, path: &TreePath) -> Outcome<Option<Node>> {
         let mut names: Vec<&[u8]> = path.names().collect();
         let Some(last) = names.pop() else {

@@ -149,6 +149,10 @@ impl UserPath {
         Err(Failure::error(problem).at(format_args!("\"{text}\"")))
     }
 
+    pub fn has_slash(&self) -> bool {
+        self.0.ends_with('/')
+    }
+
     pub fn as_path(&self) -> &Path {
         Path::new(&self.0)
     }

@@ -22,11 +22,9 @@ use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use crate::output::size;
 use common::fs::FsError;
+use common::lock::database_of;
 
-/// The most locked files that are named.
-const LOCKED_MAX: usize = 20;
-
-/// Warns of a destination that may be meant as a local path, and of locked files.
+/// Warns of a destination that may be meant as a local path, and of files in use.
 pub fn warn(job: &Job, place: &Place, plan: &Plan) {
     if let Some(count) = job.missing_parents(place).next() {
         let (to, top) = (escape(&job.to.0), escape(&prefix(&job.to, count).0));
@@ -35,15 +33,27 @@ pub fn warn(job: &Job, place: &Place, plan: &Plan) {
              the restore creates {top} there"
         ));
     }
-    for (path, lock) in plan.locked.iter().take(LOCKED_MAX) {
+    for (path, lock) in &plan.databases {
+        let (path, pid, node) = (escape(path), lock.pid, lock.node);
+        advise(format!(
+            "{path}: SQLite database in use by process {pid} on node {node}, \
+             which can corrupt it after a restore"
+        ));
+    }
+    let is_named = |path: &[u8]| {
+        plan.databases
+            .contains_key(database_of(path).unwrap_or(path))
+    };
+    let locked = Vec::from_iter(plan.locked.iter().filter(|(path, _)| !is_named(path)));
+    for (path, lock) in &locked {
         let (path, pid, node) = (escape(path), lock.pid, lock.node);
         advise(format!(
             "{path}: locked by process {pid} on node {node}, which keeps the old file \
              and loses what it writes to it: restart that program"
         ));
     }
-    // The list has a limit, and the audit log keeps only its beginning and its end.
-    if let count @ 2.. = plan.locked.len() {
+    // The audit log keeps only the beginning and the end of the list.
+    if let count @ 2.. = locked.len() {
         advise(format!("{count} locked files: see dfsctl show locks"));
     }
 }

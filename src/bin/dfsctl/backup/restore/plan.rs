@@ -18,14 +18,16 @@ use super::decide::{attributes_differ, Decider};
 use super::quota::{Allocation, Balances, Release, Transfer, GLOBAL};
 use super::steps::{Choices, Origin, Reuse, Step, Steps};
 use super::{owner, prefix, quotas_of, status, Job, Place};
-use crate::backup::tree::Node;
+use crate::backup::tree::{Node, Tree};
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
 use common::ctl::margin::Demand;
 use common::ctl::{CtlLock, CtlQuota};
 use common::fs::{InodeNo, BLOCK, INLINE_MAX};
+use common::lock::database_of;
 use common::snapshot::DataOwner;
+use common::transaction::TreePath;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
@@ -48,6 +50,8 @@ pub struct Plan {
     pub replaced: Tally,
     /// The removed or replaced files that are locked, with their paths.
     pub locked: Vec<(Vec<u8>, CtlLock)>,
+    /// By path: the SQLite databases in use of which a file is created, replaced or removed.
+    pub databases: BTreeMap<Vec<u8>, CtlLock>,
 }
 
 /// A number of names, and the size of the files among them.
@@ -160,6 +164,11 @@ impl Sum {
         self.change(&place.parent);
         while let Some(step) = steps.next(session)? {
             match &step {
+                Step::Remove(old) => self.note_database(session, &steps.path, Some(old))?,
+                Step::Put(old, ..) => self.note_database(session, &steps.path, old.as_ref())?,
+                _ => {}
+            }
+            match &step {
                 Step::Enter(None, _) => outer.push(level),
                 Step::Enter(Some(old), _) | Step::Remove(old) if old.attr.is_dir() => {
                     outer.push(level);
@@ -209,6 +218,24 @@ impl Sum {
                     }
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Notes the database to which the changed `path` belongs, if SQLite has locked that.  Only the
+    /// main file is sure to be locked, and it may be unchanged or outside the destination.
+    fn note_database(&mut self, session: &mut Session, path: &[u8], old: Option<&Node>) -> Outcome {
+        let mut note = |path: &[u8], file: Option<&Node>| {
+            let lock = file.and_then(|file| self.locks.get(&file.ino()));
+            if let Some(lock) = lock.filter(|lock| status::is_of_sqlite(lock)) {
+                self.plan.databases.insert(path.into(), lock.clone());
+            }
+        };
+        note(path, old);
+        let main = database_of(path).or(path.strip_suffix(b"-journal"));
+        if let Some(main) = main.filter(|main| !main.ends_with(b"/") && !self.locks.is_empty()) {
+            let file = Tree::live().find(session, &TreePath(main.into()))?;
+            note(main, file.as_ref());
         }
         Ok(())
     }

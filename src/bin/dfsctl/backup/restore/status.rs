@@ -31,10 +31,18 @@ pub fn quotas(socket: &Path) -> Outcome<Vec<CtlQuota>> {
     Ok(show(socket, &CtlReq::ShowQuota(None))?.quotas)
 }
 
-/// One held lock of each locked inode.
+/// One held lock of each locked inode: one of SQLite, if there is any.
 pub fn locks(socket: &Path) -> Outcome<HashMap<u64, CtlLock>> {
-    let locks = show(socket, &CtlReq::ShowLocks)?.locks.into_iter();
-    Ok((locks.filter(|l| l.held).map(|l| (l.ino.0, l))).collect())
+    let mut locks = show(socket, &CtlReq::ShowLocks)?.locks;
+    locks.retain(|lock| lock.held);
+    locks.sort_by_key(is_of_sqlite);
+    Ok(locks.into_iter().map(|lock| (lock.ino.0, lock)).collect())
+}
+
+/// SQLite locks only 512 bytes at 1 GiB of a database: in a transaction, or in WAL mode until the
+/// connection closes.
+pub fn is_of_sqlite(lock: &CtlLock) -> bool {
+    lock.range.start >= 1 << 30 && lock.range.end < (1 << 30) + 512
 }
 
 /// A node that is down, and that therefore keeps every removed file from being freed.
