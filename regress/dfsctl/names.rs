@@ -99,6 +99,16 @@ fn columns_and_keys() {
 }
 
 #[test]
+fn members_with_short_names_fit_a_terminal() {
+    let mut records = peers();
+    records.retain(|rep| matches!(rep, CtlRep::Peer(peer) if peer.addr.ends_with(":7400")));
+    let socket = Socket::new("names-width");
+    let got = output(&socket, "-N show peers", &with_names(&records));
+    assert!(got.lines().count() > 3, "{got}");
+    assert!(got.lines().all(|line| line.len() <= 80), "{got}");
+}
+
+#[test]
 fn usage_errors_need_no_daemon() {
     for (command, want) in [
         ("token witness", "witness: not the ID or name of a node\n"),

@@ -177,12 +177,17 @@ declined(3, "le", r"node 3 \(\S+\) is to leave the cluster permanently.* 2 voter
 declined(1, "d 3", r"node 3 \(.*\) is to lose its vote; 2 voters would remain")
 declined(1, "address 3 127.0.0.1 1", "address of node 3 .* 127.0.0.1:1")
 with open(f"{A}/file"):
-    declined(1, "stop", r"1 mount with \d+ open file")
+    declined(1, "stop", r"to stop, detaching 1 mount with \d+ open file")
 for words in (["token", "2"], ["remove", "2"], ["init", "other"]):
     done = attempt(1, *words)
     advice = done.stderr.decode().splitlines()[-1]
     check(done.returncode == 1 and not re.search("leave|empty", advice), done)
+for words in ("token 2", "remove 2", "remove 1"):
+    status, text = shell.run(line(1, words))
+    check(status == 1 and "only a node that is down" in text, words, text)
 ctl("stop", 3)
+eventually(lambda: all(b" down" in does(n, "show", "peers") for n in (1, 2)))
+declined(2, "stop", "which ends the quorum")
 for words in ("token 3", "remove 3", "replace 3"):
     declined(1, words, r"node 3 \(.* permanently")
 same(peers(), before)

@@ -123,6 +123,7 @@ with subprocess.Popen(command(1, "top", "-w", "1"), stdout=slave) as watcher:
     while text.count(b"\x1b[H\x1b[JNode") < 2:
         text += os.read(master, 4096)
     watcher.kill()
+check(b"Ctrl-C" in text, text)
 
 # A mount that hangs and a node that is down are named.
 fused = int(re.search(rb"fused\D*(\d+)", pids_of(2))[1])

@@ -18,6 +18,8 @@
 //! neither depend on them, nor go unconfirmed for lack of them.
 
 use crate::client::{self, Records, Reply};
+use crate::confirm::destroy;
+use crate::files::report::{Failure, Outcome};
 use crate::output::{count, duration, label, limit, size};
 use common::ctl::describe::Loss;
 use common::ctl::snapshot::{CtlSnapshot, Period, SnapshotState, Utc};
@@ -32,20 +34,21 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(3);
 const REJOIN: &str = "it can return only with an empty data directory and a new ID";
 
-/// The notice for `loss`.  None if there is nothing to lose.
-pub fn describe(loss: Loss, socket: &Path) -> Option<String> {
+/// Asks whether to accept `loss`, unless there is nothing to lose.
+pub fn confirm(loss: Loss, socket: &Path) -> Outcome {
     let node = Node(socket);
-    match loss {
+    let notice = match loss {
         Loss::Address(id, addr) => node.set_address(id, addr),
         Loss::Data(id) => node.replace(id),
         Loss::Hold(name) => node.release(name),
-        Loss::Member(id) => node.remove(id),
+        Loss::Member(id) => node.member(id).map(removal).transpose()?,
         Loss::OpenFiles => node.stop(),
         Loss::Quota(path) => node.drop_quota(path),
         Loss::Snapshots(schedule) => node.set_schedule(schedule),
         Loss::ThisNode => Some(node.leave()),
         Loss::Vote(id) => node.demote(id),
-    }
+    };
+    notice.as_deref().map_or(Ok(()), destroy)
 }
 
 /// The control socket of the local node.
@@ -111,14 +114,6 @@ impl Node<'_> {
         })
     }
 
-    fn remove(&self, id: NodeId) -> Option<String> {
-        let member = self.member(id)?;
-        let (name, remaining) = (member.name, member.remaining);
-        Some(format!(
-            "{name} is to be removed permanently: {REJOIN}{remaining}"
-        ))
-    }
-
     fn replace(&self, id: NodeId) -> Option<String> {
         let name = self.member(id)?.name;
         Some(format!(
@@ -162,11 +157,20 @@ impl Node<'_> {
     }
 
     fn stop(&self) -> Option<String> {
-        let open = open_files(&self.mounts())?;
-        Some(format!(
-            "dfsd is to stop, detaching {open}, which will not work again; \
-             dfsctl restart would keep them"
-        ))
+        let mut voters = self.show(CtlReq::ShowPeers).unwrap_or_default().peers;
+        voters.retain(CtlPeer::is_voter);
+        let up = voters.iter().filter(|p| p.state != PeerState::Down).count();
+        let votes = voters.iter().any(|p| p.state == PeerState::ThisNode);
+        let mut effects = String::new();
+        if votes && voters.len() > 1 && up == voters.len() / 2 + 1 {
+            effects += ", which ends the quorum of the entire cluster";
+        }
+        if let Some(open) = open_files(&self.mounts()) {
+            effects += &format!(
+                ", detaching {open}, which will not work again; dfsctl restart would keep them"
+            );
+        }
+        (!effects.is_empty()).then(|| format!("dfsd is to stop{effects}"))
     }
 
     fn drop_quota(&self, path: &Path) -> Option<String> {
@@ -217,6 +221,19 @@ impl Node<'_> {
         let mut surplus = surplus(&records, period, keep);
         surplus.retain(|s| !s.is_held);
         dropping(&surplus)
+    }
+}
+
+/// Fails for a node that is up.  Leaving that to raftd would remove it unasked if it just went down.
+fn removal(member: Member) -> Outcome<String> {
+    let (name, remaining) = (member.name, member.remaining);
+    match member.peer.map(|peer| peer.state) {
+        Some(PeerState::Up | PeerState::ThisNode) => {
+            Err(Failure::error("only a node that is down can be removed").at(name))
+        }
+        _ => Ok(format!(
+            "{name} is to be removed permanently: {REJOIN}{remaining}"
+        )),
     }
 }
 

@@ -131,6 +131,9 @@ fn main() -> ExitCode {
     let socket = socket.unwrap_or_else(|| DEFAULTS.socket.into());
     let command = match parser::parse(&args.operands, &mut flags) {
         Ok(command) => command,
+        Err(invalid) if args.operands.is_empty() => {
+            return usage_error(&format_args!("{USAGE}\n{invalid}"))
+        }
         Err(invalid) => return usage_error(&invalid),
     };
     let (row, synopsis) = (command.row, &command.synopsis);
@@ -197,8 +200,7 @@ fn main() -> ExitCode {
     // raftd refuses any change by another user.
     let asks = confirm::will_ask() && is_root();
     let loss = description.loss.filter(|_| asks);
-    let notice = loss.and_then(|loss| impact::describe(loss, &socket));
-    if let Some(Err(failure)) = notice.as_deref().map(confirm::destroy) {
+    if let Some(Err(failure)) = loss.map(|loss| impact::confirm(loss, &socket)) {
         return failure.report(synopsis);
     }
     let words = match req.has(Flag::Secret) {

@@ -41,7 +41,10 @@ use Align::{Left, Right};
 /// fields from both ends, so nodes are named only `with_names`, which is -N.
 pub fn columns(report: Report, records: &Records, with_names: bool) -> String {
     let names = with_names.then_some(&records.names);
-    let peers = || node_table(PEERS, &records.peers, names, |p| p.id);
+    // The names take the room that short addresses leave.
+    let longest = records.peers.iter().map(|p| address(&p.addr).len()).max();
+    let width = longest.filter(|_| with_names).map_or(21, |n| n.max(7));
+    let peers = || node_table(&peer_columns(width), &records.peers, names, |p| p.id);
     match report {
         Report::Peers => peers(),
         Report::Names => table(NAMES, &records.names.0),
@@ -151,7 +154,7 @@ pub fn notices(records: &Records) -> Vec<&str> {
     general.map(|p| p.text.as_str()).collect()
 }
 
-/// Scripts find the line of a member in `PEERS` by its leading number, so that is not first here.
+/// Scripts find the line of a member by its leading number, so that is not first here.
 const NODES: &[Column<(CtlNode, String)>] = &[
     ("Free", Right(6), |(n, _)| {
         or_dash(n.disk.map(|disk| size(disk.bytes_free)))
@@ -261,22 +264,26 @@ const NAMES: &[Column<NodeName>] = &[
     }),
 ];
 
-const PEERS: &[Column<CtlPeer>] = &[
-    ("  Node", Left(6), |p| match p.role {
-        Role::Leader => format!("*{:>5}", p.id),
-        _ => format!(" {:>5}", p.id),
-    }),
-    ("Address", Left(21), |p| visible(&address(&p.addr))),
-    ("Role", Left(9), |p| match (p.role, p.member) {
-        (Role::Follower, Some(MemberRole::Witness)) => MemberRole::Witness.to_string(),
-        (role, _) => role.to_string(),
-    }),
-    ("Match", Right(8), |p| or_dash(p.matched)),
-    ("Lag", Right(6), |p| or_dash(p.lag)),
-    ("RTT", Right(5), |p| milliseconds(p.round_trip)),
-    ("Up/Down", Right(8), |p| duration(p.since)),
-    ("State", Left(0), |p| p.state.to_string()),
-];
+fn peer_columns(address_width: usize) -> [Column<CtlPeer>; 8] {
+    [
+        ("  Node", Left(6), |p| match p.role {
+            Role::Leader => format!("*{:>5}", p.id),
+            _ => format!(" {:>5}", p.id),
+        }),
+        ("Address", Left(address_width), |p| {
+            visible(&address(&p.addr))
+        }),
+        ("Role", Left(9), |p| match (p.role, p.member) {
+            (Role::Follower, Some(MemberRole::Witness)) => MemberRole::Witness.to_string(),
+            (role, _) => role.to_string(),
+        }),
+        ("Match", Right(8), |p| or_dash(p.matched)),
+        ("Lag", Right(6), |p| or_dash(p.lag)),
+        ("RTT", Right(5), |p| milliseconds(p.round_trip)),
+        ("Up/Down", Right(8), |p| duration(p.since)),
+        ("State", Left(0), |p| p.state.to_string()),
+    ]
+}
 
 /// Omits the port if it is the default.
 fn address(addr: &str) -> String {

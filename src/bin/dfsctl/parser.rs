@@ -107,7 +107,8 @@ fn reference(name: &str) -> &'static str {
 fn invalid(error: String, table: Table) -> String {
     let mut valid = Vec::from_iter(rows(table).map(Row::word));
     valid.sort_unstable();
-    escape(&error) + "\nvalid commands/args:\n  " + &valid.join("\n  ")
+    let lines = Vec::from_iter(valid.chunks(8).map(|words| words.join(" ")));
+    escape(&error) + "\nvalid commands/args:\n  " + &lines.join("\n  ")
 }
 
 /// Finds the row that `word` is or abbreviates.  The first group with a match decides.  A

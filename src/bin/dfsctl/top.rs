@@ -97,7 +97,7 @@ fn refresh(query: Query, socket: &Path) -> ! {
 
 fn draw(query: Query, records: &Records) {
     let screen = view::screen(query, records, terminal::size().unwrap_or((24, 80)));
-    print(&format!("{CLEAR_SCREEN}{screen}"));
+    print(&format!("{CLEAR_SCREEN}{screen}Ctrl-C quits."));
 }
 
 fn ask(query: Query, socket: &Path) -> Result<Box<Records>, String> {
