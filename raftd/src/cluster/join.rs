@@ -288,11 +288,17 @@ pub async fn join(
         fit::check_witness_log(store, conf)?;
     }
     let reply = request_join(consensus, conf, &token, role, force).await;
-    let hint = match token.addr.ip().is_loopback() {
-        true => ": if the issuer is another machine, correct its address with dfsctl address there",
-        false => "",
+    let hint = |e: &io::Error| match e.kind() {
+        _ if token.addr.ip().is_loopback() => {
+            ": if the issuer is another machine, correct its address with dfsctl address there"
+        }
+        io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable => {
+            ": allow that TCP port between all nodes"
+        }
+        _ => "",
     };
-    let (joined, more) = reply.map_err(|e| format!("{}: {}{hint}", token.addr, reason(&e)))??;
+    let describe = |e| format!("{}: {}{}", token.addr, reason(&e), hint(&e));
+    let (joined, more) = reply.map_err(describe)??;
     warnings.extend(more);
     let done = block_in_place(|| {
         pin_members(store, &joined)?;

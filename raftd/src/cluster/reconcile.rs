@@ -243,7 +243,7 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
 /// On the leader: takes one step to give `node` in the Raft membership the `role` that the member
 /// table has for it.  A joining node becomes a learner and, once caught up, a voter.  A leaving one
 /// loses its vote, is dropped once it has learned of that, and is marked as removed when its file
-/// locks have expired.  A leader that must lose its vote transfers leadership first.
+/// lock lease has ended.  A leader that must lose its vote transfers leadership first.
 async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Result<(), String> {
     let m = consensus.metrics();
     let (is_voter, is_member) = (is_voter(&m, node), is_member(&m, node));

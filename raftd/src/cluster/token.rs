@@ -93,7 +93,9 @@ pub async fn create(
 ) -> Result<String, String> {
     if conf.peers.len() == 1 {
         // If this node lost its data directory, it would create a second cluster of this name.
-        return Err("remove cluster, node and peer from dfsd.conf first, and restart".into());
+        return Err(
+            "remove cluster, node and peer from dfsd.conf first, and run dfsctl restart".into(),
+        );
     }
 
     let me = &consensus.peers.me;

@@ -222,7 +222,7 @@ pub enum Change {
     Delegated(Delegation),
     /// The session's delegation has ended.
     DelegationEnded(SessionId),
-    /// The session's lease has expired, and with it these locks: inode, mount and owner ID.
+    /// The session has lost these locks after the end of its lease: inode, mount and owner ID.
     LocksLost {
         session: SessionId,
         locks: Vec<(InodeNo, u64, u64)>,

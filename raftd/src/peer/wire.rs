@@ -320,7 +320,8 @@ impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Denied::Unreachable(addr) => {
-                return write!(f, "the cluster cannot reach this node at {addr}")
+                let remedy = "allow that TCP port between all nodes";
+                return write!(f, "the cluster cannot reach this node at {addr}: {remedy}");
             }
             Denied::NoToken => "token: unknown or expired: make a new one with dfsctl token",
             Denied::Used => "token: used before: make a new one with dfsctl token",

@@ -260,7 +260,7 @@ impl Delegations {
     /// Whether this node may now request a write delegation.  It may not while another session
     /// waits to retry an operation that a delegation blocked (`refused`): that one could starve.
     fn may_acquire(&self) -> bool {
-        // A session is fenced when its file locks have expired.  Its writes to the files that it
+        // A session is fenced when it has lost file locks.  Its writes to the files that it
         // had locked then fail when applied, so they must not be acknowledged in advance.
         let session = self.proposer.session();
         let record = session.map(|id| session::session(&self.store.meta().read(), id));
