@@ -198,7 +198,9 @@ assert l["groups"] > 0 and l["flushes"] > 0 and l["written"] > 0, l' ||
 says "unknown argument: frob" dfsctl 1 frob
 # Open files are counted.
 exec 5<"$M/file"
-dfsctl 1 show mounts | grep -qE "^$M +/ +rw +1  serving\$" ||
+# On OpenBSD a lookup pins its file for a moment.
+counts_one() { dfsctl 1 show mounts | grep -qE "^$M +/ +rw +1  serving\$"; }
+wait_until "$LIMIT" counts_one ||
     fail "an open file is not counted: $(dfsctl 1 show mounts)"
 exec 5<&-
 

@@ -230,9 +230,13 @@ fn the_parent_looks_up_no_path_without_a_server() {
     dir.put("conf", &(dir.conf() + hook));
     let options = "-E DFSD_BLOCKS_LOOKUPS=1 -s 200 -e trace=%file,bind,connect,write,sendmsg";
     let mut dfsd = start_traced(&dir, &Vec::from_iter(options.split(' ')));
+    let mut deaths = Vec::new();
     for (program, line) in [("fused", "serving"), ("raftd", "ready")] {
         wait_for_standbys(&dfsd);
-        kill(one(dfsd.children(program)), "KILL");
+        let pid = one(dfsd.children(program));
+        // The parent kills other children itself, at any later time.
+        deaths.push(format!("CLD_KILLED, si_pid={pid},"));
+        kill(pid, "KILL");
         dfsd.wait_for("lost child");
         dfsd.wait_for(line);
     }
@@ -246,7 +250,8 @@ fn the_parent_looks_up_no_path_without_a_server() {
         is_restarting |= call.starts_with("execve(") && outages > 0;
         // HandOver is the only message of 17 bytes with this encoding.
         let is_hand_over = is_restarting && call.contains("\\5\", iov_len=17}");
-        if awaited.is_none() && (call.contains("CLD_KILLED") || is_hand_over) {
+        let is_death = deaths.iter().any(|death| call.contains(death));
+        if awaited.is_none() && (is_death || is_hand_over) {
             awaited = Some(if outages == 0 {
                 "serving\\n"
             } else {

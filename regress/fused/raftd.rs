@@ -310,7 +310,11 @@ impl MockRaftd {
                     }
                 }
                 FusedToRaftd::Resume if self.state().withholds_resumed => (),
-                FusedToRaftd::Resume => self.send(&RaftdToFused::Resumed { index: 0 }, None, &[]),
+                FusedToRaftd::Resume => {
+                    let until = Duration::from_secs(u32::MAX.into());
+                    self.send(&RaftdToFused::Lease { until }, None, &[]);
+                    self.send(&RaftdToFused::Resumed { index: 0 }, None, &[]);
+                }
                 FusedToRaftd::Retried => self.state().is_resumed = true,
                 // A successor repeats what it has queued before its first connection.
                 FusedToRaftd::Retry { id, cred, op, .. } => self.request(id, cred, op, data),

@@ -549,17 +549,34 @@ fn a_lapsed_session_loses_only_what_is_wanted() {
 }
 
 #[test]
-fn a_lost_guard_takes_the_locks_of_its_mount() {
-    let ranges = [LockRange::WAL, range((1 << 30) + 2, (1 << 30) + 511)];
-    for (file, wanted) in ranges.into_iter().enumerate() {
+fn the_files_of_a_database_are_lost_together() {
+    let (index, database) = (range(128, 128), range((1 << 30) + 2, (1 << 30) + 511));
+    let ranges = [LockRange::WAL, database, index, database];
+    for (wanted, lost) in [(0, 0..3), (1, 0..3), (2, 2..3), (3, 3..4)] {
         let mut t = Tree::new();
-        t.locks(B, 0, ranges[0], Exclusive);
-        t.locks(B, 1, ranges[1], Shared);
-        t.locks(C, 2, LockRange::WHOLE, Shared);
+        t.make("another database");
+        let request = LockRequest {
+            owner: 9,
+            pid: t.files[1].0 as u32,
+            range: LockRange::WAL,
+            kind: Exclusive,
+        };
+        let guard = Op::Lock {
+            ino: t.files[0],
+            mount: B.1,
+            request,
+            wait: false,
+        };
+        t.by(1, guard).0.unwrap();
+        (1..4).for_each(|file| t.locks(B, file, ranges[file], Shared));
         let session = t.sessions[1].0;
         t.free(Op::LapseLease { session }).0.unwrap();
-        assert!(t.lock(A, file, wanted, Exclusive, false).0.is_ok());
-        assert_eq!((t.held(B, 1 - file).len(), t.held(C, 2).len()), (0, 1));
+        assert!(t
+            .lock(A, wanted, ranges[wanted], Exclusive, false)
+            .0
+            .is_ok());
+        let found = lock::lost_files(&t.meta.read(), session).unwrap();
+        assert_eq!(Vec::from_iter(found), t.files[lost]);
         t.check();
     }
 }

@@ -229,6 +229,7 @@ Client(C, "full/index").verify().close()
 # A node that is cut off cannot damage the log: not by a write or a removal that was on its way,
 # and not after it has returned.
 writing, closing, idle = (create(A, name) for name in ("writing", "closing", "idle"))
+unwanted = create(A, "unwanted")
 for client in writing, idle:
     client.must("sql", "begin")
     client.must("sql", "insert into t values(-1, zeroblob(9000))")
@@ -249,6 +250,7 @@ idle.ask("sql", "commit")
 idle.must_fail()
 fails(errno.EIO, os.unlink, f"{A}/db/closing-wal")
 closing.close()
+unwanted.insert().verify().close()
 
 # The next node waits for a dead one, and rebuilds the index.
 for client in successors:

@@ -239,12 +239,14 @@ impl Ops {
             return then(self, is_held.then_some(()).ok_or(Errno::EAGAIN));
         };
         let serial = state.locks.owners.begin_request(ino, owner, fh);
+        // This tells raftd which locks to expire with the guard (raftd/src/fs/lock/expiry.rs).
+        let pid = (state.sibling(ino, b"-wal", b"")).map_or(0, |database| database.0 as u32);
         drop(state);
         let range = LockRange::new(LockRange::WAL.start, guard_end(kind));
         let op = FsOp::Lock {
             ino,
             owner,
-            pid: 0,
+            pid,
             range,
             kind,
             wait: false,

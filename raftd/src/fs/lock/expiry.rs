@@ -41,7 +41,8 @@ use std::collections::BTreeSet;
 pub const LAPSE_SINCE: u16 = 18;
 /// The first cluster version in which `Fence::Database` applies.
 const UNLINK_FENCED_SINCE: u16 = 17;
-/// The bytes that SQLite locks in a database.
+/// The bytes that SQLite locks in an index, and in a database.
+const INDEX: LockRange = LockRange::new(120, 128);
 const DATABASE: LockRange = LockRange::new(1 << 30, (1 << 30) + 511);
 
 pub fn is_lapsed(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
@@ -89,28 +90,38 @@ pub fn is_fenced(v: &View<'_>, session: SessionId, edit: Edit) -> MetaResult<boo
     }
 }
 
-/// Adds all locked files of each mount that has an SQLite guard, if it loses a guard or a database.
-/// The three files of a database must be fenced together, and their inodes are unknown here.
+/// Adds the other files of each SQLite database in WAL mode whose log or main file is in `files`.
+/// They must be fenced together, or a late checkpoint could overwrite a rival's.
+///
+/// The `pid` of a log's guard has the low bits of the database's inode number, or 0 if those are
+/// unknown.  The index is found through the processes that have locked the database.
 fn with_databases(
     v: &View<'_>,
     session: SessionId,
     mut files: BTreeSet<InodeNo>,
 ) -> MetaResult<BTreeSet<InodeNo>> {
-    let mounts_with = |files: &BTreeSet<InodeNo>, ranges: &[LockRange]| {
-        let is_within = |lock: &Lock, it: &LockRange| lock.range.without(it) == [None, None];
-        let mut mounts = BTreeSet::new();
-        for ino in files {
-            let mut held = get(v, *ino)?.held;
-            held.retain(|lock| lock.owner.session == session);
-            held.retain(|lock| ranges.iter().any(|range| is_within(lock, range)));
-            mounts.extend(held.iter().map(|lock| lock.owner.mount));
-        }
-        MetaResult::Ok(mounts)
+    let mut own = Vec::new();
+    for ino in inodes(v, session, None)? {
+        let held = get(v, ino)?.held.into_iter();
+        own.extend(
+            held.filter(|it| it.owner.session == session)
+                .map(|it| (ino, it)),
+        );
+    }
+    let within = |range| {
+        own.iter()
+            .filter(move |it| it.1.range.without(&range) == [None, None])
     };
-    for mount in mounts_with(&files, &[LockRange::WAL, DATABASE])? {
-        let all = inodes(v, session, Some(mount))?;
-        if mounts_with(&all, &[LockRange::WAL])?.contains(&mount) {
-            files.extend(all);
+    for (log, guard) in within(LockRange::WAL) {
+        let is_here = |lock: &Lock| lock.owner.mount == guard.owner.mount;
+        let is_named = |ino: &InodeNo| guard.pid == 0 || guard.pid == ino.0 as u32;
+        let users = Vec::from_iter(within(DATABASE).filter(|it| is_named(&it.0) && is_here(&it.1)));
+        if files.contains(log) || users.iter().any(|(ino, _)| files.contains(ino)) {
+            let is_user =
+                |lock: &Lock| is_here(lock) && users.iter().any(|it| it.1.pid == lock.pid);
+            let indexes = within(INDEX).filter(|it| is_user(&it.1));
+            files.extend(users.iter().copied().chain(indexes).map(|it| it.0));
+            files.insert(*log);
         }
     }
     Ok(files)
