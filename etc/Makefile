@@ -16,7 +16,7 @@
 # of BSD and for GNU make alike: no conditionals, no functions.
 #
 #	make install	the programs, which have to be built, the manual, the
-#			example, the shell completions, and what starts dfsd
+#			examples, the shell completions, and what starts dfsd
 #			on this system
 #	make uninstall	removes them, and nothing else
 #	make deb	builds the programs and a Debian package, in ../target
@@ -36,6 +36,7 @@ SBINDIR =	${PREFIX}/sbin
 LIBEXECDIR =	${PREFIX}/libexec/dfsd
 EXAMPLEDIR =	${PREFIX}/share/examples/dfsd
 DOCDIR =	${PREFIX}/share/doc/dfsd
+DATADIR =	${PREFIX}/share/dfsd
 BASHDIR =	${PREFIX}/share/bash-completion/completions
 ZSHDIR =	${PREFIX}/share/zsh/site-functions
 MANDIR_Linux =	${PREFIX}/share/man
@@ -45,7 +46,7 @@ MANDIR =	${MANDIR_${SYSTEM}}
 GRPID_Linux =	no
 GRPID_OpenBSD =	yes
 # The command of the hook in the sample and the manual.
-RELOAD_Linux =	systemctl reload nginx
+RELOAD_Linux =	systemctl reload-or-restart nginx
 RELOAD_OpenBSD = rcctl reload httpd
 # The manual cites the README of the port, which bsd.port.mk installs itself.
 README_Linux =	dfsd/README.OpenBSD
@@ -107,7 +108,8 @@ install-common:
 	install -m 644 ../man/CHANGELOG.md ${DESTDIR}${DOCDIR}; \
 	install -m 644 completions/dfsctl.bash ${DESTDIR}${BASHDIR}/dfsctl; \
 	install -m 644 completions/dfsctl.zsh ${DESTDIR}${ZSHDIR}/_dfsctl; \
-	install -m 644 completions/dfsctl.ksh ${DESTDIR}${EXAMPLEDIR}; \
+	install -m 644 completions/dfsctl.ksh examples/dfsd.rules.yml \
+	    ${DESTDIR}${EXAMPLEDIR}; \
 	for f in ${SBIN}; do \
 		install ${STRIP} -m 755 ${BIN}/$$f ${DESTDIR}${SBINDIR}/$$f; \
 	done; \
@@ -133,7 +135,8 @@ install-OpenBSD:
 install-Linux:
 	@umask 022; set -e; \
 	install -d -m 755 ${DESTDIR}${UNITDIR} ${DESTDIR}${HELPERDIR} \
-	    ${DESTDIR}${RESTARTDIR}; \
+	    ${DESTDIR}${RESTARTDIR} ${DESTDIR}${DATADIR}; \
+	install -m 644 systemd/needs-dfsd.conf ${DESTDIR}${DATADIR}; \
 	to=${DESTDIR}${LIBEXECDIR}/unitctl; \
 	rm -f $$to; ${FILL} systemd/unitctl >$$to; chmod 755 $$to; \
 	to=${DESTDIR}${RESTARTDIR}/dfsd.service; \
@@ -157,7 +160,7 @@ uninstall-common:
 	done
 	@rm -f ${DESTDIR}${EXAMPLEDIR}/dfsd.conf ${DESTDIR}${DOCDIR}/CHANGELOG.md \
 	    ${DESTDIR}${BASHDIR}/dfsctl ${DESTDIR}${ZSHDIR}/_dfsctl \
-	    ${DESTDIR}${EXAMPLEDIR}/dfsctl.ksh
+	    ${DESTDIR}${EXAMPLEDIR}/dfsctl.ksh ${DESTDIR}${EXAMPLEDIR}/dfsd.rules.yml
 	@for d in ${DESTDIR}${LIBEXECDIR} ${DESTDIR}${EXAMPLEDIR} \
 	    ${DESTDIR}${DOCDIR}; do \
 		rmdir $$d 2>/dev/null || :; \
@@ -169,7 +172,9 @@ uninstall-OpenBSD:
 uninstall-Linux:
 	@rm -f ${DESTDIR}${UNITDIR}/dfsd.service \
 	    ${DESTDIR}${RESTARTDIR}/dfsd.service ${DESTDIR}${LIBEXECDIR}/unitctl \
-	    ${DESTDIR}${HELPERDIR}/mount.dfs ${DESTDIR}${DOCDIR}/README.OpenBSD
+	    ${DESTDIR}${HELPERDIR}/mount.dfs ${DESTDIR}${DOCDIR}/README.OpenBSD \
+	    ${DESTDIR}${DATADIR}/needs-dfsd.conf
+	@rmdir ${DESTDIR}${DATADIR} 2>/dev/null || :
 
 deb:
 	@sh debian/build
