@@ -25,7 +25,7 @@ BUILDING =	clippy install before openbsd fuzz packages-cargo packages-deb packag
 
 LIST =	sh cluster/list
 
-.PHONY: all setup build demo test regress checks full thorough ahead kernels bench compare
+.PHONY: all setup build demo test regress checks full thorough ahead kernels services bench compare
 .PHONY: $(STATIC) $(BUILDING) unit sim packages cluster openbsd-kit clean
 .NOTPARALLEL:
 
@@ -88,6 +88,7 @@ thorough: setup
 	. ./lib.sh && find_cargo && cd .. && SEEDS=100 $$CARGO test --locked \
 	    --test state_machine random_operations_match_the_reference_node
 	$(MAKE) packages
+	$(MAKE) services
 
 # The cluster scripts once more, with early acknowledgement; half an hour.
 ahead: setup before
@@ -97,6 +98,12 @@ ahead: setup before
 kernels:
 	@sh ./setup kernels
 	@sh ./kernels
+
+# Real services under systemd on three machines, through faults.  STEPS selects some of them.
+services:
+	@sh ./setup services
+	@sh ./checks before || [ $$? -eq 77 ]
+	@python3 services/run $(STEPS) || [ $$? -eq 77 ]
 
 # With all their output.  A skipped check is no failure.
 $(STATIC) $(BUILDING):

@@ -1,0 +1,177 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+"""The faults that the services must outlast.  The load runs during all of them."""
+
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from machines import Machine, check, wait_until
+from servers import AS_WWW, SERVICES, add_drop_in, settle, wait_for_progress
+
+# Longer than the lock lease and the time after which calls fail without a quorum.
+SHORT = 15
+# Longer than the timeout of a mount.
+LONG = 40
+
+
+def leader(machines: list[Machine]) -> Machine:
+    def leading() -> list[Machine]:
+        return [m for m in machines if m.succeeds("dfsctl show metrics | grep -x 'dfsd_leader 1'")]
+
+    found: list[Machine] = []
+    wait_until("a leader", lambda: found.extend(leading()) or found)
+    return found[0]
+
+
+def invocations(machine: Machine) -> dict[str, str]:
+    """Returns an ID for each service, which changes when it starts."""
+    names = ["dfsd", *SERVICES.split()]
+    return {name: machine.run(f"systemctl show --value -p InvocationID {name}") for name in names}
+
+
+@contextmanager
+def without_restarts(machines: list[Machine]) -> Iterator[None]:
+    """The drop-in must not hide the death of a service."""
+    before = {machine: invocations(machine) for machine in machines}
+    yield
+    settle(machines)
+    for machine in machines:
+        changed = [name for name, _ in invocations(machine).items() - before[machine].items()]
+        check(not changed, f"{machine}: restarted: {' '.join(changed)}")
+
+
+def upgrade(machines: list[Machine]) -> None:
+    """dpkg replaces the previous release, node by node."""
+    with without_restarts(machines):
+        for machine in machines:
+            machine.run("dpkg -i /given/current.deb")
+            machine.wait_for("cmp /proc/$(pgrep -ox raftd)/exe /usr/libexec/dfsd/raftd")
+            add_drop_in(machine)
+            settle(machines)
+        for machine in machines:
+            machine.wait_for("dfsctl status >/run/status; ! head -n 1 /run/status | grep version")
+
+
+def reboot(machines: list[Machine]) -> None:
+    """The leader reboots.  The first call after the start of dfsd works, and so does the last."""
+    machine = leader(machines)
+    machine.run("systemctl restart last-call")
+    boot_id = machine.run("cat /proc/sys/kernel/random/boot_id")
+    machine.run(f"rm /dfs/www/stopped.{machine}")
+    machine.shut_down()
+    wait_for_progress([other for other in machines if other is not machine])
+    machine.boot()
+    settle(machines)
+    check(machine.run(f"cat /dfs/www/stopped.{machine}") == boot_id, "the last call was lost")
+
+    journal = machine.journal("--boot=-1", "--output=cat", "_PID=1")
+    for service in SERVICES.split():
+        stopped = journal.rfind(f"Stopped {service}.service")
+        check(0 <= stopped < journal.rfind("Stopping dfsd.service"), f"{service} outlived dfsd")
+    machine.wait_for("systemctl is-active multi-user.target")
+    machine.run("systemctl status first-call srv.mount")
+
+
+def restart(machines: list[Machine]) -> None:
+    """dfsd is restarted, stopped and started, and killed; its mounts are new each time."""
+    first, second, third = machines
+    first.run("systemctl restart dfsd")
+    settle(machines)
+
+    second.run("systemctl stop dfsd")
+    check(not second.succeeds(f"systemctl is-active {SERVICES}"), "services run without dfsd")
+    # Mail that is accepted without a mount stays in the queue.
+    second.run("systemctl start postfix@-")
+    wait_for_progress([second], ("smtp",))
+    second.run("systemctl start dfsd")
+    settle(machines)
+
+    third.run("systemctl kill --signal=KILL dfsd")
+
+
+def late_peers(machines: list[Machine]) -> None:
+    """All machines die at once, and one returns so early that its nginx fails to start."""
+    first, *others = machines
+    for machine in machines:
+        machine.kill()
+    first.boot()
+    try:
+        first.wait_for("journalctl -b -u nginx | grep 'Failed to start'")
+        time.sleep(SHORT)
+    finally:
+        for machine in others:
+            machine.boot()
+
+
+def outage(machines: list[Machine]) -> None:
+    """The leader is cut off, and later the switch fails."""
+    with without_restarts(machines):
+        cut = leader(machines)
+        with cut.cut_off():
+            time.sleep(SHORT)
+            wait_for_progress([machine for machine in machines if machine is not cut])
+        settle(machines)
+        with ExitStack() as stack:
+            for machine in machines:
+                stack.enter_context(machine.cut_off())
+            time.sleep(LONG)
+
+
+def pause(machines: list[Machine]) -> None:
+    """All processes of the leader's dfsd stand still."""
+    with without_restarts(machines), leader(machines).paused_dfsd():
+        time.sleep(SHORT)
+
+
+def frozen_disk(machines: list[Machine]) -> None:
+    """The disk of a follower is frozen, as for a backup, and then that of the leader."""
+    with without_restarts(machines):
+        leading = leader(machines)
+        follower = next(machine for machine in machines if machine is not leading)
+        for machine in follower, leading:
+            with machine.frozen_disk():
+                time.sleep(SHORT)
+            settle(machines)
+
+
+def full_disk(machines: list[Machine]) -> None:
+    """Another program takes all free space on the disk of one node."""
+    machine = machines[1]
+    filler = "/var/db/dfsd/filler"
+    with without_restarts(machines):
+        try:
+            output = machine.attempt(f"cat /dev/zero >{filler}").stderr
+            check("No space left" in output, f"the disk is not full: {output}")
+            time.sleep(SHORT)
+        finally:
+            machine.run(f"rm -f {filler}")
+
+
+def full(machines: list[Machine]) -> None:
+    """A runaway log fills the file system, while a snapshot makes overwrites need space."""
+    machine = machines[2]
+    with without_restarts(machines):
+        try:
+            for size in "1M", "4k":
+                output = machine.attempt(
+                    f"{AS_WWW} dd if=/dev/zero of=/dfs/db/log bs={size} "
+                    "oflag=append conv=notrunc,fsync"
+                ).stderr
+                check("No space left" in output, f"the file system is not full: {output}")
+                if size == "1M":
+                    machine.run("dfsctl snapshot take full")
+            time.sleep(SHORT)
+        finally:
+            machine.run("rm -f /dfs/db/log && dfsctl snapshot drop full")

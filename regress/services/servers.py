@@ -1,0 +1,246 @@
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+"""Sets up the cluster and its services by the manual, and checks what they have promised."""
+
+import re
+import shutil
+from functools import partial
+from pathlib import Path
+
+from image import quietly
+from load import USERS
+from machines import WORK, Machine, check, wait_until
+from manual import example, line
+
+GIVEN = WORK / "given"
+DAEMONS = "nginx php8.2-fpm postfix@- dovecot"
+SERVICES = f"{DAEMONS} writer"
+STREAMS = ("page", "php", "smtp", "imap", "writer")
+# The last user has the mailbox that is filled.
+MAILBOXES = (*USERS.values(), "dora")
+AS_WWW = "setpriv --reuid=www-data --regid=www-data --clear-groups"
+LIVE = "/dfs/ssl/live/example.org"
+
+PHP = """<?php
+$db = new PDO("sqlite:/dfs/db/shared.db");
+$db->prepare("INSERT INTO rows VALUES (?)")->execute([$_GET["key"]]);
+echo $_GET["key"];
+"""
+NGINX = f"""server {{
+    listen 80;
+    listen 443 ssl;
+    ssl_certificate {LIVE}/fullchain.pem;
+    ssl_certificate_key {LIVE}/privkey.pem;
+    root /var/www/shared/current;
+    location ~ \\.php$ {{
+        include snippets/fastcgi-php.conf;
+        fastcgi_pass unix:/run/php/php8.2-fpm.sock;
+    }}
+}}
+"""
+# Postfix relays nothing, and retries after seconds instead of minutes.
+POSTFIX = """postconf -e myhostname=example.org mydestination=example.org inet_protocols=ipv4 \
+    default_transport=error relay_transport=error smtpd_peername_lookup=no biff=no \
+    queue_run_delay=5s minimal_backoff_time=5s maximal_backoff_time=10s"""
+UNITS = {
+    "clients": "[Service]\nExecStart=python3 -B /given/load.py clients\n",
+    # The sandbox makes /dfs/db a bind mount, which does not outlast dfsd.
+    "writer": """[Service]
+User=www-data
+ProtectSystem=strict
+ReadWritePaths=/dfs/db /records
+ExecStart=python3 -B /given/load.py writer
+""",
+    "first-call": """[Unit]
+After=dfsd.service
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+User=www-data
+ExecStart=cat /dfs/www/current/index.html
+""",
+    "last-call": """[Unit]
+After=remote-fs.target
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStop=cp /proc/sys/kernel/random/boot_id /srv/stopped.%H
+""",
+}
+
+
+def prepare_given() -> None:
+    """Fills the directory that all machines see as /given, except for the packages."""
+    GIVEN.mkdir(parents=True)
+    shutil.copy(Path(__file__).with_name("load.py"), GIVEN)
+    quietly(
+        *("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=test"),
+        *("-keyout", GIVEN / "ca.key", "-out", GIVEN / "ca.pem"),
+    )
+
+
+def issue_certificate(machine: Machine, serial: int) -> None:
+    """Stands in for certbot.  The key stays the same."""
+    machine.run(f"""mkdir -p {LIVE} && cd {LIVE}
+        [ -e privkey.pem ] || openssl genpkey -algorithm ed25519 -out privkey.pem
+        openssl req -x509 -key privkey.pem -subj /CN=example.org -set_serial {serial} \
+            -addext subjectAltName=DNS:example.org -CA /given/ca.pem -CAkey /given/ca.key -out new
+        mv new fullchain.pem""")
+
+
+def install_dfsd(machine: Machine, package: str) -> None:
+    machine.wait_for("systemctl is-active multi-user.target")
+    # The programs may have been built for /usr/local.
+    machine.run("rm -df /usr/local/libexec && ln -s /usr/libexec /usr/local/libexec")
+    machine.run(f"dpkg -i /given/{package} && install -d -m 700 -o _dfsd -g _dfsd /var/db/dfsd")
+    if package == "previous.deb":
+        machine.run("mkdir -p /dfs")
+    machine.run("systemctl enable --now dfsd")
+
+
+def provision(machine: Machine, first: Machine) -> None:
+    """Runs the manual's script, which must do nothing on a member."""
+    script = line("is_new() {")
+    if machine is first:
+        machine.run(script + line("then dfsctl init"))
+        return
+    # This ssh prints a token that the first node has issued.
+    ssh = 'ssh() { [ "$*" = "node1 dfsctl token" ] && cat; }\n'
+    machine.run(ssh + script + line("| dfsctl join"), first.run("dfsctl token"))
+
+
+def form_cluster(machines: list[Machine], package: str) -> None:
+    first, *others = machines
+    for machine in machines:
+        install_dfsd(machine, package)
+    provision(first, first)
+    for machine in others:
+        token = first.run("dfsctl token").strip()
+        machine.run(f"dfsctl join {token}")
+
+
+def add_drop_in(machine: Machine) -> None:
+    recipe = example("needs-dfsd.conf")
+    check(DAEMONS in recipe, "the manual names other daemons")
+    machine.run(recipe.replace(DAEMONS, SERVICES))
+
+
+def prepare_machine(machine: Machine) -> None:
+    """Creates the users and units.  The daemons stay disabled until the cluster exists."""
+    for uid, user in enumerate(MAILBOXES, 2000):
+        machine.configure(f"useradd -mu {uid} {user} && echo {user}:secret | chpasswd -c SHA256")
+    machine.configure(f"systemctl disable haproxy postfix {DAEMONS}")
+    for name, text in UNITS.items():
+        install = "[Install]\nWantedBy=multi-user.target\n"
+        machine.write(f"/etc/systemd/system/{name}.service", text + install)
+    machine.write("/etc/nginx/sites-available/default", NGINX)
+
+
+def create_files(machine: Machine) -> None:
+    machine.write("/var/www/htdocs/index.html", "welcome\n")
+    machine.write("/var/www/htdocs/insert.php", PHP)
+    machine.run("cd /root\n" + example("dfsctl import /www/v1"))
+    machine.run(example("mkdir -m 700 /dfs/ssl"))
+    issue_certificate(machine, 1)
+    for user in MAILBOXES:
+        machine.run(example("/dfs/mail/anna").replace("anna", user))
+    machine.run("install -d -o www-data -g www-data /dfs/db")
+    for name in "shared", *USERS:
+        schema = "PRAGMA journal_mode=WAL; CREATE TABLE rows (key TEXT PRIMARY KEY)"
+        machine.run(f"{AS_WWW} sqlite3 /dfs/db/{name}.db '{schema}'")
+
+
+def start_services(machine: Machine) -> None:
+    machine.run(example("mkdir -p /var/www/shared"))
+    machine.write("/etc/dfsd.conf", 'mount "/srv" {\nsubtree "/www"\nnoexec yes\n}\n', "a")
+    machine.write("/etc/fstab", example("_netdev", "mount_dfs.8"), "a")
+    machine.write("/etc/dfsd.conf", example('hook "certs"'), "a")
+    machine.write("/etc/postfix/main.cf", line("mail_spool_directory"), "a")
+    machine.write("/etc/dovecot/local.conf", line("mail_location"))
+    machine.run(POSTFIX + "\n" + example("postconf"))
+    machine.run("dfsctl reload && systemctl daemon-reload")
+    machine.run(f"systemctl enable --now postfix {SERVICES} clients first-call last-call")
+
+
+def acknowledged(machine: Machine, stream: str) -> list[str]:
+    file = machine.records / stream
+    return re.findall(r"(\w+)\n", file.read_text()) if file.exists() else []
+
+
+def wait_for_progress(machines: list[Machine], streams: tuple[str, ...] = STREAMS) -> None:
+    """Waits until each kind of request succeeds.  The first success may be of an older one."""
+    counts = {(m, stream): len(acknowledged(m, stream)) for m in machines for stream in streams}
+
+    def has_advanced(machine: Machine, stream: str) -> bool:
+        return len(acknowledged(machine, stream)) >= counts[machine, stream] + 2
+
+    for machine, stream in counts:
+        wait_until(f"{machine}: success of {stream}", partial(has_advanced, machine, stream))
+
+
+def settle(machines: list[Machine]) -> None:
+    """Waits until everything works, and does nothing to help."""
+    for machine in machines:
+        machine.wait_for("dfsctl status")
+        for service in SERVICES.split():
+            machine.wait_for(f"systemctl is-active {service}")
+    wait_for_progress(machines)
+
+
+def check_rows(machine: Machine, database: str, keys: list[str]) -> None:
+    query = f"{AS_WWW} sqlite3 -cmd '.timeout 60000' /dfs/db/{database}.db"
+    verdict, *rows = machine.run(query, "PRAGMA integrity_check; SELECT key FROM rows;").split("\n")
+    check(verdict == "ok", f"{database}.db: {verdict}")
+    lost = set(keys) - set(rows)
+    check(not lost, f"{database}.db: {len(lost)} of {len(keys)} committed rows are lost")
+
+
+def check_mail(machines: list[Machine]) -> int:
+    """Every accepted mail arrives.  A delivery that has timed out may be repeated."""
+    accepted = {key for machine in machines for key in acknowledged(machine, "smtp")}
+    missing = set(accepted)
+
+    def has_arrived() -> bool:
+        for machine in machines:
+            bounces = re.findall(r".*status=(?:bounced|expired).*", machine.journal())
+            check(not bounces, f"{machine}: {len(bounces)} mails bounced: {bounces[:1]}")
+        # Dovecot may rename a file during the search.
+        found = machines[0].attempt("grep -rh ^Subject: /dfs/mail/*/new /dfs/mail/*/cur")
+        missing.difference_update(found.stdout.split())
+        return not missing
+
+    wait_until("the arrival of all accepted mail", has_arrived)
+    return len(accepted)
+
+
+def check_promises(machines: list[Machine]) -> str:
+    """Checks all that was acknowledged so far, and returns the totals."""
+    shared = [key for machine in machines for key in acknowledged(machine, "php")]
+    check_rows(machines[0], "shared", shared)
+    rows = len(shared)
+    for machine in machines:
+        keys = acknowledged(machine, "writer")
+        check_rows(machine, machine.name, keys)
+        rows += len(keys)
+    return f"{rows} rows, {check_mail(machines)} mails"
+
+
+def crashes(machines: list[Machine]) -> list[str]:
+    """Returns the messages of systemd, PHP, Dovecot and dfsd about programs that have crashed."""
+    pattern = r".*(?:status=\d+/(?:BUS|SEGV|ABRT)|(?:on|with) signal (?:6|7|11)\b|panicked at).*"
+    found = []
+    for machine in machines:
+        php = (machine.root / "var/log/php8.2-fpm.log").read_text()
+        found += [f"{machine}: {text}" for text in re.findall(pattern, machine.journal() + php)]
+    return found
