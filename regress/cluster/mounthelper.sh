@@ -105,8 +105,8 @@ done
 helper rw,exec,suid,dev demo:/ "$M" || fail "wider is no error"
 # fstab_example N: the options in the Nth example of mount_dfs(8).
 fstab_example() {
-	awk -v n="$1" '/^prod:.* dfs / && ++i == n { print $4 }' \
-	    "$TOP/man/mount_dfs.8"
+	awk -v n="$1" '/^_netdev,/ { $0 = "prod:/www /srv dfs " $0 }
+		/^prod:.* dfs / && ++i == n { print $4 }' "$TOP/man/mount_dfs.8"
 }
 [ -n "$(fstab_example 2)" ] && [ -z "$(fstab_example 3)" ] ||
     fail "no examples in mount_dfs.8"

@@ -67,9 +67,7 @@ def upgrade(machines: list[Machine]) -> None:
 def reboot(machines: list[Machine]) -> None:
     """The leader reboots.  The first call after the start of dfsd works, and so does the last."""
     machine = leader(machines)
-    machine.run("systemctl restart last-call")
     boot_id = machine.run("cat /proc/sys/kernel/random/boot_id")
-    machine.run(f"rm /dfs/www/stopped.{machine}")
     machine.shut_down()
     wait_for_progress([other for other in machines if other is not machine])
     machine.boot()
@@ -77,11 +75,13 @@ def reboot(machines: list[Machine]) -> None:
     check(machine.run(f"cat /dfs/www/stopped.{machine}") == boot_id, "the last call was lost")
 
     journal = machine.journal("--boot=-1", "--output=cat", "_PID=1")
+    check("ordering cycle" not in journal, "systemd has found an ordering cycle")
     for service in SERVICES.split():
         stopped = journal.rfind(f"Stopped {service}.service")
         check(0 <= stopped < journal.rfind("Stopping dfsd.service"), f"{service} outlived dfsd")
     machine.wait_for("systemctl is-active multi-user.target")
-    machine.run("systemctl status first-call srv.mount")
+    machine.run("systemctl status srv.mount")
+    machine.run("systemctl status first-call")
 
 
 def restart(machines: list[Machine]) -> None:

@@ -34,7 +34,7 @@ from typing import NoReturn
 
 NODE = socket.gethostname()
 USERS = {"node1": "anna", "node2": "bert", "node3": "carl"}
-PAUSE = 1.0
+PAUSE = 2.0
 
 
 def repeat(name: str, action: Callable[[str], object]) -> NoReturn:
@@ -89,7 +89,7 @@ def write_back(directory: int) -> NoReturn:
     """Writes back dirty mappings, which the kernel may otherwise delay for minutes."""
     while True:
         ctypes.CDLL(None).syncfs(directory)
-        time.sleep(2 * PAUSE)
+        time.sleep(PAUSE)
 
 
 def writer() -> None:

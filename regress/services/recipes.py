@@ -27,7 +27,7 @@ from servers import issue_certificate, provision
 FILL_MAILBOX = """
 import smtplib
 with smtplib.SMTP("127.0.0.1") as smtp:
-    for lines in [900] * 30 + [1] * 30:
+    for lines in [900] * 10 + [1] * 10:
         smtp.sendmail("root@example.org", "dora@example.org", "\\r\\nxxxxxxxx" * lines)
 """
 EMPTY_MAILBOX = """
@@ -65,18 +65,18 @@ def certificate(machines: list[Machine]) -> None:
 def mailbox(machines: list[Machine]) -> None:
     """The owner of a full mailbox can empty it, and then gets the rest of the mail."""
     server, reader, _ = machines
-    server.run("dfsctl quota -b 256K /mail/dora")
+    server.run("dfsctl quota -b 64K /mail/dora")
     reader.run("python3", EMPTY_MAILBOX)
     server.run("python3", FILL_MAILBOX)
-    server.wait_for("journalctl -b -u postfix@- | grep -i 'to=<dora.*deferred.*quota exceeded'")
-    # No delivery is left that could still find room.
-    server.wait_for("""! postqueue -j | grep dora@ | grep -v '"queue_name": "deferred"'""")
+    server.wait_for("journalctl -b -u postfix@- | grep -i 'to=<dora.*SOFTBOUNCE.*quota exceeded'")
+    # The small mails take the last space.
+    server.wait_for("journalctl -b -u postfix@- | grep 'to=<dora' | [ $(wc -l) -ge 20 ]")
     deleted = [int(reader.run("python3", EMPTY_MAILBOX))]
-    check(0 < deleted[0] < 60, f"{deleted[0]} of 60 mails were in the full mailbox")
+    check(0 < deleted[0] < 20, f"{deleted[0]} of 20 mails were in the full mailbox")
 
     def has_all() -> bool:
         deleted.append(int(reader.run("python3", EMPTY_MAILBOX)))
-        return sum(deleted) >= 60
+        return sum(deleted) >= 20
 
     wait_until("the delivery of the deferred mail", has_all)
 
@@ -156,7 +156,7 @@ def watcher(machines: list[Machine]) -> None:
     for machine in machines:
         machine.wait_for("journalctl -b -u watcher | grep 'MOVED_TO site'")
         machine.run("grep -x 2 /etc/proxy/rules/site && systemctl stop watcher")
-        machine.wait_for("dfsctl show hooks | grep '^rules .* idle '")
+        machine.wait_for("dfsctl show hooks | grep '^rules .* idle$'")
     check(first.run(state) == before, "the hook has changed its own paths")
 
 

@@ -164,7 +164,7 @@ def create_files(machine: Machine) -> None:
 def start_services(machine: Machine) -> None:
     machine.run(example("mkdir -p /var/www/shared"))
     machine.write("/etc/dfsd.conf", 'mount "/srv" {\nsubtree "/www"\nnoexec yes\n}\n', "a")
-    machine.write("/etc/fstab", example("_netdev", "mount_dfs.8"), "a")
+    machine.write("/etc/fstab", "prod:/www /srv dfs " + example("_netdev", "mount_dfs.8"), "a")
     machine.write("/etc/dfsd.conf", example('hook "certs"'), "a")
     machine.write("/etc/postfix/main.cf", line("mail_spool_directory"), "a")
     machine.write("/etc/dovecot/local.conf", line("mail_location"))
@@ -208,13 +208,13 @@ def check_rows(machine: Machine, database: str, keys: list[str]) -> None:
 
 def check_mail(machines: list[Machine]) -> int:
     """Every accepted mail arrives.  A delivery that has timed out may be repeated."""
+    for machine in machines:
+        bounces = re.findall(r"(?m)^.*status=(?:bounced|expired).*", machine.journal())
+        check(not bounces, f"{machine}: {len(bounces)} mails bounced: {bounces[:1]}")
     accepted = {key for machine in machines for key in acknowledged(machine, "smtp")}
     missing = set(accepted)
 
     def has_arrived() -> bool:
-        for machine in machines:
-            bounces = re.findall(r".*status=(?:bounced|expired).*", machine.journal())
-            check(not bounces, f"{machine}: {len(bounces)} mails bounced: {bounces[:1]}")
         # Dovecot may rename a file during the search.
         found = machines[0].attempt("grep -rh ^Subject: /dfs/mail/*/new /dfs/mail/*/cur")
         missing.difference_update(found.stdout.split())
@@ -238,9 +238,10 @@ def check_promises(machines: list[Machine]) -> str:
 
 def crashes(machines: list[Machine]) -> list[str]:
     """Returns the messages of systemd, PHP, Dovecot and dfsd about programs that have crashed."""
-    pattern = r".*(?:status=\d+/(?:BUS|SEGV|ABRT)|(?:on|with) signal (?:6|7|11)\b|panicked at).*"
+    crash = re.compile(r"status=\d+/(BUS|SEGV|ABRT)|(on|with) signal (6|7|11)\b|panicked at")
     found = []
     for machine in machines:
         php = (machine.root / "var/log/php8.2-fpm.log").read_text()
-        found += [f"{machine}: {text}" for text in re.findall(pattern, machine.journal() + php)]
+        lines = (machine.journal() + php).splitlines()
+        found += [f"{machine}: {text}" for text in lines if crash.search(text)]
     return found
