@@ -27,12 +27,8 @@ LONG = 40
 
 
 def leader(machines: list[Machine]) -> Machine:
-    def leading() -> list[Machine]:
-        return [m for m in machines if m.succeeds("dfsctl show metrics | grep -x 'dfsd_leader 1'")]
-
-    found: list[Machine] = []
-    wait_until("a leader", lambda: found.extend(leading()) or found)
-    return found[0]
+    leads = "dfsctl show metrics | grep -x 'dfsd_leader 1'"
+    return wait_until("a leader", lambda: next((m for m in machines if m.succeeds(leads)), None))
 
 
 def invocations(machine: Machine) -> dict[str, str]:
@@ -69,12 +65,14 @@ def reboot(machines: list[Machine]) -> None:
     machine = leader(machines)
     boot_id = machine.run("cat /proc/sys/kernel/random/boot_id")
     machine.shut_down()
-    wait_for_progress([other for other in machines if other is not machine])
-    machine.boot()
+    try:
+        wait_for_progress([other for other in machines if other is not machine])
+    finally:
+        machine.boot()
     settle(machines)
     check(machine.run(f"cat /dfs/www/stopped.{machine}") == boot_id, "the last call was lost")
 
-    journal = machine.journal("--boot=-1", "--output=cat", "_PID=1")
+    journal = machine.journal(f"--boot={boot_id.strip()}", "--identifier=systemd")
     check("ordering cycle" not in journal, "systemd has found an ordering cycle")
     for service in SERVICES.split():
         stopped = journal.rfind(f"Stopped {service}.service")

@@ -34,7 +34,9 @@ from typing import NoReturn
 
 NODE = socket.gethostname()
 USERS = {"node1": "anna", "node2": "bert", "node3": "carl"}
+# Seconds between requests.  Mail is accepted faster than a slow machine can deliver it.
 PAUSE = 2.0
+MAIL_PAUSE = 5.0
 
 
 def repeat(name: str, action: Callable[[str], object]) -> NoReturn:
@@ -48,7 +50,7 @@ def repeat(name: str, action: Callable[[str], object]) -> NoReturn:
         else:
             with open(f"/records/{name}", "a") as file:
                 file.write(key + "\n")
-        time.sleep(PAUSE)
+        time.sleep(MAIL_PAUSE if name == "smtp" else PAUSE)
 
 
 def fetch(path: str, expected: str) -> None:

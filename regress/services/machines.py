@@ -21,6 +21,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import TypeVar
 
 from image import ROOT, Failure, quietly
 
@@ -28,6 +29,7 @@ from image import ROOT, Failure, quietly
 LIMIT = int(os.environ.get("LIMIT", "180"))
 WORK = Path("/run/services")
 BRIDGE = "br0"
+T = TypeVar("T")
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root", "LC_ALL": "C.UTF-8"}
 
 
@@ -36,11 +38,12 @@ def check(condition: object, message: str) -> None:
         raise Failure(message)
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
+def wait_until(what: str, condition: Callable[[], T | None]) -> T:
     deadline = time.monotonic() + LIMIT
-    while not condition():
+    while not (result := condition()):
         check(time.monotonic() < deadline, f"{what}: not within {LIMIT} s")
-        time.sleep(0.5)
+        time.sleep(1)
+    return result
 
 
 def make_network() -> None:
