@@ -14,6 +14,7 @@
 """The faults that the services must outlast.  The load runs during all of them."""
 
 import time
+import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
@@ -72,7 +73,7 @@ def reboot(machines: list[Machine]) -> None:
     settle(machines)
     check(machine.run(f"cat /dfs/www/stopped.{machine}") == boot_id, "the last call was lost")
 
-    journal = machine.journal(f"--boot={boot_id.strip()}", "--identifier=systemd")
+    journal = machine.journal(f"_BOOT_ID={uuid.UUID(boot_id.strip()).hex}", "--identifier=systemd")
     check("ordering cycle" not in journal, "systemd has found an ordering cycle")
     for service in SERVICES.split():
         stopped = journal.rfind(f"Stopped {service}.service")

@@ -19,6 +19,7 @@ import subprocess
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
@@ -221,3 +222,8 @@ class Machine:
         command = ["journalctl", "-q", "--directory", f"{self.root}/var/log/journal", *options]
         done = subprocess.run(command, capture_output=True, errors="replace", check=True)
         return done.stdout
+
+
+def on_all(machines: list[Machine], action: Callable[[Machine], object]) -> None:
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(action, machines))

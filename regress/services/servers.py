@@ -20,7 +20,7 @@ from pathlib import Path
 
 from image import quietly
 from load import USERS
-from machines import WORK, Machine, check, wait_until
+from machines import WORK, Machine, check, on_all, wait_until
 from manual import example, line
 
 GIVEN = WORK / "given"
@@ -122,8 +122,7 @@ def provision(machine: Machine, first: Machine) -> None:
 
 def form_cluster(machines: list[Machine], package: str) -> None:
     first, *others = machines
-    for machine in machines:
-        install_dfsd(machine, package)
+    on_all(machines, partial(install_dfsd, package=package))
     provision(first, first)
     for machine in others:
         token = first.run("dfsctl token").strip()
