@@ -115,17 +115,19 @@ def late_peers(machines: list[Machine]) -> None:
 
 
 def outage(machines: list[Machine]) -> None:
-    """The leader is cut off, and later the switch fails."""
-    with without_restarts(machines):
-        cut = leader(machines)
-        with cut.cut_off():
-            time.sleep(SHORT)
-            wait_for_progress([machine for machine in machines if machine is not cut])
-        settle(machines)
-        with ExitStack() as stack:
-            for machine in machines:
-                stack.enter_context(machine.cut_off())
-            time.sleep(LONG)
+    """The switch fails."""
+    with without_restarts(machines), ExitStack() as stack:
+        for machine in machines:
+            stack.enter_context(machine.cut_off())
+        time.sleep(SHORT)
+
+
+def partition(machines: list[Machine]) -> None:
+    """The leader is cut off until its calls time out, and the other nodes carry on."""
+    cut = leader(machines)
+    with cut.cut_off():
+        time.sleep(LONG)
+        wait_for_progress([machine for machine in machines if machine is not cut])
 
 
 def pause(machines: list[Machine]) -> None:

@@ -37,6 +37,8 @@ USERS = {"node1": "anna", "node2": "bert", "node3": "carl"}
 # Seconds between requests.  Mail is accepted faster than a slow machine can deliver it.
 PAUSE = 2.0
 MAIL_PAUSE = 5.0
+# The default, less a margin for the granularity of timers.
+MOUNT_TIMEOUT = 29.0
 
 
 def repeat(name: str, action: Callable[[str], object]) -> NoReturn:
@@ -98,7 +100,18 @@ def writer() -> None:
     directory = os.open("/dfs/db", os.O_RDONLY)
     threading.Thread(target=write_back, args=(directory,), daemon=True).start()
     database = sqlite3.connect(f"/dfs/db/{NODE}.db", isolation_level=None)
-    repeat("writer", lambda key: database.execute("INSERT INTO rows VALUES (?)", (key,)))
+
+    def insert(key: str) -> None:
+        start = time.monotonic()
+        try:
+            database.execute("INSERT INTO rows VALUES (?)", (key,))
+        except sqlite3.Error as error:
+            # A transaction that times out fails its connection.  The drop-in restarts the service.
+            if time.monotonic() - start >= MOUNT_TIMEOUT:
+                sys.exit(f"writer: timed out: {error!r}")
+            raise
+
+    repeat("writer", insert)
 
 
 if __name__ == "__main__":

@@ -194,7 +194,7 @@ def provisioning(machines: list[Machine]) -> None:
 
 
 def purge(machines: list[Machine]) -> None:
-    """A purge leaves no immutable mount point, and the drop-in does not outlast it."""
+    """A purge leaves no immutable mount point, and a service can start without its drop-in."""
     machine = machines[2]
     machine.run("dpkg --purge dfsd")
     machine.run("[ ! -e /dfs ] && rmdir /var/www/shared")
