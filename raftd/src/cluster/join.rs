@@ -259,6 +259,15 @@ pub async fn join(
     warnings: &mut Vec<String>,
 ) -> Result<(), String> {
     let store = &consensus.store;
+    let is_alone = conf.peers.is_empty() && consensus.peers.members().is_empty();
+    if is_alone && consensus.id() != NO_NODE_ID {
+        return Err(format!(
+            "this node has a cluster {} of its own, and only the first node needs dfsctl init: \
+             to discard its files and join, stop dfsd, move {} away, and start dfsd",
+            consensus.peers.me.cluster,
+            store.dir().display()
+        ));
+    }
     check_unused(consensus, conf)?;
     let token = Token::parse(token).ok_or("not a token, or an incomplete one")?;
 
@@ -279,11 +288,17 @@ pub async fn join(
         fit::check_witness_log(store, conf)?;
     }
     let reply = request_join(consensus, conf, &token, role, force).await;
-    let hint = match token.addr.ip().is_loopback() {
-        true => ": if the issuer is another machine, correct its address with dfsctl address there",
-        false => "",
+    let hint = |e: &io::Error| match e.kind() {
+        _ if token.addr.ip().is_loopback() => {
+            ": if the issuer is another machine, correct its address with dfsctl address there"
+        }
+        io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable => {
+            ": allow that TCP port between all nodes"
+        }
+        _ => "",
     };
-    let (joined, more) = reply.map_err(|e| format!("{}: {}{hint}", token.addr, reason(&e)))??;
+    let describe = |e| format!("{}: {}{}", token.addr, reason(&e), hint(&e));
+    let (joined, more) = reply.map_err(describe)??;
     warnings.extend(more);
     let done = block_in_place(|| {
         pin_members(store, &joined)?;
