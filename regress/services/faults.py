@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from machines import Machine, check, wait_until
-from servers import AS_WWW, SERVICES, add_drop_in, settle, wait_for_progress
+from servers import AS_WWW, PREVIOUS_RUNS, SERVICES, add_drop_in, settle, wait_for_progress
 
 # Longer than the lock lease and the time after which calls fail without a quorum.
 SHORT = 15
@@ -28,7 +28,7 @@ LONG = 40
 
 
 def leader(machines: list[Machine]) -> Machine:
-    leads = "dfsctl show metrics | grep -x 'dfsd_leader 1'"
+    leads = "dfsctl show metrics | grep '^dfsd_role.*leader.* 1$'"
     return wait_until("a leader", lambda: next((m for m in machines if m.succeeds(leads)), None))
 
 
@@ -59,6 +59,7 @@ def upgrade(machines: list[Machine]) -> None:
             settle(machines)
         for machine in machines:
             machine.wait_for("dfsctl status >/run/status; ! head -n 1 /run/status | grep version")
+        PREVIOUS_RUNS.unlink()
 
 
 def reboot(machines: list[Machine]) -> None:

@@ -24,6 +24,8 @@ from machines import WORK, Machine, check, on_all, wait_until
 from manual import example, line
 
 GIVEN = WORK / "given"
+# Release 0.2.0 deadlocks if several mounts write one database, so then each node has its own.
+PREVIOUS_RUNS = GIVEN / "previous-runs"
 DAEMONS = "nginx php8.2-fpm postfix@- dovecot"
 SERVICES = f"{DAEMONS} writer"
 STREAMS = ("page", "php", "smtp", "imap", "writer")
@@ -33,7 +35,8 @@ AS_WWW = "setpriv --reuid=www-data --regid=www-data --clear-groups"
 LIVE = "/dfs/ssl/live/example.org"
 
 PHP = """<?php
-$db = new PDO("sqlite:/dfs/db/shared.db");
+$name = file_exists("/given/previous-runs") ? "php-" . gethostname() : "shared";
+$db = new PDO("sqlite:/dfs/db/$name.db");
 $db->prepare("INSERT INTO rows VALUES (?)")->execute([$_GET["key"]]);
 echo $_GET["key"];
 """
@@ -155,7 +158,7 @@ def create_files(machine: Machine) -> None:
     for user in MAILBOXES:
         machine.run(example("/dfs/mail/anna").replace("anna", user))
     machine.run("install -d -o www-data -g www-data /dfs/db")
-    for name in "shared", *USERS:
+    for name in "shared", *USERS, *(f"php-{node}" for node in USERS):
         schema = "PRAGMA journal_mode=WAL; CREATE TABLE rows (key TEXT PRIMARY KEY)"
         machine.run(f"{AS_WWW} sqlite3 /dfs/db/{name}.db '{schema}'")
 
@@ -197,12 +200,18 @@ def settle(machines: list[Machine]) -> None:
     wait_for_progress(machines)
 
 
-def check_rows(machine: Machine, database: str, keys: list[str]) -> None:
+def read_rows(machine: Machine, database: str) -> set[str]:
     query = f"{AS_WWW} sqlite3 -cmd '.timeout 60000' /dfs/db/{database}.db"
     verdict, *rows = machine.run(query, "PRAGMA integrity_check; SELECT key FROM rows;").split("\n")
     check(verdict == "ok", f"{database}.db: {verdict}")
-    lost = set(keys) - set(rows)
-    check(not lost, f"{database}.db: {len(lost)} of {len(keys)} committed rows are lost")
+    return set(rows)
+
+
+def check_rows(machine: Machine, stream: str, *databases: str) -> int:
+    keys = acknowledged(machine, stream)
+    lost = set(keys).difference(*(read_rows(machine, database) for database in databases))
+    check(not lost, f"{machine}: {stream}: {len(lost)} of {len(keys)} committed rows are lost")
+    return len(keys)
 
 
 def check_mail(machines: list[Machine]) -> int:
@@ -225,13 +234,10 @@ def check_mail(machines: list[Machine]) -> int:
 
 def check_promises(machines: list[Machine]) -> str:
     """Checks all that was acknowledged so far, and returns the totals."""
-    shared = [key for machine in machines for key in acknowledged(machine, "php")]
-    check_rows(machines[0], "shared", shared)
-    rows = len(shared)
+    rows = 0
     for machine in machines:
-        keys = acknowledged(machine, "writer")
-        check_rows(machine, machine.name, keys)
-        rows += len(keys)
+        rows += check_rows(machine, "php", "shared", f"php-{machine}")
+        rows += check_rows(machine, "writer", machine.name)
     return f"{rows} rows, {check_mail(machines)} mails"
 
 
