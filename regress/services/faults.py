@@ -19,7 +19,14 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from machines import Machine, check, wait_until
-from servers import AS_WWW, PREVIOUS_RUNS, SERVICES, add_drop_in, settle, wait_for_progress
+from servers import (
+    AS_WWW,
+    PREVIOUS_RUNS,
+    SERVICES,
+    add_drop_in,
+    settle,
+    wait_for_progress,
+)
 
 # Longer than the lock lease and the time after which calls fail without a quorum.
 SHORT = 15
