@@ -26,7 +26,7 @@
 use super::effects::{Change, Outcome, Verdict};
 use super::execution::Execution;
 use super::op::Origin;
-use super::{capacity, lock, superblock};
+use super::{capacity, superblock};
 use crate::meta::schema::{key, key2, ABSENT, EVICTED, INO_RANGE, REPLY, SESSION};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{NodeId, SessionId};
@@ -208,9 +208,7 @@ impl Execution<'_, '_> {
         record.fenced = true;
         put(self.tx, id, &record)?;
         self.revoke(id)?;
-        if lock::is_lapsed(self.tx, id)? {
-            self.expire_locks(id)?;
-        }
+        self.expire_if_lapsed(id)?;
         self.tx
             .save(&key(EVICTED, id.0), &record.node, "eviction")?;
         self.sup.capacity = capacity::minimum(self.tx)?;

@@ -26,7 +26,19 @@ import subprocess
 
 import restarts
 from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all, must_wait
-from nodes import CLUSTER, LIMIT, A, B, C, check, eventually, fails, libc, processes, same
+from nodes import (
+    CLUSTER,
+    LIMIT,
+    A,
+    B,
+    C,
+    check,
+    eventually,
+    fails,
+    libc,
+    processes,
+    same,
+)
 
 BUSY, IOERR = "database is locked", "disk I/O error"
 numbers = itertools.count()

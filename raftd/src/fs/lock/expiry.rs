@@ -179,6 +179,13 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    pub(in crate::fs) fn expire_if_lapsed(&mut self, session: SessionId) -> MetaResult<()> {
+        match is_lapsed(self.tx, session)? {
+            true => self.expire_locks(session),
+            false => Ok(()),
+        }
+    }
+
     pub(in crate::fs) fn expire_locks(&mut self, session: SessionId) -> MetaResult<()> {
         self.expire(session, inodes(self.tx, session, None)?)
     }
