@@ -234,8 +234,9 @@ fn the_parent_looks_up_no_path_without_a_server() {
     for (program, line) in [("fused", "serving"), ("raftd", "ready")] {
         wait_for_standbys(&dfsd);
         let pid = one(dfsd.children(program));
-        // The parent kills other children itself, at any later time.
+        // The signal may be merged with that of another child.
         deaths.push(format!("CLD_KILLED, si_pid={pid},"));
+        deaths.push(format!("\"lost child: {program} "));
         kill(pid, "KILL");
         dfsd.wait_for("lost child");
         dfsd.wait_for(line);
