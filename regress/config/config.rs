@@ -293,7 +293,7 @@ fn verbose_warns() {
         good("peer 127.0.1.1 { id 4 }\npeer 192.0.2.5 { id 5 }\n"),
     );
     let local = "warning: peer 4: other nodes cannot reach 127.0.1.1\n";
-    assert!(stderr(&dir.dfsd(["-n", "-f", "dfsd.conf"])).contains(local));
+    assert!(stderr(&dir.dfsd(["-n", "-v", "-f", "dfsd.conf"])).contains(local));
 
     dir.put("dfsd.conf", "cluster a\nnode 1\npeer ::1 { id 1 }\n");
     assert!(!stderr(&dir.dfsd(["-n", "-v", "-f", "dfsd.conf"])).contains("warning"));

@@ -19,7 +19,7 @@ use super::print;
 use common::conf::{self, Conf, Group, Mount, Peer, Source, DEFAULTS};
 use common::fs::NodeId;
 use common::hook::Hook;
-use common::{log, log_warnx};
+use common::log_warnx;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -210,7 +210,7 @@ fn check_paths(p: &mut Parser, draft: &Draft) -> (PathBuf, PathBuf) {
 /// Logs settings that are valid but probably unintended.
 pub fn warn(conf: &Conf) {
     let voters = conf.peers.len();
-    if voters > 0 && voters.is_multiple_of(2) && log::log_verbose() {
+    if voters > 0 && voters.is_multiple_of(2) {
         let odd = voters - 1;
         log_warnx!("warning: {voters} voters tolerate no more failures than {odd}");
     }

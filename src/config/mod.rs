@@ -53,7 +53,9 @@ pub fn load(path: &Path, macros: &[(String, String)]) -> Result<Conf, String> {
     }
     let conf = conf.ok_or_else(|| parser.errors.first().cloned().unwrap_or_default())?;
     hook::warn(&conf);
-    check::warn(&conf);
+    if log::log_verbose() {
+        check::warn(&conf);
+    }
     Ok(conf)
 }
 
