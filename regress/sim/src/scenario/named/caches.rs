@@ -306,7 +306,7 @@ fn cache_slow_holder_delays_one_change() {
     });
 }
 
-/// The same behind a distant leader, which postpones the waiting change.
+/// A distant leader postpones a change that waits for a slow holder, so other changes go on.
 fn cache_slow_holder_and_distant_leader() {
     each_change(|test, change, [leader, writer, other]| {
         test.add_distance(writer);
