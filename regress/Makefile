@@ -68,6 +68,7 @@ thorough: setup
 	OPS=3000 sh cluster/storms.sh
 	ROUNDS=300 sh cluster/seen.sh
 	CHANGES=50000 sh cluster/python cluster/programs/gates.py
+	TRANSACTIONS=10000 LIMIT=300 sh cluster/python cluster/programs/sqliteload.py
 	RTT=20 URING=yes setpriv --bounding-set -sys_ptrace sh cluster/paths.sh
 	DELAYS="0 20" URING=yes setpriv --bounding-set -sys_ptrace sh cluster/conform.sh
 	FILES=300000 sh cluster/away.sh

@@ -33,7 +33,14 @@ impl LockRange {
     /// The byte that a mount locks, shared, while it executes the file.
     pub const EXEC: LockRange = LockRange::new(u64::MAX, u64::MAX);
     /// The bytes of an SQLite write-ahead log that a mount locks while it uses the database.
-    pub const WAL: LockRange = LockRange::new(u64::MAX - 3, u64::MAX - 2);
+    pub const WAL: LockRange = LockRange::new(u64::MAX - 4, u64::MAX - 2);
+    /// The part of `WAL` that it keeps until it closes the log.  Release 0.2.0 does not lock it.
+    pub const WAL_USER: LockRange = LockRange::new(u64::MAX - 4, u64::MAX - 4);
+    /// The part that it gives up when another mount waits for it.
+    pub const WAL_GUARD: LockRange = LockRange::new(u64::MAX - 3, u64::MAX - 2);
+    /// The bytes that SQLite itself locks in a database, and in the index of its log.
+    pub const SQLITE_DATABASE: LockRange = LockRange::new(1 << 30, (1 << 30) + 511);
+    pub const SQLITE_INDEX: LockRange = LockRange::new(120, 128);
     pub const ALL: LockRange = LockRange::new(0, u64::MAX);
 
     pub const fn new(start: u64, end: u64) -> LockRange {
@@ -54,6 +61,10 @@ impl LockRange {
 
     pub fn overlaps(&self, other: &LockRange) -> bool {
         self.start <= other.end && other.start <= self.end
+    }
+
+    pub fn is_within(&self, other: &LockRange) -> bool {
+        other.start <= self.start && self.end <= other.end
     }
 
     /// Whether the two ranges overlap or are adjacent.

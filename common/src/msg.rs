@@ -550,6 +550,8 @@ pub enum RaftdToFused {
         access: Vec<Range<u64>>,
         number: u64,
     },
+    /// Another mount waits for a lock of this kind on `LockRange::WAL_GUARD`.
+    RecallGuard { ino: InodeNo, wanted: LockKind },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -652,6 +654,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::MeasureLoad { .. } => "IMSG_MEASURE_LOAD",
     RaftdToFused::CacheLease { .. } => "IMSG_FS_CACHE_LEASE",
     RaftdToFused::Recall { .. } => "IMSG_FS_RECALL",
+    RaftdToFused::RecallGuard { .. } => "IMSG_FS_RECALL_GUARD",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -159,9 +159,7 @@ def create_files(machine: Machine) -> None:
         machine.run(example("/dfs/mail/anna").replace("anna", user))
     machine.run("install -d -o www-data -g www-data /dfs/db")
     for name in "shared", *USERS, *(f"php-{node}" for node in USERS):
-        # In WAL mode, writers on two mounts can block each other.
-        mode = "DELETE" if name == "shared" else "WAL"
-        schema = f"PRAGMA journal_mode={mode}; CREATE TABLE rows (key TEXT PRIMARY KEY)"
+        schema = "PRAGMA journal_mode=WAL; CREATE TABLE rows (key TEXT PRIMARY KEY)"
         machine.run(f"{AS_WWW} sqlite3 /dfs/db/{name}.db '{schema}'")
 
 

@@ -18,6 +18,7 @@ use super::inode_set::InodeSet;
 use super::op::Identity;
 use common::ctl::MemberRole;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId, Time};
+use common::lock::LockKind;
 use common::transaction::Abort;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -201,6 +202,12 @@ pub enum Change {
         session: SessionId,
         ticket: u64,
         result: Result<u64, FsError>,
+    },
+    /// A request of this kind waits for the SQLite guard that a mount of a session holds.
+    GuardWanted {
+        holder: (SessionId, u64),
+        ino: InodeNo,
+        wanted: LockKind,
     },
     /// A usage counter was found to be wrong.
     Miscounted,

@@ -18,6 +18,9 @@
 //! new lock replaces what it covers.  A request waits only for held locks, not for earlier waiters.
 //! After an unlock, the waiters that no longer conflict are granted in order of arrival.
 //!
+//! The guard of an SQLite database (`LockRange::WAL`) differs, so that mounts take turns: a request
+//! also waits for earlier ones, and the holders are asked to give the guard up.
+//!
 //! Each grant has a fencing number, the log index of the entry that made it.  Of two conflicting
 //! locks, the later one has the higher number.
 
@@ -82,6 +85,10 @@ impl Lock {
         }
     }
 
+    fn is_guard(&self) -> bool {
+        self.range.is_within(&LockRange::WAL)
+    }
+
     fn conflicts(&self, other: &Lock) -> bool {
         self.owner != other.owner
             && self.range.overlaps(&other.range)
@@ -121,6 +128,27 @@ impl InodeLocks {
         self.held.iter().find(|held| held.conflicts(lock))
     }
 
+    fn holds(&self, owner: LockOwner, range: LockRange) -> bool {
+        (self.held.iter()).any(|held| held.owner == owner && held.range.overlaps(&range))
+    }
+
+    /// Whether `lock` must wait, behind `earlier` requests.  Those may be waiting for its owner.
+    fn is_blocked(&self, lock: &Lock, earlier: usize) -> bool {
+        let is_queued = lock.is_guard() && !self.holds(lock.owner, LockRange::WAL_GUARD);
+        let mut earlier = self.waiting.iter().take(earlier);
+        self.conflict(lock).is_some() || is_queued && earlier.any(|it| it.conflicts(lock))
+    }
+
+    /// The holders of a guard that can give it up, each with the first request that it blocks.
+    fn wanted_guards(&self) -> impl Iterator<Item = (LockOwner, LockKind)> + '_ {
+        let guards = self.held.iter().filter(|held| held.is_guard());
+        let guards = guards.filter(|held| self.holds(held.owner, LockRange::WAL_USER));
+        guards.filter_map(|held| {
+            let waiter = self.waiting.iter().find(|waiter| waiter.conflicts(held))?;
+            Some((held.owner, waiter.kind))
+        })
+    }
+
     /// Unlocks `range` for `owner`, splitting a lock that extends beyond it.  Its parts come last.
     fn remove_range(&mut self, owner: LockOwner, range: &LockRange) {
         let mut rest = Vec::new();
@@ -152,10 +180,10 @@ impl InodeLocks {
         self.held.push(lock);
     }
 
-    /// Removes and returns the first waiter that conflicts with no held lock.
+    /// Removes and returns the first waiter that is not blocked.
     fn pop_grantable(&mut self) -> Option<Lock> {
-        let is_grantable = |waiter| self.conflict(waiter).is_none();
-        let at = self.waiting.iter().position(is_grantable)?;
+        let mut waiting = self.waiting.iter().enumerate();
+        let at = waiting.position(|(at, waiter)| !self.is_blocked(waiter, at))?;
         Some(self.waiting.remove(at))
     }
 
@@ -312,7 +340,7 @@ impl Execution<'_, '_> {
         }
         let lapsed = lapsed_rivals(self.tx, &before, &lock)?;
         before.held.retain(|it| !lapsed.contains(&it.owner.session));
-        let must_wait = before.conflict(&lock).is_some();
+        let must_wait = before.is_blocked(&lock, if wait { usize::MAX } else { 0 });
         if must_wait && !wait {
             return Err(FsError::WouldBlock.into());
         }
@@ -360,6 +388,9 @@ impl Execution<'_, '_> {
         let mut locks = before.clone();
         let at = locks.waiting.iter().position(|w| w.index == ticket);
         let waiter = locks.waiting.remove(at.ok_or(FsError::NotFound)?);
+        if waiter.is_guard() {
+            self.grant(&mut locks);
+        }
         self.put_locks(ino, &before, &locks)?;
         self.wake(&waiter, Err(FsError::Io));
         Ok(Reply::Done)
@@ -450,6 +481,13 @@ impl Execution<'_, '_> {
         }
         for key in is.difference(&was) {
             self.tx.put(key, ino.0.to_be_bytes().to_vec());
+        }
+        for (LockOwner { session, mount, .. }, wanted) in now.wanted_guards() {
+            self.notify(Change::GuardWanted {
+                holder: (session, mount),
+                ino,
+                wanted,
+            });
         }
         let uids = now.uids();
         lock_limit::update(self.tx, &before.uids(), &uids)?;

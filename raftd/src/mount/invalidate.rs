@@ -206,6 +206,15 @@ impl Client {
                     }
                 }
             }
+            &Change::GuardWanted {
+                holder: (session, mount),
+                ino,
+                wanted,
+            } if mount == self.locker && self.mounts.proposer.session() == Some(session) => {
+                if let Some(ino) = self.to_local_ino(ino) {
+                    (self.control).queue(&RaftdToFused::RecallGuard { ino, wanted });
+                }
+            }
             Change::Spilled { ino } => self.owe_backing(*ino),
             Change::BackingReplaced { ino, file } => self.revoke_backing(*ino, *file),
             Change::Orphan { ino } if self.root() == Some(*ino) => {

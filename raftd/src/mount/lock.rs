@@ -19,6 +19,7 @@
 
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::{sleep, Instant};
+use crate::fs::lock::LAPSE_SINCE;
 use crate::fs::op::LockRequest;
 use crate::session::locks::{OnLoss, Requester};
 use common::fs::{FsError, InodeNo, ReqId};
@@ -124,6 +125,9 @@ impl Client {
                     let done = Box::new(move |index, result: Result<u64, FsError>| {
                         client.reply(id, index, result.map(|_| FsRep::Done));
                     });
+                    // Mounts of 0.2.0 would use the index of one that has given up its guard.
+                    let has_turns = self.mounts.store.cluster_version() >= LAPSE_SINCE;
+                    let wait = wait && (has_turns || !range.is_within(&LockRange::WAL));
                     let may_downgrade =
                         kind == LockKind::Shared && locks.is_holder(self.locker, ino, owner);
                     let _turn = self.take_turn(may_downgrade).await?;

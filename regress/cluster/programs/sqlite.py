@@ -20,12 +20,13 @@ import errno
 import itertools
 import mmap
 import os
+import select
 import signal
 import sqlite3
 import subprocess
 
 import restarts
-from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all, must_wait
+from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all, must_wait, waiters
 from nodes import (
     CLUSTER,
     LIMIT,
@@ -127,49 +128,113 @@ def create(mount, name):
 
 
 def must_refuse(mount, name):
-    """Probes once; SQLite would repeat that for 20 seconds."""
+    """Tries to join once; SQLite would repeat that for half a minute."""
     wal, shm = (Locker(f"{mount}/db/{name}-{suffix}") for suffix in ("wal", "shm"))
-    shm.must("test", "ex", 128, 1, want="ex 128 1 0")
     shm.must("lock", "sh", 128, 1, want="EAGAIN")
     shm.end()
     wal.end()
 
 
+def insert_when_free(client):
+    """A mount that has just waited in vain does not wait again."""
+    eventually(lambda: client.do("sql", "begin immediate") == "ok")
+    client.insert().must("sql", "commit")
+    return client
+
+
 os.mkdir(f"{A}/db")
 os.chmod(f"{A}/db", 0o777)
 
-# A writer excludes other mounts until its last connection is closed.
+# A transaction that writes excludes other mounts until it ends.
 first = create(A, "turns")
 first.must("replace")
+first.must("sql", "begin immediate")
 must_refuse(f"{CLUSTER}/second", "turns")
 faults = [lambda: ctl("kill", "-r", 1), lambda: subprocess.run(dfsctl(1, "restart"), check=True)]
-for fault in faults + [lambda: ctl("kill", "-f", 1)] * TAKES_OVER:
+faults += [lambda: ctl("kill", "-f", 1)] * TAKES_OVER
+for fault in faults:
     fault()
     first.verify()
     must_refuse(B, "turns")
     first.insert()
 second = Client(B, "turns")
 second.ask("sql", "select count(*) from t")
+eventually(lambda: waiters(1))
 first.insert()
 check(second.is_silent(), "does not wait")
-first.close()
+first.must("sql", "commit")
 same(second.answer(), str(len(second.rows)))
-second.insert().end()
 
-# Readers share a database, read-only ones even with the log of a killed writer.
-readers = [Client(mount, "turns", "ro").verify() for mount in (A, B, C)]
+# Connections that stay open take turns, whichever mount has restarted since its last turn.
+for fault in faults:
+    insert_when_free(second)
+    fault()
+    insert_when_free(first.verify())
+    fault()
+    second.verify()
+first.close()
+insert_when_free(second).end()
+
+# Readers share a database, also with the log of a killed writer and without write access.
+readers = [Client(mount, "turns", "ro").verify() for mount in (A, B)]
+readers.append(Client(C, "turns", "ro&readonly_shm=1").verify())
 for reader in readers:
     reader.close()
-Client(C, "turns").verify().close()
-readers = [Client(mount, "turns").verify() for mount in (A, B, C)]
+readers = [Client(mount, "turns") for mount in (A, B, C)]
+for reader in readers:
+    reader.must("sql", "begin")
+    reader.verify()
 # A write to the log needs the guard, whichever locks have preceded it.
 log = Locker(f"{A}/db/turns-wal")
 log.must("write", "frame", want="EIO")
 log.end()
-while len(readers) > 1:
-    readers[0].insert(want=BUSY)
-    readers.pop().close()
-readers[0].insert().verify().close()
+readers[0].insert(want=BUSY)
+for reader in readers:
+    reader.verify().must("sql", "commit")
+for reader in readers:
+    insert_when_free(reader)
+
+# The last connection checkpoints the rows that it has not seen, and removes the log.
+for reader in reversed(readers):
+    reader.close()
+eventually(lambda: not os.path.exists(f"{A}/db/turns-wal"))
+Client(C, "turns").verify().close()
+
+# Of two readers that both begin to write, one is refused at once and the other succeeds.
+rivals = [Client(mount, "turns") for mount in (A, B)]
+for rival in rivals:
+    rival.must("sql", "begin")
+    rival.verify()
+for rival in rivals:
+    rival.ask("sql", "update t set data = 0")
+for _ in rivals:
+    ready = select.select([rival.answer_r for rival in rivals], [], [], LIMIT)[0]
+    rival = next(rival for rival in rivals if rival.answer_r in ready)
+    same(rival.answer(), BUSY if len(rivals) > 1 else "ok")
+    rival.must("sql", "commit")
+    rivals = [other for other in rivals if other is not rival]
+end_all()
+
+# Idle connections drop their cached pages although the log is empty before and after a change.
+idle = [Client(A, "turns").verify() for _ in range(2)]
+for _ in range(2):
+    writer = Client(B, "turns").insert()
+    writer.must("sql", "pragma wal_checkpoint(truncate)", want="0")
+    writer.end()
+    for client in idle:
+        client.verify()
+
+# The log is reused after a checkpoint, even if no mount writes twice in a row.
+writers = [Client(mount, "turns") for mount in (B, C)]
+for writer in writers:
+    writer.must("sql", "pragma wal_autocheckpoint=10", want="10")
+for writer in writers * 15:
+    writer.insert()
+with open(f"{C}/db/turns-wal", "rb") as log:
+    frames = len(log.read()) // 4096
+check(frames < 20, frames)
+idle[0].verify()
+end_all()
 
 
 # Processes on one mount are never refused, and those on several lose nothing.
@@ -241,7 +306,8 @@ Client(C, "full/index").verify().close()
 # A node that is cut off cannot damage the log: not by a write or a removal that was on its way,
 # and not after it has returned.
 writing, closing, idle = (create(A, name) for name in ("writing", "closing", "idle"))
-unwanted = create(A, "unwanted")
+unwanted, yielded = create(A, "unwanted"), create(A, "yielded")
+usurper = Client(B, "yielded").insert()
 for client in writing, idle:
     client.must("sql", "begin")
     client.must("sql", "insert into t values(-1, zeroblob(9000))")
@@ -250,6 +316,7 @@ ctl("cut", 1)
 writing.ask("sql", "commit")
 closing.ask("unlink", "-wal")
 successors = [Client(B, name).insert() for name in ("writing", "closing", "idle")]
+usurper.close()
 ctl("heal")
 writing.must_fail()
 answer = closing.answer()
@@ -258,11 +325,14 @@ ctl("wait", 1)
 probe = Locker(f"{A}/db/many")
 eventually(lambda: probe.do("lock", "ex") == "ok")
 log.must("write", "late", want="EIO")
+yielded.ask("sql", "insert into t values(-1, 0)")
+yielded.must_fail()
 idle.ask("sql", "commit")
 idle.must_fail()
 fails(errno.EIO, os.unlink, f"{A}/db/closing-wal")
 closing.close()
 unwanted.insert().verify().close()
+Client(A, "yielded").verify().close()
 
 # The next node waits for a dead one, and rebuilds the index.
 for client in successors:

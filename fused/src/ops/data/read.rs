@@ -156,6 +156,9 @@ impl Ops {
                 Err(e) => reply(Err(e)),
             });
         }
+        if offset == 0 {
+            state.locks.unwritten.note_first_read(ino);
+        }
         let kept = state.locks.unwritten.find(ino, range.clone());
         let reply: DataReply = match kept.is_empty() {
             true => reply,

@@ -34,6 +34,7 @@
 
 use super::appends::Placement;
 use crate::ops::errno::errno;
+use crate::ops::locks::Step;
 use crate::ops::request::unexpected_response;
 use crate::ops::{Caller, Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
@@ -41,7 +42,6 @@ use crate::state::handle::{Report, Rollback, Unapplied};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
-use common::lock::LockKind;
 use common::log_warnx;
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use common::sys::file::O_DIRECT;
@@ -119,16 +119,9 @@ impl State {
         }
     }
 
-    /// Keeps the pages of an SQLite index, in case their writeback fails.
-    fn note_writeback(&mut self, write: &WriteIn<'_>) {
-        let FilePos { ino, offset, .. } = write.at;
-        if write.mapped {
-            let end = offset + write.data.len() as u64;
-            self.locks.unwritten.remove(ino, offset..end);
-            if self.is_private_index(ino) {
-                self.locks.unwritten.keep(ino, offset, write.data);
-            }
-        }
+    /// Whether `write` is the writeback of an SQLite index that is not to be stored.
+    fn keeps_writeback(&mut self, write: &WriteIn<'_>) -> bool {
+        write.mapped && self.keep_index(write.at.ino, write.at.offset, write.data)
     }
 
     /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
@@ -167,7 +160,9 @@ impl Ops {
             return reply(Err(Errno::EINVAL));
         }
         if !self.throttle_write(deadline) {
-            lock(&self.state).note_writeback(&write);
+            if lock(&self.state).keeps_writeback(&write) {
+                return reply(Ok(write.data.len() as u32));
+            }
             return self.fail_write(&write, FsError::Io, reply);
         }
         let state = self.throttle_held(lock(&self.state));
@@ -185,7 +180,12 @@ impl Ops {
     ) {
         let FilePos { ino, fh, offset } = write.at;
         let awaits_lease = state.awaits_lease(ino, (!write.mapped).then_some(fh));
-        if awaits_lease || state.is_shared_log(ino) {
+        if !awaits_lease && state.keeps_writeback(&write) {
+            drop(state);
+            return reply(Ok(write.data.len() as u32));
+        }
+        let missing = state.missing_guard(ino, write.mapped);
+        if awaits_lease || missing.is_some() {
             let (data, rest) = (write.data.to_vec(), WriteIn { data: &[], ..write });
             let then = move |ops: &Ops, waited: Result<(), Errno>| {
                 let write = WriteIn {
@@ -197,13 +197,11 @@ impl Ops {
                     Err(_) => ops.fail_write(&write, FsError::Io, reply),
                 }
             };
-            if awaits_lease {
-                return self.after_lease(state, then);
-            }
-            drop(state);
-            return self.take_guard(ino, LockKind::Exclusive, then);
+            return match missing.filter(|_| !awaits_lease) {
+                Some(need) => self.seek_guard(state, need, Step::Change, Box::new(then)),
+                None => self.after_lease(state, then),
+            };
         }
-        state.note_writeback(&write);
         let append = write.flags & libc::O_APPEND != 0 && !write.mapped;
         // Cached pages are dropped only when an append is applied, so one that has any must wait.
         let cache = state.inodes.kernel_cache(ino);
@@ -231,11 +229,11 @@ impl Ops {
         self.send_write(state, cred, (op, write), deadline, reply);
     }
 
-    /// Fails a write that was never sent.  If it came from a mapping, also drops the pages, so that
-    /// the rejected data is neither read nor written back later.
+    /// Fails a write that was never sent.  Also drops its pages, so that the rejected data is
+    /// neither read nor written back later: Linux has copied it there already.
     fn fail_write(&self, write: &WriteIn<'_>, e: FsError, reply: Reply<u32>) {
+        let FilePos { ino, offset, .. } = write.at;
         if write.mapped {
-            let FilePos { ino, offset, .. } = write.at;
             if lock(&self.state).locks.unwritten.has(ino, offset) {
                 return reply(Ok(write.data.len() as u32));
             }
@@ -243,8 +241,8 @@ impl Ops {
             if let Some(inode) = lock(&self.state).inodes.get(ino) {
                 inode.version = None;
             }
-            self.invalidate_inode(ino, Some(0));
         }
+        self.invalidate_inode(ino, Some(if write.mapped { 0 } else { offset }));
         reply(Err(errno(e)));
     }
 

@@ -21,6 +21,7 @@
 //! know that the lock was free, and would have to refuse it until the lock lease had expired.
 
 use super::owners::Serial;
+use super::sqlite::{Need, PENDING};
 use crate::ops::errno::errno;
 use crate::ops::interrupt::{Call, CallKind, Tracked};
 use crate::ops::request::unexpected_response;
@@ -63,6 +64,8 @@ struct LockCall {
     /// It asks to make a flock(2) lock exclusive, and has not given up the shared lock yet.
     is_upgrade: bool,
     serial: Serial,
+    /// The guard of an SQLite database under which it has been admitted.
+    guard: Option<Need>,
     reply: Tracked<Reply<()>>,
 }
 
@@ -97,14 +100,15 @@ impl Ops {
             wait,
             is_upgrade,
             serial,
+            guard: None,
             reply: self.track(Call { id, pid }, kind, reply),
         };
         self.prepare_lock(call);
     }
 
-    fn prepare_lock(&self, call: LockCall) {
+    fn prepare_lock(&self, mut call: LockCall) {
         let lock_in @ LockIn { ino, fh, owner, .. } = call.lock_in;
-        let state = lock(&self.state);
+        let mut state = lock(&self.state);
         if state.is_lock_in_doubt(ino, Some(fh)) {
             return self.after_lease(state, move |ops, renewed| {
                 let is_lost = lock(&ops.state).handles.has_lost_lock(fh);
@@ -114,15 +118,23 @@ impl Ops {
                 }
             });
         }
+        if state.handles.has_lost_lock(fh) || state.joins_failed(&lock_in) {
+            drop(state);
+            return self.end_lock(call, Err(Errno::EIO));
+        }
+        let need = state.needed_guard(&lock_in);
+        if let Some((need, Err(step))) = need.map(|need| (need, state.admit(&lock_in, need))) {
+            let again = move |ops: &Ops, result: Result<(), Errno>| match result {
+                Ok(()) => ops.prepare_lock(call),
+                Err(_) => ops.end_lock(call, result),
+            };
+            return self.seek_guard(state, need, step, Box::new(again));
+        }
         drop(state);
-        self.with_guard(lock_in, move |ops, guarded| {
-            if guarded.is_err() {
-                return ops.end_lock(call, guarded);
-            }
-            // An earlier unlock by the same owner must not release this lock.
-            let (serial, send) = (call.serial, Box::new(|ops: &Ops| ops.send_lock(call)));
-            ops.after_unlocks(ino, Some(owner), serial, send);
-        });
+        call.guard = need;
+        // An earlier unlock by the same owner must not release this lock.
+        let (serial, send) = (call.serial, Box::new(|ops: &Ops| ops.send_lock(call)));
+        self.after_unlocks(ino, Some(owner), serial, send);
     }
 
     fn send_lock(&self, call: LockCall) {
@@ -165,6 +177,9 @@ impl Ops {
         if response.result.is_ok() {
             state.locks.owners.granted(ino, owner, fh);
             state.locks.owners.add_range(ino, owner, call.lock_in.range);
+            if call.guard.is_some() && call.lock_in.range.is_within(&LockRange::SQLITE_DATABASE) {
+                state.locks.owners.add_range(ino, owner, PENDING);
+            }
         }
         drop(state);
         match response.result {
@@ -220,6 +235,7 @@ impl Ops {
         if let Some(reply) = reply {
             reply(result);
         }
+        call.guard.inspect(|need| self.end_admission(*need));
     }
 
     /// Asks raftd to cancel the wait of the SETLKW `call`.  That has no effect until the request is
@@ -254,17 +270,23 @@ impl Ops {
             range: lock_in.range,
             kind: lock_in.kind,
         };
-        let (range, kind, pid) = (lock_in.range, LockKind::Exclusive, 0);
-        let refusal = Some(LockInfo { range, kind, pid });
-        self.with_guard(lock_in, move |ops, guarded| match guarded {
-            Ok(()) => ops.request(cred, op, move |ops, response| match response.result {
-                Ok(FsRep::Lock(Some(_))) if ops.is_index_foreign(&lock_in) => reply(Ok(refusal)),
-                Ok(FsRep::Lock(found)) => reply(Ok(found)),
-                Ok(_) => unexpected_response(),
-                Err(e) => reply(Err(errno(e))),
-            }),
-            Err(Errno::EAGAIN) => reply(Ok(refusal)),
-            Err(e) => reply(Err(e)),
+        let state = lock(&self.state);
+        let (has_failed, hides) = (
+            state.joins_failed(&lock_in),
+            state.hides_connections(&lock_in),
+        );
+        drop(state);
+        if has_failed || hides {
+            return reply(if has_failed {
+                Err(Errno::EIO)
+            } else {
+                Ok(None)
+            });
+        }
+        self.request(cred, op, move |_, response| match response.result {
+            Ok(FsRep::Lock(found)) => reply(Ok(found)),
+            Ok(_) => unexpected_response(),
+            Err(e) => reply(Err(errno(e))),
         });
     }
 

@@ -12,14 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The pages of SQLite indexes whose writeback is pending or has failed.
+//! A mount's own index of an SQLite log.
 //!
-//! The kernel forgets a page that it could not write, and SQLite would go on with an older index.
-//! But under the exclusive guard (sqlite.rs) no other mount uses the index, and the next one
-//! rebuilds it.  So fused can keep such pages itself, until they are written or the index is closed.
+//! No mount trusts the index that another has stored.  Before Linux 6.16, fused cannot tell whether
+//! the kernel has written back all of it, and its writer may have crashed.  So a mount that takes a
+//! guard (sqlite.rs) has SQLite rebuild the index (header.rs), and reads see the pages that fused
+//! keeps in place of the stored ones.
+//!
+//! | Guard | The writeback of a page is |
+//! | --- | --- |
+//! | none | discarded, since the next guard resets the index |
+//! | shared | kept; beyond the limit, it needs the exclusive guard |
+//! | exclusive | stored, and kept until that has succeeded: the kernel forgets a page that fails |
 
+use crate::ops::{OnResume, Ops, State, Ticket};
 use crate::state::saved::{Fact, Saved};
+use crate::util::lock;
 use common::fs::InodeNo;
+use common::lock::LockKind::{Exclusive, Shared};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -37,11 +47,26 @@ impl Unwritten {
         self.0.insert((ino, offset), (bytes.into(), saved));
     }
 
-    /// Keeps the pages of a writeback, if they are within the limit.  `remove` older ones first.
-    pub fn keep(&mut self, ino: InodeNo, offset: u64, pages: &[u8]) {
-        if self.0.len() * PIECE + pages.len() <= KEPT_MAX {
-            let pieces = (offset..).step_by(PIECE).zip(pages.chunks(PIECE));
-            pieces.for_each(|(offset, bytes)| self.insert(ino, offset, bytes));
+    /// Replaces older pieces by the pages of a writeback.  False if those exceed the limit.
+    fn keep(&mut self, ino: InodeNo, offset: u64, pages: &[u8]) -> bool {
+        self.remove(ino, offset..offset + pages.len() as u64);
+        let fits = self.0.len() * PIECE + pages.len() <= KEPT_MAX;
+        let pieces = (offset..).step_by(PIECE).zip(pages.chunks(PIECE));
+        (pieces.filter(|_| fits)).for_each(|(offset, bytes)| self.insert(ino, offset, bytes));
+        fits
+    }
+
+    /// The new header of `ino`, if the kernel has yet to read it.  Until then it is a short piece.
+    pub(super) fn unread_header(&self, ino: InodeNo) -> Option<&[u8]> {
+        let (piece, _) = self.0.get(&(ino, 0))?;
+        (piece.len() < PIECE).then_some(piece)
+    }
+
+    /// Notes a read of the first page.  The kernel sends it only after all writebacks of that page.
+    pub fn note_first_read(&mut self, ino: InodeNo) {
+        if let Some(mut piece) = self.unread_header(ino).map(Vec::from) {
+            piece.resize(PIECE, 0);
+            self.insert(ino, 0, &piece);
         }
     }
 
@@ -63,6 +88,55 @@ impl Unwritten {
         pieces
             .map(|(key, piece)| (key.1, piece.0.clone()))
             .collect()
+    }
+}
+
+impl State {
+    /// Handles the writeback of `pages`, if `ino` is an index.  True if it is not to be stored.
+    pub(in crate::ops) fn keep_index(&mut self, ino: InodeNo, offset: u64, pages: &[u8]) -> bool {
+        let Some(wal) = self.log_of(ino).filter(|wal| self.uses_log(*wal)) else {
+            self.locks
+                .unwritten
+                .remove(ino, offset..offset + pages.len() as u64);
+            return false;
+        };
+        let is_outdated = offset == 0 && self.locks.unwritten.unread_header(ino).is_some();
+        is_outdated
+            || !self.has_guard(wal, Shared)
+            || self.locks.unwritten.keep(ino, offset, pages) && !self.has_guard(wal, Exclusive)
+    }
+
+    /// Forgets the kept pages of the index of `wal`, unless the mount still uses that log.
+    pub(super) fn release_index(&mut self, wal: InodeNo) {
+        let index = self.sibling(wal, b"-wal", b"-shm");
+        if let Some(index) = index.filter(|_| !self.uses_log(wal)) {
+            self.locks.unwritten.remove(index, 0..u64::MAX);
+        }
+    }
+}
+
+impl Ops {
+    /// Makes the kernel write back the pages of `index`, and drop them.
+    pub(super) fn drop_index_pages(&self, index: InodeNo, then: impl OnResume) {
+        self.invalidate_inode(index, Some(0));
+        self.after_inode_notified(index, Ticket::until(self.deadline()), then);
+    }
+
+    /// Replaces the mount's index by a new header.  No connection may be in a transaction.  Dirty
+    /// pages go first, or one could overwrite a header that a direct read has seen.
+    pub(super) fn reset_index(&self, wal: InodeNo, index: InodeNo, then: impl OnResume) {
+        self.drop_index_pages(index, move |ops, dropped| {
+            ops.new_header(wal, index, move |ops, header| match dropped.and(header) {
+                Ok(header) => {
+                    let mut state = lock(&ops.state);
+                    state.locks.unwritten.remove(index, 0..u64::MAX);
+                    state.locks.unwritten.insert(index, 0, &header);
+                    drop(state);
+                    ops.drop_index_pages(index, then);
+                }
+                Err(e) => then(ops, Err(e)),
+            });
+        });
     }
 }
 

@@ -21,17 +21,19 @@
 //! - When a lock is lost, its handles fail until they are closed (loss.rs).
 //!
 //! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs)
-//! and for SQLite databases in WAL mode (sqlite.rs, index.rs).
+//! and for SQLite databases in WAL mode (sqlite.rs).
 //!
 //! Locks on directories never arrive here: fuse_dir_operations has no lock method.
 
 mod acquire;
 mod exec;
+mod header;
 mod index;
 mod lease;
 mod loss;
 mod owners;
 mod sqlite;
+mod turn;
 mod unlock;
 
 pub use self::acquire::LockIn;
@@ -39,6 +41,8 @@ use self::acquire::LockWaiter;
 pub(super) use self::index::overlay;
 use self::index::Unwritten;
 use self::owners::LockOwners;
+pub(super) use self::turn::Step;
+use self::turn::Turn;
 use super::Wake;
 use crate::state::saved::{Fact, Saved};
 use common::fs::{Fh, InodeNo, ReqId};
@@ -62,6 +66,8 @@ pub(super) struct Locks {
     lease: Option<(Duration, Saved)>,
     /// The deferred requests that wait for a lease.
     lease_waiters: Vec<ReqId>,
+    /// By the inode of an SQLite log.
+    turns: HashMap<InodeNo, Turn>,
     pub(super) unwritten: Unwritten,
 }
 

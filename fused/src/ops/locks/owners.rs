@@ -188,6 +188,15 @@ impl<W> LockOwners<W> {
         self.table.contains_key(&(ino, owner))
     }
 
+    /// Whether any owner relies on a lock within `range`.
+    pub fn is_held(&self, ino: InodeNo, range: LockRange) -> bool {
+        (self.table.keys()).any(|(of, owner)| *of == ino && self.holds(ino, *owner, range))
+    }
+
+    pub fn is_unlocking(&self, ino: InodeNo) -> bool {
+        self.unlocks.contains_key(&ino)
+    }
+
     /// Whether a program has been told that it holds a lock on `ino`.
     pub fn is_locked(&self, ino: InodeNo) -> bool {
         let mut table = self.table.iter();
@@ -228,11 +237,6 @@ impl<W> LockOwners<W> {
 
     pub fn may_hold(&self, ino: InodeNo, owner: u64) -> bool {
         self.table.get(&(ino, owner)).is_some_and(|o| o.may_hold)
-    }
-
-    pub fn is_requesting(&self, ino: InodeNo, owner: u64) -> bool {
-        let owned = self.table.get(&(ino, owner));
-        owned.is_some_and(|owned| owned.inflight > 0)
     }
 
     /// Whether the owner has made no request after `request`, and has no other in flight.

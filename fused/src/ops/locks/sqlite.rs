@@ -12,46 +12,64 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! SQLite in WAL mode: many mounts may read a database, or one may read and write it.
+//! SQLite in WAL mode: at any time, many mounts may read a database, or one may read and write it.
 //!
 //! The connections to database X share an index of the log X-wal by mapping X-shm.  Mounts do not
-//! share memory, so one would overwrite the transactions of another.  Therefore a mount holds a
-//! *guard*, a lock on `LockRange::WAL` of X-wal, until it closes its last handle of that file.  By
-//! then SQLite has unmapped the index.  Like any lock, a lost guard makes late writes fail.
+//! share memory, so one would overwrite the transactions of another.  Therefore a transaction needs
+//! its mount to hold a *guard*, a lock on `LockRange::WAL_GUARD` of X-wal.  The log changes only
+//! under the exclusive guard.  Like any lock, a lost guard makes late writes fail.
 //!
-//! SQLite's locks on X-shm (<https://sqlite.org/walformat.html>) show the guard it needs.  Without
-//! that guard they are refused, and SQLite tries again.  They must not wait for it instead: SQLite
-//! has by then decided whether to rebuild the index, which it must do if the holder has crashed.
-//! Some builds take their locks in another order, so a write to X-wal needs the exclusive guard too.
+//! SQLite's locks (<https://sqlite.org/walformat.html>) show the guard that it needs.  Without that
+//! guard they are refused, and SQLite tries again.  turn.rs passes the guard from mount to mount,
+//! and index.rs gives each mount an index of its own.
+//!
+//! | Request | Guard |
+//! | --- | --- |
+//! | `CHECKPOINT`; the second of `WRITE` and `READ`, whose order depends on the build | exclusive |
+//! | a write to X-wal, whichever locks have preceded it | exclusive |
+//! | any other lock on X-shm; rebuilding the index takes `WRITE` without `READ` | shared |
+//! | an exclusive lock on X, under which SQLite uses the index without locking it | shared |
 
 use super::LockIn;
-use crate::ops::errno::errno;
-use crate::ops::request::attr_of;
-use crate::ops::{Dentry, OnResume, Ops, Response, State, Ticket};
+use crate::ops::{Dentry, Ops, State};
 use crate::util::lock;
-use common::fs::{Cred, InodeNo};
+use common::fs::InodeNo;
 use common::lock::LockKind::{self, Exclusive, Shared};
 use common::lock::{database_of, LockRange};
-use common::msg::FsOp;
-use nix::errno::Errno;
-use std::time::{Duration, Instant};
 
-/// SQLite's locks on X-shm.  Each process probes `IN_USE`, resets the index under an exclusive lock
+/// SQLite's locks on X-shm.  Each process probes `IN_USE`, empties the index under an exclusive lock
 /// if that byte is free, and then keeps a shared lock.
 const WRITE: LockRange = LockRange::new(120, 120);
 const CHECKPOINT: LockRange = LockRange::new(121, 121);
-const READ: LockRange = LockRange::new(123, 127);
-const IN_USE: LockRange = LockRange::new(128, 128);
+pub(super) const READ: LockRange = LockRange::new(123, 127);
+pub(super) const IN_USE: LockRange = LockRange::new(128, 128);
+/// The byte of X that SQLite unlocks whenever it gives up an exclusive lock.  The mount records it
+/// with such a lock, since not all versions lock it.
+pub(super) const PENDING: LockRange = LockRange::new(1 << 30, 1 << 30);
 
-const GUARD_OWNER: u64 = u64::MAX;
-/// Delays each refusal of `IN_USE`, so that SQLite's 100 attempts outlast the default lock lease.
-const REFUSAL_DELAY: Duration = Duration::from_millis(100);
+pub(super) const GUARD_OWNER: u64 = u64::MAX;
 
-/// The last byte of a guard.  An exclusive one is longer, so that the saved range gives its kind.
-fn guard_end(kind: LockKind) -> u64 {
-    match kind {
-        Shared => LockRange::WAL.start,
-        Exclusive => LockRange::WAL.end,
+/// The guard that a request needs.
+#[derive(Clone, Copy)]
+pub struct Need {
+    pub wal: InodeNo,
+    pub kind: LockKind,
+}
+
+/// The last byte of a guard as the mount records it, so that the saved range gives its kind.
+pub(super) fn guard_end(kind: LockKind) -> LockRange {
+    let end = match kind {
+        Shared => LockRange::WAL_GUARD.start,
+        Exclusive => LockRange::WAL_GUARD.end,
+    };
+    LockRange::new(end, end)
+}
+
+/// The locks on X-shm during which no other mount may get a guard of the `wanted` kind.
+pub(super) fn blocking_locks(wanted: LockKind) -> LockRange {
+    match wanted {
+        Shared => LockRange::new(WRITE.start, CHECKPOINT.end),
+        Exclusive => LockRange::new(WRITE.start, READ.end),
     }
 }
 
@@ -64,56 +82,69 @@ impl State {
         })
     }
 
-    fn has_guard(&self, wal: InodeNo, kind: LockKind) -> bool {
-        let end = LockRange::new(guard_end(kind), guard_end(kind));
-        self.locks.owners.holds(wal, GUARD_OWNER, end)
+    pub(super) fn has_guard(&self, wal: InodeNo, kind: LockKind) -> bool {
+        self.locks.owners.holds(wal, GUARD_OWNER, guard_end(kind))
+    }
+
+    /// Whether the mount has had a guard since it opened `wal`.  That lasts until it closes its last
+    /// handle of the log, by when SQLite has unmapped the index.
+    pub(super) fn uses_log(&self, wal: InodeNo) -> bool {
+        self.locks.owners.holds(wal, GUARD_OWNER, LockRange::WAL)
+    }
+
+    /// The open log of which `ino` is the index.  A turn remembers it if the names are removed.
+    pub(super) fn log_of(&self, ino: InodeNo) -> Option<InodeNo> {
+        let is_open = |wal: &InodeNo| self.uses_log(*wal) || !self.handles.usable(*wal).is_empty();
+        let named = self.sibling(ino, b"-shm", b"-wal").filter(is_open);
+        let mut turns = self.locks.turns.iter();
+        named.or_else(|| Some(*turns.find(|(_, turn)| turn.index == Some(ino))?.0))
     }
 
     pub(super) fn is_guarded_index(&self, ino: InodeNo) -> bool {
-        let wal = self.sibling(ino, b"-shm", b"-wal");
-        wal.is_some_and(|wal| self.has_guard(wal, Shared))
+        self.log_of(ino).is_some_and(|wal| self.uses_log(wal))
     }
 
-    /// Whether `ino` is an index that is in use here, and that no other mount may use.
-    pub(in crate::ops) fn is_private_index(&self, ino: InodeNo) -> bool {
-        let wal = self.sibling(ino, b"-shm", b"-wal");
-        wal.is_some_and(|wal| self.has_guard(wal, Exclusive)) && self.locks.owners.is_locked(ino)
-    }
-
-    /// Whether `ino` is a log that other mounts may be reading.
-    pub(in crate::ops) fn is_shared_log(&self, ino: InodeNo) -> bool {
-        self.has_guard(ino, Shared) && !self.has_guard(ino, Exclusive)
-    }
-
-    /// The log and the kind of guard that `request` needs, unless the mount has that guard.
-    fn missing_guard(&self, request: &LockIn) -> Option<(InodeNo, LockKind)> {
-        let holds = |range| self.locks.owners.holds(request.ino, request.owner, range);
-        let kind = match (request.range, request.kind) {
-            (IN_USE, _) => Shared,
-            // A reader that rebuilds the index takes both too: without `READ`, and `WRITE` first.
-            (WRITE, Exclusive) if holds(READ) => Exclusive,
-            (CHECKPOINT, Exclusive) if !holds(WRITE) => Exclusive,
-            _ => return None,
+    /// The guard that a lock `request` needs, if it is one of SQLite.
+    pub(super) fn needed_guard(&self, request: &LockIn) -> Option<Need> {
+        let LockIn { ino, range, .. } = *request;
+        if range.is_within(&LockRange::SQLITE_DATABASE) && request.kind == Exclusive {
+            let wal = self.sibling(ino, b"", b"-wal")?;
+            return self.uses_log(wal).then_some(Need { wal, kind: Shared });
+        }
+        if !range.is_within(&LockRange::SQLITE_INDEX) || self.shows_snapshots {
+            return None;
+        }
+        let holds = |range| self.locks.owners.holds(ino, request.owner, range);
+        let writes = match request.kind {
+            Exclusive => range == CHECKPOINT || range == WRITE && holds(READ),
+            Shared => range.is_within(&READ) && holds(WRITE),
         };
-        let wal = self.sibling(request.ino, b"-shm", b"-wal")?;
-        let is_missing = !self.has_guard(wal, kind) && !self.shows_snapshots;
-        (is_missing && !self.handles.usable(wal).is_empty()).then_some((wal, kind))
+        let (wal, kind) = (self.log_of(ino)?, if writes { Exclusive } else { Shared });
+        Some(Need { wal, kind })
+    }
+
+    /// The guard that the mount lacks for a write to `ino`, if that is a log or a `mapped` index.
+    pub(in crate::ops) fn missing_guard(&self, ino: InodeNo, mapped: bool) -> Option<Need> {
+        let wal = mapped.then(|| self.log_of(ino)).flatten().unwrap_or(ino);
+        let kind = Exclusive;
+        (self.uses_log(wal) && !self.has_guard(wal, kind)).then_some(Need { wal, kind })
+    }
+
+    /// Whether `probe` must not find the connections of other mounts.  A process that cannot write
+    /// the index cannot rebuild it either, but if it finds no connection it keeps one in memory.
+    pub(super) fn hides_connections(&self, probe: &LockIn) -> bool {
+        probe.range == IN_USE
+            && self.handles.get(probe.fh).is_some_and(|it| !it.write)
+            && self.log_of(probe.ino).is_some()
+            && !self.locks.owners.is_held(probe.ino, IN_USE)
     }
 
     /// If `ino` has a guard, extends it to the handles that have been opened since its request.
     pub(super) fn extend_guard(&mut self, ino: InodeNo) {
-        if self.has_guard(ino, Shared) {
+        if self.uses_log(ino) {
             for fh in self.handles.usable(ino) {
                 self.locks.owners.granted(ino, GUARD_OWNER, fh);
             }
-        }
-    }
-
-    /// Forgets the kept pages of the index of `wal`, unless the mount still has the guard.
-    pub(super) fn release_index(&mut self, wal: InodeNo) {
-        let index = self.sibling(wal, b"-wal", b"-shm");
-        if let Some(index) = index.filter(|_| !self.has_guard(wal, Shared)) {
-            self.locks.unwritten.remove(index, 0..u64::MAX);
         }
     }
 
@@ -124,7 +155,7 @@ impl State {
         }
     }
 
-    /// Fails all descriptors of the database to which `ino` belongs, if this mount writes to that.
+    /// Fails all descriptors of the database to which `ino` belongs, if this mount uses that.
     /// After a lost write, the index no longer matches the other files, and must be rebuilt.
     pub(super) fn fail_database(&mut self, ino: InodeNo) {
         let suffixes = [&b"-wal"[..], b"-shm", b""];
@@ -133,7 +164,7 @@ impl State {
             .find_map(|from| self.sibling(ino, from, b""));
         let files = suffixes.map(|to| self.sibling(database?, b"", to));
         let [wal, ..] = files;
-        if wal.is_some_and(|wal| self.has_guard(wal, Exclusive)) {
+        if wal.is_some_and(|wal| self.uses_log(wal)) {
             files
                 .into_iter()
                 .flatten()
@@ -142,7 +173,7 @@ impl State {
     }
 
     /// Whether `request` would join connections that have failed, and trust their index.
-    fn joins_failed(&self, request: &LockIn) -> bool {
+    pub(super) fn joins_failed(&self, request: &LockIn) -> bool {
         request.range == IN_USE
             && self.locks.owners.holders().into_iter().any(|(ino, owner)| {
                 let mut handles = self.locks.owners.handles_of(ino, owner);
@@ -159,128 +190,6 @@ impl State {
 }
 
 impl Ops {
-    /// Calls `then` once the mount has any guard that `request` needs, or with EAGAIN.
-    pub(super) fn with_guard(&self, request: LockIn, then: impl OnResume) {
-        if lock(&self.state).joins_failed(&request) {
-            return then(self, Err(Errno::EIO));
-        }
-        let Some((wal, kind)) = lock(&self.state).missing_guard(&request) else {
-            return then(self, Ok(()));
-        };
-        if kind == Exclusive {
-            return self.take_guard(wal, kind, then);
-        }
-        if request.kind == Shared {
-            // The caller has decided to trust the index while the mount had no guard.
-            return then(self, Err(Errno::EAGAIN));
-        }
-        let then = move |ops: &Ops, result| match result {
-            Err(Errno::EAGAIN) => {
-                let ticket = Ticket::until(Instant::now() + REFUSAL_DELAY);
-                let refuse = move |ops: &Ops, _| then(ops, result);
-                ops.defer_reply(&mut lock(&ops.state), ticket, refuse);
-            }
-            _ => then(ops, result),
-        };
-        self.choose_guard(wal, move |ops, kind| match kind {
-            Ok(Shared) => ops.take_guard(wal, Shared, move |ops, taken| match taken {
-                Ok(()) => ops.confirm_shared(request.ino, wal, then),
-                Err(_) => then(ops, taken),
-            }),
-            Ok(Exclusive) => ops.take_guard(wal, Exclusive, then),
-            Err(e) => then(ops, Err(e)),
-        });
-    }
-
-    /// Passes the kind of a mount's first guard to `then`.  Unless the log is empty, a mount could
-    /// see half of the index that another has rebuilt, and a connection that can write would later
-    /// commit or checkpoint on that basis.
-    fn choose_guard(
-        &self,
-        wal: InodeNo,
-        then: impl FnOnce(&Ops, Result<LockKind, Errno>) + Send + 'static,
-    ) {
-        let op = FsOp::Getattr { ino: wal };
-        self.request(Cred::default(), op, move |ops, response| {
-            let state = lock(&ops.state);
-            let database = state.sibling(wal, b"-wal", b"");
-            let can_write = database.is_none_or(|ino| state.handles.has_writer(ino));
-            drop(state);
-            let kind = |rep| match attr_of(rep).size > 0 && can_write {
-                true => Exclusive,
-                false => Shared,
-            };
-            then(ops, response.result.map(kind).map_err(errno));
-        });
-    }
-
-    /// Gives up a new shared guard if the log has grown before its grant, unless it is in use.
-    fn confirm_shared(&self, index: InodeNo, wal: InodeNo, then: impl OnResume) {
-        self.choose_guard(wal, move |ops, kind| {
-            let state = lock(&ops.state);
-            let is_used = state.locks.owners.is_locked(index) || state.has_guard(wal, Exclusive);
-            if kind == Ok(Shared) || is_used {
-                drop(state);
-                return then(ops, Ok(()));
-            }
-            ops.unlock_owner(state, wal, GUARD_OWNER, |ops, _| {
-                then(ops, Err(Errno::EAGAIN))
-            });
-        });
-    }
-
-    /// Requests a guard.  Only one request is in flight, so that none downgrades another.
-    pub(in crate::ops) fn take_guard(&self, ino: InodeNo, kind: LockKind, then: impl OnResume) {
-        let (mut state, owner) = (lock(&self.state), GUARD_OWNER);
-        let is_held = state.has_guard(ino, kind);
-        let must_ask = !is_held && !state.locks.owners.is_requesting(ino, owner);
-        let Some(fh) = state.handles.usable(ino).pop().filter(|_| must_ask) else {
-            drop(state);
-            return then(self, is_held.then_some(()).ok_or(Errno::EAGAIN));
-        };
-        let serial = state.locks.owners.begin_request(ino, owner, fh);
-        // This tells raftd which locks to expire with the guard (raftd/src/fs/lock/expiry.rs).
-        let pid = (state.sibling(ino, b"-wal", b"")).map_or(0, |database| database.0 as u32);
-        drop(state);
-        let range = LockRange::new(LockRange::WAL.start, guard_end(kind));
-        let op = FsOp::Lock {
-            ino,
-            owner,
-            pid,
-            range,
-            kind,
-            wait: false,
-        };
-        let done = move |ops: &Ops, response: Response<'_>| {
-            let mut state = lock(&ops.state);
-            let owners = &mut state.locks.owners;
-            let mut result = response.result.map(drop).map_err(errno);
-            if result.is_ok() && owners.adopt(ino, owner) {
-                // Without a handle, the guard has been released or lost meanwhile.
-                match owners.handles_of(ino, owner).count() {
-                    0 => result = Err(Errno::EAGAIN),
-                    _ => owners.add_range(ino, owner, range),
-                }
-            }
-            match owners.end_request(ino, owner, result.is_ok()) {
-                true => ops.unlock_owner(state, ino, owner, |_, _| ()),
-                false => drop(state),
-            }
-            then(ops, result);
-        };
-        let send = move |ops: &Ops| ops.request(ops.opener_cred(fh), op, done);
-        self.after_unlocks(ino, Some(owner), serial, Box::new(send));
-    }
-
-    /// Whether the lock that `probe` has found is `IN_USE` of a mount without a guard: one that took it
-    /// under release 0.1.0, or is giving up its locks.  That mount's index may be outdated.
-    pub(super) fn is_index_foreign(&self, probe: &LockIn) -> bool {
-        let state = lock(&self.state);
-        let wal = state.sibling(probe.ino, b"-shm", b"-wal");
-        let is_writer = wal.is_some_and(|wal| state.has_guard(wal, Exclusive));
-        probe.range == IN_USE && is_writer && !state.locks.owners.is_locked(probe.ino)
-    }
-
     /// Whether `at` is the log or index of a database that another mount may have taken over.
     pub fn is_of_lost_database(&self, at: Dentry) -> bool {
         database_of(at.name).is_some_and(|name| {

@@ -76,14 +76,12 @@ impl Ops {
     /// Handles a SETLK that unlocks `range`.
     pub fn unlock(&self, pid: u32, ino: InodeNo, owner: u64, range: LockRange, reply: Reply<()>) {
         self.end_size_check(pid, ino);
-        let mut state = lock(&self.state);
+        let state = lock(&self.state);
         if !state.locks.owners.has(ino, owner) {
             drop(state);
             return reply(Ok(()));
         }
-        let unlock = Unlock::begin(&mut state, ino, owner, range);
-        drop(state);
-        self.send_unlock(unlock, move |ops, response| {
+        self.unlock_range(state, ino, owner, range, move |ops, response| {
             let whole = range.start == 0 && range.end >= LockRange::WHOLE.end;
             if whole && response.result.is_ok() {
                 lock(&ops.state).locks.owners.take(ino, owner);
@@ -101,7 +99,18 @@ impl Ops {
         then: impl OnResponse,
     ) {
         state.locks.owners.take(ino, owner);
-        let unlock = Unlock::begin(&mut state, ino, owner, LockRange::ALL);
+        self.unlock_range(state, ino, owner, LockRange::ALL, then);
+    }
+
+    pub(super) fn unlock_range(
+        &self,
+        mut state: Locked,
+        ino: InodeNo,
+        owner: u64,
+        range: LockRange,
+        then: impl OnResponse,
+    ) {
+        let unlock = Unlock::begin(&mut state, ino, owner, range);
         drop(state);
         self.send_unlock(unlock, then);
     }
@@ -109,7 +118,7 @@ impl Ops {
     /// Releases the locks that end with the RELEASE of `fh`.
     pub(in crate::ops) fn unlock_handle(&self, mut state: Locked, ino: InodeNo, fh: Fh) {
         if !state.locks.owners.has_handle(fh) {
-            return;
+            return self.review_turn(state, ino);
         }
         state.extend_guard(ino);
         let mut unlocks = Vec::new();
@@ -144,6 +153,7 @@ impl Ops {
             let waiters = lock(&ops.state).locks.owners.end_unlock(ino, serial);
             then(ops, response);
             waiters.into_iter().for_each(|wake| wake(ops));
+            ops.note_unlock(ino);
         };
         let send = move |ops: &Ops, stage| {
             lock(&ops.state)

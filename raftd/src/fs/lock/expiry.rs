@@ -41,9 +41,6 @@ use std::collections::BTreeSet;
 pub const LAPSE_SINCE: u16 = 18;
 /// The first cluster version in which `Fence::Database` applies.
 const UNLINK_FENCED_SINCE: u16 = 17;
-/// The bytes that SQLite locks in an index, and in a database.
-const INDEX: LockRange = LockRange::new(120, 128);
-const DATABASE: LockRange = LockRange::new(1 << 30, (1 << 30) + 511);
 
 pub fn is_lapsed(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.get(&key(LAPSED, session.0))?.is_some())
@@ -90,7 +87,7 @@ pub fn is_fenced(v: &View<'_>, session: SessionId, edit: Edit) -> MetaResult<boo
     }
 }
 
-/// Adds the other files of each SQLite database in WAL mode whose log or main file is in `files`.
+/// Adds the other files of each SQLite database in WAL mode of which one is in `files`.
 /// They must be fenced together, or a late checkpoint could overwrite a rival's.
 ///
 /// The `pid` of a log's guard has the low bits of the database's inode number, or 0 if those are
@@ -108,20 +105,18 @@ fn with_databases(
                 .map(|it| (ino, it)),
         );
     }
-    let within = |range| {
-        own.iter()
-            .filter(move |it| it.1.range.without(&range) == [None, None])
-    };
+    let within = |range| own.iter().filter(move |it| it.1.range.is_within(&range));
     for (log, guard) in within(LockRange::WAL) {
         let is_here = |lock: &Lock| lock.owner.mount == guard.owner.mount;
         let is_named = |ino: &InodeNo| guard.pid == 0 || guard.pid == ino.0 as u32;
-        let users = Vec::from_iter(within(DATABASE).filter(|it| is_named(&it.0) && is_here(&it.1)));
-        if files.contains(log) || users.iter().any(|(ino, _)| files.contains(ino)) {
-            let is_user =
-                |lock: &Lock| is_here(lock) && users.iter().any(|it| it.1.pid == lock.pid);
-            let indexes = within(INDEX).filter(|it| is_user(&it.1));
-            files.extend(users.iter().copied().chain(indexes).map(|it| it.0));
-            files.insert(*log);
+        let users = within(LockRange::SQLITE_DATABASE);
+        let users = Vec::from_iter(users.filter(|it| is_named(&it.0) && is_here(&it.1)));
+        let is_user = |lock: &Lock| is_here(lock) && users.iter().any(|it| it.1.pid == lock.pid);
+        let indexes = within(LockRange::SQLITE_INDEX).filter(|it| is_user(&it.1));
+        let locked = users.iter().copied().chain(indexes).map(|it| it.0);
+        let database = BTreeSet::from_iter(locked.chain([*log]));
+        if !files.is_disjoint(&database) {
+            files.extend(database);
         }
     }
     Ok(files)

@@ -20,6 +20,7 @@ use crate::files::session::{unexpected_reply, CLOSED};
 use common::ctl::margin::{Demand, Margin};
 use common::ctl::{CtlLock, CtlQuota, CtlReq, MemberRole, PeerState};
 use common::fs::NodeId;
+use common::lock::LockRange;
 use std::collections::HashMap;
 use std::path::Path;
 
@@ -42,7 +43,7 @@ pub fn locks(socket: &Path) -> Outcome<HashMap<u64, CtlLock>> {
 /// SQLite locks only 512 bytes at 1 GiB of a database: in a transaction, or in WAL mode until the
 /// connection closes.
 pub fn is_of_sqlite(lock: &CtlLock) -> bool {
-    lock.range.start >= 1 << 30 && lock.range.end < (1 << 30) + 512
+    lock.range.is_within(&LockRange::SQLITE_DATABASE)
 }
 
 /// A node that is down, and that therefore keeps every removed file from being freed.

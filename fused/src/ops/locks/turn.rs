@@ -1,0 +1,414 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Passes the guard of an SQLite database (sqlite.rs) from mount to mount.
+//!
+//! ```text
+//!           request, then reset the index             request
+//!  none  --------------------------------->  shared  --------->  exclusive
+//!        <---------------------------------          <---------
+//!           recall for a writer                       recall
+//! ```
+//!
+//! A mount keeps its guard until raftd recalls it for a request that waits.  It yields between two
+//! transactions, and holds back new ones to get there.  If two readers both want to write, the
+//! second is refused at once as a deadlock.  SQLite then ends its transaction, and its mount yields.
+//!
+//! The table of owners, which a successor inherits, has a guard only while the index may be used.
+//! raftd may have granted more, so a recall is answered even without a guard.
+
+use super::sqlite::{blocking_locks, guard_end, Need, GUARD_OWNER, IN_USE, PENDING, READ};
+use super::LockIn;
+use crate::ops::errno::errno;
+use crate::ops::{Completion, Locked, OnResume, Ops, Response, State, Ticket};
+use crate::util::lock;
+use common::fs::{FsError, InodeNo, ReqId};
+use common::lock::LockKind::{self, Exclusive, Shared};
+use common::lock::LockRange;
+use common::msg::{FsOp, FusedToRaftd};
+use nix::errno::Errno;
+use std::time::{Duration, Instant};
+
+/// How long a request waits for a guard, and a recall holds back new transactions.  For as long
+/// after a wait in vain, requests do not wait: SQLite counts its attempts rather than the time.
+const WAIT: Duration = Duration::from_secs(1);
+/// Delays the refusal of a shared guard, so that SQLite's 100 attempts outlast the default lock
+/// lease.  Also the interval at which the cancellation of a wait is repeated.
+const RETRY: Duration = Duration::from_millis(100);
+/// After taking a guard, a mount may take so many `READ` locks despite a recall, unless it is idle
+/// for `IDLE`.  It must not yield between rebuilding the index and using it.
+const CREDIT: u32 = 12;
+const IDLE: Duration = Duration::from_millis(20);
+
+/// A mount's use of one log.
+#[derive(Default)]
+pub(super) struct Turn {
+    pub index: Option<InodeNo>,
+    change: Option<Change>,
+    /// The guard that each admitted lock request needs, until that has ended.
+    admitted: Vec<LockKind>,
+    /// The deferred requests, which then try again.
+    waiters: Vec<ReqId>,
+    /// The kind of guard that another mount wants, and the end of its wait.
+    recall: Option<(LockKind, Instant)>,
+    credit: u32,
+    last_use: Option<Instant>,
+    waited_in_vain: Option<Instant>,
+}
+
+/// A change of the guard or the index that is under way.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    /// Readers may continue meanwhile.
+    Upgrade,
+    Other,
+}
+
+/// What must happen before a request tries again.
+pub enum Step {
+    /// A wait for other requests, and if a time is given, at most until then.
+    Wait(Option<Instant>),
+    /// A wait for the change that is under way, or else a new one.
+    Change,
+}
+
+fn conflict(a: LockKind, b: LockKind) -> bool {
+    a == Exclusive || b == Exclusive
+}
+
+impl State {
+    fn turn(&mut self, wal: InodeNo) -> &mut Turn {
+        let index = self.sibling(wal, b"-wal", b"-shm");
+        let turn = self.locks.turns.entry(wal).or_default();
+        turn.index = index.or(turn.index);
+        turn
+    }
+
+    /// Admits a lock `request`, which keeps the guard here until `Ops::end_admission`.
+    pub(super) fn admit(&mut self, request: &LockIn, Need { wal, kind }: Need) -> Result<(), Step> {
+        let (has_guard, owners) = (self.has_guard(wal, kind), &self.locks.owners);
+        // Without a connection here, another mount may have emptied the stored index.
+        let must_reset = request.range == IN_USE
+            && !owners.is_held(request.ino, IN_USE)
+            && self.locks.unwritten.unread_header(request.ino).is_none();
+        let holds = |wanted| owners.holds(request.ino, request.owner, blocking_locks(wanted));
+        let recall = self.locks.turns.get(&wal).and_then(|turn| turn.recall);
+        let recall = recall.filter(|(wanted, _)| conflict(kind, *wanted) && !holds(*wanted));
+        let turn = self.turn(wal);
+        let until = recall.map(|(_, until)| until);
+        if turn.credit == 0 && until > Some(Instant::now()) {
+            return Err(Step::Wait(until));
+        }
+        if must_reset && !turn.admitted.is_empty() {
+            return Err(Step::Wait(None));
+        }
+        if must_reset || !has_guard || turn.change == Some(Change::Other) {
+            return Err(Step::Change);
+        }
+        let begins = request.range.is_within(&READ) && request.kind == Shared;
+        turn.credit = turn.credit.saturating_sub(begins.into());
+        turn.admitted.push(kind);
+        Ok(())
+    }
+
+    /// Whether a connection relies on no other mount getting a guard of the `wanted` kind.
+    fn is_in_transaction(&self, wal: InodeNo, index: InodeNo, wanted: LockKind) -> bool {
+        let (owners, turn) = (&self.locks.owners, self.locks.turns.get(&wal));
+        let database = self.sibling(wal, b"-wal", b"");
+        turn.is_some_and(|turn| turn.admitted.iter().any(|kind| conflict(*kind, wanted)))
+            || owners.is_held(index, blocking_locks(wanted))
+            || wanted == Exclusive && owners.is_unlocking(index)
+            || database.is_some_and(|database| owners.is_held(database, PENDING))
+    }
+}
+
+impl Ops {
+    /// Takes one `step` toward the guard that a request needs.  Unless `then` gets an error, which
+    /// is EAGAIN if another mount has the guard, it must check again.
+    pub(in crate::ops) fn seek_guard(
+        &self,
+        mut state: Locked,
+        Need { wal, kind }: Need,
+        step: Step,
+        then: Box<dyn OnResume>,
+    ) {
+        let until = match step {
+            Step::Wait(until) => until,
+            Step::Change if state.turn(wal).change.is_some() => None,
+            Step::Change => return self.change_guard(state, wal, kind, then),
+        };
+        let ticket = Ticket::until(until.unwrap_or_else(|| self.deadline()));
+        let again = move |ops: &Ops, woken| then(ops, until.map_or(woken, |_| Ok(())));
+        let id = self.defer_reply(&mut state, ticket, again);
+        state.turn(wal).waiters.push(id);
+    }
+
+    /// Takes the shared guard, upgrades it, or only resets the index.
+    fn change_guard(
+        &self,
+        mut state: Locked,
+        wal: InodeNo,
+        kind: LockKind,
+        then: Box<dyn OnResume>,
+    ) {
+        let is_held = state.has_guard(wal, Shared);
+        let is_upgrade = is_held && !state.has_guard(wal, kind);
+        let turn = state.turn(wal);
+        turn.change = Some(if is_upgrade {
+            Change::Upgrade
+        } else {
+            Change::Other
+        });
+        let end = Box::new(move |ops: &Ops, result: Result<(), Errno>| {
+            let mut state = lock(&ops.state);
+            let turn = state.turn(wal);
+            (turn.change, turn.last_use) = (None, Some(Instant::now()));
+            turn.credit = if result.is_ok() { CREDIT } else { 0 };
+            if result == Err(Errno::EAGAIN) && !is_held {
+                let ticket = Ticket::until(Instant::now() + RETRY);
+                ops.defer_reply(&mut state, ticket, move |ops, _| then(ops, result));
+                return ops.review_turn(state, wal);
+            }
+            drop(state);
+            then(ops, result);
+            ops.review_turn(lock(&ops.state), wal);
+        });
+        match is_held {
+            true if is_upgrade => self.request_guard(state, wal, Exclusive, end),
+            true => self.reset_turn(state, wal, end),
+            false => self.request_guard(state, wal, Shared, end),
+        }
+    }
+
+    fn reset_turn(&self, mut state: Locked, wal: InodeNo, then: Box<dyn OnResume>) {
+        let index = state.turn(wal).index;
+        drop(state);
+        match index {
+            Some(index) => self.reset_index(wal, index, then),
+            None => then(self, Err(Errno::EIO)),
+        }
+    }
+
+    /// Asks raftd for a guard.  Only one request is in flight, so that none downgrades another.
+    fn request_guard(
+        &self,
+        mut state: Locked,
+        ino: InodeNo,
+        kind: LockKind,
+        then: Box<dyn OnResume>,
+    ) {
+        let Some(fh) = state.handles.usable(ino).pop() else {
+            drop(state);
+            return then(self, Err(Errno::EIO));
+        };
+        let (owner, is_new) = (GUARD_OWNER, !state.has_guard(ino, Shared));
+        let has_waited = state
+            .turn(ino)
+            .waited_in_vain
+            .is_some_and(|at| at.elapsed() < WAIT);
+        let wait = (is_new || kind == Exclusive) && !has_waited;
+        let serial = state.locks.owners.begin_request(ino, owner, fh);
+        // This tells raftd which locks to expire with the guard (raftd/src/fs/lock/expiry.rs).
+        let pid = (state.sibling(ino, b"-wal", b"")).map_or(0, |database| database.0 as u32);
+        drop(state);
+        let range = match kind {
+            Shared => LockRange::WAL,
+            Exclusive => LockRange::WAL_GUARD,
+        };
+        let end = move |ops: &Ops, result| {
+            let range = LockRange::new(range.start, guard_end(kind).end);
+            then(ops, ops.record_guard(ino, range, result));
+        };
+        let done = move |ops: &Ops, response: Response<'_>| {
+            let mut state = lock(&ops.state);
+            let result = match response.result {
+                Ok(_) if !state.locks.owners.adopt(ino, owner) => Err(Errno::EAGAIN),
+                Ok(_) if is_new => return ops.reset_turn(state, ino, Box::new(end)),
+                Ok(_) => Ok(()),
+                // That is the result of a cancellation.
+                Err(FsError::Io) if wait => {
+                    state.turn(ino).waited_in_vain = Some(Instant::now());
+                    Err(Errno::EAGAIN)
+                }
+                Err(FsError::Deadlock) => Err(Errno::EAGAIN),
+                Err(e) => Err(errno(e)),
+            };
+            drop(state);
+            end(ops, result);
+        };
+        let op = FsOp::Lock {
+            ino,
+            owner,
+            pid,
+            range,
+            kind,
+            wait,
+        };
+        let send = move |ops: &Ops| {
+            let (cred, done) = (ops.opener_cred(fh), Completion::Callback(Box::new(done)));
+            let mut state = lock(&ops.state);
+            let id = ops.register(&mut state, ops.deadline(), &op, done);
+            if wait {
+                ops.cancel_guard_wait(&mut state, id, ino, WAIT);
+            }
+            drop(state);
+            ops.control.send(&FusedToRaftd::Req { id, cred, op });
+        };
+        self.after_unlocks(ino, Some(owner), serial, Box::new(send));
+    }
+
+    /// Cancels request `id` after `delay`.  That has no effect until the request is in the log.
+    fn cancel_guard_wait(&self, state: &mut State, id: ReqId, ino: InodeNo, delay: Duration) {
+        self.defer_reply(
+            state,
+            Ticket::until(Instant::now() + delay),
+            move |ops, _| {
+                let mut state = lock(&ops.state);
+                if state.inflight.get(id).is_some() {
+                    ops.cancel_guard_wait(&mut state, id, ino, RETRY);
+                    drop(state);
+                    ops.control.send(&FusedToRaftd::CancelLock { id, ino });
+                }
+            },
+        );
+    }
+
+    /// Ends the request for a guard, and records `range` if it has succeeded.
+    fn record_guard(
+        &self,
+        ino: InodeNo,
+        range: LockRange,
+        mut result: Result<(), Errno>,
+    ) -> Result<(), Errno> {
+        let mut state = lock(&self.state);
+        let owners = &mut state.locks.owners;
+        // Without a handle, the guard has been released or lost meanwhile.
+        match owners.handles_of(ino, GUARD_OWNER).count() {
+            0 => result = result.and(Err(Errno::EAGAIN)),
+            _ if result.is_ok() => owners.add_range(ino, GUARD_OWNER, range),
+            _ => {}
+        }
+        if owners.end_request(ino, GUARD_OWNER, result.is_ok()) {
+            self.unlock_owner(state, ino, GUARD_OWNER, |_, _| ());
+        }
+        result
+    }
+
+    pub(super) fn end_admission(&self, Need { wal, kind }: Need) {
+        let mut state = lock(&self.state);
+        let turn = state.turn(wal);
+        if let Some(at) = turn.admitted.iter().position(|other| *other == kind) {
+            turn.admitted.swap_remove(at);
+        }
+        turn.last_use = Some(Instant::now());
+        self.review_turn(state, wal);
+    }
+
+    /// To be called after an unlock of `ino`, which may have ended a transaction.
+    pub(super) fn note_unlock(&self, ino: InodeNo) {
+        let mut state = lock(&self.state);
+        let wal = state
+            .log_of(ino)
+            .or_else(|| state.sibling(ino, b"", b"-wal"));
+        let wal = wal.unwrap_or(ino);
+        if let Some(turn) = state.locks.turns.get_mut(&wal) {
+            turn.last_use = Some(Instant::now());
+            self.review_turn(state, wal);
+        }
+    }
+
+    /// Handles `RecallGuard`.  The mount yields even if that takes longer than the other waits.
+    pub(in crate::ops) fn recall_guard(&self, wal: InodeNo, wanted: LockKind) {
+        let mut state = lock(&self.state);
+        state.turn(wal).recall = Some((wanted, Instant::now() + WAIT));
+        self.review_turn(state, wal);
+    }
+
+    /// Yields if that is due, lets the deferred requests try again, and forgets a closed log.
+    pub(super) fn review_turn(&self, mut state: Locked, wal: InodeNo) {
+        let Some(turn) = state
+            .locks
+            .turns
+            .get_mut(&wal)
+            .filter(|it| it.change.is_none())
+        else {
+            return;
+        };
+        let (waiters, is_unused) = (std::mem::take(&mut turn.waiters), turn.admitted.is_empty());
+        let idle_at = turn
+            .last_use
+            .filter(|_| turn.credit > 0)
+            .map(|at| at + IDLE);
+        let recall = turn.index.zip(turn.recall.map(|(wanted, _)| wanted));
+        let recall =
+            recall.filter(|(index, wanted)| !state.is_in_transaction(wal, *index, *wanted));
+        match (recall, idle_at.filter(|at| *at > Instant::now())) {
+            _ if is_unused && !state.uses_log(wal) && state.handles.usable(wal).is_empty() => {
+                let index = state.locks.turns.remove(&wal).and_then(|turn| turn.index);
+                index.inspect(|index| state.locks.unwritten.remove(*index, 0..u64::MAX));
+                drop(state);
+            }
+            (Some((index, wanted)), None) => self.yield_guard(state, wal, index, wanted),
+            (Some(_), Some(at)) => {
+                let again = move |ops: &Ops, _| ops.review_turn(lock(&ops.state), wal);
+                self.defer_reply(&mut state, Ticket::until(at), again);
+                drop(state);
+            }
+            (None, _) => drop(state),
+        }
+        self.resume_replies(waiters);
+    }
+
+    /// Gives up as much of the guard as `wanted` requires.  A writer first waits for the result of
+    /// its writes, and stores its index, from which the next mount learns of a checkpoint.
+    fn yield_guard(&self, mut state: Locked, wal: InodeNo, index: InodeNo, wanted: LockKind) {
+        state.turn(wal).change = Some(Change::Other);
+        if !state.has_guard(wal, Exclusive) {
+            return self.release_guard(state, wal, index, wanted);
+        }
+        let database = state.sibling(wal, b"-wal", b"").unwrap_or(wal);
+        drop(state);
+        let release = move |ops: &Ops| ops.release_guard(lock(&ops.state), wal, index, wanted);
+        let flushed = move |ops: &Ops, _| ops.after_writes(index, release);
+        let flush = move |ops: &Ops| ops.drop_index_pages(index, flushed);
+        self.after_writes(wal, move |ops| ops.after_writes(database, flush));
+    }
+
+    fn release_guard(&self, mut state: Locked, wal: InodeNo, index: InodeNo, wanted: LockKind) {
+        let is_downgrade = wanted == Shared && state.has_guard(wal, Shared);
+        // raftd sends the recalls for the old guard before its reply.
+        let end = move |ops: &Ops| {
+            let mut state = lock(&ops.state);
+            let turn = state.turn(wal);
+            turn.recall
+                .take_if(|(wanted, _)| !is_downgrade || *wanted == Shared);
+            turn.change = None;
+            ops.review_turn(state, wal);
+        };
+        if is_downgrade {
+            (state.locks.owners).remove_range(wal, GUARD_OWNER, guard_end(Exclusive));
+            return self.request_guard(state, wal, Shared, Box::new(move |ops: &Ops, _| end(ops)));
+        }
+        // In this order, so that no successor finds a guard without its index.
+        (state.locks.owners).remove_range(wal, GUARD_OWNER, LockRange::WAL_GUARD);
+        state.locks.unwritten.remove(index, 0..u64::MAX);
+        self.unlock_range(
+            state,
+            wal,
+            GUARD_OWNER,
+            LockRange::WAL_GUARD,
+            move |ops, _| end(ops),
+        );
+    }
+}
