@@ -77,6 +77,12 @@ class Client(Locker):
         self.index = os.open(f"{self.path}-shm", os.O_RDWR)
         os.fsync(self.index)
 
+    def do_sync_log(self):
+        for fd in os.listdir("/proc/self/fd"):
+            with contextlib.suppress(FileNotFoundError):
+                if os.readlink(f"/proc/self/fd/{fd}").endswith("-wal"):
+                    os.fsync(int(fd))
+
     def do_drop_index(self):
         """Makes the kernel write the index back, and then read it again."""
         libc.syncfs(self.index)
@@ -281,6 +287,7 @@ unsynced.must("sql", "begin immediate")
 unsynced.must("sql", "insert into t values(-1, zeroblob(3000))")
 with restarts.raftd_down(1):
     unsynced.must("sql", "commit")
+    unsynced.must("sync_log", want="EIO")
 ctl("wait", 1)
 unsynced.ask("sql", "select count(*) from t")
 unsynced.must_fail()

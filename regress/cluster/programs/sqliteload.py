@@ -122,7 +122,7 @@ def check_exit(worker):
 def await_commits(count):
     def has_grown(before):
         for key, worker in list(workers.items()):
-            if not worker.is_alive():
+            if not worker.is_alive() and os.path.ismount(key[0]):
                 check_exit(worker)
                 start(*key)
         return os.path.getsize(COMMITS) > before

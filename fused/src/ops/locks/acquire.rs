@@ -22,6 +22,7 @@
 
 use super::owners::Serial;
 use super::sqlite::{Need, PENDING};
+use super::turn::Step;
 use crate::ops::errno::errno;
 use crate::ops::interrupt::{Call, CallKind, Tracked};
 use crate::ops::request::unexpected_response;
@@ -35,6 +36,8 @@ use std::time::{Duration, Instant};
 
 /// The timeout of a blocking lock request.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
+/// How often a wait for a lock on an SQLite index checks whether a signal has ended it.
+const INDEX_POLL: Duration = Duration::from_millis(100);
 
 /// The arguments of GETLK and SETLK.
 #[derive(Clone, Copy)]
@@ -109,7 +112,9 @@ impl Ops {
     fn prepare_lock(&self, mut call: LockCall) {
         let lock_in @ LockIn { ino, fh, owner, .. } = call.lock_in;
         let mut state = lock(&self.state);
-        if state.is_lock_in_doubt(ino, Some(fh)) {
+        let need = state.needed_guard(&lock_in);
+        let is_guard_in_doubt = need.is_some_and(|need| state.is_lock_in_doubt(need.wal, None));
+        if is_guard_in_doubt || state.is_lock_in_doubt(ino, Some(fh)) {
             return self.after_lease(state, move |ops, renewed| {
                 let is_lost = lock(&ops.state).handles.has_lost_lock(fh);
                 match renewed.is_ok() && !is_lost {
@@ -122,16 +127,34 @@ impl Ops {
             drop(state);
             return self.end_lock(call, Err(Errno::EIO));
         }
-        let need = state.needed_guard(&lock_in);
-        if let Some((need, Err(step))) = need.map(|need| (need, state.admit(&lock_in, need))) {
-            let again = move |ops: &Ops, result: Result<(), Errno>| match result {
-                Ok(()) => ops.prepare_lock(call),
-                Err(_) => ops.end_lock(call, result),
+        let is_local = state.is_index_lock(ino, lock_in.range);
+        let is_blocked = is_local && state.index_conflict(&lock_in).is_some();
+        if is_blocked && (!call.wait || call.reply.is_abandoned()) {
+            drop(state);
+            return self.end_lock(call, Err(Errno::EAGAIN));
+        }
+        let admitted = match need {
+            _ if is_blocked => Err(Step::Wait(Some(Instant::now() + INDEX_POLL))),
+            Some(need) => state.admit(&lock_in, need),
+            None => Ok(()),
+        };
+        if let (Some(need), Err(step)) = (need, admitted) {
+            let again = move |ops: &Ops, result: Result<(), Errno>| {
+                if result.is_ok() {
+                    return ops.prepare_lock(call);
+                }
+                lock(&ops.state).note_refusal(&lock_in, need);
+                ops.end_lock(call, result);
             };
             return self.seek_guard(state, need, step, Box::new(again));
         }
-        drop(state);
         call.guard = need;
+        if is_local {
+            state.lock_index(&lock_in);
+            drop(state);
+            return self.end_lock(call, Ok(()));
+        }
+        drop(state);
         // An earlier unlock by the same owner must not release this lock.
         let (serial, send) = (call.serial, Box::new(|ops: &Ops| ops.send_lock(call)));
         self.after_unlocks(ino, Some(owner), serial, send);
@@ -271,17 +294,14 @@ impl Ops {
             kind: lock_in.kind,
         };
         let state = lock(&self.state);
-        let (has_failed, hides) = (
-            state.joins_failed(&lock_in),
-            state.hides_connections(&lock_in),
-        );
+        let answer = match state.is_index_lock(lock_in.ino, lock_in.range) {
+            true => Some(Ok(state.index_conflict(&lock_in))),
+            false if state.joins_failed(&lock_in) => Some(Err(Errno::EIO)),
+            false => state.hides_connections(&lock_in).then_some(Ok(None)),
+        };
         drop(state);
-        if has_failed || hides {
-            return reply(if has_failed {
-                Err(Errno::EIO)
-            } else {
-                Ok(None)
-            });
+        if let Some(answer) = answer {
+            return reply(answer);
         }
         self.request(cred, op, move |_, response| match response.result {
             Ok(FsRep::Lock(found)) => reply(Ok(found)),

@@ -39,7 +39,7 @@ use nix::errno::Errno;
 use std::hash::{BuildHasher, RandomState};
 
 const VERSION: u32 = 3007000;
-const INDEX_HEADER: usize = 136;
+pub(super) const INDEX_HEADER: usize = 136;
 const LOG_HEADER: usize = 32;
 const FRAME_HEADER: u64 = 24;
 
@@ -59,7 +59,7 @@ fn seal(fields: &[u8]) -> Vec<u8> {
 }
 
 /// What SQLite leaves when it restarts the log: no frames, and a new salt.
-fn restarted() -> Vec<u8> {
+pub(super) fn restarted() -> Vec<u8> {
     let salt = RandomState::new().hash_one(()).to_ne_bytes();
     seal(&[&VERSION.to_ne_bytes()[..], &[0; 8], &[1], &[0; 19], &salt].concat())
 }
@@ -82,17 +82,14 @@ pub(super) trait OnBytes: FnOnce(&Ops, Result<Vec<u8>, Errno>) + Send + 'static 
 impl<F: FnOnce(&Ops, Result<Vec<u8>, Errno>) + Send + 'static> OnBytes for F {}
 
 impl Ops {
-    /// Passes the new header to `then`.  The stored index may be of any age, so its claim of a
-    /// checkpoint counts only if the log has no further frame.
+    /// Passes the new header to `then`, without its trailing zeros.  The stored index may be of any
+    /// age, so its claim of a checkpoint counts only if the log has no further frame.
     pub(super) fn new_header(&self, wal: InodeNo, index: InodeNo, then: impl OnBytes) {
         let end = move |ops: &Ops, is_empty: Result<bool, Errno>| {
-            let mut header = if is_empty == Ok(true) {
-                restarted()
-            } else {
-                Vec::new()
-            };
-            header.resize(INDEX_HEADER, 0);
-            then(ops, is_empty.map(|_| header));
+            then(
+                ops,
+                is_empty.map(|it| if it { restarted() } else { Vec::new() }),
+            );
         };
         self.read_bytes(wal, 0, LOG_HEADER + 1, move |ops, log| match log {
             Ok(log) if log.len() > LOG_HEADER => {

@@ -25,6 +25,7 @@
 //! | shared | kept; beyond the limit, it needs the exclusive guard |
 //! | exclusive | stored, and kept until that has succeeded: the kernel forgets a page that fails |
 
+use super::header::INDEX_HEADER;
 use crate::ops::{OnResume, Ops, State, Ticket};
 use crate::state::saved::{Fact, Saved};
 use crate::util::lock;
@@ -54,6 +55,14 @@ impl Unwritten {
         let pieces = (offset..).step_by(PIECE).zip(pages.chunks(PIECE));
         (pieces.filter(|_| fits)).for_each(|(offset, bytes)| self.insert(ino, offset, bytes));
         fits
+    }
+
+    /// Replaces all pieces of an index by a `header`.
+    pub(super) fn reset(&mut self, ino: InodeNo, header: &[u8]) {
+        let mut piece = header.to_vec();
+        piece.resize(INDEX_HEADER, 0);
+        self.remove(ino, 0..u64::MAX);
+        self.insert(ino, 0, &piece);
     }
 
     /// The new header of `ino`, if the kernel has yet to read it.  Until then it is a short piece.
@@ -128,11 +137,10 @@ impl Ops {
         self.drop_index_pages(index, move |ops, dropped| {
             ops.new_header(wal, index, move |ops, header| match dropped.and(header) {
                 Ok(header) => {
-                    let mut state = lock(&ops.state);
-                    state.locks.unwritten.remove(index, 0..u64::MAX);
-                    state.locks.unwritten.insert(index, 0, &header);
-                    drop(state);
-                    ops.drop_index_pages(index, then);
+                    lock(&ops.state).locks.unwritten.reset(index, &header);
+                    ops.invalidate_inode(index, Some(0));
+                    // That includes the pages which the previous writer has changed.
+                    ops.after_all_invalidated(Ticket::until(ops.deadline()), then);
                 }
                 Err(e) => then(ops, Err(e)),
             });

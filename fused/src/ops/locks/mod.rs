@@ -29,6 +29,7 @@ mod acquire;
 mod exec;
 mod header;
 mod index;
+mod index_locks;
 mod lease;
 mod loss;
 mod owners;

@@ -21,6 +21,9 @@ use common::lock::LockRange;
 use common::msg::Claim;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+/// The ranges that stand for locks of which raftd does not know (index_locks.rs).
+pub const LOCAL: LockRange = LockRange::new(3 << 62, (3 << 62) + 255);
+
 /// Orders the requests, unlocks and closes that `LockOwners` has recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Serial(u64);
@@ -141,7 +144,7 @@ impl<W> LockOwners<W> {
             })
         });
         let holding = self.table.iter().map(|(&(ino, owner), owned)| {
-            let holds = !owned.ranges.is_empty();
+            let holds = owned.ranges.iter().any(|(r, _)| !r.is_within(&LOCAL));
             Claim::Lock { ino, owner, holds }
         });
         holding.chain(unlocking)
@@ -188,13 +191,14 @@ impl<W> LockOwners<W> {
         self.table.contains_key(&(ino, owner))
     }
 
-    /// Whether any owner relies on a lock within `range`.
-    pub fn is_held(&self, ino: InodeNo, range: LockRange) -> bool {
-        (self.table.keys()).any(|(of, owner)| *of == ino && self.holds(ino, *owner, range))
+    /// The owners that rely on a lock of any part of `range`.
+    pub fn holders_of(&self, ino: InodeNo, range: LockRange) -> impl Iterator<Item = u64> + '_ {
+        let owners = self.table.keys().filter(move |(of, _)| *of == ino);
+        (owners.map(|(_, owner)| *owner)).filter(move |owner| self.holds(ino, *owner, range))
     }
 
-    pub fn is_unlocking(&self, ino: InodeNo) -> bool {
-        self.unlocks.contains_key(&ino)
+    pub fn is_held(&self, ino: InodeNo, range: LockRange) -> bool {
+        self.holders_of(ino, range).next().is_some()
     }
 
     /// Whether a program has been told that it holds a lock on `ino`.

@@ -20,8 +20,8 @@
 //! under the exclusive guard.  Like any lock, a lost guard makes late writes fail.
 //!
 //! SQLite's locks (<https://sqlite.org/walformat.html>) show the guard that it needs.  Without that
-//! guard they are refused, and SQLite tries again.  turn.rs passes the guard from mount to mount,
-//! and index.rs gives each mount an index of its own.
+//! guard they are refused, and SQLite tries again.  turn.rs passes the guard from mount to mount.
+//! index.rs gives each mount an index of its own, and index_locks.rs grants the locks on that.
 //!
 //! | Request | Guard |
 //! | --- | --- |
@@ -30,6 +30,7 @@
 //! | any other lock on X-shm; rebuilding the index takes `WRITE` without `READ` | shared |
 //! | an exclusive lock on X, under which SQLite uses the index without locking it | shared |
 
+use super::index_locks::recorded;
 use super::LockIn;
 use crate::ops::{Dentry, Ops, State};
 use crate::util::lock;
@@ -42,6 +43,7 @@ use common::lock::{database_of, LockRange};
 const WRITE: LockRange = LockRange::new(120, 120);
 const CHECKPOINT: LockRange = LockRange::new(121, 121);
 pub(super) const READ: LockRange = LockRange::new(123, 127);
+pub(super) const TRANSACTION: LockRange = LockRange::new(WRITE.start, READ.end);
 pub(super) const IN_USE: LockRange = LockRange::new(128, 128);
 /// The byte of X that SQLite unlocks whenever it gives up an exclusive lock.  The mount records it
 /// with such a lock, since not all versions lock it.
@@ -65,12 +67,12 @@ pub(super) fn guard_end(kind: LockKind) -> LockRange {
     LockRange::new(end, end)
 }
 
-/// The locks on X-shm during which no other mount may get a guard of the `wanted` kind.
-pub(super) fn blocking_locks(wanted: LockKind) -> LockRange {
-    match wanted {
-        Shared => LockRange::new(WRITE.start, CHECKPOINT.end),
-        Exclusive => LockRange::new(WRITE.start, READ.end),
-    }
+/// The recorded locks on X-shm during which no other mount may get a guard of the `wanted` kind.
+/// `WRITE` does not count if its holder `awaits_read`: SQLite checks the index again under `READ`.
+pub(super) fn blocking_locks(wanted: LockKind, awaits_read: bool) -> LockRange {
+    let first = if awaits_read { CHECKPOINT } else { WRITE };
+    let last = if wanted == Shared { CHECKPOINT } else { READ };
+    recorded(LockRange::new(first.start, last.end), Shared)
 }
 
 impl State {
@@ -115,6 +117,7 @@ impl State {
             return None;
         }
         let holds = |range| self.locks.owners.holds(ino, request.owner, range);
+        let holds = |range| holds(recorded(range, Shared)) || holds(range);
         let writes = match request.kind {
             Exclusive => range == CHECKPOINT || range == WRITE && holds(READ),
             Shared => range.is_within(&READ) && holds(WRITE),

@@ -23,13 +23,14 @@
 //!
 //! A mount keeps its guard until raftd recalls it for a request that waits.  It yields between two
 //! transactions, and holds back new ones to get there.  If two readers both want to write, the
-//! second is refused at once as a deadlock.  SQLite then ends its transaction, and its mount yields.
+//! second is refused at once as a deadlock.  Its mount then yields, and next time waits for the
+//! exclusive guard at once, or a busy writer would always be first.
 //!
 //! The table of owners, which a successor inherits, has a guard only while the index may be used.
 //! raftd may have granted more, so a recall is answered even without a guard.
 
 use super::sqlite::{blocking_locks, guard_end, Need, GUARD_OWNER, IN_USE, PENDING, READ};
-use super::LockIn;
+use super::{header, LockIn};
 use crate::ops::errno::errno;
 use crate::ops::{Completion, Locked, OnResume, Ops, Response, State, Ticket};
 use crate::util::lock;
@@ -63,6 +64,10 @@ pub(super) struct Turn {
     /// The kind of guard that another mount wants, and the end of its wait.
     recall: Option<(LockKind, Instant)>,
     credit: u32,
+    /// The last upgrade has met a deadlock.
+    has_lost: bool,
+    /// The holder of `WRITE` was refused `READ`, and will repeat that without unlocking.
+    awaits_read: bool,
     last_use: Option<Instant>,
     waited_in_vain: Option<Instant>,
 }
@@ -102,7 +107,8 @@ impl State {
         let must_reset = request.range == IN_USE
             && !owners.is_held(request.ino, IN_USE)
             && self.locks.unwritten.unread_header(request.ino).is_none();
-        let holds = |wanted| owners.holds(request.ino, request.owner, blocking_locks(wanted));
+        let holds =
+            |wanted| owners.holds(request.ino, request.owner, blocking_locks(wanted, false));
         let recall = self.locks.turns.get(&wal).and_then(|turn| turn.recall);
         let recall = recall.filter(|(wanted, _)| conflict(kind, *wanted) && !holds(*wanted));
         let turn = self.turn(wal);
@@ -118,17 +124,24 @@ impl State {
         }
         let begins = request.range.is_within(&READ) && request.kind == Shared;
         turn.credit = turn.credit.saturating_sub(begins.into());
+        // Its holder may have given up, and the next one is about to use the index.
+        turn.awaits_read &= request.kind == Shared && kind == Shared;
         turn.admitted.push(kind);
         Ok(())
+    }
+
+    /// Notes that `request` has not got the guard that it needs.
+    pub(super) fn note_refusal(&mut self, request: &LockIn, need: Need) {
+        self.turn(need.wal).awaits_read |= (request.kind, need.kind) == (Shared, Exclusive);
     }
 
     /// Whether a connection relies on no other mount getting a guard of the `wanted` kind.
     fn is_in_transaction(&self, wal: InodeNo, index: InodeNo, wanted: LockKind) -> bool {
         let (owners, turn) = (&self.locks.owners, self.locks.turns.get(&wal));
         let database = self.sibling(wal, b"-wal", b"");
+        let awaits_read = turn.is_some_and(|turn| turn.awaits_read);
         turn.is_some_and(|turn| turn.admitted.iter().any(|kind| conflict(*kind, wanted)))
-            || owners.is_held(index, blocking_locks(wanted))
-            || wanted == Exclusive && owners.is_unlocking(index)
+            || owners.is_held(index, blocking_locks(wanted, awaits_read))
             || database.is_some_and(|database| owners.is_held(database, PENDING))
     }
 }
@@ -164,7 +177,9 @@ impl Ops {
     ) {
         let is_held = state.has_guard(wal, Shared);
         let is_upgrade = is_held && !state.has_guard(wal, kind);
+        let is_user = state.uses_log(wal);
         let turn = state.turn(wal);
+        let has_lost = std::mem::take(&mut turn.has_lost) && is_user;
         turn.change = Some(if is_upgrade {
             Change::Upgrade
         } else {
@@ -175,6 +190,7 @@ impl Ops {
             let turn = state.turn(wal);
             (turn.change, turn.last_use) = (None, Some(Instant::now()));
             turn.credit = if result.is_ok() { CREDIT } else { 0 };
+            turn.awaits_read &= result.is_err();
             if result == Err(Errno::EAGAIN) && !is_held {
                 let ticket = Ticket::until(Instant::now() + RETRY);
                 ops.defer_reply(&mut state, ticket, move |ops, _| then(ops, result));
@@ -187,6 +203,7 @@ impl Ops {
         match is_held {
             true if is_upgrade => self.request_guard(state, wal, Exclusive, end),
             true => self.reset_turn(state, wal, end),
+            false if has_lost => self.request_guard(state, wal, Exclusive, end),
             false => self.request_guard(state, wal, Shared, end),
         }
     }
@@ -241,7 +258,10 @@ impl Ops {
                     state.turn(ino).waited_in_vain = Some(Instant::now());
                     Err(Errno::EAGAIN)
                 }
-                Err(FsError::Deadlock) => Err(Errno::EAGAIN),
+                Err(FsError::Deadlock) => {
+                    state.turn(ino).has_lost = true;
+                    Err(Errno::EAGAIN)
+                }
                 Err(e) => Err(errno(e)),
             };
             drop(state);
@@ -402,7 +422,8 @@ impl Ops {
         }
         // In this order, so that no successor finds a guard without its index.
         (state.locks.owners).remove_range(wal, GUARD_OWNER, LockRange::WAL_GUARD);
-        state.locks.unwritten.remove(index, 0..u64::MAX);
+        // With an invalid header, the holder of `WRITE` would decide on a rebuild without a guard.
+        state.locks.unwritten.reset(index, &header::restarted());
         self.unlock_range(
             state,
             wal,

@@ -76,10 +76,12 @@ impl Ops {
     /// Handles a SETLK that unlocks `range`.
     pub fn unlock(&self, pid: u32, ino: InodeNo, owner: u64, range: LockRange, reply: Reply<()>) {
         self.end_size_check(pid, ino);
-        let state = lock(&self.state);
-        if !state.locks.owners.has(ino, owner) {
+        let mut state = lock(&self.state);
+        state.unlock_index(ino, owner, range);
+        if !state.locks.owners.has(ino, owner) || state.is_index_lock(ino, range) {
             drop(state);
-            return reply(Ok(()));
+            reply(Ok(()));
+            return self.note_unlock(ino);
         }
         self.unlock_range(state, ino, owner, range, move |ops, response| {
             let whole = range.start == 0 && range.end >= LockRange::WHOLE.end;

@@ -1,0 +1,86 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The locks of transactions on an SQLite index, which the mount grants itself.
+//!
+//! They protect only its own index (index.rs), and the guard orders them with other mounts.  In the
+//! log they would keep one mount from rebuilding its index while another waits to write.  A guard
+//! that was taken under release 0.2.0 lacks `LockRange::WAL_USER`, and then raftd grants them.
+//!
+//! The table of owners has them within `LOCAL`: once, and if they are exclusive a second time.
+
+use super::owners::LOCAL;
+use super::sqlite::{GUARD_OWNER, TRANSACTION};
+use super::LockIn;
+use crate::ops::State;
+use common::fs::InodeNo;
+use common::lock::LockKind::{self, Exclusive, Shared};
+use common::lock::{LockInfo, LockRange};
+
+/// Where the locks within `range` are recorded that are at least of this `kind`.
+pub(super) fn recorded(range: LockRange, kind: LockKind) -> LockRange {
+    let base = LOCAL.start + u64::from(kind == Exclusive) * (TRANSACTION.end + 1);
+    LockRange::new(base + range.start, base + range.end.min(TRANSACTION.end))
+}
+
+impl State {
+    /// Whether the mount grants the locks on this `range` of `ino`.
+    pub(super) fn is_index_lock(&self, ino: InodeNo, range: LockRange) -> bool {
+        let is_user = |wal| (self.locks.owners).holds(wal, GUARD_OWNER, LockRange::WAL_USER);
+        range.is_within(&TRANSACTION) && self.log_of(ino).is_some_and(is_user)
+    }
+
+    /// Describes a lock of another owner that conflicts with `request`, if there is any.
+    pub(super) fn index_conflict(&self, request: &LockIn) -> Option<LockInfo> {
+        let LockIn { ino, range, .. } = *request;
+        let is_held = |kind: &LockKind| {
+            let mut holders = self.locks.owners.holders_of(ino, recorded(range, *kind));
+            holders.any(|owner| owner != request.owner)
+        };
+        let kinds = [
+            Some(Exclusive),
+            (request.kind == Exclusive).then_some(Shared),
+        ];
+        let kind = kinds.into_iter().flatten().find(is_held)?;
+        Some(LockInfo {
+            range,
+            kind,
+            pid: 0,
+        })
+    }
+
+    pub(super) fn lock_index(&mut self, request: &LockIn) {
+        let (
+            LockIn {
+                ino, owner, range, ..
+            },
+            owners,
+        ) = (*request, &mut self.locks.owners);
+        owners.granted(ino, owner, request.fh);
+        owners.add_range(ino, owner, recorded(range, Shared));
+        match request.kind {
+            Exclusive => owners.add_range(ino, owner, recorded(range, Exclusive)),
+            Shared => owners.remove_range(ino, owner, recorded(range, Exclusive)),
+        }
+    }
+
+    pub(super) fn unlock_index(&mut self, ino: InodeNo, owner: u64, range: LockRange) {
+        for kind in [Exclusive, Shared]
+            .into_iter()
+            .filter(|_| range.overlaps(&TRANSACTION))
+        {
+            (self.locks.owners).remove_range(ino, owner, recorded(range, kind));
+        }
+    }
+}
