@@ -552,7 +552,7 @@ fn a_lapsed_session_loses_only_what_is_wanted() {
 fn the_files_of_a_database_are_lost_together() {
     let (index, database) = (range(128, 128), range((1 << 30) + 2, (1 << 30) + 511));
     let ranges = [LockRange::WAL, database, index, database];
-    for (wanted, lost) in [(0, 0..3), (1, 0..3), (2, 2..3), (3, 3..4)] {
+    for (wanted, lost) in [(0, 0..3), (1, 0..3), (2, 0..3), (3, 3..4)] {
         let mut t = Tree::new();
         t.make("another database");
         let request = LockRequest {
@@ -579,6 +579,47 @@ fn the_files_of_a_database_are_lost_together() {
         assert_eq!(Vec::from_iter(found), t.files[lost]);
         t.check();
     }
+}
+
+#[test]
+fn guards_are_recalled_and_granted_in_order() {
+    let mut t = Tree::new();
+    let (shared, guard) = (LockRange::WAL, LockRange::WAL_GUARD);
+    let recall = |t: &Tree, who: Who, wanted| Change::GuardWanted {
+        holder: (t.sessions[who.0].0, who.1),
+        ino: t.files[0],
+        wanted,
+    };
+    t.locks(A, 0, shared, Shared);
+    t.locks(B, 0, shared, Shared);
+    let (outcome, changes) = t.lock(A, 0, guard, Exclusive, true);
+    let upgrade = t.index;
+    assert_eq!(outcome, Ok(Reply::Waiting { ticket: upgrade }));
+    assert_eq!(changes, [recall(&t, B, Exclusive)]);
+    let (outcome, _) = t.lock(B, 0, guard, Exclusive, true);
+    assert_eq!(outcome, Err(FsError::Deadlock));
+
+    // A new reader does not overtake the writer, and gets the guard when that is downgraded.
+    let (outcome, _) = t.lock(C, 0, shared, Shared, true);
+    let reader = t.index;
+    assert_eq!(outcome, Ok(Reply::Waiting { ticket: reader }));
+    let changes = t.unlock(B, 0, guard);
+    assert_eq!(changes, [t.got(A, upgrade), recall(&t, A, Shared)]);
+    let (_, changes) = t.lock(A, 0, shared, Shared, false);
+    assert_eq!(changes, [t.got(C, reader)]);
+
+    // It also gets the guard when the writer gives up.
+    t.lock(A, 0, guard, Exclusive, true).0.unwrap();
+    let (ino, ticket) = (t.files[0], t.index);
+    t.lock(B, 0, shared, Shared, true).0.unwrap();
+    let reader = t.index;
+    let (_, changes) = t.by(0, Op::CancelLock { ino, ticket });
+    assert!(changes.contains(&t.got(B, reader)));
+
+    // A mount of 0.2.0 locks only the guard, and cannot give it up.
+    t.locks(A, 1, guard, Exclusive);
+    t.waits(B, 1, shared, Shared);
+    t.check();
 }
 
 #[test]
