@@ -118,3 +118,27 @@ pub fn ignore(signal: Signal) -> io::Result<()> {
     unsafe { sigaction(signal, &action)? };
     Ok(())
 }
+
+pub fn is_ignored(signal: Signal) -> bool {
+    // SAFETY: all zeros are a valid sigaction, and the call only writes that one.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(signal as libc::c_int, std::ptr::null(), &mut action);
+        action.sa_sigaction == libc::SIG_IGN
+    }
+}
+
+/// Takes the default action of a handled signal, and keeps the handler for the time after a stop.
+pub fn act_by_default(signal: Signal) -> io::Result<()> {
+    let action = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
+    // SAFETY: no handler is installed.
+    let handled = unsafe { sigaction(signal, &action)? };
+    // Both reach the calling thread before they return, and need only "stdio".
+    #[cfg(target_os = "linux")]
+    let sent = nix::sys::signal::raise(signal);
+    #[cfg(not(target_os = "linux"))]
+    let sent = nix::sys::signal::kill(nix::unistd::getpid(), signal);
+    // SAFETY: this action was installed before.
+    unsafe { sigaction(signal, &handled)? };
+    Ok(sent?)
+}

@@ -12,7 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The size of the terminal.
+//! The size of the terminal, and single keys from it.
+
+use super::poll::{self, PollFlags};
+#[cfg(target_os = "linux")]
+use libc::{TCGETS as GET_MODES, TCSETS as SET_MODES};
+#[cfg(not(target_os = "linux"))]
+use libc::{TIOCGETA as GET_MODES, TIOCSETA as SET_MODES};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
 
 /// The lines and columns of the terminal on standard output, if they are known.  Needs "tty".
 pub fn size() -> Option<(usize, usize)> {
@@ -26,4 +36,64 @@ pub fn size() -> Option<(usize, usize)> {
     let done = unsafe { libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &raw mut size) };
     let is_known = done == 0 && size.ws_row > 0 && size.ws_col > 0;
     is_known.then_some((size.ws_row.into(), size.ws_col.into()))
+}
+
+/// Whether standard input and output are the controlling terminal, and this job is its foreground.
+pub fn is_foreground() -> bool {
+    // SAFETY: the calls take only numbers.
+    let is_ours = |fd| unsafe { libc::tcgetpgrp(fd) == libc::getpgrp() };
+    is_ours(libc::STDIN_FILENO) && is_ours(libc::STDOUT_FILENO)
+}
+
+fn modes() -> Option<libc::termios> {
+    // SAFETY: a termios consists of integers, and this request writes at most one.
+    unsafe {
+        let mut modes: libc::termios = std::mem::zeroed();
+        (libc::ioctl(libc::STDIN_FILENO, GET_MODES, &raw mut modes) == 0).then_some(modes)
+    }
+}
+
+/// Also works in the background.
+fn set_modes(modes: &libc::termios) -> Option<()> {
+    let mask = SigSet::from(Signal::SIGTTOU).thread_swap_mask(SigmaskHow::SIG_BLOCK);
+    // SAFETY: this request reads at most one termios.
+    let done = unsafe { libc::ioctl(libc::STDIN_FILENO, SET_MODES, std::ptr::from_ref(modes)) };
+    let _ = mask.and_then(|mask| mask.thread_set_mask());
+    (done == 0).then_some(())
+}
+
+/// While this exists, standard input delivers each key at once, without an echo.  Needs "tty".
+pub struct Keys {
+    saved: libc::termios,
+    own: libc::termios,
+}
+
+impl Keys {
+    /// None unless `is_foreground`.
+    pub fn new() -> Option<Keys> {
+        let saved = modes().filter(|_| is_foreground())?;
+        let mut own = saved;
+        own.c_lflag &= !(libc::ICANON | libc::ECHO);
+        *own.c_cc.get_mut(libc::VMIN)? = 1;
+        set_modes(&own).map(|()| Keys { saved, own })
+    }
+
+    /// Consumes the waiting input, and tells whether it contains `key`.
+    pub fn was_pressed(&self, key: u8) -> bool {
+        let (stdin, mut typed) = (io::stdin(), [0; 256]);
+        let is_ready = poll::wait(stdin.as_fd(), PollFlags::POLLIN, Some(Duration::ZERO));
+        is_ready.is_ok_and(|is_ready| is_ready && is_foreground())
+            && nix::unistd::read(stdin, &mut typed).is_ok()
+            && typed.contains(&key)
+    }
+}
+
+impl Drop for Keys {
+    fn drop(&mut self) {
+        // A shell may have taken the terminal back and set its own modes.
+        let flags = |modes: libc::termios| (modes.c_iflag, modes.c_lflag);
+        if modes().map(flags) == Some(flags(self.own)) {
+            set_modes(&self.saved);
+        }
+    }
 }

@@ -14,6 +14,7 @@
 
 """top.py: the checks of top.sh, run by nodes.py."""
 
+import fcntl
 import json
 import os
 import pty
@@ -22,11 +23,12 @@ import select
 import shutil
 import signal
 import subprocess
+import termios
 from concurrent.futures import ThreadPoolExecutor
 
 from files import command, does
 from lockers import BIN, ctl, pids_of
-from nodes import CLUSTER, A, B, check, eventually, get, nobody, put, same
+from nodes import CLUSTER, LIMIT, A, B, check, eventually, get, nobody, put, same
 
 DATA = b"x" * 20000
 NOBODY = 65534
@@ -124,6 +126,30 @@ with subprocess.Popen(command(1, "top", "-w", "1"), stdout=slave) as watcher:
         text += os.read(master, 4096)
     watcher.kill()
 check(b"Ctrl-C" in text, text)
+
+
+# The controlling terminal takes q, and has its modes back however top ends.
+def take_terminal():
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+for keys, status in (b"xq", 0), (b"\x03", -signal.SIGINT), (b"", -signal.SIGTERM):
+    master, slave = pty.openpty()
+    modes = termios.tcgetattr(master)
+    watcher = subprocess.Popen(command(1, "top", "-w", "1"), stdin=slave, stdout=slave,
+                               start_new_session=True, preexec_fn=take_terminal)  # noqa: PLW1509
+    text = b""
+    while b"q or Ctrl-C" not in text:
+        text += os.read(master, 4096)
+    eventually(lambda master=master: not termios.tcgetattr(master)[3] & termios.ICANON)
+    watcher.send_signal(signal.SIGHUP)
+    if keys:
+        os.write(master, keys)
+    else:
+        watcher.terminate()
+    same((watcher.wait(LIMIT), termios.tcgetattr(master)), (status, modes))
 
 # A mount that hangs and a node that is down are named.
 fused = int(re.search(rb"fused\D*(\d+)", pids_of(2))[1])

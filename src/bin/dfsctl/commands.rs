@@ -88,7 +88,7 @@ impl Row {
             Lock => "stdio rpath unix proc exec tty",
             // getpw: the names of owners.  sendfd: the socket for raftd.
             Files(..) => "stdio rpath getpw unix sendfd",
-            // getpw: the names of users.  tty: the size of the terminal.
+            // getpw: the names of users.  tty: the size and modes of the terminal.
             Top if !as_json => "stdio getpw unix tty",
             // unix: the control socket.
             Send(_) | Words(_) | Options(_) | Health | Recover | Top => "stdio unix",
@@ -230,7 +230,7 @@ Show or set how much of the free space and inodes only root may use.
     row("top [-j] [-n rows] [-o order] [-w seconds]", "jn:o:w:", &[], Top,
         "show who causes load, and where", "
 Show the operations, bytes and latency of the cluster by node, user, process
-and, for root, path.  A terminal is refreshed until the command is interrupted.
+and, for root, path.  A terminal is refreshed until you press q or Ctrl-C.
   -j           report once, as JSON
   -n rows      show up to this many rows in each table; the default is 10
   -o order     rank the rows by ops (the default), read, write or time

@@ -20,13 +20,17 @@ use crate::client::{self, Records, Reply};
 use crate::files::report::{Failure, Outcome};
 use crate::output::{print, visible};
 use common::ctl::CtlReq;
-use common::fatalx;
 use common::getopt::Args;
 use common::load::{Order, Query, ROWS, SECONDS};
 use common::log::reason;
-use common::sys::terminal;
+use common::sys::poll::{poll, PollFd, PollFlags};
+use common::sys::signal::Signal::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP};
+use common::sys::signal::{self, Signals};
+use common::sys::terminal::{self, Keys};
+use common::{fatal, fatalx};
 use std::io::{self, IsTerminal};
 use std::ops::RangeInclusive;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -39,6 +43,8 @@ const DEFAULT: Query = Query {
 /// Longer than raftd waits for its peers, beyond the time of the query.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+/// No signal tells a running background job that it has become the foreground.
+const FOREGROUND_POLL: Duration = Duration::from_millis(500);
 
 pub fn parse(args: Args) -> Outcome<CtlReq> {
     if !args.operands.is_empty() {
@@ -77,12 +83,41 @@ pub fn main(query: Query, socket: &Path, as_json: bool) -> ExitCode {
         print(&view::text(query, &records));
     } else {
         draw(query, &records);
-        refresh(query, socket);
+        let socket = socket.to_owned();
+        let thread = std::thread::Builder::new().spawn(move || refresh(query, &socket));
+        let quit = thread.and_then(|_| wait_for_quit());
+        quit.unwrap_or_else(|e| fatal!(e, "top"));
+        // No further screen may follow the last line.
+        std::mem::forget(io::stdout().lock());
+        print("\n");
     }
     ExitCode::SUCCESS
 }
 
-/// Runs until a signal ends it, also across a restart of dfsd.
+/// Returns at the key q.  A signal has its usual effect, once the terminal's modes are restored.
+fn wait_for_quit() -> io::Result<()> {
+    let mut handled = vec![SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGCONT];
+    handled.retain(|signal| !signal::is_ignored(*signal));
+    let (mut signals, stdin) = (Signals::new(&handled)?, io::stdin());
+    loop {
+        let keys = Keys::new();
+        let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
+        fds.extend(
+            keys.iter()
+                .map(|_| PollFd::new(stdin.as_fd(), PollFlags::POLLIN)),
+        );
+        poll(&mut fds, keys.is_none().then_some(FOREGROUND_POLL))?;
+        if keys.is_some_and(|keys| keys.was_pressed(b'q')) {
+            return Ok(());
+        }
+        signals
+            .take()
+            .into_iter()
+            .try_for_each(signal::act_by_default)?;
+    }
+}
+
+/// Runs until the process ends, also across a restart of dfsd.
 fn refresh(query: Query, socket: &Path) -> ! {
     loop {
         let began = Instant::now();
@@ -97,7 +132,12 @@ fn refresh(query: Query, socket: &Path) -> ! {
 
 fn draw(query: Query, records: &Records) {
     let screen = view::screen(query, records, terminal::size().unwrap_or((24, 80)));
-    print(&format!("{CLEAR_SCREEN}{screen}Ctrl-C quits."));
+    let q = if terminal::is_foreground() {
+        "q or "
+    } else {
+        ""
+    };
+    print(&format!("{CLEAR_SCREEN}{screen}{q}Ctrl-C quits."));
 }
 
 fn ask(query: Query, socket: &Path) -> Result<Box<Records>, String> {

@@ -154,7 +154,7 @@ impl Promised {
             }
             "dns" => return self.add_nss(true),
             "proc" => &[libc::SYS_kill],
-            "tty" => return self.add_ioctls(&[libc::TIOCGPGRP, libc::TIOCSPGRP]),
+            "tty" => return self.add_ioctls(&[libc::TIOCGPGRP, libc::TIOCSPGRP, libc::TCSETS]),
             _ => return self.add(promise),
         };
         self.0.extend(all(calls));
