@@ -31,7 +31,7 @@
 mod limit;
 
 use crate::sys::poll::PollFd;
-use crate::sys::syslog;
+use crate::sys::{daemon, syslog};
 use crate::text::escape;
 use limit::Limiter;
 use std::os::fd::OwnedFd;
@@ -45,6 +45,8 @@ pub use syslog::Priority;
 
 static DEBUG: AtomicBool = AtomicBool::new(true);
 static VERBOSE: AtomicBool = AtomicBool::new(false);
+/// Standard error ends in the same log as syslog, so a copy of an error would appear there twice.
+static STDERR_IS_LOGGED: AtomicBool = AtomicBool::new(false);
 static IDENT: OnceLock<&'static str> = OnceLock::new();
 static PROCNAME: RwLock<Option<String>> = RwLock::new(None);
 static STATE: Mutex<State> = Mutex::new(State::new(0));
@@ -83,7 +85,7 @@ impl State {
     }
 
     /// Writes a line that stands for `count` messages: to stderr in debug mode, otherwise to
-    /// syslog.  Errors always go to stderr too, so that the command that started dfsd shows them.
+    /// syslog.  Errors go to stderr too, so that the command that started dfsd shows them.
     fn write(&mut self, priority: Priority, line: &str, count: u64) {
         let debug = DEBUG.load(Ordering::Relaxed);
         if !debug {
@@ -93,7 +95,8 @@ impl State {
                 self.limiter.lose(count, Instant::now());
             }
         }
-        if debug || matches!(priority, Priority::Crit | Priority::Err) {
+        let is_error = matches!(priority, Priority::Crit | Priority::Err);
+        if debug || is_error && !STDERR_IS_LOGGED.load(Ordering::Relaxed) {
             syslog::write_stderr(line);
         }
     }
@@ -166,6 +169,7 @@ pub(crate) fn init(ident: &'static str, debug: bool, verbose: bool, parent: Opti
     let _ = IDENT.set(ident);
     if !debug {
         syslog::open(ident, parent);
+        STDERR_IS_LOGGED.store(daemon::is_stderr_logged(), Ordering::Relaxed);
     }
     DEBUG.store(debug, Ordering::Relaxed);
     log_setverbose(verbose);

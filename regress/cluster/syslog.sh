@@ -158,3 +158,18 @@ grep -q "fatal in raft engine" "$T/out" || fail "not on stderr: $(cat "$T/out")"
 arrives $err dfsd "[0-9]+" "lost child: raftd"
 sed '/lost child/q' "$T/log" | grep -q "<$crit>.* raftd\[[0-9]*\]: fatal in raft engine" ||
     fail "the cause does not precede the loss"
+
+# --- stderr leads to systemd's journal: it gets errors only if syslog does not
+fails_in_journal() {
+	JOURNAL_STREAM=$(stat -c %d:%i "$1") "$BIN/dfsd" -f "$T/conf" 2>"$T/out" && fail "starts"
+}
+new_syslogd SOCK_DGRAM
+fails_in_journal "$T/out"
+arrives $crit raftd "[0-9]+" "fatal in raft engine"
+arrives $err dfsd "[0-9]+" "lost child: raftd"
+[ ! -s "$T/out" ] || fail "twice in the journal: $(cat "$T/out")"
+fails_in_journal "$T/conf"
+grep -q "fatal in raft engine" "$T/out" || fail "not on a redirected stderr"
+rm /dev/log || exit 1
+fails_in_journal "$T/out"
+grep -q "fatal in raft engine" "$T/out" || fail "lost without syslog"

@@ -31,11 +31,24 @@ use nix::fcntl::OFlag;
 use nix::unistd::{self, ForkResult};
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 /// How long the original process waits.  A slower start, as with a long log replay, is no error.
 const START_LIMIT: Duration = Duration::from_secs(10);
+/// systemd's variable for the device and inode of a stream that leads to its journal.
+const JOURNAL_STREAM: &str = "JOURNAL_STREAM";
+
+fn stream_id(fd: BorrowedFd<'_>) -> Option<String> {
+    let stat = nix::sys::stat::fstat(fd).ok()?;
+    Some(format!("{}:{}", stat.st_dev, stat.st_ino))
+}
+
+/// Whether standard error leads to systemd's journal, and syslog is there to do the same.
+pub fn is_stderr_logged() -> bool {
+    let is_stderr = |id| Some(id) == stream_id(io::stderr().as_fd());
+    std::env::var(JOURNAL_STREAM).is_ok_and(is_stderr) && super::syslog::has_socket()
+}
 
 /// Forks, and returns in the child: with a new session, `/` as its directory, standard input and
 /// output on /dev/null, and standard error piped to the original process.
@@ -46,6 +59,10 @@ pub fn daemon() -> io::Result<()> {
     if let ForkResult::Parent { .. } = unsafe { unistd::fork() }? {
         drop(to);
         std::process::exit(watch(from.into()));
+    }
+    // For the children, the pipe leads to the journal.
+    if let Some(id) = stream_id(to.as_fd()).filter(|_| is_stderr_logged()) {
+        std::env::set_var(JOURNAL_STREAM, id);
     }
     unistd::setsid()?;
     unistd::chdir("/")?;

@@ -88,6 +88,10 @@ fn ident() -> &'static str {
     ident.unwrap_or_default()
 }
 
+pub(super) fn has_socket() -> bool {
+    nix::sys::stat::stat(device::PATH).is_ok()
+}
+
 /// Cuts `line` to the length that syslogd takes.
 pub fn truncate(line: &mut String) {
     let end = (0..=LINE_MAX).rfind(|end| line.is_char_boundary(*end));

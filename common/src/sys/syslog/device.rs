@@ -20,7 +20,7 @@ use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockType, UnixAd
 use std::io::IoSlice;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-const PATH: &str = "/dev/log";
+pub const PATH: &str = "/dev/log";
 
 #[derive(Default)]
 pub struct Device(Option<(OwnedFd, SockType)>);
