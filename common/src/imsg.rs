@@ -182,9 +182,12 @@ impl fmt::Display for ImsgError {
             ImsgError::Io(err) => write!(f, "imsg: {err}"),
             ImsgError::Version { ours, theirs } => write!(
                 f,
-                "IMSG_VERSION: {theirs} from the other end, {ours} here: restart dfsd"
+                "IMSG_VERSION: {theirs} from the other end, {ours} here: run dfsctl restart"
             ),
-            ImsgError::NoVersion => write!(f, "IMSG_VERSION: not the first message: restart dfsd"),
+            ImsgError::NoVersion => write!(
+                f,
+                "IMSG_VERSION: not the first message: stop and start dfsd"
+            ),
             ImsgError::Length { len, max } => {
                 write!(f, "imsg: length {len}, not in {IMSG_HEADER_SIZE} to {max}")
             }

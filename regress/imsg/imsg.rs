@@ -382,7 +382,7 @@ fn version_must_come_first_and_match() {
     let theirs = IMSG_VERSION + 1;
     let err = verdict(&good(0, &theirs.to_le_bytes()), MAX).unwrap_err();
     assert!(matches!(err, ImsgError::Version { ours: IMSG_VERSION, theirs: t } if t == theirs));
-    assert!(err.to_string().ends_with("restart dfsd"), "{err}");
+    assert!(err.to_string().ends_with("run dfsctl restart"), "{err}");
 
     let err = verdict(&good(71, &up(&Up::Nothing)), MAX).unwrap_err();
     assert!(matches!(err, ImsgError::NoVersion), "{err}");
