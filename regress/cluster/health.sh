@@ -113,7 +113,8 @@ reports 1 2 "DFSD CRITICAL: 1 critical, 1 warning, 2 of 3 nodes reporting$" "$NO
     "warning: node 3: down: .*: Connection refused: start dfsd on it.* dfsctl remove 3$"
 ctl stop 2 || fail "stop"
 reports 1 2 "DFSD CRITICAL: 1 critical, 2 warning, 1 of 3 nodes reporting$" \
-    "critical: node 1: no quorum: reaches 1 of 3 voters: start node 2, 3,"
+    "critical: node 1: no quorum: reaches 1 of 3 voters: start node 2, 3," "!.*dfsctl remove" \
+    "warning: node 3: down: .*: start dfsd on it, or repair the network$"
 ctl start 2 || fail "start"
 
 # --- refused nodes

@@ -17,6 +17,7 @@
 use super::alarm::{see, NOT_MEMBER, RESYNC, STALLED};
 use super::report::{self, Inspection, NO_QUORUM, NO_WRITE, REPORT_TIMEOUT};
 use super::Node;
+use crate::peer::diagnose::{BRING_UP, DOWN};
 use crate::peer::wire::PeerMsg;
 use common::ctl::health::Severity::{Critical, Notice, Warning};
 use common::ctl::health::{CtlNode, CtlProblem, NodeReport};
@@ -150,6 +151,9 @@ fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<Ctl
     if let Some(no_quorum) = voters.iter().find_map(|set| no_quorum(members, set)) {
         // It is the cause of these.
         problems.retain(|p| p.kind != NO_QUORUM && p.kind != NO_WRITE);
+        // A removal needs a quorum.
+        let down = problems.iter_mut().filter(|p| p.kind == DOWN);
+        down.for_each(|p| p.remedy = BRING_UP.into());
         problems.push(no_quorum.of(me));
     } else if !voters.is_empty() {
         let spare = voters.iter().filter_map(|set| no_spare_voter(members, set));

@@ -29,6 +29,9 @@ use std::time::Duration;
 /// A refused caller counts for this long.  A live peer calls again sooner (link.rs).
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
 const UPGRADE: &str = "upgrade the node with the older release";
+/// The kind of problem of a member that takes no connection, and the remedy that needs no quorum.
+pub const DOWN: &str = "down";
+pub const BRING_UP: &str = "start dfsd on it, or repair the network";
 
 // A refused peer calls again before its refusal is forgotten, so that is logged only once.
 const _: () =
@@ -97,10 +100,8 @@ impl Peers {
             ),
             (None, state) => {
                 let cause = state.map_or_else(|e| reason(&e), |()| "no answer".into());
-                let remedy = format!(
-                    "start dfsd on it, or repair the network; if it is lost for good, dfsctl remove {id}"
-                );
-                ("down", format!("down: {addr}: {cause}"), remedy)
+                let remedy = format!("{BRING_UP}; if it is lost for good, dfsctl remove {id}");
+                (DOWN, format!("down: {addr}: {cause}"), remedy)
             }
         };
         CtlProblem::new(Severity::Warning, kind, text, remedy).of(id)

@@ -37,7 +37,7 @@ mod activity;
 mod clocks;
 mod connect;
 pub mod credentials;
-mod diagnose;
+pub mod diagnose;
 pub mod frame;
 pub mod handshake;
 pub mod link;
