@@ -174,8 +174,7 @@ fn follow_orders(mut orders: ParentReader, ops: Arc<Ops>, parent: ParentSender) 
                     let (closed, is_closed) = std::sync::mpsc::channel();
                     ops.end_cache_lease(move |_| _ = closed.send(()));
                     let _ = is_closed.recv_timeout(GATE_MARGIN);
-                    parent.send(&FusedToParent::HandedOver);
-                    exit(0)
+                    parent.exit_handed_over()
                 });
             }
         }

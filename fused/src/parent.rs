@@ -22,7 +22,11 @@ use common::msg::{ChannelKind, FusedToParent, ParentToFused};
 use common::{fatal, fatalx};
 use std::fmt::Display;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+
+/// The parent closes the channel when it reads HandedOver, which may be before fused has exited.
+static HAS_HANDED_OVER: AtomicBool = AtomicBool::new(false);
 
 pub type ParentReader = ImsgReader<ParentToFused>;
 
@@ -41,6 +45,12 @@ impl ParentSender {
             fatal!(e, "dfsd: cannot queue message");
         }
         let _ = writer.flush_blocking();
+    }
+
+    pub fn exit_handed_over(&self) -> ! {
+        HAS_HANDED_OVER.store(true, Ordering::SeqCst);
+        self.send(&FusedToParent::HandedOver);
+        exit(0)
     }
 }
 
@@ -105,6 +115,9 @@ fn received<T>(result: Result<T, impl Display>) -> T {
 }
 
 fn exit_lost_parent() -> ! {
+    if HAS_HANDED_OVER.load(Ordering::SeqCst) {
+        exit(0);
+    }
     linger();
     fatalx!("dfsd: parent process is gone: exiting")
 }

@@ -110,9 +110,11 @@ def raftd_down(node):
 
 def restart(node):
     parent, children = pids(node, "parent"), pids(node, "raftd", "fused")
+    orphaned = logged(node, "parent process is gone")
     same(does(node, "restart"), b"ok\n")
     same(pids(node, "parent"), parent)
     eventually(lambda: not pids(node) & children, "old children remain", node)
+    same(logged(node, "parent process is gone"), orphaned)
     same(len(pids(node, "raftd", "fused")), len(children))
     ctl("wait", node)
 
