@@ -53,7 +53,7 @@ pub enum Wait {
     Apply,
     /// A copy of a corrupt block from a peer.
     Repair,
-    /// A read of the local disk.
+    /// A read of the local disk, or a disk so stalled that this node has lost its quorum.
     Disk,
 }
 

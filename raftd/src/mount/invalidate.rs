@@ -114,6 +114,9 @@ impl Mounts {
                 true => log_info!("quorum"),
                 // Expected until dfsctl init or join.
                 false if self.store.identity().node == NO_NODE_ID => {}
+                false if self.is_stalled() => {
+                    log_warnx!("no quorum: committed entries are not applied: check the disk")
+                }
                 false => log_warnx!("no quorum"),
             }
             for client in self.kernels() {

@@ -239,11 +239,18 @@ impl Client {
 }
 
 impl Mounts {
+    /// Whether the quorum counts as lost because this node does not apply committed entries.
+    pub(super) fn is_stalled(&self) -> bool {
+        let has_quorum = *self.quorum.borrow();
+        !has_quorum && self.read_barrier.committed() > self.read_barrier.last_applied()
+    }
+
     /// Reads no metadata, so that a stalled apply or disk cannot block it.
     fn causes(&self) -> Causes {
         let (applied, flushed) = (*self.applied.borrow(), *self.store.log().flushed().borrow());
         let is_behind = self.read_barrier.committed() > applied;
         let general = match self.read_barrier.leader() {
+            _ if self.is_stalled() => Some(Wait::Disk),
             _ if !*self.quorum.borrow() => Some(Wait::Quorum),
             None => Some(Wait::Election),
             _ if is_behind && flushed <= applied => Some(Wait::Flush),
@@ -255,7 +262,7 @@ impl Mounts {
         Causes {
             is_recovered: *self.recovered.borrow(),
             lock: match general {
-                Some(cause @ (Wait::Quorum | Wait::Election)) => cause,
+                Some(cause @ (Wait::Disk | Wait::Quorum | Wait::Election)) => cause,
                 _ => Wait::Lock,
             },
             barrier: general.unwrap_or(Wait::Barrier),

@@ -19,8 +19,8 @@ import subprocess
 
 from files import does, used
 from lockers import ctl
-from nodes import CLUSTER, A, C, eventually, everywhere, get, put, same, write
-from restarts import make_leader
+from nodes import CLUSTER, A, C, check, eventually, everywhere, get, put, same, write
+from restarts import logged, make_leader, restart
 
 DATA = os.urandom(20_000)
 
@@ -81,6 +81,21 @@ finally:
     subprocess.check_call(["fsfreeze", "-u", f"{CLUSTER}/n3/db"])
 goes_on(fd)
 
+# A stalled node loses its quorum, and names the disk as the cause.
+STALLED = "no quorum: committed entries are not applied: check the disk"
+fd, before = held(), logged(3, STALLED)
+subprocess.check_call(["fsfreeze", "-f", f"{CLUSTER}/n3/db"])
+try:
+    toucher = subprocess.Popen(["touch", "-c", f"{C}/held"])
+    eventually(lambda: logged(3, STALLED) > before)
+    requests = does(3, "-j", "show", "requests")
+finally:
+    subprocess.check_call(["fsfreeze", "-u", f"{CLUSTER}/n3/db"])
+toucher.wait()
+check(b'"waits_for":"disk"' in requests and b'"quorum"' not in requests, requests)
+os.unlink(f"{A}/held")
+goes_on(fd)
+
 # A silent node keeps its open file, and after its return also one from its absence.
 fd = held()
 ctl("pause", 3)
@@ -99,7 +114,7 @@ goes_on(later)
 # Open files outlast a restart.
 fd = held()
 os.unlink(f"{A}/held")
-does(3, "restart")
+restart(3)
 goes_on(fd)
 
 # A stopped node keeps nothing.
