@@ -181,9 +181,11 @@ impl Worker {
                 found => store.trigger.count_indirect(found),
             },
         }
-        store.update_holes(op);
-        let edges = job.edges.as_deref();
-        edges.map_or(Ok(()), |edges| store.update_checksums(op, *edges, bytes))
+        if let Some(edges) = job.edges.as_deref() {
+            store.update_checksums(op, *edges, bytes)?;
+        }
+        store.update_holes(op, len, job.old_size);
+        Ok(())
     }
 
     /// Frees, ahead of their turn, the data that applied entries have removed.

@@ -23,7 +23,7 @@ use crate::intercept::Space;
 use crate::kernel::disk;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::Down;
-use crate::scenario::fault::Outage::{Kill, PowerLoss};
+use crate::scenario::fault::Outage::{Kill, PowerLoss, Stop};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, KillPriv, BLOCK};
@@ -35,6 +35,7 @@ use std::thread::sleep;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     preallocation_on_shared_disk,
+    preallocation_in_punched_file,
     pressure_during_removals,
     pressure_during_large_removals,
     pressure_after_power_loss,
@@ -55,18 +56,28 @@ fn least_free() -> u64 {
     (1..=3).map(|host| disk::free(host).bytes).min().unwrap()
 }
 
-fn preallocated<'a>(cluster: &'a Cluster, name: &str, len: u64) -> TestFile<'a> {
-    let file = TestFile::create_unwritten(cluster, name);
+fn fallocate(cluster: &Cluster, ino: InodeNo, how: FallocateMode, offset: u64, len: u64) {
     let what = Fallocate {
-        how: FallocateMode::Reserve,
-        offset: 0,
+        how,
+        offset,
         len,
-        keep_size: crate::random::chance(0.5),
+        keep_size: how == FallocateMode::Punch || crate::random::chance(0.5),
         kill_priv: KillPriv::No,
     };
-    let ino = file.ino;
     call(cluster, 1, FsOp::Fallocate { ino, what }, Vec::new()).expect("fallocate");
+}
+
+fn preallocated<'a>(cluster: &'a Cluster, name: &str, len: u64) -> TestFile<'a> {
+    let file = TestFile::create_unwritten(cluster, name);
+    fallocate(cluster, file.ino, FallocateMode::Reserve, 0, len);
     file
+}
+
+fn write_range(cluster: &Cluster, file: &TestFile, from: u64, to: u64) {
+    for offset in (from..to - WRITE_MAX as u64).step_by(WRITE_MAX) {
+        let write = || file.write_max(offset).map_err(|e| format!("{e:?}"));
+        cluster.retry("write", write);
+    }
 }
 
 fn unlink(cluster: &Cluster, name: &str) {
@@ -83,10 +94,29 @@ fn preallocation_on_shared_disk() {
     sleep(secs(40));
     cluster.heal(cluster.inject(Down(2, Kill)));
     filler.fill_file_system();
-    for offset in (0..len - WRITE_MAX as u64).step_by(WRITE_MAX) {
-        let write = || reserved.write_max(offset).map_err(|e| format!("{e:?}"));
-        cluster.retry("write to preallocated space", write);
-    }
+    write_range(&cluster, &reserved, 0, len);
+    cluster.nodes().iter().for_each(|n| cluster.check_apply(n));
+    (1..=3).for_each(|host| disk::set_free(host, None));
+    cluster.finish();
+}
+
+/// Punched blocks, which OpenBSD does not free, do not pass for the preallocated space of their file.
+fn preallocation_in_punched_file() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let (filler, len) = (TestFile::create(&cluster, "filler"), least_free());
+    share_disks(4 * len);
+    let file = TestFile::create_unwritten(&cluster, "punched");
+    write_range(&cluster, &file, 0, len);
+    fallocate(&cluster, file.ino, FallocateMode::Punch, 0, len / 2);
+    fallocate(&cluster, file.ino, FallocateMode::Reserve, len, len);
+    fallocate(&cluster, file.ino, FallocateMode::Punch, len / 2, len / 2);
+    sleep(secs(40));
+    filler.fill_file_system();
+    // The smallest report counts, so one node that remembers the punches would hide the others.
+    (1..=3).for_each(|host| cluster.heal(cluster.inject(Down(host, Stop))));
+    sleep(secs(40));
+    filler.fill_file_system();
+    write_range(&cluster, &file, len, 2 * len);
     cluster.nodes().iter().for_each(|n| cluster.check_apply(n));
     (1..=3).for_each(|host| disk::set_free(host, None));
     cluster.finish();
