@@ -21,13 +21,13 @@ use crate::raftd::Mode;
 use crate::{errno, forbid_spawn, mount, scenarios, start, wait_until, Options};
 use common::fs::FsError;
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
+use nix::fcntl::{Flock, FlockArg, OFlag};
 use nix::sys::statvfs::statvfs;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::fd::IntoRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -403,6 +403,44 @@ fn a_killed_fused_leaves_no_hang() {
     assert_eq!(errno(f.metadata()), Errno::ENOTCONN);
     m.unmount().unwrap();
     assert!(m.path("").is_dir());
+}
+
+/// The unlock of a live process does not wait for that change.
+#[test]
+fn an_unlock_follows_the_change_of_a_killed_process() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    m.raftd.create("lock", b"");
+    m.raftd.create("other", b"");
+    m.raftd.create("f", b"");
+    let script = "import fcntl, os, sys
+lock = open(sys.argv[1], 'r+')
+fcntl.lockf(lock, fcntl.LOCK_EX)
+sys.stdin.read()
+os.unlink(sys.argv[2])";
+    let mut python = Command::new("python3");
+    python.args(["-c", script]).stdin(Stdio::piped());
+    let Ok(mut holder) = start(python.arg(m.path("lock")).arg(m.path("f"))) else {
+        return println!("SKIPPED: no python3");
+    };
+    m.raftd.wait_asked("lock", 1);
+    let _no_spawn = forbid_spawn();
+    let other = Flock::lock(File::open(m.path("other")).unwrap(), FlockArg::LockShared).unwrap();
+    m.raftd.set_mode(Mode::HoldUnlinks);
+    drop(holder.stdin.take());
+    m.raftd.wait_held(1);
+    let _other = other.unlock().unwrap();
+    assert_eq!(m.raftd.asked("unlock"), 1);
+
+    // Its exit waits for the FLUSH that releases the lock, until that is abandoned too.
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+    fs::create_dir(m.path("barrier")).unwrap();
+    assert_eq!(m.raftd.asked("unlock"), 1);
+    m.raftd.apply_held();
+    m.raftd.wait_asked("unlock", 2);
+    assert!(!m.raftd.is_there("f"));
 }
 
 #[test]

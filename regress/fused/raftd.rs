@@ -66,6 +66,8 @@ pub enum Mode {
     Apply,
     /// Mutations are accepted, and applied when the test says so.
     Hold,
+    /// Holds only unlinks, as raftd does while it recalls caches.
+    HoldUnlinks,
     /// Mutations are accepted, and then fail.
     Refuse(FsError),
     /// No request gets a response.
@@ -379,6 +381,9 @@ impl MockRaftd {
         match &op {
             FsOp::Release { ino } => return state.release(*ino),
             FsOp::Accessed { .. } => return,
+            FsOp::Unlink { .. } if state.mode == Mode::HoldUnlinks => {
+                return state.held.push(Change { id, op, data });
+            }
             FsOp::Fallocate { .. } => return self.change(state, Change { id, op, data }),
             FsOp::Write { append, .. } => {
                 if !append {

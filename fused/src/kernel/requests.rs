@@ -628,7 +628,7 @@ impl Filesystem for Device {
         });
         let (caller, at) = (self.creator(req, owner), dentry(parent, name));
         let kind = match flags & libc::O_EXCL {
-            0 => CallKind::Repeatable,
+            0 => CallKind::Create,
             _ if is_resent(req) => return reply(Err(nix::errno::Errno::EIO)),
             _ => CallKind::Mutation,
         };

@@ -24,9 +24,10 @@
 //! is killed after a handled signal.
 //!
 //! To end a request is to *abandon* it: the kernel gets an error, but the operation goes on, so
-//! that later ones keep their order.  abandon.rs cleans up after it.
+//! that later ones keep their order.  abandon.rs cleans up after it.  raftd may hold a change
+//! back for a recall of caches, so unlocks wait here for the abandoned ones.
 
-use super::{DataReply, Ops, Reply};
+use super::{DataReply, Ops, Reply, Wake};
 use crate::util::{lock, spawn, wait};
 use common::sys::pending::PendingSignal;
 use nix::errno::Errno;
@@ -59,6 +60,8 @@ pub enum CallKind {
     PageRead,
     /// It waits for a commit, but can safely be repeated, and so fails with EINTR.
     Repeatable,
+    /// CREATE without O_EXCL: a mutation that is repeatable.
+    Create,
     /// It may still be applied.  It fails with EIO, as after a timeout: after EINTR, programs would
     /// repeat it.
     Mutation,
@@ -101,6 +104,10 @@ struct OpenCall {
 }
 
 impl OpenCall {
+    fn is_abandoned_change(&self) -> bool {
+        self.fail.is_none() && matches!(self.kind, CallKind::Mutation | CallKind::Create)
+    }
+
     fn is_watched(&self) -> bool {
         // The cancellation of a lock wait is repeated until it has taken effect.
         let is_open = self.fail.is_some() || self.kind == CallKind::LockWait;
@@ -111,6 +118,8 @@ impl OpenCall {
 #[derive(Default)]
 struct CallTable {
     calls: HashMap<u64, OpenCall>,
+    /// Callbacks, each with the abandoned requests that it waits for.
+    waiters: Vec<(Vec<u64>, Wake)>,
     /// The thread that examines the requests is awake.
     is_watching: bool,
 }
@@ -122,6 +131,13 @@ pub struct Calls {
 }
 
 impl Calls {
+    /// The abandoned requests whose changes may still be applied.
+    pub(super) fn abandoned_changes(&self) -> Vec<u64> {
+        let table = lock(&self.table);
+        let calls = table.calls.iter().filter(|(_, c)| c.is_abandoned_change());
+        calls.map(|(id, _)| *id).collect()
+    }
+
     fn watch(&self, table: &mut CallTable) {
         if !std::mem::replace(&mut table.is_watching, true) {
             self.wake.notify_one();
@@ -168,7 +184,8 @@ pub fn start(ops: &Arc<Ops>) {
     let ops = ops.clone();
     spawn("interrupts", move || loop {
         let mut table = lock(&ops.calls.table);
-        table.is_watching = table.calls.values().any(OpenCall::is_watched);
+        table.is_watching =
+            !table.waiters.is_empty() || table.calls.values().any(OpenCall::is_watched);
         while !table.is_watching {
             table = wait(&ops.calls.wake, table);
         }
@@ -176,6 +193,7 @@ pub fn start(ops: &Arc<Ops>) {
         std::thread::sleep(TICK);
         ops.examine_calls();
         ops.end_calls();
+        ops.wake_waiters();
     });
 }
 
@@ -272,6 +290,26 @@ impl Ops {
             self.cancel_lock_wait(id);
             fail(Errno::ENOLCK);
         }
+    }
+
+    /// Calls `then` once the changes that are abandoned now have completed or timed out.
+    pub(super) fn after_abandoned(&self, then: impl FnOnce(&Ops) + Send + 'static) {
+        let ids = self.calls.abandoned_changes();
+        if ids.is_empty() {
+            return then(self);
+        }
+        let mut table = lock(&self.calls.table);
+        table.waiters.push((ids, Box::new(then)));
+        self.calls.watch(&mut table);
+    }
+
+    fn wake_waiters(&self) {
+        let mut table = lock(&self.calls.table);
+        let CallTable { calls, waiters, .. } = &mut *table;
+        let ready = waiters.extract_if(.., |(ids, _)| !ids.iter().any(|id| calls.contains_key(id)));
+        let ready = Vec::from_iter(ready);
+        drop(table);
+        ready.into_iter().for_each(|(_, wake)| wake(self));
     }
 
     /// Gives a deadline to the interrupted requests that have outlasted `GRACE`.

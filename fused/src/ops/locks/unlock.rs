@@ -163,9 +163,11 @@ impl Ops {
         let may_follow =
             state.has_only_control_writes(ino) && state.locks.owners.count_unlocks(ino, owner) == 1;
         drop(state);
-        match may_follow {
+        match may_follow && self.calls.abandoned_changes().is_empty() {
             true => send(self, UnlockStage::BehindWrites),
-            false => self.after_writes(ino, move |ops| send(ops, UnlockStage::Sent)),
+            false => self.after_abandoned(move |ops| {
+                ops.after_writes(ino, move |ops| send(ops, UnlockStage::Sent))
+            }),
         }
     }
 
