@@ -73,8 +73,14 @@ impl Client {
         // one does so here, the tick of the sending task ends the delay.
         let may_time = channel == ChannelKind::Control && !self.is_dfsctl() && !self.conf.ahead;
         let mut timer = None;
+        let first_new = self.is_dfsctl().then(|| self.next_ino());
         loop {
             while let Some(imsg) = reader.get()? {
+                if let Some(first_new) = first_new.filter(|_| self.starts_batch(&imsg.msg)) {
+                    let batch = self.announce_batch(imsg, reader, first_new)?;
+                    (batch.into_iter()).for_each(|imsg| self.dispatch(imsg, channel));
+                    continue;
+                }
                 let may_be_delayed = matches!(
                     imsg.msg,
                     FusedToRaftd::Req {

@@ -20,24 +20,51 @@
 //!
 //! Its mutations are applied in the order in which it sends them.  Its Fsync is an empty mutation,
 //! and is answered once the mounts of this node show all earlier ones.
+//!
+//! A distant leader therefore cannot postpone one that waits for a cache, and to announce each would
+//! cost a round trip per file (raft/read_index/announce.rs).  So this node reads ahead, and announces
+//! all that dfsctl has sent at once.  Other nodes keep their caches of the remaining older inodes.
 
-use super::channel::Channel;
+use super::channel::{Channel, Reader};
+use super::request::wait;
 use super::{Client, FsResult, Mounts, Peer};
 use crate::env::task::spawn;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
+use crate::fs::superblock;
 use crate::raft::proposer::ClientId;
 use common::conf::{Mount, MountId};
 use common::fs::{FsError, InodeNo, ReqId};
-use common::msg::{ChannelKind, FsOp, FsRep};
+use common::imsg::{Imsg, ImsgError, ReadStatus};
+use common::msg::{ChannelKind, FsOp, FsRep, FusedToRaftd};
 use common::transaction::PATH_BYTES_MAX;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Mount IDs from here on are for dfsctl.  The parent counts from 0.
 const FIRST_ID: u32 = 1 << 31;
+/// Limits of a batch.  With many more ranges of inodes, the leader would recall all caches.
+const BATCH_REQUESTS: usize = 4096;
+const BATCH_BYTES: usize = 16 << 20;
+const BATCH_RANGES: usize = 128;
+/// A batch ends when dfsctl sends nothing for this long.
+const BATCH_PAUSE: Duration = Duration::from_millis(1);
+/// The most recent inodes that a batch announces together, and as many future ones.
+const NEW_MAX: u64 = 8192;
+
+/// The inodes whose names or permissions `msg` may make wrong in a cache.
+fn changed_inodes(msg: &FusedToRaftd) -> InodeSet {
+    let FusedToRaftd::Req { op, .. } = msg else {
+        return InodeSet::default();
+    };
+    let edit = op.edit();
+    let dirs = edit.dirs().filter(|_| edit.removes_names());
+    InodeSet::of(dirs.chain(edit.changed_access()))
+}
 
 impl Mounts {
     /// Starts to serve a dfsctl on one socket, which keeps `slot` until it closes.
@@ -74,6 +101,50 @@ impl Mounts {
 impl Client {
     pub(super) fn is_dfsctl(&self) -> bool {
         self.slot.is_some()
+    }
+
+    pub(super) fn next_ino(&self) -> u64 {
+        superblock::load(&self.mounts.view()).map_or(0, |sup| sup.next_ino.0)
+    }
+
+    /// Whether `msg` needs `announce_batch`.
+    pub(super) fn starts_batch(&self, msg: &FusedToRaftd) -> bool {
+        let (scope, read_index) = (changed_inodes(msg), &self.mounts.read_barrier);
+        !scope.is_empty() && read_index.is_left_to_leader(&Op::AcquirePartial { scope })
+    }
+
+    /// Returns `first` and the messages behind it, once no other node caches what they change.
+    /// `first_new` is `next_ino` at the start of the connection.
+    pub(super) fn announce_batch(
+        &self,
+        first: Imsg<FusedToRaftd>,
+        reader: &mut Reader,
+        first_new: u64,
+    ) -> Result<Vec<Imsg<FusedToRaftd>>, ImsgError> {
+        let (mut scope, mut bytes) = (changed_inodes(&first.msg), first.frame.len());
+        let mut batch = vec![first];
+        while batch.len() < BATCH_REQUESTS && bytes < BATCH_BYTES && scope.ranges() < BATCH_RANGES {
+            if let Some(imsg) = reader.get()? {
+                scope.add(&changed_inodes(&imsg.msg));
+                bytes += imsg.frame.len();
+                batch.push(imsg);
+            } else if !reader.wait_readable(Some(BATCH_PAUSE))?
+                || reader.read()? == ReadStatus::Closed
+            {
+                break;
+            }
+        }
+        // An import sets the mode of each new file.  Its next batches then need no announcement.
+        let (next, mut new) = (self.next_ino(), InodeSet::default());
+        let count = next.saturating_sub(first_new).min(NEW_MAX);
+        new.insert(next - count..next.saturating_add(count));
+        if scope.intersects(&new) {
+            scope.add(&new);
+        }
+        // This operation stands for any change to these inodes.  It is not proposed.
+        let any_change = Op::AcquirePartial { scope };
+        wait(self.mounts.read_barrier.clone().await_holders(any_change));
+        Ok(batch)
     }
 
     /// Converts Stage or Transaction to a log operation.  Their paths would let a fused leave its

@@ -19,6 +19,7 @@
 //! leader checks each proposal again.
 //!
 //! To a distant leader, a change is announced only after that leader has postponed it (submit.rs).
+//! That would reorder the changes of dfsctl, which are announced in batches (mount/dfsctl.rs).
 
 use super::{ReadIndex, REQUEST_TIMEOUT};
 use crate::env::clock::Instant;
@@ -70,6 +71,11 @@ impl ReadIndex {
     /// Whether the leader may find that `op` must wait for a cache, and can then postpone it.
     pub fn may_postpone(&self, op: &Op) -> bool {
         !self.is_announced(op) && self.peers().me.store.cluster_version() >= SINCE
+    }
+
+    /// Like `may_postpone`, but only if the leader is too distant for `announce`.
+    pub fn is_left_to_leader(&self, op: &Op) -> bool {
+        self.may_postpone(op) && self.leader().is_some_and(|leader| !self.is_near(leader))
     }
 
     fn is_announced(&self, op: &Op) -> bool {

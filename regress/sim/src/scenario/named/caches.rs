@@ -55,6 +55,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     cache_live_holder_wait,
     cache_slow_holder_delays_one_change,
     cache_slow_holder_and_distant_leader,
+    cache_slow_holder_and_distant_import,
     cache_writer_killed_while_postponed,
     cache_holder_killed_while_narrowing,
     cache_leader_killed_while_narrowing,
@@ -380,6 +381,82 @@ fn read_mode(mount: &Arc<Client>, ino: InodeNo) -> (u64, bool) {
     host.spawn("reader", read).join().unwrap()
 }
 
+fn chmod(ino: InodeNo, mode: u32) -> FsOp {
+    let set = SetAttr {
+        mode: Some(mode),
+        ..SetAttr::default()
+    };
+    FsOp::Setattr {
+        ino,
+        set,
+        early: false,
+        owner: None,
+    }
+}
+
+/// Sends all of `ops` before it waits, as an import does.  Returns the inodes in the replies.
+fn pipeline(dfsctl: &Client, ops: impl Iterator<Item = FsOp>) -> Vec<InodeNo> {
+    let sent = Vec::from_iter(ops.map(|op| dfsctl.start(op)));
+    let replies = sent.into_iter().map(|it| dfsctl.wait(it).expect("import"));
+    replies.map(|(reply, _)| attr_of(reply).ino).collect()
+}
+
+/// Behind a distant leader, the changes of dfsctl wait for a slow holder without holding up others.
+/// They keep their order, take few round trips, and leave the holder its other TTLs.
+fn cache_slow_holder_and_distant_import() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let leader = cluster.leader();
+    let (writer, holder) = (leader % 3 + 1, *pick(&[leader, (leader + 1) % 3 + 1]));
+    let [bystander, reader] = [writer, holder].map(|host| add_mount(&cluster, host, 2));
+    let new_dir = |name: String| call_mount(&bystander, mkdir(InodeNo::ROOT, name.into()));
+    // The leader excludes inodes in blocks of 256, and the root is to be in another.
+    (0..256).for_each(|n| drop(new_dir(format!("old{n}")).expect("mkdir")));
+    let dir = attr_of(new_dir("import".into()).expect("mkdir").0).ino;
+    cluster.inject(Delay(around(writer), DISTANCE));
+    sleep(secs(5));
+    let (host, holder) = (bystander.host.clone(), reader.clone());
+    let import = move |dfsctl: &Arc<Client>| {
+        for mount in [dfsctl, &holder] {
+            call_mount(mount, walk(InodeNo::ROOT, "import"))?;
+        }
+        let new = pipeline(dfsctl, (0..40).map(|n| mkdir(dir, n.to_string().into())));
+        await_that("TTL", || read_mode(&holder, dir).1);
+        holder.kernel_cache().recall_delay = RECALL_TIME;
+        let changes = new.iter().map(|ino| chmod(*ino, 0o700));
+        let start = now();
+        pipeline(
+            dfsctl,
+            changes.chain([0o700, 0o711].map(|mode| chmod(dir, mode))),
+        );
+        Ok(now() - start)
+    };
+    let importing = (bystander.host).spawn("import", move || {
+        Client::with_dfsctl(&host, secs(5), import)
+    });
+    for number in (0..).take_while(|_| !importing.is_finished()) {
+        let start = now();
+        new_dir(number.to_string()).expect("mkdir");
+        if now() - start > 8 * DISTANCE + CHANGE_TIME {
+            fail!("cache: unrelated mkdir took {:?}", now() - start);
+        }
+    }
+    let took = importing.join().unwrap().expect("import");
+    if !(RECALL_TIME..RECALL_TIME + 30 * DISTANCE).contains(&took) {
+        fail!("cache: import took {took:?}");
+    }
+    // A mount gets no TTL until it has confirmed its late recalls.  An exclusion would last longer.
+    reader.kernel_cache().recall_delay = Duration::ZERO;
+    let start = now();
+    await_that("TTL", || read_mode(&reader, InodeNo::ROOT).1);
+    let (waited, (mode, _)) = (now() - start, read_mode(&reader, dir));
+    if mode != 0o711 || waited > RECALL_TIME + CHANGE_TIME {
+        fail!("cache: after the import: mode {mode:o}, TTL for the root after {waited:?}");
+    }
+    cluster.heal_all();
+    cluster.finish();
+}
+
 /// A lease that is older than a write delegation does not cover the files created under that.
 fn cache_lease_before_delegation() {
     let cluster = Cluster::form(Layout::static_peers(3));
@@ -398,17 +475,7 @@ fn cache_lease_before_delegation() {
     let found = call_mount(&reader, walk(InodeNo::ROOT, &format!("new/{last}")));
     let ino = attr_of(found.expect("walk").0).ino;
     read_mode(&reader, ino);
-    let set = SetAttr {
-        mode: Some(0),
-        ..SetAttr::default()
-    };
-    let chmod = FsOp::Setattr {
-        ino,
-        set,
-        early: false,
-        owner: None,
-    };
-    call_mount(&writer, chmod).expect("chmod");
+    call_mount(&writer, chmod(ino, 0)).expect("chmod");
     let (mode, _) = read_mode(&reader, ino);
     if mode != 0 {
         fail!("cache: mode {mode:o} after an acknowledged chmod 0");
