@@ -616,6 +616,12 @@ fn guards_are_recalled_and_granted_in_order() {
     let (_, changes) = t.by(0, Op::CancelLock { ino, ticket });
     assert!(changes.contains(&t.got(B, reader)));
 
+    // Waits for two databases are no deadlock.
+    t.locks(B, 2, shared, Shared);
+    t.locks(A, 2, shared, Shared);
+    t.lock(B, 0, guard, Exclusive, true).0.unwrap();
+    t.lock(A, 2, guard, Exclusive, true).0.unwrap();
+
     // A mount of 0.2.0 locks only the guard, and cannot give it up.
     t.locks(A, 1, guard, Exclusive);
     t.waits(B, 1, shared, Shared);

@@ -132,7 +132,7 @@ impl InodeLocks {
         (self.held.iter()).any(|held| held.owner == owner && held.range.overlaps(&range))
     }
 
-    /// Whether `lock` must wait, behind `earlier` requests.  Those may be waiting for its owner.
+    /// Whether `lock` must wait, behind `earlier` requests.  A holder of the guard skips the queue.
     fn is_blocked(&self, lock: &Lock, earlier: usize) -> bool {
         let is_queued = lock.is_guard() && !self.holds(lock.owner, LockRange::WAL_GUARD);
         let mut earlier = self.waiting.iter().take(earlier);
@@ -272,7 +272,12 @@ pub fn keeps_command_locks(v: &View<'_>, old: &SessionRecord, lease: Duration) -
 }
 
 /// Whether the wait-for graph leads from the blockers of `request` back to its owner.
-fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> MetaResult<bool> {
+fn is_deadlock(
+    v: &View<'_>,
+    file: InodeNo,
+    locks: &InodeLocks,
+    request: &Lock,
+) -> MetaResult<bool> {
     let blockers = |locks: &InodeLocks, request: &Lock| -> Vec<LockOwner> {
         let held = locks.held.iter().filter(|held| held.conflicts(request));
         held.map(|held| held.owner).collect()
@@ -290,6 +295,10 @@ fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> MetaResult<b
         for item in v.range(&[], &prefix)? {
             let (key, value) = item?;
             let (ticket, ino) = (number(key, 25)?, InodeNo(number(value, 0)?));
+            // A mount gives up the guard of one database while it waits for that of another.
+            if request.is_guard() && ino != file {
+                continue;
+            }
             let locks = get(v, ino)?;
             let waits = locks.waiting.iter().filter(|w| w.index == ticket);
             todo.extend(waits.flat_map(|w| blockers(&locks, w)));
@@ -344,7 +353,7 @@ impl Execution<'_, '_> {
         if must_wait && !wait {
             return Err(FsError::WouldBlock.into());
         }
-        if must_wait && is_deadlock(self.tx, &before, &lock)? {
+        if must_wait && is_deadlock(self.tx, ino, &before, &lock)? {
             return Err(FsError::Deadlock.into());
         }
         if !lapsed.is_empty() {
@@ -445,7 +454,7 @@ impl Execution<'_, '_> {
         self.put_locks(ino, &before, &InodeLocks::default())
     }
 
-    /// Grants every waiter that no longer conflicts.  This entry's log index is its fencing number.
+    /// Grants every waiter that is no longer blocked.  This entry's log index is its fencing number.
     fn grant(&mut self, locks: &mut InodeLocks) {
         while let Some(waiter) = locks.pop_grantable() {
             self.wake(&waiter, Ok(self.index));

@@ -109,6 +109,18 @@ for _ in range(2):
     for client in idle:
         client.verify()
 
+# A reader with its index in memory still needs the frames that another mount has checkpointed.
+checkpointer = create(B, "memory")
+checkpointer.must("sql", "pragma wal_checkpoint(full)", want="0")
+reader = Client(A, "memory", "ro&readonly_shm=1")
+reader.must("sql", "begin")
+reader.must("sql", "select count(*) from sqlite_master", want="1")
+writer = Client(A, "memory")
+writer.must("sql", "create table other as select zeroblob(50000)")
+reader.verify().close()
+writer.close()
+checkpointer.verify().close()
+
 # The log is reused after a checkpoint, even if no mount writes twice in a row.
 writers = [Client(mount, "turns") for mount in (B, C)]
 for writer in writers:
@@ -179,13 +191,14 @@ os.chmod(f"{C}/db/full", 0o777)
 subprocess.run(dfsctl(3, "quota", "-b", "1M", "/db/full"), check=True)
 first = create(C, "full/index")
 with contextlib.suppress(OSError), open(f"{C}/db/full/index-shm", "r+b") as index:
-    index.truncate(4 << 20)
-    with mmap.mmap(index.fileno(), 2 << 20, offset=2 << 20) as pages:
+    index.truncate(36 << 20)
+    with mmap.mmap(index.fileno(), 34 << 20, offset=2 << 20) as pages:
         pages.write(b"x" * len(pages))
         fails((errno.EDQUOT, errno.EIO), pages.flush)
 subprocess.run(dfsctl(3, "quota", "-b", "100M", "/db/full"), check=True)
 Client(C, "full/index").insert(want=IOERR).close()
 first.ask("sql", "insert into t values(-1, 0)")
+Client(A, "full/index").verify().close()
 first.must_fail()
 Client(C, "full/index").verify().close()
 

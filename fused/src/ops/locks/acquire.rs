@@ -21,7 +21,7 @@
 //! know that the lock was free, and would have to refuse it until the lock lease had expired.
 
 use super::owners::Serial;
-use super::sqlite::{Need, PENDING};
+use super::sqlite::{Need, IN_USE, PENDING};
 use super::turn::Step;
 use crate::ops::errno::errno;
 use crate::ops::interrupt::{Call, CallKind, Tracked};
@@ -129,7 +129,8 @@ impl Ops {
         }
         let is_local = state.is_index_lock(ino, lock_in.range);
         let is_blocked = is_local && state.index_conflict(&lock_in).is_some();
-        if is_blocked && (!call.wait || call.reply.is_abandoned()) {
+        let is_outdated = need.is_some_and(|need| state.is_outdated_rebuild(&lock_in, need.wal));
+        if is_outdated || is_blocked && (!call.wait || call.reply.is_abandoned()) {
             drop(state);
             return self.end_lock(call, Err(Errno::EAGAIN));
         }
@@ -139,12 +140,9 @@ impl Ops {
             None => Ok(()),
         };
         if let (Some(need), Err(step)) = (need, admitted) {
-            let again = move |ops: &Ops, result: Result<(), Errno>| {
-                if result.is_ok() {
-                    return ops.prepare_lock(call);
-                }
-                lock(&ops.state).note_refusal(&lock_in, need);
-                ops.end_lock(call, result);
+            let again = move |ops: &Ops, result: Result<(), Errno>| match result {
+                Ok(()) => ops.prepare_lock(call),
+                Err(_) => ops.refuse(&lock_in, need, move |ops, _| ops.end_lock(call, result)),
             };
             return self.seek_guard(state, need, step, Box::new(again));
         }
@@ -299,6 +297,20 @@ impl Ops {
             false if state.joins_failed(&lock_in) => Some(Err(Errno::EIO)),
             false => state.hides_connections(&lock_in).then_some(Ok(None)),
         };
+        let need = state
+            .needed_guard(&lock_in)
+            .filter(|_| lock_in.range == IN_USE);
+        // The guard ends the locks of a dead writer first, so that SQLite empties the stored index.
+        // Release 0.2.0 relies on that.
+        if let (None, Some(need)) = (answer, need.filter(|it| !state.uses_log(it.wal))) {
+            let (range, kind, pid) = (IN_USE, LockKind::Exclusive, 0);
+            let refusal = Ok(Some(LockInfo { range, kind, pid }));
+            let again = move |ops: &Ops, result| match result {
+                Ok(()) => ops.test_lock(cred, lock_in, reply),
+                Err(_) => ops.refuse(&lock_in, need, move |_, _| reply(refusal)),
+            };
+            return self.seek_guard(state, need, Step::Change, Box::new(again));
+        }
         drop(state);
         if let Some(answer) = answer {
             return reply(answer);

@@ -33,6 +33,7 @@
 
 use crate::ops::errno::errno;
 use crate::ops::Ops;
+use crate::util::lock;
 use common::fs::{Cred, InodeNo};
 use common::msg::FsOp;
 use nix::errno::Errno;
@@ -82,19 +83,19 @@ pub(super) trait OnBytes: FnOnce(&Ops, Result<Vec<u8>, Errno>) + Send + 'static 
 impl<F: FnOnce(&Ops, Result<Vec<u8>, Errno>) + Send + 'static> OnBytes for F {}
 
 impl Ops {
-    /// Passes the new header to `then`, without its trailing zeros.  The stored index may be of any
+    /// Passes the new header to `then`: no bytes for an invalid one.  The stored index may be of any
     /// age, so its claim of a checkpoint counts only if the log has no further frame.
     pub(super) fn new_header(&self, wal: InodeNo, index: InodeNo, then: impl OnBytes) {
         let end = move |ops: &Ops, is_empty: Result<bool, Errno>| {
-            then(
-                ops,
-                is_empty.map(|it| if it { restarted() } else { Vec::new() }),
-            );
+            let header = |is_empty: bool| is_empty.then(restarted).unwrap_or_default();
+            then(ops, is_empty.map(header));
         };
         self.read_bytes(wal, 0, LOG_HEADER + 1, move |ops, log| match log {
             Ok(log) if log.len() > LOG_HEADER => {
+                let may_restart = !lock(&ops.state).has_memory_index(index);
                 ops.read_bytes(index, 0, INDEX_HEADER, move |ops, index| {
-                    let Some(next) = checkpointed_end(&index.unwrap_or_default(), &log) else {
+                    let next = checkpointed_end(&index.unwrap_or_default(), &log);
+                    let Some(next) = next.filter(|_| may_restart) else {
                         return end(ops, Ok(false));
                     };
                     ops.read_bytes(wal, next, 16, move |ops, frame| {

@@ -16,13 +16,13 @@
 //!
 //! No mount trusts the index that another has stored.  Before Linux 6.16, fused cannot tell whether
 //! the kernel has written back all of it, and its writer may have crashed.  So a mount that takes a
-//! guard (sqlite.rs) has SQLite rebuild the index (header.rs), and reads see the pages that fused
+//! guard (sqlite.rs) resets the index (header.rs), and reads see the pages that fused
 //! keeps in place of the stored ones.
 //!
 //! | Guard | The writeback of a page is |
 //! | --- | --- |
 //! | none | discarded, since the next guard resets the index |
-//! | shared | kept; beyond the limit, it needs the exclusive guard |
+//! | shared | kept; beyond `KEPT_MAX`, it needs the exclusive guard |
 //! | exclusive | stored, and kept until that has succeeded: the kernel forgets a page that fails |
 
 use super::header::INDEX_HEADER;
@@ -37,7 +37,7 @@ use std::ops::Range;
 /// The bytes in one fact of the saved state.  It divides the size of a page.
 const PIECE: usize = 256;
 /// The limit for a mount, in bytes.  An index has 32 KiB for each 4096 pages of its log.
-const KEPT_MAX: usize = 1 << 20;
+const KEPT_MAX: usize = 32 << 20;
 
 #[derive(Default)]
 pub struct Unwritten(BTreeMap<(InodeNo, u64), (Vec<u8>, Saved)>);

@@ -14,11 +14,11 @@
 
 //! The locks of transactions on an SQLite index, which the mount grants itself.
 //!
-//! They protect only its own index (index.rs), and the guard orders them with other mounts.  In the
-//! log they would keep one mount from rebuilding its index while another waits to write.  A guard
+//! They protect only its own index (index.rs), and the guard orders them with other mounts.  As
+//! cluster-wide locks they would keep one mount from rebuilding its index while another waits to write.  A guard
 //! that was taken under release 0.2.0 lacks `LockRange::WAL_USER`, and then raftd grants them.
 //!
-//! The table of owners has them within `LOCAL`: once, and if they are exclusive a second time.
+//! The table of owners has a lock on byte N at `LOCAL` + N, and an exclusive one also 128 bytes later.
 
 use super::owners::LOCAL;
 use super::sqlite::{GUARD_OWNER, TRANSACTION};

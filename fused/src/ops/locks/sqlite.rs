@@ -16,11 +16,11 @@
 //!
 //! The connections to database X share an index of the log X-wal by mapping X-shm.  Mounts do not
 //! share memory, so one would overwrite the transactions of another.  Therefore a transaction needs
-//! its mount to hold a *guard*, a lock on `LockRange::WAL_GUARD` of X-wal.  The log changes only
-//! under the exclusive guard.  Like any lock, a lost guard makes late writes fail.
+//! its mount to hold a *guard*, a lock on `LockRange::WAL_GUARD` of X-wal.  Transactions write
+//! only under the exclusive guard.  Like any lock, a lost guard makes late writes fail.
 //!
-//! SQLite's locks (<https://sqlite.org/walformat.html>) show the guard that it needs.  Without that
-//! guard they are refused, and SQLite tries again.  turn.rs passes the guard from mount to mount.
+//! SQLite's locks (<https://sqlite.org/walformat.html>) show the guard that it needs.  If a short
+//! wait for that guard fails they are refused, and SQLite tries again.  turn.rs passes the guard from mount to mount.
 //! index.rs gives each mount an index of its own, and index_locks.rs grants the locks on that.
 //!
 //! | Request | Guard |
@@ -42,6 +42,7 @@ use common::lock::{database_of, LockRange};
 /// if that byte is free, and then keeps a shared lock.
 const WRITE: LockRange = LockRange::new(120, 120);
 const CHECKPOINT: LockRange = LockRange::new(121, 121);
+const RECOVER: LockRange = LockRange::new(122, 122);
 pub(super) const READ: LockRange = LockRange::new(123, 127);
 pub(super) const TRANSACTION: LockRange = LockRange::new(WRITE.start, READ.end);
 pub(super) const IN_USE: LockRange = LockRange::new(128, 128);
@@ -94,12 +95,20 @@ impl State {
         self.locks.owners.holds(wal, GUARD_OWNER, LockRange::WAL)
     }
 
-    /// The open log of which `ino` is the index.  A turn remembers it if the names are removed.
+    /// The open log of which `ino` is the index.
     pub(super) fn log_of(&self, ino: InodeNo) -> Option<InodeNo> {
         let is_open = |wal: &InodeNo| self.uses_log(*wal) || !self.handles.usable(*wal).is_empty();
         let named = self.sibling(ino, b"-shm", b"-wal").filter(is_open);
         let mut turns = self.locks.turns.iter();
         named.or_else(|| Some(*turns.find(|(_, turn)| turn.index == Some(ino))?.0))
+    }
+
+    /// The log in use of the database `ino`.
+    pub(super) fn log_of_database(&self, ino: InodeNo) -> Option<InodeNo> {
+        let turns = self.locks.turns.iter();
+        let known = turns.filter_map(|(wal, turn)| (turn.database == Some(ino)).then_some(*wal));
+        let mut logs = self.sibling(ino, b"", b"-wal").into_iter().chain(known);
+        logs.find(|wal| self.uses_log(*wal))
     }
 
     pub(super) fn is_guarded_index(&self, ino: InodeNo) -> bool {
@@ -110,8 +119,9 @@ impl State {
     pub(super) fn needed_guard(&self, request: &LockIn) -> Option<Need> {
         let LockIn { ino, range, .. } = *request;
         if range.is_within(&LockRange::SQLITE_DATABASE) && request.kind == Exclusive {
-            let wal = self.sibling(ino, b"", b"-wal")?;
-            return self.uses_log(wal).then_some(Need { wal, kind: Shared });
+            return self
+                .log_of_database(ino)
+                .map(|wal| Need { wal, kind: Shared });
         }
         if !range.is_within(&LockRange::SQLITE_INDEX) || self.shows_snapshots {
             return None;
@@ -137,9 +147,23 @@ impl State {
     /// the index cannot rebuild it either, but if it finds no connection it keeps one in memory.
     pub(super) fn hides_connections(&self, probe: &LockIn) -> bool {
         probe.range == IN_USE
-            && self.handles.get(probe.fh).is_some_and(|it| !it.write)
+            && !self.handles.has_writer(probe.ino)
             && self.log_of(probe.ino).is_some()
             && !self.locks.owners.is_held(probe.ino, IN_USE)
+    }
+
+    /// Whether a process may keep `index` in memory.  It reads even checkpointed frames from the log.
+    pub(super) fn has_memory_index(&self, index: InodeNo) -> bool {
+        let mut handles = self.handles.usable(index).into_iter();
+        handles.any(|fh| self.handles.get(fh).is_some_and(|handle| !handle.write))
+    }
+
+    /// Whether `request` begins a rebuild on which SQLite decided before the index was reset.
+    pub(super) fn is_outdated_rebuild(&self, request: &LockIn, wal: InodeNo) -> bool {
+        request.range.overlaps(&RECOVER)
+            && request.kind == Exclusive
+            && self.has_guard(wal, Shared)
+            && self.locks.unwritten.unread_header(request.ino).is_some()
     }
 
     /// If `ino` has a guard, extends it to the handles that have been opened since its request.

@@ -41,21 +41,25 @@ use common::msg::{FsOp, FusedToRaftd};
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
 
-/// How long a request waits for a guard, and a recall holds back new transactions.  For as long
-/// after a wait in vain, requests do not wait: SQLite counts its attempts rather than the time.
+/// How long a request waits for a guard, and a recall holds back new transactions.  After a wait has
+/// timed out, requests do not wait during the same time: SQLite counts attempts rather than time.
 const WAIT: Duration = Duration::from_secs(1);
-/// Delays the refusal of a shared guard, so that SQLite's 100 attempts outlast the default lock
-/// lease.  Also the interval at which the cancellation of a wait is repeated.
+/// Delays a refusal that SQLite repeats, so that its 100 attempts outlast the default lock lease.
+/// Also the interval at which the cancellation of a wait is repeated.
 const RETRY: Duration = Duration::from_millis(100);
-/// After taking a guard, a mount may take so many `READ` locks despite a recall, unless it is idle
-/// for `IDLE`.  It must not yield between rebuilding the index and using it.
+/// The number of `READ` locks that a mount may take under a new guard despite a recall, unless it is
+/// idle for `IDLE`.  It must not yield between rebuilding the index and using it.
 const CREDIT: u32 = 12;
 const IDLE: Duration = Duration::from_millis(20);
 
 /// A mount's use of one log.
 #[derive(Default)]
 pub(super) struct Turn {
+    /// The other files, which are remembered in case the mount loses their names.
     pub index: Option<InodeNo>,
+    pub database: Option<InodeNo>,
+    /// No lock has been admitted since the index was reset.
+    is_reset: bool,
     change: Option<Change>,
     /// The guard that each admitted lock request needs, until that has ended.
     admitted: Vec<LockKind>,
@@ -65,11 +69,11 @@ pub(super) struct Turn {
     recall: Option<(LockKind, Instant)>,
     credit: u32,
     /// The last upgrade has met a deadlock.
-    has_lost: bool,
+    met_deadlock: bool,
     /// The holder of `WRITE` was refused `READ`, and will repeat that without unlocking.
     awaits_read: bool,
     last_use: Option<Instant>,
-    waited_in_vain: Option<Instant>,
+    timed_out: Option<Instant>,
 }
 
 /// A change of the guard or the index that is under way.
@@ -95,8 +99,9 @@ fn conflict(a: LockKind, b: LockKind) -> bool {
 impl State {
     fn turn(&mut self, wal: InodeNo) -> &mut Turn {
         let index = self.sibling(wal, b"-wal", b"-shm");
+        let database = self.sibling(wal, b"-wal", b"");
         let turn = self.locks.turns.entry(wal).or_default();
-        turn.index = index.or(turn.index);
+        (turn.index, turn.database) = (index.or(turn.index), database.or(turn.database));
         turn
     }
 
@@ -104,9 +109,8 @@ impl State {
     pub(super) fn admit(&mut self, request: &LockIn, Need { wal, kind }: Need) -> Result<(), Step> {
         let (has_guard, owners) = (self.has_guard(wal, kind), &self.locks.owners);
         // Without a connection here, another mount may have emptied the stored index.
-        let must_reset = request.range == IN_USE
-            && !owners.is_held(request.ino, IN_USE)
-            && self.locks.unwritten.unread_header(request.ino).is_none();
+        let joins = request.range == IN_USE && !owners.is_held(request.ino, IN_USE);
+        let has_header = self.locks.unwritten.unread_header(request.ino).is_some();
         let holds =
             |wanted| owners.holds(request.ino, request.owner, blocking_locks(wanted, false));
         let recall = self.locks.turns.get(&wal).and_then(|turn| turn.recall);
@@ -116,6 +120,7 @@ impl State {
         if turn.credit == 0 && until > Some(Instant::now()) {
             return Err(Step::Wait(until));
         }
+        let must_reset = joins && !(turn.is_reset && has_header);
         if must_reset && !turn.admitted.is_empty() {
             return Err(Step::Wait(None));
         }
@@ -124,21 +129,17 @@ impl State {
         }
         let begins = request.range.is_within(&READ) && request.kind == Shared;
         turn.credit = turn.credit.saturating_sub(begins.into());
-        // Its holder may have given up, and the next one is about to use the index.
+        // Any other request shows that the holder of `WRITE` has gone on, or has given up.
         turn.awaits_read &= request.kind == Shared && kind == Shared;
+        turn.is_reset = false;
         turn.admitted.push(kind);
         Ok(())
-    }
-
-    /// Notes that `request` has not got the guard that it needs.
-    pub(super) fn note_refusal(&mut self, request: &LockIn, need: Need) {
-        self.turn(need.wal).awaits_read |= (request.kind, need.kind) == (Shared, Exclusive);
     }
 
     /// Whether a connection relies on no other mount getting a guard of the `wanted` kind.
     fn is_in_transaction(&self, wal: InodeNo, index: InodeNo, wanted: LockKind) -> bool {
         let (owners, turn) = (&self.locks.owners, self.locks.turns.get(&wal));
-        let database = self.sibling(wal, b"-wal", b"");
+        let database = turn.and_then(|turn| turn.database);
         let awaits_read = turn.is_some_and(|turn| turn.awaits_read);
         turn.is_some_and(|turn| turn.admitted.iter().any(|kind| conflict(*kind, wanted)))
             || owners.is_held(index, blocking_locks(wanted, awaits_read))
@@ -167,6 +168,17 @@ impl Ops {
         state.turn(wal).waiters.push(id);
     }
 
+    /// Calls `refuse` for a `request` that has not got the guard that it needs.
+    pub(super) fn refuse(&self, request: &LockIn, need: Need, refuse: impl OnResume) {
+        let mut state = lock(&self.state);
+        if let Some(turn) = state.locks.turns.get_mut(&need.wal) {
+            turn.awaits_read |= (request.kind, need.kind) == (Shared, Exclusive);
+        }
+        let is_repeated = request.kind == Shared || request.range == IN_USE;
+        let delay = RETRY * is_repeated.into();
+        self.defer_reply(&mut state, Ticket::until(Instant::now() + delay), refuse);
+    }
+
     /// Takes the shared guard, upgrades it, or only resets the index.
     fn change_guard(
         &self,
@@ -179,7 +191,7 @@ impl Ops {
         let is_upgrade = is_held && !state.has_guard(wal, kind);
         let is_user = state.uses_log(wal);
         let turn = state.turn(wal);
-        let has_lost = std::mem::take(&mut turn.has_lost) && is_user;
+        let met_deadlock = std::mem::take(&mut turn.met_deadlock) && is_user;
         turn.change = Some(if is_upgrade {
             Change::Upgrade
         } else {
@@ -191,11 +203,6 @@ impl Ops {
             (turn.change, turn.last_use) = (None, Some(Instant::now()));
             turn.credit = if result.is_ok() { CREDIT } else { 0 };
             turn.awaits_read &= result.is_err();
-            if result == Err(Errno::EAGAIN) && !is_held {
-                let ticket = Ticket::until(Instant::now() + RETRY);
-                ops.defer_reply(&mut state, ticket, move |ops, _| then(ops, result));
-                return ops.review_turn(state, wal);
-            }
             drop(state);
             then(ops, result);
             ops.review_turn(lock(&ops.state), wal);
@@ -203,7 +210,7 @@ impl Ops {
         match is_held {
             true if is_upgrade => self.request_guard(state, wal, Exclusive, end),
             true => self.reset_turn(state, wal, end),
-            false if has_lost => self.request_guard(state, wal, Exclusive, end),
+            false if met_deadlock => self.request_guard(state, wal, Exclusive, end),
             false => self.request_guard(state, wal, Shared, end),
         }
     }
@@ -211,10 +218,13 @@ impl Ops {
     fn reset_turn(&self, mut state: Locked, wal: InodeNo, then: Box<dyn OnResume>) {
         let index = state.turn(wal).index;
         drop(state);
-        match index {
-            Some(index) => self.reset_index(wal, index, then),
-            None => then(self, Err(Errno::EIO)),
-        }
+        let Some(index) = index else {
+            return then(self, Err(Errno::EIO));
+        };
+        self.reset_index(wal, index, move |ops, result| {
+            lock(&ops.state).turn(wal).is_reset = result.is_ok();
+            then(ops, result);
+        });
     }
 
     /// Asks raftd for a guard.  Only one request is in flight, so that none downgrades another.
@@ -232,12 +242,15 @@ impl Ops {
         let (owner, is_new) = (GUARD_OWNER, !state.has_guard(ino, Shared));
         let has_waited = state
             .turn(ino)
-            .waited_in_vain
+            .timed_out
             .is_some_and(|at| at.elapsed() < WAIT);
         let wait = (is_new || kind == Exclusive) && !has_waited;
         let serial = state.locks.owners.begin_request(ino, owner, fh);
         // This tells raftd which locks to expire with the guard (raftd/src/fs/lock/expiry.rs).
-        let pid = (state.sibling(ino, b"-wal", b"")).map_or(0, |database| database.0 as u32);
+        let pid = state
+            .turn(ino)
+            .database
+            .map_or(0, |database| database.0 as u32);
         drop(state);
         let range = match kind {
             Shared => LockRange::WAL,
@@ -255,11 +268,11 @@ impl Ops {
                 Ok(_) => Ok(()),
                 // That is the result of a cancellation.
                 Err(FsError::Io) if wait => {
-                    state.turn(ino).waited_in_vain = Some(Instant::now());
+                    state.turn(ino).timed_out = Some(Instant::now());
                     Err(Errno::EAGAIN)
                 }
                 Err(FsError::Deadlock) => {
-                    state.turn(ino).has_lost = true;
+                    state.turn(ino).met_deadlock = true;
                     Err(Errno::EAGAIN)
                 }
                 Err(e) => Err(errno(e)),
@@ -338,9 +351,7 @@ impl Ops {
     /// To be called after an unlock of `ino`, which may have ended a transaction.
     pub(super) fn note_unlock(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        let wal = state
-            .log_of(ino)
-            .or_else(|| state.sibling(ino, b"", b"-wal"));
+        let wal = state.log_of(ino).or_else(|| state.log_of_database(ino));
         let wal = wal.unwrap_or(ino);
         if let Some(turn) = state.locks.turns.get_mut(&wal) {
             turn.last_use = Some(Instant::now());
@@ -397,7 +408,7 @@ impl Ops {
         if !state.has_guard(wal, Exclusive) {
             return self.release_guard(state, wal, index, wanted);
         }
-        let database = state.sibling(wal, b"-wal", b"").unwrap_or(wal);
+        let database = state.turn(wal).database.unwrap_or(wal);
         drop(state);
         let release = move |ops: &Ops| ops.release_guard(lock(&ops.state), wal, index, wanted);
         let flushed = move |ops: &Ops, _| ops.after_writes(index, release);
@@ -406,7 +417,8 @@ impl Ops {
     }
 
     fn release_guard(&self, mut state: Locked, wal: InodeNo, index: InodeNo, wanted: LockKind) {
-        let is_downgrade = wanted == Shared && state.has_guard(wal, Shared);
+        let has_failed = state.handles.usable(wal).is_empty();
+        let is_downgrade = wanted == Shared && state.has_guard(wal, Shared) && !has_failed;
         // raftd sends the recalls for the old guard before its reply.
         let end = move |ops: &Ops| {
             let mut state = lock(&ops.state);
@@ -422,7 +434,8 @@ impl Ops {
         }
         // In this order, so that no successor finds a guard without its index.
         (state.locks.owners).remove_range(wal, GUARD_OWNER, LockRange::WAL_GUARD);
-        // With an invalid header, the holder of `WRITE` would decide on a rebuild without a guard.
+        // The next guard replaces this header before it is used.  It need only be valid, or the holder
+        // of `WRITE` would decide on a rebuild now.
         state.locks.unwritten.reset(index, &header::restarted());
         self.unlock_range(
             state,
