@@ -121,6 +121,17 @@ reader.verify().close()
 writer.close()
 checkpointer.verify().close()
 
+# Until the index is rebuilt, a checkpoint cannot take a lock that the holder of WRITE needs for that.
+Client(B, "turns").insert().close()
+log, writer, checkpointer = (Locker(f"{C}/db/turns-{suffix}") for suffix in ("wal", "shm", "shm"))
+writer.must("lock", "ex", 120, 1)
+checkpointer.must("lock", "ex", 121, 1, want="EAGAIN")
+writer.must("lock", "un", 120, 1)
+checkpointer.must("lock", "ex", 121, 1)
+writer.must("lock", "ex", 120, 1, want="EAGAIN")
+for locker in checkpointer, writer, log:
+    locker.end()
+
 # The log is reused after a checkpoint, even if no mount writes twice in a row.
 writers = [Client(mount, "turns") for mount in (B, C)]
 for writer in writers:

@@ -137,7 +137,12 @@ impl Ops {
         self.drop_index_pages(index, move |ops, dropped| {
             ops.new_header(wal, index, move |ops, header| match dropped.and(header) {
                 Ok(header) => {
-                    lock(&ops.state).locks.unwritten.reset(index, &header);
+                    let mut state = lock(&ops.state);
+                    state.locks.unwritten.reset(index, &header);
+                    if let Some(turn) = state.locks.turns.get_mut(&wal) {
+                        turn.awaits_rebuild = header.is_empty();
+                    }
+                    drop(state);
                     ops.invalidate_inode(index, Some(0));
                     // That includes the pages which the previous writer has changed.
                     ops.after_all_invalidated(Ticket::until(ops.deadline()), then);

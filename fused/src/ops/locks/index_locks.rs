@@ -17,22 +17,13 @@
 //! They protect only its own index (index.rs), and the guard orders them with other mounts.  As
 //! cluster-wide locks they would keep one mount from rebuilding its index while another waits to write.  A guard
 //! that was taken under release 0.2.0 lacks `LockRange::WAL_USER`, and then raftd grants them.
-//!
-//! The table of owners has a lock on byte N at `LOCAL` + N, and an exclusive one also 128 bytes later.
 
-use super::owners::LOCAL;
-use super::sqlite::{GUARD_OWNER, TRANSACTION};
+use super::sqlite::{recorded, CHECKPOINT, GUARD_OWNER, TRANSACTION, WRITE};
 use super::LockIn;
 use crate::ops::State;
 use common::fs::InodeNo;
 use common::lock::LockKind::{self, Exclusive, Shared};
 use common::lock::{LockInfo, LockRange};
-
-/// Where the locks within `range` are recorded that are at least of this `kind`.
-pub(super) fn recorded(range: LockRange, kind: LockKind) -> LockRange {
-    let base = LOCAL.start + u64::from(kind == Exclusive) * (TRANSACTION.end + 1);
-    LockRange::new(base + range.start, base + range.end.min(TRANSACTION.end))
-}
 
 impl State {
     /// Whether the mount grants the locks on this `range` of `ino`.
@@ -43,7 +34,12 @@ impl State {
 
     /// Describes a lock of another owner that conflicts with `request`, if there is any.
     pub(super) fn index_conflict(&self, request: &LockIn) -> Option<LockInfo> {
-        let LockIn { ino, range, .. } = *request;
+        let LockIn { ino, mut range, .. } = *request;
+        // A rebuild needs both.  Their two holders would wait for each other.
+        let turn = self.log_of(ino).and_then(|wal| self.locks.turns.get(&wal));
+        if turn.is_some_and(|turn| turn.awaits_rebuild) && [WRITE, CHECKPOINT].contains(&range) {
+            range = LockRange::new(WRITE.start, CHECKPOINT.end);
+        }
         let is_held = |kind: &LockKind| {
             let mut holders = self.locks.owners.holders_of(ino, recorded(range, *kind));
             holders.any(|owner| owner != request.owner)

@@ -30,7 +30,7 @@
 //! | any other lock on X-shm; rebuilding the index takes `WRITE` without `READ` | shared |
 //! | an exclusive lock on X, under which SQLite uses the index without locking it | shared |
 
-use super::index_locks::recorded;
+use super::owners::LOCAL;
 use super::LockIn;
 use crate::ops::{Dentry, Ops, State};
 use crate::util::lock;
@@ -40,9 +40,9 @@ use common::lock::{database_of, LockRange};
 
 /// SQLite's locks on X-shm.  Each process probes `IN_USE`, empties the index under an exclusive lock
 /// if that byte is free, and then keeps a shared lock.
-const WRITE: LockRange = LockRange::new(120, 120);
-const CHECKPOINT: LockRange = LockRange::new(121, 121);
-const RECOVER: LockRange = LockRange::new(122, 122);
+pub(super) const WRITE: LockRange = LockRange::new(120, 120);
+pub(super) const CHECKPOINT: LockRange = LockRange::new(121, 121);
+pub(super) const RECOVER: LockRange = LockRange::new(122, 122);
 pub(super) const READ: LockRange = LockRange::new(123, 127);
 pub(super) const TRANSACTION: LockRange = LockRange::new(WRITE.start, READ.end);
 pub(super) const IN_USE: LockRange = LockRange::new(128, 128);
@@ -66,6 +66,13 @@ pub(super) fn guard_end(kind: LockKind) -> LockRange {
         Exclusive => LockRange::WAL_GUARD.end,
     };
     LockRange::new(end, end)
+}
+
+/// Where the table of owners has the locks within `range` that the mount grants itself: byte N at
+/// `LOCAL` + N, and for an exclusive lock also 128 bytes later.
+pub(super) fn recorded(range: LockRange, kind: LockKind) -> LockRange {
+    let base = LOCAL.start + u64::from(kind == Exclusive) * (TRANSACTION.end + 1);
+    LockRange::new(base + range.start, base + range.end.min(TRANSACTION.end))
 }
 
 /// The recorded locks on X-shm during which no other mount may get a guard of the `wanted` kind.

@@ -29,7 +29,7 @@
 //! The table of owners, which a successor inherits, has a guard only while the index may be used.
 //! raftd may have granted more, so a recall is answered even without a guard.
 
-use super::sqlite::{blocking_locks, guard_end, Need, GUARD_OWNER, IN_USE, PENDING, READ};
+use super::sqlite::{blocking_locks, guard_end, Need, GUARD_OWNER, IN_USE, PENDING, READ, RECOVER};
 use super::{header, LockIn};
 use crate::ops::errno::errno;
 use crate::ops::{Completion, Locked, OnResume, Ops, Response, State, Ticket};
@@ -60,6 +60,8 @@ pub(super) struct Turn {
     pub database: Option<InodeNo>,
     /// No lock has been admitted since the index was reset.
     is_reset: bool,
+    /// That has left an invalid header, and no connection has begun to rebuild the index.
+    pub awaits_rebuild: bool,
     change: Option<Change>,
     /// The guard that each admitted lock request needs, until that has ended.
     admitted: Vec<LockKind>,
@@ -132,6 +134,7 @@ impl State {
         // Any other request shows that the holder of `WRITE` has gone on, or has given up.
         turn.awaits_read &= request.kind == Shared && kind == Shared;
         turn.is_reset = false;
+        turn.awaits_rebuild &= request.kind == Shared || !request.range.overlaps(&RECOVER);
         turn.admitted.push(kind);
         Ok(())
     }
