@@ -85,11 +85,11 @@ impl Lock {
         }
     }
 
-    fn is_guard(&self) -> bool {
+    pub fn is_guard(&self) -> bool {
         self.range.is_within(&LockRange::WAL)
     }
 
-    fn conflicts(&self, other: &Lock) -> bool {
+    pub fn conflicts(&self, other: &Lock) -> bool {
         self.owner != other.owner
             && self.range.overlaps(&other.range)
             && (self.kind == LockKind::Exclusive || other.kind == LockKind::Exclusive)

@@ -250,18 +250,19 @@ impl Node {
             id: lock.index,
             ino,
             node: node(lock.owner.session).unwrap_or_default(),
-            pid: lock.pid,
+            pid: if lock.is_guard() { 0 } else { lock.pid },
             range: lock.range.in_file(),
             kind: lock.kind,
             held,
         };
         let all = lock::list(&meta).unwrap_or_default().into_iter();
         let rows = all.flat_map(|(ino, locks)| {
-            // The mounts' own locks lie beyond those of programs.
-            let held = locks
-                .held
-                .iter()
-                .filter(|l| l.range.start <= LockRange::FLOCK.end);
+            // The mounts' own locks lie beyond those of programs.  They matter only to a waiter.
+            let is_shown = |l: &&lock::Lock| {
+                l.range.start <= LockRange::FLOCK.end
+                    || locks.waiting.iter().any(|w| w.conflicts(l))
+            };
+            let held = locks.held.iter().filter(is_shown);
             let held = held.map(|lock| show(ino, lock, true));
             let waiting = locks.waiting.iter().map(|lock| show(ino, lock, false));
             held.chain(waiting).collect::<Vec<_>>()

@@ -24,7 +24,7 @@ import subprocess
 
 import restarts
 from databases import BUSY, IOERR, Client, create, insert_when_free, must_refuse
-from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all, must_wait, waiters
+from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all, must_wait, shown
 from nodes import CLUSTER, LIMIT, A, B, C, check, eventually, fails, processes, same
 
 os.mkdir(f"{A}/db")
@@ -44,7 +44,8 @@ for fault in faults:
     first.insert()
 second = Client(B, "turns")
 second.ask("sql", "select count(*) from t")
-eventually(lambda: waiters(1))
+turn = {(1, "exclusive", True), (2, "shared", False)}
+eventually(lambda: {(r["node"], r["kind"], r["held"]) for r in shown(3) if not r["pid"]} == turn)
 first.insert()
 check(second.is_silent(), "does not wait")
 first.must("sql", "commit")

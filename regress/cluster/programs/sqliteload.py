@@ -77,7 +77,8 @@ def transact(db, rng, commits):
         key, size = rng.getrandbits(62), rng.choice((10, 10, 3000, 20000))
         db.execute("begin immediate")
         total = count_rows(db) + 1
-        db.execute("insert into rows values(?, ?, randomblob(?))", (total, key, size))
+        db.execute("insert into rows values(?, ?)", (total, key))
+        db.execute("replace into blobs values(?, randomblob(?))", (key % 200, size))
         db.execute("update total set n = ?", (total,))
         db.execute("commit")
         os.write(commits, b"%d %d\n" % (total, key))
@@ -168,7 +169,8 @@ rng, workers = random.Random(SEED), {}
 open(COMMITS, "w").close()
 os.mkdir(f"{A}/db")
 with contextlib.closing(connect(A, sqlite3)) as db:
-    db.executescript("""pragma journal_mode=wal; create table rows(n integer primary key, key, data);
+    db.executescript("""pragma journal_mode=wal; create table rows(n integer primary key, key);
+        create table blobs(n integer primary key, data);
         create table total(n); insert into total values(0)""")
 for path in "db", "db/load":
     os.chown(f"{A}/{path}", 65534, 65534)
