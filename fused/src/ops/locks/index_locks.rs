@@ -15,8 +15,8 @@
 //! The locks of transactions on an SQLite index, which the mount grants itself.
 //!
 //! They protect only its own index (index.rs), and the guard orders them with other mounts.  As
-//! cluster-wide locks they would keep one mount from rebuilding its index while another waits to write.  A guard
-//! that was taken under release 0.2.0 lacks `LockRange::WAL_USER`, and then raftd grants them.
+//! cluster-wide locks they would keep one mount from rebuilding its index while another waits to
+//! write.  raftd still grants them under a guard from release 0.2.0, which lacks `WAL_USER`.
 
 use super::sqlite::{recorded, CHECKPOINT, GUARD_OWNER, TRANSACTION, WRITE};
 use super::LockIn;

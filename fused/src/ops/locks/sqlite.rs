@@ -20,8 +20,9 @@
 //! only under the exclusive guard.  Like any lock, a lost guard makes late writes fail.
 //!
 //! SQLite's locks (<https://sqlite.org/walformat.html>) show the guard that it needs.  If a short
-//! wait for that guard fails they are refused, and SQLite tries again.  turn.rs passes the guard from mount to mount.
-//! index.rs gives each mount an index of its own, and index_locks.rs grants the locks on that.
+//! wait for that guard fails they are refused, and SQLite tries again.  turn.rs passes the guard
+//! from mount to mount.  index.rs gives each mount an index of its own, and index_locks.rs grants
+//! the locks on that.
 //!
 //! | Request | Guard |
 //! | --- | --- |

@@ -112,7 +112,7 @@ fn preallocation_in_punched_file() {
     fallocate(&cluster, file.ino, FallocateMode::Punch, len / 2, len / 2);
     sleep(secs(40));
     filler.fill_file_system();
-    // The smallest report counts, so one node that remembers the punches would hide the others.
+    // The smallest capacity counts, so a node that is not restarted would mask a wrong recount.
     (1..=3).for_each(|host| cluster.heal(cluster.inject(Down(host, Stop))));
     sleep(secs(40));
     filler.fill_file_system();
