@@ -17,8 +17,10 @@
 
 CHANGES is the least number of changes in the storm."""
 
+import ctypes
 import errno
 import itertools
+import mmap
 import os
 import re
 import signal
@@ -31,6 +33,7 @@ from pathlib import Path
 from lockers import ctl, dfsctl, leader, pids_of
 from nodes import (
     AT_FDCWD,
+    GETDENTS64,
     KERNEL,
     MOUNTS,
     RENAME_EXCHANGE,
@@ -174,8 +177,48 @@ def given_away_in_a_sticky_directory():
     ctl("heal")
 
 
-def pid_of(program):
-    return int(re.search(program.encode() + rb" (\d+)", pids_of(node))[1])
+def pid_of(program, of=node):
+    return int(re.search(program.encode() + rb" (\d+)", pids_of(of))[1])
+
+
+def replaced_during_a_slow_listing():
+    """The kernel links the names of a listing only after it has copied them to the caller.  Here
+    that waits for a page of a frozen mount, and another such listing keeps the notifier stuck."""
+    third, names = 6 - node - other, ["stuck/f", "d/f"]
+    top = make_tree("listed", [*names, "stuck/new", "d/new", "barrier"])
+    new = os.stat(f"{there}/listed/d/new").st_ino
+    with open(f"{MOUNTS[third - 1]}/listed/pages", "w+b") as file:
+        file.truncate(2 * mmap.PAGESIZE)
+        pages = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
+    address = ctypes.addressof(ctypes.c_char.from_buffer(pages))
+    dirs = [os.open(name, os.O_RDONLY, dir_fd=top) for name in ("stuck", "d")]
+    frozen, threads, listings = pid_of("fused", third), [], []
+
+    def list_into_page(n):
+        threads.append(threading.get_native_id())
+        page = ctypes.c_void_p(address + n * mmap.PAGESIZE)
+        check(libc.syscall(GETDENTS64, dirs[n], page, mmap.PAGESIZE) > 0, "getdents")
+
+    def begin_listing(n):
+        listings.append(pool.submit(list_into_page, n))
+        eventually(lambda: len(threads) > n)
+        stack = Path(f"/proc/self/task/{threads[n]}/stack")
+        eventually(lambda: "fault" in stack.read_text(), "no page fault")
+
+    cache(node, top, names)
+    with ThreadPoolExecutor(2) as pool:
+        os.kill(frozen, signal.SIGSTOP)
+        try:
+            begin_listing(0)
+            for name in "stuck", "d":
+                os.rename(f"{there}/listed/{name}/new", f"{there}/listed/{name}/f")
+            os.close(os.open("barrier", os.O_RDONLY, dir_fd=top))
+            begin_listing(1)
+            same(os.stat("d/f", dir_fd=top).st_ino, new, "stale name")
+        finally:
+            os.kill(frozen, signal.SIGCONT)
+        for listing in listings:
+            listing.result()
 
 
 def changed_during(fault, begin, end):
@@ -282,6 +325,7 @@ def storm():
 
 if KERNEL >= (6, 2):
     cached_for_long()
+    replaced_during_a_slow_listing()
 root_without_group_permissions_is_cached()
 recalled_without_a_wait()
 exchanged_in_the_root()

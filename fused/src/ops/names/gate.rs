@@ -149,6 +149,10 @@ impl Gates {
         ttl
     }
 
+    pub(super) fn is_stale(&mut self, at: Dentry) -> bool {
+        !self.names.is_settled() && self.names.stale(&owned(at)).is_some()
+    }
+
     pub(super) fn note_reply(&mut self, at: Dentry) {
         if !self.names.is_settled() {
             self.names.note_reply(&owned(at));

@@ -137,12 +137,13 @@ impl Ops {
             }
             left -= cost;
             let (mut attr_ttl, mut entry_ttl) = (Ttl::ZERO, Ttl::ZERO);
-            // The kernel counts no lookup for "." and "..".
-            let attr = dirent.attr.take().filter(|_| plus && !is_dot(&dirent.name));
-            if let Some(mut attr) = attr {
+            // The kernel counts no lookup for "." and "..".  A stale name is left to the notifier:
+            // the kernel keeps using it until this reply is processed, and nothing shows when that is.
+            let at = Dentry::new(dir, &dirent.name);
+            let is_lookup = plus && !is_dot(at.name) && !state.names.gates.is_stale(at);
+            if let Some(mut attr) = dirent.attr.take().filter(|_| is_lookup) {
                 let out = state.attr_out_of_lookup(*attr, as_of);
-                entry_ttl =
-                    self.send_name(&mut state, Dentry::new(dir, &dirent.name), &out.attr, as_of);
+                entry_ttl = self.send_name(&mut state, at, &out.attr, as_of);
                 attr_ttl = out.ttl;
                 *attr = out.attr;
                 dirent.attr = Some(attr);
