@@ -113,6 +113,7 @@ impl Node {
         );
         let read_barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
         spawn(read_barrier.clone().renew_lease());
+        spawn(read_barrier.clone().renew_announcements());
         let (quorum_tx, quorum) = watch::channel(true);
         let (recovered_tx, recovered) = watch::channel(false);
         let lease = Arc::new(Lease::new(conf.lock_lease));

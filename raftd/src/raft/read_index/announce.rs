@@ -22,14 +22,14 @@
 //! That would reorder the changes of dfsctl, which are announced in batches (mount/dfsctl.rs).
 
 use super::{ReadIndex, REQUEST_TIMEOUT};
-use crate::env::clock::Instant;
+use crate::env::clock::{sleep, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;
 use crate::raft::read_lease::{Release, SINCE};
 use crate::util::Mutex;
 use common::fs::NodeId;
-use futures_util::FutureExt;
+use futures_util::future::{join_all, FutureExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -92,6 +92,21 @@ impl ReadIndex {
         if let Some(leader) = self.leader().filter(|_| !self.is_announced(&op)) {
             let excluded = self.send_announcement(leader, op).await;
             *self.announced.last.lock() = Some((excluded.unwrap_or(scope), began));
+        }
+    }
+
+    /// Task: announces changes again while they wait, as they do behind writes on a saturated link.
+    /// The holders would otherwise get their leases back.
+    pub async fn renew_announcements(self) {
+        let held = self.held_lease();
+        loop {
+            sleep(KEPT / 2).await;
+            let Some(mut ops) = held.slow_changes(KEPT / 2) else {
+                held.change_began.notified().await;
+                continue;
+            };
+            ops.retain(|op| self.may_postpone(op));
+            join_all(ops.into_iter().map(|op| self.clone().await_holders(op))).await;
         }
     }
 

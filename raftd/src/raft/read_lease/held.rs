@@ -48,6 +48,8 @@ pub struct HeldLease {
     pub local_reads: AtomicU64,
     /// Signalled when a lease should be requested at once.
     pub wanted: Notify,
+    /// Signalled by `begin_change`.
+    pub change_began: Notify,
 }
 
 #[derive(Default)]
@@ -80,6 +82,7 @@ impl Default for HeldLease {
             holders: Holders::default(),
             local_reads: AtomicU64::default(),
             wanted: Notify::new(),
+            change_began: Notify::new(),
         }
     }
 }

@@ -50,6 +50,7 @@ use crate::tuning::has_small_disks;
 use crate::{ctl, report};
 pub use caches::CacheChange;
 pub use caller::{attr_of, setattr, walk};
+pub use files::write;
 pub use filling::WARM_UP;
 pub use names::{create, mkdir};
 

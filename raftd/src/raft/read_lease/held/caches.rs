@@ -48,11 +48,20 @@ pub(super) struct Caches {
     pub inherited: Duration,
     /// What the holders have given up when the lease was accepted.
     recalled: CacheScope,
-    /// The unanswered changes by this node, and the client whose kernel follows each by itself.
-    local: BTreeMap<u64, (CacheScope, Option<u64>)>,
+    /// The unanswered changes by this node, in the order of their start.
+    local: BTreeMap<u64, Unanswered>,
     last_local: u64,
     /// No TTL is given for state before this index, which may miss an answered local change.
     local_index: u64,
+}
+
+struct Unanswered {
+    scope: CacheScope,
+    /// The client whose kernel follows the change by itself.
+    own: Option<u64>,
+    began: Duration,
+    /// The operation, if it is a transaction.  The leader finds a smaller scope for that.
+    transaction: Option<Op>,
 }
 
 /// Keeps TTLs from being given for what an unanswered change by this node concerns.
@@ -121,7 +130,7 @@ impl HeldLease {
             let mut changes = state.caches.local.values();
             self.is_covered(&state, &scope, index)
                 && index >= state.caches.local_index
-                && !changes.any(|(changed, own)| *own != Some(client) && changed.intersects(&scope))
+                && !changes.any(|it| it.own != Some(client) && it.scope.intersects(&scope))
         };
         let names = dir.is_some_and(|dir| may_cache(CacheScope::names(InodeSet::of([dir]))));
         let access = inodes.iter().all(|ino| may_cache(CacheScope::access(*ino)));
@@ -190,14 +199,39 @@ impl HeldLease {
         let scope = Some(CacheScope::changed_by(op)).filter(|scope| !scope.is_empty())?;
         // Linux keeps the TTL of a name that it moves to another directory.
         let own = (op.edit().dirs().count() <= 1).then_some(client);
+        let change = Unanswered {
+            scope: scope.clone(),
+            own,
+            began: now(),
+            transaction: matches!(op, Op::Transaction(_)).then(|| op.clone()),
+        };
         let mut state = self.state.lock();
         state.caches.last_local += 1;
         let (held, number) = (self.clone(), state.caches.last_local);
-        state.caches.local.insert(number, (scope.clone(), own));
+        state.caches.local.insert(number, change);
         drop(state);
+        self.change_began.notify_one();
         Some((
             LocalChange { held, number },
             self.release(&scope, Some(client)),
         ))
+    }
+
+    /// Operations that stand for this node's changes that have been unanswered for `age`.  They are
+    /// not to be proposed.  None if all changes are answered.
+    pub fn slow_changes(&self, age: Duration) -> Option<Vec<Op>> {
+        let (state, now) = (self.state.lock(), now());
+        let (mut ops, mut changed) = (Vec::new(), CacheScope::default());
+        let changes = state.caches.local.values();
+        for change in changes.take_while(|it| it.began + age <= now) {
+            match &change.transaction {
+                Some(op) => ops.push(op.clone()),
+                None => changed.add(&change.scope),
+            }
+        }
+        let mut scope = changed.names;
+        scope.add(&changed.access);
+        ops.extend((!scope.is_empty()).then_some(Op::AcquirePartial { scope }));
+        (!state.caches.local.is_empty()).then_some(ops)
     }
 }

@@ -18,8 +18,10 @@
 use super::mounts::{call_mount, new_directory_ahead};
 use super::test_file::await_that;
 use super::Scenario;
+use crate::check::file::Run;
 use crate::client::kernel_cache::{KernelCache, Key, PERMISSIONS};
 use crate::client::{Client, Error};
+use crate::host::WRITE_MAX;
 use crate::kernel::now;
 use crate::random::{chance, pick};
 use crate::scenario::cluster::Cluster;
@@ -27,11 +29,11 @@ use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use crate::workload::{attr_of, create, mkdir, walk, CacheChange, WARM_UP};
+use crate::workload::{attr_of, create, mkdir, walk, write, CacheChange, WARM_UP};
 use common::conf::{Mount, MountId};
 use common::ctl::CtlReq;
 use common::fs::{FsError, InodeNo, SetAttr};
-use common::msg::FsOp;
+use common::msg::{ChannelKind, FsOp};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 use std::thread::{sleep, JoinHandle};
@@ -56,6 +58,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     cache_slow_holder_delays_one_change,
     cache_slow_holder_and_distant_leader,
     cache_slow_holder_and_distant_import,
+    cache_change_behind_backlog,
     cache_writer_killed_while_postponed,
     cache_holder_killed_while_narrowing,
     cache_leader_killed_while_narrowing,
@@ -454,6 +457,52 @@ fn cache_slow_holder_and_distant_import() {
         fail!("cache: after the import: mode {mode:o}, TTL for the root after {waited:?}");
     }
     cluster.heal_all();
+    cluster.finish();
+}
+
+/// A change stays announced while it waits behind writes, so that it need not wait for a holder
+/// again at the leader, where it would hold up others.
+fn cache_change_behind_backlog() {
+    /// By this time the leader has forgotten an announcement, and the holder has a new lease.
+    const FORGOTTEN: Duration = ms(1800);
+    let cluster = Cluster::form(Layout::static_peers(3));
+    cluster.workload.finish(&[]);
+    let leader = cluster.leader();
+    let (writer, holder) = (leader % 3 + 1, *pick(&[leader, (leader + 1) % 3 + 1]));
+    let [mount, reader] = [writer, holder].map(|host| add_mount(&cluster, host, 2));
+    let made = call_mount(&mount, mkdir(InodeNo::ROOT, "served".into()));
+    let dir = attr_of(made.expect("mkdir").0).ino;
+    call_mount(&reader, walk(InodeNo::ROOT, "served")).expect("walk");
+    // The window of writes grows with each round trip, so that the backlog lasts some seconds.
+    cluster.inject(Delay(around(writer), ms(150)));
+    sleep(secs(5));
+    await_that("TTL", || read_mode(&reader, dir).1);
+    let import = move |dfsctl: &Arc<Client>| {
+        call_mount(dfsctl, walk(InodeNo::ROOT, "served"))?;
+        let file = attr_of(call_mount(dfsctl, create(dir, "large".into()))?.0).ino;
+        let len = WRITE_MAX as u64;
+        let writes = Vec::from_iter((0..(15 << 20) / len).map(|n| {
+            let (op, data) = write(file, Run { byte: 1, len }, n * len, false, true);
+            dfsctl.send(op, data, ChannelKind::Control)
+        }));
+        pipeline(dfsctl, [chmod(dir, 0o700)].into_iter());
+        (writes.into_iter()).try_for_each(|it| dfsctl.wait(it).map(drop))
+    };
+    let host = mount.host.clone();
+    let importing = (mount.host).spawn("import", move || {
+        Client::with_dfsctl(&host, secs(30), import)
+    });
+    await_that("recall", || !read_mode(&reader, dir).1);
+    let announced = now();
+    while now() < announced + FORGOTTEN {
+        let (state, waited) = (read_mode(&reader, dir), now() - announced);
+        if state != (0o755, false) {
+            fail!("cache: mode and TTL are {state:?}, {waited:?} after the announcement");
+        }
+        sleep(ms(10));
+    }
+    cluster.heal_all();
+    importing.join().unwrap().expect("import");
     cluster.finish();
 }
 
