@@ -61,8 +61,8 @@ const NOTIFY_PRUNE: i32 = 9;
 const EXPIRE_ONLY: u32 = 1;
 const OUT_HEADER: usize = 16;
 
-/// Replies to READDIRPLUS when some entries lack attributes because of pending changes, and returns
-/// how many entries fit in the smallest kernel buffer.  The reply is encoded here because fuser
+/// Replies to READDIRPLUS when some entries lack attributes (pending changes, stale names), and
+/// returns how many fit in the smallest kernel buffer.  The reply is encoded here because fuser
 /// would give those entries inode number 0, which readdir(3) skips.
 pub(super) fn send_raw_dirents(
     reply: ReplyDirectoryPlus,

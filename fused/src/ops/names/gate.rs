@@ -192,12 +192,12 @@ impl Gates {
         Some(stale.ttl.ino).filter(|ino| !stale.is_corrected && *ino != InodeNo::ROOT)
     }
 
-    /// Records that thread `pid` of the lookup process is sent the name `at` without a TTL.
+    /// Records that thread `pid` of the lookup process is sent the name `at` without a TTL.  The name
+    /// stays stale until that thread's next request, or else is revalidated again.
     pub(super) fn note_revalidated(&mut self, pid: u32, at: Dentry) {
         let name = owned(at);
         if let Some(stale) = self.names.stale(&name) {
             stale.thread = Some(pid).filter(|_| !stale.ttl.is_in_flight());
-            self.names.note_reply(&name);
             self.expired_by.insert(pid, name);
         }
     }

@@ -168,7 +168,7 @@ impl GateTable {
         }
     }
 
-    /// Records a reply for `name`.  The kernel then drops or expires a stale dentry by itself.
+    /// Records a LOOKUP reply for `name`.  The kernel then drops or expires a stale dentry by itself.
     pub fn note_reply(&mut self, name: &Name) {
         if let Some(stale) = self.stale.get_mut(name) {
             let end = Ttl::after(KERNEL_SLACK);

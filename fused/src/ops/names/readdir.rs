@@ -137,8 +137,8 @@ impl Ops {
             }
             left -= cost;
             let (mut attr_ttl, mut entry_ttl) = (Ttl::ZERO, Ttl::ZERO);
-            // The kernel counts no lookup for "." and "..".  A stale name is left to the notifier:
-            // the kernel keeps using it until this reply is processed, and nothing shows when that is.
+            // The kernel counts no lookup for "." and "..".  A listing does not replace a stale
+            // name, because fused cannot tell when the kernel has processed the reply.
             let at = Dentry::new(dir, &dirent.name);
             let is_lookup = plus && !is_dot(at.name) && !state.names.gates.is_stale(at);
             if let Some(mut attr) = dirent.attr.take().filter(|_| is_lookup) {
