@@ -18,18 +18,19 @@
 //! all later ones.  An announcement moves that wait ahead of the queue.  It changes no result: the
 //! leader checks each proposal again.
 //!
-//! To a distant leader, a change is announced only after that leader has postponed it (submit.rs).
-//! That would reorder the changes of dfsctl, which are announced in batches (mount/dfsctl.rs).
+//! To a distant leader, a change is announced only if that leader has postponed it (submit.rs), or
+//! if it is slow.  Postponing would reorder the changes of dfsctl, which are therefore announced in
+//! batches (mount/dfsctl.rs).
 
 use super::{ReadIndex, REQUEST_TIMEOUT};
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{sleep, timeout, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;
 use crate::raft::read_lease::{Release, SINCE};
 use crate::util::Mutex;
 use common::fs::NodeId;
-use futures_util::future::{join_all, FutureExt};
+use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -101,12 +102,16 @@ impl ReadIndex {
         let held = self.held_lease();
         loop {
             sleep(KEPT / 2).await;
-            let Some(mut ops) = held.slow_changes(KEPT / 2) else {
+            let Some(scope) = held.slow_changes(KEPT / 2) else {
                 held.change_began.notified().await;
                 continue;
             };
-            ops.retain(|op| self.may_postpone(op));
-            join_all(ops.into_iter().map(|op| self.clone().await_holders(op))).await;
+            // This operation stands for any change to these inodes.  It is not proposed.
+            let op = Op::AcquirePartial { scope };
+            if self.may_postpone(&op) {
+                // A slow reply must not delay the next announcement.
+                let _ = timeout(KEPT / 2, self.clone().await_holders(op)).await;
+            }
         }
     }
 

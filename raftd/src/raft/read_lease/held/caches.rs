@@ -48,20 +48,18 @@ pub(super) struct Caches {
     pub inherited: Duration,
     /// What the holders have given up when the lease was accepted.
     recalled: CacheScope,
-    /// The unanswered changes by this node, in the order of their start.
-    local: BTreeMap<u64, Unanswered>,
+    /// The pending changes by this node, in the order of their start.
+    local: BTreeMap<u64, Pending>,
     last_local: u64,
     /// No TTL is given for state before this index, which may miss an answered local change.
     local_index: u64,
 }
 
-struct Unanswered {
+struct Pending {
     scope: CacheScope,
     /// The client whose kernel follows the change by itself.
     own: Option<u64>,
     began: Duration,
-    /// The operation, if it is a transaction.  The leader finds a smaller scope for that.
-    transaction: Option<Op>,
 }
 
 /// Keeps TTLs from being given for what an unanswered change by this node concerns.
@@ -199,11 +197,10 @@ impl HeldLease {
         let scope = Some(CacheScope::changed_by(op)).filter(|scope| !scope.is_empty())?;
         // Linux keeps the TTL of a name that it moves to another directory.
         let own = (op.edit().dirs().count() <= 1).then_some(client);
-        let change = Unanswered {
+        let change = Pending {
             scope: scope.clone(),
             own,
             began: now(),
-            transaction: matches!(op, Op::Transaction(_)).then(|| op.clone()),
         };
         let mut state = self.state.lock();
         state.caches.last_local += 1;
@@ -217,21 +214,16 @@ impl HeldLease {
         ))
     }
 
-    /// Operations that stand for this node's changes that have been unanswered for `age`.  They are
-    /// not to be proposed.  None if all changes are answered.
-    pub fn slow_changes(&self, age: Duration) -> Option<Vec<Op>> {
-        let (state, now) = (self.state.lock(), now());
-        let (mut ops, mut changed) = (Vec::new(), CacheScope::default());
+    /// The inodes of this node's changes that have been pending for at least `age`, which may be
+    /// none.  None if no change is pending at all.  Transactions, whose scope is unknown here, are
+    /// left out: the leader can postpone them, and their second attempt meets no backlog.
+    pub fn slow_changes(&self, age: Duration) -> Option<InodeSet> {
+        let (state, now, mut slow) = (self.state.lock(), now(), CacheScope::default());
         let changes = state.caches.local.values();
-        for change in changes.take_while(|it| it.began + age <= now) {
-            match &change.transaction {
-                Some(op) => ops.push(op.clone()),
-                None => changed.add(&change.scope),
-            }
-        }
-        let mut scope = changed.names;
-        scope.add(&changed.access);
-        ops.extend((!scope.is_empty()).then_some(Op::AcquirePartial { scope }));
-        (!state.caches.local.is_empty()).then_some(ops)
+        (changes.take_while(|it| it.began + age <= now))
+            .filter(|it| !it.scope.names.is_all())
+            .for_each(|it| slow.add(&it.scope));
+        slow.names.add(&slow.access);
+        (!state.caches.local.is_empty()).then_some(slow.names)
     }
 }
