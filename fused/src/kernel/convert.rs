@@ -272,8 +272,8 @@ pub(super) fn dirent_attr(dirent: &Dirent) -> Attr {
     dirent.attr.as_deref().cloned().unwrap_or_else(minimal)
 }
 
-/// Replies to READDIRPLUS with as many entries as fit, and returns their number.
-pub(super) fn reply_dirents(mut reply: ReplyDirectoryPlus, entries: &[DirentOut]) -> usize {
+/// Adds as many entries as fit in the kernel's buffer, and returns their number.
+pub(super) fn add_dirents(reply: &mut ReplyDirectoryPlus, entries: &[DirentOut]) -> usize {
     let mut sent = 0;
     for listed in entries {
         let dirent = &listed.dirent;
@@ -286,7 +286,6 @@ pub(super) fn reply_dirents(mut reply: ReplyDirectoryPlus, entries: &[DirentOut]
         }
         sent += 1;
     }
-    reply.ok();
     sent
 }
 

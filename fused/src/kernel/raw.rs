@@ -61,28 +61,17 @@ const NOTIFY_PRUNE: i32 = 9;
 const EXPIRE_ONLY: u32 = 1;
 const OUT_HEADER: usize = 16;
 
-/// Replies to READDIRPLUS when some entries lack attributes (pending changes, stale names), and
-/// returns how many fit in the smallest kernel buffer.  The reply is encoded here because fuser
+/// Replies to READDIRPLUS when some entries lack attributes.  The reply is encoded here because fuser
 /// would give those entries inode number 0, which readdir(3) skips.
 pub(super) fn send_raw_dirents(
     reply: ReplyDirectoryPlus,
     raw: &File,
     unique: u64,
     entries: &[DirentOut],
-) -> usize {
-    let mut sent = 0;
+) {
     let mut body = Vec::with_capacity(READDIR_MIN);
-    for listed in entries {
-        let before = body.len();
-        put_entry(&mut body, listed);
-        if body.len() > READDIR_MIN {
-            body.truncate(before);
-            break;
-        }
-        sent += 1;
-    }
+    entries.iter().for_each(|it| put_entry(&mut body, it));
     send_raw_reply(reply, raw, unique, &body);
-    sent
 }
 
 /// Ends a directory stream without letting the kernel cache the listing as complete, which an empty

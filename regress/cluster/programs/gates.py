@@ -27,8 +27,10 @@ import signal
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
+from queue import Queue
 
 from lockers import ctl, dfsctl, leader, pids_of
 from nodes import (
@@ -47,8 +49,12 @@ from nodes import (
 
 CHANGES = int(os.environ.get("CHANGES", "2000"))
 NOBODY = 65534
+MAP_FIXED = 0x10
+# The size of an entry of getdents64(2) whose name has up to four bytes.
+SHORT_DIRENT = 24
 other = leader()
 node = other % 3 + 1
+third = 6 - node - other
 here, there = (MOUNTS[n - 1] for n in (node, other))
 os.umask(0o022)
 
@@ -181,44 +187,94 @@ def pid_of(program, of=node):
     return int(re.search(program.encode() + rb" (\d+)", pids_of(of))[1])
 
 
-def replaced_during_a_slow_listing():
-    """The kernel links the names of a listing only after it has copied them to the caller.  Here
-    that waits for a page of a frozen mount, and another such listing keeps the notifier stuck."""
-    third, names = 6 - node - other, ["stuck/f", "d/f"]
+@contextmanager
+def frozen_fused(of):
+    pid = pid_of("fused", of)
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def map_pages(top, *nodes):
+    """The address of one page for each of these nodes, whose first use waits for that node's fused."""
+    libc.mmap.restype = ctypes.c_void_p
+    size, access = mmap.PAGESIZE, mmap.PROT_READ | mmap.PROT_WRITE
+    start = libc.mmap(None, len(nodes) * size, access, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, -1, 0)
+    for n, of in enumerate(nodes):
+        with open(f"{MOUNTS[of - 1]}/{top}/page{n}", "w+b") as file:
+            file.truncate(size)
+            page = ctypes.c_void_p(start + n * size)
+            same(libc.mmap(page, size, access, mmap.MAP_PRIVATE | MAP_FIXED, file.fileno(), 0), page.value)
+    return start
+
+
+class Call:
+    """A system call in a thread of its own."""
+
+    def __init__(self, pool, call):
+        started = Queue()
+
+        def run():
+            started.put(threading.get_native_id())
+            return call()
+
+        self.future = pool.submit(run)
+        self.stack = Path(f"/proc/self/task/{started.get()}/stack")
+
+    def is_in(self, function):
+        return function in self.stack.read_text()
+
+
+def begin_listing(pool, fd, address):
+    """The kernel links each name of a listing only after it has copied it to this address."""
+    def getdents():
+        check(libc.syscall(GETDENTS64, fd, ctypes.c_void_p(address), mmap.PAGESIZE) > 0, "getdents")
+
+    listing = Call(pool, getdents)
+    eventually(lambda: listing.is_in("fault"), "no page fault")
+    return listing
+
+
+def replaced_before_a_slow_listing():
+    """Another slow listing keeps the notifier stuck."""
+    names = ["stuck/f", "d/f"]
     top = make_tree("listed", [*names, "stuck/new", "d/new", "barrier"])
-    new = os.stat(f"{there}/listed/d/new").st_ino
-    with open(f"{MOUNTS[third - 1]}/listed/pages", "w+b") as file:
-        file.truncate(2 * mmap.PAGESIZE)
-        pages = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
-    address = ctypes.addressof(ctypes.c_char.from_buffer(pages))
+    new, pages = os.stat(f"{there}/listed/d/new").st_ino, map_pages("listed", third, third)
     dirs = [os.open(name, os.O_RDONLY, dir_fd=top) for name in ("stuck", "d")]
-    frozen, threads, listings = pid_of("fused", third), [], []
-
-    def list_into_page(n):
-        threads.append(threading.get_native_id())
-        page = ctypes.c_void_p(address + n * mmap.PAGESIZE)
-        check(libc.syscall(GETDENTS64, dirs[n], page, mmap.PAGESIZE) > 0, "getdents")
-
-    def begin_listing(n):
-        listings.append(pool.submit(list_into_page, n))
-        eventually(lambda: len(threads) > n)
-        stack = Path(f"/proc/self/task/{threads[n]}/stack")
-        eventually(lambda: "fault" in stack.read_text(), "no page fault")
-
     cache(node, top, names)
-    with ThreadPoolExecutor(2) as pool:
-        os.kill(frozen, signal.SIGSTOP)
-        try:
-            begin_listing(0)
-            for name in "stuck", "d":
-                os.rename(f"{there}/listed/{name}/new", f"{there}/listed/{name}/f")
-            os.close(os.open("barrier", os.O_RDONLY, dir_fd=top))
-            begin_listing(1)
-            same(os.stat("d/f", dir_fd=top).st_ino, new, "stale name")
-        finally:
-            os.kill(frozen, signal.SIGCONT)
-        for listing in listings:
-            listing.result()
+    with ThreadPoolExecutor(2) as pool, frozen_fused(third):
+        first = begin_listing(pool, dirs[0], pages)
+        for name in "stuck", "d":
+            os.rename(f"{there}/listed/{name}/new", f"{there}/listed/{name}/f")
+        os.close(os.open("barrier", os.O_RDONLY, dir_fd=top))
+        second = begin_listing(pool, dirs[1], pages + mmap.PAGESIZE)
+        same(os.stat("d/f", dir_fd=top).st_ino, new, "stale name")
+    for listing in first, second:
+        listing.future.result()
+
+
+def replaced_during_a_slow_listing():
+    """The listing waits before the old name, and again after it."""
+    names = ["d/f", "d/g"]
+    top = make_tree("listing", [*names, "spare/new"])
+    new, pages = os.stat(f"{there}/listing/spare/new").st_ino, map_pages("listing", third, other)
+    fd, entries = os.open("d", os.O_RDONLY, dir_fd=top), [".", "..", "f"]
+    address = pages + mmap.PAGESIZE - len(entries) * SHORT_DIRENT
+    cache(node, top, names)
+    with ThreadPoolExecutor(2) as pool, ExitStack() as second_wait:
+        with frozen_fused(third):
+            listing = begin_listing(pool, fd, address)
+            os.rename(f"{there}/listing/spare/new", f"{there}/listing/d/f")
+            os.stat("d/g", dir_fd=top)
+            second_wait.enter_context(frozen_fused(other))
+        eventually(lambda: b"f\0" in ctypes.string_at(address, len(entries) * SHORT_DIRENT))
+        eventually(lambda: listing.is_in("fault"), "no second page fault")
+        stat = Call(pool, partial(os.stat, "d/f", dir_fd=top))
+        eventually(lambda: stat.future.done() or stat.is_in("walk_component"))
+    listing.future.result()
+    same(stat.future.result().st_ino, new, "stale name")
 
 
 def changed_during(fault, begin, end):
@@ -325,6 +381,7 @@ def storm():
 
 if KERNEL >= (6, 2):
     cached_for_long()
+    replaced_before_a_slow_listing()
     replaced_during_a_slow_listing()
 root_without_group_permissions_is_cached()
 recalled_without_a_wait()

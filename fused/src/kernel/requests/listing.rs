@@ -15,7 +15,7 @@
 //! The replies to READDIR and READDIRPLUS.
 
 use super::Device;
-use crate::kernel::convert::{callback, errno, file_type, has_attr, reply_dirents};
+use crate::kernel::convert::{add_dirents, callback, errno, file_type, has_attr};
 use crate::kernel::raw::{send_partial_end, send_raw_dirents};
 use crate::kernel::serial::Serial;
 use crate::ops::names::{DirentOut, ReaddirOut};
@@ -64,11 +64,13 @@ impl Device {
             }
             Ok(ReaddirOut { entries, .. }) => {
                 let mut sent = 0;
-                reply.send(|reply| {
-                    sent = match entries.iter().all(has_attr) {
-                        true => reply_dirents(reply, &entries),
-                        false => send_raw_dirents(reply, &raw, unique, &entries),
-                    };
+                reply.send(|mut reply| {
+                    sent = add_dirents(&mut reply, &entries);
+                    let entries = &entries[..sent];
+                    match entries.iter().all(has_attr) {
+                        true => reply.ok(),
+                        false => send_raw_dirents(reply, &raw, unique, entries),
+                    }
                 });
                 let unsent = entries.iter().skip(sent).map(|listed| &listed.dirent);
                 for dirent in unsent.filter(|dirent| dirent.attr.is_some()) {

@@ -43,7 +43,7 @@ use crate::state::ttl::Ttl;
 use crate::state::TTL;
 use crate::util::lock;
 use common::edit::Edit;
-use common::fs::{InodeNo, ReqId};
+use common::fs::{Attr, InodeNo, ReqId};
 use common::log_warnx;
 use common::msg::FsOp;
 use nix::errno::Errno;
@@ -149,10 +149,6 @@ impl Gates {
         ttl
     }
 
-    pub(super) fn is_stale(&mut self, at: Dentry) -> bool {
-        !self.names.is_settled() && self.names.stale(&owned(at)).is_some()
-    }
-
     pub(super) fn note_reply(&mut self, at: Dentry) {
         if !self.names.is_settled() {
             self.names.note_reply(&owned(at));
@@ -212,6 +208,16 @@ impl Gates {
 }
 
 impl State {
+    /// Whether a listing may send the name `at`, which refers to `attr`.  The kernel may process that
+    /// reply at any later time, and so undo rule 4.  A name in use is thus sent again only to renew
+    /// the attributes of a file.
+    pub(super) fn may_list(&mut self, at: Dentry, attr: &Attr) -> bool {
+        let (table, name) = (&mut self.names.gates.names, owned(at));
+        let is_in_use = table.get(&name).is_some_and(|ttl| !ttl.has_ended());
+        let has_attrs = (self.inodes.kernel_cache(attr.ino)).is_some_and(|it| it.has_attrs());
+        table.stale(&name).is_none() && !(is_in_use && (has_attrs || attr.is_dir()))
+    }
+
     /// Whether a request of `uid` comes from the lookup process, which passes all gates.
     pub(in crate::ops) fn is_lookup_process(&self, uid: u32) -> bool {
         let is_revalidating = self.names.gates.is_revalidating();

@@ -48,6 +48,10 @@ impl NameTtl {
         NameTtl { in_flight, ..self }
     }
 
+    pub fn has_ended(&self) -> bool {
+        self.end.is_zero()
+    }
+
     pub fn is_in_flight(&self) -> bool {
         !self.in_flight.is_zero()
     }
@@ -134,7 +138,7 @@ impl GateTable {
 
     /// Marks `name` as stale.  False if it has no TTL.
     pub fn set_stale(&mut self, name: Name) -> bool {
-        let Some(ttl) = self.valid.remove(&name).filter(|ttl| !ttl.end.is_zero()) else {
+        let Some(ttl) = self.valid.remove(&name).filter(|ttl| !ttl.has_ended()) else {
             return false;
         };
         let stale = StaleName {
@@ -198,7 +202,7 @@ impl GateTable {
     ) -> Vec<Name> {
         let (mut found, mut ended) = (Vec::new(), Vec::new());
         for (name, StaleName { ttl, .. }) in within(&self.stale, dir) {
-            match ttl.end.is_zero() || !has(ttl.ino) {
+            match ttl.has_ended() || !has(ttl.ino) {
                 true => ended.push(name.clone()),
                 false if found.len() == count => break,
                 false => found.push(name.clone()),

@@ -137,11 +137,10 @@ impl Ops {
             }
             left -= cost;
             let (mut attr_ttl, mut entry_ttl) = (Ttl::ZERO, Ttl::ZERO);
-            // The kernel counts no lookup for "." and "..".  A listing does not replace a stale
-            // name, because fused cannot tell when the kernel has processed the reply.
+            // The kernel counts no lookup for "." and "..".
             let at = Dentry::new(dir, &dirent.name);
-            let is_lookup = plus && !is_dot(at.name) && !state.names.gates.is_stale(at);
-            if let Some(mut attr) = dirent.attr.take().filter(|_| is_lookup) {
+            let attr = dirent.attr.take().filter(|_| plus && !is_dot(at.name));
+            if let Some(mut attr) = attr.filter(|attr| state.may_list(at, attr)) {
                 let out = state.attr_out_of_lookup(*attr, as_of);
                 entry_ttl = self.send_name(&mut state, at, &out.attr, as_of);
                 attr_ttl = out.ttl;
