@@ -19,8 +19,8 @@
 //! leader checks each proposal again.
 //!
 //! To a distant leader, a change is announced only if that leader has postponed it (submit.rs), or
-//! if it is slow.  Postponing would reorder the changes of dfsctl, which are therefore announced in
-//! batches (mount/dfsctl.rs).
+//! once it has been pending for long.  Postponing would reorder the changes of dfsctl, which are
+//! therefore announced in batches (mount/dfsctl.rs).
 
 use super::{ReadIndex, REQUEST_TIMEOUT};
 use crate::env::clock::{sleep, timeout, Instant};

@@ -214,16 +214,20 @@ impl HeldLease {
         ))
     }
 
-    /// The inodes of this node's changes that have been pending for at least `age`, which may be
-    /// none.  None if no change is pending at all.  Transactions, whose scope is unknown here, are
-    /// left out: the leader can postpone them, and their second attempt meets no backlog.
+    /// The inodes of this node's changes that have been pending for at least `age`.  Returns None if
+    /// no change is pending.  A change is left out if the set would then cover all inodes.  That
+    /// includes transactions: the leader can postpone them, and their second attempt meets no backlog.
     pub fn slow_changes(&self, age: Duration) -> Option<InodeSet> {
-        let (state, now, mut slow) = (self.state.lock(), now(), CacheScope::default());
+        let (state, now, mut slow) = (self.state.lock(), now(), InodeSet::default());
         let changes = state.caches.local.values();
-        (changes.take_while(|it| it.began + age <= now))
-            .filter(|it| !it.scope.names.is_all())
-            .for_each(|it| slow.add(&it.scope));
-        slow.names.add(&slow.access);
-        (!state.caches.local.is_empty()).then_some(slow.names)
+        for change in changes.take_while(|it| it.began + age <= now) {
+            let mut wider = slow.clone();
+            wider.add(&change.scope.names);
+            wider.add(&change.scope.access);
+            if !wider.is_all() {
+                slow = wider;
+            }
+        }
+        (!state.caches.local.is_empty()).then_some(slow)
     }
 }
