@@ -279,7 +279,7 @@ pub(super) fn add_dirents(reply: &mut ReplyDirectoryPlus, entries: &[DirentOut])
         let dirent = &listed.dirent;
         let attr = dirent_attr(dirent);
         let (attr, generation) = (file_attr(&attr), generation(&attr));
-        let ttl = listed.attr_ttl.min(listed.entry_ttl).left();
+        let ttl = listed.ttl.left();
         let name = OsStr::from_bytes(&dirent.name);
         if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, generation) {
             break;

@@ -102,10 +102,10 @@ fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     let dirent = &listed.dirent;
     let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
     let a = dirent_attr(dirent);
-    let (entry_ttl, attr_ttl) = (listed.entry_ttl.left(), listed.attr_ttl.left());
+    let ttl = listed.ttl.left();
     put_u64(out, &[nodeid, generation(&a).0]);
-    put_u64(out, &[entry_ttl.as_secs(), attr_ttl.as_secs()]);
-    put_u32(out, &[entry_ttl.subsec_nanos(), attr_ttl.subsec_nanos()]);
+    put_u64(out, &[ttl.as_secs(); 2]);
+    put_u32(out, &[ttl.subsec_nanos(); 2]);
     put_u64(out, &[a.ino.0, a.size, a.blocks]);
     put_u64(out, &[a.atime, a.mtime, a.ctime].map(|t| t.sec as u64));
     put_u32(out, &[a.atime, a.mtime, a.ctime].map(|t| t.nsec));
@@ -217,8 +217,7 @@ mod tests {
                 name: b"abc".to_vec(),
                 attr: attr.map(Box::new),
             },
-            attr_ttl: Ttl::ZERO,
-            entry_ttl: Ttl::after(Duration::from_secs(3600)),
+            ttl: Ttl::after(Duration::from_secs(3600)),
         };
         put_entry(&mut out, &listed(None));
         assert_eq!(out.len(), 160);
@@ -226,7 +225,7 @@ mod tests {
             |out: &[u8], at: usize| u64::from_ne_bytes(out[at..at + 8].try_into().unwrap());
         assert_eq!(u64_at(&out, 0), 0, "not looked up");
         assert!((1..=3600).contains(&u64_at(&out, 16)));
-        assert_eq!(u64_at(&out, 24), 0);
+        assert_eq!(u64_at(&out, 24), u64_at(&out, 16));
         assert_eq!((u64_at(&out, 128), u64_at(&out, 136)), (7, 9));
         assert_eq!(out[144..155], *b"\x03\0\0\0\x08\0\0\0abc");
         let attr = Attr {

@@ -56,6 +56,8 @@ pub struct Tick(u64);
 pub struct KernelCache {
     /// The kernel may have cached attributes.
     has_attrs: bool,
+    /// It has probably discarded them since, because of a local mutation.
+    is_changed: bool,
     /// The kernel may have cached pages up to this offset.
     pages_end: u64,
     uncacheable: bool,
@@ -123,6 +125,7 @@ impl KernelCache {
         let is_withheld = readers.is_some_and(|readers| readers.take_zero_ttl(Instant::now()));
         let has_ttl = !self.uncacheable && !is_withheld;
         self.has_attrs |= has_ttl;
+        self.is_changed = false;
         has_ttl
     }
 
@@ -164,6 +167,11 @@ impl KernelCache {
         self.has_attrs
     }
 
+    /// Whether the kernel probably lacks the attributes, and would cache them.
+    pub fn needs_attrs(&self) -> bool {
+        !self.uncacheable && (self.is_changed || !self.has_attrs)
+    }
+
     pub fn is_uncacheable(&self) -> bool {
         self.uncacheable
     }
@@ -189,7 +197,7 @@ impl KernelCache {
     /// and the attributes in its own reply overwrite the cache unconditionally.
     pub fn local_change(&mut self, now: Instant) {
         self.generation += 1;
-        self.changed_at = Some(now);
+        (self.is_changed, self.changed_at) = (true, Some(now));
         self.is_new = false;
     }
 

@@ -192,13 +192,15 @@ def frozen_fused(of):
     pid = pid_of("fused", of)
     os.kill(pid, signal.SIGSTOP)
     try:
+        threads = list(Path(f"/proc/{pid}/task").glob("*/stat"))
+        eventually(lambda: all(") T " in thread.read_text() for thread in threads))
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
 
 
 def map_pages(top, *nodes):
-    """The address of one page for each of these nodes, whose first use waits for that node's fused."""
+    """Maps one page from each node's mount, and returns their address.  A page fault needs that node."""
     libc.mmap.restype = ctypes.c_void_p
     size, access = mmap.PAGESIZE, mmap.PROT_READ | mmap.PROT_WRITE
     start = libc.mmap(None, len(nodes) * size, access, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, -1, 0)
@@ -226,6 +228,10 @@ class Call:
     def is_in(self, function):
         return function in self.stack.read_text()
 
+    def is_waiting_for_a_lock(self):
+        """A wait for fused is interruptible."""
+        return ") D " in self.stack.with_name("stat").read_text()
+
 
 def begin_listing(pool, fd, address):
     """The kernel links each name of a listing only after it has copied it to this address."""
@@ -237,10 +243,15 @@ def begin_listing(pool, fd, address):
     return listing
 
 
+def await_invalidations(top):
+    """Returns once this node has applied all earlier changes."""
+    os.setxattr(f"/proc/self/fd/{top}", "user.barrier", b"")
+
+
 def replaced_before_a_slow_listing():
-    """Another slow listing keeps the notifier stuck."""
+    """A reply with the new name must not open the gate.  Another listing keeps the notifier stuck."""
     names = ["stuck/f", "d/f"]
-    top = make_tree("listed", [*names, "stuck/new", "d/new", "barrier"])
+    top = make_tree("listed", [*names, "stuck/new", "d/new"])
     new, pages = os.stat(f"{there}/listed/d/new").st_ino, map_pages("listed", third, third)
     dirs = [os.open(name, os.O_RDONLY, dir_fd=top) for name in ("stuck", "d")]
     cache(node, top, names)
@@ -248,33 +259,67 @@ def replaced_before_a_slow_listing():
         first = begin_listing(pool, dirs[0], pages)
         for name in "stuck", "d":
             os.rename(f"{there}/listed/{name}/new", f"{there}/listed/{name}/f")
-        os.close(os.open("barrier", os.O_RDONLY, dir_fd=top))
+        await_invalidations(top)
         second = begin_listing(pool, dirs[1], pages + mmap.PAGESIZE)
         same(os.stat("d/f", dir_fd=top).st_ino, new, "stale name")
     for listing in first, second:
         listing.future.result()
 
 
-def replaced_during_a_slow_listing():
-    """The listing waits before the old name, and again after it."""
+def replaced_during_a_slow_listing(tree, is_written):
+    """A reply with the old name must not restore it.  The listing waits before and after that name."""
     names = ["d/f", "d/g"]
-    top = make_tree("listing", [*names, "spare/new"])
-    new, pages = os.stat(f"{there}/listing/spare/new").st_ino, map_pages("listing", third, other)
+    top = make_tree(tree, [*names, "spare/new"])
+    new, pages = os.stat(f"{there}/{tree}/spare/new").st_ino, map_pages(tree, third, other)
     fd, entries = os.open("d", os.O_RDONLY, dir_fd=top), [".", "..", "f"]
     address = pages + mmap.PAGESIZE - len(entries) * SHORT_DIRENT
     cache(node, top, names)
+    if is_written:
+        Path(there, tree, "d/f").write_text("data")
+        await_invalidations(top)
     with ThreadPoolExecutor(2) as pool, ExitStack() as second_wait:
         with frozen_fused(third):
             listing = begin_listing(pool, fd, address)
-            os.rename(f"{there}/listing/spare/new", f"{there}/listing/d/f")
+            os.rename(f"{there}/{tree}/spare/new", f"{there}/{tree}/d/f")
             os.stat("d/g", dir_fd=top)
             second_wait.enter_context(frozen_fused(other))
         eventually(lambda: b"f\0" in ctypes.string_at(address, len(entries) * SHORT_DIRENT))
         eventually(lambda: listing.is_in("fault"), "no second page fault")
         stat = Call(pool, partial(os.stat, "d/f", dir_fd=top))
-        eventually(lambda: stat.future.done() or stat.is_in("walk_component"))
+        eventually(lambda: stat.future.done() or stat.is_waiting_for_a_lock())
     listing.future.result()
     same(stat.future.result().st_ino, new, "stale name")
+
+
+def mount_point_changed_while_the_notifier_is_stuck():
+    top = make_tree("covered", ["stuck/f", "d/f", "d/m/f"])
+    page, stuck = map_pages("covered", third), os.open("stuck", os.O_RDONLY, dir_fd=top)
+    subprocess.check_call(["mount", "-t", "tmpfs", "tmpfs", f"{here}/covered/d/m"])
+    try:
+        cache(node, top, ["stuck/f", "d/f", "d/m"])
+        with ThreadPoolExecutor(1) as pool, frozen_fused(third):
+            listing = begin_listing(pool, stuck, page)
+            os.unlink(f"{there}/covered/stuck/f")
+            await_invalidations(top)
+            os.chmod(f"{there}/covered/d/m", 0o700)
+            os.stat("d/f", dir_fd=top)
+        listing.future.result()
+    finally:
+        subprocess.check_call(["umount", f"{here}/covered/d/m"])
+
+
+def listing_renews_the_attributes_of_new_files():
+    attempts, count = itertools.count(), 20
+
+    def is_renewed():
+        new = Path(here, f"unpacked{next(attempts)}")
+        new.mkdir()
+        fd = os.open(new, os.O_RDONLY)
+        for n in range(count):
+            (new / str(n)).write_text("data")
+        return requests(node, lambda: stat_all(fd, os.listdir(fd))) < count / 2
+
+    eventually(is_renewed)
 
 
 def changed_during(fault, begin, end):
@@ -382,7 +427,10 @@ def storm():
 if KERNEL >= (6, 2):
     cached_for_long()
     replaced_before_a_slow_listing()
-    replaced_during_a_slow_listing()
+    replaced_during_a_slow_listing("unchanged", is_written=False)
+    replaced_during_a_slow_listing("written", is_written=True)
+    mount_point_changed_while_the_notifier_is_stuck()
+    listing_renews_the_attributes_of_new_files()
 root_without_group_permissions_is_cached()
 recalled_without_a_wait()
 exchanged_in_the_root()

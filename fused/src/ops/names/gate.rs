@@ -208,14 +208,15 @@ impl Gates {
 }
 
 impl State {
-    /// Whether a listing may send the name `at`, which refers to `attr`.  The kernel may process that
-    /// reply at any later time, and so undo rule 4.  A name in use is thus sent again only to renew
-    /// the attributes of a file.
-    pub(super) fn may_list(&mut self, at: Dentry, attr: &Attr) -> bool {
+    /// Whether READDIRPLUS may include `attr` and a TTL for the name `at`.  The kernel may process that
+    /// reply at any later time, and so restore the TTL of an expired name.  A name that has a TTL thus
+    /// gets another only if that saves the GETATTR of a file.
+    pub(super) fn may_list_attr(&mut self, at: Dentry, attr: &Attr) -> bool {
         let (table, name) = (&mut self.names.gates.names, owned(at));
-        let is_in_use = table.get(&name).is_some_and(|ttl| !ttl.has_ended());
-        let has_attrs = (self.inodes.kernel_cache(attr.ino)).is_some_and(|it| it.has_attrs());
-        table.stale(&name).is_none() && !(is_in_use && (has_attrs || attr.is_dir()))
+        let has_ttl = table.get(&name).is_some_and(|ttl| !ttl.has_ended());
+        let cache = self.inodes.kernel_cache(attr.ino);
+        let saves_getattr = !attr.is_dir() && cache.is_none_or(|it| it.needs_attrs());
+        table.stale(&name).is_none() && (saves_getattr || !has_ttl)
     }
 
     /// Whether a request of `uid` comes from the lookup process, which passes all gates.

@@ -135,6 +135,10 @@ impl Ops {
                 // The GETATTR that follows proves that the kernel has processed this reply.
                 entry.attr_ttl = Ttl::ZERO;
                 state.names.gates.note_revalidated(lookup.caller.pid, at);
+                if has_mounts {
+                    // The lookup process stops at a mount point, without that GETATTR.
+                    state.names.gates.note_reply(at);
+                }
             }
             drop(state);
             (lookup.reply)(Ok(entry));

@@ -32,8 +32,8 @@ const DIRENTPLUS_SIZE: usize = 152;
 /// A directory entry for the kernel.  One with attributes counts as a lookup.
 pub struct DirentOut {
     pub dirent: Dirent,
-    pub attr_ttl: Ttl,
-    pub entry_ttl: Ttl,
+    /// For both the name and the attributes.
+    pub ttl: Ttl,
 }
 
 /// The reply to READDIR.  It has no entries at the end of the stream.
@@ -136,22 +136,19 @@ impl Ops {
                 break;
             }
             left -= cost;
-            let (mut attr_ttl, mut entry_ttl) = (Ttl::ZERO, Ttl::ZERO);
+            let mut ttl = Ttl::ZERO;
             // The kernel counts no lookup for "." and "..".
             let at = Dentry::new(dir, &dirent.name);
             let attr = dirent.attr.take().filter(|_| plus && !is_dot(at.name));
-            if let Some(mut attr) = attr.filter(|attr| state.may_list(at, attr)) {
+            if let Some(mut attr) = attr.filter(|attr| state.may_list_attr(at, attr)) {
                 let out = state.attr_out_of_lookup(*attr, as_of);
-                entry_ttl = self.send_name(&mut state, at, &out.attr, as_of);
-                attr_ttl = out.ttl;
+                ttl = self
+                    .send_name(&mut state, at, &out.attr, as_of)
+                    .min(out.ttl);
                 *attr = out.attr;
                 dirent.attr = Some(attr);
             }
-            listed.push(DirentOut {
-                dirent,
-                attr_ttl,
-                entry_ttl,
-            });
+            listed.push(DirentOut { dirent, ttl });
         }
         self.prune_if_needed(&mut state);
         listed
