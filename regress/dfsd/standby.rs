@@ -216,6 +216,31 @@ fn a_restart_can_go_back() {
     assert!(passed.expect("read").contains(" status=paused "));
 }
 
+fn kill_child(dfsd: &mut Running, pid: u32) {
+    kill(pid, "KILL");
+    dfsd.wait_for("lost child");
+}
+
+/// Kills `fused`, and stops its successor until the traced parent has received a reload request.
+fn kill_and_reload(dir: &Dir, dfsd: &mut Running, fused: u32) {
+    let standby = one(dfsd.standbys("fused"));
+    kill(standby, "STOP");
+    kill_child(dfsd, fused);
+    // CtlReload has 18 bytes, and ends with 4 and the number of the client.
+    let is_reload = |call: &str| call.contains("\\4\\") && call.ends_with(" = 18");
+    std::thread::scope(|scope| {
+        let reload = scope.spawn(|| dfsctl(dir, &["reload"]));
+        wait_until("the request", || {
+            let calls = fs::read_to_string(trace(dir)).expect("trace");
+            calls
+                .lines()
+                .any(|call| call.starts_with("recvmsg(") && is_reload(call))
+        });
+        kill(standby, "CONT");
+        must(reload.join().expect("reload"), 0, "");
+    });
+}
+
 #[test]
 fn the_parent_looks_up_no_path_without_a_server() {
     let test = "the_parent_looks_up_no_path_without_a_server";
@@ -228,7 +253,8 @@ fn the_parent_looks_up_no_path_without_a_server() {
     let dir = Dir::new("lookups");
     let hook = "hook h {\non quorum\nrun true\nuser nobody\n}\n";
     dir.put("conf", &(dir.conf() + hook));
-    let options = "-E DFSD_BLOCKS_LOOKUPS=1 -s 200 -e trace=%file,bind,connect,write,sendmsg";
+    let options =
+        "-E DFSD_BLOCKS_LOOKUPS=1 -s 200 -e trace=%file,bind,connect,write,sendmsg,recvmsg";
     let mut dfsd = start_traced(&dir, &Vec::from_iter(options.split(' ')));
     let mut deaths = Vec::new();
     for (program, line) in [("fused", "serving"), ("raftd", "ready")] {
@@ -237,8 +263,10 @@ fn the_parent_looks_up_no_path_without_a_server() {
         // The signal may be merged with that of another child.
         deaths.push(format!("CLD_KILLED, si_pid={pid},"));
         deaths.push(format!("\"lost child: {program} "));
-        kill(pid, "KILL");
-        dfsd.wait_for("lost child");
+        match program {
+            "fused" => kill_and_reload(&dir, &mut dfsd, pid),
+            _ => kill_child(&mut dfsd, pid),
+        }
         dfsd.wait_for(line);
     }
     wait_for_standbys(&dfsd);
@@ -264,7 +292,9 @@ fn the_parent_looks_up_no_path_without_a_server() {
         // Linux has the mount table, the state of a process and the readahead in files.
         let names_path =
             call.contains("\"/") && !call.contains("\"/proc/") && !call.contains("\"/sys/");
-        let is_data = call.starts_with("write(") || call.starts_with("sendmsg(");
+        let is_data = call.starts_with("write(")
+            || call.starts_with("sendmsg(")
+            || call.starts_with("recvmsg(");
         assert!(awaited.is_none() || is_data || !names_path, "{call}");
     }
     assert_eq!((outages, awaited), (3, None));

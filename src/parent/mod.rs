@@ -51,7 +51,7 @@ use crate::setup::{self, EMPTY};
 use crate::{config, discover, mount};
 use common::conf::{Conf, Mount, MountId, Secret};
 use common::log::{self, reason};
-use common::msg::MountKey;
+use common::msg::{MountKey, RaftdToParent};
 use common::proc;
 use common::sys::daemon;
 use common::sys::poll::{PollFd, PollFlags};
@@ -78,6 +78,8 @@ pub const SIGNALS: [Signal; 4] = [
 /// The limit for a whole shutdown, in which raftd transfers leadership and writes a last
 /// checkpoint.  rc.subr kills everything after 30 seconds.
 const STOP_LIMIT: Duration = Duration::from_secs(25);
+/// How long a request that looks up paths waits until every mount has its servers (standby.rs).
+const DEFER_LIMIT: Duration = Duration::from_secs(3);
 /// The part of STOP_LIMIT that unmounting may take.
 const STOP_MOUNTS_LIMIT: Duration = Duration::from_secs(5);
 
@@ -156,6 +158,8 @@ pub struct Parent {
     /// For a requested stop and a SIGHUP: until when they may be deferred.
     stop_by: Option<Instant>,
     reload_by: Option<Instant>,
+    /// The same for the requests of dfsctl that look up paths, oldest first.
+    deferred: Vec<(Instant, RaftdToParent)>,
     /// Why the last restart could not execute the installed dfsd.
     exec_failure: Option<String>,
     pending_channels: BTreeMap<MountId, fused::PendingChannels>,
@@ -247,6 +251,7 @@ impl Parent {
             restart: None,
             exec: Exec::Last,
             stop_by: None,
+            deferred: Vec::new(),
             reload_by: None,
             exec_failure: None,
             pending_channels: BTreeMap::new(),
@@ -333,6 +338,7 @@ impl Parent {
             self.restart_deadline(),
             self.standby_deadline(),
             self.deferred_deadline(),
+            self.requests_deadline(),
         ];
         let mounts = self.mounts.values().filter_map(Slot::deadline);
         mounts.chain(others.into_iter().flatten()).min()

@@ -14,7 +14,7 @@
 
 //! The parent's side of the channel to raftd, which authorizes control requests before forwarding.
 
-use super::{Parent, Stop, STOP_LIMIT};
+use super::{Parent, Stop, DEFER_LIMIT, STOP_LIMIT};
 use crate::child::Child;
 use common::conf::Conf;
 use common::ctl::CtlResult;
@@ -78,7 +78,9 @@ impl Parent {
 
     /// Handles the messages from raftd, including the control requests (`Ctl*`) that it forwards.
     pub fn dispatch_raftd(&mut self) {
-        for msg in self.raftd.receive() {
+        let (now, received) = (Instant::now(), self.raftd.receive());
+        let received = received.into_iter().map(|msg| (now + DEFER_LIMIT, msg));
+        for (until, msg) in take(&mut self.deferred).into_iter().chain(received) {
             let stopping = self.stop != Stop::No;
             match msg {
                 RaftdToParent::Ready if !self.ready => {
@@ -111,6 +113,14 @@ impl Parent {
                 {
                     self.answer(client, CtlResult::Busy);
                 }
+                RaftdToParent::CtlReload { .. }
+                | RaftdToParent::CtlRestart { .. }
+                | RaftdToParent::CtlMount { .. }
+                | RaftdToParent::CtlUmount { .. }
+                    if now < until && !self.has_servers() =>
+                {
+                    self.deferred.push((until, msg));
+                }
                 RaftdToParent::CtlRestart { client } => self.ctl_restart(client),
                 RaftdToParent::CtlRestartResult { client } => self.ctl_restart_result(client),
                 RaftdToParent::CtlReload { client } => self.reload(Some(client)),
@@ -122,6 +132,12 @@ impl Parent {
                 RaftdToParent::CtlUmount { client, mount } => self.ctl_umount(client, mount),
             }
         }
+    }
+
+    /// When `dispatch_raftd` is to handle the deferred requests.
+    pub fn requests_deadline(&self) -> Option<Instant> {
+        let (until, _) = self.deferred.first()?;
+        Some(self.has_servers().then(Instant::now).unwrap_or(*until))
     }
 
     fn log_verbose(&mut self, verbose: bool) {

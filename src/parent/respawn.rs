@@ -92,7 +92,8 @@ impl Parent {
         self.dispatch_raftd();
         self.raftd.close();
         self.close_hooks();
-        // Its client is gone, and the next raftd reuses the number.
+        // Their clients are gone, and the next raftd reuses the numbers.
+        self.deferred.clear();
         self.cancel_restart_check("raftd has exited");
         let mut pause = Duration::ZERO;
         match (&self.raftd_state, exit) {

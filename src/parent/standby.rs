@@ -25,7 +25,7 @@
 
 use super::raftd::{self, Raftd};
 use super::slot::{Server, Slot, State};
-use super::{fused, Exec, Parent, Stop};
+use super::{fused, Exec, Parent, Stop, DEFER_LIMIT};
 use common::log_warnx;
 use common::msg::ParentToFused;
 use common::proc::{Exit, Pid};
@@ -34,8 +34,6 @@ use std::time::{Duration, Instant};
 
 /// The pause after a standby has failed to start or has exited.
 const RETRY: Duration = Duration::from_secs(10);
-/// How long a stop or reload waits for the successors, because it looks up paths.
-const DEFER_LIMIT: Duration = Duration::from_secs(3);
 
 impl Slot {
     fn lacks_standby(&self) -> bool {
