@@ -27,7 +27,7 @@ mod restart;
 mod restart_faults;
 mod standby;
 
-use common::sys::mount::detaches_dead;
+use common::sys::mount::{blocks_lookups, detaches_dead};
 use dir::{
     bin, chmod, copy_program, have_user, kill, skip_unless_root, skipped, text, wait_until, Dir,
     Running,
@@ -70,7 +70,11 @@ fn install_children(dir: &Dir) -> &Path {
             format!("#!/bin/sh\nrm '{refuse}' 2>/dev/null && exit 1\nexec '{fused}' \"$@\"\n");
         let script = dir.put("script", &script);
         copy_program(script.to_str().expect("UTF-8"), &dir.path.join("fused"));
-        std::os::unix::fs::symlink(bin().join("raftd"), dir.path.join("raftd")).expect("symlink");
+        // unveil(2) would resolve a symbolic link, and so forbid executing its replacement.
+        let raftd = bin().join("raftd");
+        let script = format!("#!/bin/sh\nexec '{}' \"$@\"\n", raftd.display());
+        let script = dir.put("script", &script);
+        copy_program(script.to_str().expect("UTF-8"), &dir.path.join("raftd"));
     }
     &dir.path
 }
@@ -83,8 +87,19 @@ fn start_installed(dir: &Dir) -> Running {
     dfsd
 }
 
+/// Kills the standby for `program`, on a system that has one.  The next successor is then started
+/// from the installed file.
+fn kill_standby(dfsd: &mut Running, program: &str) {
+    if blocks_lookups() {
+        wait_until("the standby", || !dfsd.standbys(program).is_empty());
+        kill(one(dfsd.standbys(program)), "KILL");
+        dfsd.wait_for("lost child: standby");
+    }
+}
+
 /// Kills a fused of `install_children`, and makes its successor fail as on an old kernel.
 fn lose_mount(dir: &Dir, dfsd: &mut Running, fused: u32) {
+    kill_standby(dfsd, "fused");
     dir.put("refuse", "");
     kill(fused, "KILL");
     dfsd.wait_for("cannot be taken over: replacing it");
@@ -160,6 +175,12 @@ fn must_be_gone(dir: &Dir, children: &[u32]) {
     }
 }
 
+/// Asserts what a clean stop leaves of a busy mount: a dead mount on OpenBSD, elsewhere nothing.
+fn check_busy_stop(dir: &Dir) {
+    assert!(!dir.socket().exists());
+    assert_eq!(Dir::is_mounted(&dir.mnt()), !detaches_dead());
+}
+
 /// Whether the process has a seccomp(2) filter; always true on other systems than Linux.
 fn is_restricted(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status"));
@@ -208,7 +229,7 @@ fn stops_with_a_busy_mount() {
     let file = fs::File::create(dir.mnt().join("file")).expect("create");
     dfsd.signal("TERM");
     assert_eq!(dfsd.wait().code(), Some(0));
-    must_be_gone(&dir, &[]);
+    check_busy_stop(&dir);
     drop(file);
 }
 
@@ -268,6 +289,7 @@ fn fused_and_parent_lost() {
 
 /// Kills a raftd of `install_children`, and makes the next one exit with an error, which ends dfsd.
 fn fail_raftd(dir: &Dir, dfsd: &mut Running) {
+    kill_standby(dfsd, "raftd");
     let (raftd, saved) = (dir.path.join("raftd"), dir.path.join("saved"));
     fs::rename(&raftd, &saved).expect("rename");
     copy_program("/usr/bin/false", &raftd);
@@ -544,8 +566,9 @@ fn discover_command_is_not_killed_after_success() {
     fs::create_dir(&work).expect("mkdir");
     chmod(&work, 0o777);
     let later = "while [ -e wait ]; do sleep 0.1; done; touch done";
+    // Without exec, ksh(1) keeps a copy of the output descriptor.
     let command = format!(
-        "cd {}; ({later}) >/dev/null & echo 127.0.0.2",
+        "cd {}; (exec >/dev/null; {later}) & echo 127.0.0.2",
         work.display()
     );
     fs::write(work.join("wait"), "").expect("write");

@@ -126,6 +126,7 @@ fn replace_raftd(dir: &Dir, command: &str) {
 fn stops_during_backoff(name: &str, command: &str, lines: &[String]) {
     let dir = Dir::new(name);
     let mut dfsd = start_installed(&dir);
+    kill_standby(&mut dfsd, "raftd");
     replace_raftd(&dir, command);
     kill(one(dfsd.children("raftd")), "KILL");
     for line in lines {
@@ -163,7 +164,7 @@ fn fused_is_killed() {
     if skip("fused_is_killed") {
         return;
     }
-    if !resends_requests() {
+    if !blocks_lookups() && !resends_requests() {
         return skipped("fused_is_killed", "needs Linux 6.9");
     }
     let dir = Dir::new("fused-killed");

@@ -86,6 +86,10 @@ impl Node {
         kill(fused, "STOP");
         let request = self.request();
         self.dfsd.wait_for("restarting");
+        // On OpenBSD the new parent hands over, and reads no request of the inherited raftd.
+        if blocks_lookups() {
+            self.dfsd.wait_for("startup");
+        }
         (request, fused)
     }
 
@@ -104,6 +108,15 @@ pub fn must_fail(request: Child, why: &str) {
     let out = request.wait_with_output().expect("wait");
     assert!(text(&out).contains(why), "no \"{why}\" in: {}", text(&out));
     assert_eq!(out.status.code(), Some(1));
+}
+
+/// For a test whose script must pass a pending signal on to dfsd.
+pub fn skip_if_sh_unblocks_signals(test: &str) -> bool {
+    let unblocks = cfg!(target_os = "openbsd");
+    if unblocks {
+        skipped(test, "this sh(1) unblocks all signals");
+    }
+    unblocks
 }
 
 #[test]
@@ -219,14 +232,19 @@ fn stop_in_hand_over() {
         return;
     };
     let (request, _) = node.stall_hand_over();
-    must_fail(node.request(), BUSY);
-    assert!(text(&dfsctl(&node.dir, &["reload"])).contains(BUSY));
+    if !blocks_lookups() {
+        must_fail(node.request(), BUSY);
+        assert!(text(&dfsctl(&node.dir, &["reload"])).contains(BUSY));
+    }
     must_stop(&node.dir, node.dfsd);
     must_fail(request, STOPPED);
 }
 
 #[test]
 fn stop_in_exec() {
+    if skip_if_sh_unblocks_signals("stop_in_exec") {
+        return;
+    }
     let Some(mut node) = Node::start("stop_in_exec") else {
         return;
     };
@@ -241,16 +259,21 @@ fn kills_in_hand_over() {
     let Some(mut node) = Node::start("kills_in_hand_over") else {
         return;
     };
+    let raftd = one(node.dfsd.children("raftd"));
     let (mut request, fused) = node.stall_hand_over();
-    // This answer follows the one to the first request.
-    must_fail(node.request(), BUSY);
+    if !blocks_lookups() {
+        // This answer follows the one to the first request.
+        must_fail(node.request(), BUSY);
+    }
     node.dfsd.signal("HUP");
-    kill(one(node.dfsd.children("raftd")), "KILL");
+    kill(raftd, "KILL");
     node.dfsd.wait_for("recovered");
     assert_eq!(request.try_wait().expect("wait"), None);
     kill(fused, if resends_requests() { "KILL" } else { "CONT" });
     must(request.wait_with_output().expect("wait"), 0, "");
-    node.dfsd.wait_for("startup");
+    if !blocks_lookups() {
+        node.dfsd.wait_for("startup");
+    }
     node.dfsd.wait_for(": taken over");
     OpenFile::create(&node.dir.mnt(), "file");
 }
@@ -258,6 +281,9 @@ fn kills_in_hand_over() {
 /// The package stops and starts the service only if the running release lacks dfsctl restart.
 #[test]
 fn debian_postinst() {
+    if !cfg!(target_os = "linux") {
+        return skipped("debian_postinst", "needs /proc and GNU tail");
+    }
     let Some(mut node) = Node::start("debian_postinst") else {
         return;
     };

@@ -17,7 +17,7 @@
 
 use super::kernel::{start_traced, trace};
 use super::restart::{must_stop, resends_requests, restart, OpenFile};
-use super::restart_faults::{must_fail, Node};
+use super::restart_faults::{must_fail, skip_if_sh_unblocks_signals, Node};
 use super::*;
 
 fn wait_for_standbys(dfsd: &Running) {
@@ -154,6 +154,9 @@ fn waiting_calls_do_not_block_a_late_raftd() {
 
 #[test]
 fn a_stop_waits_for_the_successors_of_inherited_children() {
+    if skip_if_sh_unblocks_signals("running_children_stopped") {
+        return;
+    }
     let Some(mut node) = start_blocking("running_children_stopped") else {
         return;
     };
