@@ -269,7 +269,9 @@ impl Running {
             .filter_map(|line| {
                 let mut fields = line.split_whitespace();
                 let (pid, parent, comm) = (fields.next()?, fields.next()?, fields.next()?);
-                (parent == ppid && comm == program).then(|| pid.parse().ok())?
+                // On OpenBSD a forked helper keeps the name dfsd, and only its title differs.
+                let is_program = comm == program || line.contains(&format!("dfsd: {program} "));
+                (parent == ppid && is_program).then(|| pid.parse().ok())?
             })
             .collect()
     }
