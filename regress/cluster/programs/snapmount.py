@@ -169,7 +169,8 @@ fails(errno.ENOENT, os.stat, f"{S1}/{'n' * 255}")
 flags = os.ST_RDONLY | os.ST_NOSUID | (os.ST_NODEV if LINUX else 0)
 same(os.statvfs(S1).f_flag & flags, flags)
 with open(f"{S1}/one/over", "rb") as file:
-    fcntl.flock(file, fcntl.LOCK_EX)
+    # On OpenBSD, the two kinds of lock conflict.
+    fcntl.flock(file, fcntl.LOCK_EX if LINUX else fcntl.LOCK_SH)
     fcntl.lockf(file, fcntl.LOCK_SH)
     os.fsync(file.fileno())
     same(shown(1), [])
@@ -233,9 +234,12 @@ old = os.urandom(12 * MIB)
 put(f"{A}/raced", old)
 def race(worker):
     if worker == 0:
-        for extent in random.sample(range(12), 12):
-            overwrite(f"{A}/raced", extent * MIB, bytes(MIB))
-        return mkfile(f"{CLUSTER}/raced") is None
+        try:
+            for extent in random.sample(range(12), 12):
+                overwrite(f"{A}/raced", extent * MIB, bytes(MIB))
+        finally:
+            mkfile(f"{CLUSTER}/raced")
+        return True
     fd = os.open(f"{SNAPS[worker - 1]}/race/raced", os.O_RDONLY | getattr(os, "O_DIRECT", 0))
     while not there(f"{CLUSTER}/raced"):
         at = random.randrange(len(old))
@@ -257,12 +261,15 @@ with open(f"{A}/long", "r+b", buffering=0) as file:
         os.pwrite(file.fileno(), b"sparse", extent * MIB)
 long = sample(f"{A}/long")
 take("long")
-ctl("far", 140, 1)
+# Only Linux can delay the network.
+if LINUX:
+    ctl("far", 140, 1)
 began = time.monotonic()
 os.truncate(f"{CLUSTER}/n1/hasty/long", 1)
 put(f"{CLUSTER}/n1/hasty/long", b"short")
-check(time.monotonic() - began > 3)
-ctl("heal")
+if LINUX:
+    check(time.monotonic() - began > 3)
+    ctl("heal")
 same(get(f"{C}/long"), b"short")
 same(sample(f"{S3}/long/long"), long)
 same(sample(f"{S2}/long/long"), long)
