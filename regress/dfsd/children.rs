@@ -175,12 +175,6 @@ fn must_be_gone(dir: &Dir, children: &[u32]) {
     }
 }
 
-/// Asserts what a clean stop leaves of a busy mount: a dead mount on OpenBSD, elsewhere nothing.
-fn check_busy_stop(dir: &Dir) {
-    assert!(!dir.socket().exists());
-    assert_eq!(Dir::is_mounted(&dir.mnt()), !detaches_dead());
-}
-
 /// Whether the process has a seccomp(2) filter; always true on other systems than Linux.
 fn is_restricted(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status"));
@@ -229,7 +223,7 @@ fn stops_with_a_busy_mount() {
     let file = fs::File::create(dir.mnt().join("file")).expect("create");
     dfsd.signal("TERM");
     assert_eq!(dfsd.wait().code(), Some(0));
-    check_busy_stop(&dir);
+    must_be_gone(&dir, &[]);
     drop(file);
 }
 
