@@ -201,10 +201,6 @@ impl Parent {
         }
         let sources = discover::start(&conf).map_err(|e| format!("discover: {}", reason(&e)))?;
         let secret = read_secret(&options, &conf)?;
-        let journal = match inherited.as_ref().filter(|i| i.has_same_store(&conf)) {
-            Some(inherited) => dup(&inherited.journal)?,
-            None => setup::shared_memory(&conf)?,
-        };
         let (old_raftd, control) = running.unzip();
         // A running raftd still has the address.
         let listener = old_raftd.is_none().then(|| setup::listener(conf.listen));
@@ -212,6 +208,11 @@ impl Parent {
         let control = match control {
             Some(control) => setup::set_socket_group(&conf).map(|()| control)?,
             None => setup::control_socket(&conf)?,
+        };
+        // On OpenBSD this needs the socket's directory, for which bind has the clearer error.
+        let journal = match inherited.as_ref().filter(|i| i.has_same_store(&conf)) {
+            Some(inherited) => dup(&inherited.journal)?,
+            None => setup::shared_memory(&conf)?,
         };
         setup::restrict(&conf, options.debug).map_err(|e| format!("unveil: {}", reason(&e)))?;
 
