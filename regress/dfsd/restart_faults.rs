@@ -112,7 +112,10 @@ pub fn must_fail(request: Child, why: &str) {
 
 /// For a test whose script must pass a pending signal on to dfsd.
 pub fn skip_if_sh_unblocks_signals(test: &str) -> bool {
-    let unblocks = cfg!(target_os = "openbsd");
+    let version = Command::new("/bin/sh")
+        .args(["-c", "echo $KSH_VERSION"])
+        .output();
+    let unblocks = text(&version.expect("sh")).contains("PD KSH");
     if unblocks {
         skipped(test, "this sh(1) unblocks all signals");
     }
@@ -281,7 +284,7 @@ fn kills_in_hand_over() {
 /// The package stops and starts the service only if the running release lacks dfsctl restart.
 #[test]
 fn debian_postinst() {
-    if !cfg!(target_os = "linux") {
+    if !Path::new("/proc/self").exists() {
         return skipped("debian_postinst", "needs /proc and GNU tail");
     }
     let Some(mut node) = Node::start("debian_postinst") else {

@@ -264,9 +264,9 @@ take("long")
 # Only Linux can delay the network.
 if LINUX:
     ctl("far", 140, 1)
-began = time.monotonic()
-os.truncate(f"{CLUSTER}/n1/hasty/long", 1)
-put(f"{CLUSTER}/n1/hasty/long", b"short")
+began, path = time.monotonic(), f"{CLUSTER}/n1/hasty/long" if LINUX else f"{A}/long"
+os.truncate(path, 1)
+put(path, b"short")
 if LINUX:
     check(time.monotonic() - began > 3)
     ctl("heal")
