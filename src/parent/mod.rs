@@ -158,7 +158,7 @@ pub struct Parent {
     /// For a requested stop and a SIGHUP: until when they may be deferred.
     stop_by: Option<Instant>,
     reload_by: Option<Instant>,
-    /// The same for the requests of dfsctl that look up paths, oldest first.
+    /// Deferred dfsctl requests that look up paths, with their deadlines, oldest first.
     deferred: Vec<(Instant, RaftdToParent)>,
     /// Why the last restart could not execute the installed dfsd.
     exec_failure: Option<String>,
