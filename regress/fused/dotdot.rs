@@ -20,7 +20,7 @@
 use crate::client::Client;
 use crate::kernel::{u64_at, Op};
 use crate::raftd::Mode;
-use crate::vnode::OpenFile;
+use crate::vnode::{OpenFile, PROCESSOR};
 use crate::{openbsd, wait_until, OpenBsd, Options};
 use common::lookup::dirs::OPEN_MAX;
 use common::msg::Hang;
@@ -129,6 +129,27 @@ fn a_locked_parent_needs_no_pin() {
     });
     assert_eq!(m.up(&c), Ok(b));
     drop((in_b, c));
+    m.end();
+}
+
+/// Nothing shows the end of the last lookup of d, so its thread might still have the root locked.
+#[test]
+fn a_delayed_lookup_process_shows_no_lock() {
+    let Some(mut m) = openbsd(short_timeout()) else {
+        return;
+    };
+    m.raftd.mkdir("d");
+    let dir = m.open("d", READ, 0).unwrap();
+    thread::scope(|s| s.spawn(|| m.node("d").unwrap()).join().unwrap());
+    wait_until("the root is reclaimed", || {
+        m.reclaim();
+        !m.has_vnode(1)
+    });
+    let processor = m.lock(PROCESSOR);
+    assert_eq!(m.up(&dir), Err(Errno::EIO));
+    drop(processor);
+    assert_eq!(m.up(&dir), Ok(1));
+    m.close(dir).unwrap();
     m.end();
 }
 

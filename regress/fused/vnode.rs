@@ -35,7 +35,7 @@ use crate::kernel::{u32_at, u32s, u64_at, u64s, Device, Op};
 use crate::raftd::MockRaftd;
 use crate::vnode_locks::{Lock, Locks};
 use common::fs::{InodeNo, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
-use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX, REQUEST_LEN};
+use common::lookup::dirs::{name_of, Request, BEGUN, GRACE, OPEN_MAX, REQUEST_LEN};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::Result;
@@ -46,6 +46,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+/// While a test holds this lock, the lookup process gets no processor time.
+pub const PROCESSOR: u64 = 0;
 const ROOT: u64 = 1;
 const S_IFIFO: u32 = 0o010000;
 const SYMLINKS_MAX: u32 = 32;
@@ -411,6 +413,8 @@ impl Simulated {
                 match Request::decode(bytes) {
                     Request::Close(dir) => drop(open.remove(&dir)),
                     Request::Open { parent, dir } => {
+                        drop(kernel.lock(PROCESSOR));
+                        let _ = socket.write_all(&[BEGUN]);
                         let found = match dir {
                             InodeNo::ROOT => kernel.root(),
                             _ => kernel.lookup(&open[&parent].found(), &name_of(dir), false),

@@ -23,7 +23,7 @@
 use crate::covered::open_dir;
 use common::fatal;
 use common::fs::InodeNo;
-use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX, REQUEST_LEN};
+use common::lookup::dirs::{name_of, Request, BEGUN, GRACE, OPEN_MAX, REQUEST_LEN};
 use common::sys::dir::Dir;
 use common::sys::pledge::pledge;
 use common::sys::rlimit::raise_nofile;
@@ -50,12 +50,13 @@ pub fn serve(point: &Path, mut socket: UnixStream) {
         let unused = match Request::decode(bytes) {
             Request::Close(dir) => open.remove(&dir),
             Request::Open { parent, dir } => {
+                // If fused has exited, the next read tells.
+                let _ = socket.write_all(&[BEGUN]);
                 let opened = match dir {
                     InodeNo::ROOT => open_dir(point).map(Dir).ok(),
                     _ => (open.get(&parent))
                         .and_then(|parent: &Dir| parent.open_dir(name_of(dir).as_bytes()).ok()),
                 };
-                // If fused has exited, the next read tells.
                 let _ = socket.write_all(&[opened.is_some().into()]);
                 opened.and_then(|opened| open.insert(dir, opened))
             }

@@ -15,11 +15,11 @@
 //! The protocol between fused and dfsd's lookup process on OpenBSD (src/lookup/openbsd.rs), which
 //! keeps directories open.  A request has two inode numbers of 8 bytes, in native byte order:
 //!
-//! | first  | second    | request                          | answer                       |
-//! | ------ | --------- | -------------------------------- | ---------------------------- |
-//! | 1      | 1         | open the root of the mount       | the byte 1, or 0 for failure |
-//! | parent | directory | open it in the parent, once open | the byte 1, or 0 for failure |
-//! | 0      | directory | close it                         | none                         |
+//! | first  | second    | request                          | answer, in bytes               |
+//! | ------ | --------- | -------------------------------- | ------------------------------ |
+//! | 1      | 1         | open the root of the mount       | `BEGUN`, then 1 or 0 (failure) |
+//! | parent | directory | open it in the parent, once open | `BEGUN`, then 1 or 0 (failure) |
+//! | 0      | directory | close it                         | none                           |
 //!
 //! The process names a directory by `name_of`, which fused resolves only while that request is
 //! unanswered.  So renames and removals do not affect it, and it can reach no other path.
@@ -33,6 +33,8 @@ pub const OPEN_MAX: usize = 256;
 /// wake up in this time, which it does in the kernel and ahead of all user code.
 pub const GRACE: Duration = Duration::from_millis(500);
 pub const REQUEST_LEN: usize = 16;
+/// The process is about to call open(2).
+pub const BEGUN: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {

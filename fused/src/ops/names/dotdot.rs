@@ -23,6 +23,7 @@ use crate::ops::{AttrOut, Locked, Ops, Reply, State, Ticket};
 use crate::state::CacheMode;
 use crate::util::{lock, wait_timeout};
 use common::fs::{Attr, Cred, InodeNo};
+use common::lookup::dirs::BEGUN;
 use common::msg::{FsOp, Hang};
 use common::{fatalx, log_warnx};
 use nix::errno::Errno;
@@ -37,11 +38,15 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 impl Ops {
     /// The thread that reads the answers of the lookup process.
     pub(in crate::ops) fn read_lookup_acks(&self, lookups: File) {
-        let mut is_open = [0];
-        while receive(&lookups, &mut is_open) {
+        let mut answer = [0];
+        while receive(&lookups, &mut answer) {
             let mut state = lock(&self.state);
             let parents = &mut state.names.open_parents;
-            parents.opened(is_open == [1], Instant::now());
+            if answer == [BEGUN] {
+                parents.note_progress();
+                continue;
+            }
+            parents.opened(answer == [1], Instant::now());
             self.advance_parents(state);
         }
         // A successor takes over, with a new lookup process.
@@ -61,6 +66,7 @@ impl Ops {
                 probe_at = Instant::now() + PROBE_INTERVAL;
                 state.names.open_parents.probe(Instant::now());
             }
+            state.names.open_parents.tick();
             self.advance_parents(state);
             std::thread::sleep(TICK);
         }
@@ -83,6 +89,9 @@ impl Ops {
         thread: u32,
     ) -> (bool, bool) {
         let parents = &mut state.names.open_parents;
+        if parents.is_lookup_thread(thread) {
+            parents.note_progress();
+        }
         let vnode = parents.tree.note_getattr(ino, thread, Instant::now());
         if vnode == Vnode::Untyped {
             parents.has_locked_vnode = true;

@@ -23,7 +23,8 @@
 //! - dfsd's lookup process has the parent open.  It opens the ancestors first, one at a time.
 //! - A thread has the parent locked and waits for the child, or has locked both, as unveil(2) does.
 //!   The lookup process then waits for the same GETATTR.  fused cannot see locks, so it concludes
-//!   this when both that process and the child's finder have been stuck for `STUCK_TIME`.
+//!   this when the child's finder has been stuck for `STUCK_TIME`, and that process for as long
+//!   inside open(2).  The latter is counted in ticks, so that a pause of fused does not count.
 //!
 //! The lookup process also opens a moved directory, since only a lookup tells the kernel its new
 //! parent, and at times the root, to find out whether that can still be locked.
@@ -36,9 +37,11 @@ use std::fs::File;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-/// How often `advance` must be called while `is_busy`.
+/// How often `tick` and `advance` must be called while `is_busy`.
 pub const TICK: Duration = Duration::from_millis(25);
 const STUCK_TIME: Duration = Duration::from_millis(50);
+/// So many ticks span at least `STUCK_TIME`.
+const STUCK_TICKS: u32 = 3;
 /// An unused directory is closed after this time, or the mount would stay busy.
 const IDLE: Duration = Duration::from_secs(1);
 /// For this long after its LOOKUP, a finder's own GETATTR may belong to the same system call.
@@ -87,6 +90,8 @@ struct Opening {
     parent: InodeNo,
     dir: InodeNo,
     since: Instant,
+    /// The ticks since the process last showed progress.  None until it has begun.
+    quiet_ticks: Option<u32>,
 }
 
 #[derive(Default)]
@@ -144,8 +149,22 @@ impl OpenParents {
         let opening = self.opening.filter(|opening| opening.parent == parent)?;
         (opening.dir != InodeNo::ROOT && name == name_of(opening.dir).as_bytes()).then(|| {
             self.lookup_thread = Some(thread);
+            self.note_progress();
             opening.dir
         })
+    }
+
+    /// Records that the lookup process has begun its open(2), or has sent a request in it.
+    pub fn note_progress(&mut self) {
+        if let Some(opening) = &mut self.opening {
+            opening.quiet_ticks = Some(0);
+        }
+    }
+
+    pub fn tick(&mut self) {
+        if let Some(ticks) = (self.opening.as_mut()).and_then(|it| it.quiet_ticks.as_mut()) {
+            *ticks = ticks.saturating_add(1);
+        }
     }
 
     /// Whether `getattr` may succeed now.  If so, its reply must follow at once.
@@ -171,10 +190,11 @@ impl OpenParents {
             let is_own = finder.thread == getattr.thread && getattr.began < finder.at + CALL_TIME;
             (is_own || !finder.has_arrived) && finder.at + STUCK_TIME <= now
         });
-        let is_unknown = (self.taken_over_at).is_some_and(|at| getattr.began < at + TAKEOVER_TIME);
+        let is_unknown = link.finder.is_none()
+            && (self.taken_over_at).is_some_and(|at| getattr.began < at + TAKEOVER_TIME);
         let is_blocked_above = |opening: Opening| {
             let mut upward = self.tree.upward(link.parent);
-            opening.since + STUCK_TIME <= now
+            opening.quiet_ticks >= Some(STUCK_TICKS)
                 && upward.any(|at| at == opening.dir || at == opening.parent)
         };
         (may_hold || is_unknown)
@@ -335,7 +355,12 @@ impl OpenParents {
     }
 
     fn send_open(&mut self, parent: InodeNo, dir: InodeNo, since: Instant) {
-        self.opening = Some(Opening { parent, dir, since });
+        self.opening = Some(Opening {
+            parent,
+            dir,
+            since,
+            quiet_ticks: None,
+        });
         self.send(Request::Open { parent, dir });
     }
 
