@@ -86,7 +86,7 @@ impl Node {
         kill(fused, "STOP");
         let request = self.request();
         self.dfsd.wait_for("restarting");
-        // On OpenBSD the new parent hands over, and reads no request of the inherited raftd.
+        // On OpenBSD the new parent hands over.
         if blocks_lookups() {
             self.dfsd.wait_for("startup");
         }
@@ -235,12 +235,28 @@ fn stop_in_hand_over() {
         return;
     };
     let (request, _) = node.stall_hand_over();
-    if !blocks_lookups() {
-        must_fail(node.request(), BUSY);
-        assert!(text(&dfsctl(&node.dir, &["reload"])).contains(BUSY));
-    }
+    must_fail(node.request(), BUSY);
+    assert!(text(&dfsctl(&node.dir, &["reload"])).contains(BUSY));
     must_stop(&node.dir, node.dfsd);
     must_fail(request, STOPPED);
+}
+
+/// With OpenBSD's order, the inherited raftd has no parent that would answer.
+#[test]
+fn requests_in_a_hand_over_after_exec() {
+    let variables = [("DFSD_BLOCKS_LOOKUPS", "1")];
+    let Some(mut node) = Node::start_with("requests_after_exec", &variables) else {
+        return;
+    };
+    let (request, fused) = node.stall_hand_over();
+    if !blocks_lookups() {
+        node.dfsd.wait_for("startup");
+    }
+    must_fail(node.request(), BUSY);
+    assert!(text(&dfsctl(&node.dir, &["reload"])).contains(BUSY));
+    kill(fused, "CONT");
+    must(request.wait_with_output().expect("wait"), 0, "");
+    must(dfsctl(&node.dir, &["reload"]), 0, "");
 }
 
 #[test]
@@ -264,10 +280,8 @@ fn kills_in_hand_over() {
     };
     let raftd = one(node.dfsd.children("raftd"));
     let (mut request, fused) = node.stall_hand_over();
-    if !blocks_lookups() {
-        // This answer follows the one to the first request.
-        must_fail(node.request(), BUSY);
-    }
+    // This answer follows the one to the first request.
+    must_fail(node.request(), BUSY);
     node.dfsd.signal("HUP");
     kill(raftd, "KILL");
     node.dfsd.wait_for("recovered");

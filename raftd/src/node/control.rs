@@ -422,7 +422,12 @@ impl Control {
         let entry = self.begin(&client, &CtlReq::Restart);
         let reply = self.parent.ask(|client| CtlRestart { client }).await;
         entry.finish_with(&reply);
-        client.send(vec![reply]).await?;
+        let is_accepted = matches!(reply, CtlRep::Result(CtlResult::Ok));
+        let sent = client.send(vec![reply]).await;
+        if is_accepted {
+            self.parent.note_restart();
+        }
+        sent?;
         client.next().await.map(drop)
     }
 

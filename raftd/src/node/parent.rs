@@ -24,13 +24,14 @@ use common::conf::{Conf, MountId, Secret};
 use common::ctl::{CtlRep, CtlResult};
 use common::imsg::{Imsg, Imsgbuf, Message, ReadStatus};
 use common::log::log_setverbose;
+use common::msg::RaftdToParent::{CtlMount, CtlReload, CtlRestart, CtlUmount};
 use common::msg::{ChannelKind, MountKey, ParentToRaftd, RaftdToParent};
 use common::sys::notifier::Notifier;
 use common::{fatal, fatalx, log_warn};
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UnixStream;
@@ -143,6 +144,8 @@ pub struct Parent {
     /// Control clients that wait for a result, by request number.
     waiting: Mutex<HashMap<u32, oneshot::Sender<CtlRep>>>,
     next: AtomicU32,
+    /// The parent has accepted dfsctl restart, which always ends this raftd.
+    is_restarting: AtomicBool,
 }
 
 impl Parent {
@@ -153,6 +156,7 @@ impl Parent {
             socket,
             waiting: Mutex::default(),
             next: AtomicU32::new(1),
+            is_restarting: AtomicBool::new(false),
         }))
     }
 
@@ -167,12 +171,25 @@ impl Parent {
         }
     }
 
+    pub fn note_restart(&self) {
+        self.is_restarting.store(true, Ordering::Relaxed);
+    }
+
     /// Sends the parent the `message` for a new client number, and waits for the result.
     pub async fn ask(&self, message: impl FnOnce(u32) -> RaftdToParent) -> CtlRep {
         let client = self.next.fetch_add(1, Ordering::Relaxed);
+        let message = message(client);
+        let is_change = matches!(
+            message,
+            CtlReload { .. } | CtlRestart { .. } | CtlMount { .. } | CtlUmount { .. }
+        );
+        // The parent would say the same, but after its exec(2) it no longer reads this channel.
+        if is_change && self.is_restarting.load(Ordering::Relaxed) {
+            return CtlRep::Result(CtlResult::Busy);
+        }
         let (tx, rx) = oneshot::channel();
         self.waiting.lock().insert(client, tx);
-        self.send(&message(client));
+        self.send(&message);
         let result = match timeout(ACTION_TIMEOUT, rx).await {
             Ok(Ok(result)) => result,
             _ => CtlRep::Result(CtlResult::Failed),
