@@ -86,7 +86,7 @@ impl Node {
         kill(fused, "STOP");
         let request = self.request();
         self.dfsd.wait_for("restarting");
-        // On OpenBSD the new parent hands over.
+        // On OpenBSD the hand-over begins only in the new parent.
         if blocks_lookups() {
             self.dfsd.wait_for("startup");
         }
@@ -248,15 +248,20 @@ fn requests_in_a_hand_over_after_exec() {
     let Some(mut node) = Node::start_with("requests_after_exec", &variables) else {
         return;
     };
-    let (request, fused) = node.stall_hand_over();
+    let (mut request, fused) = node.stall_hand_over();
     if !blocks_lookups() {
         node.dfsd.wait_for("startup");
     }
     must_fail(node.request(), BUSY);
     assert!(text(&dfsctl(&node.dir, &["reload"])).contains(BUSY));
-    kill(fused, "CONT");
-    must(request.wait_with_output().expect("wait"), 0, "");
-    must(dfsctl(&node.dir, &["reload"]), 0, "");
+    std::thread::scope(|scope| {
+        let stop = scope.spawn(|| dfsctl(&node.dir, &["stop"]));
+        node.dfsd.wait_for("stop: started");
+        kill(fused, "CONT");
+        must(stop.join().expect("stop"), 0, "");
+    });
+    assert_eq!(node.dfsd.wait().code(), Some(0));
+    request.wait().expect("wait");
 }
 
 #[test]

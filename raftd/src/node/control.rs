@@ -424,6 +424,7 @@ impl Control {
         entry.finish_with(&reply);
         let is_accepted = matches!(reply, CtlRep::Result(CtlResult::Ok));
         let sent = client.send(vec![reply]).await;
+        // Only now, so that this reply precedes the refusal of a second request.
         if is_accepted {
             self.parent.note_restart();
         }

@@ -171,6 +171,7 @@ impl Parent {
         }
     }
 
+    /// From now on, `ask` answers Busy to the commands that a restart excludes.
     pub fn note_restart(&self) {
         self.is_restarting.store(true, Ordering::Relaxed);
     }

@@ -279,16 +279,23 @@ fn confirm_recovery(socket: &Path, with_names: bool) -> CtlReq {
 fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &str) -> ExitCode {
     let name = socket.display();
     let watchdog = Watchdog::for_request(req, socket);
-    let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
-    let reconnects = req.has(Flag::Joins);
-    if !reconnects {
+    let connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
+    let (joins, stops) = (req.has(Flag::Joins), matches!(req, CtlReq::Stop));
+    if !joins && !stops {
         restrict("stdio");
     }
-    if !req.is_show() {
-        audit::claim_login(&mut connection);
-    }
-    let progress = |verified: &CtlVerified| show_progress(&output::compared(verified));
-    let reply = client::request(&mut connection, req, progress);
+    let send = |mut connection| {
+        if !req.is_show() {
+            audit::claim_login(&mut connection);
+        }
+        let progress = |verified: &CtlVerified| show_progress(&output::compared(verified));
+        client::request(&mut connection, req, progress)
+    };
+    let reply = match send(connection) {
+        // A raftd that is being replaced cannot pass the request on, but its successor can.
+        Ok(Reply::Closed) if stops => client::connect(socket).map_or(Ok(Reply::Closed), send),
+        reply => reply,
+    };
     drop(watchdog);
     match reply {
         Err(e) => fatal!(e, "{name}"),
@@ -296,7 +303,7 @@ fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &s
         Ok(Reply::Error(e)) => fatalx!("{command}: {e}"),
         Ok(Reply::Token(token)) if as_json => succeed(&json::object(|o| o.string("token", &token))),
         Ok(Reply::Token(token)) => succeed(&output::visible(&token)),
-        Ok(Reply::Result(CtlResult::Ok)) if reconnects => join::wait(socket),
+        Ok(Reply::Result(CtlResult::Ok)) if joins => join::wait(socket),
         Ok(Reply::Result(CtlResult::Ok)) => succeed(&match req {
             CtlReq::TakeSnapshot(name) if as_json => json::object(|o| o.string("snapshot", name)),
             _ => "ok".into(),

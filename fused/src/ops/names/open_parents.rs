@@ -23,8 +23,8 @@
 //! - dfsd's lookup process has the parent open.  It opens the ancestors first, one at a time.
 //! - A thread has the parent locked and waits for the child, or has locked both, as unveil(2) does.
 //!   The lookup process then waits for the same GETATTR.  fused cannot see locks, so it concludes
-//!   this when the child's finder has been stuck for `STUCK_TIME`, and that process for as long
-//!   inside open(2).  The latter is counted in ticks, so that a pause of fused does not count.
+//!   this when the child's finder has been stuck for `STUCK_TIME`, and the lookup process has begun
+//!   its open(2) and shown no progress for `STUCK_TICKS`.  A pause of all of fused is one tick.
 //!
 //! The lookup process also opens a moved directory, since only a lookup tells the kernel its new
 //! parent, and at times the root, to find out whether that can still be locked.
@@ -40,7 +40,7 @@ use std::time::{Duration, Instant};
 /// How often `tick` and `advance` must be called while `is_busy`.
 pub const TICK: Duration = Duration::from_millis(25);
 const STUCK_TIME: Duration = Duration::from_millis(50);
-/// So many ticks span at least `STUCK_TIME`.
+/// This many ticks span at least `STUCK_TIME`.
 const STUCK_TICKS: u32 = 3;
 /// An unused directory is closed after this time, or the mount would stay busy.
 const IDLE: Duration = Duration::from_secs(1);
@@ -190,6 +190,7 @@ impl OpenParents {
             let is_own = finder.thread == getattr.thread && getattr.began < finder.at + CALL_TIME;
             (is_own || !finder.has_arrived) && finder.at + STUCK_TIME <= now
         });
+        // A known finder has had the parent locked, so those of the predecessor are done.
         let is_unknown = link.finder.is_none()
             && (self.taken_over_at).is_some_and(|at| getattr.began < at + TAKEOVER_TIME);
         let is_blocked_above = |opening: Opening| {
