@@ -693,7 +693,7 @@ fn churn(meta: &Meta, seed: u32, changes: u32) {
 /// The verification accepts whatever LMDB writes, also while a reader keeps the free list growing.
 #[test]
 fn intact_structure_verifies() {
-    for write_map in [false, true] {
+    for write_map in [needs_write_map(), true] {
         let dir = Dir::new("structure");
         let meta = Meta::open_as(&dir.0, 256 * MIB, write_map).unwrap();
         meta.verify_structure().unwrap();
@@ -753,6 +753,10 @@ fn a_sync_that_bypasses_the_msync_wrapper_is_refused() {
         super::flush::verify_wrapper(&meta.lmdb().flush, sync)
     };
     verify(true).unwrap();
+    if needs_write_map() {
+        eprintln!("SKIPPED: a read-only map needs a unified buffer cache");
+        return;
+    }
     let e = verify(false).unwrap_err();
     assert!(e.to_string().contains("--wrap=msync"), "{e}");
     assert!(!e.is_damage(), "the database must not be quarantined");
