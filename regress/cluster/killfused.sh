@@ -29,6 +29,11 @@ STOP_LIMIT=$((SERVE_LIMIT + 5))
 
 BUSY=
 
+# OpenBSD runs a process that has just woken up first.  On one processor, programs
+# that never pause would keep this script from running.
+PAUSE=0
+[ "$(uname -s)" = Linux ] || PAUSE=0.05
+
 # busy NAME DIRECTORY: a program that works there by its path; with "cwd" as
 # third argument, as its current directory.  Errors do not end it.  Each name
 # that it has made and removed is a byte in $CLUSTER/busy.NAME.
@@ -36,7 +41,7 @@ busy() {
 	: >"$CLUSTER/busy.$1"
 	python3 -B -c '
 import os, sys, time
-name, where, how, notes = sys.argv[1:]
+name, where, how, notes, pause = sys.argv[1:]
 if how == "cwd":
     os.chdir(where)
     where = "."
@@ -48,9 +53,10 @@ while os.path.exists(notes):
             os.close(os.open(path, os.O_WRONLY | os.O_CREAT))
             os.unlink(path)
             os.write(out, b".")
+            time.sleep(float(pause))
         except OSError:
             time.sleep(0.01)
-' "$1" "$2" "${3:-path}" "$CLUSTER/busy.$1" </dev/null >/dev/null 2>&1 &
+' "$1" "$2" "${3:-path}" "$CLUSTER/busy.$1" $PAUSE </dev/null >/dev/null 2>&1 &
 	BUSY="$BUSY $!"
 }
 
@@ -59,12 +65,15 @@ has() { [ "$(size "$1")" -ge "$2" ]; }
 
 # They have all made 50 names more, and none waits for ever.
 all_go_on() {
+	wanted=
 	for n in $NODE_LIST; do
 		for i in 1 2; do
-			want=$(($(size "$n.$i") + 50))
-			wait_until "$1" has "$n.$i" $want ||
-			    give_up "$2: program $n.$i hangs"
+			wanted="$wanted $n.$i=$(($(size "$n.$i") + 50))"
 		done
+	done
+	for want in $wanted; do
+		wait_until "$1" has "${want%=*}" "${want#*=}" ||
+		    give_up "$2: program ${want%=*} hangs"
 	done
 }
 
