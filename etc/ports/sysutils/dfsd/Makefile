@@ -1,6 +1,6 @@
 COMMENT =	distributed file system daemon
 
-V =		0.3.0
+V =		0.4.0
 DISTNAME =	dfsd-${V}
 
 CATEGORIES =	sysutils
