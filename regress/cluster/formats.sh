@@ -106,7 +106,7 @@ for n in $NODE_LIST; do
 	must_list_snapshots "$n"
 done
 if has_snapshots; then
-	must_within "$LIMIT" has_version 1 18
+	must_within "$LIMIT" has_version 1 19
 	for name in checkpointed replayed; do
 		rm -r "$(mnt 1)/checkpointed" || fail "remove"
 		dfsctl 1 snapshot restore $name / || fail "$fixture: restore $name"
