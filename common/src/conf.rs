@@ -232,6 +232,10 @@ pub struct Mount {
     /// The mount shows the snapshots instead of the live tree.  It is then `read_only`, `nosuid`,
     /// `nodev` and `local_lock`.
     pub snapshots: Option<SnapshotAccess>,
+    /// `fence mount`: a lock that went to a rival fences the whole mount, not only its process.
+    pub fence_mount: bool,
+    /// Requests wait for a quorum until `timeout`, however long the node has been without one.
+    pub wait: bool,
 }
 
 /// The users who may enter the top directory of a snapshot mount.
@@ -264,6 +268,8 @@ impl Mount {
             ahead: false,
             auto: true,
             snapshots: None,
+            fence_mount: false,
+            wait: false,
         }
     }
 

@@ -531,6 +531,9 @@ pub enum CtlResult {
 impl fmt::Display for CtlResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            CtlResult::NotRestricted(option @ Restriction::FenceMount) => {
+                return write!(f, "not {option} in dfsd.conf; add: {option}")
+            }
             CtlResult::NotRestricted(option) => {
                 return write!(f, "not {option} in dfsd.conf; add: {option} yes")
             }

@@ -98,11 +98,13 @@ says "$CLUSTER: not in dfsd.conf; add: mount \"$CLUSTER\" { }" \
 says "$A: not read only in dfsd.conf; add: read only yes" helper ro demo "$A"
 never "$A"
 # That it is mounted makes no difference.
-for option in ro:"read only" nosuid:nosuid noexec:noexec noatime:noatime grpid:grpid; do
+for option in ro:"read only" nosuid:nosuid noexec:noexec noatime:noatime grpid:grpid \
+    wait:wait; do
 	says "$M: not ${option#*:} in dfsd.conf; add: ${option#*:} yes" \
 	    helper "rw,${option%%:*}" demo "$M"
 done
-helper rw,exec,suid,dev demo:/ "$M" || fail "wider is no error"
+says "$M: not fence mount in dfsd.conf; add: fence mount" helper fence=mount demo "$M"
+helper rw,exec,suid,dev,wait,nowait,fence=process demo:/ "$M" || fail "wider is no error"
 # fstab_example N: the options in the Nth example of mount_dfs(8).
 fstab_example() {
 	awk -v n="$1" '/^_netdev,/ { $0 = "prod:/www /srv dfs " $0 }

@@ -315,6 +315,8 @@ impl Fused {
             ahead: !options.strict,
             snapshots: None,
             auto: true,
+            fence_mount: false,
+            wait: false,
         };
         let mut send = |msg, fd| parent.compose(&msg, 0, fd, &[]).unwrap();
         send(ParentToFused::ReconfMount(conf), None);

@@ -170,6 +170,10 @@ impl Options {
             "atime" | "relatime" => (&mut self.attach.noatime, false),
             "grpid" => (&mut self.attach.grpid, true),
             "nogrpid" => (&mut self.attach.grpid, false),
+            "fence=mount" => (&mut self.attach.fence_mount, true),
+            "fence=process" => (&mut self.attach.fence_mount, false),
+            "wait" => (&mut self.attach.wait, true),
+            "nowait" => (&mut self.attach.wait, false),
             _ => return false,
         };
         *option = value;

@@ -100,6 +100,7 @@ const MOUNT_OPTIONS: &[Rule<Mount>] = &[
     one("async close", |p, m, _| p.yesno(&mut m.async_close)),
     one("auto", |p, m, _| p.yesno(&mut m.auto)),
     one("dirty", |p, m, _| p.yesno(&mut m.dirty)),
+    one("fence", fence).unreserved(),
     one("grpid", |p, m: &mut Mount, _| p.yesno(&mut m.grpid)).unreserved(),
     one("local lock", |p, m, _| p.yesno(&mut m.local_lock)),
     one("maxage", |p, m, at| {
@@ -122,6 +123,7 @@ const MOUNT_OPTIONS: &[Rule<Mount>] = &[
         m.timeout = Duration::from_secs(p.number("timeout", conf::TIMEOUT_RANGE, at)?);
         Ok(())
     }),
+    one("wait", |p, m: &mut Mount, _| p.yesno(&mut m.wait)).unreserved(),
 ];
 
 pub const KEYWORDS: Keywords = Keywords {
@@ -255,6 +257,16 @@ fn mount(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
         restrict_snapshot_mount(p, &mut mount, at);
     }
     add_mount(p, draft, mount, at);
+    Ok(())
+}
+
+/// Parses `fence process | mount`.
+fn fence(p: &mut Parser, mount: &mut Mount, _: &Location) -> Parsed<()> {
+    if p.take_word("mount") {
+        mount.fence_mount = true;
+    } else if !p.take_word("process") {
+        return Err(p.expected("process or mount after fence"));
+    }
     Ok(())
 }
 

@@ -98,7 +98,8 @@ fn print_mount(mount: &Mount) -> String {
     #[rustfmt::skip]
     let Mount {
         id: _, point, subtree, read_only, timeout, nosuid, nodev, noexec, noatime, grpid, strict,
-        dirty, maxage, local_lock, async_close, async_append, ahead, auto, snapshots,
+        dirty, maxage, local_lock, async_close, async_append, ahead, auto, snapshots, fence_mount,
+        wait,
     } = mount;
     let mut out = format!("\nmount {} {{\n", path(point));
     out += &format!("\tsubtree {}\n", path(subtree));
@@ -124,6 +125,12 @@ fn print_mount(mount: &Mount) -> String {
         Some(SnapshotAccess::Public) => "\tsnapshots public\n",
         None => "",
     };
+    if *fence_mount {
+        out += "\tfence mount\n";
+    }
+    if *wait {
+        out += "\twait yes\n";
+    }
     out + "}\n"
 }
 

@@ -159,7 +159,7 @@ impl MountOptions {
         let Mount {
             ref subtree, read_only, nosuid, nodev, noexec, noatime, strict, local_lock, snapshots,
             id: _, point: _, timeout: _, grpid: _, dirty: _, maxage: _, async_close: _,
-            async_append: _, ahead: _, auto: _,
+            async_append: _, ahead: _, auto: _, fence_mount: _, wait: _,
         } = *m;
         let snapshots = |access| snapshots == Some(access);
         let flags = [

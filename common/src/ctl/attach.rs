@@ -29,6 +29,8 @@ pub struct CtlAttach {
     pub noexec: bool,
     pub noatime: bool,
     pub grpid: bool,
+    pub fence_mount: bool,
+    pub wait: bool,
 }
 
 impl CtlAttach {
@@ -49,6 +51,8 @@ impl CtlAttach {
             (self.noexec, conf.noexec, Restriction::Noexec),
             (self.noatime, conf.noatime, Restriction::Noatime),
             (self.grpid, conf.grpid, Restriction::Grpid),
+            (self.fence_mount, conf.fence_mount, Restriction::FenceMount),
+            (self.wait, conf.wait, Restriction::Wait),
         ]
         .into_iter()
         .find_map(|(want, has, option)| (want && !has).then_some(option))
@@ -64,6 +68,8 @@ pub enum Restriction {
     Noexec,
     Noatime,
     Grpid,
+    FenceMount,
+    Wait,
 }
 
 impl fmt::Display for Restriction {
@@ -75,6 +81,8 @@ impl fmt::Display for Restriction {
             Restriction::Noexec => "noexec",
             Restriction::Noatime => "noatime",
             Restriction::Grpid => "grpid",
+            Restriction::FenceMount => "fence mount",
+            Restriction::Wait => "wait",
         })
     }
 }
