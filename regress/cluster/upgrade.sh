@@ -154,6 +154,12 @@ for n in $NODE_LIST; do
 	must_within "$LIMIT" grep -q ready "$CLUSTER/held$n"
 done
 
+# A dfsctl lock of the last release outlasts the upgrade of its node, and the rise of the version.
+touch "$(mnt 3)/command" && mkfifo "$CLUSTER/command" || exit 1
+dfsctl 3 lock /command sh -c "echo ready; cat $CLUSTER/command" >"$CLUSTER/locked" &
+command=$!
+must_within "$LIMIT" grep -q ready "$CLUSTER/locked"
+
 thrice make_leader 1
 under_writers restart 2 new
 mixed 2 1 4 old
@@ -188,6 +194,11 @@ for n in $NODE_LIST; do
 	must_within "$LIMIT" has_version "$n" $((OLD_VERSION + 1))
 	must_within "$LIMIT" grep -qx "format $((OLD_FORMAT + 1))" "$CLUSTER/n$n/db/identity"
 done
+dfsctl 2 lock -w 0 /command true
+[ $? -eq 75 ] || fail "dfsctl lock has lost its lock"
+: >"$CLUSTER/command"
+wait "$command" || fail "dfsctl lock has failed"
+dfsctl 2 lock -w 0 /command true || fail "dfsctl lock has not released its lock"
 
 # A restart into the last release is now refused, and the node keeps running.
 install_release 1 old

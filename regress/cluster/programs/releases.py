@@ -201,11 +201,9 @@ def run_list(programs: str, mode: str) -> dict[str, Result]:
 
 
 def differences(old: Result, new: Result, old_piped: Result) -> list[str]:
-    # "+keys" reports this new key, so that the values of the other keys are still compared.
-    stdout = new.stdout.replace('"notices":[],', "")
     found = {
         "status": old.status != new.status,
-        "stdout": stdout not in (old.stdout, old_piped.stdout),
+        "stdout": new.stdout not in (old.stdout, old_piped.stdout),
         "as-piped": old.stdout != new.stdout == old_piped.stdout,
         "+keys": new.keys - old.keys,
         "-keys": old.keys - new.keys,

@@ -18,7 +18,7 @@ import json
 import os
 import subprocess
 
-from databases import BUSY, Client, create, insert_when_free, must_refuse
+from databases import BUSY, Client, create, insert_when_free
 from lockers import BIN, ctl, dfsctl, end_all
 from nodes import A, B, C, eventually
 
@@ -45,32 +45,24 @@ newcomer = Client(A, "inherited").insert(want=BUSY)
 inherited.insert().must("sql", "commit")
 newcomer.insert()
 
-# Beside the last release, a writer excludes other mounts until it closes, and readers share.
+# Mounts of the two releases take turns, in a database that either has created.
+pairs = []
 for name, mine, other in ("new", A, B), ("old", B, A):
-    writer = create(mine, name)
-    must_refuse(other, name)
-    writer.end()
-    readers = [Client(mount, name, "ro").verify() for mount in (mine, other, C)]
-    for reader in readers:
-        reader.close()
-    Client(other, name).insert().verify().close()
-    readers = [Client(mount, name).verify() for mount in (mine, other)]
-    for reader in readers:
-        reader.insert(want=BUSY)
-    readers.pop().close()
-    readers[0].insert().close()
-    Client(other, name).verify().close()
+    first = create(mine, name)
+    second = Client(other, name).verify()
+    insert_when_free(second)
+    insert_when_free(first.verify())
+    Client(C, name, "ro").verify().close()
+    pairs.append((first, second))
 
-# After the upgrade mounts take turns, except one that still has its guard from the last release.
-early = create(A, "early")
+# Connections that the last release has opened go on taking turns after the upgrade.
 upgrade(2)
 upgrade(3)
 for node in 1, 2, 3:
     eventually(lambda node=node: is_upgraded(node))
-insert_when_free(Client(B, "early").verify())
-insert_when_free(early.verify())
-must_refuse(B, "inherited")
-inherited.verify().close()
-newcomer.insert().close()
-Client(B, "inherited").verify()
+pairs.append((Client(B, "inherited"), inherited))
+for first, second in pairs:
+    insert_when_free(first.verify())
+    insert_when_free(second.verify())
+    first.verify()
 end_all()

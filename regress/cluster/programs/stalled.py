@@ -12,32 +12,21 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""stalled.py: the cases of stalled.sh, run by nodes.py."""
+"""stalled.py: the program of stalled.sh, run by nodes.py."""
 
 import contextlib
 import errno
 import io
 import mmap
 import os
-import subprocess
 import tarfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
-from disks import (
-    APPLY_STOPPED,
-    MIB,
-    NODES,
-    Directory,
-    check_apply_never_stopped,
-    db,
-    hanging,
-    log,
-)
+from disks import MIB, NODES, check_apply_never_stopped, hanging
 from files import attempt, does
-from lockers import BIN, ctl, leader
+from lockers import ctl, leader
 from nodes import CLONE_FILES, MOUNTS, check, eventually, get, libc, put, retry, same
 
 BLOCK = 4096
@@ -76,46 +65,7 @@ def repeating(*steps: Callable) -> Iterator[None]:
         list(results)
 
 
-def upgrade(stalled: list[int]) -> None:
-    """All stalled nodes but the first are restarted before, which uses up their last reserve."""
-    for node in stalled[1:]:
-        ctl("stop", node)
-        stops = log(node).count(APPLY_STOPPED)
-        ctl("start", node)
-        eventually(lambda node=node, stops=stops: log(node).count(APPLY_STOPPED) > stops, node)
-    print("stalled:", *stalled, flush=True)
-    ctl("kill", stalled[-1])
-    subprocess.run(["install", "-m", "755", *os.listdir(BIN), BIN], cwd=os.environ["NEW"], check=True)
-    ctl("start", stalled[-1])
-    for node in set(NODES) - {stalled[-1]}:
-        same(does(node, "restart"), b"ok\n")
-    for node in NODES:
-        eventually(lambda node=node: "format 15\n" in Path(db(node), "identity").read_text(), node)
-
-
-def await_service() -> None:
-    for node in NODES:
-        eventually(lambda node=node: not has_alarm(node, APPLY_STOPPED), node)
-    ctl("wait", *NODES)
-
-
-def exhaust_inodes() -> None:
-    """A replaced file keeps its local inode until the next checkpoint."""
-    directories = [Directory(node) for node in NODES]
-    for directory in directories:
-        for _ in range(80):
-            directory.create(3000)
-    with repeating(*(lambda directory=directory: directory.replace(3000) for directory in directories)):
-        await_alarm(list(NODES), APPLY_STOPPED)
-    same([os.statvfs(db(node)).f_favail for node in NODES], [0, 0, 0])
-    upgrade(list(NODES))
-    await_service()
-    for directory in directories:
-        directory.compare()
-        directory.clear()
-
-
-def exhaust_bytes(is_old: bool) -> None:
+def exhaust_bytes() -> None:
     """The copy for a snapshot hangs on both followers until their logs can grow no further."""
     lead, image = leader(), os.urandom(32 * MIB)
     mount, followers = MOUNTS[lead - 1], [node for node in NODES if node != lead]
@@ -141,10 +91,7 @@ def exhaust_bytes(is_old: bool) -> None:
         with repeating(rewrite):
             await_alarm(followers, "log: no room")
             tracers.close()
-    if is_old:
-        await_alarm(followers, APPLY_STOPPED)
-        upgrade(followers)
-    await_service()
+    ctl("wait", *NODES)
 
     for node, each in zip(NODES, MOUNTS, strict=True):
         check(get(f"{each}/image") == image[:5000], node)
@@ -153,14 +100,10 @@ def exhaust_bytes(is_old: bool) -> None:
         with tarfile.open(fileobj=io.BytesIO(does(node, "export", "-f", "before"))) as snapshot:
             check(snapshot.extractfile("./image").read() == image, node)
     does(lead, "snapshot", "drop", "before")
-    if not is_old:
-        check_apply_never_stopped()
+    check_apply_never_stopped()
 
 
-if os.environ["CASE"] == "inodes":
-    exhaust_inodes()
-else:
-    exhaust_bytes(is_old=os.environ["CASE"] == "log")
+exhaust_bytes()
 for number, point in enumerate(MOUNTS):
     retry(lambda path=f"{point}/after{number}": put(path, bytes(MIB)) is None, "write after the stall")
 does(1, "verify")

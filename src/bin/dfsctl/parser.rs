@@ -200,7 +200,7 @@ mod tests {
              summary sync tokens",
         ),
         (SNAPSHOT, "diff drop every restore take"),
-        // 3825b969
+        // 3825b969; 0af6e589 added none
         (
             MAIN,
             "address cancel demote export get health help import init join leave lock log ls \
