@@ -164,7 +164,7 @@ pub enum CtlReq {
     ShowLoad(load::Query),
     /// Replaces this node's key.
     Rekey,
-    /// Answered with Margin and then End.  raftd 0.2.0 closes the connection instead.
+    /// Answered with Margin and then End.
     Margin(margin::Demand),
 }
 

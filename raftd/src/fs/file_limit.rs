@@ -32,8 +32,6 @@ use common::fs::{FsError, NodeId, BLOCK};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The cluster version that introduced `Op::FileLimit`.
-pub const SINCE: u16 = 18;
 /// A backing file of more blocks has a checksum file.
 pub const BLOCKS_WITHOUT_CHECKSUM_FILE: u64 = 16;
 /// A prediction leaves this many files to each node: two for each operation that it can have

@@ -33,8 +33,6 @@ use common::fs::{NodeId, BLOCK};
 use futures_util::future::join_all;
 use std::time::Duration;
 
-/// The protocol version that has `PeerMsg::Margin`.
-const SINCE: u16 = 18;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The log is compacted before it exceeds this size by a segment, unless a node is down.
 const LOG_PEAK: u64 = LOG_BYTES + ADVANCE_BYTES;
@@ -76,14 +74,14 @@ impl Node {
         vec![CtlRep::Margin(all.unwrap_or(own)), CtlRep::End]
     }
 
-    /// None for a peer that is down or too old.
+    /// None for a peer that is down.
     async fn margin_of(&self, node: NodeId, demand: Demand, own: Margin) -> Option<Margin> {
         let peers = &self.consensus.peers;
         if node == peers.me.node {
             return Some(own);
         }
-        let knows_request = peers.version(node) >= Some(SINCE) && self.consensus.is_up(node);
-        let link = peers.control(node).ok().filter(|_| knows_request)?;
+        let is_up = self.consensus.is_up(node);
+        let link = peers.control(node).ok().filter(|_| is_up)?;
         match link.call(PeerMsg::Margin(demand), ANSWER_TIMEOUT).await {
             Ok(PeerMsg::MarginRep(margin)) => Some(margin),
             _ => None,

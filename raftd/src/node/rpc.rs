@@ -17,7 +17,6 @@
 use super::Node;
 use crate::cluster::{introduce, join, membership, rejoin};
 use crate::env::task::block_in_place;
-use crate::fs::inode_set::InodeSet;
 use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
@@ -127,11 +126,6 @@ async fn route(
             let lease = grant_lease(&node.consensus.raft, &node.consensus.leases, peer, contents);
             lease.map_or(PeerMsg::Refused, PeerMsg::Lease)
         }
-        PeerMsg::ReadIndexWithLease | PeerMsg::RequestCacheLease => PeerMsg::Refused,
-        PeerMsg::RevokeReadLease(_) => {
-            node.consensus.leases.held.exclude(&InodeSet::all().into());
-            PeerMsg::ReadLeaseRevoked
-        }
         PeerMsg::Members => PeerMsg::MembersRep(membership::current_members(&node.consensus)),
         PeerMsg::ResyncStatus => PeerMsg::ResyncStatusRep(node.show_local_resync()),
         PeerMsg::SnapshotRequest { .. }
@@ -146,7 +140,6 @@ async fn route(
         | PeerMsg::Report { .. }
         | PeerMsg::MeasureLoad { .. }
         | PeerMsg::Verify(_)
-        | PeerMsg::NarrowCacheLease(_)
         | PeerMsg::NarrowLease(_)
         | PeerMsg::AnnounceChange(_)
         | PeerMsg::GiveUpOrphans { .. }
@@ -154,7 +147,11 @@ async fn route(
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
         }
-        PeerMsg::RecallToAcquire(_) => return Err(invalid("obsolete request")),
+        PeerMsg::RecallToAcquire(_)
+        | PeerMsg::ReadIndexWithLease
+        | PeerMsg::RevokeReadLease(_)
+        | PeerMsg::RequestCacheLease
+        | PeerMsg::NarrowCacheLease(_) => return Err(invalid("obsolete request")),
         PeerMsg::AppendRep(_)
         | PeerMsg::SnapshotRep(_)
         | PeerMsg::FetchRep(_)
@@ -220,10 +217,6 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::RequestTransfer(to) => {
             transfer::transfer_leadership(consensus, Target::Healthy(to)).await;
             Some(PeerMsg::RequestTransferRep)
-        }
-        PeerMsg::NarrowCacheLease(scope) => {
-            consensus.leases.held.narrow(&scope.into()).await;
-            Some(PeerMsg::CacheLeaseNarrowed)
         }
         PeerMsg::NarrowLease(scope) => {
             consensus.leases.held.narrow(&scope).await;

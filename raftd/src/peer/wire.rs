@@ -137,15 +137,13 @@ pub enum PeerMsg {
     },
     /// The log index by which those operations are committed.
     RecallRep(u64),
-    /// Sent only by version 17, and refused.
+    /// These four are unused.  They keep the positions of the later variants.
     ReadIndexWithLease,
-    /// Unused.  It keeps the positions of the later variants.
     ReadLease {
         index: u64,
         id: LeaseId,
         except: InodeSet,
     },
-    /// A NarrowLease of all contents, from a leader of version 17.
     RevokeReadLease(LeaseId),
     ReadLeaseRevoked,
     /// An Append without the payloads of the entries at these positions, which the receiver has
@@ -183,15 +181,13 @@ pub enum PeerMsg {
     },
     /// An Append without entries, which only raises the commit index.  No reply.
     Commit(Append),
-    /// Sent only by version 17, and refused.
+    /// These four are unused.  They keep the positions of the later variants.
     RequestCacheLease,
-    /// Unused.  It keeps the positions of the later variants.
     CacheLease {
         index: u64,
         length: Duration,
         except: CacheScope,
     },
-    /// A NarrowLease of the cache part, from a leader of version 17.
     NarrowCacheLease(CacheScope),
     CacheLeaseNarrowed,
     /// From the leader to a stalled node: which of these orphans may be freed (space/absent.rs)?
@@ -221,10 +217,10 @@ pub enum PeerMsg {
     /// The reply is Refused if it cannot tell.
     Locate(SocketAddr),
     Located(Location),
-    /// Since version 18.  Asks what these changes take on the receiver's disk (node/margin.rs).
+    /// Asks what these changes take on the receiver's disk (node/margin.rs).
     Margin(Demand),
     MarginRep(Margin),
-    /// Since version 18, like the rest (raft/read_lease/).  Answered with Lease or Refused.
+    /// Answered with Lease or Refused (raft/read_lease/).
     RequestLease {
         contents: bool,
     },
@@ -523,7 +519,7 @@ pub struct Voted {
     pub last: Option<LogId>,
 }
 
-/// Identifies a read lease of version 17.
+/// Only in unused messages.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct LeaseId {
     pub term: u64,

@@ -31,9 +31,7 @@ mod digest;
 
 pub use self::digest::digest_range;
 
-use self::digest::{
-    corrupt, read_range, CONTENTS, END, KEY_MAX, PEER_FACTOR, RECORDS, STEP, USER_TAGS,
-};
+use self::digest::{corrupt, read_range, CONTENTS, END, KEY_MAX, PEER_FACTOR, RECORDS, STEP};
 use super::applied_index;
 use crate::cluster::membership::member_table;
 use crate::env::clock::{sleep, Instant};
@@ -441,7 +439,9 @@ fn differing(nodes: BTreeMap<NodeId, RangeDigest>) -> SumsByKey {
     all
 }
 
+/// Whether `key` belongs to no file, snapshot or quota.
 fn is_internal(key: &[u8]) -> bool {
+    const USER_TAGS: &[u8] = b"BQSTUcdeiqx";
     key.first()
         .is_some_and(|tag| *tag != CONTENTS && !USER_TAGS.contains(tag))
 }

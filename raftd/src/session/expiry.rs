@@ -262,14 +262,15 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
     loop {
         tick(TICK).await;
         for (node, session) in expired_locks(meta, me, leader_term(&raft), &liveness) {
+            // Older data starts at a cluster version that lacks `LapseLease` (cluster/version.rs).
+            if !peers.me.may_propose() {
+                break;
+            }
             // Revoke the delegation first: writes made under the locks must not commit after
             // another node has acquired them.
             let release = Op::ReleaseDelegation { session };
-            let expire = match peers.me.store.cluster_version() >= lock::LAPSE_SINCE {
-                true => Op::LapseLease { session },
-                false => Op::ExpireLocks { session },
-            };
-            if submit_ops(&raft, &leases, [release, expire]).await {
+            let lapse = Op::LapseLease { session };
+            if submit_ops(&raft, &leases, [release, lapse]).await {
                 log_warnx!("node {node}: unresponsive: releasing its locks to rivals");
             }
         }

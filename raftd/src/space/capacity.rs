@@ -21,10 +21,10 @@ use super::measurement::{measure, measure_paused, Measurement};
 use super::pressure::{has_inode_pressure, PressureDetector};
 use crate::env::clock::{sleep, tick, timeout, Instant};
 use crate::env::task::block_in_place;
+use crate::fs::capacity;
 use crate::fs::op::Op;
 use crate::fs::overwrite::OverwriteLimits;
 use crate::fs::superblock::Capacity;
-use crate::fs::{capacity, file_limit};
 use crate::raft::Consensus;
 use crate::store::datadir::baseline::Baseline;
 use common::conf::Conf;
@@ -119,10 +119,9 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             // Report pressure before the capacity, and its end after it, so that the reduced
             // capacity never limits the cluster.
             ops.extend(mark.take_if(|_| active));
-            let may_limit = consensus.store.cluster_version() >= file_limit::SINCE;
             if let Some(limit) = disk
                 .next_file_limit(files)
-                .filter(|_| may_limit && !lacks_inodes && wait.is_none())
+                .filter(|_| !lacks_inodes && wait.is_none())
             {
                 reported_files = Some(limit);
                 ops.push(Op::FileLimit { node, limit });

@@ -48,7 +48,7 @@
 //! data/XX/N   backing file of inode N                              data_path.rs
 //! spare/      OpenBSD: empty files; journals of new ones           ../env/file/inodes.rs
 //! spare.N/    OpenBSD: empty directories                           ../env/file/inodes/spares.rs
-//! tmp/        unused; after a downgrade to 0.2.0 on OpenBSD, LMDB's semaphores
+//! tmp/        unused
 //! scrub       the progress of the scrub                            datadir/scrub.rs
 //! baseline    reference values for detecting disk pressure         datadir/baseline.rs
 //! resync      a resync is in progress                              datadir/resync.rs

@@ -27,7 +27,7 @@ use crate::env::clock::{sleep, timeout, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;
-use crate::raft::read_lease::{Release, SINCE};
+use crate::raft::read_lease::Release;
 use crate::util::Mutex;
 use common::fs::NodeId;
 use futures_util::FutureExt;
@@ -71,7 +71,7 @@ impl ReadIndex {
 
     /// Whether the leader may find that `op` must wait for a cache, and can then postpone it.
     pub fn may_postpone(&self, op: &Op) -> bool {
-        !self.is_announced(op) && self.peers().me.store.cluster_version() >= SINCE
+        !self.is_announced(op)
     }
 
     /// Like `may_postpone`, but only if the leader is too distant for `announce`.
@@ -126,8 +126,7 @@ impl ReadIndex {
             .clone();
         let longest = members.nodes().filter_map(|(node, _)| rtt(node)).max();
         let is_short = |rtt| rtt < NEAR + longest.unwrap_or_default() / NEAR_SHARE;
-        leader == peers.me.node
-            || peers.version(leader) >= Some(SINCE) && rtt(&leader).is_some_and(is_short)
+        leader == peers.me.node || rtt(&leader).is_some_and(is_short)
     }
 
     async fn send_announcement(&self, leader: NodeId, op: Op) -> Option<CacheScope> {

@@ -64,8 +64,7 @@ impl ReadIndex {
         let lease = if leader == peers.me.node {
             grant_lease(&self.raft, &self.leases, leader, contents)?
         } else {
-            let may_ask = peers.version(leader) >= Some(read_lease::SINCE);
-            let link = peers.control(leader).ok().filter(|_| may_ask)?;
+            let link = peers.control(leader).ok()?;
             match link
                 .call(PeerMsg::RequestLease { contents }, REQUEST_TIMEOUT)
                 .await

@@ -15,7 +15,7 @@
 //! The leader's side: grants leases, and narrows them before a change.
 
 use super::periods::Periods;
-use super::{HeldLease, LogProgress, WriteSet, LENGTH_MAX, SINCE};
+use super::{HeldLease, LogProgress, WriteSet, LENGTH_MAX};
 use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
@@ -266,10 +266,7 @@ async fn ask_holder(
         held.narrow(scope).await;
         return Some(());
     }
-    let link = peers
-        .control(node)
-        .ok()
-        .filter(|_| peers.version(node) >= Some(SINCE))?;
+    let link = peers.control(node).ok()?;
     let reply = link
         .call(PeerMsg::NarrowLease(scope.clone()), LENGTH_MAX)
         .await;

@@ -39,7 +39,7 @@
 //!
 //! A lease counts from when the node sent its request, and ends at most `OVERHANG` after the leader
 //! lease.  A new leader assumes for as long that every node has one.  A leader narrows all leases to
-//! nothing before it transfers leadership.  Nodes before version `SINCE` neither get nor grant any.
+//! nothing before it transfers leadership.
 
 mod granted;
 mod held;
@@ -56,8 +56,6 @@ pub use write_set::{LogProgress, WriteSet};
 use super::config::{LEASE, OVERHANG};
 use std::time::Duration;
 
-/// The protocol version that has these messages.
-pub const SINCE: u16 = 18;
 /// The length of the contents part without distance.
 pub const LENGTH: Duration = common::msg::READ_LEASE;
 pub const LENGTH_MAX: Duration = LEASE.saturating_add(OVERHANG);

@@ -29,10 +29,6 @@ use common::log_warn;
 use std::io;
 use std::sync::Arc;
 
-/// From this cluster version on all records are compared, and before it those with `USER_TAGS`.
-const ALL_RECORDS_SINCE: u16 = 18;
-/// The tags of files, snapshots and quotas, in key order.  Other records are called internal.
-pub(super) const USER_TAGS: &[u8] = b"BQSTUcdeiqx";
 pub(super) const CONTENTS: u8 = REPLICATED_TAGS.end;
 /// Sorts after every key.
 pub(super) const END: &[u8] = &[0xff];
@@ -110,31 +106,25 @@ fn read_records(
 ) -> Result<Option<Vec<u8>>, MetaError> {
     let v = store.meta().read();
     let mut count = 0;
-    let prefixes = match store.cluster_version() >= ALL_RECORDS_SINCE {
-        true => vec![&[][..]],
-        false => USER_TAGS.chunks(1).collect(),
-    };
-    for prefix in prefixes {
-        for record in v.scan(from.max(&[REPLICATED_TAGS.start]), prefix)? {
-            let (key, value) = match record {
-                // The key itself may be damaged, so it must not end the range.
-                Err(MetaError::Damaged { key, cause: None }) => {
-                    if key.as_slice() < to {
-                        items.push((key, corrupt(node)));
-                    }
-                    continue;
+    for record in v.scan(from.max(&[REPLICATED_TAGS.start]), &[])? {
+        let (key, value) = match record {
+            // The key itself may be damaged, so it must not end the range.
+            Err(MetaError::Damaged { key, cause: None }) => {
+                if key.as_slice() < to {
+                    items.push((key, corrupt(node)));
                 }
-                record => record?,
-            };
-            if key >= to {
-                return Ok(None);
+                continue;
             }
-            if count == STEP {
-                return Ok(Some(key.to_vec()));
-            }
-            items.push((key.to_vec(), meta::digest_of(key, Some(value))));
-            count += 1;
+            record => record?,
+        };
+        if key >= to {
+            return Ok(None);
         }
+        if count == STEP {
+            return Ok(Some(key.to_vec()));
+        }
+        items.push((key.to_vec(), meta::digest_of(key, Some(value))));
+        count += 1;
     }
     Ok(None)
 }
@@ -275,7 +265,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn every_replicated_tag_is_compared_once_all_peers_do_so() {
+    async fn every_replicated_tag_is_compared() {
         let (dir, node) = (crate::store::test_dir("verify-tags"), NodeId(1));
         let mut opts = StoreOptions {
             map_size: 1 << 20,
@@ -287,13 +277,9 @@ mod tests {
         for tag in REPLICATED_TAGS {
             store.meta().write().put(&[tag, 0], vec![1]);
         }
-        let compared = |version| {
-            store.set_cluster_version(version).unwrap();
-            let items = read_range(&store, node, &[], END, 1).unwrap().items;
-            BTreeSet::from_iter(items.iter().map(|(key, _)| key[0]))
-        };
-        assert_eq!(compared(17), BTreeSet::from(*b"BQSTUcdeiqx"));
-        assert_eq!(compared(18), BTreeSet::from_iter(REPLICATED_TAGS));
+        let items = read_range(&store, node, &[], END, 1).unwrap().items;
+        let compared = BTreeSet::from_iter(items.iter().map(|(key, _)| key[0]));
+        assert_eq!(compared, BTreeSet::from_iter(REPLICATED_TAGS));
         drop(store);
         crate::env::file::fs::remove_dir_all(dir).unwrap();
     }

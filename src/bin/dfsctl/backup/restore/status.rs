@@ -15,8 +15,8 @@
 //! The state of the cluster that only the control socket tells: quotas, locks, peers and margin.
 
 use crate::backup::status::show;
-use crate::files::report::{Failure, Outcome};
-use crate::files::session::{unexpected_reply, CLOSED};
+use crate::files::report::Outcome;
+use crate::files::session::unexpected_reply;
 use common::ctl::margin::{Demand, Margin};
 use common::ctl::{CtlLock, CtlQuota, CtlReq, MemberRole, PeerState};
 use common::fs::NodeId;
@@ -57,12 +57,6 @@ pub fn absent_node(socket: &Path) -> Outcome<Option<NodeId>> {
 
 /// What `demand` takes beyond its file data.
 pub fn margin(socket: &Path, demand: Demand) -> Outcome<Margin> {
-    match show(socket, &CtlReq::Margin(demand)) {
-        // raftd 0.2.0 does not know the request.  If raftd has died, the session fails next.
-        Err(failure) if failure == Failure::error(CLOSED) => Ok(Margin {
-            records: demand.names.saturating_sub(demand.adopted),
-            ..Margin::NONE
-        }),
-        reply => reply?.margin.ok_or_else(unexpected_reply),
-    }
+    let records = show(socket, &CtlReq::Margin(demand))?;
+    records.margin.ok_or_else(unexpected_reply)
 }
