@@ -20,7 +20,7 @@
 //! if that shows every thread.
 
 use super::{Caller, Ops};
-use crate::state::access::{overriding_capabilities, Access};
+use crate::state::access::{overriding_capabilities, Access, CAP_CHOWN};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo, KillPriv};
@@ -116,21 +116,65 @@ impl Ops {
     /// Whether a capability gives thread `pid` the permission bits `wanted` for `file`.  As in Linux,
     /// it counts only if the thread's user namespace maps the owner and the group of the file.
     pub(super) fn is_capable(&self, pid: u32, file: Access, wanted: u32) -> Option<bool> {
-        let read = |name| {
-            let (all, path) = (self.processes.as_ref()?, format!("{pid}/{name}"));
-            let fd = openat(all, path.as_str(), OFlag::O_CLOEXEC, Mode::empty()).ok()?;
-            read_to_string(File::from(fd).take(u64::MAX)).ok()
-        };
-        let maps = |name, id: u32| {
-            let map = read(name)?;
-            let numbers = Vec::from_iter(map.split_whitespace().flat_map(str::parse));
-            let has_id = |&[_, first, count]: &[u32; 3]| id >= first && id - first < count;
-            Some(numbers.as_chunks().0.iter().any(has_id))
-        };
-        let status = read("status")?;
+        let held = self.capabilities(pid)? & overriding_capabilities(file, wanted);
+        Some(
+            held != 0
+                && self.maps_id(pid, "uid_map", file.uid)?
+                && self.maps_id(pid, "gid_map", file.gid)?,
+        )
+    }
+
+    /// The owner of `ino` for which the caller has passed the check of a change that is reserved to
+    /// the owner and to holders of the capabilities `needed`.  If the file has another owner when the
+    /// change is applied, that succeeds only for its owner and for root.
+    ///
+    /// After a remote chown, the owner that the kernel has checked against is unknown.  The check of
+    /// the capabilities is then repeated here.  Attributes that the kernel has accepted since would
+    /// prove nothing: it may have checked this call before, and the former owner could set a mode.
+    pub(super) fn checked_owner(&self, caller: Caller, ino: InodeNo, needed: u64) -> Option<u32> {
+        let mut state = lock(&self.state);
+        let inode = state.inodes.get(ino)?;
+        let assumed = inode.owner();
+        let sent = inode.sent_owner();
+        drop(state);
+        match sent {
+            Some((uid, gid)) if assumed != Some(uid) && needed != 0 => {
+                let is_capable = self.has_capabilities(caller.pid, needed, uid, gid) == Some(true);
+                is_capable.then_some(uid).or(assumed)
+            }
+            _ => assumed,
+        }
+    }
+
+    /// Whether thread `pid` has all capabilities `needed` over a file of this owner and group.
+    fn has_capabilities(&self, pid: u32, needed: u64, uid: u32, gid: u32) -> Option<bool> {
+        Some(
+            self.capabilities(pid)? & needed == needed
+                && self.maps_id(pid, "uid_map", uid)?
+                && (needed & CAP_CHOWN == 0 || self.maps_id(pid, "gid_map", gid)?),
+        )
+    }
+
+    /// The effective capabilities of thread `pid` in its own user namespace.
+    fn capabilities(&self, pid: u32) -> Option<u64> {
+        let status = self.read_proc(pid, "status")?;
         let held = status.lines().find_map(|it| it.strip_prefix("CapEff:\t"))?;
-        let held = u64::from_str_radix(held, 16).ok()? & overriding_capabilities(file, wanted);
-        Some(held != 0 && maps("uid_map", file.uid)? && maps("gid_map", file.gid)?)
+        u64::from_str_radix(held, 16).ok()
+    }
+
+    /// Whether the user namespace of thread `pid` has `id` in its `map`, uid_map or gid_map.
+    fn maps_id(&self, pid: u32, map: &str, id: u32) -> Option<bool> {
+        let map = self.read_proc(pid, map)?;
+        let numbers = Vec::from_iter(map.split_whitespace().flat_map(str::parse));
+        let has_id = |&[_, first, count]: &[u32; 3]| id >= first && id - first < count;
+        Some(numbers.as_chunks().0.iter().any(has_id))
+    }
+
+    fn read_proc(&self, pid: u32, name: &str) -> Option<String> {
+        let all = self.processes.as_ref()?;
+        let path = format!("{pid}/{name}");
+        let fd = openat(all, path.as_str(), OFlag::O_CLOEXEC, Mode::empty()).ok()?;
+        read_to_string(File::from(fd).take(u64::MAX)).ok()
     }
 
     /// Which set-ID bits and capabilities the caller's change clears from `ino`; none unless

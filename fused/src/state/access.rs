@@ -14,7 +14,7 @@
 
 //! Permission checks that the kernel leaves out, or may have made with an old mode.
 
-use common::fs::{Attr, S_IFDIR, S_IFMT};
+use common::fs::{Attr, SetAttr, SetTime, S_IFDIR, S_IFMT};
 use serde::{Deserialize, Serialize};
 
 /// The permission bits.
@@ -60,6 +60,23 @@ pub fn overriding_capabilities(file: Access, wanted: u32) -> u64 {
         EXECUTE if file.mode & 0o111 == 0 => 0,
         _ => DAC_OVERRIDE,
     }
+}
+
+/// The Linux capabilities with which a caller can do what otherwise needs the owner or root.
+pub const CAP_CHOWN: u64 = 1 << 0;
+pub const CAP_FOWNER: u64 = 1 << 3;
+
+/// The capabilities, all of which Linux requires for `set` of a caller that is not the owner.
+pub fn capabilities_for(set: &SetAttr) -> u64 {
+    let is_given = |time| matches!(time, Some(SetTime::At(_)));
+    let mut needed = 0;
+    if set.uid.is_some() || set.gid.is_some() {
+        needed |= CAP_CHOWN;
+    }
+    if set.mode.is_some() || is_given(set.atime) || is_given(set.mtime) {
+        needed |= CAP_FOWNER;
+    }
+    needed
 }
 
 /// The tags of acl(5) entries, and the sizes in the extended attribute that holds them.

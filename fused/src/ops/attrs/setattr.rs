@@ -17,7 +17,7 @@
 use crate::ops::errno::errno;
 use crate::ops::request::{attr_of, unexpected_response};
 use crate::ops::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
-use crate::state::access::{Access, WRITE};
+use crate::state::access::{capabilities_for, Access, WRITE};
 use crate::state::handle::Unapplied;
 use crate::state::CacheMode;
 use crate::util::lock;
@@ -143,13 +143,13 @@ impl Ops {
         }
         let set_to = set.size;
         let set_size = set_to.is_some();
+        let owner = self.checked_owner(caller, ino, capabilities_for(&set));
         let mut state = lock(&self.state);
         // The thread that created the file is answered before the change is applied, also if it
         // uses a path, as tar does.  Its close reports a failure.
         let creator = state.creating_handle(pid, ino);
         let early = creator.is_some() && !set_size;
         let fh = if early { creator } else { fh };
-        let owner = state.kernel_uid(ino);
         state.names.note_arrival(ino, pid);
         if set_size {
             state.data.note_truncation(ino, pid);

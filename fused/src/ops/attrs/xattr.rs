@@ -21,7 +21,7 @@
 use crate::ops::errno::errno;
 use crate::ops::request::unexpected_response;
 use crate::ops::{Caller, Completion, DataReply, Ops, Reply, Response, State};
-use crate::state::access::Access;
+use crate::state::access::{Access, CAP_FOWNER};
 use crate::state::attr_readers::ANY_THREAD;
 use crate::util::lock;
 use common::edit::{Edit, Part};
@@ -143,8 +143,8 @@ impl Ops {
         if value.len() > XATTR_SIZE_MAX {
             return reply(Err(errno(FsError::TooLong)));
         }
+        let owner = self.checked_owner(caller, ino, CAP_FOWNER);
         let mut state = lock(&self.state);
-        let owner = state.kernel_uid(ino);
         let group = state.inodes.get(ino).and_then(|inode| inode.group);
         drop(state);
         let op = FsOp::Setxattr {
@@ -195,7 +195,7 @@ impl Ops {
         let op = FsOp::Removexattr {
             ino,
             name: name.to_vec(),
-            owner: lock(&self.state).kernel_uid(ino),
+            owner: self.checked_owner(caller, ino, CAP_FOWNER),
         };
         self.change_xattr(caller, op, &[], |_, done| reply(done.map(drop)));
     }
