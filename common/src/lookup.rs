@@ -14,6 +14,8 @@
 
 //! The protocol between fused and dfsd's lookup process on Linux (src/lookup/linux.rs).
 //!
+//! The process first sends its `Reach` in one byte.
+//!
 //! fused sends a path below the root of the mount, followed by a NUL.  The process looks it up,
 //! fetches its attributes, and answers with one byte.  At most one request is unanswered.
 //!
@@ -28,3 +30,21 @@ pub const UNANSWERED: u8 = b'/';
 pub const STALE: u8 = 1;
 /// The answer after any other result.
 pub const DONE: u8 = 0;
+
+/// The directories of the mount in which the process can look up names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reach {
+    #[default]
+    Nothing = 0,
+    /// Those that its user can search, because it has no capability.
+    Searchable = 1,
+    All = 2,
+}
+
+impl Reach {
+    pub fn from_byte(byte: u8) -> Reach {
+        let wider = [Reach::Searchable, Reach::All];
+        let found = wider.into_iter().find(|reach| *reach as u8 == byte);
+        found.unwrap_or_default()
+    }
+}

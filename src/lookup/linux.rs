@@ -18,10 +18,10 @@
 //!
 //! It runs as _dfsd, with CAP_DAC_READ_SEARCH in order to traverse any directory.  That would also
 //! let it read any file, so seccomp allows only opens with O_PATH, and landlock denies all others
-//! too.  It has no chroot, which would keep the mount busy.  It reports nothing but ESTALE.
+//! too.  It has no chroot, which would keep the mount busy.  It reports no error but ESTALE.
 
 use common::log::reason;
-use common::lookup::{DONE, PATH_LEN_MAX, STALE, UNANSWERED};
+use common::lookup::{Reach, DONE, PATH_LEN_MAX, STALE, UNANSWERED};
 use common::sys::lookup::stat_beneath;
 use common::sys::pledge::pledge_child;
 use common::sys::privilege::{become_user_with, drop_capabilities, Capability};
@@ -53,14 +53,30 @@ fn confine() -> Result<bool, String> {
     }
 }
 
+/// The reach of a process that has no capability.
+fn reach_of_user(point: &Path) -> Reach {
+    // The mount itself may not exist yet, or not answer.
+    let above = point.parent().unwrap_or(point).join(".");
+    match stat_beneath(&above, b".") {
+        Err(e) if e.kind() == ErrorKind::PermissionDenied => Reach::Nothing,
+        _ => Reach::Searchable,
+    }
+}
+
 /// Serves `fused` until it closes the socket or sends an invalid request.
-pub fn serve(point: &Path, fused: UnixStream) {
-    if !confine().unwrap_or_else(|e| fatal!(e, "cannot be confined")) {
+pub fn serve(point: &Path, mut fused: UnixStream) {
+    let reach = if confine().unwrap_or_else(|e| fatal!(e, "cannot be confined")) {
+        Reach::All
+    } else {
         log_warnx!(
-            "mount {}: no CAP_DAC_READ_SEARCH: cannot follow renames in private directories",
+            "mount {}: no CAP_DAC_READ_SEARCH: cannot follow renames or cache names \
+             in private directories",
             point.display()
         );
-    }
+        reach_of_user(point)
+    };
+    // If fused has exited, the next read tells.
+    let _ = fused.write_all(&[reach as u8]);
     let shared = Arc::new((point.to_owned(), fused));
     let mut requests = BufReader::new(&shared.1);
     while let Some(request) = read_path(&mut requests) {

@@ -219,6 +219,11 @@ impl<W> Inode<W> {
         self.kind == S_IFDIR
     }
 
+    /// Whether the mode last sent to the kernel lets every user search this directory.
+    pub fn is_public(&self) -> bool {
+        (self.access.as_ref()).is_some_and(|(access, _)| access.mode & 0o111 == 0o111)
+    }
+
     /// The mode last sent to the kernel; 0 unless it is a regular file.
     fn file_mode(&self) -> u32 {
         let access = self.access.as_ref().filter(|_| self.kind == S_IFREG);

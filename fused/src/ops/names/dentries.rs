@@ -46,7 +46,9 @@ impl Ops {
         // Only a LOOKUP lets fused refuse a revoked search permission (attrs/revoked.rs).
         let dir = state.inodes.kernel_cache(parent);
         let may_be_revoked = dir.is_some_and(|dir| !dir.old_access().is_empty());
-        let ttl = if changed || may_be_revoked || !state.may_cache_names(parent) {
+        let could_block_gate = state.names.gates.is_enabled() && !state.is_within_reach(parent);
+        let ttl = if changed || may_be_revoked || could_block_gate || !state.may_cache_names(parent)
+        {
             Ttl::ZERO
         } else if state.needs_lease {
             // Only a LOOKUP makes Linux fetch the owner for some checks (recall.rs).

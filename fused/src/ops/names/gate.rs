@@ -27,6 +27,7 @@
 //!    stuck, the lookup process *revalidates* the stale name.  Its first GETATTR gets ESTALE, Linux
 //!    repeats the step with a LOOKUP, and the reply to that expires the name without the lock.  If
 //!    that fails too, the waiting GETATTR gets ESTALE, which makes Linux unlock and retry.
+//!    A name therefore gets no TTL where that process cannot reach it.
 //! 5. A directory in which no name has a TTL is no gate, and needs only its permissions leased.
 //!
 //! The root's GETATTR must succeed without raftd.  So the TTLs of its names end with the lease, and a

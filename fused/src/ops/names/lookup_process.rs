@@ -13,20 +13,21 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The connection to dfsd's lookup process.  common/src/lookup.rs has the protocol.  On Linux fused
-//! works without that process, but then cannot follow renamed directories.
+//! works without that process, but then cannot follow renamed directories or let the kernel keep names.
 
-use crate::ops::Ops;
+use crate::ops::{Ops, State};
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::fs::InodeNo;
-use common::lookup::{PATH_LEN_MAX, UNANSWERED};
+use common::lookup::{Reach, PATH_LEN_MAX, UNANSWERED};
 use common::sys::poll::{self, PollFlags};
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -52,9 +53,28 @@ impl LookupProcess {
     }
 }
 
+impl State {
+    /// Whether the lookup process can look up names in `dir`.  A mount that needs none passes.
+    pub(super) fn is_within_reach(&mut self, dir: InodeNo) -> bool {
+        let connection = self.names.lookup_process.connection.as_ref();
+        match connection.map_or(Reach::All, |it| it.reach()) {
+            Reach::All => true,
+            Reach::Searchable => {
+                let ancestors = self.names.dentries.upward(dir).map(|(parent, _)| *parent);
+                let mut path = std::iter::once(dir).chain(ancestors);
+                path.all(|ino| self.inodes.get(ino).is_some_and(|it| it.is_public()))
+            }
+            Reach::Nothing => false,
+        }
+    }
+}
+
 /// The socket to one lookup process.  Only the notifier of names awaits answers.
 pub struct Connection {
     socket: File,
+    /// `Nothing` until the process has told it, and after its death.
+    reach: Mutex<Reach>,
+    answers: Mutex<Receiver<u8>>,
     /// A request is unanswered.  It stays so if the process has died.
     is_pending: AtomicBool,
 }
@@ -62,8 +82,32 @@ pub struct Connection {
 impl Connection {
     /// `socket` must be non-blocking.
     pub fn new(socket: File) -> Arc<Connection> {
-        let is_pending = AtomicBool::new(false);
-        Arc::new(Connection { socket, is_pending })
+        let (sender, answers) = mpsc::sync_channel(1);
+        let connection = Arc::new(Connection {
+            socket,
+            reach: Mutex::default(),
+            answers: Mutex::new(answers),
+            is_pending: AtomicBool::new(false),
+        });
+        let reader = connection.clone();
+        spawn("lookups", move || reader.read_all(&sender));
+        connection
+    }
+
+    /// Reads the reach and then the answers, until the process has died.
+    fn read_all(&self, answers: &SyncSender<u8>) {
+        let mut bytes = std::iter::from_fn(|| {
+            let mut byte = [0];
+            receive(&self.socket, &mut byte).then_some(u8::from_ne_bytes(byte))
+        });
+        let reach = bytes.next().map(Reach::from_byte);
+        *lock(&self.reach) = reach.unwrap_or_default();
+        let _ = bytes.try_for_each(|answer| answers.send(answer));
+        *lock(&self.reach) = Reach::Nothing;
+    }
+
+    fn reach(&self) -> Reach {
+        *lock(&self.reach)
     }
 
     /// Has `path` looked up, and returns the answer if it comes within `timeout`.
@@ -73,8 +117,7 @@ impl Connection {
         }
         self.is_pending.store(true, Relaxed);
         (&self.socket).write_all(&[path, b"\0"].concat()).ok()?;
-        poll::wait(self.socket.as_fd(), PollFlags::POLLIN, Some(timeout)).ok()?;
-        self.take_answer()
+        self.take_answer(timeout)
     }
 
     /// Has `path` looked up, without an answer.  Does nothing if the socket is full.
@@ -86,14 +129,13 @@ impl Connection {
 
     /// Discards a late answer.
     fn is_idle(&self) -> bool {
-        !self.is_pending.load(Relaxed) || self.take_answer().is_some()
+        !self.is_pending.load(Relaxed) || self.take_answer(Duration::ZERO).is_some()
     }
 
-    fn take_answer(&self) -> Option<u8> {
-        let mut answer = [0];
-        (&self.socket).read_exact(&mut answer).ok()?;
+    fn take_answer(&self, timeout: Duration) -> Option<u8> {
+        let answer = lock(&self.answers).recv_timeout(timeout).ok()?;
         self.is_pending.store(false, Relaxed);
-        Some(u8::from_ne_bytes(answer))
+        Some(answer)
     }
 }
 
@@ -139,18 +181,31 @@ mod tests {
     use super::*;
     use common::lookup::{DONE, STALE};
 
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    fn wait_until(condition: impl Fn() -> bool) {
+        let began = std::time::Instant::now();
+        while !condition() {
+            assert!(began.elapsed() < LIMIT);
+            std::thread::yield_now();
+        }
+    }
+
     #[test]
     fn a_late_answer_is_not_taken_for_the_next() {
         let (ours, theirs) = common::sys::socket::socketpair().unwrap();
         let (connection, mut process) = (Connection::new(ours.into()), File::from(theirs));
         let ask = |path| connection.ask(path, Duration::ZERO);
         assert_eq!([ask(b"a"), ask(b"b")], [None, None]);
-        process.write_all(&[DONE, STALE]).unwrap();
-        assert_eq!(ask(b"c"), Some(STALE));
+        process.write_all(&[Reach::All as u8, DONE, STALE]).unwrap();
+        wait_until(|| connection.is_idle());
+        assert_eq!(connection.reach(), Reach::All);
+        assert_eq!(connection.ask(b"c", LIMIT), Some(STALE));
         let mut requests = [0; 4];
         process.read_exact(&mut requests).unwrap();
         assert_eq!(&requests, b"a\0c\0");
         drop(process);
+        wait_until(|| connection.reach() == Reach::Nothing);
         assert_eq!(ask(b"d"), None);
         assert!(!connection.is_idle());
     }
