@@ -505,7 +505,8 @@ pub enum RaftdToFused {
     Backing { ino: InodeNo, file: InodeNo },
     /// Never sent; it keeps the positions of later variants.
     Revoke { ino: InodeNo },
-    /// Whether there is a quorum.  Without one, fused fails requests that need it at once.
+    /// Whether there is a quorum.  Without one, fused fails requests that need it at once, unless
+    /// the mount has `wait yes`.  Nor does any request of such a mount fail when the quorum is lost.
     Quorum(bool),
     /// Whether space is low in some quota tree.  If so, a write must wait for raftd's answer.
     LowSpace(bool),

@@ -67,7 +67,8 @@
 //! 6. Only the notifier threads send invalidations, because the kernel can block one until a
 //!    request is answered (`kernel::raw`).
 //! 7. OPEN replies after the invalidations of its inode have reached the kernel.  
-//! 8. No mutation is sent from a read-only mount or without a quorum (`ops::request`).
+//! 8. No mutation is sent from a read-only mount or without a quorum unless the mount has
+//!    `wait yes` (`ops::request`).
 //! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::data::read`).
 //! 10. A request is kept until raftd responds, and repeated after a reconnect (`raftd::ledger`).
 //!     A mutation is held until raftd has resumed, and dropped if it times out (`ops::takeover::outage`).

@@ -130,6 +130,42 @@ fn a_local_removal_frees_the_file_at_once() {
 }
 
 #[test]
+fn wait_yes_awaits_the_quorum() {
+    let options = Options {
+        wait: true,
+        ..Options::default()
+    };
+    let Some(m) = openbsd(options) else {
+        return;
+    };
+    m.raftd.create("f", b"old");
+    m.raftd.create("g", b"old");
+    let file = m.open("g", WRITE, 0).unwrap();
+    let c = &m.simulated;
+    let outlasts_outage = |request: &'static str, call: &(dyn Fn() + Sync)| {
+        c.raftd().quorum(false);
+        c.raftd().await_invalidations();
+        c.raftd().set_mode(Mode::Silent);
+        let asked = c.raftd().asked(request);
+        std::thread::scope(|scope| {
+            let caller = scope.spawn(call);
+            wait_until(request, || c.raftd().asked(request) > asked);
+            assert!(!caller.is_finished());
+            c.raftd().quorum(true);
+            c.raftd().respond_late();
+        });
+    };
+    outlasts_outage("lookup", &|| c.put("f", b"new").unwrap());
+    outlasts_outage("lookup", &|| c.mkdir("d", 0o755).unwrap());
+    outlasts_outage("write", &|| {
+        c.pwrite(&file, b"new", 0).unwrap();
+        c.fsync(&file).unwrap();
+    });
+    assert_eq!(m.raftd.contents("f"), b"new");
+    assert_eq!(m.raftd.contents("g"), b"new");
+}
+
+#[test]
 fn stat_works_without_a_quorum() {
     let Some(m) = openbsd(Options::default()) else {
         return;

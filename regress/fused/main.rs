@@ -126,6 +126,7 @@ pub struct Options {
     pub strict: bool,
     pub dirty: bool,
     pub async_append: bool,
+    pub wait: bool,
 }
 
 impl Default for Options {
@@ -138,6 +139,7 @@ impl Default for Options {
             strict: false,
             dirty: false,
             async_append: false,
+            wait: false,
         }
     }
 }
@@ -316,7 +318,7 @@ impl Fused {
             snapshots: None,
             auto: true,
             fence_mount: false,
-            wait: false,
+            wait: options.wait,
         };
         let mut send = |msg, fd| parent.compose(&msg, 0, fd, &[]).unwrap();
         send(ParentToFused::ReconfMount(conf), None);

@@ -111,6 +111,7 @@ pub fn restrict_snapshot_mount(p: &mut Parser, mount: &mut Mount, at: &Location)
         ("nosuid", &mut mount.nosuid, true),
         ("read only", &mut mount.read_only, true),
         ("strict", &mut mount.strict, false),
+        ("wait", &mut mount.wait, false),
     ] {
         if *value != fixed && p.has_option(name) {
             let (point, given) = (mount.point.display(), print::yesno(*value));

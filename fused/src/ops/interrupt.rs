@@ -21,7 +21,8 @@
 //! local file system, and programs rely on that.  So such a request gets `GRACE` to complete.  Then
 //! /proc is read once, and the request ends if its thread is being killed.  Otherwise it ends only
 //! if it is stalled for longer than an election or a restart takes; this also frees a thread that
-//! is killed after a handled signal.
+//! is killed after a handled signal.  With `wait yes` no handled signal ends such a request, so
+//! /proc is read again and again to notice a later kill.
 //!
 //! To end a request is to *abandon* it: the kernel gets an error, but the operation goes on, so
 //! that later ones keep their order.  abandon.rs cleans up after it.  raftd may hold a change
@@ -95,8 +96,8 @@ struct OpenCall {
     kind: CallKind,
     began: Instant,
     interrupted: bool,
-    /// The signals of its thread have yet to be looked up.
-    must_examine: bool,
+    /// When the signals of its thread are to be looked up.
+    examine_at: Option<Instant>,
     /// When it is to be abandoned.
     deadline: Option<Instant>,
     /// Fails the request.  None once it is abandoned.
@@ -111,7 +112,7 @@ impl OpenCall {
     fn is_watched(&self) -> bool {
         // The cancellation of a lock wait is repeated until it has taken effect.
         let is_open = self.fail.is_some() || self.kind == CallKind::LockWait;
-        is_open && (self.must_examine || self.deadline.is_some())
+        is_open && (self.examine_at.is_some() || self.deadline.is_some())
     }
 }
 
@@ -234,12 +235,13 @@ impl Ops {
             }
         };
         let must_examine = kind == CallKind::Close && self.processes.is_some();
+        let began = Instant::now();
         let call = OpenCall {
             pid,
             kind,
-            began: Instant::now(),
+            began,
             interrupted: false,
-            must_examine,
+            examine_at: must_examine.then(|| began + GRACE),
             deadline: None,
             fail: Some(Box::new(fail)),
         };
@@ -266,7 +268,7 @@ impl Ops {
         }
         match is_lock_wait {
             true => call.deadline = Some(Instant::now() + GRACE),
-            false => call.must_examine = true,
+            false => call.examine_at = Some(call.began + GRACE),
         }
         self.calls.watch(&mut table);
         drop(table);
@@ -314,10 +316,10 @@ impl Ops {
 
     /// Gives a deadline to the interrupted requests that have outlasted `GRACE`.
     fn examine_calls(&self) {
+        let now = Instant::now();
         let mut threads = Vec::new();
         for (id, call) in &mut lock(&self.calls.table).calls {
-            if call.must_examine && call.began.elapsed() >= GRACE {
-                call.must_examine = false;
+            if call.examine_at.take_if(|at| *at <= now).is_some() {
                 threads.push((*id, call.pid));
             }
         }
@@ -325,8 +327,14 @@ impl Ops {
             let signal = self.processes.as_ref().and_then(|p| p.signal(pid));
             let signal = signal.unwrap_or(PendingSignal::Other);
             let mut table = lock(&self.calls.table);
+            let is_fatal = signal == PendingSignal::Fatal;
             let call = table.calls.get_mut(&id);
-            if let Some(call) = call.filter(|c| c.interrupted || signal == PendingSignal::Fatal) {
+            let Some(call) = call.filter(|call| call.interrupted || is_fatal) else {
+                continue;
+            };
+            if self.mount.wait && !is_fatal {
+                call.examine_at = Some(now + GRACE);
+            } else {
                 call.deadline = call.kind.age_max(signal).map(|age| call.began + age);
             }
         }

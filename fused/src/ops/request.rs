@@ -41,11 +41,17 @@ pub(super) fn attr_of(rep: FsRep) -> Attr {
 }
 
 impl State {
-    /// The error for a mutation that is not sent, because the mount is read-only or has no quorum,
-    /// or because too many are held for raftd.
+    /// Whether a request that needs a quorum waits for one, rather than failing at once or using
+    /// the local state.
+    pub(super) fn waits_for_quorum(&self, mount: &Mount) -> bool {
+        self.quorum || mount.wait
+    }
+
+    /// The error for a mutation that is not sent, because the mount is read-only or does not wait
+    /// for the lost quorum, or because too many are held for raftd.
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
         match op.is_mutation() {
-            true if mount.read_only || !self.quorum => Some(FsError::ReadOnly),
+            true if mount.read_only || !self.waits_for_quorum(mount) => Some(FsError::ReadOnly),
             true if self.takeover.is_full() => Some(FsError::Io),
             _ => None,
         }

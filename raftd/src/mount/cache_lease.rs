@@ -35,6 +35,7 @@ impl Client {
     }
 
     /// Awaits a read barrier, but fails once the quorum is lost: fused can then do without it.
+    /// A mount with `wait yes` keeps waiting.
     pub(super) async fn unless_quorum_lost(
         &self,
         barrier: impl Future<Output = FsResult<()>>,
@@ -43,7 +44,7 @@ impl Client {
         tokio::select! {
             biased;
             passed = barrier => passed,
-            _ = quorum.wait_for(|&has| !has) => Err(FsError::NoQuorum),
+            _ = quorum.wait_for(|&has| !has), if !self.conf.wait => Err(FsError::NoQuorum),
         }
     }
 

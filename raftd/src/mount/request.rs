@@ -54,6 +54,11 @@ pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
 }
 
 impl Client {
+    /// Whether a request that needs a quorum waits for one, rather than failing at once.
+    pub(super) fn waits_for_quorum(&self) -> bool {
+        self.conf.wait || *self.mounts.quorum.borrow()
+    }
+
     /// Admits a request from fused.  After a start it waits until this node has caught up with the
     /// cluster (`ready`).  Reads on a `dirty` mount, which accepts stale data, wait only until
     /// the entries known to be committed at the start are applied.
@@ -91,21 +96,24 @@ impl Client {
             self.reply(request.id, 0, Err(FsError::NoQuorum));
         } else if request.op.is_statfs() {
             spawn(self.clone().statfs_after_recovery(request, deadline));
-        } else if writes && !*self.mounts.quorum.borrow() {
+        } else if writes && !self.waits_for_quorum() {
             self.reply(request.id, 0, Err(FsError::ReadOnly));
         } else {
-            let (client, mut recovered) = (self.clone(), self.ready.clone());
-            spawn(async move {
-                let mut finished = client.finished.subscribe();
-                let is_ready = tokio::select! {
-                    got = timeout_at(deadline, recovered.wait_for(|&r| r)) => got.is_ok_and(|r| r.is_ok()),
-                    _ = finished.wait_for(|&is| is) => false,
-                };
-                match is_ready {
-                    true => client.route(request, deadline),
-                    false => client.reply(request.id, 0, Err(FsError::NoQuorum)),
-                }
-            });
+            spawn(self.clone().route_after_recovery(request, deadline));
+        }
+    }
+
+    async fn route_after_recovery(self: Arc<Self>, request: Request, deadline: Instant) {
+        let mut ready = self.ready.clone();
+        let mut finished = self.finished.subscribe();
+        let is_ready = tokio::select! {
+            got = timeout_at(deadline, ready.wait_for(|&r| r)) => got.is_ok_and(|r| r.is_ok()),
+            _ = finished.wait_for(|&is| is) => false,
+        };
+        if is_ready {
+            self.route(request, deadline);
+        } else {
+            self.reply(request.id, 0, Err(FsError::NoQuorum));
         }
     }
 
@@ -170,10 +178,11 @@ impl Client {
     fn route_dirty(self: &Arc<Self>, request: Request, deadline: Instant) {
         match self.check_age() {
             Err(e) => self.reply(request.id, 0, Err(e)),
-            Ok(()) if self.reads_uncertain(&request.op) => {
-                self.reply(request.id, 0, Err(FsError::Io));
+            Ok(()) if !self.reads_uncertain(&request.op) => self.route(request, deadline),
+            Ok(()) if self.conf.wait => {
+                spawn(self.clone().route_after_recovery(request, deadline));
             }
-            Ok(()) => self.route(request, deadline),
+            Ok(()) => self.reply(request.id, 0, Err(FsError::Io)),
         }
     }
 
@@ -225,7 +234,7 @@ impl Client {
         if self.conf.dirty {
             return Ok(());
         }
-        if !*self.mounts.quorum.borrow() {
+        if !self.waits_for_quorum() {
             return Err(FsError::NoQuorum);
         }
         if self.read_point().is_latest(|| scope.clone()) {

@@ -70,7 +70,7 @@ impl Client {
         if self.conf.read_only {
             return self.reply(id, 0, Err(FsError::ReadOnly));
         }
-        if !*self.mounts.quorum.borrow() {
+        if !self.waits_for_quorum() {
             return self.reply(id, 0, Err(FsError::NoQuorum));
         }
         let opens = op.describe().pins && op.edit().created().is_some();

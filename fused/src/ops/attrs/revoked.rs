@@ -52,7 +52,7 @@ impl Ops {
         then: impl OnResume,
     ) {
         let mut state = lock(&self.state);
-        let is_checked = state.needs_lease && state.quorum;
+        let is_checked = state.needs_lease && state.waits_for_quorum(&self.mount);
         let cache = state.inodes.kernel_cache(ino).filter(|_| is_checked);
         let old = cache.map_or(Vec::new(), |cache| cache.old_access());
         drop(state);

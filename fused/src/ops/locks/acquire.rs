@@ -54,7 +54,8 @@ pub struct LockIn {
 pub struct LockWaiter {
     pub(super) request: ReqId,
     ino: InodeNo,
-    began: Instant,
+    /// When it was sent or, if that is later, when the lease ended.
+    pub(super) began: Instant,
     interrupted: bool,
 }
 
@@ -209,6 +210,9 @@ impl Ops {
             Err(_) if waiter.is_some_and(|waiter| waiter.interrupted) => {
                 return self.end_lock(call, Err(Errno::EINTR));
             }
+            Err(e) if self.must_repeat_lock(&lock(&self.state), e) => {
+                return self.repeat_lock(call)
+            }
             Err(e) => return self.end_lock(call, Err(errno(e))),
         }
         // This node has applied all that the previous holder wrote, to any file.  The kernel must
@@ -216,8 +220,32 @@ impl Ops {
         let mut ticket = response.ticket;
         ticket.deadline = self.deadline();
         self.after_all_invalidated(ticket, move |ops, done| match done {
-            Ok(()) => ops.sync_size(pid, ino, ticket, |ops, done| ops.end_lock(call, done)),
+            Ok(()) => ops.sync_size(pid, ino, ticket, |ops, done| ops.end_grant(call, done)),
             Err(e) => ops.end_lock(call, Err(e)),
+        });
+    }
+
+    /// With `wait yes`, a grant may be as old as the outage.  The next lease shows that no rival has
+    /// taken the lock since.
+    fn end_grant(&self, call: LockCall, result: Result<(), Errno>) {
+        let state = lock(&self.state);
+        if self.mount.wait && result.is_ok() && !state.locks.has_lease() {
+            return self.after_lease(state, |ops, renewed| ops.end_lock(call, renewed));
+        }
+        drop(state);
+        self.end_lock(call, result);
+    }
+
+    /// Begins `call` again once there is a lease.
+    fn repeat_lock(&self, mut call: LockCall) {
+        call.guard.take().inspect(|need| self.end_admission(*need));
+        self.after_lease(lock(&self.state), move |ops, renewed| {
+            // After a signal, its owner may have made a newer request, which it must not replace.
+            if renewed.is_ok() && !call.reply.is_abandoned() {
+                ops.prepare_lock(call);
+            } else {
+                ops.end_lock(call, Err(Errno::EIO));
+            }
         });
     }
 

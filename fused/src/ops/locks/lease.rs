@@ -21,8 +21,8 @@ use super::exec::EXEC_OWNER;
 use super::Locks;
 use crate::ops::{Locked, OnResume, Ops, State, Ticket};
 use crate::util::{boottime, lock};
-use common::fs::{Fh, InodeNo};
-use std::time::Duration;
+use common::fs::{Fh, FsError, InodeNo};
+use std::time::{Duration, Instant};
 
 impl Locks {
     pub(super) fn has_lease(&self) -> bool {
@@ -65,6 +65,13 @@ impl Ops {
         state.locks.lease_waiters = waiters;
     }
 
+    /// Whether a lock request that has got `error` is to be repeated once there is a lease.  raftd
+    /// refuses it without a lease.  So does apply, which also ends the waits of a lapsed session.
+    pub(super) fn must_repeat_lock(&self, state: &State, error: FsError) -> bool {
+        let has_lapsed = error == FsError::Io && !state.locks.has_lease();
+        self.mount.wait && (error == FsError::NoQuorum || has_lapsed)
+    }
+
     /// To be called after news of the lease or the quorum, which arrive in either order.
     pub(in crate::ops) fn end_lease_waits(&self) {
         let mut state = lock(&self.state);
@@ -76,7 +83,8 @@ impl Ops {
     }
 
     /// At the end of the lease, fails the waits for locks, and drops the cached pages of locked
-    /// files, so that reads come here.  Later waits in an outage have the mount's timeout.
+    /// files, so that reads come here.  Later waits in an outage have the mount's timeout.  With
+    /// `wait yes`, so have the present ones.
     pub(in crate::ops) fn check_lock_lease(&self, mut state: Locked) {
         if !state.locks.has_lease_ended() {
             if state.locks.lease.is_none() {
@@ -85,12 +93,29 @@ impl Ops {
             return;
         }
         state.locks.lease = None;
-        self.limit_lock_waits(&mut state, Duration::ZERO);
+        if !self.mount.wait {
+            self.limit_lock_waits(&mut state, Duration::ZERO);
+        }
         let mut holders = state.locks.owners.holders();
         holders.retain(|(ino, owner)| *owner != EXEC_OWNER && !state.is_guarded_index(*ino));
-        drop(state);
+        self.limit_waits_without_lease(state);
         for (ino, _) in holders {
             self.invalidate_inode(ino, Some(0));
         }
+    }
+
+    /// With `wait yes`, fails the waits for locks unless a lease arrives within the timeout.
+    fn limit_waits_without_lease(&self, mut state: Locked) {
+        if !self.mount.wait || state.locks.waiters.is_empty() {
+            return;
+        }
+        for waiter in state.locks.waiters.values_mut() {
+            waiter.began = Instant::now();
+        }
+        self.after_lease(state, |ops, renewed| {
+            if renewed.is_err() {
+                ops.limit_lock_waits(&mut lock(&ops.state), ops.mount.timeout);
+            }
+        });
     }
 }

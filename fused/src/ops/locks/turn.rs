@@ -259,12 +259,19 @@ impl Ops {
             Shared => LockRange::WAL,
             Exclusive => LockRange::WAL_GUARD,
         };
-        let end = move |ops: &Ops, result| {
-            let range = LockRange::new(range.start, guard_end(kind).end);
-            then(ops, ops.record_guard(ino, range, result));
-        };
+        let recorded = LockRange::new(range.start, guard_end(kind).end);
         let done = move |ops: &Ops, response: Response<'_>| {
             let mut state = lock(&ops.state);
+            if matches!(response.result, Err(e) if ops.must_repeat_lock(&state, e)) {
+                return ops.after_lease(state, move |ops, renewed| {
+                    let failed = ops.record_guard(ino, recorded, Err(Errno::EIO));
+                    match renewed {
+                        Ok(()) => ops.request_guard(lock(&ops.state), ino, kind, then),
+                        Err(_) => then(ops, failed),
+                    }
+                });
+            }
+            let end = move |ops: &Ops, result| then(ops, ops.record_guard(ino, recorded, result));
             let result = match response.result {
                 Ok(_) if !state.locks.owners.adopt(ino, owner) => Err(Errno::EAGAIN),
                 Ok(_) if is_new => return ops.reset_turn(state, ino, Box::new(end)),

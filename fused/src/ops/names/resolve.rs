@@ -19,7 +19,7 @@
 //! covers the directory and the inode, and otherwise after a read barrier.  Either way the inode is
 //! pinned (names/lookup_pins.rs), and the OPEN that follows needs no barrier of its own.
 //!
-//! Without a quorum a name is resolved in the local state (walks.rs).
+//! Without a quorum a name is resolved in the local state (walks.rs), except with `wait yes`.
 
 use super::lookup::{EntryOut, Lookup};
 use crate::ops::errno::lookup_errno;
@@ -58,7 +58,8 @@ impl Ops {
             drop(state);
             return (lookup.reply)(Err(Errno::ENOENT));
         }
-        let has_barrier = (state.quorum || self.mount.dirty) && !state.shows_snapshots;
+        let may_ask = state.waits_for_quorum(&self.mount) || self.mount.dirty;
+        let has_barrier = may_ask && !state.shows_snapshots;
         drop(state);
         self.request_name(lookup, has_barrier, self.deadline());
     }

@@ -152,7 +152,7 @@ impl Ops {
         }
         match state.cache_mode {
             _ if !walk.is_unverified(Instant::now()) => Ok(()),
-            _ if !state.quorum => Err(error),
+            _ if !state.waits_for_quorum(&self.mount) => Err(error),
             CacheMode::Kernel => Err(walk.error.unwrap_or(Errno::ESTALE)),
             CacheMode::Fused => Err(Errno::EIO),
         }

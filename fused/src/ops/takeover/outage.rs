@@ -124,10 +124,13 @@ impl Ops {
     }
 
     /// Blocks a device reader while too much is held, so that a restart of raftd fails no write.
-    /// That can delay all requests, so it ends when the outage is as old as the mount's timeout.
+    /// That can delay all requests, so it ends when the outage is as old as the mount's timeout;
+    /// with `wait yes`, only when the call is.
     pub(in crate::ops) fn throttle_held<'a>(&self, mut state: Locked<'a>) -> Locked<'a> {
+        let call_began = self.mount.wait.then(Instant::now);
         let must_wait = |outage: &Outage| {
-            outage.cost >= THROTTLE_COST && outage.began.elapsed() < self.mount.timeout
+            let waited = call_began.unwrap_or(outage.began).elapsed();
+            outage.cost >= THROTTLE_COST && waited < self.mount.timeout
         };
         while state.takeover.outage.as_ref().is_some_and(must_wait) {
             state = wait_timeout(&self.outage_changed, state, TICK);
