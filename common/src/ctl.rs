@@ -489,6 +489,8 @@ pub struct CtlLock {
     pub range: LockRange,
     pub kind: LockKind,
     pub held: bool,
+    /// For root: the file, if this lock has been blocking SQLite on another mount.
+    pub path: Option<String>,
 }
 
 /// The outcome of a request.

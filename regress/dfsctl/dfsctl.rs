@@ -251,6 +251,7 @@ fn locks() -> Vec<CtlRep> {
             range,
             kind,
             held,
+            path: None,
         })
     };
     let some = LockRange { start: 5, end: 99 };

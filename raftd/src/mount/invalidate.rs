@@ -57,6 +57,9 @@ impl Mounts {
                 Change::ClusterVersion(_) if all.iter().any(|client| client.conf.dirty) => {
                     self.absence.must_report.notify_one();
                 }
+                Change::GuardWanted { holder, ino, .. } => {
+                    self.note_guard_recall(*ino, *holder, applied.index);
+                }
                 Change::Miscounted => log_warnx!("metadata: a usage counter is wrong: recounting"),
                 Change::Recounted => log_info!("metadata: usage recounted"),
                 _ => {}

@@ -45,6 +45,7 @@
 //! | `invalidate`, `known` | cache invalidation; the inodes that need them |
 //! | `dir_attrs` | attributes that follow the invalidation of a directory |
 //! | `lock`, `closed_locks` | file locks; waiting for those of closed files to be released |
+//! | `guard_recalls` | the guards of SQLite databases that other mounts have asked for |
 //! | `atime`, `low_space` | access times; writes when space is low |
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
 //! | `load` | the requests by user, process and inode, for dfsctl top |
@@ -64,6 +65,7 @@ mod file_data;
 mod file_handle;
 mod gates;
 mod group;
+mod guard_recalls;
 mod invalidate;
 mod known;
 mod latency;
@@ -88,6 +90,7 @@ pub mod subtree;
 mod waiting;
 mod write;
 
+use self::guard_recalls::GuardRecalls;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::meta::View;
@@ -149,6 +152,7 @@ pub struct Mounts {
     /// The highest index that is applied, and whose invalidations have been pushed.
     pub applied: watch::Receiver<u64>,
     pub slow_log: SlowLog,
+    pub guard_recalls: GuardRecalls,
     table: RwLock<BTreeMap<MountId, Arc<Client>>>,
     live: Mutex<LiveMounts>,
     next_client_id: AtomicU64,
@@ -283,6 +287,7 @@ impl Mounts {
             quorum,
             applied,
             slow_log: SlowLog::default(),
+            guard_recalls: GuardRecalls::default(),
             table: RwLock::new(BTreeMap::new()),
             live: Mutex::default(),
             next_client_id: AtomicU64::new(first),

@@ -217,7 +217,7 @@ impl Control {
             Report::Names => local.show_names().await.map_err(CtlResult::Refused)?,
             Report::Mounts => mounts(),
             Report::Log => vec![CtlRep::Log(local.show_log())],
-            Report::Locks => records(local.show_locks(), CtlRep::Lock),
+            Report::Locks => records(local.show_locks(uid == 0).await, CtlRep::Lock),
             Report::Hooks => records(local.show_hooks(), CtlRep::Hook),
             Report::Snapshots => local.show_snapshots().await.map_err(CtlResult::Refused)?,
             Report::Sync => records(local.show_resyncs().await, CtlRep::Sync),

@@ -159,7 +159,7 @@ fn unfinished_restores(
     Ok(problems)
 }
 
-fn shown(path: &[u8]) -> String {
+pub(super) fn shown(path: &[u8]) -> String {
     shorten(&String::from_utf8_lossy(path), PATH_MAX)
 }
 

@@ -29,6 +29,8 @@
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `report` | the problems of this node |
 //! | `directories` | full quotas, and the remains of interrupted commands |
+//! | `lock_problems` | locks that block other mounts |
+//! | `paths` | finds the paths of inodes |
 //! | `privacy` | hiding file names from users other than root |
 //! | `survey` | the reports of all members, and the problems of the cluster |
 //! | `top` | the load of all members |
@@ -44,11 +46,13 @@ mod directories;
 mod free_space;
 mod hooks;
 mod lock_client;
+mod lock_problems;
 mod margin;
 mod metrics;
 mod minfree;
 mod names;
 pub mod parent;
+mod paths;
 mod privacy;
 mod prometheus;
 mod report;
@@ -104,6 +108,7 @@ pub struct Node {
     differences: Arc<verify::Differences>,
     collectors: metrics::Collectors,
     watchers: top::Watchers,
+    paths: Arc<paths::PathFinder>,
     checks: report::Checks,
     name_reader: report::SharedJob<NodeNames>,
     schedules: Arc<Mutex<ScheduleStatus>>,

@@ -194,6 +194,7 @@ impl Node {
             differences: Arc::default(),
             collectors: Default::default(),
             watchers: Default::default(),
+            paths: Arc::default(),
             checks: Default::default(),
             name_reader: Default::default(),
             schedules: Arc::default(),

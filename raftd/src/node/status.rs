@@ -35,6 +35,7 @@ use openraft::{RaftMetrics, ServerState};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
@@ -242,7 +243,13 @@ impl Node {
     }
 
     /// All held and awaited locks in the cluster, as of the local state.
-    pub fn show_locks(&self) -> Vec<CtlLock> {
+    pub async fn show_locks(self: &Arc<Self>, is_root: bool) -> Vec<CtlLock> {
+        let blockers = self.blockers(is_root).await;
+        let path = |ino, lock: &lock::Lock| {
+            let mut all = blockers.iter();
+            let found = all.find(|it| it.ino == ino && it.fence == lock.index);
+            found?.path.clone()
+        };
         let meta = self.consensus.store.meta().read();
         let sessions = session::sessions(&meta).unwrap_or_default();
         let node = |id| sessions.iter().find(|(s, _)| *s == id).map(|(_, s)| s.node);
@@ -254,6 +261,7 @@ impl Node {
             range: lock.range.in_file(),
             kind: lock.kind,
             held,
+            path: path(ino, lock),
         };
         let all = lock::list(&meta).unwrap_or_default().into_iter();
         let rows = all.flat_map(|(ino, locks)| {
@@ -261,6 +269,7 @@ impl Node {
             let is_shown = |l: &&lock::Lock| {
                 l.range.start <= LockRange::FLOCK.end
                     || locks.waiting.iter().any(|w| w.conflicts(l))
+                    || self.mounts.guard_recalls.age(ino, l).is_some()
             };
             let held = locks.held.iter().filter(is_shown);
             let held = held.map(|lock| show(ino, lock, true));

@@ -14,8 +14,6 @@
 
 //! dfsctl top: has all members measure their load at the same time.  This needs no quorum.
 
-mod paths;
-
 use super::Node;
 use crate::env::task::spawn;
 use crate::peer::wire::PeerMsg;
@@ -24,7 +22,6 @@ use common::fs::{FsError, InodeNo, NodeId};
 use common::load::{Missing, NodeLoad, Query, Report, Row, Subject, WATCHERS_MAX};
 use common::snapshot::split_ino;
 use futures_util::future::join_all;
-use paths::PathFinder;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +33,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Watchers {
     root_slots: Semaphore,
     other_slots: Semaphore,
-    paths: Arc<PathFinder>,
 }
 
 impl Default for Watchers {
@@ -44,7 +40,6 @@ impl Default for Watchers {
         Watchers {
             root_slots: Semaphore::new(WATCHERS_MAX),
             other_slots: Semaphore::new(WATCHERS_MAX),
-            paths: Arc::default(),
         }
     }
 }
@@ -124,7 +119,7 @@ impl Node {
         report.reduce(query, is_for_root);
         let inodes: BTreeSet<InodeNo> = report.rows.iter().filter_map(live_inode).collect();
         let store = self.consensus.store.clone();
-        let paths = self.watchers.paths.find(store, inodes).await;
+        let paths = self.paths.find(store, inodes).await;
         for row in &mut report.rows {
             row.path = live_inode(row).and_then(|ino| paths.get(&ino).cloned());
             row.shorten_path();

@@ -188,6 +188,9 @@ fn lock(o: &mut Object, l: &CtlLock) {
     o.plain("start", l.range.start);
     o.plain("end", l.range.end);
     o.plain("held", l.held);
+    if let Some(path) = &l.path {
+        o.string("path", path);
+    }
 }
 
 fn request(o: &mut Object, r: &CtlRequest) {

@@ -55,7 +55,7 @@ pub fn columns(report: Report, records: &Records, with_names: bool) -> String {
         },
         Report::Quota(_) => table(QUOTAS, &records.quotas),
         Report::MinFree => table(MINFREE, &[records.minfree]),
-        Report::Locks => node_table(LOCKS, &records.locks, names, |l| l.node),
+        Report::Locks => locks(&records.locks, names),
         Report::Hooks => table(HOOKS, &records.hooks),
         Report::Snapshots => snapshots(records),
         Report::Verify => verify(records, with_names),
@@ -167,6 +167,7 @@ const NODES: &[Column<(CtlNode, String)>] = &[
 ];
 
 /// The alignment and the least width of a column.
+#[derive(Clone, Copy)]
 enum Align {
     Left(usize),
     Right(usize),
@@ -386,10 +387,22 @@ const LOCKS: &[Column<CtlLock>] = &[
         end if end >= LockRange::WHOLE.end => format!("{}-", l.range.start),
         end => format!("{}-{end}", l.range.start),
     }),
-    ("State", Left(0), |l| {
+    ("State", Left(5), |l| {
         if l.held { "held" } else { "waits" }.into()
     }),
 ];
+const LOCK_FILE: Column<CtlLock> = ("File", Left(0), |l| {
+    l.path.as_deref().map(visible).unwrap_or_default()
+});
+
+/// The table has a column for files only if a lock names one, so that it is otherwise unchanged.
+fn locks(locks: &[CtlLock], names: Option<&NodeNames>) -> String {
+    let mut columns = LOCKS.to_vec();
+    if locks.iter().any(|lock| lock.path.is_some()) {
+        columns.push(LOCK_FILE);
+    }
+    node_table(&columns, locks, names, |l| l.node)
+}
 
 const REQUESTS: &[Column<CtlRequest>] = &[
     ("Mount", Left(20), |r| visible(&r.mount)),

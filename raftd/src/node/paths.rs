@@ -12,10 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Finds the paths of the inodes in the rows of dfsctl top, on a node that is already busy.
+//! Finds the paths of inodes for dfsctl top and health, on a node that may be busy.
 //!
 //! A file does not record its names.  The first step tries earlier results and the directories among
-//! the rows, where most busy files were looked up or created.  Only the second step scans the entire
+//! the inodes, where most busy files were looked up or created.  Only the second step scans the entire
 //! file system.  The steps have separate locks, so a long scan withholds no path that is easy to find.
 
 use crate::env::clock::{sleep_blocking, timeout, Instant};
@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After this time the remaining rows go without paths.  A running step continues, for the next query.
+/// After this time the remaining inodes get no paths.  A running step continues, for the next query.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Apply waits for each batch of a scan.  So after this much work, a scan rests `REST` times as long.
 const SLICE: Duration = Duration::from_millis(5);
