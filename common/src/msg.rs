@@ -506,7 +506,7 @@ pub enum RaftdToFused {
     /// Never sent; it keeps the positions of later variants.
     Revoke { ino: InodeNo },
     /// Whether there is a quorum.  Without one, fused fails requests that need it at once, unless
-    /// the mount has `wait yes`.  Nor does any request of such a mount fail when the quorum is lost.
+    /// the mount has `wait yes`.
     Quorum(bool),
     /// Whether space is low in some quota tree.  If so, a write must wait for raftd's answer.
     LowSpace(bool),
