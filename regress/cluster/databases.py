@@ -76,6 +76,13 @@ class Client(Locker):
                 libc.madvise(ctypes.c_void_p(start), end - start, mmap.MADV_DONTNEED)
         os.posix_fadvise(self.index, 0, 0, os.POSIX_FADV_DONTNEED)
 
+    def do_commit_to_log(self):
+        """Leaves the index as it is if SQLite is killed, or fails, while it syncs the log."""
+        self.mapping = mmap.mmap(os.open(f"{self.path}-shm", os.O_RDWR), 96)
+        header = self.mapping[:]
+        self.db.execute("commit")
+        self.mapping[:] = header
+
     def do_unlink(self, suffix):
         os.unlink(self.path + suffix)
 

@@ -36,6 +36,7 @@ mod grants;
 mod groups;
 mod kernel;
 mod malformed;
+mod mapped;
 mod openbsd;
 mod openbsd_append;
 mod posix;

@@ -614,6 +614,12 @@ impl MockRaftd {
         writer
     }
 
+    /// Replaces the lease on the locks by one that ends after `length`.
+    pub fn grant_lock_lease(&self, length: Duration) {
+        let until = boottime() + length;
+        self.send(&RaftdToFused::Lease { until }, None, &[]);
+    }
+
     /// Reports all locks as lost, as when the lease expires.
     pub fn lose_locks(&self) {
         let lost: Vec<_> = self.state().locks.drain().collect();

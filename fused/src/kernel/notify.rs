@@ -13,10 +13,15 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The notifier threads, which send the queued invalidations (state/invalidate.rs) to Linux.
+//!
+//! To drop a page, the kernel waits for its writeback, or for a write that has locked it.  Those can
+//! wait for a lease or a quorum up to the mount's timeout, and nothing interrupts the thread.  But
+//! the pages of other locked files must be gone before a rival can have their locks
+//! (ops/locks/lease.rs).  So further threads are started whenever all are blocked.
 
 use super::raw::{expire_entry, inval_entry, inval_inode, prune, store_last_byte};
 use crate::ops::Ops;
-use crate::state::invalidate::{EntryWork, NO_NAME};
+use crate::state::invalidate::{EntryWork, InodeInval, INODE_THREADS, NO_NAME};
 use crate::util::spawn;
 use common::fs::InodeNo;
 use common::{log_debug, log_warn};
@@ -24,9 +29,14 @@ use std::fs::File;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
-/// The threads for each queue of inodes.  Fewer files than this with slow I/O delay no other.
-const INODE_THREADS: usize = 4;
+/// The most threads that may block on inodes.  Each takes four of the 65530 memory mappings that
+/// Linux allows a process by default.
+const BLOCKED_THREADS_MAX: usize = 10_000;
+/// The pause after a thread could not be started.
+const START_RETRY: Duration = Duration::from_secs(1);
 
 /// Probes for optional notifications and starts the threads.  Each can block in the kernel.  Those
 /// that wait for the lock of an inode are separate, since its holder may wait for an invalidation.
@@ -35,26 +45,57 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
         Ok(()) => ops.can_prune.store(true, Ordering::Relaxed),
         Err(e) => log_debug!("kernel: no FUSE_NOTIFY_PRUNE ({e}): unused inodes stay in memory"),
     }
-    let start = |name, notify: fn(&Ops, &File)| {
+    let start = |name, notify: fn(&Arc<Ops>, &Arc<File>)| {
         let (ops, raw) = (ops.clone(), raw.clone());
         spawn(name, move || loop {
             notify(&ops, &raw);
         });
     };
     for _ in 0..INODE_THREADS {
-        start("inodes", notify_inode);
+        start("inodes", |ops, raw| notify_inodes(ops, raw, true));
         start("inodes", |ops, raw| {
             let pass = |ino| drop(inval_entry(raw, ino, NO_NAME));
             ops.resume_replies(ops.invalidations.pass_inode_lock(pass));
         });
     }
-    start("entries", notify_entry);
+    start("entries", |ops, raw| notify_entry(ops, raw));
+    start("stalls", relieve_stall);
 }
 
-/// Sends the next inode invalidation, and resumes the replies that waited for it.  ENOENT for a
+/// Waits until all threads for inodes are blocked, and then doubles their number.  A new thread
+/// ends when it finds no work.
+fn relieve_stall(ops: &Arc<Ops>, raw: &Arc<File>) {
+    let stall = ops.invalidations.await_stall();
+    let start = |number| {
+        if number >= BLOCKED_THREADS_MAX {
+            return Err(io::Error::other("too many are blocked"));
+        }
+        let ops = ops.clone();
+        let raw = raw.clone();
+        let builder = thread::Builder::new().name("inodes".into());
+        builder.spawn(move || notify_inodes(&ops, &raw, false))?;
+        Ok(())
+    };
+    let count = stall.queued.min(stall.blocked);
+    if let Err(e) = (stall.blocked..stall.blocked + count).try_for_each(start) {
+        log_warn!(
+            e,
+            "kernel: cannot start a thread: cached data may be outdated"
+        );
+        thread::sleep(START_RETRY);
+    }
+}
+
+/// Sends inode invalidations: forever if `may_wait` is set, or else until none is left.
+fn notify_inodes(ops: &Ops, raw: &File, may_wait: bool) {
+    while let Some((ino, inval)) = ops.invalidations.next_inode(may_wait) {
+        notify_inode(ops, raw, ino, inval);
+    }
+}
+
+/// Sends an inode invalidation, and resumes the replies that waited for it.  ENOENT for a
 /// known inode means that the kernel is still instantiating it, so the invalidation is retried.
-fn notify_inode(ops: &Ops, raw: &File) {
-    let (ino, inval) = ops.invalidations.next_inode();
+fn notify_inode(ops: &Ops, raw: &File, ino: InodeNo, inval: InodeInval) {
     let mut result = match inval.data {
         _ if ino == InodeNo::ROOT && !ops.invalidations.has_root_attrs() => Ok(()),
         Some(from) => (ops.invalidations.skip_page_reads(ino, from).into_iter())

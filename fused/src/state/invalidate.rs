@@ -32,6 +32,10 @@ use std::time::{Duration, Instant};
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// The longest that an invalidation waits for a READ of its pages.
 const SLOW_READ: Duration = Duration::from_millis(200);
+/// How long an inode invalidation waits for a thread before all threads count as blocked.
+const STALL: Duration = Duration::from_millis(10);
+/// The permanent threads for each queue of inodes.
+pub const INODE_THREADS: usize = 4;
 /// The largest batch of inodes to prune at once, so that name invalidations are not held up.
 const PRUNE_BATCH_MAX: usize = 1024;
 
@@ -61,10 +65,19 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
         debug_assert_eq!(self.map.len(), self.order.len());
     }
 
-    fn pop(&mut self) -> Option<(K, V)> {
+    /// The position of the first entry whose key no thread has.
+    fn first_free(&self) -> Option<usize> {
         let mut keys = self.order.iter();
-        let at = keys.position(|(key, _)| !self.active.contains_key(key))?;
-        let (key, number) = self.order.remove(at)?;
+        keys.position(|(key, _)| !self.active.contains_key(key))
+    }
+
+    /// The number of the entry that `pop` would return.
+    fn next_number(&self) -> Option<u64> {
+        Some(self.order.get(self.first_free()?)?.1)
+    }
+
+    fn pop(&mut self) -> Option<(K, V)> {
+        let (key, number) = self.order.remove(self.first_free()?)?;
         self.active.insert(key.clone(), number);
         self.map.remove_entry(&key)
     }
@@ -121,6 +134,12 @@ impl InodeQueue {
     }
 }
 
+/// The numbers of inode invalidations that are blocked in the kernel, and queued behind those.
+pub struct Stall {
+    pub blocked: usize,
+    pub queued: usize,
+}
+
 #[derive(Default)]
 struct EntryQueue {
     /// Names to invalidate, each with the inodes that it used to refer to.
@@ -153,6 +172,8 @@ pub const NO_NAME: &[u8] = b".";
 pub struct Invalidations {
     inodes: Mutex<InodeQueue>,
     inode_ready: Condvar,
+    /// Signals that all permanent threads may be sending inode invalidations.
+    inode_threads_busy: Condvar,
     entries: Mutex<EntryQueue>,
     entry_ready: Condvar,
     /// Replies that wait until the kernel's lock of an inode has been free.
@@ -291,18 +312,43 @@ impl Invalidations {
         passed.into_iter().filter(ready).collect()
     }
 
-    /// Blocks until an inode invalidation is queued.  Pauses first if there are only retries.
-    pub fn next_inode(&self) -> (InodeNo, InodeInval) {
+    /// Takes the next inode invalidation.  If there is none, it blocks only with `may_wait`.
+    /// Pauses first if there are only retries.
+    pub fn next_inode(&self, may_wait: bool) -> Option<(InodeNo, InodeInval)> {
         let mut inodes = lock(&self.inodes);
         loop {
             if inodes.retries > 0 && inodes.retries >= inodes.queue.len() {
                 inodes = wait_timeout(&self.inode_ready, inodes, RETRY_DELAY);
                 inodes.retries = 0;
             }
-            if let Some(next) = inodes.queue.pop() {
+            let next = inodes.queue.pop();
+            if next.is_some() && inodes.queue.active.len() == INODE_THREADS {
+                self.inode_threads_busy.notify_one();
+            }
+            if next.is_some() || !may_wait {
                 return next;
             }
             inodes = wait(&self.inode_ready, inodes);
+        }
+    }
+
+    /// Blocks until an inode invalidation finds all threads blocked.
+    pub fn await_stall(&self) -> Stall {
+        let mut inodes = lock(&self.inodes);
+        loop {
+            while inodes.queue.active.len() < INODE_THREADS {
+                inodes = wait(&self.inode_threads_busy, inodes);
+            }
+            let next = inodes.queue.next_number();
+            drop(inodes);
+            std::thread::sleep(STALL);
+            inodes = lock(&self.inodes);
+            if next.is_some() && next == inodes.queue.next_number() {
+                return Stall {
+                    blocked: inodes.queue.active.len(),
+                    queued: inodes.queue.len(),
+                };
+            }
         }
     }
 
@@ -377,14 +423,14 @@ mod tests {
         queue.push_inode(A, Some(100));
         assert!(queue.defer_for_inode(A, ReqId(1)));
         assert!(!queue.defer_for_inode(B, ReqId(2)));
-        assert_eq!(queue.next_inode(), (A, inval(Some(100))));
+        assert_eq!(queue.next_inode(true), Some((A, inval(Some(100)))));
         assert!(queue.is_queued(A), "still being sent");
         assert!(queue.inode_done(A, inval(Some(100)), true).is_empty());
-        assert_eq!(queue.next_inode(), (A, inval(Some(100))));
+        assert_eq!(queue.next_inode(true), Some((A, inval(Some(100)))));
         // Another invalidation arrives while the first is being sent.
         queue.push_inode(A, None);
         assert!(queue.inode_done(A, inval(Some(100)), false).is_empty());
-        assert_eq!(queue.next_inode(), (A, inval(None)));
+        assert_eq!(queue.next_inode(true), Some((A, inval(None))));
         assert_eq!(queue.inode_done(A, inval(None), false), [ReqId(1)]);
         assert!(!queue.is_queued(A));
     }

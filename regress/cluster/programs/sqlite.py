@@ -110,6 +110,28 @@ for _ in range(2):
     for client in idle:
         client.verify()
 
+# A commit that has reached only the log is seen by all mounts or by none, and then stays.
+here, there = create(A, "killed"), Client(B, "killed")
+for fault in [lambda: None] + [lambda: ctl("kill", "-f", 1)] * TAKES_OVER:
+    victim = Client(A, "killed")
+    victim.must("sql", "begin immediate")
+    victim.insert().must("commit_to_log")
+    victim.end()
+    fault()
+    there.verify()
+    here.verify().insert()
+    there.verify()
+
+# After complete commits, even if the log is emptied, a reader on the writer's mount delays no other.
+for statement, result in ("select 0", "0"), ("pragma wal_checkpoint(truncate)", "0"):
+    here.insert().must("sql", statement, want=result)
+    here.must("sql", "begin")
+    here.verify()
+    there.verify()
+    here.must("sql", "commit")
+here.close()
+there.close()
+
 # A reader with its index in memory still needs the frames that another mount has checkpointed.
 checkpointer = create(B, "memory")
 checkpointer.must("sql", "pragma wal_checkpoint(full)", want="0")

@@ -123,7 +123,10 @@ impl Ops {
             });
             return match failed {
                 Some(e) => reply(Err(e)),
-                None => self.fetch_attr(caller, (ino, !has_handle), None, |_, out| reply(out)),
+                None => self.fetch_attr(caller, (ino, !has_handle), None, |ops, out| match out {
+                    Ok(out) => ops.reply_when_mappable(out, reply),
+                    Err(e) => reply(Err(e)),
+                }),
             };
         }
         let (is_dir, needs_parent) = self.note_vnode(&mut state, ino, thread);

@@ -226,6 +226,10 @@ impl Ops {
             drop(state);
             return self.fail_write(&write, e, reply);
         }
+        if !write.mapped {
+            state.note_log_write(ino, offset);
+            state.note_index_write(ino, offset + len as u64);
+        }
         self.send_write(state, cred, (op, write), deadline, reply);
     }
 

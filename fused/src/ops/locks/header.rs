@@ -23,7 +23,8 @@
 //! ```text
 //! index, in native order:  0   4  version         log, big-endian:  8   4  page size
 //!                         12   1  1                                16   8  salt
-//!                         16   4  frames                           32      frames
+//!                         14   2  page size                        32      frames
+//!                         16   4  frames
 //!                         32   8  salt
 //!                         40   8  checksum        frame:            8   8  salt
 //!                         48  48  a copy                           24      a page
@@ -41,7 +42,7 @@ use std::hash::{BuildHasher, RandomState};
 
 const VERSION: u32 = 3007000;
 pub(super) const INDEX_HEADER: usize = 136;
-const LOG_HEADER: usize = 32;
+pub(super) const LOG_HEADER: usize = 32;
 const FRAME_HEADER: u64 = 24;
 
 fn word(bytes: &[u8], at: usize) -> Option<[u8; 4]> {
@@ -63,6 +64,16 @@ fn seal(fields: &[u8]) -> Vec<u8> {
 pub(super) fn restarted() -> Vec<u8> {
     let salt = RandomState::new().hash_one(()).to_ne_bytes();
     seal(&[&VERSION.to_ne_bytes()[..], &[0; 8], &[1], &[0; 19], &salt].concat())
+}
+
+/// The offset in the log after the last frame that `index` has.
+pub(super) fn indexed_end(index: &[u8]) -> Option<u64> {
+    let frames = u32::from_ne_bytes(word(index, 16)?);
+    let page = match u16::from_ne_bytes(*index.get(14..)?.first_chunk()?) {
+        1 => 1 << 16,
+        size => u64::from(size),
+    };
+    Some(LOG_HEADER as u64 + u64::from(frames) * (FRAME_HEADER + page))
 }
 
 /// The offset in the log after the last frame, if `index` says that all frames are checkpointed.

@@ -24,13 +24,18 @@
 //! | none | discarded, since the next guard resets the index |
 //! | shared | kept; beyond `KEPT_MAX`, it needs the exclusive guard |
 //! | exclusive | stored, and kept until that has succeeded: the kernel forgets a page that fails |
+//!
+//! The size of the file is shared, however.  SQLite maps as much as fstat(2) reports, even if Linux
+//! has discarded that reply (state/kernel_cache.rs).  So a larger size is first pushed to the kernel.
 
-use super::header::INDEX_HEADER;
-use crate::ops::{OnResume, Ops, State, Ticket};
+use super::header::{indexed_end, INDEX_HEADER, LOG_HEADER};
+use crate::ops::{AttrOut, OnResume, Ops, Reply, State, Ticket};
+use crate::state::invalidate::InodeInval;
 use crate::state::saved::{Fact, Saved};
 use crate::util::lock;
-use common::fs::InodeNo;
+use common::fs::{Attr, InodeNo};
 use common::lock::LockKind::{Exclusive, Shared};
+use nix::errno::Errno;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -110,9 +115,23 @@ impl State {
             return false;
         };
         let is_outdated = offset == 0 && self.locks.unwritten.unread_header(ino).is_some();
+        let turn = self.locks.turns.get_mut(&wal);
+        if let Some(turn) = turn.filter(|_| offset == 0 && !is_outdated) {
+            turn.indexed_end = indexed_end(pages).unwrap_or(0);
+        }
         is_outdated
             || !self.has_guard(wal, Shared)
             || self.locks.unwritten.keep(ino, offset, pages) && !self.has_guard(wal, Exclusive)
+    }
+
+    /// Records that a program writes up to `end`, if `ino` is an index.  The kernel then has that
+    /// size, so a push, which stores a byte in the private index, is not needed.
+    pub(in crate::ops) fn note_index_write(&mut self, ino: InodeNo, end: u64) {
+        let wal = self.sibling(ino, b"-shm", b"-wal");
+        let is_index = wal.is_some_and(|wal| self.uses_log(wal));
+        if let Some(cache) = self.inodes.kernel_cache(ino).filter(|_| is_index) {
+            cache.raise_min_size(end);
+        }
     }
 
     /// Forgets the kept pages of the index of `wal`, unless the mount still uses that log.
@@ -125,6 +144,29 @@ impl State {
 }
 
 impl Ops {
+    /// Replies to a GETATTR.  For an index, it waits until the kernel has at least the size in `out`.
+    pub(in crate::ops) fn reply_when_mappable(&self, out: AttrOut, reply: Reply<AttrOut>) {
+        let Attr { ino, size, .. } = out.attr;
+        let mut state = lock(&self.state);
+        if !state.is_guarded_index(ino) {
+            drop(state);
+            return reply(Ok(out));
+        }
+        let cache = state.inodes.kernel_cache(ino);
+        if let Some(cache) = cache.filter(|cache| cache.min_size < size) {
+            // A push stores a byte.  It goes beyond the end, since connections may use the last page.
+            // The next GETATTR or short read corrects the size.
+            let data = Some(size);
+            let eof = Some((size.saturating_add(1), 0));
+            cache.begin_notify(data);
+            cache.raise_min_size(size);
+            self.invalidations.push_inval(ino, InodeInval { data, eof });
+        }
+        drop(state);
+        let then = move |_: &Ops, pushed: Result<(), Errno>| reply(pushed.map(|()| out));
+        self.after_inode_notified(ino, Ticket::until(self.deadline()), then);
+    }
+
     /// Makes the kernel write back the pages of `index`, and drop them.
     pub(super) fn drop_index_pages(&self, index: InodeNo, then: impl OnResume) {
         self.invalidate_inode(index, Some(0));
@@ -141,6 +183,8 @@ impl Ops {
                     state.locks.unwritten.reset(index, &header);
                     if let Some(turn) = state.locks.turns.get_mut(&wal) {
                         turn.awaits_rebuild = header.is_empty();
+                        turn.indexed_end = LOG_HEADER as u64;
+                        turn.last_write = Some(0);
                     }
                     drop(state);
                     ops.invalidate_inode(index, Some(0));

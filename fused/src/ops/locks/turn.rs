@@ -26,6 +26,10 @@
 //! second is refused at once as a deadlock.  Its mount then yields, and next time waits for the
 //! exclusive guard at once, or a busy writer would always be first.
 //!
+//! A mount that yields to readers keeps its index, so that its own readers can go on.  Other mounts
+//! rebuild theirs from the log, where they would find the commit of a writer that was killed, or
+//! has failed, before it updated the index.  If the log may have one, the mount yields as to a writer.
+//!
 //! The table of owners, which a successor inherits, has a guard only while the index may be used.
 //! raftd may have granted more, so a recall is answered even without a guard.
 
@@ -62,6 +66,10 @@ pub(super) struct Turn {
     is_reset: bool,
     /// That has left an invalid header, and no connection has begun to rebuild the index.
     pub awaits_rebuild: bool,
+    /// The offset in the log after the frames that the index had at its last writeback or reset.
+    pub indexed_end: u64,
+    /// The offset of the last write to the log since the reset.  None if that is unknown.
+    pub last_write: Option<u64>,
     change: Option<Change>,
     /// The guard that each admitted lock request needs, until that has ended.
     admitted: Vec<LockKind>,
@@ -137,6 +145,22 @@ impl State {
         turn.awaits_rebuild &= request.kind == Shared || !request.range.overlaps(&RECOVER);
         turn.admitted.push(kind);
         Ok(())
+    }
+
+    /// Records that a program writes at `offset`, if `ino` is a log.
+    pub(in crate::ops) fn note_log_write(&mut self, ino: InodeNo, offset: u64) {
+        if let Some(turn) = self.locks.turns.get_mut(&ino) {
+            turn.last_write = Some(offset);
+        }
+    }
+
+    /// Whether the log may have frames that the index lacks.  Call it after a writeback of the index.
+    fn has_unindexed_frames(&mut self, wal: InodeNo) -> bool {
+        // A checkpoint may have truncated the log since the write.
+        let size = self.kernel_size(wal);
+        let turn = self.turn(wal);
+        let unindexed = turn.indexed_end..=size;
+        turn.last_write.is_none_or(|at| unindexed.contains(&at))
     }
 
     /// Whether a connection relies on no other mount getting a guard of the `wanted` kind.
@@ -429,6 +453,12 @@ impl Ops {
     fn release_guard(&self, mut state: Locked, wal: InodeNo, index: InodeNo, wanted: LockKind) {
         let has_failed = state.handles.usable(wal).is_empty();
         let is_downgrade = wanted == Shared && state.has_guard(wal, Shared) && !has_failed;
+        if is_downgrade && state.has_guard(wal, Exclusive) && state.has_unindexed_frames(wal) {
+            let turn = state.turn(wal);
+            turn.recall = turn.recall.map(|(_, until)| (Exclusive, until));
+            turn.change = None;
+            return self.review_turn(state, wal);
+        }
         // raftd sends the recalls for the old guard before its reply.
         let end = move |ops: &Ops| {
             let mut state = lock(&ops.state);

@@ -1,0 +1,181 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Files that are both locked and mapped.  Python maps them, because that is unsafe in Rust.
+
+#![forbid(unsafe_code)]
+
+use crate::raftd::Mode;
+use crate::{mount, start, Mount, Options};
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::Duration;
+
+/// Unlike the module mmap, `map_file` does not ask for the size of the file.
+const PRELUDE: &str = "
+import ctypes, fcntl, mmap, os, time
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+def map_file(fd, size):
+    access = mmap.PROT_READ | mmap.PROT_WRITE
+    at = libc.mmap(None, ctypes.c_size_t(size), access, mmap.MAP_SHARED, fd, ctypes.c_long(0))
+    return ctypes.c_void_p(at)
+def report(result):
+    print(result, flush=True)
+    input()
+";
+
+/// A Python script that runs in the root of a mount, and stops at each `report`.
+struct Script {
+    child: Child,
+    reports: BufReader<ChildStdout>,
+}
+
+impl Script {
+    fn start(m: &Mount, script: &str) -> Option<Script> {
+        let root = m.path("");
+        let program = format!("{PRELUDE}os.chdir({root:?})\n{script}");
+        let mut python = Command::new("python3");
+        python.args(["-c", &program]);
+        let Ok(mut child) = start(python.stdin(Stdio::piped()).stdout(Stdio::piped())) else {
+            println!("SKIPPED: no python3");
+            return None;
+        };
+        let reports = BufReader::new(child.stdout.take().unwrap());
+        Some(Script { child, reports })
+    }
+
+    fn resume(&mut self) {
+        writeln!(self.child.stdin.as_ref().unwrap()).unwrap();
+    }
+
+    #[track_caller]
+    fn expect(&mut self, report: &str) {
+        let mut line = String::new();
+        self.reports.read_line(&mut line).unwrap();
+        assert!(!line.is_empty(), "{}", self.child.wait().unwrap());
+        assert_eq!(line.trim_end(), report);
+    }
+
+    fn end(mut self) {
+        self.resume();
+        assert!(self.child.wait().unwrap().success());
+    }
+}
+
+/// Linux discards the reply to a GETATTR that an invalidation has overtaken, yet fstat(2) returns it.
+#[test]
+fn an_sqlite_index_can_be_mapped_up_to_its_reported_size() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    m.raftd.create("db-wal", b"");
+    m.raftd.create("db-shm", &[0; 3]);
+    let script = "
+log = os.open('db-wal', os.O_RDWR)
+index = os.open('db-shm', os.O_RDWR)
+fcntl.lockf(index, fcntl.LOCK_SH, 1, 128)
+for _ in range(2):
+    os.pread(index, 1, 0)
+    ctypes.string_at(map_file(index, 1), 1)
+    report('ready')
+    size = os.fstat(index).st_size
+    ctypes.memset(map_file(index, size), 1, size)
+    report(size)
+report('done')";
+    let Some(mut sqlite) = Script::start(&m, script) else {
+        return;
+    };
+    // SQLite takes no lock before it uses the second region.
+    for size in [32768, 65536] {
+        sqlite.expect("ready");
+        m.raftd.touch("db-shm");
+        m.raftd.await_invalidations();
+        m.raftd.set_mode(Mode::Silent);
+        let asked = m.raftd.asked("getattr");
+        sqlite.resume();
+        m.raftd.wait_asked("getattr", asked + 1);
+        m.raftd.write("db-shm", 0, &vec![0; size]);
+        m.raftd.await_invalidations();
+        m.raftd.respond_late();
+        sqlite.expect(&size.to_string());
+        sqlite.resume();
+    }
+    sqlite.expect("done");
+    sqlite.end();
+}
+
+/// Dropping a dirty page blocks until it is written back.  Half of these writebacks wait for a
+/// quorum, and the others for a lease.
+#[test]
+fn waiting_writebacks_keep_no_other_locked_file_cached() {
+    const FILES: usize = 200;
+    let timeout = Duration::from_secs(600);
+    let Some(m) = mount(Options {
+        timeout,
+        ..Options::default()
+    }) else {
+        return;
+    };
+    for n in 0..FILES {
+        m.raftd.create(&format!("clean{n}"), b"old");
+        m.raftd.create(&format!("dirty{n}"), b"old");
+    }
+    let script = "
+def hold(name):
+    fd = os.open(name, os.O_RDWR)
+    fcntl.flock(fd, fcntl.LOCK_EX)
+    os.pread(fd, 3, 0)
+    return fd, map_file(fd, 3)
+def count_cached():
+    flags = ctypes.create_string_buffer(1)
+    return sum(libc.mincore(page, 3, flags) or flags.raw[0] & 1 for _, page in clean)
+names = os.listdir()
+clean = [hold(name) for name in names if name.startswith('clean')]
+dirty = [hold(name) for name in names if name.startswith('dirty')]
+report('locked')
+for _, page in dirty:
+    ctypes.memmove(page, b'new', 3)
+for fd, _ in dirty[::2]:
+    os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+report(count_cached())
+limit = time.monotonic() + 20
+while count_cached() and time.monotonic() < limit:
+    time.sleep(0.01)
+report(count_cached())
+for fd, _ in dirty:
+    os.fsync(fd)
+report('synced')";
+    let Some(mut holder) = Script::start(&m, script) else {
+        return;
+    };
+    holder.expect("locked");
+    m.raftd.set_mode(Mode::Hold);
+    holder.resume();
+    holder.expect(&FILES.to_string());
+    m.raftd.wait_held(FILES / 2);
+    m.raftd.grant_lock_lease(Duration::ZERO);
+    holder.resume();
+    holder.expect("0");
+
+    // No rival has taken a lock, so no data is lost.
+    m.raftd.apply_held();
+    m.raftd.grant_lock_lease(timeout);
+    holder.resume();
+    holder.expect("synced");
+    for n in 0..FILES {
+        assert_eq!(m.raftd.contents(&format!("dirty{n}")), b"new");
+    }
+    holder.end();
+}
