@@ -19,14 +19,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from machines import Machine, check, wait_until
-from servers import (
-    AS_WWW,
-    PREVIOUS_RUNS,
-    SERVICES,
-    add_drop_in,
-    settle,
-    wait_for_progress,
-)
+from servers import AS_WWW, SERVICES, settle, wait_for_progress
 
 # Longer than the lock lease and the time after which calls fail without a quorum.
 SHORT = 15
@@ -62,11 +55,9 @@ def upgrade(machines: list[Machine]) -> None:
         for machine in machines:
             machine.run("dpkg -i /given/current.deb")
             machine.wait_for("cmp /proc/$(pgrep -ox raftd)/exe /usr/libexec/dfsd/raftd")
-            add_drop_in(machine)
             settle(machines)
         for machine in machines:
             machine.wait_for("dfsctl status >/run/status; ! head -n 1 /run/status | grep version")
-        PREVIOUS_RUNS.unlink()
 
 
 def reboot(machines: list[Machine]) -> None:

@@ -217,6 +217,24 @@ class Machine:
         finally:
             self.run("systemctl kill --signal=CONT dfsd")
 
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Stops all processes, as the pause of a virtual machine does.  The clock runs on."""
+        files = [cgroup / "cgroup.freeze" for cgroup in self.cgroups]
+        switches = [file for file in files if file.exists()]
+        check(switches, "cannot freeze a machine without cgroup2")
+        try:
+            switches[0].write_text("1")
+            yield
+        finally:
+            switches[0].write_text("0")
+
+    @contextmanager
+    def killed(self) -> Iterator[None]:
+        self.kill()
+        yield
+        self.boot()
+
     def journal(self, *options: str) -> str:
         """Returns the journal of all boots, even if the machine is off."""
         command = ["journalctl", "-q", "--directory", f"{self.root}/var/log/journal", *options]

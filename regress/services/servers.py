@@ -24,8 +24,6 @@ from machines import WORK, Machine, check, on_all, wait_until
 from manual import example, line
 
 GIVEN = WORK / "given"
-# Release 0.2.0 deadlocks if several mounts write one database, so then each node has its own.
-PREVIOUS_RUNS = GIVEN / "previous-runs"
 DAEMONS = "nginx php8.2-fpm postfix@- dovecot"
 SERVICES = f"{DAEMONS} writer"
 STREAMS = ("page", "php", "smtp", "imap", "writer")
@@ -35,8 +33,7 @@ AS_WWW = "setpriv --reuid=www-data --regid=www-data --clear-groups"
 LIVE = "/dfs/ssl/live/example.org"
 
 PHP = """<?php
-$name = file_exists("/given/previous-runs") ? "php-" . gethostname() : "shared";
-$db = new PDO("sqlite:/dfs/db/$name.db");
+$db = new PDO("sqlite:/dfs/db/shared.db");
 $db->prepare("INSERT INTO rows VALUES (?)")->execute([$_GET["key"]]);
 echo $_GET["key"];
 """
@@ -86,7 +83,8 @@ ExecStop=cp /proc/sys/kernel/random/boot_id /srv/stopped.%H
 def prepare_given() -> None:
     """Fills the directory that all machines see as /given, except for the packages."""
     GIVEN.mkdir(parents=True)
-    shutil.copy(Path(__file__).with_name("load.py"), GIVEN)
+    for program in "load.py", "rows.py":
+        shutil.copy(Path(__file__).with_name(program), GIVEN)
     quietly(
         *("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=test"),
         *("-keyout", GIVEN / "ca.key", "-out", GIVEN / "ca.pem"),
@@ -107,8 +105,6 @@ def install_dfsd(machine: Machine, package: str) -> None:
     # The programs may have been built for /usr/local.
     machine.run("rm -df /usr/local/libexec && ln -s /usr/libexec /usr/local/libexec")
     machine.run(f"dpkg -i /given/{package} && install -d -m 700 -o _dfsd -g _dfsd /var/db/dfsd")
-    if package == "previous.deb":
-        machine.run("mkdir -p /dfs")
     machine.run("systemctl enable --now dfsd")
 
 
@@ -143,6 +139,7 @@ def prepare_machine(machine: Machine) -> None:
     for uid, user in enumerate(MAILBOXES, 2000):
         machine.configure(f"useradd -mu {uid} {user} && echo {user}:secret | chpasswd -c SHA256")
     machine.configure(f"systemctl disable haproxy postfix {DAEMONS}")
+    machine.configure("systemctl disable postgresql mariadb mariadb.socket redis-server")
     for name, text in UNITS.items():
         install = "[Install]\nWantedBy=multi-user.target\n"
         machine.write(f"/etc/systemd/system/{name}.service", text + install)
@@ -158,7 +155,7 @@ def create_files(machine: Machine) -> None:
     for user in MAILBOXES:
         machine.run(example("/dfs/mail/anna").replace("anna", user))
     machine.run("install -d -o www-data -g www-data /dfs/db")
-    for name in "shared", *USERS, *(f"php-{node}" for node in USERS):
+    for name in "shared", *USERS:
         schema = "PRAGMA journal_mode=WAL; CREATE TABLE rows (key TEXT PRIMARY KEY)"
         machine.run(f"{AS_WWW} sqlite3 /dfs/db/{name}.db '{schema}'")
 
@@ -207,9 +204,9 @@ def read_rows(machine: Machine, database: str) -> set[str]:
     return set(rows)
 
 
-def check_rows(machine: Machine, stream: str, *databases: str) -> int:
+def check_rows(machine: Machine, stream: str, database: str) -> int:
     keys = acknowledged(machine, stream)
-    lost = set(keys).difference(*(read_rows(machine, database) for database in databases))
+    lost = set(keys) - read_rows(machine, database)
     check(not lost, f"{machine}: {stream}: {len(lost)} of {len(keys)} committed rows are lost")
     return len(keys)
 
@@ -236,7 +233,7 @@ def check_promises(machines: list[Machine]) -> str:
     """Checks all that was acknowledged so far, and returns the totals."""
     rows = 0
     for machine in machines:
-        rows += check_rows(machine, "php", "shared", f"php-{machine}")
+        rows += check_rows(machine, "php", "shared")
         rows += check_rows(machine, "writer", machine.name)
     return f"{rows} rows, {check_mail(machines)} mails"
 
