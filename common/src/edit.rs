@@ -53,7 +53,7 @@ pub enum Part<'a> {
     Backing,
 }
 
-/// The file on which a lost lock forbids an edit.
+/// The file on which a lost lock forbids an edit even if the session as a whole is not fenced.
 #[derive(Debug)]
 pub enum Fence<'a> {
     File(InodeNo),

@@ -16,6 +16,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The owner of a mount's lock on `LockRange::EXEC`.  Handles begin at 1, and the kernel's owner
+/// IDs are random.
+pub const EXEC_OWNER: u64 = 0;
+
 /// A byte range.  Both ends are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockRange {
@@ -108,8 +112,7 @@ pub struct LockInfo {
     pub pid: u32,
 }
 
-/// The name of the SQLite database whose write-ahead log or index would be called `name`.  SQLite
-/// removes those under a lock on the database, so a mount that has lost that lock must not.
+/// The name of the SQLite database whose write-ahead log or index would be called `name`.
 pub fn database_of(name: &[u8]) -> Option<&[u8]> {
     name.strip_suffix(b"-wal").or(name.strip_suffix(b"-shm"))
 }

@@ -69,6 +69,8 @@ pub const CHECKSUMS_AT_OPEN: u64 = 256;
 /// The socket buffer sizes of the two channels, in bytes.
 pub const CONTROL_BUF: usize = 1 << 20;
 pub const BULK_BUF: usize = 4 << 20;
+/// The most fenced holders that a mount reports.
+pub const FENCED_MAX: usize = 8;
 /// fused reports up to this many reads of backing files, once they have taken this long.
 pub const DISK_READS_MAX: usize = 64;
 pub const DISK_READ_INTERVAL: Duration = Duration::from_millis(100);
@@ -86,7 +88,7 @@ pub enum FusedToRaftd {
     Req { id: ReqId, cred: Cred, op: FsOp },
     /// Never sent; it keeps the positions of later variants.
     RevokeAck { ino: InodeNo },
-    /// Answers LockLost: no write made under the lost locks is still in flight.
+    /// Never sent; it keeps the positions of later variants.
     LockLostAck { ino: InodeNo, owner: u64 },
     /// Answers AwaitInvalidations: the kernel has processed all invalidations sent before it.
     Invalidated { number: u64 },
@@ -128,6 +130,18 @@ pub enum FusedToRaftd {
     Load { number: u64, report: Report },
     /// Answers Recall, in any order.
     Recalled { number: u64 },
+    /// Answers Drain, in any order.
+    Drained { number: u64 },
+    /// Up to FENCED_MAX holders whose changes are refused.  Precedes each Latencies.
+    Fenced(Vec<FencedHolder>),
+}
+
+/// A process that has lost its lock on `ino`, and whose descriptor is still open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FencedHolder {
+    /// 0 if the process is not known, or has exited.
+    pub pid: u32,
+    pub ino: InodeNo,
 }
 
 /// A sign that OpenBSD's kernel has a directory of the mount locked for good.
@@ -510,7 +524,7 @@ pub enum RaftdToFused {
     Quorum(bool),
     /// Whether space is low in some quota tree.  If so, a write must wait for raftd's answer.
     LowSpace(bool),
-    /// The owner's locks on the inode have expired.  fused answers with LockLostAck.
+    /// The owner's locks on the inode have expired.  A Drain with `mappings` follows.
     LockLost { ino: InodeNo, owner: u64 },
     /// An acknowledged change to this open file is lost: its writers must get EIO.
     Lost { ino: InodeNo },
@@ -553,6 +567,11 @@ pub enum RaftdToFused {
     },
     /// Another mount waits for a lock of this kind on `LockRange::WAL_GUARD`.
     RecallGuard { ino: InodeNo, wanted: LockKind },
+    /// Asks for Drained once every change that fused has accepted so far has its final result.
+    /// With `mappings`, that includes the dirty pages in the kernel.
+    Drain { number: u64, mappings: bool },
+    /// The process that has requested a claimed lock.  A fused of 0.3.0 does not save it.
+    LockHolder { ino: InodeNo, owner: u64, pid: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -624,6 +643,8 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Traffic(..) => "IMSG_TRAFFIC",
     FusedToRaftd::Load { .. } => "IMSG_LOAD",
     FusedToRaftd::Recalled { .. } => "IMSG_FS_RECALLED",
+    FusedToRaftd::Drained { .. } => "IMSG_FS_DRAINED",
+    FusedToRaftd::Fenced(..) => "IMSG_FENCED",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
@@ -656,6 +677,8 @@ message!(RaftdToFused, 6, {
     RaftdToFused::CacheLease { .. } => "IMSG_FS_CACHE_LEASE",
     RaftdToFused::Recall { .. } => "IMSG_FS_RECALL",
     RaftdToFused::RecallGuard { .. } => "IMSG_FS_RECALL_GUARD",
+    RaftdToFused::Drain { .. } => "IMSG_FS_DRAIN",
+    RaftdToFused::LockHolder { .. } => "IMSG_FS_LOCK_HOLDER",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -75,6 +75,8 @@
 //! 11. What the kernel holds is in the saved state before it gets the reply (`state::saved`).
 //! 12. On OpenBSD, LOOKUP needs a read barrier or a lease (`ops::names::resolve`).  The first GETATTR of a
 //!     vnode never fails, and that of a directory succeeds only if ".." is safe (`ops::attrs::getattr`).
+//! 13. A mutation is tracked before it is checked for fencing, so a drain that follows the loss of a
+//!     lock waits for every call that has passed the check (`ops::locks::fence`, `ops::drain`).
 //!
 //! # Glossary
 //!
@@ -222,7 +224,8 @@ fn main() {
     // stdio: the device, the sockets, threads, the log.  recvfd: new sockets from the parent, and
     // backing files from raftd.  raftd has already logged whether a sandbox is available.
     let proc_fd = processes.as_ref().map(AsFd::as_fd);
-    let promises = [&["stdio", "recvfd"], sys::groups::PROMISES].concat();
+    let own = ["stdio", "recvfd"];
+    let promises = [&own, sys::groups::PROMISES, sys::holder::PROMISES].concat();
     if let Err(e) = pledge_child(&promises.join(" "), proc_fd) {
         fatal!(e, "pledge");
     }

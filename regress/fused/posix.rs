@@ -369,7 +369,7 @@ fn locks_of_one_mount() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_lost_lock_fails_its_handle() {
+fn a_lost_lock_fails_its_handle_and_fences_its_process() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -381,8 +381,7 @@ fn a_lost_lock_fails_its_handle() {
     let lock = Flock::lock(open().unwrap(), FlockArg::LockExclusive).unwrap();
     lock.write_all_at(b"y", 0).unwrap();
     m.raftd.lose_locks();
-    // The acknowledgement means that fused knows of the loss and has no earlier write in flight.
-    m.raftd.wait_lock_acks(1);
+    m.raftd.drain();
     let errno = |e: std::io::Error| e.raw_os_error();
     let (mut buf, eio) = ([0], Some(Errno::EIO as i32));
     assert_eq!(errno(lock.read_at(&mut buf, 0).unwrap_err()), eio);
@@ -390,8 +389,9 @@ fn a_lost_lock_fails_its_handle() {
     assert_eq!(errno(lock.sync_all().unwrap_err()), eio);
     beside.read_at(&mut buf, 0).unwrap();
     assert_eq!(buf, *b"y");
-    beside.write_all_at(b"w", 0).unwrap();
+    assert_eq!(errno(beside.write_at(b"w", 0).unwrap_err()), eio);
     drop(lock);
+    beside.write_all_at(b"w", 0).unwrap();
     assert_eq!(m.raftd.asked("unlock"), 0, "it had none any more");
     Flock::lock(beside, FlockArg::LockExclusiveNonblock).unwrap();
 }

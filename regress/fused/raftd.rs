@@ -117,7 +117,7 @@ struct State {
     /// fused's answers to GetLatencies.
     hangs: Vec<Option<Hang>>,
     passes_descriptors: bool,
-    lock_acks: u64,
+    drained: u64,
     /// The owner of each inode's lock.  The mock has only whole-file locks.
     locks: HashMap<InodeNo, u64>,
     dir: PathBuf,
@@ -231,7 +231,7 @@ impl MockRaftd {
             has_quorum: true,
             hangs: Vec::new(),
             passes_descriptors: true,
-            lock_acks: 0,
+            drained: 0,
             locks: HashMap::new(),
             dir,
         };
@@ -295,7 +295,9 @@ impl MockRaftd {
             match imsg.msg {
                 FusedToRaftd::Req { id, cred, op } => self.request(id, cred, op, data),
                 FusedToRaftd::RevokeAck { .. } => panic!("nothing was revoked"),
-                FusedToRaftd::LockLostAck { .. } => self.state().lock_acks += 1,
+                FusedToRaftd::LockLostAck { .. } => panic!("Drained has replaced it"),
+                FusedToRaftd::Drained { number } => self.state().drained = number,
+                FusedToRaftd::Fenced(_) => {}
                 FusedToRaftd::Invalidated { number } => self.state().invalidated = number,
                 // Lock requests never block in the mock.
                 FusedToRaftd::CancelLock { .. } => {}
@@ -628,9 +630,13 @@ impl MockRaftd {
         }
     }
 
-    pub fn wait_lock_acks(&self, count: u64) {
+    /// Returns once fused knows of the losses, and has no earlier change on its way.
+    pub fn drain(&self) {
+        let number = self.state().drained + 1;
+        let mappings = true;
+        self.send(&RaftdToFused::Drain { number, mappings }, None, &[]);
         let mut state = self.state();
-        while state.lock_acks < count {
+        while state.drained < number {
             state = self.changed.wait(state).unwrap();
         }
     }

@@ -548,6 +548,82 @@ fn a_lapsed_session_loses_only_what_is_wanted() {
     t.check();
 }
 
+/// A file system of cluster version 19, in which B and a command of its session hold locks on the
+/// first two files, and that session has lapsed.
+fn lapsed() -> Tree {
+    let mut t = Tree::new();
+    t.free(Op::SetClusterVersion(19)).0.unwrap();
+    t.locks(B, 0, LockRange::WHOLE, Exclusive);
+    t.locks((1, lock::LOCAL_IDS, 1), 1, LockRange::WHOLE, Exclusive);
+    t.locks(B, 2, LockRange::EXEC, Shared);
+    let session = t.sessions[1].0;
+    t.free(Op::LapseLease { session }).0.unwrap();
+    t
+}
+
+/// Whether the session can create a file.
+fn can_create(t: &mut Tree, session: usize) -> bool {
+    let op = Op::Mkdir {
+        parent: InodeNo::ROOT,
+        name: t.index.to_string().into(),
+        mode: S_IFDIR | 0o755,
+        umask: 0,
+        cred: Cred::default(),
+    };
+    match t.by(session, op).0 {
+        Ok(_) => true,
+        Err(FsError::Io) => false,
+        Err(e) => panic!("{e:?}"),
+    }
+}
+
+#[test]
+fn a_rival_fences_all_files_until_the_loss_is_confirmed() {
+    // A lock that is taken, that of a command, which has ended before, and one that ends by eviction.
+    for (file, is_evicted) in [(0, false), (1, false), (0, true)] {
+        let mut t = lapsed();
+        let session = t.sessions[1].0;
+        if is_evicted {
+            t.free(Op::EvictSession { session }).0.unwrap();
+        }
+        assert!(can_create(&mut t, 1), "no rival yet");
+        assert!(t.lock(A, file, LockRange::WHOLE, Shared, false).0.is_ok());
+        t.by(1, Op::RenewLease).0.unwrap();
+        assert!(!can_create(&mut t, 1) && can_create(&mut t, 0));
+        let ino = t.files[file];
+        t.by(1, Op::ResetFileLocks { ino }).0.unwrap();
+        assert!(can_create(&mut t, 1));
+        t.check();
+    }
+}
+
+#[test]
+fn a_waiting_rival_fences_at_the_lapse() {
+    let mut t = Tree::new();
+    t.free(Op::SetClusterVersion(19)).0.unwrap();
+    t.locks(B, 0, LockRange::WHOLE, Exclusive);
+    t.waits(A, 0, LockRange::WHOLE, Exclusive);
+    let session = t.sessions[1].0;
+    t.free(Op::LapseLease { session }).0.unwrap();
+    assert!(!can_create(&mut t, 1));
+}
+
+#[test]
+fn the_lock_of_a_running_program_fences_nothing() {
+    let mut t = lapsed();
+    let ino = t.files[2];
+    let request = LockRequest {
+        owner: 0,
+        pid: 0,
+        range: LockRange::EXEC,
+        kind: Exclusive,
+    };
+    t.by(0, Op::ContestLocks { ino, request }).0.unwrap();
+    assert_eq!(t.held(B, 2), []);
+    assert!(t.lock(A, 2, LockRange::WHOLE, Exclusive, false).0.is_ok());
+    assert!(can_create(&mut t, 1));
+}
+
 #[test]
 fn the_files_of_a_database_are_lost_together() {
     let (index, database) = (range(128, 128), range((1 << 30) + 2, (1 << 30) + 511));

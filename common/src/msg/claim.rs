@@ -41,7 +41,7 @@ pub enum Claim {
     },
     /// Repeats `RaftdToFused::SnapshotSlot`.
     SnapshotSlot { slot: u16, id: u64 },
-    /// fused has yet to answer this LockLost, so writes made under the lock may follow.
+    /// No Drain has completed since this LockLost, so changes made under the lock may follow.
     LostLock { ino: InodeNo, owner: u64 },
     /// The owner's Unlock was sent behind writes that are still unanswered, and need the lock.
     Unlocking { ino: InodeNo, owner: u64 },

@@ -38,6 +38,7 @@ pub mod fault;
 pub mod file;
 pub mod fskind;
 pub mod groups;
+pub mod holder;
 pub mod host;
 #[cfg(target_os = "linux")]
 mod landlock;

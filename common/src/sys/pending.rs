@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Reads from /proc what a FUSE request does not say about the calling thread: its pending signals,
-//! its process, its IDs and its supplementary groups.  Linux only.
+//! its process, its start time, its IDs and its supplementary groups.  Linux only.
 
 use crate::fs::Cred;
 use crate::load::Process;
@@ -97,6 +97,15 @@ impl Processes {
         Some(Process::new(pid, field(&status, "Name")?.as_bytes()))
     }
 
+    /// Returns when the process started, in clock ticks since the boot; None if /proc hides it.
+    pub fn start_time(&self, pid: u32) -> Option<u64> {
+        /// Its position in proc_pid_stat(5), counted from the field after the name.
+        const FIELD: usize = 19;
+        let stat = self.read(&format!("{pid}/stat"))?;
+        let (_, fields) = stat.rsplit_once(')')?;
+        fields.split_whitespace().nth(FIELD)?.parse().ok()
+    }
+
     /// Whether every thread of the machine is visible: no PID namespace or mount option hides one.
     pub fn shows_all(&self) -> bool {
         const KTHREADD: u32 = 2;
@@ -105,11 +114,14 @@ impl Processes {
     }
 
     fn status(&self, thread: u32) -> Option<String> {
+        self.read(&format!("{thread}/status"))
+    }
+
+    fn read(&self, path: &str) -> Option<String> {
         use nix::fcntl::{openat, OFlag};
         use nix::sys::stat::Mode;
         use std::io::Read;
-        let path = format!("{thread}/status");
-        let file = openat(&self.0, path.as_str(), OFlag::O_CLOEXEC, Mode::empty()).ok()?;
+        let file = openat(&self.0, path, OFlag::O_CLOEXEC, Mode::empty()).ok()?;
         // Each SETATTR reads this.  With the buffer, and `take` to skip a query of the size, it
         // takes two system calls instead of ten.
         let mut text = Vec::with_capacity(4096);
@@ -149,6 +161,10 @@ impl Processes {
     }
 
     pub fn process(&self, _: u32) -> Option<Process> {
+        match *self {}
+    }
+
+    pub fn start_time(&self, _: u32) -> Option<u64> {
         match *self {}
     }
 

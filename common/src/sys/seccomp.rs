@@ -265,6 +265,13 @@ impl Promised {
             "opath" => {
                 return self.add_if(libc::SYS_openat, &[bits(2, libc::O_PATH, libc::O_PATH)]);
             }
+            // Not in pledge(2).  Signal 0 only tells whether a thread exists, and a pidfd is of no
+            // use without the calls that take one.
+            "holders" => {
+                self.add_if(libc::SYS_tgkill, &[is(2, 0)])?;
+                self.add_if(libc::SYS_tkill, &[is(1, 0)])?;
+                &[libc::SYS_pidfd_open]
+            }
             "wpath" => {
                 self.add_ioctls(&[libc::FS_IOC_GETFLAGS, libc::FS_IOC_SETFLAGS])?;
                 WPATH
@@ -417,6 +424,15 @@ mod tests {
         assert_eq!(end(&files, libc::SYS_openat), Ok(libc::EFAULT));
         assert_ne!(end(&files, libc::SYS_connect), Ok(libc::ENOSYS));
         assert!(filters("stdio exec", None).is_err());
+    }
+
+    #[test]
+    fn holders_allows_only_signal_0() {
+        let filters = filters("stdio holders", None).unwrap();
+        assert_eq!(end(&filters, libc::SYS_tgkill), Ok(libc::EINVAL));
+        let terminates = end_with(&filters, libc::SYS_tgkill, libc::SIGTERM);
+        assert_eq!(terminates, Ok(libc::ENOSYS));
+        assert_eq!(end(&filters, libc::SYS_pidfd_send_signal), Ok(libc::ENOSYS));
     }
 
     #[test]

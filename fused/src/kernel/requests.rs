@@ -142,7 +142,9 @@ impl Filesystem for Device {
             attr_reply(tag, reply),
         );
         let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
-        self.ops.setattr(caller, inode(ino), fh, set, reply);
+        if let Some(reply) = self.unless_fenced(req, reply) {
+            self.ops.setattr(caller, inode(ino), fh, set, reply);
+        }
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
@@ -251,12 +253,12 @@ impl Filesystem for Device {
         let reply = callback(tag, reply, ReplyOpen::error, |reply, opened: OpenOut| {
             reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
         });
-        let uid = self.cred(req).uid;
+        let caller = self.caller(req);
         let reply = self.opening(req, ino, reply, move |ops, opened, id| {
-            ops.publish_handle(opened.fh, id, uid);
+            ops.publish_handle(opened.fh, id, caller, flags.0);
         });
         let reply = self.ops.interruptible(call(req), reply);
-        self.ops.open(self.caller(req), inode(ino), flags.0, reply);
+        self.ops.open(caller, inode(ino), flags.0, reply);
     }
 
     /// A short buffered read makes the kernel lower its file size, so that is recorded too.
@@ -316,6 +318,7 @@ impl Filesystem for Device {
             at,
             data,
             flags: flags.0,
+            pid,
             mapped,
             kill_priv: self.ops.kill_priv(Caller { cred, pid }, at.ino, kills),
             is_ambiguous: false,
@@ -450,7 +453,9 @@ impl Filesystem for Device {
         let (caller, reply) = (self.verified_caller(req), empty_reply(tag, reply));
         let at = file_pos(ino, fh, offset);
         let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
-        self.ops.fallocate(caller, at, length, mode, reply);
+        if let Some(reply) = self.unless_fenced(req, reply) {
+            self.ops.fallocate(caller, at, length, mode, reply);
+        }
     }
 
     fn lseek(
@@ -622,11 +627,12 @@ impl Filesystem for Device {
         reply: ReplyCreate,
     ) {
         let tag = self.tag(req, parent, Class::Create);
-        let (reply, uid) = (create_reply(tag, reply), owner.uid);
+        let caller = self.creator(req, owner);
+        let reply = create_reply(tag, reply);
         let reply = self.opening(req, parent, reply, move |ops, (_, opened), id| {
-            ops.publish_handle(opened.fh, id, uid);
+            ops.publish_handle(opened.fh, id, caller, flags);
         });
-        let (caller, at) = (self.creator(req, owner), dentry(parent, name));
+        let at = dentry(parent, name);
         let kind = match flags & libc::O_EXCL {
             0 => CallKind::Create,
             _ if is_resent(req) => return reply(Err(nix::errno::Errno::EIO)),
@@ -635,6 +641,9 @@ impl Filesystem for Device {
         let reply = self
             .ops
             .interruptible_as(call(req), kind, Changed::name(at), reply);
+        let Some(reply) = self.unless_fenced(req, reply) else {
+            return;
+        };
         let reply = move |_: &Ops, result| reply(result);
         let mode = (S_IFREG | mode & 0o7777, umask);
         self.ops.create(caller, at, mode, flags, reply);
@@ -653,13 +662,15 @@ impl Filesystem for Device {
     ) {
         let tag = self.tag(req, parent, Class::Create);
         let caller = self.creator(req, owner);
-        let (reply, uid) = (create_reply(tag, reply), owner.uid);
+        let reply = create_reply(tag, reply);
         let reply = self.opening(req, parent, reply, move |ops, (_, opened), id| {
-            ops.publish_handle(opened.fh, id, uid);
+            ops.publish_handle(opened.fh, id, caller, flags);
         });
         let reply = self.ops.interruptible(call(req), reply);
         let (parent, mode) = (inode(parent), (mode, umask));
-        self.ops.tmpfile(caller, parent, mode, flags, reply);
+        if let Some(reply) = self.unless_fenced(req, reply) {
+            self.ops.tmpfile(caller, parent, mode, flags, reply);
+        }
     }
 
     fn ioctl(

@@ -109,11 +109,15 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::AwaitUnlocks { ino, number } => ops.await_unlocks(ino, number),
         RaftdToFused::RecallGuard { ino, wanted } => ops.recall_guard(ino, wanted),
         RaftdToFused::LockLost { ino, owner } => ops.on_lock_lost(ino, owner),
+        RaftdToFused::LockHolder { ino, owner, pid } => ops.on_lock_holder(ino, owner, pid),
+        RaftdToFused::Drain { number, mappings } => ops.on_drain(number, mappings),
         // raftd has lost an acknowledged change.
         RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),
         RaftdToFused::MeasureLoad { number, query } => ops.measure_load(number, query),
         RaftdToFused::GetLatencies => {
             ops.control.send(&FusedToRaftd::Hang(ops.hang()));
+            ops.control
+                .send(&FusedToRaftd::Fenced(ops.fenced_holders()));
             ops.control.send(&FusedToRaftd::Traffic(latency::traffic()));
             ops.control.send(&FusedToRaftd::Latencies(latency::all()));
         }
@@ -166,21 +170,18 @@ impl Ops {
         (fd, data): (Option<OwnedFd>, &[u8]),
     ) {
         let mut state = lock(&self.state);
+        let ready = state.inflight.responded(id);
         let Some(request) = state.inflight.remove(id) else {
             let op = state.inflight.take_late(id);
             // A failed operation has changed nothing and has no index.
             if let Some(op) = op.as_ref().filter(|_| result.is_ok()) {
                 state.local_mutation(op, dirs, index);
             }
-            // Unlocks wait for the last of the inode's timed-out mutations.
-            let ino = op.as_ref().and_then(|op| op.edit().written_file());
-            let ino = ino.filter(|ino| !state.inflight.has_late(*ino));
-            let ready = ino.and_then(|ino| state.locks.take_late_waiters(ino));
             drop(state);
             if let Some(op) = op {
                 self.on_late_response(op, result);
             }
-            ready.into_iter().flatten().for_each(|wake| wake(self));
+            ready.into_iter().for_each(|wake| wake(self));
             return;
         };
         drop(state);
@@ -195,6 +196,7 @@ impl Ops {
             data,
         };
         self.complete(request.completion, response);
+        ready.into_iter().for_each(|wake| wake(self));
     }
 
     /// Runs the completion of a request.  A `Deferred` reply gets here only by timing out.

@@ -14,7 +14,7 @@
 
 //! The table of requests that await a response from raftd, and of deferred replies.
 
-use super::Completion;
+use super::{Completion, Wake};
 use crate::state::saved;
 use common::fs::{InodeNo, ReqId};
 use common::msg::FsOp;
@@ -35,6 +35,8 @@ pub struct Inflight {
     deadlines: BTreeSet<(Instant, ReqId)>,
     /// Requests that have timed out, and to which raftd has not responded yet.
     late: HashMap<ReqId, FsOp>,
+    /// Callbacks, each with the requests whose responses it still awaits.
+    waiters: Vec<(BTreeSet<ReqId>, Wake)>,
     /// When the timer thread will wake up.  None: only when it is signalled.
     pub timer_deadline: Option<Instant>,
 }
@@ -95,6 +97,38 @@ impl Inflight {
     pub fn has_late(&self, ino: InodeNo) -> bool {
         let mut edits = self.late.values().map(FsOp::edit);
         edits.any(|edit| edit.written_file() == Some(ino))
+    }
+
+    /// Whether any mutation has timed out and may still be applied.
+    pub fn has_any_late(&self) -> bool {
+        self.late.values().any(FsOp::is_mutation)
+    }
+
+    pub fn late_mutations(&self) -> BTreeSet<ReqId> {
+        let mutations = self.late.iter().filter(|(_, op)| op.is_mutation());
+        mutations.map(|(id, _)| *id).collect()
+    }
+
+    /// All mutations to which raftd has not responded, including the late ones.
+    pub fn mutations(&self) -> BTreeSet<ReqId> {
+        let mut all = self.late_mutations();
+        for (id, request) in self.iter() {
+            if request.op.as_ref().is_some_and(FsOp::is_mutation) {
+                all.insert(id);
+            }
+        }
+        all
+    }
+
+    pub fn add_waiter(&mut self, requests: BTreeSet<ReqId>, then: Wake) {
+        self.waiters.push((requests, then));
+    }
+
+    /// Records the response to `id`, and returns the callbacks that await no other.
+    pub fn responded(&mut self, id: ReqId) -> Vec<Wake> {
+        let is_last = |(ids, _): &mut (BTreeSet<ReqId>, Wake)| ids.remove(&id) && ids.is_empty();
+        let ready = self.waiters.extract_if(.., is_last);
+        ready.map(|(_, then)| then).collect()
     }
 
     pub fn take_late(&mut self, id: ReqId) -> Option<FsOp> {

@@ -105,8 +105,12 @@ struct OpenCall {
 }
 
 impl OpenCall {
+    fn is_change(&self) -> bool {
+        matches!(self.kind, CallKind::Mutation | CallKind::Create)
+    }
+
     fn is_abandoned_change(&self) -> bool {
-        self.fail.is_none() && matches!(self.kind, CallKind::Mutation | CallKind::Create)
+        self.fail.is_none() && self.is_change()
     }
 
     fn is_watched(&self) -> bool {
@@ -119,7 +123,7 @@ impl OpenCall {
 #[derive(Default)]
 struct CallTable {
     calls: HashMap<u64, OpenCall>,
-    /// Callbacks, each with the abandoned requests that it waits for.
+    /// Callbacks, each with the requests that it waits for.
     waiters: Vec<(Vec<u64>, Wake)>,
     /// The thread that examines the requests is awake.
     is_watching: bool,
@@ -136,6 +140,13 @@ impl Calls {
     pub(super) fn abandoned_changes(&self) -> Vec<u64> {
         let table = lock(&self.table);
         let calls = table.calls.iter().filter(|(_, c)| c.is_abandoned_change());
+        calls.map(|(id, _)| *id).collect()
+    }
+
+    /// All requests that make changes, whether they are abandoned or not.
+    pub(super) fn changes(&self) -> Vec<u64> {
+        let table = lock(&self.table);
+        let calls = table.calls.iter().filter(|(_, call)| call.is_change());
         calls.map(|(id, _)| *id).collect()
     }
 
@@ -296,7 +307,11 @@ impl Ops {
 
     /// Calls `then` once the changes that are abandoned now have completed or timed out.
     pub(super) fn after_abandoned(&self, then: impl FnOnce(&Ops) + Send + 'static) {
-        let ids = self.calls.abandoned_changes();
+        self.after_calls(self.calls.abandoned_changes(), then);
+    }
+
+    /// Calls `then` within a TICK after the operations of these requests have completed.
+    pub(super) fn after_calls(&self, ids: Vec<u64>, then: impl FnOnce(&Ops) + Send + 'static) {
         if ids.is_empty() {
             return then(self);
         }

@@ -30,6 +30,7 @@ mod coherence;
 mod cred;
 pub mod data;
 mod dispatch;
+mod drain;
 mod errno;
 mod inflight;
 pub mod interrupt;

@@ -17,7 +17,7 @@
 use super::saved::{self, Fact, Saved, SavedHandle};
 use common::fs::{Fh, FsError, InodeNo};
 use nix::errno::Errno;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The truncation with which Linux may try to undo a failed WRITE.
@@ -110,6 +110,8 @@ pub struct Handle {
     opener: Option<u64>,
     /// The user who has opened it.  Release 0.1.0 did not record that.
     user: Option<(u32, Saved)>,
+    /// The process that has opened it, if it is open for reading and writing, and so can be mapped.
+    mapper: Option<(u32, Saved)>,
     saved: Saved,
 }
 
@@ -185,6 +187,24 @@ impl Handles {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.user = Some((uid, Fact::HandleUser { fh, uid }.save()));
         }
+    }
+
+    pub fn set_mapper(&mut self, fh: Fh, pid: u32) {
+        if let Some(handle) = self.table.get_mut(&fh) {
+            handle.mapper = Some((pid, Fact::HandleMapper { fh, pid }.save()));
+        }
+    }
+
+    /// The inode and the opening process of each handle that can be mapped and has lost no lock.
+    pub fn mappers(&self) -> impl Iterator<Item = (InodeNo, u32)> + '_ {
+        let usable = self.table.values().filter(|handle| !handle.lost_lock);
+        usable.filter_map(|handle| Some((handle.ino, handle.mapper.as_ref()?.0)))
+    }
+
+    /// The files that are open for writing.
+    pub fn written_files(&self) -> BTreeSet<InodeNo> {
+        let writers = self.table.values().filter(|handle| handle.write);
+        writers.map(|handle| handle.ino).collect()
     }
 
     pub fn user(&self, fh: Fh) -> Option<u32> {

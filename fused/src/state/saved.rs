@@ -37,6 +37,7 @@ use crate::util::lock;
 use common::fs::{Fh, FsError, InodeNo, MountRoot};
 use common::lock::LockRange;
 use common::log_warnx;
+use common::sys::holder::Holder;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -90,6 +91,24 @@ pub struct SavedHandle {
     pub lost_lock: bool,
     /// The kernel's ID of the request that opened it.
     pub opener: u64,
+}
+
+/// A descriptor whose lock is lost, and the process that held it (fence.rs).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedFence {
+    pub ino: InodeNo,
+    pub fh: Fh,
+    pub owner: u64,
+    pub target: FenceTarget,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FenceTarget {
+    Process(Holder),
+    /// The process has closed the descriptor, but another one has inherited it.
+    Nobody,
+    /// The holder is not known, so any process may be it.
+    Everybody,
 }
 
 /// A fact is replaced by saving the new one first, so a successor may find both.
@@ -193,6 +212,18 @@ pub enum Fact<'a> {
         offset: u64,
         bytes: &'a [u8],
     },
+    /// A process that was granted a lock as this owner.
+    LockHolder {
+        ino: InodeNo,
+        owner: u64,
+        holder: Holder,
+    },
+    Fence(SavedFence),
+    /// The process that has opened the handle in a way that allows a writable mapping.
+    HandleMapper {
+        fh: Fh,
+        pid: u32,
+    },
 }
 
 /// A fact without effect, because no handle has that number.
@@ -293,6 +324,9 @@ impl Fact<'_> {
             | Fact::EndOfFile { .. }
             | Fact::HandleUser { .. }
             | Fact::Root(..)
+            | Fact::LockHolder { .. }
+            | Fact::Fence(..)
+            | Fact::HandleMapper { .. }
             | Fact::Request { .. } => postcard::to_slice(&(SKIPPED, self), buffer),
             _ => postcard::to_slice(self, buffer),
         };

@@ -130,6 +130,10 @@ fn admit_and_execute(
     if is_acknowledged && acknowledged_under != under.map(|d| d.since) {
         return delegation::abort(tx, origin.session);
     }
+    // Later acknowledged operations may depend on one that fencing refuses.
+    if is_acknowledged && session.fenced && lock::may_be_displaced(tx, origin.session)? {
+        return delegation::abort(tx, origin.session);
+    }
     let is_current = under.is_some() && delegation::uses_current_rules(tx)?;
     // An ordinary operation, while other sessions have delegations.
     let is_concurrent = !is_acknowledged && !others.is_empty();
@@ -144,10 +148,10 @@ fn admit_and_execute(
     if cmd.op.is_mutation() {
         absence::end(tx, origin.session)?;
     }
-    // An evicted session is reinstated; one that has lost locks may not write those files.
+    // An evicted session is reinstated; one that has lost locks may be fenced.
     if session.fenced {
         session::reinstate(tx, origin.session)?;
-        if lock::is_fenced(tx, origin.session, cmd.op.edit())? {
+        if lock::is_fenced(tx, origin.session, &cmd.op)? {
             let outcome = Err(FsError::Io);
             session::record(tx, origin, session, &outcome)?;
             return Ok((Verdict::Done(outcome), Effects::default()));

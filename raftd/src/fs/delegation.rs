@@ -38,7 +38,7 @@ use super::effects::{Change, Delegation, Effects, Verdict};
 use super::error::OpResult;
 use super::execution::Execution;
 use super::inode_set::InodeSet;
-use super::{member, revoked, session, superblock};
+use super::{lock, member, revoked, session, superblock};
 use crate::meta::schema::{key, GLOBAL_DELEGATION, INO_RANGE, PARTIAL_DELEGATIONS};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
@@ -157,7 +157,8 @@ impl Execution<'_, '_> {
 
     /// Delegates to `session` the existing inodes in `asked` that no session holds, and a range of
     /// numbers for the inodes that it will create.  Does nothing if a size limit is reached, the
-    /// entire file system is delegated, or the session has not returned a revoked delegation.
+    /// entire file system is delegated, or the session has not returned a revoked delegation or
+    /// confirmed a loss of locks.
     pub(super) fn acquire_partial(
         &mut self,
         session: SessionId,
@@ -173,6 +174,9 @@ impl Execution<'_, '_> {
             return Ok(());
         }
         if revoked::all(self.tx)?.iter().any(|d| d.session == session) {
+            return Ok(());
+        }
+        if lock::may_be_displaced(self.tx, session)? {
             return Ok(());
         }
         if uses_current_rules(self.tx)? && ino_range(self.tx, session)?.is_empty() {

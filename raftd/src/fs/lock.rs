@@ -26,8 +26,8 @@
 
 mod expiry;
 
-pub(super) use expiry::is_fenced;
 pub use expiry::{has_lost, is_lapsed, lapsed_rivals, lost_files, LAPSE_SINCE};
+pub(super) use expiry::{is_fenced, may_be_displaced};
 
 use super::effects::{Change, Reply};
 use super::error::OpResult;
@@ -356,7 +356,9 @@ impl Execution<'_, '_> {
         if must_wait && is_deadlock(self.tx, ino, &before, &lock)? {
             return Err(FsError::Deadlock.into());
         }
-        if !lapsed.is_empty() {
+        if lapsed.is_empty() {
+            self.displace(ino, &lock)?;
+        } else {
             self.contest(ino, &lock)?;
             before = get(self.tx, ino)?;
         }

@@ -194,6 +194,16 @@ impl Channel {
         spawn_blocking(write).await?
     }
 
+    /// Whether the other end has closed the socket, even if it still has data to read.
+    pub fn has_hung_up(&self) -> bool {
+        let hang_up = poll::wait(
+            self.socket.as_fd(),
+            PollFlags::POLLHUP,
+            Some(Duration::ZERO),
+        );
+        hang_up.unwrap_or(true)
+    }
+
     pub fn shutdown(&self) {
         let _ = self.writer.lock().shutdown();
         self.is_closed.store(true, Ordering::SeqCst);

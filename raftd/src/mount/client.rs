@@ -127,7 +127,11 @@ impl Client {
             FusedToRaftd::RevokeAck { ino } => {
                 log_warnx!("dispatch_fused: unexpected IMSG_FS_REVOKE_ACK for {ino}");
             }
-            FusedToRaftd::LockLostAck { ino, owner } => self.lock_lost_ack(ino, owner),
+            FusedToRaftd::LockLostAck { ino, .. } => {
+                log_warnx!("dispatch_fused: unexpected IMSG_FS_LOCK_LOST_ACK for {ino}");
+            }
+            FusedToRaftd::Drained { number } => self.on_drained(number),
+            FusedToRaftd::Fenced(holders) => self.set_fenced(holders),
             FusedToRaftd::Invalidated { number } => {
                 self.invalidated
                     .send_modify(|last| *last = number.max(*last));

@@ -21,7 +21,7 @@ use crate::util::Mutex;
 use common::conf::MountId;
 use common::histogram::Latencies;
 use common::load::Traffic;
-use common::msg::{Hang, RaftdToFused};
+use common::msg::{FencedHolder, Hang, RaftdToFused, FENCED_MAX};
 use futures_util::future::join_all;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
@@ -36,6 +36,7 @@ pub(super) struct LatencyQueries {
     /// The number of answers, and the last one.
     answers: watch::Sender<(u64, Box<Latencies>)>,
     hang: Mutex<Option<Hang>>,
+    fenced: Mutex<Vec<FencedHolder>>,
     traffic: Mutex<Traffic>,
 }
 
@@ -45,6 +46,7 @@ pub struct MountStats {
     pub latencies: Box<Latencies>,
     pub unanswered: usize,
     pub hang: Option<Hang>,
+    pub fenced: Vec<FencedHolder>,
     pub traffic: Traffic,
 }
 
@@ -58,6 +60,11 @@ impl Client {
         *self.latency_queries.hang.lock() = hang;
     }
 
+    pub(super) fn set_fenced(&self, mut holders: Vec<FencedHolder>) {
+        holders.truncate(FENCED_MAX);
+        *self.latency_queries.fenced.lock() = holders;
+    }
+
     pub(super) fn set_traffic(&self, traffic: Traffic) {
         *self.latency_queries.traffic.lock() = traffic;
     }
@@ -67,6 +74,7 @@ impl Client {
             sent,
             answers,
             hang,
+            fenced,
             traffic,
         } = &self.latency_queries;
         let mut answers = answers.subscribe();
@@ -84,6 +92,7 @@ impl Client {
             latencies,
             unanswered: self.unanswered_count(),
             hang: *hang.lock(),
+            fenced: fenced.lock().clone(),
             traffic: *traffic.lock(),
         }
     }

@@ -35,7 +35,7 @@ impl Mounts {
         let gone: Vec<_> = live.extract_if(|key, _| !keys.contains(key)).collect();
         for key in keys {
             live.entry(*key).or_insert_with(|| {
-                self.locks.register_as(key.0, None, Box::new(|_, _| false));
+                self.locks.register_as(key.0, None, Box::new(|_, _| ()));
                 None
             });
         }
@@ -44,6 +44,9 @@ impl Mounts {
         for (key, client) in gone {
             let locks = self.locks.clone();
             let finished = client.map(|client| client.finished.subscribe());
+            let mut ending = self.ending.lock();
+            ending.retain(|finished| !*finished.borrow());
+            ending.extend(finished.clone());
             spawn(async move {
                 // Release the locks only after everything that was written under them.
                 wait_finished(finished).await;
@@ -66,6 +69,16 @@ impl Mounts {
 
     pub(super) fn is_live(&self, key: MountKey) -> bool {
         self.live.lock().contains_key(&key)
+    }
+
+    /// The latest connection of each live mount that has had one.
+    pub(super) fn latest_clients(&self) -> Vec<Arc<Client>> {
+        self.live.lock().values().flatten().cloned().collect()
+    }
+
+    /// `finished` of the mounts that are gone, and may not have finished.
+    pub(super) fn ending_connections(&self) -> Vec<watch::Receiver<bool>> {
+        self.ending.lock().clone()
     }
 
     /// Whether every live mount is connected and has claimed its open files.
@@ -105,7 +118,6 @@ impl Client {
         wait_finished(predecessor).await;
         // A lock request that has its turn is proposed before the successor claims its locks.
         let _turn = self.lock_order.lock().await;
-        self.mounts.locks.expect_no_ack(self.locker);
         self.finished.send_replace(true);
     }
 }

@@ -19,32 +19,30 @@
 
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::{sleep, Instant};
-use crate::fs::lock::LAPSE_SINCE;
 use crate::fs::op::LockRequest;
 use crate::session::locks::{OnLoss, Requester};
 use common::fs::{FsError, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
+use futures_util::future::join_all;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-/// How long a command waits for a mount that reconnects, and how often it checks.
+/// How long a lock waits for a mount that reconnects, and how often it checks.
 const RESUME_LIMIT: Duration = Duration::from_secs(5);
 const RESUME_POLL: Duration = Duration::from_millis(20);
 
-/// The callback that tells a client that a lock owner has lost its locks on an inode.  It returns
-/// whether the message was sent, so that an acknowledgement will follow.
+/// The callback that tells a client that a lock owner has lost its locks on an inode.  A mount
+/// without a connection learns of it from its claims.
 pub(super) fn lost(client: Weak<Client>) -> OnLoss {
     Box::new(move |ino, owner| {
         let Some(client) = client.upgrade().filter(|client| !client.is_finished()) else {
-            return false;
+            return;
         };
-        let local = client.to_local_ino(ino);
-        if let Some(ino) = local {
+        if let Some(ino) = client.to_local_ino(ino) {
             client.push(&RaftdToFused::LockLost { ino, owner });
         }
-        local.is_some()
     })
 }
 
@@ -53,11 +51,16 @@ impl Mounts {
     pub async fn show_grant(&self, index: u64) {
         let _ = self.applied.clone().wait_for(|at| *at >= index).await;
         // After a restart, a mount drops its caches only when it has resumed.
+        self.await_resumption().await;
+        self.await_invalidations().await;
+    }
+
+    /// Waits a limited time until every mount has connected and repeated its requests.
+    async fn await_resumption(&self) {
         let since = Instant::now();
         while !self.knows_open_files() && since.elapsed() < RESUME_LIMIT {
             sleep(RESUME_POLL).await;
         }
-        self.await_invalidations().await;
     }
 
     /// Task: tells each fused of the renewals of the lease, without which its locks are in doubt.
@@ -75,13 +78,6 @@ impl Client {
         if !self.conf.local_lock && self.has_checked_locks() {
             let until = Duration::from_millis(self.mounts.locks.lease.until());
             self.push(&RaftdToFused::Lease { until });
-        }
-    }
-
-    pub(super) fn lock_lost_ack(&self, ino: InodeNo, owner: u64) {
-        self.resumption.lost_locks.lock().remove(&(ino, owner));
-        if let Ok(ino) = self.to_global_ino(ino) {
-            self.mounts.locks.loss_acked(self.locker, ino, owner);
         }
     }
 
@@ -125,9 +121,6 @@ impl Client {
                     let done = Box::new(move |index, result: Result<u64, FsError>| {
                         client.reply(id, index, result.map(|_| FsRep::Done));
                     });
-                    // Mounts of 0.2.0 would use the index of one that has given up its guard.
-                    let has_turns = self.mounts.store.cluster_version() >= LAPSE_SINCE;
-                    let wait = wait && (has_turns || !range.is_within(&LockRange::WAL));
                     let may_downgrade =
                         kind == LockKind::Shared && locks.is_holder(self.locker, ino, owner);
                     let _turn = self.take_turn(may_downgrade).await?;
@@ -179,12 +172,17 @@ impl Client {
     }
 
     /// Waits for the mount's earlier lock requests.  One that `releases` a lock also waits for the
-    /// backlog, because the next holder must see all acknowledged writes, to any file.
+    /// backlogs, because the next holder must see all acknowledged writes, to any file.
     async fn take_turn(&self, releases: bool) -> FsResult<MutexGuard<'_, ()>> {
-        let proposed = releases.then(|| self.backlog_proposed());
+        let is_repeated = !self.is_ready();
         let turn = self.lock_order.lock().await;
-        if let Some(proposed) = proposed {
-            proposed.await;
+        if releases {
+            // The holder may have written through a mount that reconnects later than this one.
+            if is_repeated {
+                self.mounts.await_resumption().await;
+            }
+            let clients = self.mounts.latest_clients();
+            join_all(clients.iter().map(|client| client.backlog_proposed())).await;
         }
         // The mount's next connection repeats the request, and may have locked again since.
         match self.is_finished() {

@@ -46,6 +46,7 @@
 //! | `dir_attrs` | attributes that follow the invalidation of a directory |
 //! | `lock`, `closed_locks` | file locks; waiting for those of closed files to be released |
 //! | `guard_recalls` | the guards of SQLite databases that other mounts have asked for |
+//! | `drain` | waits for the changes of a holder whose lock ends |
 //! | `atime`, `low_space` | access times; writes when space is low |
 //! | `waiting`, `slow_log`, `latency` | unanswered requests; slow ones; the histograms of fused |
 //! | `load` | the requests by user, process and inode, for dfsctl top |
@@ -61,6 +62,7 @@ mod copy;
 mod dfsctl;
 mod dir_attrs;
 mod dir_path;
+mod drain;
 mod file_data;
 mod file_handle;
 mod gates;
@@ -155,6 +157,10 @@ pub struct Mounts {
     pub guard_recalls: GuardRecalls,
     table: RwLock<BTreeMap<MountId, Arc<Client>>>,
     live: Mutex<LiveMounts>,
+    /// `Client::finished` of the mounts that are gone, but may still propose their backlog.
+    ending: Mutex<Vec<watch::Receiver<bool>>>,
+    /// The number of reasons for which all changes are refused until a drain.
+    fences: AtomicUsize,
     next_client_id: AtomicU64,
     last_marker: AtomicU64,
     pending: Mutex<HashMap<InodeNo, PendingMutations>>,
@@ -232,6 +238,8 @@ pub struct Client {
     local_changes: Mutex<HashMap<ReqId, LocalChange>>,
     /// The last `AwaitInvalidations` that the client has acknowledged.
     invalidated: watch::Sender<u64>,
+    /// The last `Drain` that it has answered.
+    drained: watch::Sender<u64>,
     /// This dfsctl has proposed to pin a snapshot.
     has_pins: AtomicBool,
     /// The ID of the snapshot that each slot in this client's inode numbers means.
@@ -290,6 +298,8 @@ impl Mounts {
             guard_recalls: GuardRecalls::default(),
             table: RwLock::new(BTreeMap::new()),
             live: Mutex::default(),
+            ending: Mutex::default(),
+            fences: AtomicUsize::new(0),
             next_client_id: AtomicU64::new(first),
             last_marker: AtomicU64::new(first),
             pending: Mutex::new(HashMap::new()),
@@ -313,6 +323,7 @@ impl Mounts {
         spawn(self.clone().watch_quorum());
         spawn(self.clone().announce_lease());
         spawn(self.commands.clone().expire());
+        spawn(self.clone().serve_drains());
         spawn(self.clone().watch_age());
         spawn(self.clone().watch_space());
         spawn(self.clone().release_orphans());
@@ -414,6 +425,7 @@ impl Mounts {
             subtree_files: SubtreeFiles::default(),
             local_changes: Mutex::default(),
             invalidated: watch::Sender::new(0),
+            drained: watch::Sender::new(0),
             has_pins: AtomicBool::new(false),
             snapshot_slots: Mutex::default(),
             drain_failed_at: Mutex::default(),
@@ -447,6 +459,10 @@ impl Mounts {
     /// Removes a client whose channel has closed, and closes all its handles.
     fn detach(self: &Arc<Self>, client: &Arc<Client>) {
         client.shutdown();
+        // A dfsctl that has gone was killed, perhaps because it had lost a lock.
+        if client.is_dfsctl() {
+            client.finished.send_replace(true);
+        }
         self.table.write().retain(|_, c| !Arc::ptr_eq(c, client));
         client.backlogged.notify_one();
         self.read_barrier.held_lease().revoke_share(client.id.0);

@@ -36,6 +36,7 @@ use crate::store::fs_error;
 use crate::util::Mutex;
 use common::edit::Fence;
 use common::fs::{FsError, InodeNo, ReqId};
+use common::lock::EXEC_OWNER;
 use common::log_warnx;
 use common::msg::{Claim, FsOp, RaftdToFused};
 use std::collections::{HashMap, HashSet};
@@ -61,8 +62,6 @@ pub(super) struct Resumption {
     index: OnceLock<u64>,
     /// The claimed lock owners, and whether fused believes that each holds a lock.
     owners: Mutex<HashMap<(InodeNo, u64), bool>>,
-    /// Those whose locks have ended meanwhile, until fused acknowledges that.
-    pub lost_locks: Mutex<HashSet<(InodeNo, u64)>>,
     /// Owners claimed as `Unlocking`.  `check_locks` keeps those that no longer hold the lock.
     /// Until their Unlock is repeated, unexecuted writes to that inode fail with EIO.
     pub lost_unlocking: Mutex<HashSet<(InodeNo, u64)>>,
@@ -75,7 +74,6 @@ impl Default for Resumption {
             ready: watch::Sender::new(false),
             index: OnceLock::new(),
             owners: Mutex::default(),
-            lost_locks: Mutex::default(),
             lost_unlocking: Mutex::default(),
         }
     }
@@ -100,8 +98,7 @@ impl Client {
 
     pub(super) fn claim(self: &Arc<Self>, claims: Vec<Claim>) {
         let mut owners = self.resumption.owners.lock();
-        let locks = owners.len() + self.resumption.lost_locks.lock().len();
-        if !self.takes_claims() || locks + self.open.lock().len() > CLAIMS_MAX {
+        if !self.takes_claims() || owners.len() + self.open.lock().len() > CLAIMS_MAX {
             log_warnx!("dispatch_fused: unexpected IMSG_FS_CLAIMS");
             return self.shutdown();
         }
@@ -125,7 +122,8 @@ impl Client {
                     self.resumption.lost_unlocking.lock().insert((ino, owner));
                 }
                 Claim::Gates => self.begin_gates(),
-                Claim::LostLock { ino, owner } => self.lose_lock(ino, owner),
+                // `check_locks` finds it missing, and reports the loss again.
+                Claim::LostLock { ino, owner } => drop(owners.insert((ino, owner), true)),
                 Claim::SnapshotSlot { slot, id } => {
                     self.snapshot_slots.lock().insert(slot, id);
                 }
@@ -223,29 +221,31 @@ impl Client {
         let is_claimed = |ino, owner| claimed.contains_key(&(ino, owner));
         let kept = self.mounts.locks.reclaim(self.locker, is_claimed).await;
         let unlocking = &self.resumption.lost_unlocking;
-        unlocking.lock().retain(|owner| !kept.contains(owner));
+        unlocking.lock().retain(|owner| !kept.contains_key(owner));
+        let mut is_unrecorded = false;
         for ((ino, owner), holds) in claimed {
-            if holds && !kept.contains(&(ino, owner)) {
-                self.lose_lock(ino, owner);
+            if let Some(&pid) = kept.get(&(ino, owner)) {
+                self.push(&RaftdToFused::LockHolder { ino, owner, pid });
+            } else if holds {
+                is_unrecorded |= owner != EXEC_OWNER && !self.mounts.locks.is_resetting(ino);
+                self.push(&RaftdToFused::LockLost { ino, owner });
             }
+        }
+        if is_unrecorded {
+            self.mounts.fence_until_drained();
         }
     }
 
-    /// Reports a lost lock, and refuses changes to the file's data until fused acknowledges that.
-    fn lose_lock(&self, ino: InodeNo, owner: u64) {
-        self.resumption.lost_locks.lock().insert((ino, owner));
-        self.push(&RaftdToFused::LockLost { ino, owner });
-    }
-
-    /// Whether `op` changes the data of a file under a lock that is lost, unknown to fused.
+    /// Whether `op` may have been made under a lock whose loss apply does not know.
     pub(super) fn is_under_lost_lock(&self, op: &Op) -> bool {
-        let ino = match op.edit().fence() {
-            Some(Fence::File(ino)) => ino,
-            Some(Fence::Database(_)) => return !self.resumption.lost_locks.lock().is_empty(),
-            None => return false,
+        if op.is_mutation() && self.mounts.is_fenced() {
+            return true;
+        }
+        let Some(Fence::File(ino)) = op.edit().fence() else {
+            return false;
         };
-        let has_ino = |lost: &Mutex<HashSet<_>>| lost.lock().iter().any(|(of, _)| *of == ino);
-        has_ino(&self.resumption.lost_locks) || has_ino(&self.resumption.lost_unlocking)
+        let lost = self.resumption.lost_unlocking.lock();
+        lost.iter().any(|(of, _)| *of == ino)
     }
 
     /// The result of an executed request, with the present attributes.

@@ -19,12 +19,14 @@
 use super::Mounts;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn;
+use crate::fs::lock::Lock;
 use crate::fs::op::Op;
 use crate::fs::{absence, lock, orphan, session};
 use crate::meta::MetaResult;
 use crate::raft::proposer::journal::SavedSession;
 use crate::raft::proposer::NO_DEADLINE;
 use common::fs::SessionId;
+use common::lock::LockRange;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -40,6 +42,10 @@ impl Mounts {
         let resumed = saved.filter(|saved| self.try_resume(*saved));
         if resumed.is_none() {
             self.end_commands().await;
+            // Without a saved session, the mounts are as new as this raftd.
+            if saved.is_some_and(|saved| self.loses_locks(saved.id)) {
+                self.fence_until_drained();
+            }
         }
         spawn(self.proposer.clone().run());
         if let Some(saved) = resumed {
@@ -79,6 +85,15 @@ impl Mounts {
         if let Some((id, old)) = find().unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
             self.commands.end_all(id, &old).await;
         }
+    }
+
+    /// Whether the end of `session` ends a lock or the record of a lost one.
+    fn loses_locks(&self, session: SessionId) -> bool {
+        let guards_files =
+            |(_, lock, is_held): &(_, Lock, bool)| *is_held && lock.range != LockRange::EXEC;
+        let has_lost = lock::has_lost(&self.store.meta().read(), session);
+        has_lost.unwrap_or_else(|e| self.store.exit_on_error(e, "store"))
+            || self.locks.of_session(session).iter().any(guards_files)
     }
 
     pub(super) async fn wait_session(&self) -> SessionId {

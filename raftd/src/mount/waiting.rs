@@ -53,6 +53,7 @@ struct Entry {
     len: u32,
     /// It creates an open file.
     creates: bool,
+    is_mutation: bool,
     since: Instant,
     step: Wait,
     /// The cause that most ticks have found, and its lead in ticks (a majority vote).
@@ -92,6 +93,7 @@ impl Entry {
             uid: None,
             len: 0,
             creates: false,
+            is_mutation: false,
             since: Instant::now(),
             step,
             usual: None,
@@ -142,6 +144,7 @@ impl Client {
         );
         let mut entry = Entry::new(id, (described.name, described.ino), step);
         entry.creates = described.pins && op.is_mutation();
+        entry.is_mutation = op.is_mutation();
         entry.uid = has_caller.then_some(uid);
         if let FsOp::Write { len, .. } = op {
             entry.len = *len;
@@ -153,6 +156,14 @@ impl Client {
     pub(super) fn is_creating(&self) -> bool {
         let mut found = false;
         self.unanswered.for_each(|entry| found |= entry.creates);
+        found
+    }
+
+    /// Whether a mutation has been waiting since `time` or longer.
+    pub(super) fn has_mutation_since(&self, time: Instant) -> bool {
+        let mut found = false;
+        let visit = |entry: &mut Entry| found |= entry.is_mutation && entry.since <= time;
+        self.unanswered.for_each(visit);
         found
     }
 

@@ -27,7 +27,7 @@
 //! | `names` | publishes the name of this node, and reads those of all nodes |
 //! | `snapshot` | the snapshot commands, and the problems of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
-//! | `alarm`, `free_space`, `report` | the problems of this node |
+//! | `alarm`, `free_space`, `mount_problems`, `report` | the problems of this node |
 //! | `directories` | full quotas, and the remains of interrupted commands |
 //! | `lock_problems` | locks that block other mounts |
 //! | `paths` | finds the paths of inodes |
@@ -50,6 +50,7 @@ mod lock_problems;
 mod margin;
 mod metrics;
 mod minfree;
+mod mount_problems;
 mod names;
 pub mod parent;
 mod paths;

@@ -25,7 +25,7 @@
 
 use super::alarm::{see, STALLED};
 use super::lock_problems::Blocker;
-use super::{free_space, Node};
+use super::{free_space, mount_problems, Node};
 use crate::cluster::own_address;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::file::drive;
@@ -43,7 +43,6 @@ use common::ctl::MountState;
 use common::fs::NodeId;
 use common::getopt::shell_word;
 use common::log::reason;
-use common::msg::Hang;
 use common::sys::mount::SENDS_LOCKS;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -113,10 +112,10 @@ impl Node {
         let inspection = self.checks.inspection.join(|done| {
             spawn_blocking(move || drop(done.send(Some(node.inspect()))));
         });
-        let (write, hung_mounts, addresses) = match probe {
+        let (write, mounts, addresses) = match probe {
             true => tokio::join!(
                 self.probe(deadline),
-                self.hung_mounts(deadline),
+                self.mount_problems(deadline),
                 self.wrong_addresses()
             ),
             false => (None, Vec::new(), Vec::new()),
@@ -135,7 +134,7 @@ impl Node {
         let write = write.filter(|_| !report.has(STALLED));
         // A node that cannot write may not read the answers of its mounts either.
         if write.is_none() && !report.has(STALLED) {
-            report.problems.extend(hung_mounts);
+            report.problems.extend(mounts);
         }
         report.problems.extend(write);
         report.problems.extend(addresses);
@@ -225,32 +224,21 @@ impl Node {
         problems.collect()
     }
 
-    /// A problem for each serving mount that hangs, or whose fused has not answered by `deadline`.
-    async fn hung_mounts(&self, deadline: Instant) -> Vec<CtlProblem> {
+    /// The problems of the serving mounts, whose fused must answer by `deadline`.
+    async fn mount_problems(&self, deadline: Instant) -> Vec<CtlProblem> {
         let mut mounts = self.mounts.show(&self.conf().mounts);
         mounts.retain(|mount| mount.state == MountState::Serving);
         let ids: Vec<MountId> = mounts.iter().map(|mount| mount.id).collect();
         let stats = self.mounts.stats(&ids, deadline).await;
-        let problems = mounts.iter().zip(stats).filter_map(|(mount, stats)| {
-            let (text, remedy) = match stats.map(|stats| (stats.responds, stats.hang))? {
-                (true, None) => return None,
-                (false, _) => (
-                    "fused does not answer",
-                    "if it persists, kill that fused with SIGKILL, and dfsd starts another",
-                ),
-                (true, Some(Hang::LookupProcess)) => (
-                    "lookup process is stuck",
-                    "kill that lookup process with SIGKILL; if it does not end, run reboot -q",
-                ),
-                (true, Some(Hang::LockedVnode)) => (
-                    "the kernel has locked a directory for good",
-                    "stop the programs that write to local disks, then run sync and reboot -q",
-                ),
-            };
-            let text = format!("mount {}: {text}", mount.point);
-            Some(CtlProblem::new(Critical, "mount", text, remedy))
-        });
-        problems.collect()
+        let mut problems = Vec::new();
+        for (mount, stats) in mounts.iter().zip(stats) {
+            problems.extend(
+                stats
+                    .iter()
+                    .flat_map(|it| mount_problems::of(&mount.point, it)),
+            );
+        }
+        problems
     }
 
     async fn wrong_addresses(&self) -> Vec<CtlProblem> {

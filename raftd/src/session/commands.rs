@@ -125,29 +125,41 @@ impl CommandLocks {
     pub async fn expire(self: Arc<Self>) {
         loop {
             tick(TICK).await;
+            if !self.locks.lease.is_valid() {
+                self.await_stuck();
+            }
             self.remove(Entry::is_over);
+        }
+    }
+
+    /// A killed command can be stuck in a call that waits for the quorum, and make a further request
+    /// after it.  So one whose client is still connected gets MARGIN from the end of the outage.
+    fn await_stuck(&self) {
+        for entry in self.table.lock().values_mut() {
+            if entry.is_lost() && entry.connections > 0 && entry.inherited.is_none() {
+                entry.ended_by = entry.ended_by.max(now().saturating_add(MARGIN));
+            }
         }
     }
 
     fn remove(&self, which: impl Fn(&Entry) -> bool) {
         let gone: Vec<_> = self.table.lock().extract_if(|_, it| which(it)).collect();
-        for (locker, _) in gone {
-            self.locks.unregister(locker);
+        for (locker, entry) in gone {
+            // No command starts without a promise.
+            if entry.ended_by.is_zero() {
+                self.locks.unregister(locker);
+            } else {
+                let is_lost = entry.is_lost() || !self.locks.lease.is_valid();
+                self.locks.end_command(locker, is_lost);
+            }
         }
     }
 
     /// Adds the lock of the client `locker`, or else of a new client.  Returns the client's ID.
     fn add(&self, locker: Option<u64>, entry: Entry) -> u64 {
         let is_lost = entry.is_lost.clone();
-        // Removing the entry acknowledges the loss.
-        let on_loss = Box::new(move |_, _| {
-            is_lost.store(true, Ordering::SeqCst);
-            true
-        });
-        let locker = match locker {
-            Some(locker) => self.locks.register_as(locker, None, on_loss),
-            None => self.locks.register(on_loss),
-        };
+        let on_loss = Box::new(move |_, _| is_lost.store(true, Ordering::SeqCst));
+        let locker = self.locks.register_command(locker, on_loss);
         self.table.lock().insert(locker, entry);
         locker
     }

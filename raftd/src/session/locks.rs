@@ -29,8 +29,10 @@
 //! When a mount connects again, its waiting requests are detached: they stay in the queue without a
 //! caller.  fused repeats them in any order, and each takes over the ticket that matches it.
 
+mod drain;
 mod loss;
 
+use self::drain::Drains;
 use super::lease::Lease;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn;
@@ -59,9 +61,9 @@ const _: () = assert!(10 * TICK.as_millis() < LOCK_LEASE_MIN.as_millis());
 
 /// Called with the log index of the result, and the lock's fencing number or an error.
 pub type LockDone = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;
-/// Tells a client that an owner's locks on an inode are lost.  Returns true if the client will call
-/// `Locks::loss_acked` once no write made under those locks is in flight.
-pub type OnLoss = Box<dyn Fn(InodeNo, u64) -> bool + Send + Sync>;
+/// Tells a client that an owner's locks on an inode are lost.  A command must then be ended, and its
+/// client removed.
+pub type OnLoss = Box<dyn Fn(InodeNo, u64) + Send + Sync>;
 
 /// The requester of a lock.
 #[derive(Clone, Copy)]
@@ -85,6 +87,8 @@ struct Locker {
     on_loss: OnLoss,
     /// The connection of a mount.  Its lock operations can share a log entry with its writes.
     client: Option<ClientId>,
+    /// A command runs under its lock.
+    is_command: bool,
     /// The client has requested a lock, so it may have some to release.
     used: AtomicBool,
 }
@@ -121,17 +125,18 @@ struct LockTable {
     detached: Vec<Detached>,
     /// Incremented each time that locks are lost.
     losses: u64,
-    /// The inode, client and owner of each lost lock whose client has not acknowledged the loss.
-    unacked: HashSet<(InodeNo, u64, u64)>,
-    /// The resets that are yet to be proposed, and the pending ones.
-    lost: BTreeSet<loss::Scope>,
-    resets: Vec<loss::Scope>,
+    /// The clients whose commands have lost their locks, and may still be running.
+    ending: HashSet<u64>,
+    /// The files whose resets wait for those commands, and the files of all other resets.
+    lost: BTreeSet<InodeNo>,
+    resets: Vec<InodeNo>,
 }
 
 pub struct Locks {
     pub store: Arc<Store>,
     pub proposer: Arc<Proposer>,
     pub lease: Arc<Lease>,
+    pub drains: Drains,
     table: Mutex<LockTable>,
     mounts: AtomicU64,
 }
@@ -143,31 +148,50 @@ impl Locks {
             store,
             proposer,
             lease,
+            drains: Drains::default(),
             table: Mutex::default(),
             mounts: AtomicU64::new(first),
         })
     }
 
-    /// Registers a user of file locks, such as dfsctl lock, and returns its ID.  `on_loss` is called
-    /// for each of its locks that is lost with the lease.
+    /// Registers a dfsctl that works on files, and returns its ID.  `on_loss` is called for each of
+    /// its locks that is lost with the lease.
     pub fn register(&self, on_loss: OnLoss) -> u64 {
-        self.register_as(self.mounts.fetch_add(1, Ordering::Relaxed), None, on_loss)
+        self.add_client(self.new_id(), None, on_loss, false)
+    }
+
+    /// Like `register`, for dfsctl lock or a hook.  It has an `id` if the previous raftd knew it.
+    pub fn register_command(&self, id: Option<u64>, on_loss: OnLoss) -> u64 {
+        self.add_client(id.unwrap_or_else(|| self.new_id()), None, on_loss, true)
     }
 
     /// Like `register`, for a mount, which keeps its ID and its locks when it connects again.
     pub fn register_as(&self, mount: u64, client: Option<ClientId>, on_loss: OnLoss) -> u64 {
+        self.add_client(mount, client, on_loss, false)
+    }
+
+    fn new_id(&self) -> u64 {
+        self.mounts.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn add_client(
+        &self,
+        id: u64,
+        client: Option<ClientId>,
+        on_loss: OnLoss,
+        is_command: bool,
+    ) -> u64 {
         let mounts = &mut self.table.lock().mounts;
         let was_used = |old: &Arc<Locker>| old.used.load(Ordering::Relaxed);
-        let used = AtomicBool::new(mounts.get(&mount).is_some_and(was_used));
-        mounts.insert(
-            mount,
-            Arc::new(Locker {
-                on_loss,
-                client,
-                used,
-            }),
-        );
-        mount
+        let used = AtomicBool::new(mounts.get(&id).is_some_and(was_used));
+        let locker = Locker {
+            on_loss,
+            client,
+            is_command,
+            used,
+        };
+        mounts.insert(id, Arc::new(locker));
+        id
     }
 
     /// Takes over the locks of a resumed session.  Releases those whose clients have gone, and
@@ -180,20 +204,19 @@ impl Locks {
         for mount in BTreeSet::from_iter(owners.map(|owner| owner.mount)) {
             let mark = |locker: &Arc<Locker>| locker.used.store(true, Ordering::Relaxed);
             if self.table.lock().mounts.get(&mount).map(mark).is_none() {
-                self.propose(Op::UnlockMount { mount }, Box::new(|_, _| {}))
-                    .await;
+                self.unlock_client(mount).await;
             }
         }
         self.inherit_losses(session);
     }
 
     /// For a new connection of `mount`: detaches its waits, which fused repeats, and releases the
-    /// locks that are not claimed.  Returns the inodes and owners that keep locks.
+    /// locks that are not claimed.  Returns the inodes and owners that keep locks, each with its pid.
     pub async fn reclaim(
         self: &Arc<Self>,
         mount: u64,
         is_claimed: impl Fn(InodeNo, u64) -> bool,
-    ) -> HashSet<(InodeNo, u64)> {
+    ) -> HashMap<(InodeNo, u64), u32> {
         // Before the locks are read: a reset may end meanwhile.
         let resets = self.table.lock().all_resets();
         let mut all = self
@@ -201,15 +224,16 @@ impl Locks {
             .session()
             .map_or_else(Vec::new, |s| self.of_session(s));
         all.retain(|(_, lock, _)| lock.owner.mount == mount);
-        let (mut kept, mut unclaimed) = (HashSet::new(), BTreeSet::new());
+        let mut kept = HashMap::new();
+        let mut unclaimed = BTreeSet::new();
         let waits = all.iter().filter(|(_, _, is_held)| !is_held);
         self.detach(mount, waits.map(|&(ino, lock, _)| (ino, lock)));
         for (ino, lock, is_held) in all {
             // A waiter too, since its lock may be granted before the cancellation.
             if !is_claimed(ino, lock.owner.id) {
                 unclaimed.insert((ino, lock.owner.id));
-            } else if is_held && !loss::covers(&resets, ino) {
-                kept.insert((ino, lock.owner.id));
+            } else if is_held && !resets.contains(&ino) {
+                kept.insert((ino, lock.owner.id), lock.pid);
             }
         }
         for (ino, owner) in unclaimed {
@@ -281,7 +305,7 @@ impl Locks {
     }
 
     /// The session's locks, each with its inode and whether it is held rather than awaited.
-    pub(super) fn of_session(&self, session: SessionId) -> Vec<(InodeNo, Lock, bool)> {
+    pub fn of_session(&self, session: SessionId) -> Vec<(InodeNo, Lock, bool)> {
         let all = lock::list(&self.store.meta().read())
             .unwrap_or_else(|e| self.store.exit_on_error(e, "store"));
         let mut found = Vec::new();
@@ -293,30 +317,44 @@ impl Locks {
         found
     }
 
-    /// Stops waiting for `mount` to acknowledge a loss, because its connection has ended.
-    pub fn expect_no_ack(self: &Arc<Self>, mount: u64) {
-        self.table.lock().unacked.retain(|(_, of, _)| *of != mount);
-        self.reset();
+    /// Removes the lock client `mount`: fails its pending requests, and proposes to release its
+    /// locks.  It must have no change on its way.
+    pub fn unregister(self: &Arc<Self>, mount: u64) {
+        if self.remove_client(mount) {
+            let locks = self.clone();
+            spawn(async move { locks.unlock_client(mount).await });
+        }
     }
 
-    /// Removes the lock client `mount`: fails its pending requests, and proposes to release its
-    /// locks.  A `reset` after a loss of locks no longer waits for its acknowledgement.
-    pub fn unregister(self: &Arc<Self>, mount: u64) {
+    /// Like `unregister`, for a client whose command has run and ended.  The lock is released only
+    /// after that command's changes, which may be waiting in any mount.  A command that was ended
+    /// because its lock `is_lost` may not yet have written back its mappings.
+    pub fn end_command(self: &Arc<Self>, client: u64, is_lost: bool) {
+        if self.remove_client(client) {
+            let locks = self.clone();
+            spawn(async move {
+                locks.drains.wait(is_lost).await;
+                locks.unlock_client(client).await;
+            });
+        }
+    }
+
+    /// Returns whether the client may have locks.
+    fn remove_client(self: &Arc<Self>, mount: u64) -> bool {
         let (left, dropped) = {
             let mut table = self.table.lock();
             let left = table.mounts.remove(&mount);
-            table.unacked.retain(|(_, of, _)| *of != mount);
+            table.ending.remove(&mount);
             (left, table.drain(|waiter| waiter.mount == mount))
         };
         fail_all(dropped);
         self.reset();
-        if left.is_some_and(|mount| mount.used.load(Ordering::Relaxed)) {
-            let locks = self.clone();
-            spawn(async move {
-                let op = Op::UnlockMount { mount };
-                locks.propose(op, Box::new(|_, _| {})).await;
-            });
-        }
+        left.is_some_and(|mount| mount.used.load(Ordering::Relaxed))
+    }
+
+    async fn unlock_client(&self, mount: u64) {
+        let op = Op::UnlockMount { mount };
+        self.propose(op, Box::new(|_, _| {})).await;
     }
 
     async fn propose(&self, op: Op, done: Done) {
@@ -362,7 +400,7 @@ impl Locks {
         let permit = self.proposer.acquire(0).await;
         let mut table = self.table.lock();
         let entry = table.mounts.get(&mount).cloned();
-        let may_lock = table.losses == losses && !loss::covers(&table.all_resets(), ino);
+        let may_lock = table.losses == losses && !table.is_resetting(ino);
         let Some(entry) = entry.filter(|_| may_lock) else {
             drop(table);
             return done(0, Err(FsError::Io));
@@ -565,7 +603,7 @@ impl Locks {
                 }
             }
             Change::LocksLost { session, locks } if self.proposer.session() == Some(*session) => {
-                self.report_loss(locks.iter().map(|lost| lost.0), locks.clone());
+                self.report_loss(locks.iter().map(|lost| lost.0).collect(), locks.clone());
             }
             _ => {}
         }

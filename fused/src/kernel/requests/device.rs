@@ -98,6 +98,15 @@ impl Device {
             .interruptible_as(call(req), CallKind::Mutation, changed, reply)
     }
 
+    /// Fails the mutation of a process that has lost a lock, and otherwise returns `reply`.
+    pub(super) fn unless_fenced<T>(&self, req: &Request, reply: Reply<T>) -> Option<Reply<T>> {
+        if self.ops.is_fenced(req.pid()) {
+            reply(Err(Errno::EIO));
+            return None;
+        }
+        Some(reply)
+    }
+
     /// Runs a mutation that must not be repeated.  If the predecessor may have run it, it fails.
     pub(super) fn once<T: Outcome>(
         &self,
@@ -109,7 +118,12 @@ impl Device {
         match is_resent(req) {
             true => reply(Err(Errno::EIO)),
             false => match self.ops.end_walk(req.pid(), changed.inode, Errno::EROFS) {
-                Ok(()) => run(self.mutation(req, changed, reply)),
+                Ok(()) => {
+                    let reply = self.mutation(req, changed, reply);
+                    if let Some(reply) = self.unless_fenced(req, reply) {
+                        run(reply);
+                    }
+                }
                 Err(e) => reply(Err(e)),
             },
         }

@@ -58,6 +58,8 @@ pub struct WriteIn<'a> {
     pub data: &'a [u8],
     /// The open flags, of which O_APPEND, O_SYNC, O_DSYNC and O_DIRECT matter.
     pub flags: i32,
+    /// The calling thread, unless it is `mapped`.
+    pub pid: u32,
     /// Writeback of a mapping, for which the kernel only guesses the handle and the caller.
     pub mapped: bool,
     pub kill_priv: KillPriv,
@@ -166,6 +168,11 @@ impl Ops {
             return self.fail_write(&write, FsError::Io, reply);
         }
         let state = self.throttle_held(lock(&self.state));
+        let state = if write.mapped {
+            state
+        } else {
+            self.await_releases(state, write.pid)
+        };
         self.admit_write(state, cred, write, deadline, reply);
     }
 
@@ -179,6 +186,10 @@ impl Ops {
         reply: Reply<u32>,
     ) {
         let FilePos { ino, fh, offset } = write.at;
+        if self.is_write_fenced(&state, &write) {
+            drop(state);
+            return self.fail_write(&write, FsError::Io, reply);
+        }
         let awaits_lease = state.awaits_lease(ino, (!write.mapped).then_some(fh));
         if !awaits_lease && state.keeps_writeback(&write) {
             drop(state);
@@ -504,6 +515,11 @@ impl Ops {
     /// delegation, so other nodes will wait for those mutations before they read.
     pub fn flush(&self, caller: Caller, ino: InodeNo, fh: Fh, owner: u64, reply: Reply<()>) {
         self.end_size_check(caller.pid, ino);
+        let finish = move |ops: &Ops| ops.finish_flush(caller, ino, fh, owner, reply);
+        self.close_fenced(fh, owner, finish);
+    }
+
+    fn finish_flush(&self, caller: Caller, ino: InodeNo, fh: Fh, owner: u64, reply: Reply<()>) {
         let mut state = lock(&self.state);
         let pending = state.inodes.has_pending(ino);
         let locked = state.locks.note_flush(ino, fh, owner);

@@ -194,10 +194,13 @@ impl Ops {
     /// caches show the previous holder's writes.
     fn finish_lock(&self, call: LockCall, response: Response<'_>) {
         let (LockIn { ino, fh, owner, .. }, pid) = (call.lock_in, call.caller.pid);
+        let is_granted = response.result.is_ok();
+        let holder = is_granted.then(|| self.find_holder(call.lock_in.pid));
         let mut state = lock(&self.state);
         let waiter = state.locks.waiters.remove(&call.id);
-        if response.result.is_ok() {
+        if let Some(holder) = holder {
             state.locks.owners.granted(ino, owner, fh);
+            self.add_holder(&mut state, ino, owner, holder);
             state.locks.owners.add_range(ino, owner, call.lock_in.range);
             if call.guard.is_some() && call.lock_in.range.is_within(&LockRange::SQLITE_DATABASE) {
                 state.locks.owners.add_range(ino, owner, PENDING);

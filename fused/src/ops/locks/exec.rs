@@ -23,11 +23,8 @@ use crate::state::access::FMODE_EXEC;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
-use common::lock::{LockKind, LockRange};
+use common::lock::{LockKind, LockRange, EXEC_OWNER};
 use common::msg::FsOp;
-
-/// The owner of that lock.  Handles begin at 1, and the kernel's owner IDs are random.
-pub(super) const EXEC_OWNER: u64 = 0;
 
 impl Ops {
     /// Calls `then` once the file is protected, if `fh` was opened with the `flags` of execve(2).

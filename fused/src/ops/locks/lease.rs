@@ -17,11 +17,11 @@
 //! Reads, writes and lock requests that rely on a lock wait, within the mount's timeout.  raftd
 //! reports all losses before it sends the next lease.
 
-use super::exec::EXEC_OWNER;
 use super::Locks;
 use crate::ops::{Locked, OnResume, Ops, State, Ticket};
 use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
+use common::lock::EXEC_OWNER;
 use std::time::{Duration, Instant};
 
 impl Locks {

@@ -14,15 +14,10 @@
 
 //! The loss of locks to a rival, after the node's lease has expired.
 
-use super::exec::EXEC_OWNER;
-use crate::ops::{Ops, State, Ticket};
+use crate::ops::{Ops, State};
 use crate::util::lock;
-use common::edit::Fence;
 use common::fs::InodeNo;
-use common::msg::{FsOp, FusedToRaftd};
-use std::time::{Duration, Instant};
-
-const REMOVAL_POLL: Duration = Duration::from_millis(50);
+use common::lock::EXEC_OWNER;
 
 impl State {
     /// Whether the dirty pages of `ino` may have been written under a lock that is lost.  A new
@@ -36,7 +31,10 @@ impl State {
     pub(in crate::ops) fn on_lost_write(&mut self, ino: InodeNo) {
         self.fail_database(ino);
         if !self.locks.has_lease() && self.locks.owners.is_locked(ino) {
-            self.fail_wal_handles(ino);
+            // With exclusive locking, SQLite locks only the database itself.
+            if let Some(wal) = self.sibling(ino, b"", b"-wal") {
+                self.fail_handles(wal);
+            }
             self.fail_handles(ino);
         }
         // With exclusive locking, a log has no guard.
@@ -46,45 +44,27 @@ impl State {
         }
     }
 
-    /// Makes the handles of an owner fail from now on, and then forgets its locks.
+    /// Fences the processes of an owner and makes its handles fail, and then forgets its locks.
     fn lose_locks(&mut self, ino: InodeNo, owner: u64) {
-        self.locks.unwritten.remove(ino, 0..u64::MAX);
-        self.extend_guard(ino);
-        self.fail_wal_handles(ino);
         // A running program loses only its protection.
-        let handles = self.locks.owners.handles_of(ino, owner);
-        for fh in handles.filter(|_| owner != EXEC_OWNER) {
-            self.handles.set_lost_lock(fh);
+        if owner != EXEC_OWNER {
+            self.locks.unwritten.remove(ino, 0..u64::MAX);
+            self.extend_guard(ino);
+            self.fence_holders(ino, owner);
+            for fh in self.locks.owners.handles_of(ino, owner) {
+                self.handles.set_lost_lock(fh);
+            }
+            self.locks.lost.push((ino, owner));
         }
         self.locks.owners.take(ino, owner);
     }
 }
 
 impl Ops {
-    /// Handles the expiry of an owner's locks.  Its handles fail with EIO from now on, and raftd
-    /// gets an acknowledgement when no write made under the locks is in flight.
+    /// Handles the expiry of an owner's locks.  raftd refuses the changes that are on their way
+    /// until the drain that follows.
     pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
-        let mut state = lock(&self.state);
-        state.lose_locks(ino, owner);
-        state.locks.lost.push((ino, owner));
-        drop(state);
+        lock(&self.state).lose_locks(ino, owner);
         self.invalidate_inode(ino, Some(0));
-        self.after_writes(ino, move |ops| ops.acknowledge_loss(ino, owner));
-    }
-
-    /// The acknowledgement ends the fencing, so it also waits for removals of SQLite's files.
-    fn acknowledge_loss(&self, ino: InodeNo, owner: u64) {
-        let removes = |op: &FsOp| matches!(op.edit().fence(), Some(Fence::Database(_)));
-        let must_wait = !self.control.ledger().unanswered(removes).is_empty();
-        let mut state = lock(&self.state);
-        if must_wait {
-            let ticket = Ticket::until(Instant::now() + REMOVAL_POLL);
-            let again = move |ops: &Ops, _| ops.acknowledge_loss(ino, owner);
-            self.defer_reply(&mut state, ticket, again);
-            return;
-        }
-        state.locks.lost.retain(|lost| *lost != (ino, owner));
-        drop(state);
-        self.control.send(&FusedToRaftd::LockLostAck { ino, owner });
     }
 }

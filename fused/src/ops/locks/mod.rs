@@ -18,7 +18,8 @@
 //! - A grant is reported once the kernel's caches show the previous holder's writes (acquire.rs).
 //! - An unlock follows the writes that were made under the lock (unlock.rs).
 //! - Without a lease, I/O under a lock waits (lease.rs).
-//! - When a lock is lost, its handles fail until they are closed (loss.rs).
+//! - When a lock is lost, its handles fail until they are closed (loss.rs), and so do all changes
+//!   by its process (fence.rs).
 //!
 //! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs)
 //! and for SQLite databases in WAL mode (sqlite.rs).
@@ -27,6 +28,7 @@
 
 mod acquire;
 mod exec;
+mod fence;
 mod header;
 mod index;
 mod index_locks;
@@ -39,6 +41,7 @@ mod unlock;
 
 pub use self::acquire::LockIn;
 use self::acquire::LockWaiter;
+use self::fence::Fences;
 pub(super) use self::index::overlay;
 use self::index::Unwritten;
 use self::owners::LockOwners;
@@ -49,15 +52,15 @@ use crate::state::saved::{Fact, Saved};
 use common::fs::{Fh, InodeNo, ReqId};
 use common::lock::LockRange;
 use common::msg::Claim;
+use common::sys::holder::Holder;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 #[derive(Default)]
 pub(super) struct Locks {
-    /// Callbacks that wait for an inode's timed-out mutations, which may still be applied.
-    late_waiters: HashMap<InodeNo, Vec<Wake>>,
-    /// The inode and owner of each LockLost that is not acknowledged yet.
-    lost: Vec<(InodeNo, u64)>,
+    /// The inode and owner of each LockLost after which the mount has not been drained yet.
+    pub(super) lost: Vec<(InodeNo, u64)>,
+    fences: Fences,
     owners: LockOwners<Wake>,
     /// The blocking lock requests, by the kernel's request ID.
     waiters: HashMap<u64, LockWaiter>,
@@ -84,11 +87,6 @@ impl Locks {
         self.waiters.values().map(|waiter| waiter.request).collect()
     }
 
-    /// The callbacks to run when the last timed-out mutation of `ino` has been answered.
-    pub(super) fn take_late_waiters(&mut self, ino: InodeNo) -> Option<Vec<Wake>> {
-        self.late_waiters.remove(&ino)
-    }
-
     /// Records that the lease ends at `until` on the boot clock.
     pub(super) fn set_lease(&mut self, until: Duration) {
         self.lease = Some((until, Fact::Lease { until }.save()));
@@ -100,17 +98,21 @@ impl Locks {
         self.lost.iter().map(claim).chain(self.owners.claims())
     }
 
-    /// Adopts the predecessor's lock owners, with their open handles and their ranges.
+    /// Adopts the predecessor's lock owners, with their open handles, ranges and processes.
     pub(super) fn restore(
         &mut self,
         handles: &[(InodeNo, u64, Fh)],
         ranges: &[(InodeNo, u64, LockRange)],
+        holders: &[(InodeNo, u64, Holder)],
     ) {
         for &(ino, owner, fh) in handles {
             self.owners.granted(ino, owner, fh);
         }
         for &(ino, owner, range) in ranges {
             self.owners.add_range(ino, owner, range);
+        }
+        for &(ino, owner, holder) in holders {
+            self.owners.add_holder(ino, owner, holder, |_| true);
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::state::saved::{Fact, Saved};
 use common::fs::{Fh, InodeNo};
 use common::lock::LockRange;
 use common::msg::Claim;
+use common::sys::holder::Holder;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The ranges that stand for locks of which raftd does not know (index_locks.rs).
@@ -34,6 +35,8 @@ struct OwnerLocks {
     handles: BTreeMap<Fh, Saved>,
     /// The ranges that were granted and that it has not begun to unlock, whatever their kind.
     ranges: Vec<(LockRange, Saved)>,
+    /// The processes that were granted a lock.  Several can share an open file description.
+    processes: Vec<(Holder, Saved)>,
     /// A lock was granted and may still be held.
     may_hold: bool,
     /// The program was told of such a grant.
@@ -115,6 +118,30 @@ impl<W> LockOwners<W> {
             .ranges
             .push((range, Fact::LockRange { ino, owner, range }.save()));
         owned.is_reported |= owned.inflight == 0;
+    }
+
+    /// Records that `holder` was granted a lock, and forgets the processes that do not `exist`.
+    pub fn add_holder(
+        &mut self,
+        ino: InodeNo,
+        owner: u64,
+        holder: Holder,
+        exists: impl Fn(&Holder) -> bool,
+    ) {
+        let Some(owned) = self.table.get_mut(&(ino, owner)) else {
+            return;
+        };
+        if owned.processes.iter().all(|(known, _)| *known != holder) {
+            let saved = Fact::LockHolder { ino, owner, holder }.save();
+            owned.processes.retain(|(known, _)| exists(known));
+            owned.processes.push((holder, saved));
+        }
+    }
+
+    /// The processes that were granted the owner's locks on `ino`.
+    pub fn processes_of(&self, ino: InodeNo, owner: u64) -> impl Iterator<Item = Holder> + '_ {
+        let owned = self.table.get(&(ino, owner)).into_iter();
+        owned.flat_map(|owned| owned.processes.iter().map(|(holder, _)| *holder))
     }
 
     pub fn remove_range(&mut self, ino: InodeNo, owner: u64, range: LockRange) {
@@ -256,6 +283,7 @@ impl<W> LockOwners<W> {
         };
         (owned.may_hold, owned.is_reported) = (false, false);
         owned.ranges.clear();
+        owned.processes.clear();
         let handles: BTreeSet<Fh> = std::mem::take(&mut owned.handles).into_keys().collect();
         if owned.inflight == 0 {
             self.table.remove(&(ino, owner));

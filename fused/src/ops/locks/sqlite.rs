@@ -33,11 +33,10 @@
 
 use super::owners::LOCAL;
 use super::LockIn;
-use crate::ops::{Dentry, Ops, State};
-use crate::util::lock;
+use crate::ops::State;
 use common::fs::InodeNo;
 use common::lock::LockKind::{self, Exclusive, Shared};
-use common::lock::{database_of, LockRange};
+use common::lock::LockRange;
 
 /// SQLite's locks on X-shm.  Each process probes `IN_USE`, empties the index under an exclusive lock
 /// if that byte is free, and then keeps a shared lock.
@@ -183,13 +182,6 @@ impl State {
         }
     }
 
-    /// Fails the handles of the log of `ino`.  With exclusive locking, SQLite locks only X itself.
-    pub(super) fn fail_wal_handles(&mut self, ino: InodeNo) {
-        if let Some(wal) = self.sibling(ino, b"", b"-wal") {
-            self.fail_handles(wal);
-        }
-    }
-
     /// Fails all descriptors of the database to which `ino` belongs, if this mount uses that.
     /// After a lost write, the index no longer matches the other files, and must be rebuilt.
     pub(super) fn fail_database(&mut self, ino: InodeNo) {
@@ -221,16 +213,5 @@ impl State {
         for fh in self.handles.usable(ino) {
             self.handles.set_lost_lock(fh);
         }
-    }
-}
-
-impl Ops {
-    /// Whether `at` is the log or index of a database that another mount may have taken over.
-    pub fn is_of_lost_database(&self, at: Dentry) -> bool {
-        database_of(at.name).is_some_and(|name| {
-            let state = lock(&self.state);
-            let database = state.names.target(at.parent, name);
-            database.is_some_and(|ino| state.is_under_lost_lock(ino))
-        })
     }
 }

@@ -19,19 +19,18 @@
 //! FLUSH does not say whether one will follow.  So before raftd reports a conflict with a lock, it
 //! asks the holder's fused to finish the closes in progress (`AwaitUnlocks`).
 
-use super::exec::EXEC_OWNER;
 use super::owners::{Serial, UnlockStage};
 use crate::ops::errno::errno;
 use crate::ops::{Locked, OnResponse, Ops, Reply, Response, State, Ticket, Wake};
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
-use common::lock::LockRange;
+use common::lock::{LockRange, EXEC_OWNER};
 use common::msg::{FsOp, FusedToRaftd};
 use std::time::{Duration, Instant};
 
 /// How long a RELEASE that the kernel has queued may take to arrive.  A FLUSH without one in this
 /// time has closed one of several descriptors.
-const RELEASE_DELAY_MAX: Duration = Duration::from_millis(200);
+pub(super) const RELEASE_DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// An unlock that is recorded as in flight, but not sent yet.
 struct Unlock {
@@ -68,7 +67,7 @@ impl State {
         let active = self.inodes.if_active(ino);
         let counts = active.map(|active| (active.control_writes as usize, active.pending.count()));
         let are_all = counts.is_some_and(|(writes, all)| writes > 0 && writes == all);
-        are_all && !self.takeover.is_outage() && !self.inflight.has_late(ino)
+        are_all && !self.takeover.is_outage() && !self.inflight.has_any_late()
     }
 }
 
@@ -119,6 +118,7 @@ impl Ops {
 
     /// Releases the locks that end with the RELEASE of `fh`.
     pub(in crate::ops) fn unlock_handle(&self, mut state: Locked, ino: InodeNo, fh: Fh) {
+        state.locks.fences.release(fh);
         if !state.locks.owners.has_handle(fh) {
             return self.review_turn(state, ino);
         }
@@ -142,7 +142,8 @@ impl Ops {
     }
 
     /// Unlocks after the inode's pending mutations, so that the next holder sees them.  If all are
-    /// writes on the control channel, the unlock is sent at once and raftd keeps the order.
+    /// writes on the control channel, the unlock is sent at once and raftd keeps the order.  It also
+    /// waits for the changes to any file whose callers have given up.
     fn send_unlock(&self, unlock: Unlock, then: impl OnResponse) {
         let Unlock {
             ino,
@@ -229,21 +230,15 @@ impl Ops {
         }
     }
 
-    /// Calls `then` once the inode's current mutations have completed, even those that time out.
+    /// Calls `then` once the inode's current mutations have completed, and raftd has responded to all
+    /// that have timed out.  Those may still be on their way, and must not land after a change of
+    /// the next lock holder.
     pub(super) fn after_writes(&self, ino: InodeNo, then: impl FnOnce(&Ops) + Send + 'static) {
-        let then: Wake = Box::new(then);
-        self.after_pending(ino, None, Box::new(move |ops| ops.after_late(ino, then)));
-    }
-
-    /// Calls `then` once raftd has responded to the inode's timed-out mutations.  Such a write may
-    /// still be on its way, and must not land after a write of the next lock holder.
-    fn after_late(&self, ino: InodeNo, then: Wake) {
-        let mut state = lock(&self.state);
-        if state.inflight.has_late(ino) {
-            state.locks.late_waiters.entry(ino).or_default().push(then);
-            return;
-        }
-        drop(state);
-        then(self);
+        let after_late = move |ops: &Ops| {
+            let state = lock(&ops.state);
+            let late = state.inflight.late_mutations();
+            ops.after_responses(state, late, Box::new(then));
+        };
+        self.after_pending(ino, None, Box::new(after_late));
     }
 }

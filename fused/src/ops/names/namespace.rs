@@ -232,9 +232,6 @@ impl Ops {
     }
 
     pub fn unlink(&self, caller: Caller, at: Dentry, reply: Reply<()>) {
-        if self.is_of_lost_database(at) {
-            return reply(Err(Errno::EIO));
-        }
         let (parent, name) = (at.parent, at.name.to_vec());
         self.remove_entry(caller, FsOp::Unlink { parent, name }, reply);
     }

@@ -15,12 +15,13 @@
 //! Rebuilding the state from a predecessor's saved state.  What the kernel has cached is invalidated
 //! at once if it needs a lease, and again, with the pages, when raftd has resumed the connection.
 
-use crate::ops::{Dentry, Ops};
+use crate::ops::{Caller, Dentry, Ops};
 use crate::state::handle::Rollback;
 use crate::state::saved::{Fact, Inheritance};
 use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
 use common::log_warnx;
+use common::sys::holder;
 use nix::errno::Errno;
 use std::io;
 
@@ -33,6 +34,9 @@ impl Ops {
         let (mut unapplied, mut ranges, mut users) = (Vec::new(), Vec::new(), Vec::new());
         let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
         let (mut permissions, is_gated) = (Vec::new(), kernel_caches && state.needs_lease);
+        let mut holders = Vec::new();
+        let mut mappers = Vec::new();
+        let mut fences = Vec::new();
         inheritance.for_each(|fact| match fact {
             Fact::Init(_) | Fact::Request { .. } => {}
             Fact::Inode(saved) => state.inodes.restore(saved, 0),
@@ -68,6 +72,9 @@ impl Ops {
             Fact::Unapplied { ino, fh } => unapplied.push((ino, fh)),
             Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
             Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
+            Fact::LockHolder { ino, owner, holder } => holders.push((ino, owner, holder)),
+            Fact::Fence(fence) => fences.push(fence),
+            Fact::HandleMapper { fh, pid } => mappers.push((fh, pid)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
             Fact::Root(root) => state.set_root(root),
             // raftd may have renewed an expired lease while no fused ran.
@@ -98,7 +105,13 @@ impl Ops {
         }
         // A program's file is locked before its handle is published.
         lockers.retain(|(_, _, fh)| state.handles.get(*fh).is_some());
-        state.locks.restore(&lockers, &ranges);
+        state.locks.restore(&lockers, &ranges, &holders);
+        for (fh, pid) in mappers {
+            state.handles.set_mapper(fh, pid);
+        }
+        for fence in fences {
+            state.add_fence(fence);
+        }
         for (fh, error) in unreported {
             if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
                 state.handles.fail(ino, Some(fh), error);
@@ -129,9 +142,14 @@ impl Ops {
     }
 
     /// Call this before the kernel gets `fh` in the reply to its request `opener`.
-    pub fn publish_handle(&self, fh: Fh, opener: u64, uid: u32) {
+    pub fn publish_handle(&self, fh: Fh, opener: u64, caller: Caller, flags: i32) {
+        let can_map = self.shares_locks() && flags & libc::O_ACCMODE == libc::O_RDWR;
+        let mapper = can_map.then(|| holder::process_of(caller.pid, self.processes.as_ref()));
         let handles = &mut lock(&self.state).handles;
-        handles.set_user(fh, uid);
+        handles.set_user(fh, caller.cred.uid);
+        if let Some(pid) = mapper {
+            handles.set_mapper(fh, pid);
+        }
         handles.publish(fh, opener);
     }
 

@@ -23,16 +23,25 @@
 //! | `Op::RenewLease` | nothing more |
 //!
 //! So no request ever waits for a lapsed session.  A loss includes all of the session's locks on
-//! that file, and the session may not know of it.  Until it confirms the loss, it is fenced: its
-//! writes to the file fail, because they were meant to happen under the lock.
+//! that file, and the session may not know of it.  Until it confirms the loss, it has a record for
+//! the file, and its changes fail, because they may have been meant to happen under the lock:
+//!
+//! | Record | When | Fails |
+//! | --- | --- | --- |
+//! | `RELEASED` | the lock has ended without a rival; any loss below `DISPLACED_SINCE` | writes to that file |
+//! | `DISPLACED` | a rival has requested or tested the lock, also after it had ended | every change to any file |
+//!
+//! Programs lock one file to guard others, and the log does not tell which process has made a
+//! change.  The lock of a running program guards nothing, and leaves no record.
 
 use super::{get, inodes, keys, InodeLocks, Lock, LOCAL_IDS};
 use crate::fs::effects::Change;
 use crate::fs::execution::Execution;
+use crate::fs::op::{Class, Op};
 use crate::fs::{dirent, member, revoked, session};
 use crate::meta::schema::{key, FENCED, LAPSED};
 use crate::meta::{number, MetaResult, View};
-use common::edit::{Edit, Fence};
+use common::edit::Fence;
 use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::LockRange;
 use std::collections::BTreeSet;
@@ -41,6 +50,12 @@ use std::collections::BTreeSet;
 pub const LAPSE_SINCE: u16 = 18;
 /// The first cluster version in which `Fence::Database` applies.
 const UNLINK_FENCED_SINCE: u16 = 17;
+/// The first cluster version in which a rival fences the whole session.
+const DISPLACED_SINCE: u16 = 19;
+
+/// The values of a `FENCED` record.
+const RELEASED: u8 = 1;
+const DISPLACED: u8 = 2;
 
 pub fn is_lapsed(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.get(&key(LAPSED, session.0))?.is_some())
@@ -73,10 +88,29 @@ pub fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.first_number(&[], &key(FENCED, session.0))?.is_some())
 }
 
-/// Whether `edit` is forbidden by a lock that the session has lost without confirming that.
-pub fn is_fenced(v: &View<'_>, session: SessionId, edit: Edit) -> MetaResult<bool> {
+/// Whether a rival has taken a lock of the session, which has not yet confirmed that.
+fn is_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
+    for record in v.range(&[], &key(FENCED, session.0))? {
+        if record?.1 == [DISPLACED] {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a rival can fence the session at any moment, so that it must acknowledge nothing early.
+pub fn may_be_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
+    Ok(has_lost(v, session)? && member::cluster_version(v)? >= DISPLACED_SINCE)
+}
+
+/// Whether `op` is forbidden by a lock that the session has lost without confirming that.
+pub fn is_fenced(v: &View<'_>, session: SessionId, op: &Op) -> MetaResult<bool> {
+    let changes_files = matches!(op.describe(), Class::Mutation(_) | Class::ByPath(_));
+    if changes_files && is_displaced(v, session)? {
+        return Ok(true);
+    }
     let has_lost = |ino: InodeNo| Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some());
-    match edit.fence() {
+    match op.edit().fence() {
         Some(Fence::File(ino)) => has_lost(ino),
         Some(Fence::Database((dir, name)))
             if member::cluster_version(v)? >= UNLINK_FENCED_SINCE =>
@@ -171,6 +205,23 @@ impl Execution<'_, '_> {
         for session in lapsed_rivals(self.tx, &get(self.tx, ino)?, wanted)? {
             self.expire(session, BTreeSet::from([ino]))?;
         }
+        self.displace(ino, wanted)
+    }
+
+    /// Fences the other sessions that have lost locks on `ino`, for which `rival` is a request.
+    pub(super) fn displace(&mut self, ino: InodeNo, rival: &Lock) -> MetaResult<()> {
+        if rival.range == LockRange::EXEC {
+            return Ok(());
+        }
+        for (id, record) in session::sessions(self.tx)? {
+            if !record.fenced || id == rival.owner.session {
+                continue;
+            }
+            let key = keys(FENCED, &[id.0, ino.0]);
+            if self.tx.get(&key)?.is_some() && may_be_displaced(self.tx, id)? {
+                self.tx.put(&key, vec![DISPLACED]);
+            }
+        }
         Ok(())
     }
 
@@ -192,15 +243,23 @@ impl Execution<'_, '_> {
         let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());
         };
-        let (mut lost, is_own) = (BTreeSet::new(), |it: &&Lock| it.owner.session == session);
+        let fences_sessions = member::cluster_version(self.tx)? >= DISPLACED_SINCE;
+        let is_own = |it: &&Lock| it.owner.session == session;
+        let mut lost = BTreeSet::new();
         for ino in with_databases(self.tx, session, files)? {
             let locks = get(self.tx, ino)?;
             for waiter in locks.waiting.iter().filter(is_own) {
                 self.wake(waiter, Err(FsError::Io));
             }
-            for Lock { owner, .. } in locks.held.iter().filter(is_own) {
-                self.tx.put(&keys(FENCED, &[session.0, ino.0]), vec![1]);
-                lost.insert((ino, owner.mount, owner.id));
+            let held = Vec::from_iter(locks.held.iter().filter(is_own));
+            lost.extend(held.iter().map(|it| (ino, it.owner.mount, it.owner.id)));
+            let mut rivals = locks.waiting.iter().filter(|it| !is_own(it));
+            let is_wanted = rivals.any(|rival| held.iter().any(|it| it.conflicts(rival)));
+            let leaves_record = |it: &&Lock| !fences_sessions || it.range != LockRange::EXEC;
+            if held.iter().any(leaves_record) {
+                let is_displaced = fences_sessions && is_wanted;
+                let value = if is_displaced { DISPLACED } else { RELEASED };
+                self.tx.put(&keys(FENCED, &[session.0, ino.0]), vec![value]);
             }
             self.drop_file_locks(ino, |owner| owner.session == session)?;
         }

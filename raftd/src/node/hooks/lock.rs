@@ -70,10 +70,7 @@ impl<'a> HookLock<'a> {
     async fn request(node: &'a Arc<Node>, pid: u32, path: &'a Path, ino: InodeNo) -> Option<Self> {
         let (locks, expired) = (&node.mounts.locks, Arc::new(Notify::new()));
         let notify = expired.clone();
-        let locker = locks.register(Box::new(move |_, _| {
-            notify.notify_one();
-            false
-        }));
+        let locker = locks.register_command(None, Box::new(move |_, _| notify.notify_one()));
         let mut lock = HookLock {
             node,
             path,
@@ -153,6 +150,11 @@ async fn resolve(node: &Arc<Node>, path: &Path) -> Option<InodeNo> {
 
 impl Drop for HookLock<'_> {
     fn drop(&mut self) {
-        self.node.mounts.locks.unregister(self.locker);
+        let locks = &self.node.mounts.locks;
+        if self.fence == 0 {
+            locks.unregister(self.locker);
+        } else {
+            locks.end_command(self.locker, true);
+        }
     }
 }

@@ -14,39 +14,44 @@
 
 //! Reports lost locks to their clients, and confirms the loss to the log.
 //!
-//! A mount loses a lock only when the log says so (fs/lock/expiry.rs).  A command cannot be fenced,
-//! so its lock already ends with this node's lease.
+//! A mount loses a lock only when the log says so (fs/lock/expiry.rs).  The processes of a command
+//! are not known to fused, so the command is already ended with this node's lease.
+//!
+//! ```text
+//! loss applied --> clients told --> commands ended --> mounts drained --> ResetFileLocks
+//! ```
+//!
+//! Apply refuses the session's changes until the last step.  By then no former holder has a change
+//! on its way, and fused refuses the new changes of those that still run.  All state that this needs
+//! is in the log, so a new raftd simply begins again.
 
 use super::{fail_all, LockTable, Locks, TICK};
 use crate::env::clock::tick;
 use crate::env::task::spawn;
-use crate::fs::lock::{self, LAPSE_SINCE, LOCAL_IDS};
+use crate::fs::lock::{self, LOCAL_IDS};
 use crate::fs::op::Op;
 use common::fs::{InodeNo, SessionId};
 use common::log_warnx;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The file whose locks a reset drops.  Before `LAPSE_SINCE` it is None, for all files.
-pub(super) type Scope = Option<InodeNo>;
-
 /// The inode, client and owner of a lock.
 type Held = (InodeNo, u64, u64);
 
-pub(super) fn covers(scopes: &BTreeSet<Scope>, ino: InodeNo) -> bool {
-    scopes.contains(&None) || scopes.contains(&Some(ino))
-}
-
 impl LockTable {
-    pub(super) fn all_resets(&self) -> BTreeSet<Scope> {
+    pub(super) fn all_resets(&self) -> BTreeSet<InodeNo> {
         self.lost.iter().chain(&self.resets).copied().collect()
+    }
+
+    pub(super) fn is_resetting(&self, ino: InodeNo) -> bool {
+        self.lost.contains(&ino) || self.resets.contains(&ino)
     }
 }
 
 impl Locks {
     /// Whether a reset is about to release this session's locks on `ino`.
-    pub(in crate::session) fn is_resetting(&self, ino: InodeNo) -> bool {
-        covers(&self.table.lock().all_resets(), ino)
+    pub fn is_resetting(&self, ino: InodeNo) -> bool {
+        self.table.lock().is_resetting(ino)
     }
 
     fn held(&self, session: SessionId) -> BTreeSet<Held> {
@@ -92,71 +97,66 @@ impl Locks {
         let files = lock::lost_files(&self.store.meta().read(), session);
         let files = files.unwrap_or_else(|e| self.store.exit_on_error(e, "store"));
         if !files.is_empty() {
-            let (scopes, mut held) = (self.scopes(files.clone()), self.held(session));
-            held.retain(|(ino, ..)| covers(&scopes, *ino));
+            let mut held = self.held(session);
+            held.retain(|(ino, ..)| files.contains(ino));
             self.report_loss(files, held.into_iter().collect());
         }
     }
 
-    fn scopes(&self, files: impl IntoIterator<Item = InodeNo>) -> BTreeSet<Scope> {
-        let is_by_file = self.store.cluster_version() >= LAPSE_SINCE;
-        let scope = |ino| is_by_file.then_some(ino);
-        files.into_iter().map(scope).collect()
-    }
-
     /// Fails the pending lock requests for `files`, and tells the clients that the locks in `held`
-    /// are lost.  `reset` waits for those clients that will acknowledge the loss.
-    pub(super) fn report_loss(
-        self: &Arc<Self>,
-        files: impl IntoIterator<Item = InodeNo>,
-        held: Vec<Held>,
-    ) {
-        let scopes = self.scopes(files);
+    /// are lost.
+    pub(super) fn report_loss(self: &Arc<Self>, files: BTreeSet<InodeNo>, held: Vec<Held>) {
         let (dropped, mounts) = {
             let mut table = self.table.lock();
-            let dropped = table.drain(|waiter| covers(&scopes, waiter.ino));
+            let dropped = table.drain(|waiter| files.contains(&waiter.ino));
             table.losses += 1;
-            table.lost.extend(scopes);
-            table.unacked.extend(&held);
+            // No other thread may reset these files before the clients are told.
+            table.resets.extend(&files);
+            for (_, client, _) in &held {
+                if table.mounts.get(client).is_some_and(|it| it.is_command) {
+                    table.ending.insert(*client);
+                }
+            }
             (dropped, table.mounts.clone())
         };
         if !held.is_empty() {
             log_warnx!("lock lease: expired: {} locks lost", held.len());
         }
         fail_all(dropped);
-        for (ino, mount, owner) in held {
-            let notified = mounts.get(&mount).is_some_and(|m| (m.on_loss)(ino, owner));
-            if !notified {
-                self.table.lock().unacked.remove(&(ino, mount, owner));
+        for (ino, client, owner) in held {
+            if let Some(client) = mounts.get(&client) {
+                (client.on_loss)(ino, owner);
+            }
+        }
+        {
+            let mut table = self.table.lock();
+            for ino in files {
+                table.resets.extract_if(.., |it| *it == ino).next();
+                table.lost.insert(ino);
             }
         }
         self.reset();
     }
 
-    /// Records a client's acknowledgement of a lost lock: all that it wrote under the lock is now
-    /// in the log, where writes that came too late were refused.
-    pub fn loss_acked(self: &Arc<Self>, mount: u64, ino: InodeNo, owner: u64) {
-        self.table.lock().unacked.remove(&(ino, mount, owner));
-        self.reset();
-    }
-
-    /// Proposes the resets once all clients have acknowledged their losses.  Until then the state
-    /// machine rejects this session's writes to the files concerned, so an earlier reset would admit
-    /// writes that were made under the lost locks.
+    /// Confirms the reported losses, unless a command that has lost its lock may still be running.
     pub(super) fn reset(self: &Arc<Self>) {
         let mut table = self.table.lock();
-        if !table.unacked.is_empty() {
+        if !table.ending.is_empty() || table.lost.is_empty() {
             return;
         }
-        for scope in std::mem::take(&mut table.lost) {
-            table.resets.push(scope);
-            let (locks, reset) = (self.clone(), self.clone());
-            let done = Box::new(move |_, _| {
-                let resets = &mut reset.table.lock().resets;
-                resets.extract_if(.., |it| *it == scope).next();
-            });
-            let op = scope.map_or(Op::ResetLocks, |ino| Op::ResetFileLocks { ino });
-            spawn(async move { locks.propose(op, done).await });
-        }
+        let files = std::mem::take(&mut table.lost);
+        table.resets.extend(&files);
+        let locks = self.clone();
+        spawn(async move {
+            locks.drains.wait(true).await;
+            for ino in files {
+                let reset = locks.clone();
+                let done = Box::new(move |_, _| {
+                    let resets = &mut reset.table.lock().resets;
+                    resets.extract_if(.., |it| *it == ino).next();
+                });
+                locks.propose(Op::ResetFileLocks { ino }, done).await;
+            }
+        });
     }
 }

@@ -63,9 +63,11 @@ pub struct Protocol {
     pins: BTreeMap<InodeNo, u32>,
     /// The owners that have requested a lock, and whether each was granted one.
     owners: BTreeMap<Owner, bool>,
-    /// The owners whose Unlock or LockLostAck waits for writes.
+    /// The owners whose Unlock waits for writes.
     unlocking: BTreeSet<Owner>,
     lost: BTreeSet<Owner>,
+    /// Each unanswered Drain, with the mutations that it waits for.
+    drains: Vec<(u64, BTreeSet<ReqId>)>,
     /// The unanswered Unlock requests that were sent behind writes.
     behind_writes: BTreeMap<ReqId, Owner>,
     /// The end of the lease on the boot clock, and the true time of each renewal.
@@ -290,21 +292,25 @@ impl Protocol {
             .filter(|_| !is_pending && !self.drops_replies)
     }
 
-    /// Sends each Unlock and LockLostAck whose inode has no unanswered write.
+    /// Sends each Unlock whose inode has no unanswered write, and each Drained that is due.
     fn send_deferred(&mut self) {
         let written = BTreeSet::from_iter(self.requests.values().filter_map(|r| match r.op {
             FsOp::Write { ino, .. } => Some(ino),
             _ => None,
         }));
         let must_wait = |(ino, _): &Owner| written.contains(ino);
-        let (unlocks, acks);
+        let unlocks;
         (self.unlocking, unlocks) = take(&mut self.unlocking).into_iter().partition(must_wait);
-        (self.lost, acks) = take(&mut self.lost).into_iter().partition(must_wait);
         for (ino, owner) in unlocks {
             self.send_unlock(ino, owner);
         }
-        for (ino, owner) in acks {
-            self.notify(FusedToRaftd::LockLostAck { ino, owner });
+        for (number, ids) in take(&mut self.drains) {
+            if ids.iter().any(|id| self.requests.contains_key(id)) {
+                self.drains.push((number, ids));
+            } else {
+                self.lost.clear();
+                self.notify(FusedToRaftd::Drained { number });
+            }
         }
     }
 
@@ -341,6 +347,12 @@ impl Protocol {
                 count("client: lock lost");
                 self.owners.remove(&(ino, owner));
                 self.lost.insert((ino, owner));
+                self.send_deferred();
+            }
+            RaftdToFused::Drain { number, .. } => {
+                let mutations = self.requests.iter().filter(|(_, r)| r.op.is_mutation());
+                let ids = mutations.map(|(id, _)| *id).collect();
+                self.drains.push((number, ids));
                 self.send_deferred();
             }
             RaftdToFused::Orphan { ino } => self.send_release(ino),

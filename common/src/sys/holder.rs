@@ -1,0 +1,156 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Identifies the process that holds a file lock, and its threads.  None of this needs privilege,
+//! and no signal is sent.  Linux only: OpenBSD does not pass lock requests to FUSE.
+
+use super::pending::Processes;
+use serde::{Deserialize, Serialize};
+
+/// The promise, not one of pledge(2), that this module needs.
+pub const PROMISES: &[&str] = if cfg!(target_os = "linux") {
+    &["holders"]
+} else {
+    &[]
+};
+
+/// One process.  Besides its ID, it has two marks that a later process with that ID cannot share.
+/// Either may be unavailable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    /// 0 stands for all processes outside this PID namespace, which cannot be told apart.
+    pub pid: u32,
+    /// The inode number of a pidfd.  Before Linux 6.9 it is the same for all processes.
+    inode: Option<u64>,
+    /// The start time, unless /proc hides it.
+    started: Option<u64>,
+}
+
+impl Holder {
+    /// The process that has the ID `pid` now.
+    pub fn find(pid: u32, processes: Option<&Processes>) -> Holder {
+        Holder {
+            pid,
+            inode: pidfd_inode(pid),
+            started: processes.and_then(|processes| processes.start_time(pid)),
+        }
+    }
+
+    /// Whether this process still exists, and `thread` is one of its threads.
+    pub fn has_thread(&self, thread: u32, processes: Option<&Processes>) -> bool {
+        if self.pid == 0 || thread == 0 {
+            return self.pid == thread;
+        }
+        is_thread_of(self.pid, thread) && !self.differs(&Holder::find(self.pid, processes))
+    }
+
+    pub fn exists(&self, processes: Option<&Processes>) -> bool {
+        self.has_thread(self.pid, processes)
+    }
+
+    fn differs(&self, other: &Holder) -> bool {
+        let differ = |a: Option<u64>, b: Option<u64>| a.zip(b).is_some_and(|(a, b)| a != b);
+        differ(self.inode, other.inode) || differ(self.started, other.started)
+    }
+}
+
+/// The ID of the process of `thread`, which outlasts the thread's own.  Returns `thread` itself if
+/// /proc hides that.
+pub fn process_of(thread: u32, processes: Option<&Processes>) -> u32 {
+    if is_thread_of(thread, thread) {
+        return thread;
+    }
+    let process = processes.and_then(|processes| processes.process(thread));
+    process.map_or(thread, |process| process.pid)
+}
+
+/// Whether a call with signal 0 has found its target.  EPERM means that it is another user's.
+#[cfg(target_os = "linux")]
+fn has_found(result: libc::c_long) -> bool {
+    result == 0 || nix::Error::last() == nix::Error::EPERM
+}
+
+#[cfg(target_os = "linux")]
+fn is_thread_of(process: u32, thread: u32) -> bool {
+    // SAFETY: the call takes only numbers.
+    has_found(unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) })
+}
+
+#[cfg(target_os = "linux")]
+pub fn thread_exists(thread: u32) -> bool {
+    // SAFETY: the call takes only numbers.
+    has_found(unsafe { libc::syscall(libc::SYS_tkill, thread, 0) })
+}
+
+#[cfg(target_os = "linux")]
+fn pidfd_inode(pid: u32) -> Option<u64> {
+    use std::os::fd::{FromRawFd, OwnedFd};
+    // SAFETY: the call takes only numbers.
+    let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
+    let fd = i32::try_from(fd).ok().filter(|fd| *fd >= 0)?;
+    // SAFETY: the kernel has just returned this descriptor, and nothing else owns it.
+    let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+    Some(nix::sys::stat::fstat(&fd).ok()?.st_ino)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_thread_of(_process: u32, _thread: u32) -> bool {
+    false
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn thread_exists(_thread: u32) -> bool {
+    false
+}
+
+#[cfg(not(target_os = "linux"))]
+fn pidfd_inode(_pid: u32) -> Option<u64> {
+    None
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    fn thread_id() -> u32 {
+        nix::unistd::gettid().as_raw().unsigned_abs()
+    }
+
+    #[test]
+    fn a_process_has_exactly_its_own_threads() {
+        let own = Holder::find(std::process::id(), None);
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let other = Holder::find(child.id(), None);
+        let is_own = move || own.has_thread(thread_id(), None);
+        assert!(std::thread::spawn(is_own).join().unwrap());
+        assert!(!own.has_thread(child.id(), None) && !own.has_thread(0, None));
+        assert!(other.exists(None) && !other.has_thread(thread_id(), None));
+        child.wait().unwrap();
+        assert!(!other.exists(None) && !thread_exists(other.pid));
+    }
+
+    #[test]
+    fn either_mark_tells_a_reused_id() {
+        let processes = Processes::open();
+        let own = Holder::find(std::process::id(), processes.as_ref());
+        assert!(own.exists(processes.as_ref()));
+        assert_eq!(own.started.is_some(), processes.is_some());
+        let mut earlier = own;
+        earlier.inode = own.inode.map(|inode| inode + 1);
+        assert_eq!(earlier.exists(processes.as_ref()), own.inode.is_none());
+        earlier = own;
+        earlier.started = own.started.map(|started| started + 1);
+        assert_eq!(earlier.exists(processes.as_ref()), own.started.is_none());
+    }
+}

@@ -1,0 +1,130 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Drains the mounts: waits until every change that this node has accepted so far has its final
+//! result.  That precedes the confirmation of a lost lock, and the release of a command's lock.
+//!
+//! A holder can change any file through any mount, so all are drained.  The wait has no limit: a
+//! fused that is stopped or being replaced still holds changes, and sends them when it continues.
+//!
+//! | Where a change waits | How it is drained |
+//! | --- | --- |
+//! | a dirty mapping on Linux | fused has the kernel write it back |
+//! | a dirty mapping on OpenBSD | sync(2); the kernel keeps it even after its process has exited |
+//! | fused, the sockets, the backlog, the proposer | fused waits for the final replies |
+//! | the backlog of a mount that is gone | its connection finishes |
+//! | a request of dfsctl | it is answered, or refused if that dfsctl has gone |
+
+use super::live::wait_finished;
+use super::{Client, Mounts};
+use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::file::inodes;
+use crate::env::task::{spawn, spawn_blocking};
+use common::log_warn;
+use common::msg::RaftdToFused;
+use futures_util::future::join_all;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a drain checks for mounts that reconnect, and for the replies to dfsctl.
+const POLL: Duration = Duration::from_millis(20);
+
+impl Mounts {
+    /// Task: serves the requests for a drain, one round at a time.
+    pub(super) async fn serve_drains(self: Arc<Self>) {
+        loop {
+            let requests = self.locks.drains.next().await;
+            while !self.drain(requests.mappings).await {}
+            requests.complete();
+        }
+    }
+
+    /// Returns false if a connection has ended, whose successor may repeat its changes.
+    async fn drain(&self, mappings: bool) -> bool {
+        let began = Instant::now();
+        while !self.knows_open_files() {
+            sleep(POLL).await;
+        }
+        let mut clients = self.latest_clients();
+        clients.retain(|client| !client.conf.read_only);
+        if !clients.is_empty() {
+            self.sync_mappings().await;
+        }
+        let number = self.last_marker.fetch_add(1, Ordering::Relaxed) + 1;
+        let drained = clients.iter().map(|client| client.drain(number, mappings));
+        if join_all(drained).await.contains(&false) {
+            return false;
+        }
+        for dfsctl in self.all().iter().filter(|client| client.is_dfsctl()) {
+            dfsctl.drain_dfsctl(began).await;
+        }
+        for finished in self.ending_connections() {
+            wait_finished(Some(finished)).await;
+        }
+        true
+    }
+
+    /// Calls sync(2) on OpenBSD, and does nothing on Linux.  No FUSE request waits for a drain.
+    async fn sync_mappings(&self) {
+        let dir = self.store.dir().to_owned();
+        if let Ok(Err(e)) = spawn_blocking(move || inodes::register(&dir)).await {
+            log_warn!(e, "sync");
+        }
+    }
+
+    /// Refuses all changes until the mounts are drained.  This stands in for the fence of apply
+    /// when locks have ended with an earlier session, so that the log has no record of the loss.
+    pub(super) fn fence_until_drained(self: &Arc<Self>) {
+        self.fences.fetch_add(1, Ordering::SeqCst);
+        let mounts = self.clone();
+        spawn(async move {
+            mounts.locks.drains.wait(true).await;
+            mounts.fences.fetch_sub(1, Ordering::SeqCst);
+        });
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.fences.load(Ordering::SeqCst) > 0
+    }
+}
+
+impl Client {
+    /// Returns false if the connection ends first.
+    async fn drain(self: &Arc<Self>, number: u64, mappings: bool) -> bool {
+        let mut drained = self.drained.subscribe();
+        self.push(&RaftdToFused::Drain { number, mappings });
+        while *drained.borrow_and_update() != number {
+            if timeout(POLL, drained.changed()).await.is_err() && self.mounts.is_detached(self) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Handles Drained.  An answer to the previous raftd has a lower number.
+    pub(super) fn on_drained(&self, number: u64) {
+        self.drained.send_modify(|last| *last = number.max(*last));
+    }
+
+    async fn drain_dfsctl(&self, began: Instant) {
+        // The socket of a killed dfsctl may still be full of requests.
+        if self.control.has_hung_up() {
+            self.finished.send_replace(true);
+        }
+        while !self.is_finished() && self.has_mutation_since(began) {
+            sleep(POLL).await;
+        }
+    }
+}

@@ -1,0 +1,56 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The problems that the answer of a fused, or its silence, reveals to dfsctl health.
+
+use crate::mount::MountStats;
+use common::ctl::health::CtlProblem;
+use common::ctl::health::Severity::{Critical, Warning};
+use common::getopt::shell_word;
+use common::msg::{FencedHolder, Hang};
+
+/// The problems of the mount at `point`.
+pub(super) fn of(point: &str, stats: &MountStats) -> Vec<CtlProblem> {
+    let (text, remedy) = match stats.hang {
+        _ if !stats.responds => (
+            "fused does not answer",
+            "if it persists, kill that fused with SIGKILL, and dfsd starts another",
+        ),
+        Some(Hang::LookupProcess) => (
+            "lookup process is stuck",
+            "kill that lookup process with SIGKILL; if it does not end, run reboot -q",
+        ),
+        Some(Hang::LockedVnode) => (
+            "the kernel has locked a directory for good",
+            "stop the programs that write to local disks, then run sync and reboot -q",
+        ),
+        None => return stats.fenced.iter().map(|it| fenced(point, it)).collect(),
+    };
+    let text = format!("mount {point}: {text}");
+    vec![CtlProblem::new(Critical, "mount", text, remedy)]
+}
+
+/// The file is named by its inode, because a peer may show this to any user.
+fn fenced(point: &str, &FencedHolder { pid, ino }: &FencedHolder) -> CtlProblem {
+    if pid == 0 {
+        let text = format!("mount {point}: fenced: a descriptor has lost its lock on inode {ino}");
+        let find = format!("find {} -inum {ino} -exec fuser {{}} +", shell_word(point));
+        let remedy = format!("on that node, end the processes that this lists: {find}");
+        return CtlProblem::new(Warning, "fenced", text, remedy);
+    }
+    let text =
+        format!("mount {point}: process {pid} is fenced: it has lost its lock on inode {ino}");
+    let remedy = format!("on that node, end or restart that process: kill {pid}");
+    CtlProblem::new(Warning, "fenced", text, remedy)
+}
