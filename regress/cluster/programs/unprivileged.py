@@ -63,10 +63,11 @@ def in_container(work, capabilities=CAP_CHOWN | CAP_FOWNER):
     if child == 0:
         try:
             enter()
-        except BaseException:
+            os._exit(0)
+        except (AssertionError, OSError):
             report()
+        finally:
             os._exit(1)
-        os._exit(0)
     check(os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1]), "no user namespace")
     for name in "uid_map", "gid_map":
         Path(f"/proc/{child}/{name}").write_text(f"0 {NOBODY} 1\n1 {FIRST_ID} {ID_COUNT}\n")
