@@ -332,7 +332,6 @@ impl Ops {
             .needed_guard(&lock_in)
             .filter(|_| lock_in.range == IN_USE);
         // The guard ends the locks of a dead writer first, so that SQLite empties the stored index.
-        // Release 0.2.0 relies on that.
         if let (None, Some(need)) = (answer, need.filter(|it| !state.uses_log(it.wal))) {
             let (range, kind, pid) = (IN_USE, LockKind::Exclusive, 0);
             let refusal = Ok(Some(LockInfo { range, kind, pid }));
