@@ -38,7 +38,8 @@ impl LockRange {
     pub const EXEC: LockRange = LockRange::new(u64::MAX, u64::MAX);
     /// The bytes of an SQLite write-ahead log that a mount locks while it uses the database.
     pub const WAL: LockRange = LockRange::new(u64::MAX - 4, u64::MAX - 2);
-    /// The part of `WAL` that it keeps until it closes the log.  Release 0.2.0 does not lock it.
+    /// The part of `WAL` that it keeps until it closes the log.
+    /// A guard that a mount has kept since release 0.2.0 lacks it.
     pub const WAL_USER: LockRange = LockRange::new(u64::MAX - 4, u64::MAX - 4);
     /// The part that it gives up when another mount waits for it.
     pub const WAL_GUARD: LockRange = LockRange::new(u64::MAX - 3, u64::MAX - 2);

@@ -71,7 +71,7 @@ impl Node {
             return Vec::new();
         }
         let node = self.clone();
-        let run = self.checks.blockers.join(|done| {
+        let run = self.blocker_search.join(|done| {
             // Metadata that cannot be read raises an alarm.
             let find = move || node.find_blockers().unwrap_or_default();
             spawn_blocking(move || drop(done.send(Some(find()))));

@@ -111,6 +111,7 @@ pub struct Node {
     watchers: top::Watchers,
     paths: Arc<paths::PathFinder>,
     checks: report::Checks,
+    blocker_search: report::SharedJob<Vec<lock_problems::Blocker>>,
     name_reader: report::SharedJob<NodeNames>,
     schedules: Arc<Mutex<ScheduleStatus>>,
     hooks: Arc<hooks::Hooks>,

@@ -24,7 +24,6 @@
 //!   test this node's address.
 
 use super::alarm::{see, STALLED};
-use super::lock_problems::Blocker;
 use super::{free_space, mount_problems, Node};
 use crate::cluster::own_address;
 use crate::env::clock::{timeout_at, Instant};
@@ -72,7 +71,6 @@ pub struct Checks {
     /// The checks of directories.rs, whose texts depend on the user.
     pub directories_for_root: SharedJob<Vec<CtlProblem>>,
     pub directories_for_others: SharedJob<Vec<CtlProblem>>,
-    pub blockers: SharedJob<Vec<Blocker>>,
     /// As last told by the parent process.
     pub lost_mounts: Mutex<Vec<MountId>>,
     /// The mounts without a lookup process, as last told by the parent process.

@@ -196,6 +196,7 @@ impl Node {
             watchers: Default::default(),
             paths: Arc::default(),
             checks: Default::default(),
+            blocker_search: Default::default(),
             name_reader: Default::default(),
             schedules: Arc::default(),
             reload_warning: Default::default(),

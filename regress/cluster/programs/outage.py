@@ -131,11 +131,15 @@ def only_wanted_locks_end_with_the_lease():
     with restarts.raftd_down(1):
         same(waiter.answer(), "EIO")
         holder.ask("write", "kept")
-        take_lock("mapped")
+        eventually(lambda: len(shown(2)) == 3)
         check(holder.is_silent(), "a write under a lock is acknowledged without a lease")
     same(holder.answer(), "ok")
     ctl("wait", 1)
     holder.must("fsync")
+    mapper.must("dirty")
+    with restarts.raftd_down(1):
+        take_lock("mapped")
+    ctl("wait", 1)
     mapper.must("msync", want="EIO")
     same((get(f"{B}/held"), get(f"{B}/mapped")), (b"kept", b"next"))
     Locker(f"{B}/held").must("lock", "sh", want="EAGAIN")

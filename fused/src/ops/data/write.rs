@@ -186,7 +186,12 @@ impl Ops {
         reply: Reply<u32>,
     ) {
         let FilePos { ino, fh, offset } = write.at;
-        if self.is_write_fenced(&state, &write) {
+        let is_fenced = if write.mapped {
+            self.is_mapping_fenced(&state, ino)
+        } else {
+            self.is_thread_fenced(&state, write.pid)
+        };
+        if is_fenced {
             drop(state);
             return self.fail_write(&write, FsError::Io, reply);
         }

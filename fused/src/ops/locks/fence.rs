@@ -31,7 +31,6 @@
 
 use super::sqlite::GUARD_OWNER;
 use super::unlock::RELEASE_DELAY_MAX;
-use crate::ops::data::WriteIn;
 use crate::ops::{Locked, Ops, State, Ticket};
 use crate::state::saved::{Fact, FenceTarget, Saved, SavedFence};
 use crate::util::lock;
@@ -180,7 +179,7 @@ impl Ops {
         state
     }
 
-    fn is_thread_fenced(&self, state: &State, thread: u32) -> bool {
+    pub(in crate::ops) fn is_thread_fenced(&self, state: &State, thread: u32) -> bool {
         let mut fences = state.locks.fences.0.iter();
         fences.any(|fence| self.fences_thread(fence, thread))
     }
@@ -191,17 +190,15 @@ impl Ops {
         self.is_thread_fenced(&state, thread)
     }
 
-    /// The index of an SQLite database is exempt: no mount trusts the stored one.
-    pub(in crate::ops) fn is_write_fenced(&self, state: &State, write: &WriteIn<'_>) -> bool {
-        if !write.mapped {
-            return self.is_thread_fenced(state, write.pid);
-        }
-        if state.locks.fences.0.is_empty() || state.is_guarded_index(write.at.ino) {
+    /// Whether the writeback of `ino` must be refused.  The index of an SQLite database is exempt,
+    /// since no mount trusts the stored one.
+    pub(in crate::ops) fn is_mapping_fenced(&self, state: &State, ino: InodeNo) -> bool {
+        if state.locks.fences.0.is_empty() || state.is_guarded_index(ino) {
             return false;
         }
         let mut mappers = state.handles.mappers();
         self.mount.fence_mount
-            || mappers.any(|(ino, opener)| ino == write.at.ino && self.fences_mapper(state, opener))
+            || mappers.any(|(of, opener)| of == ino && self.fences_mapper(state, opener))
     }
 
     /// Makes the kernel write back and drop the pages of `files`, other than SQLite's indexes.
