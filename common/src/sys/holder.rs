@@ -75,22 +75,12 @@ pub fn process_of(thread: u32, processes: Option<&Processes>) -> u32 {
     process.map_or(thread, |process| process.pid)
 }
 
-/// Whether a call with signal 0 has found its target.  EPERM means that it is another user's.
-#[cfg(target_os = "linux")]
-fn has_found(result: libc::c_long) -> bool {
-    result == 0 || nix::Error::last() == nix::Error::EPERM
-}
-
+/// EPERM means that the thread exists, and is another user's.
 #[cfg(target_os = "linux")]
 fn is_thread_of(process: u32, thread: u32) -> bool {
     // SAFETY: the call takes only numbers.
-    has_found(unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) })
-}
-
-#[cfg(target_os = "linux")]
-pub fn thread_exists(thread: u32) -> bool {
-    // SAFETY: the call takes only numbers.
-    has_found(unsafe { libc::syscall(libc::SYS_tkill, thread, 0) })
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
+    result == 0 || nix::Error::last() == nix::Error::EPERM
 }
 
 #[cfg(target_os = "linux")]
@@ -106,11 +96,6 @@ fn pidfd_inode(pid: u32) -> Option<u64> {
 
 #[cfg(not(target_os = "linux"))]
 fn is_thread_of(_process: u32, _thread: u32) -> bool {
-    false
-}
-
-#[cfg(not(target_os = "linux"))]
-pub fn thread_exists(_thread: u32) -> bool {
     false
 }
 
@@ -137,7 +122,7 @@ mod tests {
         assert!(!own.has_thread(child.id(), None) && !own.has_thread(0, None));
         assert!(other.exists(None) && !other.has_thread(thread_id(), None));
         child.wait().unwrap();
-        assert!(!other.exists(None) && !thread_exists(other.pid));
+        assert!(!other.exists(None));
     }
 
     #[test]

@@ -269,7 +269,6 @@ impl Promised {
             // use without the calls that take one.
             "holders" => {
                 self.add_if(libc::SYS_tgkill, &[is(2, 0)])?;
-                self.add_if(libc::SYS_tkill, &[is(1, 0)])?;
                 &[libc::SYS_pidfd_open]
             }
             "wpath" => {

@@ -20,12 +20,27 @@
 //! ```text
 //! dirty pages --> calls of the kernel, which may wait here --> requests to raftd, also late ones
 //! ```
+//!
+//! After a loss, the kernel may have further changes of a killed holder, which it sends only as
+//! earlier ones end.  It does not show them, so the drain is repeated while they keep coming:
+//!
+//! | Kernel | Holds back |
+//! | --- | --- |
+//! | Linux before 6.16 | writeback beyond the limit of background requests |
+//! | OpenBSD | calls that wait for a locked vnode, which no signal ends |
 
 use super::{Locked, Ops, Ticket, Wake};
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::ReqId;
 use common::msg::FusedToRaftd;
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// The time for a call on OpenBSD to get the vnode lock that a failed one has released.
+const VNODE_PAUSE: Duration = Duration::from_millis(100);
+/// The changes of other programs must not prolong a drain without end.
+const ROUNDS_MAX: u32 = 10;
 
 impl Ops {
     pub(super) fn on_drain(&self, number: u64, mappings: bool) {
@@ -42,7 +57,9 @@ impl Ops {
             lock(&ops.state).locks.lost.retain(|it| !lost.contains(it));
             ops.control.send(&FusedToRaftd::Drained { number });
         };
-        self.after_write_back(Box::new(move |ops| ops.after_changes(answer)));
+        self.after_write_back(Box::new(move |ops| {
+            ops.settle(ROUNDS_MAX, Box::new(answer))
+        }));
     }
 
     /// Calls `then` once the queued invalidations are done, however long that takes.
@@ -51,6 +68,28 @@ impl Ops {
         self.after_all_invalidated(ticket, |ops, done| match done {
             Ok(()) => then(ops),
             Err(_) => ops.after_write_back(then),
+        });
+    }
+
+    /// Like `after_changes`, for up to `rounds` more while the kernel sends changes that it has held.
+    fn settle(&self, rounds: u32, then: Wake) {
+        let check = move |ops: &Ops, _| {
+            let has_more = match ops.cache_mode() {
+                CacheMode::Kernel => lock(&ops.state).inflight.has_writeback(),
+                CacheMode::Fused => !ops.calls.changes().is_empty(),
+            };
+            if has_more && rounds > 0 {
+                ops.settle(rounds - 1, then);
+            } else {
+                then(ops);
+            }
+        };
+        self.after_changes(move |ops| match ops.cache_mode() {
+            CacheMode::Kernel => check(ops, Ok(())),
+            CacheMode::Fused => {
+                let pause = Ticket::until(Instant::now() + VNODE_PAUSE);
+                ops.defer_reply(&mut lock(&ops.state), pause, check);
+            }
         });
     }
 

@@ -120,6 +120,12 @@ impl Inflight {
         all
     }
 
+    /// Whether the writeback of a mapping is in flight.
+    pub fn has_writeback(&self) -> bool {
+        let mut requests = self.table.values();
+        requests.any(|it| matches!(&it.completion, Completion::Write(write) if write.fh.is_none()))
+    }
+
     pub fn add_waiter(&mut self, requests: BTreeSet<ReqId>, then: Wake) {
         self.waiters.push((requests, then));
     }

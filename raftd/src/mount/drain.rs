@@ -54,11 +54,17 @@ impl Mounts {
     /// Returns false if a connection has ended, whose successor may repeat its changes.
     async fn drain(&self, mappings: bool) -> bool {
         let began = Instant::now();
-        while !self.knows_open_files() {
+        // Without a quorum, a forced writeback would fail, and the kernel would drop its pages.
+        let is_connected = || self.locks.lease.is_valid() && *self.quorum.borrow();
+        while !self.knows_open_files() || !is_connected() {
             sleep(POLL).await;
         }
         let mut clients = self.latest_clients();
         clients.retain(|client| !client.conf.read_only);
+        // `watch_quorum` may not have told them yet.
+        for client in &clients {
+            client.push(&RaftdToFused::Quorum(true));
+        }
         if !clients.is_empty() {
             self.sync_mappings().await;
         }

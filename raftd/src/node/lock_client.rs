@@ -77,7 +77,7 @@ impl LockClient<'_> {
             }
             LockAction::Release => {
                 commands.wait_known().await;
-                commands.release(key);
+                commands.release(key).await;
                 CtlRep::Locked(LockRep::Released)
             }
         }

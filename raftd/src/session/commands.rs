@@ -38,11 +38,13 @@ use common::fs::{FsError, InodeNo, SessionId};
 use common::hook::STOP_GRACE;
 use common::lock::{LockKind, LockRange};
 use common::log_info;
+use futures_util::future::join_all;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 /// The longest promise.  It bounds the wait for a lock that nobody claims, whatever the lease.  A
 /// raftd relies on this for the promises of its predecessor, so it must never be lowered.
@@ -125,34 +127,24 @@ impl CommandLocks {
     pub async fn expire(self: Arc<Self>) {
         loop {
             tick(TICK).await;
-            if !self.locks.lease.is_valid() {
-                self.await_stuck();
-            }
             self.remove(Entry::is_over);
         }
     }
 
-    /// A killed command can be stuck in a call that waits for the quorum, and make a further request
-    /// after it.  So one whose client is still connected gets MARGIN from the end of the outage.
-    fn await_stuck(&self) {
-        for entry in self.table.lock().values_mut() {
-            if entry.is_lost() && entry.connections > 0 && entry.inherited.is_none() {
-                entry.ended_by = entry.ended_by.max(now().saturating_add(MARGIN));
-            }
-        }
-    }
-
-    fn remove(&self, which: impl Fn(&Entry) -> bool) {
+    /// Returns the tasks that release the locks of the commands that have run.
+    fn remove(&self, which: impl Fn(&Entry) -> bool) -> Vec<JoinHandle<()>> {
         let gone: Vec<_> = self.table.lock().extract_if(|_, it| which(it)).collect();
+        let mut releases = Vec::new();
         for (locker, entry) in gone {
             // No command starts without a promise.
             if entry.ended_by.is_zero() {
                 self.locks.unregister(locker);
             } else {
                 let is_lost = entry.is_lost() || !self.locks.lease.is_valid();
-                self.locks.end_command(locker, is_lost);
+                releases.extend(self.locks.end_command(locker, is_lost));
             }
         }
+        releases
     }
 
     /// Adds the lock of the client `locker`, or else of a new client.  Returns the client's ID.
@@ -309,8 +301,12 @@ impl CommandLocks {
         lease::grace(self.locks.lease.length().min(PROMISE_MAX))
     }
 
-    /// Releases the lock `key`, whose command has ended.
-    pub fn release(&self, key: u64) {
-        self.remove(|entry| entry.key == key);
+    /// Releases the lock `key`, whose command has ended.  Except in an outage, it returns only when
+    /// that is proposed, so that the caller's next command finds the lock free.
+    pub async fn release(&self, key: u64) {
+        let releases = self.remove(|entry| entry.key == key);
+        if self.locks.lease.is_valid() {
+            join_all(releases).await;
+        }
     }
 }

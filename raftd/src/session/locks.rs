@@ -50,6 +50,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 /// How often the lease is checked.
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -329,14 +330,13 @@ impl Locks {
     /// Like `unregister`, for a client whose command has run and ended.  The lock is released only
     /// after that command's changes, which may be waiting in any mount.  A command that was ended
     /// because its lock `is_lost` may not yet have written back its mappings.
-    pub fn end_command(self: &Arc<Self>, client: u64, is_lost: bool) {
-        if self.remove_client(client) {
-            let locks = self.clone();
-            spawn(async move {
-                locks.drains.wait(is_lost).await;
-                locks.unlock_client(client).await;
-            });
-        }
+    pub fn end_command(self: &Arc<Self>, client: u64, is_lost: bool) -> Option<JoinHandle<()>> {
+        let locks = self.clone();
+        let release = async move {
+            locks.drains.wait(is_lost).await;
+            locks.unlock_client(client).await;
+        };
+        self.remove_client(client).then(|| spawn(release))
     }
 
     /// Returns whether the client may have locks.

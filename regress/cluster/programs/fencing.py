@@ -36,7 +36,7 @@ if sys.platform != "linux":
     skip("needs cluster-wide locks and partitions")
 
 HOLDER = f"{TOP}/regress/cluster/programs/fencing_holder.py"
-# Further mounts of node 1.
+# Further mounts of node 1, with "fence mount".
 SECOND, VOLUME = f"{CLUSTER}/n1/second", f"{CLUSTER}/n1/volume"
 NUMBERS = itertools.count()
 # The processes that would outlive a failed test, each as a pidfd.
@@ -55,9 +55,9 @@ def add_to_conf(text):
     same(does(1, "reload"), b"ok\n")
 
 
-def add_mount(point, option):
+def add_mount(point):
     os.mkdir(point)
-    add_to_conf(f'mount "{point}" {{\n\ttimeout 600\n\t{option}\n}}\n')
+    add_to_conf(f'mount "{point}" {{\n\ttimeout 600\n\tfence mount\n}}\n')
     eventually(lambda: os.path.ismount(point) and os.listdir(point) is not None)
 
 
@@ -344,7 +344,7 @@ def without_a_rival_nothing_is_lost():
     """The lock of the command ends with the lease, but no other node wants it."""
     holder = program(A, "alone", "flock", "ex")
     put(f"{A}/unwanted.lock", b"")
-    command = subprocess.Popen(dfsctl(1, "lock", "/unwanted.lock", "sleep", "600"), stderr=subprocess.DEVNULL)
+    command = subprocess.Popen(dfsctl(1, "lock", "/unwanted.lock", "sh", "-c", "trap '' TERM; sleep 600"))
     eventually(lambda: len(holders(2)) == 2)
     holder.must("append", "1")
     holder.must("fsync_data")
@@ -352,7 +352,7 @@ def without_a_rival_nothing_is_lost():
     with cut():
         holder.ask("append", "2")
         eventually(lambda: len(holders(2)) == 1)
-    command.wait()
+        command.wait()
     same(holder.answer(), "ok")
     wait_until_confirmed("unwanted.lock")
     holder.must("fsync_data")
@@ -361,12 +361,25 @@ def without_a_rival_nothing_is_lost():
     end_all()
 
 
+def the_lock_of_a_command_is_free_when_dfsctl_returns():
+    def write_forever():
+        for number in itertools.count():
+            put(f"{A}/busy", bytes(number % 5000))
+            yield
+
+    writer = restarts.Worker(write_forever)
+    for _ in range(20):
+        does(1, "lock", "-w", "0", "/unwanted.lock", "true")
+    writer.finish()
+
+
 restarts.make_leader(2)
-add_mount(SECOND, "fence mount")
-add_mount(VOLUME, "fence mount")
+add_mount(SECOND)
+add_mount(VOLUME)
 try:
     a_running_holder_is_fenced_until_it_closes()
     without_a_rival_nothing_is_lost()
+    the_lock_of_a_command_is_free_when_dfsctl_returns()
     a_command_releases_its_lock_after_its_changes()
     a_killed_holder_changes_nothing("flock", cut)
     a_killed_holder_changes_nothing("fcntl", cut_then_restart)

@@ -42,6 +42,9 @@ class Caller(Locker):
         self.mapping = mmap.mmap(self.fd, 4)
         self.mapping[:] = b"late"
 
+    def do_store(self, text):
+        self.mapping[:] = text.encode()
+
     def do_msync(self):
         self.mapping.flush()
 
@@ -136,7 +139,9 @@ def only_wanted_locks_end_with_the_lease():
     same(holder.answer(), "ok")
     ctl("wait", 1)
     holder.must("fsync")
-    mapper.must("dirty")
+    mapper.must("msync")
+    same(get(f"{B}/mapped"), b"late")
+    mapper.must("store", "lost")
     with restarts.raftd_down(1):
         take_lock("mapped")
     ctl("wait", 1)

@@ -23,9 +23,8 @@
 //! | flock(2), open file description | at RELEASE, since a FLUSH may close only a duplicate | at RELEASE |
 //!
 //! The writeback of a mapping names no thread, and fused does not see mmap(2).  It is refused while
-//! the file is open for reading and writing through a handle that a fenced process has opened, or
-//! may have inherited from one that has exited.  The kernel is made to write such pages back before
-//! the fence ends.
+//! the file is open for reading and writing through a handle that a fenced process has opened.  The
+//! kernel is made to write such pages back before the fence ends.
 //!
 //! The locks that the mount takes for itself fence nothing.
 
@@ -37,7 +36,7 @@ use crate::util::lock;
 use common::fs::{Fh, InodeNo};
 use common::lock::EXEC_OWNER;
 use common::msg::{FencedHolder, FENCED_MAX};
-use common::sys::holder::{thread_exists, Holder};
+use common::sys::holder::Holder;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -151,17 +150,6 @@ impl Ops {
         self.applies(fence, |it| it.has_thread(thread, self.processes.as_ref()))
     }
 
-    /// Whether the mappings through a handle that process `opener` has opened are fenced.
-    fn fences_mapper(&self, state: &State, opener: u32) -> bool {
-        let processes = self.processes.as_ref();
-        let may_have_handle = |holder: &Holder| {
-            let is_inherited = opener != 0 && !thread_exists(opener);
-            holder.has_thread(opener, processes) || is_inherited && holder.exists(processes)
-        };
-        let mut fences = state.locks.fences.0.iter();
-        fences.any(|fence| self.applies(fence, may_have_handle))
-    }
-
     /// close(2) returns before its RELEASE is handled, so the caller's next request can overtake that
     /// on another device reader.  Blocks this one for a moment if a RELEASE may end a fence of `thread`.
     pub(in crate::ops) fn await_releases<'a>(
@@ -198,7 +186,7 @@ impl Ops {
         }
         let mut mappers = state.handles.mappers();
         self.mount.fence_mount
-            || mappers.any(|(of, opener)| of == ino && self.fences_mapper(state, opener))
+            || mappers.any(|(of, opener)| of == ino && self.is_thread_fenced(state, opener))
     }
 
     /// Makes the kernel write back and drop the pages of `files`, other than SQLite's indexes.
@@ -224,7 +212,7 @@ impl Ops {
             return then(self);
         }
         let mappers = state.handles.mappers();
-        let fenced = mappers.filter(|(_, opener)| self.fences_mapper(&state, *opener));
+        let fenced = mappers.filter(|(_, opener)| self.is_thread_fenced(&state, *opener));
         let files = fenced.map(|(ino, _)| ino).collect();
         self.write_back(&mut state, files);
         drop(state);

@@ -54,7 +54,6 @@ impl State {
             for fh in self.locks.owners.handles_of(ino, owner) {
                 self.handles.set_lost_lock(fh);
             }
-            self.locks.lost.push((ino, owner));
         }
         self.locks.owners.take(ino, owner);
     }
@@ -64,7 +63,13 @@ impl Ops {
     /// Handles the expiry of an owner's locks.  raftd refuses the changes that are on their way
     /// until the drain that follows.
     pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
-        lock(&self.state).lose_locks(ino, owner);
+        let mut state = lock(&self.state);
+        state.lose_locks(ino, owner);
+        // A read-only mount has no changes, and is not drained.
+        if owner != EXEC_OWNER && !self.mount.read_only {
+            state.locks.lost.push((ino, owner));
+        }
+        drop(state);
         self.invalidate_inode(ino, Some(0));
     }
 }

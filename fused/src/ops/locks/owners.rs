@@ -46,6 +46,12 @@ struct OwnerLocks {
     last_request: Serial,
 }
 
+impl OwnerLocks {
+    fn is_held_in_raftd(&self) -> bool {
+        self.ranges.iter().any(|(r, _)| !r.is_within(&LOCAL))
+    }
+}
+
 /// How far an unlock has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum UnlockStage {
@@ -61,6 +67,8 @@ pub enum UnlockStage {
 struct Unlock<W> {
     serial: Serial,
     owner: u64,
+    /// The owner had a lock in raftd when the unlock began.
+    was_held: bool,
     stage: UnlockStage,
     waiters: Vec<W>,
 }
@@ -162,8 +170,9 @@ impl<W> LockOwners<W> {
     /// The owners to claim on a new connection.  Pending writes need their lock until its unlock.
     pub fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
         let unlocking = self.unlocks.iter().flat_map(|(&ino, unlocks)| {
-            unlocks.iter().map(move |&Unlock { owner, stage, .. }| {
-                let holds = stage == UnlockStage::Waiting;
+            unlocks.iter().map(move |unlock| {
+                let Unlock { owner, stage, .. } = *unlock;
+                let holds = unlock.was_held && stage == UnlockStage::Waiting;
                 match stage {
                     UnlockStage::BehindWrites => Claim::Unlocking { ino, owner },
                     _ => Claim::Lock { ino, owner, holds },
@@ -171,7 +180,7 @@ impl<W> LockOwners<W> {
             })
         });
         let holding = self.table.iter().map(|(&(ino, owner), owned)| {
-            let holds = owned.ranges.iter().any(|(r, _)| !r.is_within(&LOCAL));
+            let holds = owned.is_held_in_raftd();
             Claim::Lock { ino, owner, holds }
         });
         holding.chain(unlocking)
@@ -339,11 +348,15 @@ impl<W> LockOwners<W> {
         }
     }
 
+    /// Call this before the owner's ranges are removed.
     pub fn begin_unlock(&mut self, ino: InodeNo, owner: u64) -> Serial {
+        let owned = self.table.get(&(ino, owner));
+        let was_held = owned.is_some_and(OwnerLocks::is_held_in_raftd);
         let (serial, waiters) = (self.next_serial(), Vec::new());
         self.unlocks.entry(ino).or_default().push(Unlock {
             serial,
             owner,
+            was_held,
             stage: UnlockStage::Waiting,
             waiters,
         });
@@ -454,8 +467,11 @@ mod tests {
         assert!(holds(&owners));
         owners.remove_range(INO, 7, LockRange::new(5, 9));
         assert!(!holds(&owners));
-        owners.take(INO, 7);
+        owners.begin_unlock(INO, 7);
+        assert!(!holds(&owners), "the close of an owner without locks");
+        owners.add_range(INO, 7, LockRange::new(0, 9));
         let unlock = owners.begin_unlock(INO, 7);
+        owners.take(INO, 7);
         assert!(holds(&owners));
         owners.set_unlock_stage(INO, unlock, UnlockStage::Sent);
         assert!(!holds(&owners));

@@ -21,7 +21,8 @@
 
 use super::owners::{Serial, UnlockStage};
 use crate::ops::errno::errno;
-use crate::ops::{Locked, OnResponse, Ops, Reply, Response, State, Ticket, Wake};
+use crate::ops::inflight::InflightRequest;
+use crate::ops::{Completion, Locked, OnResponse, Ops, Reply, Response, State, Ticket, Wake};
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
 use common::lock::{LockRange, EXEC_OWNER};
@@ -44,14 +45,22 @@ struct Unlock {
 
 impl Unlock {
     fn begin(state: &mut Locked, ino: InodeNo, owner: u64, range: LockRange) -> Unlock {
+        let serial = state.locks.owners.begin_unlock(ino, owner);
         state.locks.owners.remove_range(ino, owner, range);
         Unlock {
             ino,
             owner,
             range,
-            serial: state.locks.owners.begin_unlock(ino, owner),
+            serial,
             awaited: true,
         }
+    }
+
+    /// Like `begin`, for all locks of the owner, which is then forgotten.
+    fn begin_all(state: &mut Locked, ino: InodeNo, owner: u64) -> Unlock {
+        let unlock = Unlock::begin(state, ino, owner, LockRange::ALL);
+        state.locks.owners.take(ino, owner);
+        unlock
     }
 }
 
@@ -99,8 +108,9 @@ impl Ops {
         owner: u64,
         then: impl OnResponse,
     ) {
-        state.locks.owners.take(ino, owner);
-        self.unlock_range(state, ino, owner, LockRange::ALL, then);
+        let unlock = Unlock::begin_all(&mut state, ino, owner);
+        drop(state);
+        self.send_unlock(unlock, then);
     }
 
     pub(super) fn unlock_range(
@@ -125,8 +135,7 @@ impl Ops {
         state.extend_guard(ino);
         let mut unlocks = Vec::new();
         for owner in state.locks.owners.released(ino, fh) {
-            state.locks.owners.take(ino, owner);
-            unlocks.push(Unlock::begin(&mut state, ino, owner, LockRange::ALL));
+            unlocks.push(Unlock::begin_all(&mut state, ino, owner));
         }
         state.release_index(ino);
         let waiters = match state.expects_release(ino) {
@@ -152,6 +161,7 @@ impl Ops {
             serial,
             awaited,
         } = unlock;
+        let then = self.limit_wait_for_late(then);
         let then = move |ops: &Ops, response: Response<'_>| {
             let waiters = lock(&ops.state).locks.owners.end_unlock(ino, serial);
             then(ops, response);
@@ -182,6 +192,28 @@ impl Ops {
                 ops.after_writes(ino, move |ops| send(ops, UnlockStage::Sent))
             }),
         }
+    }
+
+    /// The wait for timed-out mutations has no deadline.  If there are any, `then` therefore gets
+    /// its own, after which the unlock stays queued.
+    fn limit_wait_for_late(&self, then: impl OnResponse) -> Box<dyn OnResponse> {
+        let mut state = lock(&self.state);
+        if !state.inflight.has_any_late() {
+            return Box::new(then);
+        }
+        let deadline = self.deadline();
+        let id = state.inflight.insert(InflightRequest {
+            deadline,
+            completion: Completion::Callback(Box::new(then)),
+            op: None,
+        });
+        self.arm_timer(&mut state, deadline);
+        Box::new(move |ops, response| {
+            let request = lock(&ops.state).inflight.remove(id);
+            if let Some(request) = request {
+                ops.complete(request.completion, response);
+            }
+        })
     }
 
     /// Calls `then` once the unlocks of `ino` up to `last` are done: those of `owner`, or all.

@@ -29,7 +29,7 @@
 //! | Record | When | Fails |
 //! | --- | --- | --- |
 //! | `RELEASED` | the lock has ended without a rival; any loss below `DISPLACED_SINCE` | writes to that file |
-//! | `DISPLACED` | a rival has requested or tested the lock, also after it had ended | every change to any file |
+//! | `DISPLACED` | a rival has tested the lock, or has requested it, even after it had ended | every change to any file |
 //!
 //! Programs lock one file to guard others, and the log does not tell which process has made a
 //! change.  The lock of a running program guards nothing, and leaves no record.
