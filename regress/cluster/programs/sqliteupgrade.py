@@ -16,11 +16,12 @@
 
 import json
 import os
+import shlex
 import subprocess
 
 from databases import BUSY, Client, create, insert_when_free
-from lockers import BIN, ctl, dfsctl, end_all
-from nodes import A, B, C, eventually
+from lockers import BIN, Locker, ctl, dfsctl, end_all
+from nodes import A, B, C, eventually, put
 
 
 def upgrade(node):
@@ -36,6 +37,9 @@ def is_upgraded(node):
 os.mkdir(f"{A}/db")
 os.chmod(f"{A}/db", 0o777)
 
+holder = Locker(f"{A}/held", os.O_RDWR | os.O_CREAT)
+holder.must("flock", "ex")
+
 # A transaction outlasts the upgrade of its node, and excludes a new connection there.
 inherited = create(A, "inherited")
 inherited.must("sql", "begin immediate")
@@ -44,6 +48,15 @@ upgrade(1)
 newcomer = Client(A, "inherited").insert(want=BUSY)
 inherited.insert().must("sql", "commit")
 newcomer.insert()
+
+# The holder of a lock that the last release has granted is fenced, and no other process is.
+ctl("cut", 1)
+Locker(f"{B}/held").must("flock", "ex", True)
+ctl("heal")
+ctl("wait", 1)
+eventually(lambda: f"process {holder.pid} is fenced" in subprocess.getoutput(shlex.join(dfsctl(1, "health"))))
+put(f"{A}/beside", b"x")
+holder.end()
 
 # Mounts of the two releases take turns, in a database that either has created.
 pairs = []
