@@ -40,7 +40,7 @@ use std::time::{Duration, Instant};
 /// The time for a call on OpenBSD to get the vnode lock that a failed one has released.
 const VNODE_PAUSE: Duration = Duration::from_millis(100);
 /// The changes of other programs must not prolong a drain without end.
-const ROUNDS_MAX: u32 = 10;
+const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 impl Ops {
     pub(super) fn on_drain(&self, number: u64, mappings: bool) {
@@ -57,9 +57,8 @@ impl Ops {
             lock(&ops.state).locks.lost.retain(|it| !lost.contains(it));
             ops.control.send(&FusedToRaftd::Drained { number });
         };
-        self.after_write_back(Box::new(move |ops| {
-            ops.settle(ROUNDS_MAX, Box::new(answer))
-        }));
+        let settle = |ops: &Ops| ops.settle(Instant::now() + SETTLE_MAX, Box::new(answer));
+        self.after_write_back(Box::new(settle));
     }
 
     /// Calls `then` once the queued invalidations are done, however long that takes.
@@ -71,15 +70,15 @@ impl Ops {
         });
     }
 
-    /// Like `after_changes`, for up to `rounds` more while the kernel sends changes that it has held.
-    fn settle(&self, rounds: u32, then: Wake) {
+    /// Like `after_changes`, and again while the kernel sends changes that it has held, up to `until`.
+    fn settle(&self, until: Instant, then: Wake) {
         let check = move |ops: &Ops, _| {
             let has_more = match ops.cache_mode() {
                 CacheMode::Kernel => lock(&ops.state).inflight.has_writeback(),
                 CacheMode::Fused => !ops.calls.changes().is_empty(),
             };
-            if has_more && rounds > 0 {
-                ops.settle(rounds - 1, then);
+            if has_more && Instant::now() < until {
+                ops.settle(until, then);
             } else {
                 then(ops);
             }

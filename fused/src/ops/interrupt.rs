@@ -28,7 +28,7 @@
 //! that later ones keep their order.  abandon.rs cleans up after it.  raftd may hold a change
 //! back for a recall of caches, so unlocks wait here for the abandoned ones.
 
-use super::{DataReply, Ops, Reply, Wake};
+use super::{DataReply, Ops, Reply, Ticket, Wake};
 use crate::util::{lock, spawn, wait};
 use common::sys::pending::PendingSignal;
 use nix::errno::Errno;
@@ -38,6 +38,8 @@ use std::time::{Duration, Instant};
 
 /// How often interrupted requests are examined.
 const TICK: Duration = Duration::from_millis(100);
+/// The first pause of a wait for other requests.  It doubles up to TICK.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
 /// How long a request may take although its thread is killed, and a lock wait to be cancelled.
 const GRACE: Duration = Duration::from_millis(500);
 /// The age at which a handled signal ends a read, and a handled SIGINT or SIGTERM any request.
@@ -123,8 +125,6 @@ impl OpenCall {
 #[derive(Default)]
 struct CallTable {
     calls: HashMap<u64, OpenCall>,
-    /// Callbacks, each with the requests that it waits for.
-    waiters: Vec<(Vec<u64>, Wake)>,
     /// The thread that examines the requests is awake.
     is_watching: bool,
 }
@@ -196,8 +196,7 @@ pub fn start(ops: &Arc<Ops>) {
     let ops = ops.clone();
     spawn("interrupts", move || loop {
         let mut table = lock(&ops.calls.table);
-        table.is_watching =
-            !table.waiters.is_empty() || table.calls.values().any(OpenCall::is_watched);
+        table.is_watching = table.calls.values().any(OpenCall::is_watched);
         while !table.is_watching {
             table = wait(&ops.calls.wake, table);
         }
@@ -205,7 +204,6 @@ pub fn start(ops: &Arc<Ops>) {
         std::thread::sleep(TICK);
         ops.examine_calls();
         ops.end_calls();
-        ops.wake_waiters();
     });
 }
 
@@ -310,23 +308,21 @@ impl Ops {
         self.after_calls(self.calls.abandoned_changes(), then);
     }
 
-    /// Calls `then` within a TICK after the operations of these requests have completed.
+    /// Calls `then` once the operations of these requests have completed.
     pub(super) fn after_calls(&self, ids: Vec<u64>, then: impl FnOnce(&Ops) + Send + 'static) {
+        self.poll_calls(ids, FIRST_PAUSE, Box::new(then));
+    }
+
+    fn poll_calls(&self, mut ids: Vec<u64>, pause: Duration, then: Wake) {
+        let table = lock(&self.calls.table);
+        ids.retain(|id| table.calls.contains_key(id));
+        drop(table);
         if ids.is_empty() {
             return then(self);
         }
-        let mut table = lock(&self.calls.table);
-        table.waiters.push((ids, Box::new(then)));
-        self.calls.watch(&mut table);
-    }
-
-    fn wake_waiters(&self) {
-        let mut table = lock(&self.calls.table);
-        let CallTable { calls, waiters, .. } = &mut *table;
-        let ready = waiters.extract_if(.., |(ids, _)| !ids.iter().any(|id| calls.contains_key(id)));
-        let ready = Vec::from_iter(ready);
-        drop(table);
-        ready.into_iter().for_each(|(_, wake)| wake(self));
+        let ticket = Ticket::until(Instant::now() + pause);
+        let again = move |ops: &Ops, _| ops.poll_calls(ids, TICK.min(2 * pause), then);
+        self.defer_reply(&mut lock(&self.state), ticket, again);
     }
 
     /// Gives a deadline to the interrupted requests that have outlasted `GRACE`.
