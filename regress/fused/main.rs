@@ -30,6 +30,7 @@ mod close_to_open;
 mod coherence;
 mod devices;
 mod dotdot;
+mod drain;
 mod early;
 mod faults;
 mod grants;

@@ -179,3 +179,21 @@ report('synced')";
     }
     holder.end();
 }
+
+#[test]
+fn a_drain_writes_back_dirty_mappings() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    m.raftd.create("f", b"old");
+    let script = "
+ctypes.memmove(map_file(os.open('f', os.O_RDWR), 3), b'new', 3)
+report('dirty')";
+    let Some(mut mapper) = Script::start(&m, script) else {
+        return;
+    };
+    mapper.expect("dirty");
+    m.raftd.drain();
+    assert_eq!(m.raftd.contents("f"), b"new");
+    mapper.end();
+}

@@ -632,13 +632,24 @@ impl MockRaftd {
 
     /// Returns once fused knows of the losses, and has no earlier change on its way.
     pub fn drain(&self) {
+        let number = self.begin_drain(true);
+        self.wait_drained(number);
+    }
+
+    /// Returns the number of the drain, once fused has read the request.
+    pub fn begin_drain(&self, mappings: bool) -> u64 {
         let number = self.state().drained + 1;
-        let mappings = true;
         self.send(&RaftdToFused::Drain { number, mappings }, None, &[]);
-        let mut state = self.state();
-        while state.drained < number {
-            state = self.changed.wait(state).unwrap();
-        }
+        self.hang();
+        number
+    }
+
+    pub fn is_drained(&self, number: u64) -> bool {
+        self.state().drained == number
+    }
+
+    pub fn wait_drained(&self, number: u64) {
+        self.wait_state("Drained", |state| state.drained == number);
     }
 
     /// From now on, fused hears of remote changes only at a read barrier or a mutation.
