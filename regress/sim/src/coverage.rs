@@ -37,6 +37,7 @@ const PATHS: &[(&str, &str)] = &[
     ("log or metadata are lost", "rejoin after damage"),
     ("presumed dead: releasing", "session eviction"),
     ("releasing its locks", "lock expiry"),
+    ("loss of locks: confirmed", "loss of locks confirmed"),
     ("revoking its delegation", "delegation revoked"),
     (LOSS, "uncommitted changes lost"),
     ("joining from", "member added"),
@@ -57,6 +58,15 @@ static EVICTIONS: Mutex<Vec<(Duration, NodeId)>> = Mutex::new(Vec::new());
 
 /// The start time and host of each rejoin after damage.
 static REJOINS: Mutex<Vec<(Duration, usize)>> = Mutex::new(Vec::new());
+
+/// The time from a host's report of lost locks until it has confirmed the loss.
+struct LockLoss {
+    host: usize,
+    reported: Duration,
+    confirmed: Option<Duration>,
+}
+
+static LOCK_LOSSES: Mutex<Vec<LockLoss>> = Mutex::new(Vec::new());
 
 /// Parts of the log lines in which raftd reports a damaged data directory.
 const DAMAGE: &[&str] = &[
@@ -106,7 +116,28 @@ pub fn evicted_since(time: Duration) -> Vec<NodeId> {
     recent.map(|(_, node)| *node).collect()
 }
 
+/// When `host` reported each loss of locks that it had not confirmed before `time`.
+pub fn lock_losses_since(host: usize, time: Duration) -> Vec<Duration> {
+    let losses = LOCK_LOSSES.lock().unwrap();
+    let is_recent = |loss: &&LockLoss| loss.confirmed.is_none_or(|at| at >= time);
+    let own = losses.iter().filter(|loss| loss.host == host);
+    own.filter(is_recent).map(|loss| loss.reported).collect()
+}
+
 pub fn note_log_line(host: usize, line: &str) {
+    if line.contains("loss of locks: reported") {
+        LOCK_LOSSES.lock().unwrap().push(LockLoss {
+            host,
+            reported: time::now(),
+            confirmed: None,
+        });
+    }
+    if line.contains("loss of locks: confirmed") {
+        let mut losses = LOCK_LOSSES.lock().unwrap();
+        for loss in losses.iter_mut().filter(|loss| loss.host == host) {
+            loss.confirmed.get_or_insert(time::now());
+        }
+    }
     if DAMAGE.iter().any(|text| line.contains(text)) && !line.contains("corrupt on the peer") {
         let mut reports = DAMAGE_REPORTS.lock().unwrap();
         reports.entry(host).or_insert_with(|| line.into());

@@ -31,7 +31,7 @@ use crate::env::task::spawn;
 use crate::fs::lock::{self, LOCAL_IDS};
 use crate::fs::op::Op;
 use common::fs::{InodeNo, SessionId};
-use common::log_warnx;
+use common::{log_debug, log_warnx};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -119,6 +119,7 @@ impl Locks {
             }
             (dropped, table.mounts.clone())
         };
+        log_debug!("loss of locks: reported, {} files", files.len());
         if !held.is_empty() {
             log_warnx!("lock lease: expired: {} locks lost", held.len());
         }
@@ -152,6 +153,7 @@ impl Locks {
             for ino in files {
                 let reset = locks.clone();
                 let done = Box::new(move |_, _| {
+                    log_debug!("inode {ino}: loss of locks: confirmed");
                     let resets = &mut reset.table.lock().resets;
                     resets.extract_if(.., |it| *it == ino).next();
                 });

@@ -17,6 +17,7 @@
 pub mod cache;
 pub mod directory;
 pub mod file;
+pub mod guarded;
 pub mod linearize;
 pub mod lock;
 #[cfg(test)]

@@ -16,6 +16,7 @@
 
 use super::directory::{DirOp, Name, Outcome, Tree, TOP};
 use super::file::{File, FileOp, Run};
+use super::guarded::{self, Change, View};
 use super::linearize::{check, Event};
 use super::lock::{self, Grant};
 use super::Moment;
@@ -132,4 +133,37 @@ fn locks_exclude_and_tokens_rise() {
         grant(1, Exclusive, Some(5)),
         grant(4, Exclusive, Some(5))
     ));
+}
+
+#[test]
+fn changes_of_a_holder_precede_the_next_grant() {
+    let change = |grant, adds, removes, is_done| Change {
+        text: "change".into(),
+        grant,
+        start: at(grant),
+        adds,
+        removes,
+        is_done,
+    };
+    // A rival is granted the lock at index 5, and reads `seen`.
+    let is_valid = |changes: &[Change], seen: &[u32], last: &[u32]| {
+        let view = View {
+            client: "rival".into(),
+            grant: 5,
+            end: at(5),
+            marks: seen.iter().copied().collect(),
+        };
+        guarded::check(changes, &[view], &last.iter().copied().collect()).is_ok()
+    };
+    let add = |grant, is_done| change(grant, Some(1), None, is_done);
+    assert!(is_valid(&[add(1, None)], &[1], &[1]));
+    assert!(is_valid(&[add(1, None)], &[], &[]));
+    assert!(!is_valid(&[add(1, None)], &[], &[1]));
+    assert!(is_valid(&[add(5, None)], &[], &[1]));
+    assert!(!is_valid(&[add(1, Some(false))], &[1], &[1]));
+    assert!(!is_valid(&[add(1, Some(true))], &[], &[]));
+    let remove = |grant| change(grant, None, Some(1), None);
+    assert!(is_valid(&[remove(2)], &[1], &[1]));
+    assert!(!is_valid(&[remove(2)], &[1], &[]));
+    assert!(is_valid(&[add(1, Some(true)), remove(5)], &[1], &[]));
 }

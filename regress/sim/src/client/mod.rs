@@ -18,6 +18,7 @@
 //! read through raftd, never from a backing file's descriptor.
 
 pub mod control;
+pub mod guard;
 pub mod kernel_cache;
 mod protocol;
 mod read_lease;
@@ -36,7 +37,7 @@ use common::sys::poll::{poll, PollFd, PollFlags};
 use common::sys::socket::socketpair;
 use control::Control;
 use kernel_cache::KernelCache;
-use protocol::Protocol;
+use protocol::{boottime, Protocol};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -60,6 +61,15 @@ pub enum Error {
 pub type Result<T = ()> = std::result::Result<T, Error>;
 /// A reply and its bulk bytes.
 pub type Reply = Result<(FsRep, Vec<u8>)>;
+
+/// How long a program that holds a lock can begin changes.
+#[derive(Clone, Copy, Debug)]
+pub enum Tenure {
+    /// Until the mount learns that this owner has lost its lock on the inode.
+    Owner(InodeNo, u64),
+    /// Until dfsctl lock kills it, at this time on the boot clock.
+    Until(Duration),
+}
 
 /// A request whose reply has not been taken.
 pub struct Pending {
@@ -290,6 +300,27 @@ impl Client {
     /// Whether the owner was granted a lock, and has not learned of its loss.
     pub fn holds_lock(&self, ino: InodeNo, owner: u64) -> bool {
         self.protocol().holds_lock(ino, owner)
+    }
+
+    /// The log index at which the owner was granted the lock that it holds.
+    pub fn grant_index(&self, ino: InodeNo, owner: u64) -> Option<u64> {
+        self.protocol().grant_index(ino, owner)
+    }
+
+    /// Sends a change of a lock holder, unless its `tenure` has ended.
+    pub fn send_under(
+        &self,
+        tenure: Tenure,
+        op: FsOp,
+        data: Vec<u8>,
+        channel: ChannelKind,
+    ) -> Option<Pending> {
+        let mut protocol = self.protocol();
+        let may_change = match tenure {
+            Tenure::Owner(ino, owner) => protocol.holds_lock(ino, owner),
+            Tenure::Until(end) => boottime() < end,
+        };
+        may_change.then(|| protocol.request(op, data, channel))
     }
 
     /// Writes through a descriptor with a lock, which fails once that is known to be lost.  If the

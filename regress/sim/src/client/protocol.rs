@@ -13,7 +13,8 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! fused's side of the protocol: unanswered requests, pins and locks, and their resumption on a
-//! new connection.  It follows raftd/ledger.rs and ops/{reconnect,outage,unlock}.rs in fused.
+//! new connection.  It follows raftd/ledger.rs, ops/{reconnect,outage,drain}.rs and
+//! ops/locks/unlock.rs in fused.
 
 use super::read_lease::OpenCache;
 use super::{Error, Pending, Reply};
@@ -46,6 +47,22 @@ struct Request {
     grant: Arc<OnceLock<(CacheGrant, u64)>>,
 }
 
+impl Request {
+    /// Whether it is a change that has timed out, and may still take effect.
+    fn is_late(&self) -> bool {
+        self.op.is_mutation() && self.caller.is_none()
+    }
+}
+
+/// A Drain that has not been answered.
+struct Drain {
+    number: u64,
+    /// The changes that preceded it.
+    changes: Vec<ReqId>,
+    /// The losses that it completes.
+    lost: BTreeSet<Owner>,
+}
+
 #[derive(Default)]
 pub struct Protocol {
     name: String,
@@ -61,13 +78,13 @@ pub struct Protocol {
     requests: BTreeMap<ReqId, Request>,
     pub known: BTreeSet<InodeNo>,
     pins: BTreeMap<InodeNo, u32>,
-    /// The owners that have requested a lock, and whether each was granted one.
-    owners: BTreeMap<Owner, bool>,
-    /// The owners whose Unlock waits for writes.
+    /// The owners that have requested a lock, each with the log index of its grant.
+    owners: BTreeMap<Owner, Option<u64>>,
+    /// The owners whose Unlock waits for other requests.
     unlocking: BTreeSet<Owner>,
+    /// The owners that have lost their locks since the last drain.
     lost: BTreeSet<Owner>,
-    /// Each unanswered Drain, with the mutations that it waits for.
-    drains: Vec<(u64, BTreeSet<ReqId>)>,
+    drains: Vec<Drain>,
     /// The unanswered Unlock requests that were sent behind writes.
     behind_writes: BTreeMap<ReqId, Owner>,
     /// The end of the lease on the boot clock, and the true time of each renewal.
@@ -129,8 +146,14 @@ impl Protocol {
         let known = self.known.iter().map(|&ino| Claim::Known(ino));
         let pins = self.pins.iter().map(|(&ino, &n)| Claim::Pinned(ino, n));
         let lost = (self.lost.iter()).map(|&(ino, owner)| Claim::LostLock { ino, owner });
-        let owners = (self.owners.iter()).chain(self.unlocking.iter().map(|owner| (owner, &true)));
-        let locks = owners.map(|(&(ino, owner), &holds)| Claim::Lock { ino, owner, holds });
+        let owners = (self.owners.iter()).map(|(&owner, grant)| (owner, grant.is_some()));
+        let waiting = self.unlocking.iter().map(|&owner| (owner, true));
+        let sent = self.requests.values().filter_map(|r| match r.op {
+            FsOp::Unlock { ino, owner, .. } => Some(((ino, owner), false)),
+            _ => None,
+        });
+        let owners = owners.chain(waiting).chain(sent);
+        let locks = owners.map(|((ino, owner), holds)| Claim::Lock { ino, owner, holds });
         let behind = self.behind_writes.values();
         let locks = locks.chain(behind.map(|&(ino, owner)| Claim::Unlocking { ino, owner }));
         known
@@ -258,9 +281,8 @@ impl Protocol {
             return;
         }
         // Writes under a lock use the control channel.
-        let is_write = |r: &&Request| matches!(r.op, FsOp::Write { ino: of, .. } if of == ino);
-        let writes = Vec::from_iter(self.requests.values().filter(is_write));
-        if self.is_resumed && !writes.is_empty() && writes.iter().all(|r| r.caller.is_some()) {
+        let may_follow = self.is_resumed && !self.requests.values().any(Request::is_late);
+        if may_follow && self.has_writes(ino) {
             count("op: unlock behind a write");
             let id = self.send_unlock(ino, owner);
             self.behind_writes.insert(id, (ino, owner));
@@ -292,30 +314,54 @@ impl Protocol {
             .filter(|_| !is_pending && !self.drops_replies)
     }
 
-    /// Sends each Unlock whose inode has no unanswered write, and each Drained that is due.
+    fn has_writes(&self, ino: InodeNo) -> bool {
+        let is_write = |r: &Request| matches!(r.op, FsOp::Write { ino: of, .. } if of == ino);
+        self.requests.values().any(is_write)
+    }
+
+    /// Sends each Unlock and Drained that is due.  An Unlock waits for the writes of its inode, and
+    /// for the changes of any file that have timed out.
     fn send_deferred(&mut self) {
-        let written = BTreeSet::from_iter(self.requests.values().filter_map(|r| match r.op {
-            FsOp::Write { ino, .. } => Some(ino),
-            _ => None,
-        }));
-        let must_wait = |(ino, _): &Owner| written.contains(ino);
-        let unlocks;
-        (self.unlocking, unlocks) = take(&mut self.unlocking).into_iter().partition(must_wait);
-        for (ino, owner) in unlocks {
-            self.send_unlock(ino, owner);
-        }
-        for (number, ids) in take(&mut self.drains) {
-            if ids.iter().any(|id| self.requests.contains_key(id)) {
-                self.drains.push((number, ids));
+        for (ino, owner) in take(&mut self.unlocking) {
+            if self.has_writes(ino) || self.requests.values().any(Request::is_late) {
+                self.unlocking.insert((ino, owner));
             } else {
-                self.lost.clear();
+                self.send_unlock(ino, owner);
+            }
+        }
+        for drain in take(&mut self.drains) {
+            let number = drain.number;
+            if (drain.changes.iter()).any(|id| self.requests.contains_key(id)) {
+                self.drains.push(drain);
+            } else {
+                self.lost.retain(|owner| !drain.lost.contains(owner));
                 self.notify(FusedToRaftd::Drained { number });
             }
         }
     }
 
+    fn begin_drain(&mut self, number: u64, mappings: bool) {
+        let changes = self.requests.iter().filter(|(_, r)| r.op.is_mutation());
+        let changes = Vec::from_iter(changes.map(|(id, _)| *id));
+        if !changes.is_empty() {
+            count("client: drain waits for changes");
+        }
+        // Only a drain of the mappings ends a loss.
+        let lost = self.lost.iter().copied().filter(|_| mappings).collect();
+        self.drains.push(Drain {
+            number,
+            changes,
+            lost,
+        });
+        self.send_deferred();
+    }
+
     pub fn holds_lock(&self, ino: InodeNo, owner: u64) -> bool {
-        self.owners.get(&(ino, owner)) == Some(&true)
+        self.grant_index(ino, owner).is_some()
+    }
+
+    pub fn grant_index(&self, ino: InodeNo, owner: u64) -> Option<u64> {
+        *self.owners.get(&(ino, owner))?
     }
 
     pub fn has_lease(&self) -> bool {
@@ -329,8 +375,12 @@ impl Protocol {
         match msg {
             RaftdToFused::Rep { .. } if self.drops_replies => {}
             RaftdToFused::Rep {
-                id, result, cache, ..
-            } => self.complete(id, result, data, cache),
+                id,
+                index,
+                result,
+                cache,
+                ..
+            } => self.complete(id, index, result, data, cache),
             RaftdToFused::Resumed { index } => {
                 trace!("{}: resumed at index {index}", self.name);
                 self.drop_abandoned(FsOp::is_held);
@@ -347,14 +397,8 @@ impl Protocol {
                 count("client: lock lost");
                 self.owners.remove(&(ino, owner));
                 self.lost.insert((ino, owner));
-                self.send_deferred();
             }
-            RaftdToFused::Drain { number, .. } => {
-                let mutations = self.requests.iter().filter(|(_, r)| r.op.is_mutation());
-                let ids = mutations.map(|(id, _)| *id).collect();
-                self.drains.push((number, ids));
-                self.send_deferred();
-            }
+            RaftdToFused::Drain { number, mappings } => self.begin_drain(number, mappings),
             RaftdToFused::Orphan { ino } => self.send_release(ino),
             RaftdToFused::AwaitInvalidations { number } => {
                 self.notify(FusedToRaftd::Invalidated { number })
@@ -371,6 +415,7 @@ impl Protocol {
     fn complete(
         &mut self,
         id: ReqId,
+        index: u64,
         result: Result<FsRep, FsError>,
         data: Vec<u8>,
         grant: CacheGrant,
@@ -384,7 +429,7 @@ impl Protocol {
         self.behind_writes.remove(&id);
         request.grant.get_or_init(|| (grant, self.recalls));
         if let Ok(reply) = &result {
-            self.note_success(&request, reply);
+            self.note_success(&request, index, reply);
         }
         let reply = result.map(|reply| (reply, data)).map_err(|e| match e {
             FsError::TimedOut => Error::Indeterminate,
@@ -399,7 +444,7 @@ impl Protocol {
     }
 
     /// Records the inode, pin or lock in a reply, and gives it up if the caller has gone.
-    fn note_success(&mut self, request: &Request, reply: &FsRep) {
+    fn note_success(&mut self, request: &Request, index: u64, reply: &FsRep) {
         if let FsRep::Attr(attr) | FsRep::Entry { attr, .. } = reply {
             self.known.insert(attr.ino);
         }
@@ -409,7 +454,7 @@ impl Protocol {
             (None, _) => {}
         }
         if let FsOp::Lock { ino, owner, .. } = request.op {
-            self.owners.insert((ino, owner), true);
+            self.owners.insert((ino, owner), Some(index));
             if request.caller.is_none() {
                 self.unlock(ino, owner);
             }

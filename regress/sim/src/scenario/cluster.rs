@@ -31,15 +31,17 @@ pub const CONVERGENCE_BOUND: Duration = secs(150);
 
 pub struct Cluster {
     pub workload: Arc<Workload>,
+    lock_lease: Duration,
     nodes: Mutex<Vec<Arc<Node>>>,
     faults: Mutex<Faults>,
     planning: Mutex<()>,
 }
 
 impl Cluster {
-    pub fn empty() -> Arc<Cluster> {
+    pub fn empty(lock_lease: Duration) -> Arc<Cluster> {
         Arc::new(Cluster {
             workload: Workload::new(),
+            lock_lease,
             nodes: Mutex::default(),
             faults: Mutex::default(),
             planning: Mutex::default(),
@@ -51,6 +53,8 @@ impl Cluster {
         let mut nodes = self.nodes.lock().unwrap();
         let node = Node::new(nodes.len() + 1, role == MemberRole::Witness);
         node.draw_disk();
+        node.host
+            .edit_conf(|conf| conf.lock_lease = self.lock_lease);
         if !node.is_witness {
             let mounts = self.workload.mounts();
             node.host.edit_conf(|conf| conf.mounts = mounts);

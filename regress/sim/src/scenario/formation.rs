@@ -18,12 +18,13 @@ use super::cluster::{Cluster, NAME};
 use super::node::Node;
 use crate::random::{chance, millis, pick, range, shuffle};
 use crate::report::count;
-use common::conf::Peer;
+use common::conf::{Peer, DEFAULTS, LOCK_LEASE_MIN};
 use common::ctl::CtlReq;
 use common::ctl::MemberRole::{self, Learner, Voter, Witness};
 use common::fs::NodeId;
 use std::sync::Arc;
 use std::thread::{scope, sleep};
+use std::time::Duration;
 
 /// The first members.  Hosts are numbered from 1, beginning with the founders.
 #[derive(Debug)]
@@ -32,6 +33,7 @@ pub struct Layout {
     static_peers: Option<usize>,
     /// The nodes that join with a token.
     joining: Vec<MemberRole>,
+    lock_lease: Duration,
 }
 
 impl Layout {
@@ -39,6 +41,7 @@ impl Layout {
         Layout {
             static_peers: Some(voters),
             joining: Vec::new(),
+            lock_lease: DEFAULTS.lock_lease,
         }
     }
 
@@ -46,11 +49,17 @@ impl Layout {
         Layout {
             static_peers: None,
             joining: vec![Voter; voters - 1],
+            lock_lease: DEFAULTS.lock_lease,
         }
     }
 
     pub fn with(mut self, role: MemberRole) -> Layout {
         self.joining.push(role);
+        self
+    }
+
+    pub fn with_lock_lease(mut self, lease: Duration) -> Layout {
+        self.lock_lease = lease;
         self
     }
 
@@ -76,7 +85,12 @@ impl Layout {
             true => Layout::static_peers(voters),
             false => Layout::tokens(voters),
         };
-        others.into_iter().fold(founded, Layout::with)
+        // With a short lease, more faults outlast it.
+        let lease = *pick(&[LOCK_LEASE_MIN, LOCK_LEASE_MIN, DEFAULTS.lock_lease]);
+        others
+            .into_iter()
+            .fold(founded, Layout::with)
+            .with_lock_lease(lease)
     }
 }
 
@@ -84,7 +98,7 @@ impl Cluster {
     /// Forms a cluster, and starts the workload on it.
     pub fn form(layout: Layout) -> Arc<Cluster> {
         trace!("scenario: forming {layout:?}");
-        let cluster = Cluster::empty();
+        let cluster = Cluster::empty(layout.lock_lease);
         let founders = match layout.static_peers {
             Some(voters) => cluster.start_static(voters),
             None => vec![cluster.init()],

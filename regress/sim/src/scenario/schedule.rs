@@ -65,6 +65,7 @@ const STEPS: &[Step] = &[
     Schedule::leader_with_one_follower,
     Schedule::suspended_leader,
     Schedule::cut_during_name_changes,
+    Schedule::absent_holder,
 ];
 
 struct Schedule {
@@ -80,11 +81,7 @@ pub fn run(cluster: &Arc<Cluster>) {
     let leader_bias = *pick(&[0.0, 0.5, 0.9]);
     let gap_max = *pick(&[500, 3000, 5000]);
     let rounds = range(if chance(0.03) { 15..=40 } else { 3..=9 });
-    let mut schedule = Schedule {
-        cluster: cluster.clone(),
-        ends: Vec::new(),
-        had_long_absence: false,
-    };
+    let mut schedule = Schedule::new(cluster);
     cluster.work(millis(50, 1500));
     for _ in 0..rounds {
         let host = match chance(leader_bias) {
@@ -110,6 +107,19 @@ pub fn run(cluster: &Arc<Cluster>) {
     }
 }
 
+/// Takes the holder of the lock away `rounds` times.  No other fault ends its mount meanwhile.
+pub fn run_absent_holders(cluster: &Arc<Cluster>, rounds: u32) {
+    let mut schedule = Schedule::new(cluster);
+    for _ in 0..rounds {
+        cluster.work(millis(50, 1500));
+        schedule.absent_holder(*pick(&cluster.hosts()));
+        while let Some(&(end, _)) = schedule.ends.iter().min() {
+            schedule.wait(end.saturating_sub(now()));
+        }
+        cluster.work(millis(500, 2500));
+    }
+}
+
 /// The length of a fault: mostly near the election timeout, sometimes beyond the lock lease.
 fn length() -> Duration {
     match below(20) {
@@ -124,6 +134,14 @@ fn signed(value: u64) -> i64 {
 }
 
 impl Schedule {
+    fn new(cluster: &Arc<Cluster>) -> Schedule {
+        Schedule {
+            cluster: cluster.clone(),
+            ends: Vec::new(),
+            had_long_absence: false,
+        }
+    }
+
     /// Lets `time` pass, and heals the faults that end in it.
     fn wait(&mut self, time: Duration) {
         let until = now() + time;
@@ -421,5 +439,54 @@ impl Schedule {
         self.ends.push((now() + millis(2000, 6000), cut));
         self.wait(ms(200));
         workload.cycle_lock_file(&cluster.node(other).host, 1);
+    }
+
+    /// Takes the holder of the lock away, for less than its lease or for more, and sometimes beyond
+    /// every timeout.  Its mounts survive, and so do their pending changes.
+    fn absent_holder(&mut self, host: usize) {
+        let cluster = self.cluster.clone();
+        let workload = &cluster.workload;
+        if workload.lock_holder().is_none() {
+            workload.hold_any_lock(&cluster.node(host).host, millis(500, 3000));
+            self.wait(millis(100, 600));
+        }
+        let Some(holder) = workload.lock_holder() else {
+            return;
+        };
+        let host = holder.host;
+        count("fault: absent lock holder");
+        let lease = cluster.node(host).host.conf().lock_lease;
+        let length = match below(20) {
+            0 => millis(20_000, 36_000),
+            1..=4 => lease - ms(2000) + millis(1, 3500),
+            _ => lease + millis(1500, 5000),
+        };
+        let end = now() + length;
+        if chance(0.6) {
+            _ = holder.stays_until.set(end + millis(1, 2000));
+        }
+        let absence = cluster.inject(match below(6) {
+            0 => Fault::Pause(host, length),
+            1 => Fault::Suspend(host, length),
+            2 => Fault::Reject(around(host)),
+            _ => Fault::Cut(around(host)),
+        });
+        self.ends.push((end, absence));
+        // The last moments fall into the node's return.
+        let moment = || match below(4) {
+            0 => end + millis(1, 1500),
+            _ => end - length.mul_f64(below(100) as f64 / 100.0),
+        };
+        let rival = choose(self.others(host)).filter(|_| chance(0.8));
+        let mut events = Vec::from_iter(rival.map(|rival| (moment(), Some(rival))));
+        events.extend(chance(0.3).then(|| (moment(), None)));
+        events.sort();
+        for (at, rival) in events {
+            self.wait(at.saturating_sub(now()));
+            match rival {
+                Some(rival) => workload.hold_any_lock(&cluster.node(rival).host, millis(2, 3000)),
+                None => self.kill_raftd(host),
+            }
+        }
     }
 }

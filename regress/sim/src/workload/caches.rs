@@ -161,7 +161,7 @@ impl Workload {
 impl Caller<'_> {
     fn call_through_kernel(&self, op: FsOp) -> Result<FsRep> {
         let reply = self.client.call_through_kernel(op.clone());
-        reply.map_err(|e| self.classify(e, &op))
+        reply.map_err(|e| self.classify_request(e, &op))
     }
 
     /// Reads a name or mode as the kernel does, and checks it.  None if the file is missing.

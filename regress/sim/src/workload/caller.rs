@@ -21,6 +21,7 @@ use crate::check::linearize::Event;
 use crate::check::Moment;
 use crate::client::{Client, Error, Reply, Result};
 use crate::coverage::has_lost_changes;
+use crate::kernel;
 use crate::report::count;
 use crate::tuning::has_small_disks;
 use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};
@@ -38,6 +39,8 @@ const DEADLINE_ROUNDING: Duration = Duration::from_millis(2);
 pub struct Caller<'a> {
     pub workload: &'a Workload,
     pub client: Arc<Client>,
+    /// When it was created, in true time.
+    since: Duration,
     /// The events that are not in the workload's history yet.
     pub history: History,
     /// Its changes may be acknowledged before their commit, so errors may report their loss.
@@ -78,6 +81,7 @@ impl<'a> Caller<'a> {
         Caller {
             workload,
             client: client.clone(),
+            since: kernel::now(),
             history: History::default(),
             is_ahead: false,
             refusal: Cell::new(None),
@@ -101,7 +105,7 @@ impl<'a> Caller<'a> {
             // raftd ends a wait for an unverified block with EIO, at the same time as the client.
             Error::Fs(FsError::Io) if is_due && is_read => Error::Indeterminate,
             Error::Fs(FsError::Io) if self.may_depend_on_loss(&op) => Error::Indeterminate,
-            e => self.classify(e, &op),
+            e => self.classify_request(e, &op),
         })
     }
 
@@ -115,14 +119,38 @@ impl<'a> Caller<'a> {
         has_lost_changes(self.client.host.index)
     }
 
+    pub fn classify_request(&self, error: Error, op: &FsOp) -> Error {
+        if op.is_mutation() {
+            return self.classify_change(error, op);
+        }
+        self.classify(error, op)
+    }
+
+    /// Like `classify`, for a change, which a node refuses if it has lost a lock to a rival.
+    pub fn classify_change(&self, error: Error, op: &impl Debug) -> Error {
+        let is_fenced = error == Error::Fs(FsError::Io)
+            && (self.workload).has_lost_to_rival(self.client.host.index, self.since);
+        if is_fenced && !self.may_fail_partly() {
+            count("client: change refused after a loss to a rival");
+            return Error::NotExecuted;
+        }
+        self.classify(error, op)
+    }
+
+    /// Whether an EIO can have a cause that leaves the result unknown.
+    fn may_fail_partly(&self) -> bool {
+        self.workload.has_disk_faults.load(Ordering::Relaxed)
+            || self.is_ahead
+            || self.client.is_interrupted()
+    }
+
     /// Translates EIO, ENOSPC, EDQUOT and EXDEV, which the models do not have, where they are permitted.
     pub fn classify(&self, error: Error, op: &impl Debug) -> Error {
         let has_disk_faults = self.workload.has_disk_faults.load(Ordering::Relaxed);
         let has_quotas = self.workload.has_quotas.load(Ordering::Relaxed);
         match error {
             Error::Fs(FsError::CrossTree) if has_quotas => Error::NotExecuted,
-            Error::Fs(FsError::Io) if has_disk_faults || self.is_ahead => Error::Indeterminate,
-            Error::Fs(FsError::Io) if self.client.is_interrupted() => Error::Indeterminate,
+            Error::Fs(FsError::Io) if self.may_fail_partly() => Error::Indeterminate,
             Error::Fs(e @ (FsError::NoSpace | FsError::Quota)) if has_small_disks() => {
                 self.refusal.set(Some(e));
                 Error::NotExecuted

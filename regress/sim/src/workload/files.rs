@@ -203,7 +203,7 @@ impl Caller<'_> {
         for (counter, mut op, start, pending) in sent {
             let reply = client
                 .wait(pending)
-                .map_err(|e| self.file_error(file, e, &op));
+                .map_err(|e| self.file_error(file, self.classify_change(e, &op), &op));
             if let (FileOp::Append(_, at), Ok((FsRep::Written { offset, .. }, _))) =
                 (&mut op, &reply)
             {

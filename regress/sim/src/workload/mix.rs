@@ -58,7 +58,7 @@ pub struct Mix {
     /// Some writes cross the end of the first extent.
     pub sparse: bool,
     pub lock_range: LockRange,
-    ahead: bool,
+    pub ahead: bool,
     strict: bool,
 }
 
@@ -97,7 +97,7 @@ impl Mix {
     pub fn draw_mounts(&self) -> Vec<Mount> {
         let draw = |id| {
             let mut mount = Mount::new(MountId(id), format!("/mnt{id}").into());
-            mount.timeout = Duration::from_secs(*pick(&[2, 5, 30, 30]));
+            mount.timeout = Duration::from_secs(*pick(&[2, 5, 9, 30, 30, 30]));
             mount.ahead = self.ahead && chance(0.8);
             mount.strict = self.strict && !mount.ahead && chance(0.5);
             mount

@@ -19,7 +19,8 @@
 //! | `/files` | writes, truncations and reads, also of unlinked files | `files` |
 //! | `/names` | creations, links, renames, removals, transactions | `names`, `transactions` |
 //! | `/fill` | new directories with write delegations; a lock file | `filling`, `targeted` |
-//! | `/lock` | locks and fenced writes | `locks` |
+//! | `/lock` | locks and fenced writes | `locks`, `rivals` |
+//! | `/journal`, `/table`, `/guarded` | changes under that lock | `guarded` |
 //! | `/cache1`, `/cache2` | names and modes that kernels cache | `caches` |
 //! | `/space` | files that fill small disks | `space` |
 
@@ -27,6 +28,7 @@ mod caches;
 mod caller;
 mod files;
 mod filling;
+mod guarded;
 mod history;
 mod locks;
 mod mix;
@@ -34,6 +36,7 @@ mod names;
 mod pacer;
 mod removal;
 mod restores;
+mod rivals;
 mod snapshots;
 mod space;
 mod targeted;
@@ -62,10 +65,13 @@ use common::fs::{FsError, InodeNo};
 use common::lock::LockKind;
 use common::msg::FsOp;
 use filling::Filling;
+use guarded::{GuardedFiles, GuardedHistory};
 use history::History;
+use locks::LatestHolder;
 use mix::{Action, Mix};
 use names::Area;
 use pacer::Pacer;
+use rivals::Attempt;
 use snapshots::Snapshots;
 use space::SpaceFiles;
 use std::collections::BTreeMap;
@@ -85,6 +91,7 @@ struct Layout {
     names: Area,
     fill: Area,
     lock: InodeNo,
+    guarded: GuardedFiles,
     cached: [Area; 2],
     space: Option<Area>,
 }
@@ -104,6 +111,11 @@ impl Layout {
             names: make("/names", names::mkdir)?,
             fill: make("/fill", names::mkdir)?,
             lock: make(locks::PATH, names::create)?.ino,
+            guarded: GuardedFiles {
+                journal: make("/journal", names::create)?,
+                table: make("/table", names::create)?,
+                dir: make("/guarded", names::mkdir)?,
+            },
             cached: [
                 make("/cache1", names::mkdir)?,
                 make("/cache2", names::mkdir)?,
@@ -170,7 +182,11 @@ pub struct Workload {
     has_disk_faults: AtomicBool,
     has_quotas: AtomicBool,
     history: Mutex<History>,
+    attempts: Mutex<Vec<Attempt>>,
     grants: Mutex<Vec<Grant>>,
+    /// None after its unlock.
+    latest_holder: Mutex<Option<LatestHolder>>,
+    guarded: Mutex<GuardedHistory>,
     fillings: Mutex<Vec<Arc<Filling>>>,
     snapshots: Mutex<Snapshots>,
     caches: Mutex<Caches>,
@@ -204,6 +220,7 @@ impl Workload {
     pub fn new() -> Arc<Workload> {
         let mix = Mix::draw();
         trace!("workload: {mix:?}");
+        report::add("workload: ahead yes", mix.ahead.into());
         Arc::new(Workload {
             mix,
             layout: OnceLock::new(),
@@ -221,7 +238,10 @@ impl Workload {
             has_disk_faults: AtomicBool::new(false),
             has_quotas: AtomicBool::new(false),
             history: Mutex::default(),
+            attempts: Mutex::default(),
             grants: Mutex::default(),
+            latest_holder: Mutex::default(),
+            guarded: Mutex::default(),
             fillings: Mutex::default(),
             snapshots: Mutex::default(),
             caches: Mutex::default(),
@@ -388,6 +408,7 @@ impl Workload {
                 .iter()
                 .try_for_each(|filling| caller.read_filling(filling))?;
             caller.read_space_files()?;
+            caller.check_guarded_files()?;
             self.read_snapshots(host)
         };
         retry(HEALTHY_LIMIT, |_| self.dfsctl(host, read))

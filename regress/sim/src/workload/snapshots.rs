@@ -265,8 +265,12 @@ impl Caller<'_> {
             }
         }
         let live = |attr: &Attr| split_ino(attr.ino).1;
+        // These files have no history of the usual kind.
+        let guarded = &self.workload.layout().guarded;
+        let is_under_lock =
+            |path: &str| [locks::PATH, &guarded.journal.path, &guarded.table.path].contains(&path);
         for (path, (attr, data)) in contents {
-            if attr.is_file() && path != locks::PATH {
+            if attr.is_file() && !is_under_lock(path) {
                 let read = event(name, take, FileOp::Read(data.clone()));
                 self.history.files.push(object(live(attr)), read);
             }

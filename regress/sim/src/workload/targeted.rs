@@ -16,6 +16,7 @@
 //! runs in the background, and does nothing on a host without a live mount.
 
 use super::caller::{attr_of, Caller};
+use super::locks::LatestHolder;
 use super::names::create;
 use super::Workload;
 use crate::check::directory::{DirOp, Name, TOP};
@@ -58,6 +59,17 @@ impl Workload {
         self.start(host, move |caller| {
             caller.lock(LockKind::Exclusive, Some(LOCK_WAIT), time)
         });
+    }
+
+    /// Like `hold_lock`, for a random kind of lock.
+    pub fn hold_any_lock(self: &Arc<Self>, host: &Host, time: Duration) {
+        self.start(host, move |caller| {
+            caller.lock_somehow(Some(LOCK_WAIT), time)
+        });
+    }
+
+    pub fn lock_holder(&self) -> Option<LatestHolder> {
+        self.latest_holder.lock().unwrap().clone()
     }
 
     /// Removes and exclusively creates a lock file, `rounds` times in quick succession.  Its

@@ -76,9 +76,18 @@ struct Test {
 
 /// `id` must differ from those of the workload's mounts.
 pub fn add_mount(cluster: &Cluster, host: usize, id: u32) -> Arc<Client> {
+    add_mount_with_timeout(cluster, host, id, secs(5))
+}
+
+pub fn add_mount_with_timeout(
+    cluster: &Cluster,
+    host: usize,
+    id: u32,
+    timeout: Duration,
+) -> Arc<Client> {
     let node = cluster.node(host);
     let mut mount = Mount::new(MountId(id), format!("/mnt{id}").into());
-    (mount.ahead, mount.timeout) = (false, secs(5));
+    (mount.ahead, mount.timeout) = (false, timeout);
     node.host.edit_conf(|conf| conf.mounts.push(mount.clone()));
     cluster.retry("reload", || node.command(CtlReq::Reload));
     let client = Client::new(&node.host, mount, node.host.mount_key(MountId(id)));

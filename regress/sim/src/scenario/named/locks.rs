@@ -37,11 +37,11 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     locks_outlast_an_outage_of_all_nodes,
 ];
 
-const OWNER: u64 = 1;
+pub const OWNER: u64 = 1;
 const RANGE: LockRange = LockRange::WHOLE;
 const KIND: LockKind = LockKind::Exclusive;
 
-fn lock(mount: &Arc<Client>, ino: InodeNo, wait: bool) -> Reply {
+pub fn lock(mount: &Arc<Client>, ino: InodeNo, wait: bool) -> Reply {
     let op = FsOp::Lock {
         ino,
         owner: OWNER,

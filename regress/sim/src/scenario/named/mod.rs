@@ -29,6 +29,7 @@ mod cached_paths;
 mod caches;
 mod clocks;
 mod disks;
+mod fencing;
 mod full_log;
 mod group_commit;
 mod leadership;
@@ -55,6 +56,7 @@ pub fn all() -> Vec<Scenario> {
         members::SCENARIOS,
         mounts::SCENARIOS,
         locks::SCENARIOS,
+        fencing::SCENARIOS,
         caches::SCENARIOS,
         cached_paths::SCENARIOS,
         read_leases::SCENARIOS,
