@@ -30,7 +30,8 @@
 //!
 //! The next release reads this, so variants of `Fact` may only be appended.  So does the previous
 //! release, after a downgrade, and it gives up the mount at an unknown variant.  A fact that it can
-//! do without therefore follows `SKIPPED` in its cell.
+//! do without therefore follows `OPTIONAL` in its cell, and is ignored if it is unknown.  Release
+//! 0.3.0 expects its own such facts after `SKIPPED`, and accepts no unknown one there.
 
 use super::access::Access;
 use crate::util::lock;
@@ -226,7 +227,11 @@ pub enum Fact<'a> {
     },
 }
 
-/// A fact without effect, because no handle has that number.
+/// Two facts without effect, because no handle has those numbers.
+const OPTIONAL: Fact = Fact::Unreported {
+    fh: Fh(u64::MAX),
+    error: FsError::Io,
+};
 const SKIPPED: Fact = Fact::Unreported {
     fh: Fh(0),
     error: FsError::Io,
@@ -324,10 +329,10 @@ impl Fact<'_> {
             | Fact::EndOfFile { .. }
             | Fact::HandleUser { .. }
             | Fact::Root(..)
-            | Fact::LockHolder { .. }
-            | Fact::Fence(..)
-            | Fact::HandleMapper { .. }
             | Fact::Request { .. } => postcard::to_slice(&(SKIPPED, self), buffer),
+            Fact::LockHolder { .. } | Fact::Fence(..) | Fact::HandleMapper { .. } => {
+                postcard::to_slice(&(OPTIONAL, self), buffer)
+            }
             _ => postcard::to_slice(self, buffer),
         };
         bytes.map(|bytes| bytes.len())
@@ -336,6 +341,12 @@ impl Fact<'_> {
     fn decode(bytes: &[u8]) -> postcard::Result<Fact<'_>> {
         match postcard::take_from_bytes(bytes)? {
             (Fact::Unreported { fh: Fh(0), .. }, rest) => postcard::from_bytes(rest),
+            (
+                Fact::Unreported {
+                    fh: Fh(u64::MAX), ..
+                },
+                rest,
+            ) => Ok(postcard::from_bytes(rest).unwrap_or(OPTIONAL)),
             (fact, _) => Ok(fact),
         }
     }
@@ -439,6 +450,22 @@ impl SavedState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unknown_optional_fact_is_ignored() {
+        let mut buffer = [0; FACT_WORDS * 8];
+        let fh = Fh(1);
+        Fact::HandleMapper { fh, pid: 7 }
+            .encode(&mut buffer)
+            .unwrap();
+        assert!(matches!(
+            Fact::decode(&buffer),
+            Ok(Fact::HandleMapper { pid: 7, .. })
+        ));
+        let unknown_variant = 127_u8;
+        postcard::to_slice(&(OPTIONAL, unknown_variant), &mut buffer).unwrap();
+        assert!(matches!(Fact::decode(&buffer), Ok(Fact::Unreported { .. })));
+    }
 
     #[test]
     fn the_previous_release_skips_the_longest_request() {
