@@ -127,7 +127,20 @@ impl CommandLocks {
     pub async fn expire(self: Arc<Self>) {
         loop {
             tick(TICK).await;
+            if !self.locks.lease.is_valid() && self.locks.proposer.session().is_some() {
+                self.extend_margins();
+            }
             self.remove(Entry::is_over);
+        }
+    }
+
+    /// A command that was suspended with its machine runs on until dfsctl notices.  So one whose
+    /// client is still connected gets MARGIN from the end of the outage, and stays fenced that long.
+    fn extend_margins(&self) {
+        for entry in self.table.lock().values_mut() {
+            if entry.connections > 0 && !entry.ended_by.is_zero() {
+                entry.ended_by = entry.ended_by.max(now().saturating_add(MARGIN));
+            }
         }
     }
 
