@@ -19,6 +19,7 @@ through kills and cuts.  No committed row is lost, and every reader sees a consi
 TRANSACTIONS is the least number of commits, and SEED chooses the operations and the faults."""
 
 import contextlib
+import errno
 import itertools
 import multiprocessing
 import os
@@ -46,6 +47,7 @@ SEED = int(os.environ.get("SEED", "1"))
 CHECKPOINTS = ("passive", "full", "restart", "truncate")
 # SQLITE_BUSY, SQLITE_READONLY, SQLITE_IOERR, SQLITE_CANTOPEN and SQLITE_PROTOCOL.
 OUTAGE_ERRORS = (5, 8, 10, 14, 15)
+SQLITE_CORRUPT = 11
 COMMITS = f"{CLUSTER}/commits"
 # No lock protects these, since a killed worker would keep it.
 has_faults, must_stop, acknowledged = (multiprocessing.RawValue("q") for _ in range(3))
@@ -85,20 +87,46 @@ def transact(db, rng, commits):
         acknowledged.value = total
 
 
+def code_of(error):
+    return (getattr(error, "sqlite_errorcode", None) or getattr(error, "result", 0)) & 0xFF
+
+
+def has_lost_lock():
+    """Whether a descriptor of this process fails every read."""
+    for fd in range(3, 256):
+        try:
+            os.pread(fd, 1, 0)
+        except OSError as e:
+            if e.errno == errno.EIO:
+                return True
+    return False
+
+
+@contextlib.contextmanager
+def connection(mount, build):
+    """SQLite reports a read that fails with EIO as corruption.  Only that corruption is excused."""
+    with contextlib.closing(connect(mount, build)) as db:
+        try:
+            yield db
+        except (sqlite3.Error, apsw.Error) as e:
+            if has_faults.value and code_of(e) == SQLITE_CORRUPT and has_lost_lock():
+                os._exit(2)
+            raise
+
+
 def work(mount, build, seed):
     """Ends with 2 after an error that a fault excuses.  So does a service, to be restarted."""
     rng, commits = random.Random(seed), os.open(COMMITS, os.O_WRONLY | os.O_APPEND)
     os.setuid(65534)
     try:
         while not must_stop.value:
-            with contextlib.closing(connect(mount, build)) as db:
+            with connection(mount, build) as db:
                 db.execute(f"pragma wal_autocheckpoint={rng.choice((20, 1000))}").fetchall()
                 for _ in range(rng.choice((1, 10, 100))):
                     if not must_stop.value:
                         transact(db, rng, commits)
     except (sqlite3.Error, apsw.Error) as e:
-        code = getattr(e, "sqlite_errorcode", None) or getattr(e, "result", 0)
-        if has_faults.value and code & 0xFF in OUTAGE_ERRORS:
+        if has_faults.value and code_of(e) in OUTAGE_ERRORS:
             os._exit(2)
         traceback.print_exc()
         os._exit(1)
