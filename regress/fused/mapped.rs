@@ -17,7 +17,7 @@
 #![forbid(unsafe_code)]
 
 use crate::raftd::Mode;
-use crate::{mount, start, Mount, Options};
+use crate::{mount, start, wait_until, Mount, Options};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
@@ -196,4 +196,40 @@ report('dirty')";
     m.raftd.drain();
     assert_eq!(m.raftd.contents("f"), b"new");
     mapper.end();
+}
+
+/// The mount cannot yield while a connection holds SQLite's pending lock, so it must let it go on.
+#[test]
+fn repeated_recalls_do_not_hold_up_a_closing_connection() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    for name in ["db", "db-wal", "db-shm"] {
+        m.raftd.create(name, b"");
+    }
+    let script = "
+database, log, index = (os.open(name, os.O_RDWR) for name in ('db', 'db-wal', 'db-shm'))
+fcntl.lockf(index, fcntl.LOCK_SH, 1, 128)
+fcntl.lockf(database, fcntl.LOCK_EX, 1, 1 << 30)
+# This uses up the credit of a new guard.
+for _ in range(20):
+    fcntl.lockf(index, fcntl.LOCK_SH, 1, 124)
+    fcntl.lockf(index, fcntl.LOCK_UN, 1, 124)
+report('pending')
+fcntl.lockf(database, fcntl.LOCK_EX, 510, (1 << 30) + 2)
+report('exclusive')";
+    let Some(mut closer) = Script::start(&m, script) else {
+        return;
+    };
+    closer.expect("pending");
+    let asked = m.raftd.asked("lock");
+    m.raftd.recall_guard("db-wal");
+    m.raftd.hang();
+    closer.resume();
+    wait_until("the exclusive lock", || {
+        m.raftd.recall_guard("db-wal");
+        m.raftd.asked("lock") > asked
+    });
+    closer.expect("exclusive");
+    closer.end();
 }

@@ -622,6 +622,13 @@ impl MockRaftd {
         self.send(&RaftdToFused::Lease { until }, None, &[]);
     }
 
+    /// Reports that a writer on another mount waits for the guard of this SQLite log.
+    pub fn recall_guard(&self, path: &str) {
+        let ino = self.attr(path).ino;
+        let wanted = common::lock::LockKind::Exclusive;
+        self.send(&RaftdToFused::RecallGuard { ino, wanted }, None, &[]);
+    }
+
     /// Reports all locks as lost, as when the lease expires.
     pub fn lose_locks(&self) {
         let lost: Vec<_> = self.state().locks.drain().collect();

@@ -121,8 +121,12 @@ impl State {
         // Without a connection here, another mount may have emptied the stored index.
         let joins = request.range == IN_USE && !owners.is_held(request.ino, IN_USE);
         let has_header = self.locks.unwritten.unread_header(request.ino).is_some();
-        let holds =
-            |wanted| owners.holds(request.ino, request.owner, blocking_locks(wanted, false));
+        // The mount cannot yield before such an owner has gone on, so a recall does not hold it back.
+        let database = self.locks.turns.get(&wal).and_then(|turn| turn.database);
+        let is_closing = database.is_some_and(|it| owners.holds(it, request.owner, PENDING));
+        let holds = |wanted| {
+            is_closing || owners.holds(request.ino, request.owner, blocking_locks(wanted, false))
+        };
         let recall = self.locks.turns.get(&wal).and_then(|turn| turn.recall);
         let recall = recall.filter(|(wanted, _)| conflict(kind, *wanted) && !holds(*wanted));
         let turn = self.turn(wal);
