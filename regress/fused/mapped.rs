@@ -117,7 +117,7 @@ report('done')";
 }
 
 /// Dropping a dirty page blocks until it is written back.  Half of these writebacks wait for a
-/// quorum, and the others for a lease.
+/// quorum, and the other half for a lease.
 #[test]
 fn waiting_writebacks_keep_no_other_locked_file_cached() {
     const FILES: usize = 200;
