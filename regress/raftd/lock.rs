@@ -25,7 +25,7 @@ use raftd::fs::lock::{self, InodeLocks, LockOwner};
 use raftd::fs::lock_limit::{INODE_MAX, LOCKS_MAX};
 use raftd::fs::op::{Command, LockRequest, Op, Origin, PermCheck, WriteAt};
 use raftd::fs::payload::Payload;
-use raftd::fs::{Change, Effects, Outcome, Reply, Verdict};
+use raftd::fs::{session, Change, Effects, Outcome, Reply, Verdict};
 use raftd::meta::Meta;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -591,6 +591,34 @@ fn a_rival_fences_all_files_until_the_loss_is_confirmed() {
         t.by(1, Op::RenewLease).0.unwrap();
         assert!(!can_create(&mut t, 1) && can_create(&mut t, 0));
         let ino = t.files[file];
+        t.by(1, Op::ResetFileLocks { ino }).0.unwrap();
+        assert!(can_create(&mut t, 1));
+        t.check();
+    }
+}
+
+#[test]
+fn a_session_with_a_new_lease_inherits_the_losses() {
+    for has_waiter in [false, true] {
+        let mut t = Tree::new();
+        t.free(Op::SetClusterVersion(19)).0.unwrap();
+        t.locks(B, 0, LockRange::WHOLE, Exclusive);
+        if has_waiter {
+            t.waits(A, 0, LockRange::WHOLE, Exclusive);
+        }
+        let old = session::session(&t.meta.read(), t.sessions[1].0);
+        let old = old.unwrap().unwrap();
+        let start = Op::StartSession {
+            node: old.node,
+            nonce: old.nonce + 1,
+            lease: 2 * old.lease,
+        };
+        t.free(start).0.unwrap();
+        t.sessions[1] = (SessionId(t.index), 0);
+        assert_eq!(can_create(&mut t, 1), !has_waiter);
+        t.locks(A, 0, LockRange::WHOLE, Exclusive);
+        assert!(!can_create(&mut t, 1));
+        let ino = t.files[0];
         t.by(1, Op::ResetFileLocks { ino }).0.unwrap();
         assert!(can_create(&mut t, 1));
         t.check();

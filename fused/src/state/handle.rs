@@ -162,8 +162,8 @@ impl Handle {
 #[derive(Default)]
 pub struct Handles {
     table: HashMap<Fh, Handle>,
-    /// The inode of each writable handle that has lost a lock.
-    lost_writers: BTreeMap<Fh, InodeNo>,
+    /// The inode of each handle that has lost a lock.
+    lost: BTreeMap<Fh, InodeNo>,
     last: u64,
 }
 
@@ -239,7 +239,7 @@ impl Handles {
     }
 
     pub fn close(&mut self, fh: Fh) -> Option<Handle> {
-        self.lost_writers.remove(&fh);
+        self.lost.remove(&fh);
         self.table.remove(&fh)
     }
 
@@ -344,14 +344,18 @@ impl Handles {
     pub fn set_lost_lock(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.lost_lock = true;
-            self.lost_writers
-                .extend(handle.write.then_some((fh, handle.ino)));
+            self.lost.insert(fh, handle.ino);
             handle.save(fh);
         }
     }
 
     pub fn has_writer_with_lost_lock(&self, ino: InodeNo) -> bool {
-        self.lost_writers.values().any(|lost| *lost == ino)
+        let is_writer = |fh| self.table.get(fh).is_some_and(|handle| handle.write);
+        self.lost.iter().any(|(fh, of)| *of == ino && is_writer(fh))
+    }
+
+    pub fn has_any_with_lost_lock(&self, ino: InodeNo) -> bool {
+        self.lost.values().any(|of| *of == ino)
     }
 
     pub fn has_lost_lock(&self, fh: Fh) -> bool {

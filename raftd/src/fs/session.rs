@@ -26,7 +26,7 @@
 use super::effects::{Change, Outcome, Verdict};
 use super::execution::Execution;
 use super::op::Origin;
-use super::{capacity, superblock};
+use super::{capacity, lock, superblock};
 use crate::meta::schema::{key, key2, ABSENT, EVICTED, INO_RANGE, REPLY, SESSION};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{NodeId, SessionId};
@@ -163,9 +163,13 @@ impl Execution<'_, '_> {
         if all.iter().any(|(_, s)| s.node == node && s.nonce >= nonce) {
             return Ok(());
         }
+        let mut fenced = false;
         for (id, old) in all {
             if old.node == node {
                 self.pass_command_locks(id, &old, lease)?;
+                if lock::keeps_losses(self.tx, &old, lease)? {
+                    fenced |= self.pass_losses(id)?;
+                }
             }
         }
         self.end_sessions(node, release_now)?;
@@ -175,7 +179,7 @@ impl Execution<'_, '_> {
             lease,
             next: 1,
             acked: 0,
-            fenced: false,
+            fenced,
         };
         put(self.tx, SessionId(self.index), &session)
     }

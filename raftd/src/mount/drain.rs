@@ -31,6 +31,7 @@ use super::{Client, Mounts};
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::file::inodes;
 use crate::env::task::{spawn, spawn_blocking};
+use crate::fs::lock;
 use common::log_warn;
 use common::msg::RaftdToFused;
 use futures_util::future::join_all;
@@ -103,6 +104,13 @@ impl Mounts {
 
     pub(super) fn is_fenced(&self) -> bool {
         self.fences.load(Ordering::SeqCst) > 0
+    }
+
+    /// Whether this raftd or apply refuses all changes of this node until a drain.  May block.
+    pub fn refuses_changes(&self) -> bool {
+        // Metadata that cannot be read raises an alarm.
+        let is_displaced = |id| lock::is_displaced(&self.store.meta().read(), id).unwrap_or(false);
+        self.is_fenced() || self.proposer.session().is_some_and(is_displaced)
     }
 }
 

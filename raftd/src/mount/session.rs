@@ -42,8 +42,7 @@ impl Mounts {
         let resumed = saved.filter(|saved| self.try_resume(*saved));
         if resumed.is_none() {
             self.end_commands().await;
-            // Without a saved session, the mounts are as new as this raftd.
-            if saved.is_some_and(|saved| self.loses_locks(saved.id)) {
+            if saved.is_some_and(|saved| self.loses_locks_unrecorded(saved.id)) {
                 self.fence_until_drained();
             }
         }
@@ -53,7 +52,12 @@ impl Mounts {
         }
         self.inherit_losses();
         if resumed.is_none() {
-            self.commands.inherit(self.wait_session().await).await;
+            let session = self.wait_session().await;
+            // Without a saved session, the mounts are as new as this raftd.
+            if saved.is_none() {
+                self.confirm_losses(session).await;
+            }
+            self.commands.inherit(session).await;
         }
         settled.send_replace(true);
     }
@@ -87,13 +91,29 @@ impl Mounts {
         }
     }
 
-    /// Whether the end of `session` ends a lock or the record of a lost one.
-    fn loses_locks(&self, session: SessionId) -> bool {
+    /// Whether the end of `id` ends a lock or the record of a lost one, and apply keeps no record.
+    fn loses_locks_unrecorded(&self, id: SessionId) -> bool {
         let guards_files =
             |(_, lock, is_held): &(_, Lock, bool)| *is_held && lock.range != LockRange::EXEC;
-        let has_lost = lock::has_lost(&self.store.meta().read(), session);
-        has_lost.unwrap_or_else(|e| self.store.exit_on_error(e, "store"))
-            || self.locks.of_session(session).iter().any(guards_files)
+        let has_locks = self.locks.of_session(id).iter().any(guards_files);
+        let find = || -> MetaResult<_> {
+            let meta = self.store.meta().read();
+            let Some(old) = session::session(&meta, id)? else {
+                return Ok(false);
+            };
+            let is_recorded = lock::keeps_losses(&meta, &old, self.locks.lease.length())?;
+            Ok(!is_recorded && (has_locks || lock::has_lost(&meta, id)?))
+        };
+        find().unwrap_or_else(|e| self.store.exit_on_error(e, "store"))
+    }
+
+    /// Confirms the inherited losses without a drain, so that no call of a new mount is refused.
+    async fn confirm_losses(&self, session: SessionId) {
+        let files = lock::lost_files(&self.store.meta().read(), session);
+        for ino in files.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
+            let reset = Op::ResetFileLocks { ino };
+            let _ = self.proposer.commit(reset, NO_DEADLINE).await;
+        }
     }
 
     pub(super) async fn wait_session(&self) -> SessionId {

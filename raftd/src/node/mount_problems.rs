@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The problems that the answer of a fused, or its silence, reveals to dfsctl health.
+//! The problems of the mounts, for dfsctl health: fences, and a fused that is silent or stuck.
 
 use crate::mount::MountStats;
 use common::ctl::health::CtlProblem;
@@ -39,6 +39,14 @@ pub(super) fn of(point: &str, stats: &MountStats) -> Vec<CtlProblem> {
     };
     let text = format!("mount {point}: {text}");
     vec![CtlProblem::new(Critical, "mount", text, remedy)]
+}
+
+/// The node has lost a lock to a rival, and has not yet drained its mounts.
+pub(super) fn fenced_node() -> CtlProblem {
+    let text =
+        "fenced: a lock was lost, so all changes are refused until the earlier ones have ended";
+    let remedy = "wait; if it persists, correct the other problems of that node";
+    CtlProblem::new(Warning, "fenced", text, remedy)
 }
 
 /// The file is named by its inode, because a peer may show this to any user.

@@ -171,6 +171,9 @@ impl Node {
         // Metadata that cannot be read raises an alarm.
         let (mut file_system, mut snapshots) = (Vec::new(), None);
         if self.is_in_service() {
+            if self.mounts.refuses_changes() {
+                problems.push(mount_problems::fenced_node());
+            }
             file_system = self.overdue_schedules();
             let meta = self.consensus.store.meta().read();
             file_system.extend(free_space::file_system_problems(&meta).unwrap_or_default());
@@ -257,10 +260,13 @@ impl Node {
             return None;
         }
         let consensus = self.consensus.clone();
+        let mut quorum = self.mounts.quorum.clone();
         // A proposal cannot be withdrawn, so a deadline would let them pile up without a quorum.
         let probe = self.checks.probe.join(|done| {
             spawn(async move {
                 let _ = consensus.commit(Op::Nop, NO_DEADLINE).await;
+                // After an outage, the mounts refuse changes until they too know of the quorum.
+                let _ = quorum.wait_for(|has| *has).await;
                 done.send(Some(()))
             });
         });

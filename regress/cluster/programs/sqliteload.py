@@ -47,8 +47,7 @@ SEED = int(os.environ.get("SEED", "1"))
 CHECKPOINTS = ("passive", "full", "restart", "truncate")
 # SQLITE_BUSY, SQLITE_READONLY, SQLITE_IOERR, SQLITE_CANTOPEN and SQLITE_PROTOCOL.
 OUTAGE_ERRORS = (5, 8, 10, 14, 15)
-# SQLITE_CORRUPT and SQLITE_NOTADB.
-READ_ERRORS = (11, 26)
+SQLITE_CORRUPT = 11
 COMMITS = f"{CLUSTER}/commits"
 # No lock protects these, since a killed worker would keep it.
 has_faults, must_stop, acknowledged = (multiprocessing.RawValue("q") for _ in range(3))
@@ -105,12 +104,12 @@ def has_lost_lock():
 
 @contextlib.contextmanager
 def connection(mount, build):
-    """SQLite reports a failed or short read as corruption.  That is excused only after a lost lock."""
+    """SQLite reports a failed read as corruption.  That is excused only after a lost lock."""
     with contextlib.closing(connect(mount, build)) as db:
         try:
             yield db
         except (sqlite3.Error, apsw.Error) as e:
-            if has_faults.value and code_of(e) in READ_ERRORS and has_lost_lock():
+            if has_faults.value and code_of(e) == SQLITE_CORRUPT and has_lost_lock():
                 os._exit(2)
             raise
 

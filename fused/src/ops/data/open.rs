@@ -64,7 +64,9 @@ impl State {
         // Use direct I/O where a stale file size in the kernel would do harm: for appends, after a
         // remote change, and with O_DIRECT, where Linux truncates to that size if a write fails.
         let inode = self.inodes.get_or_new(ino);
-        let uncacheable = inode.kernel_cache.is_uncacheable();
+        // A former lock holder could read the pages that this handle caches, without asking fused.
+        let has_former_holder = self.handles.has_any_with_lost_lock(ino);
+        let uncacheable = inode.kernel_cache.is_uncacheable() || has_former_holder;
         // Where that would prevent a mapping, the size is pushed to the kernel instead.  That
         // cannot keep an append whole, because the page cache splits it.
         let may_map = self.data.cannot_map_direct && flags & libc::O_ACCMODE != libc::O_WRONLY;

@@ -20,6 +20,7 @@
 //! | `Op::LapseLease` | its waiting requests; the locks of commands, and those that a request waits for |
 //! | a request or a test by another session | the locks that conflict with it |
 //! | its eviction | all locks |
+//! | the node's next session, with another lease | all locks; that session inherits the records |
 //! | `Op::RenewLease` | nothing more |
 //!
 //! So no request ever waits for a lapsed session.  A loss includes all of the session's locks on
@@ -38,6 +39,7 @@ use super::{get, inodes, keys, InodeLocks, Lock, LOCAL_IDS};
 use crate::fs::effects::Change;
 use crate::fs::execution::Execution;
 use crate::fs::op::{Class, Op};
+use crate::fs::session::SessionRecord;
 use crate::fs::{dirent, member, revoked, session};
 use crate::meta::schema::{key, FENCED, LAPSED};
 use crate::meta::{number, MetaResult, View};
@@ -45,6 +47,7 @@ use common::edit::Fence;
 use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::LockRange;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The cluster version that replaced `Op::ExpireLocks` and `Op::ResetLocks`, which drop all locks.
 pub const LAPSE_SINCE: u16 = 18;
@@ -89,7 +92,7 @@ pub fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
 }
 
 /// Whether a rival has taken a lock of the session, which has not yet confirmed that.
-fn is_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
+pub fn is_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     for record in v.range(&[], &key(FENCED, session.0))? {
         if record?.1 == [DISPLACED] {
             return Ok(true);
@@ -101,6 +104,12 @@ fn is_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
 /// Whether a rival can fence the session at any moment, so that it must acknowledge nothing early.
 pub fn may_be_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(has_lost(v, session)? && member::cluster_version(v)? >= DISPLACED_SINCE)
+}
+
+/// Whether a new session with `lease` inherits the records for the locks that end with `old`.  A new
+/// lease is the only ordinary reason for a new session while the mounts go on.
+pub fn keeps_losses(v: &View<'_>, old: &SessionRecord, lease: Duration) -> MetaResult<bool> {
+    Ok(old.lease != lease && member::cluster_version(v)? >= DISPLACED_SINCE)
 }
 
 /// Whether `op` is forbidden by a lock that the session has lost without confirming that.
@@ -270,6 +279,18 @@ impl Execution<'_, '_> {
             self.notify(Change::LocksLost { session, locks });
         }
         Ok(())
+    }
+
+    /// Ends the locks of `from` as lost by the session that this entry starts.  True if there are any.
+    pub(in crate::fs) fn pass_losses(&mut self, from: SessionId) -> MetaResult<bool> {
+        self.expire_locks(from)?;
+        let files = lost_files(self.tx, from)?;
+        for ino in &files {
+            let record = self.tx.get(&keys(FENCED, &[from.0, ino.0]))?;
+            let record = record.unwrap_or(&[DISPLACED]).to_vec();
+            self.tx.put(&keys(FENCED, &[self.index, ino.0]), record);
+        }
+        Ok(!files.is_empty())
     }
 
     /// Drops all locks of the session, and lets it write again to files on which it had lost locks.
