@@ -79,6 +79,8 @@ pub const DISK_READ_INTERVAL: Duration = Duration::from_millis(100);
 pub const KERNEL_SLACK: Duration = Duration::from_millis(50);
 /// Gates are closed this long before their lease ends, which is enough for the most that are open.
 pub const GATE_MARGIN: Duration = Duration::from_millis(150);
+/// How long a request may take although its thread is killed.  fused then lets that thread go.
+pub const ABANDON_AFTER: Duration = Duration::from_millis(500);
 /// The length of a read lease near the leader.  A distant node's is longer.
 pub const READ_LEASE: Duration = Duration::from_millis(200);
 

@@ -198,6 +198,50 @@ report('dirty')";
     mapper.end();
 }
 
+/// The writeback that times out makes the descriptor of `kept` fail, but its lock is still held.
+#[test]
+fn a_fence_covers_a_mapping_whose_descriptor_has_failed() {
+    let Some(m) = mount(Options {
+        timeout: Duration::from_secs(2),
+        ..Options::default()
+    }) else {
+        return;
+    };
+    m.raftd.create("lost", b"");
+    m.raftd.create("kept", b"old");
+    let script = "
+lost, kept = (os.open(name, os.O_RDWR) for name in ('lost', 'kept'))
+fcntl.flock(lost, fcntl.LOCK_EX)
+fcntl.flock(kept, fcntl.LOCK_EX)
+page = map_file(kept, 3)
+def store():
+    ctypes.memmove(page, b'new', 3)
+    report('dirty')
+    report(libc.msync(page, 3, 4))
+store()
+# Another mapping brings the page back.
+reader = mmap.mmap(os.open('kept', os.O_RDONLY), 3, prot=mmap.PROT_READ)
+reader[0]
+store()";
+    let Some(mut holder) = Script::start(&m, script) else {
+        return;
+    };
+    holder.expect("dirty");
+    m.raftd.grant_lock_lease(Duration::ZERO);
+    m.raftd.hang();
+    holder.resume();
+    holder.expect("-1");
+    m.raftd.lose_lock("lost");
+    m.raftd.grant_lock_lease(Duration::from_secs(600));
+    m.raftd.drain();
+    holder.resume();
+    holder.expect("dirty");
+    holder.resume();
+    holder.expect("-1");
+    assert_eq!(m.raftd.contents("kept"), b"old");
+    holder.end();
+}
+
 /// The mount cannot yield while a connection holds SQLite's pending lock, so it must let it go on.
 #[test]
 fn repeated_recalls_do_not_hold_up_a_closing_connection() {

@@ -629,6 +629,12 @@ impl MockRaftd {
         self.send(&RaftdToFused::RecallGuard { ino, wanted }, None, &[]);
     }
 
+    pub fn lose_lock(&self, name: &str) {
+        let ino = self.attr(name).ino;
+        let owner = self.state().locks.remove(&ino).unwrap();
+        self.send(&RaftdToFused::LockLost { ino, owner }, None, &[]);
+    }
+
     /// Reports all locks as lost, as when the lease expires.
     pub fn lose_locks(&self) {
         let lost: Vec<_> = self.state().locks.drain().collect();

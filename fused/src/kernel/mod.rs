@@ -28,7 +28,7 @@ pub use self::handover::{hand_over, InitReplay};
 use self::notify::start_notifying;
 pub use self::relay::Sockets;
 use self::requests::Device;
-use crate::ops::Ops;
+use crate::ops::{Ops, MAX_BACKGROUND};
 use crate::state::saved::{self, Inheritance};
 use crate::state::CacheMode;
 use crate::util::MUST_LINGER;
@@ -45,7 +45,6 @@ use std::time::Duration;
 
 /// The number of threads that read the device on Linux.
 const READERS: usize = 4;
-const MAX_BACKGROUND: u16 = 512;
 /// The minor protocol versions of Linux 5.10, 6.2 and 6.16.
 const RECALL_SINCE: u32 = 32;
 const EXPIRE_ONLY_SINCE: u32 = 38;

@@ -29,7 +29,7 @@
 //! | Linux before 6.16 | writeback beyond the limit of background requests |
 //! | OpenBSD | calls that wait for a locked vnode, which no signal ends |
 
-use super::{Locked, Ops, Ticket, Wake};
+use super::{Locked, Ops, Ticket, Wake, MAX_BACKGROUND};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::ReqId;
@@ -41,6 +41,12 @@ use std::time::{Duration, Instant};
 const VNODE_PAUSE: Duration = Duration::from_millis(100);
 /// The changes of other programs must not prolong a drain without end.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
+/// The time for the device readers to get the requests that Linux has just released.
+const READ_PAUSE: Duration = Duration::from_millis(20);
+/// With this many writebacks in flight, Linux may be holding back more.
+const NEAR_LIMIT: usize = MAX_BACKGROUND as usize / 4;
+/// That is 2 GB of single pages.  By default Linux lets a mount dirty about 0.2% of the memory.
+const FULL_ROUNDS_MAX: u32 = 1024;
 
 impl Ops {
     pub(super) fn on_drain(&self, number: u64, mappings: bool) {
@@ -57,7 +63,13 @@ impl Ops {
             lock(&ops.state).locks.lost.retain(|it| !lost.contains(it));
             ops.control.send(&FusedToRaftd::Drained { number });
         };
-        let settle = |ops: &Ops| ops.settle(Instant::now() + SETTLE_MAX, Box::new(answer));
+        let settle = |ops: &Ops| {
+            ops.settle(
+                Instant::now() + SETTLE_MAX,
+                FULL_ROUNDS_MAX,
+                Box::new(answer),
+            )
+        };
         self.after_write_back(Box::new(settle));
     }
 
@@ -70,25 +82,29 @@ impl Ops {
         });
     }
 
-    /// Like `after_changes`, and again while the kernel sends changes that it has held, up to `until`.
-    fn settle(&self, until: Instant, then: Wake) {
+    /// Like `after_changes`, and again while the kernel sends changes that it has held: up to `until`,
+    /// and beyond that for up to `rounds` in which Linux is near its limit.
+    fn settle(&self, until: Instant, rounds: u32, then: Wake) {
         let check = move |ops: &Ops, _| {
-            let has_more = match ops.cache_mode() {
-                CacheMode::Kernel => lock(&ops.state).inflight.has_writeback(),
-                CacheMode::Fused => !ops.calls.changes().is_empty(),
+            let changes = match ops.cache_mode() {
+                CacheMode::Kernel => lock(&ops.state).inflight.writebacks(),
+                CacheMode::Fused => ops.calls.changes().len(),
             };
-            if has_more && Instant::now() < until {
-                ops.settle(until, then);
+            if changes > 0 && Instant::now() < until {
+                ops.settle(until, rounds, then);
+            } else if changes >= NEAR_LIMIT && rounds > 0 {
+                ops.settle(until, rounds - 1, then);
             } else {
                 then(ops);
             }
         };
-        self.after_changes(move |ops| match ops.cache_mode() {
-            CacheMode::Kernel => check(ops, Ok(())),
-            CacheMode::Fused => {
-                let pause = Ticket::until(Instant::now() + VNODE_PAUSE);
-                ops.defer_reply(&mut lock(&ops.state), pause, check);
-            }
+        self.after_changes(move |ops| {
+            let pause = match ops.cache_mode() {
+                CacheMode::Kernel => READ_PAUSE,
+                CacheMode::Fused => VNODE_PAUSE,
+            };
+            let pause = Ticket::until(Instant::now() + pause);
+            ops.defer_reply(&mut lock(&ops.state), pause, check);
         });
     }
 

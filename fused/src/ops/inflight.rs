@@ -120,10 +120,12 @@ impl Inflight {
         all
     }
 
-    /// Whether the writeback of a mapping is in flight.
-    pub fn has_writeback(&self) -> bool {
-        let mut requests = self.table.values();
-        requests.any(|it| matches!(&it.completion, Completion::Write(write) if write.fh.is_none()))
+    /// The number of writebacks of mappings that are in flight.
+    pub fn writebacks(&self) -> usize {
+        let completions = self.table.values().map(|request| &request.completion);
+        completions
+            .filter(|it| matches!(it, Completion::Write(write) if write.fh.is_none()))
+            .count()
     }
 
     pub fn add_waiter(&mut self, requests: BTreeSet<ReqId>, then: Wake) {

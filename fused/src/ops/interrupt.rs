@@ -30,6 +30,7 @@
 
 use super::{DataReply, Ops, Reply, Ticket, Wake};
 use crate::util::{lock, spawn, wait};
+use common::msg::ABANDON_AFTER;
 use common::sys::pending::PendingSignal;
 use nix::errno::Errno;
 use std::collections::HashMap;
@@ -41,7 +42,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// The first pause of a wait for other requests.  It doubles up to TICK.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 /// How long a request may take although its thread is killed, and a lock wait to be cancelled.
-const GRACE: Duration = Duration::from_millis(500);
+const GRACE: Duration = ABANDON_AFTER;
 /// The age at which a handled signal ends a read, and a handled SIGINT or SIGTERM any request.
 const STALL: Duration = Duration::from_secs(2);
 /// The age at which other signals end a wait for a commit, which a busy disk alone can make slow.

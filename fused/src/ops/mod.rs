@@ -307,6 +307,8 @@ impl Ops {
     }
 }
 
+/// The most readaheads and writebacks that Linux sends at once.
+pub const MAX_BACKGROUND: u16 = 512;
 /// How often fused returns unused buffers and free heap memory to the system.
 const TRIM_INTERVAL: Duration = Duration::from_secs(20);
 

@@ -195,10 +195,10 @@ impl Handles {
         }
     }
 
-    /// The inode and the opening process of each handle that can be mapped and has lost no lock.
-    pub fn mappers(&self) -> impl Iterator<Item = (InodeNo, u32)> + '_ {
-        let usable = self.table.values().filter(|handle| !handle.lost_lock);
-        usable.filter_map(|handle| Some((handle.ino, handle.mapper.as_ref()?.0)))
+    /// Each handle that can be mapped, with its inode and the process that has opened it.
+    pub fn mappers(&self) -> impl Iterator<Item = (Fh, InodeNo, u32)> + '_ {
+        let handles = self.table.iter();
+        handles.filter_map(|(fh, handle)| Some((*fh, handle.ino, handle.mapper.as_ref()?.0)))
     }
 
     /// The files that are open for writing.

@@ -56,8 +56,7 @@ impl Mounts {
     async fn drain(&self, mappings: bool) -> bool {
         let began = Instant::now();
         // Without a quorum, a forced writeback would fail, and the kernel would drop its pages.
-        let is_connected = || self.locks.lease.is_valid() && *self.quorum.borrow();
-        while !self.knows_open_files() || !is_connected() {
+        while !self.knows_open_files() || !self.is_connected() {
             sleep(POLL).await;
         }
         let mut clients = self.latest_clients();
@@ -83,10 +82,21 @@ impl Mounts {
         true
     }
 
+    fn is_connected(&self) -> bool {
+        self.locks.lease.is_valid() && *self.quorum.borrow()
+    }
+
+    /// Waits until this node has a quorum and a lock lease.
+    pub async fn wait_connected(&self) {
+        while !self.is_connected() {
+            sleep(POLL).await;
+        }
+    }
+
     /// Calls sync(2) on OpenBSD, and does nothing on Linux.  No FUSE request waits for a drain.
     async fn sync_mappings(&self) {
         let dir = self.store.dir().to_owned();
-        if let Ok(Err(e)) = spawn_blocking(move || inodes::register(&dir)).await {
+        if let Ok(Err(e)) = spawn_blocking(move || inodes::sync_mappings(&dir)).await {
             log_warn!(e, "sync");
         }
     }

@@ -23,7 +23,7 @@ use crate::fs::op::LockRequest;
 use crate::session::locks::{OnLoss, Requester};
 use common::fs::{FsError, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
-use common::msg::{FsOp, FsRep, RaftdToFused};
+use common::msg::{FsOp, FsRep, RaftdToFused, ABANDON_AFTER};
 use futures_util::future::join_all;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -183,11 +183,25 @@ impl Client {
             }
             let clients = self.mounts.latest_clients();
             join_all(clients.iter().map(|client| client.backlog_proposed())).await;
+            self.await_abandoned(&clients).await;
         }
         // The mount's next connection repeats the request, and may have locked again since.
         match self.is_finished() {
             true => Err(FsError::Io),
             false => Ok(turn),
+        }
+    }
+
+    /// A killed holder may have left a slow call behind on another mount, which may not be in the log
+    /// yet.  On this mount, fused has waited for such calls.
+    async fn await_abandoned(&self, clients: &[Arc<Client>]) {
+        let Some(since) = Instant::now().checked_sub(ABANDON_AFTER) else {
+            return;
+        };
+        for other in clients.iter().filter(|other| other.locker != self.locker) {
+            while !other.is_finished() && other.has_mutation_since(since) {
+                sleep(RESUME_POLL).await;
+            }
         }
     }
 

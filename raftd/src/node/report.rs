@@ -260,13 +260,13 @@ impl Node {
             return None;
         }
         let consensus = self.consensus.clone();
-        let mut quorum = self.mounts.quorum.clone();
+        let mounts = self.mounts.clone();
         // A proposal cannot be withdrawn, so a deadline would let them pile up without a quorum.
         let probe = self.checks.probe.join(|done| {
             spawn(async move {
                 let _ = consensus.commit(Op::Nop, NO_DEADLINE).await;
-                // After an outage, the mounts refuse changes until they too know of the quorum.
-                let _ = quorum.wait_for(|has| *has).await;
+                // After an outage, changes and locks are refused a little longer than this entry.
+                mounts.wait_connected().await;
                 done.send(Some(()))
             });
         });

@@ -100,6 +100,8 @@ struct LockWaiter {
     ino: InodeNo,
     req: ReqId,
     cancelled: bool,
+    /// The node's lease has ended since the request was made.
+    is_expired: bool,
     done: LockDone,
 }
 
@@ -584,6 +586,13 @@ impl Locks {
     fn finish(&self, id: u64, index: u64, result: Result<u64, FsError>) {
         let waiter = self.table.lock().requests.remove(&id);
         if let Some(waiter) = waiter {
+            // With `wait yes` fused repeats it after this error, even if it has a new lease already.
+            let is_outage = waiter.is_expired && result == Err(FsError::Io);
+            let result = if is_outage {
+                Err(FsError::NoQuorum)
+            } else {
+                result
+            };
             (waiter.done)(index, result);
         }
     }
@@ -619,6 +628,7 @@ impl LockTable {
             ino,
             req,
             cancelled: false,
+            is_expired: false,
             done,
         };
         self.requests.insert(self.last, waiter);

@@ -200,6 +200,25 @@ def a_drain_waits_for_the_quorum():
     end_all()
 
 
+def dfsctl_returns_only_after_a_slow_release():
+    """The release waits for a drain, and so for the stopped fused."""
+    words = dfsctl(1, "lock", "/slow", "sh", "-c", "echo; exec cat")
+    put(f"{A}/slow", b"")
+    command = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    command.stdout.readline()
+    fused = restarts.pids(1, "fused")
+    send(signal.SIGSTOP, fused)
+    try:
+        command.stdin.close()
+        # That takes longer than dfsctl waits for a raftd that is not there.
+        check(b"fused does not answer" in attempt(3, "health").stdout)
+        same(command.poll(), None)
+    finally:
+        send(signal.SIGCONT, fused)
+    same(command.wait(), 0)
+    does(1, "lock", "-w", "0", "/slow", "true")
+
+
 def a_new_lock_lease_fences_the_node_only_for_a_rival():
     hold("unwanted")
     bystander = with_dirty_page("kept")
@@ -243,6 +262,7 @@ for test in (
     other_readers_fill_no_cache_for_a_former_holder,
     a_suspended_command_gets_time_to_end,
     a_drain_waits_for_the_quorum,
+    dfsctl_returns_only_after_a_slow_release,
     a_new_lock_lease_fences_the_node_only_for_a_rival,
     new_mounts_are_not_fenced,
 ):

@@ -23,6 +23,7 @@ import sqlite3
 import subprocess
 
 import restarts
+from files import attempt
 from databases import BUSY, IOERR, Client, create, insert_when_free, must_refuse
 from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all, must_wait, shown
 from nodes import CLUSTER, LIMIT, A, B, C, check, eventually, fails, processes, same
@@ -257,6 +258,8 @@ check(answer in ("EIO", "EROFS"), answer)
 ctl("wait", 1)
 probe = Locker(f"{A}/db/many")
 eventually(lambda: probe.do("lock", "ex") == "ok")
+# The whole node is fenced until its mounts are drained.
+eventually(lambda: b"all changes are refused" not in attempt(1, "health").stdout)
 log.must("write", "late", want="EIO")
 yielded.ask("sql", "insert into t values(-1, 0)")
 yielded.must_fail()

@@ -199,6 +199,29 @@ def outage(name, meanwhile):
     end_all()
 
 
+def no_links():
+    """No leader lets the lease lapse, so the node gets a new one before its waits are cancelled."""
+    names = [f"alone.{n}" for n in range(10)]
+    waiters = [Caller(name) for name in names]
+    rivals = [Locker(f"{B}/{name}/file") for name in names]
+    for rival in rivals:
+        rival.must("lock", "ex")
+    losses = restarts.logged(1, "no quorum")
+    for waiter in waiters[:5]:
+        must_wait(waiter, "lock", "ex", 0, 0, True)
+    ctl("cut", 1)
+    ctl("cut", 2)
+    for waiter in waiters[5:]:
+        waiter.ask("lock", "ex", 0, 0, True)
+    eventually(lambda: restarts.logged(1, "no quorum") > losses)
+    ctl("heal")
+    put(f"{MOUNT}/alone", b"")
+    for waiter, rival in zip(waiters, rivals):
+        rival.must("close")
+        same(waiter.answer(), "ok")
+    end_all()
+
+
 def outdated_grant():
     """The lock is granted to node 1 while that is away, and then goes to a rival."""
     waiter = Caller("outdated")
@@ -219,4 +242,5 @@ os.mkdir(f"{B}/db")
 os.chmod(f"{B}/db", 0o777)
 outage("cut", lambda: None)
 outage("restart", lambda: restarts.kill(1, "raftd"))
+no_links()
 outdated_grant()

@@ -93,6 +93,14 @@ impl State {
         }
     }
 
+    /// The inode and the opening process of each handle that can be mapped.  Those that have lost a
+    /// lock are left out, so that the next holder on this mount can map their file.
+    fn mappers(&self) -> impl Iterator<Item = (InodeNo, u32)> + '_ {
+        let is_lost = |fh| self.locks.fences.0.iter().any(|fence| fence.of.fh == fh);
+        let others = self.handles.mappers().filter(move |(fh, ..)| !is_lost(*fh));
+        others.map(|(_, ino, opener)| (ino, opener))
+    }
+
     /// Fences the processes of an owner that has lost its locks on `ino`.
     pub(super) fn fence_holders(&mut self, ino: InodeNo, owner: u64) {
         let owners = &self.locks.owners;
@@ -184,7 +192,7 @@ impl Ops {
         if state.locks.fences.0.is_empty() || state.is_guarded_index(ino) {
             return false;
         }
-        let mut mappers = state.handles.mappers();
+        let mut mappers = state.mappers();
         self.mount.fence_mount
             || mappers.any(|(of, opener)| of == ino && self.is_thread_fenced(state, opener))
     }
@@ -211,7 +219,7 @@ impl Ops {
             drop(state);
             return then(self);
         }
-        let mappers = state.handles.mappers();
+        let mappers = state.mappers();
         let fenced = mappers.filter(|(_, opener)| self.is_thread_fenced(&state, *opener));
         let files = fenced.map(|(ino, _)| ino).collect();
         self.write_back(&mut state, files);

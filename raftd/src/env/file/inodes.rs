@@ -73,6 +73,16 @@ pub fn register(path: &Path) -> io::Result<()> {
     request(path).map(|ticket| ticket.wait())
 }
 
+/// Like `register`, but waits for sync(2) itself, since the periodic sync writes no mapped pages.
+pub fn sync_mappings(path: &Path) -> io::Result<()> {
+    loop {
+        register(path)?;
+        if child::has_finished() {
+            return Ok(());
+        }
+    }
+}
+
 /// Whether `create` would have to wait.
 pub fn lacks_spare(path: &Path) -> bool {
     Registrar::of(path).is_some_and(|registrar| registrar.lacks_spare())

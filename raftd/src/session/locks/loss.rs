@@ -71,10 +71,10 @@ impl Locks {
                 let (dropped, mounts) = {
                     let mut table = self.table.lock();
                     let dropped = table.drain(|waiter| waiter.mount & LOCAL_IDS != 0);
-                    table
-                        .requests
-                        .values_mut()
-                        .for_each(|it| it.cancelled = true);
+                    for waiter in table.requests.values_mut() {
+                        waiter.cancelled = true;
+                        waiter.is_expired = true;
+                    }
                     for (ticket, id) in &table.tickets {
                         let waiter = table.requests.get(id);
                         waiter.inspect(|waiter| self.cancel_later(waiter.ino, *ticket));

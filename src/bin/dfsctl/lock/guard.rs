@@ -38,6 +38,7 @@ use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{channel, Receiver, Sender};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
@@ -46,7 +47,7 @@ use std::time::{Duration, Instant};
 pub const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// Processes that exist this long after SIGKILL are zombies or stuck in the kernel.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
-/// How long to wait for raftd to take the release.  Without one, the lock lasts until its deadline.
+/// How long to wait for a raftd that is down.  Without a release, the lock lasts until its deadline.
 const RELEASE_LIMIT: Duration = Duration::from_secs(2);
 /// With -w 0, no reply within this time is taken to mean that there is no quorum.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,6 +105,7 @@ impl Guard {
         let mut sentinel = start_sentinel().map_err(fail(EX_OSERR, "/bin/sh"))?;
         restrict("stdio unix proc");
         let ((sender, events), (release, released)) = (channel(), channel());
+        let is_connected = link.is_connected.clone();
         let from_link = sender.clone();
         let report = move |event| drop(from_link.send(Event::Link(event)));
         let start_threads = || {
@@ -124,7 +126,7 @@ impl Guard {
         let result = guard.hold(wait, &sentinel);
         let _ = sentinel.kill().and_then(|()| sentinel.wait());
         drop(release);
-        guard.finish();
+        guard.finish(&is_connected);
         result.map(|()| if guard.is_lost { EX_SOFTWARE } else { 0 })
     }
 
@@ -224,11 +226,15 @@ impl Guard {
     }
 
     /// Waits for the release of a lock that was granted, and for the message about its loss.
-    fn finish(&mut self) {
-        let since = Instant::now();
-        while self.deadline.is_some() {
-            let left = RELEASE_LIMIT.saturating_sub(since.elapsed());
-            if let Ok(Event::Link(LinkEvent::Released)) | Err(_) = self.events.recv_timeout(left) {
+    fn finish(&mut self, is_connected: &AtomicBool) {
+        let least = now().saturating_add(RELEASE_LIMIT);
+        while let Some(deadline) = self.deadline {
+            if let Ok(Event::Link(LinkEvent::Released)) = self.events.recv_timeout(EXIT_POLL) {
+                break;
+            }
+            // raftd first drains the mounts, and the caller's next command must find the lock free.
+            let may_drain = is_connected.load(Ordering::SeqCst) && now() < deadline.terminate_at;
+            if now() >= least && !may_drain {
                 break;
             }
         }

@@ -26,7 +26,9 @@ use common::sys::random::random_u64;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -61,6 +63,8 @@ pub struct Link {
     key: u64,
     /// A wait has been interrupted, so the lack of a quorum no longer ends it.
     is_resumed: bool,
+    /// The last exchange with raftd that has ended was successful.
+    pub is_connected: Arc<AtomicBool>,
 }
 
 /// The boot clock, which keeps running during a suspend.  If it fails, every deadline has passed.
@@ -76,6 +80,7 @@ impl Link {
             version: IMSG_VERSION,
             key: 0,
             is_resumed: false,
+            is_connected: Arc::default(),
         }
     }
 
@@ -166,7 +171,9 @@ impl Link {
         let mut failures = 0u32;
         loop {
             let sent = now();
-            match self.exchange(action.clone()) {
+            let result = self.exchange(action.clone());
+            self.is_connected.store(result.is_ok(), Ordering::SeqCst);
+            match result {
                 Ok(reply) => return (reply, sent),
                 Err(ImsgError::Version { theirs, .. }) if theirs < FIRST_VERSION => {
                     return (CtlRep::Result(CtlResult::Failed), sent)

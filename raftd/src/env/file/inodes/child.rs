@@ -115,6 +115,11 @@ pub(super) fn sync() -> io::Result<()> {
     synced.map_err(|e| io::Error::other(format!("sync process: {e}")))
 }
 
+/// Whether every sync(2) that has been requested so far has returned.
+pub(super) fn has_finished() -> bool {
+    CHILD.get().is_none_or(|child| child.lock().pending == 0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
