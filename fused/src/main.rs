@@ -21,7 +21,7 @@
 //! A name or permission is used from a cache only while a lease guarantees that no acknowledged
 //! change has made it wrong.  raftd says in each response until when that holds
 //! (raftd/src/raft/read_lease/), and recalls it before a change.  On Linux, most TTLs outlast the
-//! lease (`ops::names::gate`).  Without a lease there is no TTL, and raftd answers after a read
+//! lease (`ops::names::linux::gate`).  Without a lease there is no TTL, and raftd answers after a read
 //! barrier.
 //!
 //! This suffices because a call that begins after a change has returned then resolves every name,
@@ -29,7 +29,7 @@
 //! state is concurrent with the change, and may take effect before it, as on a local file system.
 //! So fused need not know which system call it serves.  It only keeps a removed inode for the
 //! calls that have found it (`ops::names`).  Sizes, times and data are not leased but invalidated
-//! (`ops::coherence`).  One exception keeps mounts attached (`ops::names::follow`).
+//! (`ops::coherence`).  One exception keeps mounts attached (`ops::names::linux::follow`).
 //!
 //! # Modules
 //!
@@ -73,7 +73,7 @@
 //! 10. A request is kept until raftd responds, and repeated after a reconnect (`raftd::ledger`).
 //!     A mutation is held until raftd has resumed, and dropped if it times out (`ops::takeover::outage`).
 //! 11. What the kernel holds is in the saved state before it gets the reply (`state::saved`).
-//! 12. On OpenBSD, LOOKUP needs a read barrier or a lease (`ops::names::resolve`).  The first GETATTR of a
+//! 12. On OpenBSD, LOOKUP needs a read barrier or a lease (`ops::names::openbsd::resolve`).  The first GETATTR of a
 //!     vnode never fails, and that of a directory succeeds only if ".." is safe (`ops::attrs::getattr`).
 //! 13. A mutation is tracked before it is checked for fencing, so a drain that follows the loss of a
 //!     lock waits for every call that has passed the check (`ops::locks::fence`, `ops::drain`).

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The lookup process on OpenBSD.  It keeps open the directories that fused names, so that the
-//! kernel keeps their vnodes (fused/src/ops/names/open_parents.rs).  common/src/lookup/dirs.rs has the
+//! kernel keeps their vnodes (fused/src/ops/names/openbsd/open_parents.rs).  common/src/lookup/dirs.rs has the
 //! protocol.
 //!
 //! It runs as root in order to traverse any directory, but is pledged to reading.  It reports only

@@ -47,6 +47,6 @@ pub enum Claim {
     Unlocking { ino: InodeNo, owner: u64 },
     /// Repeats `RaftdToFused::Root`.
     Root(MountRoot),
-    /// fused gives long TTLs behind gates (fused/src/ops/names/gate.rs), and answers Recall.
+    /// fused gives long TTLs behind gates (fused/src/ops/names/linux/gate.rs), and answers Recall.
     Gates,
 }

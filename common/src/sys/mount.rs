@@ -54,7 +54,7 @@ pub fn blocks_lookups() -> bool {
 }
 
 /// Whether the kernel may evict the ancestors of a directory in use, so that the lookup process is
-/// needed.  See fused/src/ops/names/open_parents.rs.
+/// needed.  See fused/src/ops/names/openbsd/open_parents.rs.
 pub const LOSES_PARENTS: bool = cfg!(target_os = "openbsd");
 
 /// Whether the kernel caches the names and attributes of a FUSE mount.

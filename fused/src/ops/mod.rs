@@ -315,7 +315,7 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(20);
 /// Starts the threads of this module, except those that `connect` starts.
 pub fn start(ops: &Arc<Ops>) {
     data::start(ops);
-    names::recall::start(ops);
+    names::linux::recall::start(ops);
     takeover::start(ops);
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());

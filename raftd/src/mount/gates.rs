@@ -15,7 +15,7 @@
 //! Recalls names and permissions from a mount: from Linux, or on OpenBSD from fused's own cache.
 //!
 //! Linux uses no name in a directory without that directory's attributes, its *gate*
-//! (fused/src/ops/names/gate.rs).  So it is enough that the gates are closed when the lease ends.
+//! (fused/src/ops/names/linux/gate.rs).  So it is enough that the gates are closed when the lease ends.
 //! Most gates have a long TTL too, and raftd closes them through its own descriptor of the mount.
 //! It also does so if fused does not confirm a recall.
 

@@ -14,49 +14,42 @@
 
 //! Names: lookups, directory listings, and the operations that change directory entries.
 //!
-//! | files                                      | job                                             |
-//! | ------------------------------------------ | ----------------------------------------------- |
-//! | `lookup`, `resolve`, `walks`               | LOOKUP on Linux and on OpenBSD                  |
-//! | `namespace`, `existing`                    | creating, removing and renaming                 |
-//! | `readdir`, `dir_streams`                   | listings                                        |
-//! | `dentries`, `name_cache`, `changes`        | the cached names, and their invalidation        |
-//! | `gate`, `gate_table`, `recall`             | long TTLs on Linux, and how they are taken back |
-//! | `missing`                                  | the names that do not exist                     |
-//! | `lookup_pins`                              | removed inodes that a call has found            |
-//! | `follow`, `dotdot`, `lookup_process`       | moved directories on Linux; ".." on OpenBSD     |
+//! | files                    | job                                        |
+//! | ------------------------ | ------------------------------------------ |
+//! | `lookup`, `walks`        | LOOKUP and FORGET                          |
+//! | `namespace`, `existing`  | creating, removing and renaming            |
+//! | `readdir`, `dir_streams` | listings                                   |
+//! | `changes`                | the invalidation of cached names           |
+//! | `missing`                | the names that do not exist                |
+//! | `lookup_pins`            | removed inodes that a call has found       |
+//! | `lookup_process`         | the connection to dfsd's lookup process    |
+//! | `linux/`                 | the kernel's cache of names, and its gates |
+//! | `openbsd/`               | fused's cache of names, and ".."           |
 
 mod changes;
-mod dentries;
-mod dentry_table;
 mod dir_streams;
-mod dir_tree;
-mod dotdot;
 mod existing;
-mod follow;
-mod gate;
-mod gate_table;
+pub(super) mod linux;
 mod lookup;
 mod lookup_pins;
 mod lookup_process;
 mod missing;
-mod name_cache;
 mod namespace;
-mod open_parents;
+mod openbsd;
 mod readdir;
-pub(super) mod recall;
-mod resolve;
 mod walks;
 
-use self::dentry_table::{Dentries, Name};
 use self::dir_streams::DirStreams;
-use self::gate::Gates;
+use self::linux::dentry_table::{Dentries, Name};
+use self::linux::follow;
+use self::linux::gate::Gates;
 pub use self::lookup::{is_dot, EntryOut};
 use self::lookup_pins::Pin;
 use self::lookup_process::LookupProcess;
 use self::missing::MissingNames;
-use self::name_cache::NameCache;
-pub use self::open_parents::Getattr;
-use self::open_parents::OpenParents;
+use self::openbsd::name_cache::NameCache;
+pub use self::openbsd::open_parents::Getattr;
+use self::openbsd::open_parents::OpenParents;
 pub use self::readdir::{DirentOut, ReaddirOut};
 use self::walks::Walks;
 use super::Dentry;

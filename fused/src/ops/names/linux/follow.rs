@@ -52,7 +52,7 @@ fn wait_for<T>(start: impl FnOnce(Ticket, mpsc::Sender<T>)) -> Option<T> {
     receiver.recv().ok()
 }
 
-pub(super) fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
+pub(in crate::ops::names) fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
     match dir {
         [] => name.to_vec(),
         dir => [dir, b"/", name].concat(),
@@ -130,7 +130,7 @@ impl Ops {
     }
 
     /// Finds a mount at or below the directory `ino`, in the mount namespace of dfsd.
-    pub(super) fn find_mount(&self, ino: InodeNo) -> Option<Vec<u8>> {
+    pub(in crate::ops::names) fn find_mount(&self, ino: InodeNo) -> Option<Vec<u8>> {
         lock(&self.state).inodes.is_dir(ino).then_some(())?;
         let dir = self.cached_path(self.mount.point.as_os_str().as_encoded_bytes(), ino)?;
         let dir = Vec::from_iter(dir.into_iter().flat_map(|byte| match byte {

@@ -12,12 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Keeps OpenBSD's ".." safe and correct, with dfsd's lookup process.  names/open_parents.rs explains the
+//! Keeps OpenBSD's ".." safe and correct, with dfsd's lookup process.  names/openbsd/open_parents.rs explains the
 //! mechanism.
 
 use super::dir_tree::Vnode;
-use super::lookup_process::receive;
 use super::open_parents::{Getattr, TICK};
+use crate::ops::names::lookup_process::receive;
 use crate::ops::request::attr_of;
 use crate::ops::{AttrOut, Locked, Ops, Reply, State, Ticket};
 use crate::state::CacheMode;

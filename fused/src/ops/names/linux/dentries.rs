@@ -12,10 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Keeps the table of the kernel's names (names/dentry_table.rs) current.
+//! Keeps the table of the kernel's names (names/linux/dentry_table.rs) current.
 
 use super::dentry_table::{CachedDentry, Name};
-use super::lookup::is_dot;
+use crate::ops::names::lookup::is_dot;
 use crate::ops::{AsOf, Dentry, Ops, State};
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, SHORT_TTL, TTL};

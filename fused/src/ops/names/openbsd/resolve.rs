@@ -21,8 +21,8 @@
 //!
 //! Without a quorum a name is resolved in the local state (walks.rs), except with `wait yes`.
 
-use super::lookup::{EntryOut, Lookup};
 use crate::ops::errno::lookup_errno;
+use crate::ops::names::lookup::{EntryOut, Lookup};
 use crate::ops::request::attr_of;
 use crate::ops::{AttrOut, Dentry, Ops, State};
 use crate::util::lock;
@@ -32,14 +32,14 @@ use nix::errno::Errno;
 use std::time::Instant;
 
 impl State {
-    pub(super) fn cached_name(&mut self, at: Dentry) -> Option<Attr> {
+    pub(in crate::ops::names) fn cached_name(&mut self, at: Dentry) -> Option<Attr> {
         let ino = self.names.name_cache.get(at.parent, at.name)?;
         self.cached_attr(ino)
     }
 }
 
 impl Ops {
-    pub(super) fn resolve(&self, lookup: Lookup) {
+    pub(in crate::ops::names) fn resolve(&self, lookup: Lookup) {
         let (caller, at) = (lookup.caller, Dentry::new(lookup.parent, &lookup.name));
         let (mut state, pid) = (lock(&self.state), caller.pid);
         if let Err(e) = check_name(at.name) {

@@ -66,14 +66,14 @@ const THREADS_MAX: usize = 4096;
 #[derive(Default)]
 pub struct Gates {
     /// raftd has agreed to recall what it grants.
-    pub(super) is_enabled: bool,
+    pub(in crate::ops::names) is_enabled: bool,
     /// See `RaftdToFused::CacheLease`.
-    pub(super) lease: Ttl,
+    pub(in crate::ops::names) lease: Ttl,
     /// For how long that is known to cover the names in each directory.
-    pub(super) covered: BTreeMap<InodeNo, Ttl>,
+    pub(in crate::ops::names) covered: BTreeMap<InodeNo, Ttl>,
     /// The gates whose TTL outlasts the lease.
-    pub(super) open: BTreeSet<InodeNo>,
-    pub(super) names: GateTable,
+    pub(in crate::ops::names) open: BTreeSet<InodeNo>,
+    pub(in crate::ops::names) names: GateTable,
     /// Files whose old permissions the kernel may have, until their queued invalidation.  True after
     /// one invalidation, which may predate the change, has ended.
     stale_files: HashMap<InodeNo, bool>,
@@ -131,7 +131,7 @@ impl Gates {
     }
 
     /// Records a reply in which `at` refers to `ino`, and returns the TTL for its `granted` time.
-    pub(super) fn send_name(
+    pub(in crate::ops::names) fn send_name(
         &mut self,
         at: Dentry,
         ino: InodeNo,
@@ -150,13 +150,13 @@ impl Gates {
         ttl
     }
 
-    pub(super) fn note_reply(&mut self, at: Dentry) {
+    pub(in crate::ops::names) fn note_reply(&mut self, at: Dentry) {
         if !self.names.is_settled() {
             self.names.note_reply(&owned(at));
         }
     }
 
-    pub(super) fn note_forget(&mut self, dir: InodeNo) {
+    pub(in crate::ops::names) fn note_forget(&mut self, dir: InodeNo) {
         self.covered.remove(&dir);
         self.open.remove(&dir);
         self.names.remove_dir(dir);
@@ -179,19 +179,19 @@ impl Gates {
         self.is_enabled && self.lease.is_zero()
     }
 
-    pub(super) fn is_revalidating(&self) -> bool {
+    pub(in crate::ops::names) fn is_revalidating(&self) -> bool {
         !self.revalidating.is_zero()
     }
 
     /// The inode with which a revalidation is to confirm the stale name `at`.
-    pub(super) fn stale_target(&mut self, at: Dentry) -> Option<InodeNo> {
+    pub(in crate::ops::names) fn stale_target(&mut self, at: Dentry) -> Option<InodeNo> {
         let stale = self.names.stale(&owned(at))?;
         Some(stale.ttl.ino).filter(|ino| !stale.is_corrected && *ino != InodeNo::ROOT)
     }
 
     /// Records that thread `pid` of the lookup process is sent the name `at` without a TTL.  The name
     /// stays stale until that thread's next request, or else is revalidated again.
-    pub(super) fn note_revalidated(&mut self, pid: u32, at: Dentry) {
+    pub(in crate::ops::names) fn note_revalidated(&mut self, pid: u32, at: Dentry) {
         let name = owned(at);
         if let Some(stale) = self.names.stale(&name) {
             stale.thread = Some(pid).filter(|_| !stale.ttl.is_in_flight());
@@ -212,7 +212,7 @@ impl State {
     /// Whether READDIRPLUS may include `attr` and a TTL for the name `at`.  The kernel may process that
     /// reply at any later time, and so restore the TTL of an expired name.  A name that has a TTL thus
     /// gets another only if that saves the GETATTR of a file.
-    pub(super) fn may_list_attr(&mut self, at: Dentry, attr: &Attr) -> bool {
+    pub(in crate::ops::names) fn may_list_attr(&mut self, at: Dentry, attr: &Attr) -> bool {
         let (table, name) = (&mut self.names.gates.names, owned(at));
         let has_ttl = table.get(&name).is_some_and(|ttl| !ttl.has_ended());
         let cache = self.inodes.kernel_cache(attr.ino);
@@ -376,7 +376,7 @@ impl Ops {
 
     /// Calls `then` when `op` may be sent.  Linux keeps the TTL of a name that it moves, so the
     /// directory that gets one becomes a gate first.
-    pub(super) fn prepare_gates(&self, op: &FsOp, then: impl OnResume) {
+    pub(in crate::ops::names) fn prepare_gates(&self, op: &FsOp, then: impl OnResume) {
         let mut state = lock(&self.state);
         let mut closed = None;
         for (from, to) in moves(op).filter(|(from, to)| from.0 != to.0) {
@@ -400,7 +400,7 @@ impl Ops {
     }
 
     /// Records the end of `op`, an UNLINK, RMDIR or RENAME.  Call it after `note_removed_names`.
-    pub(super) fn move_gated_names(&self, op: &FsOp, has_succeeded: bool) {
+    pub(in crate::ops::names) fn move_gated_names(&self, op: &FsOp, has_succeeded: bool) {
         let names = &mut lock(&self.state).names;
         let (dentries, table) = (&names.dentries, &mut names.gates.names);
         let ttls = moves(op)
