@@ -26,7 +26,7 @@
 use super::effects::{Change, Outcome, Verdict};
 use super::execution::Execution;
 use super::op::Origin;
-use super::{capacity, lock, superblock};
+use super::{capacity, superblock};
 use crate::meta::schema::{key, key2, ABSENT, EVICTED, INO_RANGE, REPLY, SESSION};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{NodeId, SessionId};
@@ -167,9 +167,7 @@ impl Execution<'_, '_> {
         for (id, old) in all {
             if old.node == node {
                 self.pass_command_locks(id, &old, lease)?;
-                if lock::keeps_losses(self.tx, &old, lease)? {
-                    fenced |= self.pass_losses(id)?;
-                }
+                fenced |= self.pass_losses(id, &old, lease)?;
             }
         }
         self.end_sessions(node, release_now)?;

@@ -281,8 +281,17 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Ends the locks of `from` as lost by the session that this entry starts.  True if there are any.
-    pub(in crate::fs) fn pass_losses(&mut self, from: SessionId) -> MetaResult<bool> {
+    /// Ends the locks of `from` as lost by the session that this entry starts with `lease`, if that
+    /// keeps the records.  Returns whether it has got any.
+    pub(in crate::fs) fn pass_losses(
+        &mut self,
+        from: SessionId,
+        old: &SessionRecord,
+        lease: Duration,
+    ) -> MetaResult<bool> {
+        if !keeps_losses(self.tx, old, lease)? {
+            return Ok(false);
+        }
         self.expire_locks(from)?;
         let files = lost_files(self.tx, from)?;
         for ino in &files {
