@@ -12,8 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Finds the programs of the children.  PATH is never searched for raftd and fused.
+//! Finds dfsd and the programs of its children.  PATH is never searched for raftd and fused.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -33,26 +35,39 @@ pub fn path(program: &str, debug: bool) -> PathBuf {
     static DIR: OnceLock<PathBuf> = OnceLock::new();
     let find = || {
         let named = env::var_os("DFSD_LIBEXEC").filter(|_| debug);
-        let own = || dir_with_children(&env::current_exe().ok()?);
+        let own = || dir_with_children(dfsd()?);
         let dir = named.map(PathBuf::from).or_else(own);
         dir.unwrap_or_else(|| LIBEXECDIR.into())
     };
     DIR.get_or_init(find).join(program)
 }
 
-/// Returns the path of dfsd itself, which the hook and lookup processes also execute.  On OpenBSD
-/// only argv[0] is known, so a bare name is looked up in PATH, as the shell has done.
+/// Returns the path of the running program.  dfsd executes it for the hook and lookup processes
+/// and at a restart.  The first call must precede any change of the working directory.
 pub fn dfsd() -> Option<&'static Path> {
     static PATH: OnceLock<Option<PathBuf>> = OnceLock::new();
     let find = || {
-        let (name, dirs) = (env::current_exe().ok()?, env::var_os("PATH"));
-        let dirs = dirs.iter().flat_map(env::split_paths);
-        let mut paths = [name.clone()]
-            .into_iter()
-            .chain(dirs.map(|d| d.join(&name)));
-        paths.find(|path| path.is_absolute() && path.is_file())
+        let name = env::args_os().next().unwrap_or_default();
+        let dirs = env::var_os("PATH");
+        locate(env::current_exe().ok(), &name, dirs.as_deref())
     };
     PATH.get_or_init(find).as_deref()
+}
+
+/// Returns the absolute path of the running program, given the result of `current_exe`, `argv[0]`
+/// and PATH.  OpenBSD knows only `argv[0]`.  If that has no slash, `current_exe` returns it as it
+/// is, or fails with the packaged Rust, so the search of the shell is repeated here.
+fn locate(exe: Option<PathBuf>, name: &OsStr, dirs: Option<&OsStr>) -> Option<PathBuf> {
+    if let Some(exe) = exe.filter(|exe| exe.is_absolute()) {
+        return exe.is_file().then_some(exe);
+    }
+    if name.as_bytes().contains(&b'/') {
+        return fs::canonicalize(name).ok();
+    }
+    let is_program = |meta: fs::Metadata| meta.is_file() && meta.mode() & 0o111 != 0;
+    let mut paths = env::split_paths(dirs?).map(|dir| dir.join(name));
+    let path = paths.find(|path| fs::metadata(path).is_ok_and(is_program))?;
+    fs::canonicalize(path).ok()
 }
 
 /// Returns the directory of `dfsd` if it contains raftd and fused with the same owner.  A directory
@@ -76,6 +91,52 @@ mod tests {
     fn the_environment_is_ignored_without_debug() {
         env::set_var("DFSD_LIBEXEC", "/somewhere");
         assert_eq!(path("raftd", false), Path::new(LIBEXECDIR).join("raftd"));
+    }
+
+    #[test]
+    fn the_program_is_found_by_its_name_if_current_exe_fails() {
+        let top = env::temp_dir().join(format!("dfsd-locate-{}", std::process::id()));
+        for dir in ["directory/dfsd", "text", "link", "first", "second"] {
+            fs::create_dir_all(top.join(dir)).unwrap();
+        }
+        let top = fs::canonicalize(top).unwrap();
+        for (dir, mode) in [("text", 0o644), ("first", 0o755), ("second", 0o755)] {
+            let file = top.join(dir).join("dfsd");
+            fs::write(&file, "").unwrap();
+            fs::set_permissions(file, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let first = top.join("first/dfsd");
+        let second = top.join("second/dfsd");
+        std::os::unix::fs::symlink(&first, top.join("link/dfsd")).unwrap();
+        let search = |exe: Option<&Path>, name: &Path, dirs: &[PathBuf]| {
+            let dirs = env::join_paths(dirs).unwrap();
+            locate(exe.map(Into::into), name.as_ref(), Some(&dirs))
+        };
+        let bare = Path::new("dfsd");
+        let dirs = ["missing", "directory", "text", "first", "second"].map(|dir| top.join(dir));
+
+        // These are the results of OpenBSD's packaged Rust and of the original.
+        for exe in [None, Some(bare)] {
+            assert_eq!(search(exe, bare, &dirs).as_ref(), Some(&first));
+            assert_eq!(search(exe, bare, &dirs[..3]), None);
+        }
+        assert_eq!(locate(None, bare.as_ref(), None), None);
+        let linked = search(None, bare, &[top.join("link")]);
+        assert_eq!(linked.as_ref(), Some(&first));
+
+        // A relative name or directory of PATH starts at the working directory.
+        let depth = env::current_dir().unwrap().components().count();
+        let relative = Path::new(&"../".repeat(depth)).join(top.strip_prefix("/").unwrap());
+        let named = search(None, &relative.join("second/dfsd"), &dirs);
+        assert_eq!(named.as_ref(), Some(&second));
+        let listed = search(None, bare, &[relative.join("second"), top.join("first")]);
+        assert_eq!(listed.as_ref(), Some(&second));
+
+        // PATH never replaces a known path, even if that file is gone.
+        assert_eq!(search(Some(&second), bare, &dirs), Some(second));
+        assert_eq!(search(Some(&top.join("gone")), bare, &dirs), None);
+        assert_eq!(search(None, Path::new("./dfsd"), &dirs), None);
+        fs::remove_dir_all(top).unwrap();
     }
 
     #[test]

@@ -247,8 +247,11 @@ impl Parent {
     fn exec(&mut self) -> Result<Infallible, String> {
         let dfsd = installed_dfsd()?;
         let mut args: Vec<OsString> = env::args_os().collect();
-        // OpenBSD finds the program by argv[0], and the working directory has changed.
-        let is_relative = |name: &Path| name.is_relative() && name.components().count() > 1;
+        // OpenBSD finds the program by argv[0], and the working directory has changed.  There even
+        // a bare name can depend on it, through PATH.
+        let is_relative = |name: &Path| {
+            name.is_relative() && (cfg!(target_os = "openbsd") || name.components().count() > 1)
+        };
         if let Some(name) = args.first_mut().filter(|name| is_relative(Path::new(name))) {
             *name = dfsd.into();
         }
