@@ -105,7 +105,8 @@ install-common:
 	    ${DESTDIR}${EXAMPLEDIR} ${DESTDIR}${MANDIR}/man5 \
 	    ${DESTDIR}${MANDIR}/man7 ${DESTDIR}${MANDIR}/man8 \
 	    ${DESTDIR}${DOCDIR} ${DESTDIR}${BASHDIR} ${DESTDIR}${ZSHDIR}; \
-	install -m 644 ../man/CHANGELOG.md ${DESTDIR}${DOCDIR}; \
+	install -m 644 ../man/CHANGELOG.md \
+	    ports/sysutils/dfsd/files/openbsd-faults.txt ${DESTDIR}${DOCDIR}; \
 	install -m 644 completions/dfsctl.bash ${DESTDIR}${BASHDIR}/dfsctl; \
 	install -m 644 completions/dfsctl.zsh ${DESTDIR}${ZSHDIR}/_dfsctl; \
 	install -m 644 completions/dfsctl.ksh examples/dfsd.rules.yml \
@@ -145,6 +146,7 @@ install-Linux:
 	rm -f $$to; ${FILL} systemd/dfsd.service >$$to; chmod 644 $$to; \
 	to=${DESTDIR}${DOCDIR}/README.OpenBSD; rm -f $$to; \
 	${FILL} -e 's,$${PKGSTEM},dfsd,g' -e 's,$${SYSCONFDIR},/etc,g' \
+	    -e 's,$${TRUEPREFIX},${PREFIX},g' \
 	    ports/sysutils/dfsd/pkg/README >$$to; chmod 644 $$to; \
 	ln -sf ${SBINDIR}/mount_dfs ${DESTDIR}${HELPERDIR}/mount.dfs
 
@@ -159,6 +161,7 @@ uninstall-common:
 		rm -f ${DESTDIR}${MANDIR}/man$${f##*.}/$$f; \
 	done
 	@rm -f ${DESTDIR}${EXAMPLEDIR}/dfsd.conf ${DESTDIR}${DOCDIR}/CHANGELOG.md \
+	    ${DESTDIR}${DOCDIR}/openbsd-faults.txt \
 	    ${DESTDIR}${BASHDIR}/dfsctl ${DESTDIR}${ZSHDIR}/_dfsctl \
 	    ${DESTDIR}${EXAMPLEDIR}/dfsctl.ksh ${DESTDIR}${EXAMPLEDIR}/dfsd.rules.yml
 	@for d in ${DESTDIR}${LIBEXECDIR} ${DESTDIR}${EXAMPLEDIR} \

@@ -1,3 +1,6 @@
+# The code has been checked only for these; others may work.
+ONLY_FOR_ARCHS =	aarch64 amd64
+
 COMMENT =	distributed file system daemon
 
 V =		0.4.0
@@ -8,19 +11,17 @@ CATEGORIES =	sysutils
 # ISC
 PERMIT_PACKAGE =	Yes
 
+WANTLIB +=	${MODCARGO_WANTLIB} m
+
 # Nothing is published yet: "make -C etc dist" makes the distfile, which goes
 # to ${DISTDIR}, and "make makesum" then makes distinfo.
 SITES =
-
-# What it has been checked for; others may do.
-ONLY_FOR_ARCHS =	aarch64 amd64
-
-WANTLIB +=	${MODCARGO_WANTLIB} m
+DISTFILES =	${DISTNAME}${EXTRACT_SUFX}
 
 # No USE_NOBTCFI: the compilers of Rust and C both mark where indirect calls end.
 MODULES =	devel/cargo
 CONFIGURE_STYLE =	cargo
-.include "crates.inc"
+SEPARATE_BUILD =	Yes
 
 # A thread that panics must end its process, in a package as well: half a
 # daemon is worse than none.
@@ -37,5 +38,7 @@ do-install:
 		PREFIX=${TRUEPREFIX} \
 		RCDIR=${RCDIR} \
 		LOGINDIR=${TRUEPREFIX}/share/examples/login.conf.d
+
+.include "crates.inc"
 
 .include <bsd.port.mk>

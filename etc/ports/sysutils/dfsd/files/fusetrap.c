@@ -15,47 +15,22 @@
  */
 
 /*
- * fusetrap shows faults of fuse(4) in OpenBSD 8.0, src/sys/miscfs/fuse, each
- * with a file system of its own and nothing else: no library, no package.
+ * fusetrap shows faults of fuse(4) in OpenBSD 8.0, each with a file system of
+ * its own, and needs no library or package.  openbsd-faults.txt describes the
+ * faults and names the command for each.
  *
  *	cc -o fusetrap fusetrap.c
- *	./fusetrap getattr | unmount | parent | minor | readdir | fifo
+ *	./fusetrap command
  *
- * As root, on a machine that can be thrown away: most of these leave processes
- * that only a reboot ends, and the reboot may want the reset button.
- *
- * getattr	fusefs_vget() says vrele(9) when VOP_GETATTR(9) of a new vnode
- *		fails, but fuse_ihashins() has locked it: the lock stays.  The
- *		next to look up the name sleeps for ever, with the directory
- *		locked; so the locks go up to the root of the machine.  It
- *		should be vput(9).
- * unmount	The same, by a server that dies while names are looked up, as
- *		any may: unmount(2) sleeps in vclean(), even if it is killed.
- * parent	fusefs_lookup() of "..", when the vnode of the parent has been
- *		reclaimed meanwhile: fusefs_vget() makes a new one, of type
- *		VNON, which is "not a directory": EIO, and again its lock
- *		stays.  The type should come from the attributes.
- * minor	fusefs_unmount() of a mount whose server is dead goes by the
- *		minor number of its device, which the next server has got by
- *		then: that one is told that it is unmounted, and whoever uses
- *		it sleeps for ever.  It should look whether fd_fmp is its own.
- * readdir	fusefs_readdir() leaves by "goto out" without fb_delete() when
- *		an entry does not fit as struct dirent, which has up to 8 bytes
- *		more than that of FUSE.  When M_FUSEFS is at its limit, all
- *		that use FUSE sleep.
- * fifo		fusefs has no operations for named pipes: what is written to
- *		one is gone, without an error.
- *
- * One more was only read in the source, and takes a machine that is short of
- * memory: fusewrite() remembers in lastfbuf what stands before a request in
- * their list, and may sleep in uiomove(9) or malloc(9) before it takes the
- * request out.  When another thread of the server answers the one before
- * meanwhile, that is freed, and stays in the list.
+ * Run it as root on a disposable machine.  Several commands leave processes
+ * that only a reboot ends, and the reboot may need the reset button.
  */
 
 #include <sys/param.h>
+#include <sys/event.h>
 #include <sys/malloc.h>
 #include <sys/mount.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/sysctl.h>
 #include <sys/uio.h>
@@ -65,6 +40,7 @@
 #include <err.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -74,7 +50,7 @@
 
 /* The protocol, 7.19, as far as it is used here. */
 enum {
-	LOOKUP = 1, FORGET = 2, GETATTR = 3, MKNOD = 8, OPEN = 14, WRITE = 16,
+	LOOKUP = 1, FORGET = 2, GETATTR = 3, SETATTR = 4, OPEN = 14, WRITE = 16,
 	STATFS = 17, RELEASE = 18, INIT = 26, OPENDIR = 27, READDIR = 28,
 	RELEASEDIR = 29, DESTROY = 38
 };
@@ -125,6 +101,7 @@ enum { ROOT = 1, DIR_D, DIR_E, PIPE, FILES = 100 };
 
 #define NAMES	3000		/* in the root, of 16 bytes each */
 #define MAX_IO	65536
+#define NOBODY	32767
 
 /* What the server does at the GETATTR of f0. */
 static enum { SERVE, REFUSE, DIE } at_f0;
@@ -198,6 +175,10 @@ serve(int fd)
 			iov[1].iov_len = sizeof(body.init);
 			break;
 		case LOOKUP:
+			if (strcmp(arg, "broken") == 0) {
+				head.error = -EIO;
+				break;
+			}
 			if ((ino = find(arg)) == 0) {
 				head.error = -ENOENT;
 				break;
@@ -207,6 +188,7 @@ serve(int fd)
 			iov[1].iov_len = sizeof(body.entry);
 			break;
 		case GETATTR:
+		case SETATTR:
 			if (req->node == FILES && at_f0 == DIE)
 				raise(SIGKILL);
 			if (req->node == FILES && at_f0 == REFUSE) {
@@ -322,6 +304,14 @@ try(const char *what, int (*call)(const char *), const char *path)
 	return -1;
 }
 
+/* Unmounts, and ends the server. */
+static void
+finish(pid_t pid)
+{
+	try("unmount", do_unmount, "/tmp/trap.a");
+	end(pid);
+}
+
 /*
  * In this process: a lock goes by the address of its owner, which the next
  * process may have if this one has ended.
@@ -384,6 +374,69 @@ parent(void)
 	end(pid);
 }
 
+/* The server refuses RENAME, so every round finds the same directories. */
+static int
+do_renames(const char *path)
+{
+	int	 i;
+
+	for (i = 0; i < 300; i++)
+		rename(path, "/tmp/trap.a/d/e/new");
+	return 0;
+}
+
+static void
+rename_into_itself(void)
+{
+	pid_t	 pid, reader;
+
+	pid = server("/tmp/trap.a");
+	if ((reader = fork()) == -1)
+		err(1, "fork");
+	while (reader == 0)
+		do_stat("/tmp/trap.a/d/e");
+	try("300 times beside a reader, rename", do_renames, "/tmp/trap.a/d");
+	kill(reader, SIGKILL);
+	end(pid);
+}
+
+/* This is the query of malloc(3) in every new process. */
+static int
+do_sysctl(const char *name)
+{
+	int	 mib[2] = { CTL_VM, VM_MALLOC_CONF };
+	char	 value[16];
+	size_t	 len = sizeof(value);
+
+	return sysctl(mib, 2, value, &len, NULL, 0);
+}
+
+static void
+working_directory(void)
+{
+	char	 path[PATH_MAX];
+	size_t	 len = sizeof(path);
+	int	 mib[3] = { CTL_KERN, KERN_PROC_CWD, getpid() };
+	pid_t	 pid, query;
+
+	pid = server("/tmp/trap.a");
+	if (chdir("/tmp/trap.a/d") == -1)
+		err(1, "chdir");
+	kill(pid, SIGSTOP);
+	try("the server is stopped, sysctl", do_sysctl, "vm.malloc_conf");
+	if ((query = fork()) == -1)
+		err(1, "fork");
+	if (query == 0)
+		_exit(sysctl(mib, 3, path, &len, NULL, 0) == -1);
+	sleep(1);
+	try("beside KERN_PROC_CWD, sysctl", do_sysctl, "vm.malloc_conf");
+	kill(pid, SIGCONT);
+	waitpid(query, NULL, 0);
+	if (chdir("/") == -1)
+		err(1, "chdir");
+	finish(pid);
+}
+
 static void
 minor_number(void)
 {
@@ -429,8 +482,7 @@ listings(void)
 			continue;
 		closedir(dir);
 	}
-	try("unmount", do_unmount, "/tmp/trap.a");
-	end(pid);
+	finish(pid);
 }
 
 static void
@@ -446,8 +498,78 @@ named_pipe(void)
 	n = write(fd, "text", 4);
 	printf("write to a named pipe: %zd bytes, written to the server\n", n);
 	close(fd);
-	try("unmount", do_unmount, "/tmp/trap.a");
-	end(pid);
+	finish(pid);
+}
+
+static void
+lookup_error(void)
+{
+	pid_t	 pid;
+
+	pid = server("/tmp/trap.a");
+	try("the server answers EIO, stat", do_stat, "/tmp/trap.a/broken");
+	finish(pid);
+}
+
+static int
+do_chmod(const char *path)
+{
+	return setuid(NOBODY) == -1 ? -1 : chmod(path, 0666);
+}
+
+static void
+foreign_chmod(void)
+{
+	pid_t	 pid;
+
+	pid = server("/tmp/trap.a");
+	try("root's file as nobody, chmod", do_chmod, "/tmp/trap.a/f1");
+	finish(pid);
+}
+
+static int
+do_limited_write(const char *path)
+{
+	struct rlimit	 limit = { 1, 1 };
+	int		 fd;
+
+	signal(SIGXFSZ, SIG_IGN);
+	if (setrlimit(RLIMIT_FSIZE, &limit) == -1 ||
+	    (fd = open(path, O_WRONLY)) == -1)
+		return -1;
+	return pwrite(fd, "text", 4, 100);
+}
+
+static void
+size_limit(void)
+{
+	pid_t	 pid;
+
+	pid = server("/tmp/trap.a");
+	try("beyond RLIMIT_FSIZE, write", do_limited_write, "/tmp/trap.a/f1");
+	finish(pid);
+}
+
+static void
+write_event(void)
+{
+	struct timespec	 wait = { 1, 0 };
+	struct kevent	 event;
+	pid_t		 pid;
+	int		 fd, kq;
+
+	pid = server("/tmp/trap.a");
+	if ((fd = open("/tmp/trap.a/f1", O_RDWR)) == -1)
+		err(1, "open");
+	EV_SET(&event, fd, EVFILT_VNODE, EV_ADD, NOTE_WRITE, 0, NULL);
+	if ((kq = kqueue()) == -1 || kevent(kq, &event, 1, NULL, 0, NULL) == -1)
+		err(1, "kqueue");
+	if (write(fd, "text", 4) == -1)
+		err(1, "write");
+	printf("events after a write: %d\n",
+	    kevent(kq, NULL, 0, &event, 1, &wait));
+	close(fd);
+	finish(pid);
 }
 
 int
@@ -458,8 +580,11 @@ main(int argc, char *argv[])
 		void		(*run)(void);
 	} faults[] = {
 		{ "getattr", getattr }, { "unmount", unmount_dead },
-		{ "parent", parent }, { "minor", minor_number },
-		{ "readdir", listings }, { "fifo", named_pipe },
+		{ "parent", parent }, { "rename", rename_into_itself },
+		{ "cwd", working_directory }, { "minor", minor_number },
+		{ "readdir", listings }, { "chmod", foreign_chmod },
+		{ "fifo", named_pipe }, { "lookup", lookup_error },
+		{ "kqueue", write_event }, { "fsize", size_limit },
 	};
 	size_t	 i;
 
@@ -470,7 +595,9 @@ main(int argc, char *argv[])
 			return 0;
 		}
 	}
-	fprintf(stderr, "usage: fusetrap getattr | unmount | parent | minor | "
-	    "readdir | fifo\n");
+	fprintf(stderr, "usage: fusetrap command\ncommands:");
+	for (i = 0; i < nitems(faults); i++)
+		fprintf(stderr, " %s", faults[i].name);
+	fprintf(stderr, "\n");
 	return 1;
 }
