@@ -35,6 +35,7 @@ setup build:
 	@sh ./setup
 
 demo:
+	@sh cluster/demo -n
 	@sh ./setup demo
 	@sh cluster/demo
 
