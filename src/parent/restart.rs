@@ -247,11 +247,12 @@ impl Parent {
     fn exec(&mut self) -> Result<Infallible, String> {
         let dfsd = installed_dfsd()?;
         let mut args: Vec<OsString> = env::args_os().collect();
-        // OpenBSD finds the program by argv[0], and the working directory has changed.  There even
-        // a bare name can depend on it, through PATH.
-        let is_relative = |name: &Path| {
-            name.is_relative() && (cfg!(target_os = "openbsd") || name.components().count() > 1)
-        };
+        // OpenBSD finds the program by argv[0], and the working directory has changed.  Even a
+        // bare name depends on it if PATH has a relative directory.
+        let dirs = env::var_os("PATH").unwrap_or_default();
+        let has_relative_dir = env::split_paths(&dirs).any(|dir| dir.is_relative());
+        let is_relative =
+            |name: &Path| name.is_relative() && (name.components().count() > 1 || has_relative_dir);
         if let Some(name) = args.first_mut().filter(|name| is_relative(Path::new(name))) {
             *name = dfsd.into();
         }
