@@ -106,11 +106,10 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         Self::exec(program, &crate::libexec::path(program, debug), None, debug)
     }
 
-    /// Forks and executes dfsd as a hook process.
+    /// Forks and executes dfsd as a hook process; `await_exec` tells the result.
     pub fn start_hook(debug: bool) -> Result<Self, String> {
         let path = crate::libexec::dfsd().ok_or("dfsd not found: start it by its full path")?;
-        let mut hook = Self::exec("hook", path, Some(crate::hook::FLAG), debug)?;
-        hook.await_exec().map(|()| hook)
+        Self::exec("hook", path, Some(crate::hook::FLAG), debug)
     }
 
     fn exec(

@@ -19,6 +19,7 @@ mod linux;
 mod openbsd;
 
 use common::sys::mount::LOSES_PARENTS;
+use common::sys::rlimit::disable_blocking_core_dumps;
 use common::sys::title;
 use common::{fatal, proc};
 use std::os::unix::net::UnixStream;
@@ -32,6 +33,7 @@ pub fn main(point: &Path, debug: bool) -> ! {
     title::set_name(c"lookup");
     let fused = UnixStream::from(proc::child_init("dfsd", debug, false));
     proc::setproctitle(&format!("lookup {}", point.display()));
+    disable_blocking_core_dumps().unwrap_or_else(|e| fatal!(e, "setrlimit"));
     proc::child_ready(debug);
     if let Err(e) = fused.set_nonblocking(false) {
         fatal!(e, "socket");

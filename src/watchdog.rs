@@ -35,7 +35,7 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::parent_id;
 use std::path::Path;
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 /// How long a mount may be without a fused.
@@ -100,13 +100,15 @@ impl Drop for WatchedDevice {
 /// The watchdog process, which has the socket as its standard input.
 fn watch(point: &Path, parent: u32) -> i32 {
     title::set_name(c"watchdog");
-    setproctitle(&format!("watchdog {}", point.display()));
     for sig in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
         let _ = signal::ignore(sig);
     }
     if let Err(e) = pledge("stdio recvfd") {
         log_warn!(e, "watchdog: pledge");
     }
+    // The title needs the sysctl lock, whose holder may be waiting for this mount.
+    let title = format!("watchdog {}", point.display());
+    let _ = thread::Builder::new().spawn(move || setproctitle(&title));
     let stdin = io::stdin();
     // With no events, this waits for the hang-up.
     let _ = poll::wait(stdin.as_fd(), PollFlags::empty(), None);
@@ -120,6 +122,8 @@ fn watch(point: &Path, parent: u32) -> i32 {
         }
         sleep(CHECK_INTERVAL);
     }
-    // If the parent has died, this is the last descriptor of the socket, and takes the device along.
+    // If the parent has died, the device is still in the socket.  The kernel thread that would
+    // close it there can itself be waiting for this mount.
+    drop(receive(stdin.as_fd()));
     0
 }

@@ -77,6 +77,7 @@
 //!     vnode never fails, and that of a directory succeeds only if ".." is safe (`ops::attrs::getattr`).
 //! 13. A mutation is tracked before it is checked for fencing, so a drain that follows the loss of a
 //!     lock waits for every call that has passed the check (`ops::locks::fence`, `ops::drain`).
+//! 14. No reply needs a lock that OpenBSD holds for a waiting request (src/kernel_locks.rs).
 //!
 //! # Glossary
 //!
@@ -121,7 +122,7 @@ use common::msg::{FusedToParent, GATE_MARGIN, PARENT_FRAME_MAX};
 use common::proc::{child_confined, child_init, child_ready, drop_privileges, setproctitle};
 use common::sys::pending::Processes;
 use common::sys::pledge::pledge_child;
-use common::sys::rlimit::raise_nofile;
+use common::sys::rlimit::{disable_blocking_core_dumps, raise_nofile};
 use common::{fatal, fatalx, log_debug, log_warn, sys};
 use std::fs::File;
 use std::io;
@@ -197,6 +198,7 @@ fn main() {
     }
     let fd = child_init("fused", debug, verbose);
     log_panics("panic");
+    disable_blocking_core_dumps().unwrap_or_else(|e| fatal!(e, "setrlimit"));
     let nofile =
         raise_nofile(NOFILE).unwrap_or_else(|e| fatal!(e, "cannot raise the open file limit"));
     let processes = Processes::open();

@@ -23,6 +23,7 @@ mod built;
 #[path = "dir.rs"]
 mod dir;
 mod kernel;
+mod kernel_locks;
 mod restart;
 mod restart_faults;
 mod standby;

@@ -16,18 +16,19 @@
 //! Here each program accesses the mount before it starts, and so blocks at the same times.
 
 use super::kernel::{start_traced, trace};
+use super::kernel_locks::is_sysctl;
 use super::restart::{must_stop, resends_requests, restart, OpenFile};
 use super::restart_faults::{must_fail, skip_if_sh_unblocks_signals, Node};
 use super::*;
 
-fn wait_for_standbys(dfsd: &Running) {
+pub fn wait_for_standbys(dfsd: &Running) {
     wait_until("the standbys", || {
         !dfsd.standbys("raftd").is_empty() && !dfsd.standbys("fused").is_empty()
     });
 }
 
 /// Returns None if the test is skipped.
-fn start_blocking(test: &str) -> Option<Node> {
+pub fn start_blocking(test: &str) -> Option<Node> {
     if !common::sys::mount::blocks_lookups() && !resends_requests() {
         skipped(test, "needs Linux 6.9");
         return None;
@@ -41,7 +42,7 @@ fn start_blocking(test: &str) -> Option<Node> {
     Some(node)
 }
 
-fn must_be_quiet(dfsd: &Running) {
+pub fn must_be_quiet(dfsd: &Running) {
     let is_bad = |line: &&String| line.contains("in time") || line.contains("dead mount");
     assert_eq!(dfsd.log.iter().find(is_bad), None);
 }
@@ -256,8 +257,8 @@ fn the_parent_looks_up_no_path_without_a_server() {
     let dir = Dir::new("lookups");
     let hook = "hook h {\non quorum\nrun true\nuser nobody\n}\n";
     dir.put("conf", &(dir.conf() + hook));
-    let options =
-        "-E DFSD_BLOCKS_LOOKUPS=1 -s 200 -e trace=%file,bind,connect,write,sendmsg,recvmsg";
+    let options = "-E DFSD_BLOCKS_LOOKUPS=1 -s 200 \
+        -e trace=%file,bind,connect,write,sendmsg,recvmsg,uname,sysinfo";
     let mut dfsd = start_traced(&dir, &Vec::from_iter(options.split(' ')));
     let mut deaths = Vec::new();
     for (program, line) in [("fused", "serving"), ("raftd", "ready")] {
@@ -299,6 +300,7 @@ fn the_parent_looks_up_no_path_without_a_server() {
             || call.starts_with("sendmsg(")
             || call.starts_with("recvmsg(");
         assert!(awaited.is_none() || is_data || !names_path, "{call}");
+        assert!(awaited.is_none() || !is_sysctl(call), "{call}");
     }
     assert_eq!((outages, awaited), (3, None));
 }

@@ -65,7 +65,7 @@ impl HookSlot {
     }
 
     /// Starts the process and sends raftd its end of their channel.  raftd gets one even if the
-    /// start fails, and then shows the hook as down.
+    /// start fails, and then shows the hook as down.  The exec is not awaited, since it can block.
     fn spawn(
         &mut self,
         raftd: &mut Child<ParentToRaftd, RaftdToParent>,
@@ -191,8 +191,10 @@ impl Parent {
         let Some(slot) = self.hooks.iter_mut().find(has_pid) else {
             return;
         };
-        (slot.process, slot.is_killed) = (None, false);
-        if exit != Exit::Exited(0) {
+        slot.is_killed = false;
+        if let Some(Err(e)) = slot.process.take().map(|mut it| it.await_exec()) {
+            log_warnx!("hook {}: {e}", slot.hook.rule.name);
+        } else if exit != Exit::Exited(0) {
             log_warnx!("lost child: hook {} {exit}", slot.hook.rule.name);
         }
         if slot.kill_at.take().is_none() {

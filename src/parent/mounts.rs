@@ -58,6 +58,7 @@ impl Parent {
     pub fn mount_start(&mut self, id: MountId) -> Result<(), CtlResult> {
         let m = self.conf.mount(id).ok_or(CtlResult::NoSuchMount)?.clone();
         debug_assert!(self.mounts.get(&id).and_then(Slot::fused).is_none());
+        self.mounts.values_mut().for_each(Slot::reserve_device);
         let device = self.mounts.get_mut(&id).and_then(Slot::take_device);
         let resolved = mount::resolve_parent(&m.point).unwrap_or_else(|_| m.point.clone());
         let dead_below = match mount::detaches_dead() {
@@ -288,6 +289,7 @@ impl Parent {
 
     /// Acts on every mount whose deadline has passed: checks a running fused, retries a lost one,
     /// or escalates a stop from aborting the FUSE connection to killing fused to reporting a hang.
+    /// Then reserves the devices of lost mounts.
     pub fn mount_timers(&mut self, now: Instant) {
         let is_due = |slot: &Slot| slot.deadline().is_some_and(|at| at <= now);
         for id in self.mount_ids(is_due) {
@@ -319,6 +321,9 @@ impl Parent {
                     let _ = self.mount_start(id);
                 }
             }
+        }
+        if self.may_look_up() {
+            self.mounts.values_mut().for_each(Slot::reserve_device);
         }
     }
 }

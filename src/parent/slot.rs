@@ -82,9 +82,9 @@ pub enum State {
     Stopping(Stopping),
     Lost {
         retry_at: Instant,
-        /// The FUSE device for the next fused, opened right after the loss.  OpenBSD identifies a
-        /// dead mount by its device number, so another mount that got this number would be
-        /// unmounted in its place.
+        /// The FUSE device for the next fused, opened as soon as the parent may look up a path.
+        /// OpenBSD identifies a dead mount by its device number, so another mount that got this
+        /// number would be unmounted in its place.
         device: Option<OwnedFd>,
     },
 }
@@ -343,16 +343,25 @@ impl Slot {
     }
 
     /// Schedules a new mount, with exponential back-off, which is reset if the attempt that
-    /// began at `since` lasted long.  Opens the next FUSE device now, to reserve its number.
+    /// began at `since` lasted long.
     pub fn schedule_retry(&mut self, since: Instant) {
         if since.elapsed() > 2 * BACKOFF_MAX {
             self.backoff = BACKOFF_MIN;
         }
         let retry_at = Instant::now() + self.backoff;
         self.backoff = BACKOFF_MAX.min(2 * self.backoff);
-        // On failure, the next start opens it again and logs the error.
-        let device = fuse_open().ok();
-        self.state = State::Lost { retry_at, device };
+        self.state = State::Lost {
+            retry_at,
+            device: None,
+        };
+    }
+
+    /// Opens the next FUSE device of a lost mount, to reserve its number.  This looks up a path.
+    pub fn reserve_device(&mut self) {
+        if let State::Lost { device, .. } = &mut self.state {
+            // On failure, the next start opens it again and logs the error.
+            *device = device.take().or_else(|| fuse_open().ok());
+        }
     }
 
     /// Whether to leave a dead mount at shutdown, because the covered directory is writable.

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Raises the limit on open files, before privileges are dropped.
+//! Sets the limits on open files and on core dumps, before privileges are dropped.
 
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
 use std::io;
@@ -54,6 +54,15 @@ fn raise(want: u64, ceiling: u64) -> io::Result<u64> {
     }
     // OpenBSD silently caps the value.
     Ok(getrlimit(Resource::RLIMIT_NOFILE)?.0)
+}
+
+/// Disables core dumps where a mount can block path lookups.  The kernel looks up the core file
+/// while the process still has its descriptors, so nothing would notice the crash.
+pub fn disable_blocking_core_dumps() -> io::Result<()> {
+    if super::mount::blocks_lookups() {
+        setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

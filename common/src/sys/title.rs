@@ -14,6 +14,8 @@
 
 //! setproctitle(3), for children only: rc.subr finds the parent by its command line.  On Linux the
 //! title overwrites the arguments and environment, so `std::env::args` is useless after `set`.
+//!
+//! On OpenBSD the first title of a process needs the sysctl lock (src/kernel_locks.rs).
 
 pub use os::{init, set};
 
@@ -40,7 +42,7 @@ mod os {
     use std::ffi::{c_char, CStr};
     use std::io;
     use std::path::Path;
-    use std::sync::Mutex;
+    use std::sync::{Mutex, Once};
 
     /// The memory which the kernel shows as the command line.
     struct Area {
@@ -109,6 +111,11 @@ mod os {
 
     /// Sets the title, truncated if necessary.  Does nothing without `init`.
     pub fn set(title: &str) {
+        // In tests, uname(2) stands for the sysctl(2) that OpenBSD's C library calls here.
+        static FIRST_TITLE: Once = Once::new();
+        if std::env::var_os("DFSD_BLOCKS_LOOKUPS").is_some() {
+            FIRST_TITLE.call_once(|| _ = nix::sys::utsname::uname());
+        }
         let Ok(area) = AREA.lock() else { return };
         let Some(area) = area.as_ref() else { return };
         let mut line = format!("{}: {title}", area.progname).into_bytes();
