@@ -39,6 +39,7 @@
 //! | `hook`             | the hook process                                             |
 //! | `lookup`           | the lookup process                                           |
 //! | `watchdog`         | the watchdog process, and the FUSE device that it can close  |
+//! | `kernel_locks`     | no code: the calls that could hang OpenBSD                   |
 //!
 //! Invariants:
 //!
@@ -64,6 +65,7 @@ mod config;
 mod covered;
 mod discover;
 mod hook;
+mod kernel_locks;
 mod libexec;
 mod lookup;
 mod mount;

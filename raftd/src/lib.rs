@@ -103,6 +103,7 @@
 //! 11. A node that has lost its log, or was rolled back, does not vote as if it had not.
 //! 12. Inode numbers are never reused.  An unlinked inode stays until every session that may
 //!     have it open has released it or is evicted (`fs::orphan`, `fs::absence`).
+//! 13. No answer needs a lock that OpenBSD holds for a waiting request (src/kernel_locks.rs).
 //!
 //! # Glossary
 //!
