@@ -201,7 +201,7 @@ fn main() {
     disable_blocking_core_dumps().unwrap_or_else(|e| fatal!(e, "setrlimit"));
     let nofile =
         raise_nofile(NOFILE).unwrap_or_else(|e| fatal!(e, "cannot raise the open file limit"));
-    let processes = Processes::open();
+    let mut processes = Processes::open();
     let mountinfo = File::open("/proc/self/mountinfo");
     let sockets = kernel::Sockets::new().unwrap_or_else(|e| fatal!(e, "socketpair"));
     if let Err(e) = drop_privileges(Path::new(CHROOT), debug) {
@@ -236,9 +236,14 @@ fn main() {
     let backing_max = nofile.saturating_sub(NOFILE_OWN) as usize;
     let readers = kernel::reader_count(&setup.device);
     let lookups = setup.lookups.map(File::from);
-    let ops = Ops::new(setup.mount, backing_max, readers, processes, lookups);
+    let is_openbsd = kernel::is_openbsd(readers);
+    let own_processes = processes.take_if(|_| !is_openbsd);
+    let ops = Ops::new(setup.mount, backing_max, readers, own_processes, lookups);
+    if is_openbsd {
+        ops::process_table::start(&ops, processes);
+    }
     let _ = mountinfo.map(|it| ops.mountinfo.set(it.into()));
-    let take_over = |facts| ops.take_over(facts, !kernel::is_openbsd(readers));
+    let take_over = |facts| ops.take_over(facts, !is_openbsd);
     if let Some(Err(e)) = inheritance.as_ref().map(take_over) {
         refuse_takeover(&point, &e);
     }

@@ -250,6 +250,32 @@ fn a_hang_is_reported() {
     m.end();
 }
 
+#[test]
+fn a_locked_vnode_costs_only_its_subtree() {
+    let Some(mut m) = openbsd(Options {
+        is_supervised: true,
+        ..Options::default()
+    }) else {
+        return;
+    };
+    m.raftd.create("other", b"text");
+    let (b, c) = below_reclaimed(&m);
+    m.follow_unsafely(&c);
+    assert_eq!(m.device.take_faults().len(), 1);
+    for is_successor in [false, true] {
+        if is_successor {
+            m.take_over();
+        }
+        assert_eq!(m.node("a/b"), Err(Errno::ENXIO));
+        assert_eq!(m.up(&c), Err(Errno::ENXIO));
+        assert!(m.node("a").is_ok_and(|a| a != b));
+        assert_eq!(m.get("other").unwrap(), b"text");
+        assert_eq!(m.raftd.hang(), Some(Hang::LockedVnode));
+    }
+    m.close(c).unwrap();
+    m.end();
+}
+
 /// ".." works even if the kernel would have reclaimed the parent's vnode.
 #[test]
 fn dotdot_to_a_reclaimed_vnode() {

@@ -19,9 +19,11 @@
 #![forbid(unsafe_code)]
 
 use crate::client::Client;
-use crate::kernel::{message, u32s, u64s, Op};
-use crate::{openbsd, start, OpenBsd, Options};
+use crate::kernel::{message, u32s, u64s, Op, RESTARTED};
+use crate::sysctl_lock::SysctlLock;
+use crate::{openbsd, start, wait_until, OpenBsd, Options};
 use common::fs::{Cred, KillPriv, S_IFREG};
+use common::load::Subject;
 use common::msg::FsOp;
 use common::sys::pending::Processes;
 use nix::errno::Errno;
@@ -86,7 +88,7 @@ impl Fixture {
         self.m.chmod("f", mode).unwrap();
     }
 
-    fn call(&self, op: Op, path: &str, body: &[u8]) -> Result<(), Errno> {
+    fn call_once(&self, op: Op, path: &str, body: &[u8]) -> Result<(), Errno> {
         let node = self.m.node(path).unwrap();
         let request = |unique| {
             let mut request = message(op as u32, unique, node, 0, body);
@@ -96,16 +98,30 @@ impl Fixture {
         self.m.device.send_raw(request).map(drop)
     }
 
+    /// Like `call_once`, and again whenever fused has the system call restarted.
+    fn call(&self, op: Op, path: &str, body: &[u8]) -> Result<(), Errno> {
+        loop {
+            let result = self.call_once(op, path, body);
+            if result != Err(RESTARTED) {
+                return result;
+            }
+        }
+    }
+
     /// Sets the attributes `valid` of "f" to `value`, or its times to the present.  Returns the
     /// group with which raftd is to check that.
     fn setattr(&self, valid: u32, value: u32) -> Result<u32, Errno> {
-        let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
-        let mut body = u32s(&[valid, 0]);
-        body.extend(u64s(&[0, 0, 0, now, now, 0]));
-        body.extend(u32s(&[0, 0, 0, value, 0, value, value, 0]));
-        self.call(Op::Setattr, "f", &body)?;
+        self.call(Op::Setattr, "f", &setattr_body(valid, value))?;
         Ok(self.m.raftd.last_change().0.gid)
     }
+}
+
+fn setattr_body(valid: u32, value: u32) -> Vec<u8> {
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let mut body = u32s(&[valid, 0]);
+    body.extend(u64s(&[0, 0, 0, now, now, 0]));
+    body.extend(u32s(&[0, 0, 0, value, 0, value, value, 0]));
+    body
 }
 
 impl Drop for Fixture {
@@ -212,6 +228,72 @@ fn an_sgid_file_is_created_with_the_group_that_it_inherits() {
         t.call(Op::Mknod, dir, &body).unwrap();
         assert_eq!(t.m.raftd.attr(&format!("{dir}/f")).gid, sent, "{dir}");
     }
+}
+
+/// The holder of the lock may be waiting for the vnode that the caller has locked.
+#[test]
+fn a_call_that_needs_groups_is_restarted_while_the_sysctl_lock_is_held() {
+    let Some(t) = Fixture::new() else { return };
+    t.file(USER.uid, FOREIGN, 0o644);
+    t.m.mkdir("dir", 0o777).unwrap();
+    t.m.chown("dir", 0, WEB).unwrap();
+    t.m.chmod("dir", 0o2775).unwrap();
+    t.m.mkdir("to", 0o777).unwrap();
+    let create = [u32s(&[S_IFREG | 0o2755, 0, 0, 0]), b"new\0".to_vec()];
+    let rename = [u64s(&[t.m.node("to").unwrap()]), b"dir\0dir\0".to_vec()];
+    let calls = [
+        (Op::Setattr, "f", setattr_body(SET_GID, WEB)),
+        (Op::Mknod, "dir", create.concat()),
+        (Op::Rename, "", rename.concat()),
+    ];
+    let Some(lock) = SysctlLock::take(&t.m) else {
+        return;
+    };
+    let before = t.m.raftd.last_change();
+    for (op, path, body) in &calls {
+        assert_eq!(t.call_once(*op, path, body), Err(RESTARTED), "{op:?}");
+    }
+    assert_eq!(t.m.raftd.last_change(), before);
+    assert_eq!(lock.waiters(), ["processes"]);
+    drop(lock);
+    for (op, path, body) in &calls {
+        assert_eq!(t.call(*op, path, body), Ok(()), "{op:?}");
+        assert!(*op == Op::Rename || t.m.raftd.last_change().0.gid == WEB);
+    }
+}
+
+#[test]
+fn no_answer_needs_the_sysctl_lock_even_during_top() {
+    let Some(t) = Fixture::new() else { return };
+    let Some(lock) = SysctlLock::take(&t.m) else {
+        return;
+    };
+    let report = t.m.raftd.measure(|| {
+        t.m.mkdir("d", 0o755).unwrap();
+        t.m.put("d/f", b"text").unwrap();
+        t.m.symlink("f", "d/s").unwrap();
+        t.m.link("d/f", "d/l").unwrap();
+        t.m.rename("d/l", "g").unwrap();
+        t.m.chmod("g", 0o600).unwrap();
+        assert_eq!(t.m.get("d/s").unwrap(), b"text");
+        assert_eq!(t.m.names("d/../d"), ["f", "s"]);
+        t.m.statfs().unwrap();
+        t.m.unlink("g").unwrap();
+    });
+    assert!(report.total.operations > 0);
+    assert_eq!(lock.waiters(), ["processes"]);
+    drop(lock);
+
+    wait_until("top names the process", || {
+        let stat = || t.call(Op::Getattr, "d", &[0; 16]).unwrap();
+        t.m.raftd.measure(stat).rows.iter().any(|row| {
+            let Subject::Process(requester) = row.subject else {
+                return false;
+            };
+            let process = requester.process;
+            process.is_some_and(|it| it.pid == t.thread && it.command() == b"cat")
+        })
+    });
 }
 
 #[test]

@@ -52,6 +52,10 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const IN_HEADER: usize = 40;
 const OUT_HEADER: usize = 16;
 const INIT: u32 = 26;
+/// OpenBSD's ERESTART, after which the kernel repeats the system call.
+const RESTART: i32 = -1;
+/// How the simulation reports that.
+pub const RESTARTED: Errno = Errno::UnknownErrno;
 
 thread_local! {
     /// The thread ID, in the range that OpenBSD uses.
@@ -384,6 +388,8 @@ impl Device {
         if let Some(wrong) = wrong(&caller, len, message.len(), error) {
             state.rejected.push(wrong);
             let _ = caller.answer.send(Err(Errno::EIO));
+        } else if error == -RESTART {
+            let _ = caller.answer.send(Err(RESTARTED));
         } else if error != 0 {
             let _ = caller.answer.send(Err(Errno::from_raw(-error)));
         } else {
@@ -400,7 +406,7 @@ fn wrong(caller: &Caller, len: usize, got: usize, error: i32) -> Option<String> 
         (0, Some(0)) => true,
         (0, Some(data)) => op.has_data() && data <= caller.size,
         (0, None) => false,
-        _ => len == OUT_HEADER && (-4095..0).contains(&error),
+        _ => len == OUT_HEADER && ((-4095..0).contains(&error) || error == -RESTART),
     };
     let what = format!("{op:?}: {len} bytes, {got} written, error {error}");
     if !fits || len != got {

@@ -43,6 +43,7 @@ mod openbsd_append;
 mod posix;
 mod raftd;
 mod read_lease;
+mod sysctl_lock;
 mod takeover;
 mod vnode;
 mod vnode_locks;

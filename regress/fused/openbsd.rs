@@ -819,3 +819,34 @@ fn replies_are_serialized() {
     }
     assert!(threads.len() > 1, "one thread answers all");
 }
+
+#[test]
+fn a_cached_request_costs_one_read_and_one_write() {
+    let Some(mut m) = openbsd(Options {
+        dirty: true,
+        ..Options::default()
+    }) else {
+        return;
+    };
+    m.keep_vnodes();
+    m.put("f", b"text").unwrap();
+    let requests = || m.device.sent(Op::Lookup) + m.device.sent(Op::Getattr);
+    let calls = || -> u64 {
+        let io = std::fs::read_to_string(format!("/proc/{}/io", m.fused.child.id()));
+        let io = io.unwrap_or_default();
+        let counts = io.lines().filter(|line| line.starts_with("sysc"));
+        counts.map(|it| it[7..].parse::<u64>().unwrap()).sum()
+    };
+    let requests_before = requests();
+    let calls_before = calls();
+    for _ in 0..500 {
+        m.stat("f").unwrap();
+    }
+    let requests = requests() - requests_before;
+    let calls = calls() - calls_before;
+    assert!(
+        requests >= 1500 && calls <= 3 * requests,
+        "{calls} for {requests}"
+    );
+    m.end();
+}

@@ -25,6 +25,7 @@ use common::fs::{
     S_ISUID,
 };
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
+use common::load::{Order, Query, Report};
 use common::msg::{
     CacheGrant, Claim, FsOp, FsRep, FusedToRaftd, Hang, LookedUp, RaftdToFused, CHECKSUMS_AT_OPEN,
     FUSED_FRAME_MAX,
@@ -120,6 +121,7 @@ struct State {
     drained: u64,
     /// The owner of each inode's lock.  The mock has only whole-file locks.
     locks: HashMap<InodeNo, u64>,
+    load: Option<Report>,
     dir: PathBuf,
 }
 
@@ -233,6 +235,7 @@ impl MockRaftd {
             passes_descriptors: true,
             drained: 0,
             locks: HashMap::new(),
+            load: None,
             dir,
         };
         state.grants.ttl = LONG_TTL;
@@ -302,7 +305,10 @@ impl MockRaftd {
                 // Lock requests never block in the mock.
                 FusedToRaftd::CancelLock { .. } => {}
                 FusedToRaftd::Latencies(_) | FusedToRaftd::Traffic(_) => {}
-                FusedToRaftd::Load { .. } => panic!("nobody asked for the load"),
+                FusedToRaftd::Load { report, .. } => {
+                    self.state().load = Some(report);
+                    self.changed.notify_all();
+                }
                 FusedToRaftd::Recalled { .. } => panic!("nothing was recalled"),
                 FusedToRaftd::Hang(hang) => self.state().hangs.push(hang),
                 FusedToRaftd::DiskReads(_) | FusedToRaftd::LeaseUse { .. } => {}
@@ -668,6 +674,20 @@ impl MockRaftd {
     /// From now on, fused hears of remote changes only at a read barrier or a mutation.
     pub fn lag(&self) {
         self.state().withheld = Some(Vec::new());
+    }
+
+    /// Has fused count the requests of `work`, as dfsctl top does.
+    pub fn measure(&self, work: impl FnOnce()) -> Report {
+        let query = Query {
+            seconds: 1,
+            rows: 100,
+            order: Order::Operations,
+        };
+        self.send(&RaftdToFused::MeasureLoad { number: 1, query }, None, &[]);
+        self.hang();
+        work();
+        self.wait_state("Load", |state| state.load.is_some());
+        self.state().load.take().unwrap()
     }
 
     /// Asks as dfsctl health does.

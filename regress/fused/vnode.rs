@@ -382,6 +382,11 @@ impl Simulated {
         self.node_at(dir, "..")
     }
 
+    /// Follows ".." without the GETATTR that fused would delay, as after a wrong guess of fused.
+    pub fn follow_unsafely(&self, dir: &OpenFile) {
+        assert_eq!(self.parent_of(&dir.vnode, None).err(), Some(Errno::EIO));
+    }
+
     /// The inode of a path that is relative to an open directory.
     pub fn node_at(&self, dir: &OpenFile, path: &str) -> Result<u64> {
         let step = |at: Found, name| self.lookup(&at, name, false);

@@ -16,6 +16,7 @@
 //! the fuser crate or knows the kernel's message formats.
 
 mod convert;
+mod direct;
 mod handover;
 mod notify;
 mod raw;
@@ -111,7 +112,11 @@ pub fn open(
     if cache_mode == CacheMode::Kernel {
         start_notifying(ops, &raw);
     }
+    let ops = ops.clone();
     Ok(move || {
+        relay::begin(Box::new(move |message, is_resent| {
+            direct::execute(&ops, message, is_resent)
+        }));
         let served = session.run();
         relay::flush();
         served?;

@@ -42,12 +42,13 @@
 use super::convert::{dirent_attr, generation};
 use crate::ops::names::DirentOut;
 use crate::ops::Ops;
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{Attr, InodeNo, BLOCK};
 use fuser::ReplyDirectoryPlus;
 use std::fs::File;
 use std::io::{self, IoSlice, Write as _};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The smallest READDIR buffer of any kernel.
 const READDIR_MIN: usize = 4096;
@@ -97,20 +98,28 @@ fn put_u32(out: &mut Vec<u8>, values: &[u32]) {
     values.iter().for_each(|v| out.extend(v.to_ne_bytes()));
 }
 
-/// Appends one READDIRPLUS entry, in the layout given at the top of this file.
-fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
-    let dirent = &listed.dirent;
-    let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
-    let a = dirent_attr(dirent);
-    let ttl = listed.ttl.left();
-    put_u64(out, &[nodeid, generation(&a).0]);
-    put_u64(out, &[ttl.as_secs(); 2]);
-    put_u32(out, &[ttl.subsec_nanos(); 2]);
+/// Appends bytes 40 to 128 of a READDIRPLUS entry.  They also end the reply to GETATTR.
+pub(super) fn put_attr(out: &mut Vec<u8>, a: &Attr) {
     put_u64(out, &[a.ino.0, a.size, a.blocks]);
     put_u64(out, &[a.atime, a.mtime, a.ctime].map(|t| t.sec as u64));
     put_u32(out, &[a.atime, a.mtime, a.ctime].map(|t| t.nsec));
     put_u32(out, &[a.mode, a.nlink, a.uid, a.gid, a.rdev]);
     put_u32(out, &[BLOCK as u32, 0]);
+}
+
+/// Appends the first 128 bytes of a READDIRPLUS entry, which are the reply to LOOKUP.
+pub(super) fn put_entry_out(out: &mut Vec<u8>, nodeid: u64, attr: &Attr, ttl: Duration) {
+    put_u64(out, &[nodeid, generation(attr).0]);
+    put_u64(out, &[ttl.as_secs(); 2]);
+    put_u32(out, &[ttl.subsec_nanos(); 2]);
+    put_attr(out, attr);
+}
+
+/// Appends one READDIRPLUS entry, in the layout given at the top of this file.
+fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
+    let dirent = &listed.dirent;
+    let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
+    put_entry_out(out, nodeid, &dirent_attr(dirent), listed.ttl.left());
     put_u64(out, &[dirent.ino.0, dirent.next.0]);
     put_u32(out, &[dirent.name.len() as u32, dirent.kind >> 12]);
     out.extend_from_slice(&dirent.name);

@@ -22,11 +22,14 @@
 //! device <--write------ `flush`, which then drops that fact <-- socket <--+
 //! ```
 //!
-//! So each unanswered request is in the saved state, wherever this process dies.  A successor passes
-//! those to fuser first, in their order, as if Linux had sent them again.  Of a long request only
+//! Each unanswered request is in the saved state, wherever this process dies.  A successor passes
+//! those on first, in their order, as if Linux had sent them again.  Of a long request only
 //! the beginning is kept, so it fails with EIO, as does a WRITE, which may have been an append.  The
 //! last reply may already have been written; the kernel rejects the second one.
+//!
+//! The most frequent requests and their replies bypass the socket and fuser (`Direct`).
 
+use crate::ops::errno::RESTART;
 use crate::ops::Ops;
 use crate::state::saved::{self, Fact, Inheritance, Saved, REQUEST_MAX};
 use crate::util::{lock, spawn};
@@ -58,7 +61,14 @@ const INODE_AT: usize = 16;
 const READDIR_SIZE_AT: usize = 56;
 /// Room for the longest message, a WRITE or the reply to a READ.
 const MESSAGE_MAX: usize = IO_MAX + 8192;
+/// The offset of the negated errno in a reply, and its value for OpenBSD's ERESTART.
+const ERROR_AT: usize = 4;
+const ERROR_RESTART: i32 = 1;
+const OUT_HEADER: usize = 16;
 const FLUSH_DELAY: Duration = Duration::from_millis(50);
+
+/// Executes a request, given whether it is inherited.  Returns false if it is for fuser.
+pub type Direct = Box<dyn Fn(&[u8], bool) -> bool + Send + Sync>;
 
 struct Unanswered {
     is_resent: bool,
@@ -74,6 +84,8 @@ struct Relay {
     unanswered: Mutex<HashMap<u64, Unanswered>>,
     /// The buffer for a reply.
     reply: Mutex<Vec<u8>>,
+    /// Set when the session begins.
+    direct: OnceLock<Direct>,
 }
 
 static RELAY: OnceLock<Relay> = OnceLock::new();
@@ -136,6 +148,7 @@ pub fn start(
         socket: socket.into(),
         unanswered: Mutex::default(),
         reply: Mutex::new(vec![0; MESSAGE_MAX]),
+        direct: OnceLock::new(),
     });
     let mut numbers = saved::first_unique()..;
     // A predecessor may have saved a request twice.
@@ -163,9 +176,10 @@ pub fn start(
             }
         }
     });
+    let needs_init = inheritance.is_none();
     spawn("relay", move || {
         resent.iter().for_each(|request| relay.resend(request));
-        if let Err(e) = relay.run(numbers, &passed_on, pause) {
+        if let Err(e) = relay.run(numbers, needs_init, &passed_on, pause) {
             fatal!(e, "FUSE device");
         }
         drop(running);
@@ -190,13 +204,13 @@ impl Relay {
     fn resend(&self, start: &[u8]) {
         let whole = start.get(..u32::from_ne_bytes(field(start, 0)) as usize);
         if let Some(request) = whole.filter(|_| opcode_of(start) != FUSE_WRITE) {
-            return self
-                .pass_on(request)
-                .unwrap_or_else(|e| fatal!(e, "FUSE device"));
+            if !self.direct.wait()(request, true) {
+                self.pass_on(request)
+                    .unwrap_or_else(|e| fatal!(e, "FUSE device"));
+            }
+            return;
         }
-        let (len, error) = (16_u32.to_ne_bytes(), (-libc::EIO).to_ne_bytes());
-        let _serialized = lock(&self.reply);
-        self.write_reply(&[&len[..], &error, &id_of(start).to_ne_bytes()].concat());
+        answer(id_of(start), Err(Errno::EIO));
     }
 
     fn pass_on(&self, request: &[u8]) -> io::Result<()> {
@@ -208,6 +222,7 @@ impl Relay {
     fn run(
         &self,
         numbers: impl Iterator<Item = u64>,
+        mut needs_init: bool,
         passed_on: &SyncSender<()>,
         pause: fn(),
     ) -> io::Result<()> {
@@ -229,6 +244,10 @@ impl Relay {
             let request = buffer.get(..len).unwrap_or_default();
             self.save(number, request, false);
             saved::clear_inbox();
+            // The first message begins the session, or else ends this process.
+            if !std::mem::take(&mut needs_init) && self.direct.wait()(request, false) {
+                continue;
+            }
             self.pass_on(request)?;
             let _ = passed_on.try_send(());
             match opcode_of(request) {
@@ -241,7 +260,11 @@ impl Relay {
     }
 
     /// The caller holds `reply`, because the kernel cannot take concurrent replies.
-    fn write_reply(&self, reply: &[u8]) {
+    fn write_reply(&self, reply: &mut [u8]) {
+        let error = reply.get_mut(ERROR_AT..).and_then(<[u8]>::first_chunk_mut);
+        if let Some(error) = error.filter(|it| i32::from_ne_bytes(**it) == -(RESTART as i32)) {
+            *error = ERROR_RESTART.to_ne_bytes();
+        }
         // This fails after the unmount, and for a second reply.
         let _ = (&self.device).write(reply);
         lock(&self.unanswered).remove(&id_of(reply));
@@ -266,11 +289,29 @@ pub fn flush() {
             &mut buffer,
             MsgFlags::MSG_DONTWAIT,
         ) {
-            Ok(len @ 1..) => relay.write_reply(buffer.get(..len).unwrap_or_default()),
+            Ok(len @ 1..) => relay.write_reply(buffer.get_mut(..len).unwrap_or_default()),
             Err(Errno::EINTR) => (),
             _ => return,
         }
     }
+}
+
+/// Lets the requests after INIT be executed.  Does nothing on Linux.
+pub fn begin(direct: Direct) {
+    RELAY.get().map(|relay| relay.direct.set(direct));
+}
+
+/// Writes the reply to request `id`, with this body or error, without fuser.
+pub fn answer(id: u64, result: Result<Vec<u8>, Errno>) {
+    let Some(relay) = RELAY.get() else {
+        return;
+    };
+    let error = result.as_ref().map_or_else(|e| -(*e as i32), |_| 0);
+    let body = result.unwrap_or_default();
+    let len = ((OUT_HEADER + body.len()) as u32).to_ne_bytes();
+    let mut reply = [&len[..], &error.to_ne_bytes(), &id.to_ne_bytes(), &body].concat();
+    let _serialized = lock(&relay.reply);
+    relay.write_reply(&mut reply);
 }
 
 pub fn is_running() -> bool {

@@ -60,6 +60,7 @@ pub struct Serial<R> {
     /// The bytes that the request has read or written.
     len: u64,
     began: Instant,
+    is_direct: bool,
 }
 
 impl<R> Serial<R> {
@@ -70,11 +71,18 @@ impl<R> Serial<R> {
             tag,
             len: 0,
             began: Instant::now(),
+            is_direct: false,
         }
     }
 
-    /// Sends the reply by calling `write`, which may run under a global lock and must take none.
+    /// Sends the reply by calling `write`, which may run under a global lock and must not lock `Ops`.
     pub fn send(mut self, write: impl FnOnce(R)) {
+        self.finish(write);
+    }
+
+    /// Like `send`, for a reply that does not pass through fuser (direct.rs).
+    pub fn send_direct(mut self, write: impl FnOnce(R)) {
+        self.is_direct = true;
         self.finish(write);
     }
 
@@ -95,12 +103,12 @@ impl<R> Serial<R> {
             return write(reply);
         }
         let closed = lock(&CLOSED);
-        match *closed {
-            true => std::mem::forget(reply),
-            false => {
-                write(reply);
-                relay::flush();
-            }
+        if *closed {
+            return std::mem::forget(reply);
+        }
+        write(reply);
+        if !self.is_direct {
+            relay::flush();
         }
     }
 }

@@ -24,10 +24,11 @@ use crate::state::access::{overriding_capabilities, Access, CAP_CHOWN};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo, KillPriv};
-use common::sys::groups;
 use common::sys::pending::Processes;
+use nix::errno::Errno;
 use nix::fcntl::{openat, OFlag};
 use nix::sys::stat::Mode;
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{read_to_string, Read};
@@ -41,6 +42,9 @@ pub(super) const UNKNOWN: Cred = Cred {
 /// How long IDs that are only shown to the operator are remembered, and for how many threads.
 const RECENT: Duration = Duration::from_secs(1);
 const THREADS_MAX: usize = 4096;
+
+/// Tells whether the caller is a member of a group; None if that cannot be found out.
+pub(super) type IsMember<'a> = &'a dyn Fn(u32) -> Option<bool>;
 
 /// The IDs that were last read for each thread, and when.
 pub(super) type RecentCreds = HashMap<u32, (Cred, Instant)>;
@@ -91,16 +95,45 @@ impl Ops {
     }
 
     /// Whether the caller is a member of `group`.  FUSE does not send supplementary groups, so they
-    /// are read from /proc, or from the process table of OpenBSD.  None if that fails.
+    /// are read from /proc.  None if that fails, as it does on OpenBSD; see `check_by_groups`.
     pub(super) fn is_in_group(&self, caller: Caller, group: u32) -> Option<bool> {
         if caller.cred.gid == group {
             return Some(true);
         }
-        let groups = match &self.processes {
-            Some(all) => all.groups(caller.pid),
-            None => groups::of_thread(caller.pid, caller.cred),
-        };
-        Some(groups?.contains(&group))
+        Some(
+            self.processes
+                .as_ref()?
+                .groups(caller.pid)?
+                .contains(&group),
+        )
+    }
+
+    /// Calls `then` with the result of `check`, which may ask for the caller's membership in groups.
+    /// On Linux `on_linux` answers that.  On OpenBSD, if it asks, it is repeated once they are known.
+    pub(super) fn check_by_groups<T>(
+        &self,
+        caller: Caller,
+        on_linux: fn(&Ops, Caller, u32) -> Option<bool>,
+        check: impl Fn(IsMember) -> T + Send + 'static,
+        then: impl FnOnce(&Ops, Result<T, Errno>) + Send + 'static,
+    ) {
+        if self.cache_mode() == CacheMode::Kernel {
+            return then(self, Ok(check(&|group| on_linux(self, caller, group))));
+        }
+        let is_primary = move |group| group == caller.cred.gid;
+        let needs_groups = Cell::new(false);
+        let result = check(&|group| {
+            needs_groups.set(needs_groups.get() || !is_primary(group));
+            Some(is_primary(group))
+        });
+        if !needs_groups.get() {
+            return then(self, Ok(result));
+        }
+        self.with_groups(caller, move |ops, found| {
+            let is_member =
+                |groups: Option<&[u32]>, group| Some(is_primary(group) || groups?.contains(&group));
+            then(ops, found.map(|it| check(&|group| is_member(it, group))));
+        });
     }
 
     /// Like `is_in_group`, for an answer that grants a permission.  Supplementary groups count only

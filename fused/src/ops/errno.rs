@@ -18,6 +18,10 @@ use common::fs::FsError;
 use common::sys;
 use nix::errno::Errno;
 
+/// Has OpenBSD repeat the system call.  That kernel sends no lock requests, so the value is free to
+/// stand for its ERESTART, which is not an errno (kernel/relay.rs).
+pub const RESTART: Errno = Errno::EDEADLK;
+
 /// The errno for `e` in any request but OpenBSD's LOOKUP.
 pub(super) fn errno(e: FsError) -> Errno {
     match e {

@@ -15,22 +15,24 @@
 //! Serves the queries of dfsctl top, and finds the user and the process behind a request.
 //!
 //! Both kernels send the ID of a thread.  Its process is looked up when the request arrives, because
-//! it may have exited by the end of the query.
+//! it may have exited by the end of the query.  On OpenBSD another thread does that (process_table.rs),
+//! and until it has, the thread counts as a process without a name.
 
+use super::process_table::{ProcessTable, RECENT};
 use super::Ops;
 use crate::state::latency::METER;
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::Fh;
-use common::load::{Process, Query, Requester};
+use common::load::{Process, Query, Report, Requester, Subject};
 use common::msg::FusedToRaftd;
-use common::sys::groups::processes_by_thread;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// How long the process of a thread is remembered.  execve(2) changes its name.
-const RECENT: Duration = Duration::from_millis(100);
+/// The command of a thread whose process is not known yet.  No file can have that name.
+const UNNAMED: &[u8] = b"/";
 
 /// The process of each thread that was looked up since the given time.
 type RecentProcesses = (Instant, BTreeMap<u32, Option<Process>>);
@@ -45,9 +47,14 @@ impl Ops {
             return;
         };
         let control = self.control.clone();
+        let table = self.process_table.clone();
         let _ = thread::Builder::new().name("load".into()).spawn(move || {
             thread::sleep(query.length());
-            let report = window.close();
+            let mut report = window.close();
+            name_threads(&mut report, &table);
+            if !METER.is_watched() {
+                table.forget_processes();
+            }
             control.send(&FusedToRaftd::Load { number, report });
         });
     }
@@ -68,17 +75,26 @@ impl Ops {
     }
 
     fn recent_process(&self, thread: u32, uid: u32) -> Option<Process> {
+        if self.cache_mode() == CacheMode::Fused {
+            let known = self.process_table.process(thread, uid);
+            return Some(known.unwrap_or_else(|| Process::new(thread, UNNAMED)));
+        }
         let mut recent = lock(&PROCESSES);
         recent.take_if(|(since, _)| since.elapsed() > RECENT);
         let (_, known) = recent.get_or_insert_with(|| (Instant::now(), BTreeMap::new()));
-        if let Some(process) = known.get(&thread) {
-            return *process;
-        }
-        // OpenBSD can only list all threads of a user, and Linux only look up one.
-        let listed = processes_by_thread(uid).into_iter();
-        known.extend(listed.map(|(thread, process)| (thread, Some(process))));
         let look_up = || self.processes.as_ref()?.process(thread);
         *known.entry(thread).or_insert_with(look_up)
+    }
+}
+
+/// Replaces each thread in `report` by its process.  raftd adds up the rows that are then equal.
+fn name_threads(report: &mut Report, table: &ProcessTable) {
+    for row in &mut report.rows {
+        if let Subject::Process(Requester { process, .. }) = &mut row.subject {
+            if let Some(thread) = process.filter(|it| it.command() == UNNAMED) {
+                *process = table.known_process(thread.pid);
+            }
+        }
     }
 }
 

@@ -31,13 +31,14 @@ mod cred;
 pub mod data;
 mod dispatch;
 mod drain;
-mod errno;
+pub mod errno;
 mod inflight;
 pub mod interrupt;
 mod invalidate;
 mod load;
 pub mod locks;
 pub mod names;
+pub mod process_table;
 mod request;
 pub mod takeover;
 
@@ -47,6 +48,7 @@ use self::inflight::Inflight;
 use self::interrupt::Calls;
 use self::locks::Locks;
 use self::names::Names;
+use self::process_table::ProcessTable;
 use self::takeover::Takeover;
 use crate::raftd::{free_spare_buffers, RaftdChannel};
 use crate::state::changes::RecentChanges;
@@ -231,8 +233,9 @@ pub struct Ops {
     open_parents_used: Condvar,
     /// The kernel's requests that a signal can end.
     calls: Arc<Calls>,
-    /// Access to /proc, where it exists.
+    /// Access to /proc on Linux.  OpenBSD has `process_table` instead.
     processes: Option<Processes>,
+    process_table: Arc<ProcessTable>,
     /// /proc/self/mountinfo, as seen from outside the chroot.
     pub mountinfo: OnceLock<Mutex<File>>,
     recent_creds: Mutex<cred::RecentCreds>,
@@ -283,6 +286,7 @@ impl Ops {
             open_parents_used: Condvar::new(),
             calls: Arc::default(),
             processes,
+            process_table: Arc::default(),
             mountinfo: OnceLock::new(),
             recent_creds: Mutex::default(),
             reads: ReadQueue::default(),

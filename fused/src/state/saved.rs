@@ -225,6 +225,10 @@ pub enum Fact<'a> {
         fh: Fh,
         pid: u32,
     },
+    /// OpenBSD: the kernel has locked this directory for good (open_parents.rs).
+    LostVnode {
+        ino: InodeNo,
+    },
 }
 
 /// Two facts without effect, because no handle has those numbers.
@@ -330,9 +334,10 @@ impl Fact<'_> {
             | Fact::HandleUser { .. }
             | Fact::Root(..)
             | Fact::Request { .. } => postcard::to_slice(&(SKIPPED, self), buffer),
-            Fact::LockHolder { .. } | Fact::Fence(..) | Fact::HandleMapper { .. } => {
-                postcard::to_slice(&(OPTIONAL, self), buffer)
-            }
+            Fact::LockHolder { .. }
+            | Fact::Fence(..)
+            | Fact::HandleMapper { .. }
+            | Fact::LostVnode { .. } => postcard::to_slice(&(OPTIONAL, self), buffer),
             _ => postcard::to_slice(self, buffer),
         };
         bytes.map(|bytes| bytes.len())

@@ -19,6 +19,7 @@
 //! member.  If the file's group changes meanwhile, raftd treats the caller as a non-member.
 //! The groups are looked up only if the result depends on them.
 
+use crate::ops::cred::IsMember;
 use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Ops};
@@ -31,10 +32,38 @@ use nix::errno::Errno;
 const S_IWGRP: u32 = 0o020;
 const S_IWOTH: u32 = 0o002;
 
+/// Gets the caller to send to raftd, or the error to reply.
+pub trait OnCaller: FnOnce(&Ops, Result<Caller, Errno>) + Send + 'static {}
+impl<F: FnOnce(&Ops, Result<Caller, Errno>) + Send + 'static> OnCaller for F {}
+
 impl Caller {
     fn with_group(self, gid: u32) -> Caller {
         let cred = Cred { gid, ..self.cred };
         Caller { cred, ..self }
+    }
+
+    /// The caller with `group` as its group.  Fails unless it is known to be a member.
+    fn as_member(self, group: u32, is_member: IsMember) -> Result<Caller, Errno> {
+        match is_member(group) {
+            Some(true) => Ok(self.with_group(group)),
+            Some(false) | None => Err(Errno::EPERM),
+        }
+    }
+
+    /// The caller of a touch, or of a chmod with the set-group-ID bit, of the file with `attr`.
+    fn for_file(self, attr: &Attr, set: &SetAttr, is_member: IsMember) -> Result<Caller, Errno> {
+        if sets_sgid(set) {
+            return self.as_member(attr.gid, is_member);
+        }
+        let group_matters = (attr.mode & S_IWGRP != 0) != (attr.mode & S_IWOTH != 0);
+        if self.cred.uid == attr.uid || !group_matters {
+            return Ok(self);
+        }
+        match is_member(attr.gid) {
+            Some(true) => Ok(self.with_group(attr.gid)),
+            Some(false) => Ok(self),
+            None => Err(Errno::EACCES),
+        }
     }
 }
 
@@ -55,7 +84,7 @@ impl Ops {
         caller: Caller,
         ino: InodeNo,
         set: SetAttr,
-        then: impl FnOnce(&Ops, Result<Caller, Errno>) + Send + 'static,
+        then: impl OnCaller,
     ) {
         let mut state = lock(&self.state);
         let sent_group = state.inodes.get(ino).and_then(|inode| inode.group);
@@ -66,62 +95,54 @@ impl Ops {
         }
         // chown(2) has just sent a GETATTR, so `sent_group` is current.
         if let Some(group) = set.gid.filter(|group| Some(*group) != sent_group) {
-            return then(self, self.as_member(caller, group));
+            let check = move |is_member: IsMember| caller.as_member(group, is_member);
+            return self.check_caller(caller, check, then);
         }
         if !sets_sgid(&set) && !is_touch(&set) {
             return then(self, Ok(caller));
         }
+        let check = move |ops: &Ops, attr: Result<Attr, Errno>| match attr {
+            Ok(attr) => {
+                let check = move |is_member: IsMember| caller.for_file(&attr, &set, is_member);
+                ops.check_caller(caller, check, then);
+            }
+            Err(e) => then(ops, Err(e)),
+        };
         if let Some(attr) = cached {
-            return then(self, self.check_file_group(caller, &attr, &set));
+            return check(self, Ok(attr));
         }
         self.request(caller.cred, FsOp::Getattr { ino }, move |ops, response| {
-            let checked = match response.result {
-                Ok(rep) => ops.check_file_group(caller, &attr_of(rep), &set),
-                Err(e) => Err(errno(e)),
-            };
-            then(ops, checked);
+            check(ops, response.result.map(attr_of).map_err(errno));
         });
     }
 
-    /// Checks a touch, or a chmod with the set-group-ID bit, of the file with `attr`.
-    fn check_file_group(
+    /// Like `check_by_groups`, for a check that can refuse.
+    fn check_caller(
         &self,
         caller: Caller,
-        attr: &Attr,
-        set: &SetAttr,
-    ) -> Result<Caller, Errno> {
-        if sets_sgid(set) {
-            return self.as_member(caller, attr.gid);
-        }
-        let group_matters = (attr.mode & S_IWGRP != 0) != (attr.mode & S_IWOTH != 0);
-        if caller.cred.uid == attr.uid || !group_matters {
-            return Ok(caller);
-        }
-        match self.verified_membership(caller, attr.gid) {
-            Some(true) => Ok(caller.with_group(attr.gid)),
-            Some(false) => Ok(caller),
-            None => Err(Errno::EACCES),
-        }
+        check: impl Fn(IsMember) -> Result<Caller, Errno> + Send + 'static,
+        then: impl OnCaller,
+    ) {
+        let then = |ops: &Ops, checked: Result<_, _>| then(ops, checked.and_then(|it| it));
+        self.check_by_groups(caller, Ops::verified_membership, check, then);
     }
 
-    /// The caller with `group` as its group.  Fails unless it is known to be a member.
-    fn as_member(&self, caller: Caller, group: u32) -> Result<Caller, Errno> {
-        match self.verified_membership(caller, group) {
-            Some(true) => Ok(caller.with_group(group)),
-            Some(false) | None => Err(Errno::EPERM),
-        }
-    }
-
-    /// The caller to send with `op`, which creates a file in `dir`.  If the file inherits the group
-    /// of `dir`, raftd lets only a member of that group give it the set-group-ID bit.
-    pub(in crate::ops) fn creator_in(&self, caller: Caller, dir: InodeNo, op: &FsOp) -> Caller {
+    /// Finds the caller to send with `op`, which creates a file in `dir`.  If the file inherits the
+    /// group of `dir`, raftd lets only a member of that group give it the set-group-ID bit.
+    pub(in crate::ops) fn find_creator(
+        &self,
+        caller: Caller,
+        dir: InodeNo,
+        op: FsOp,
+        then: impl FnOnce(&Ops, Result<Caller, Errno>, FsOp) + Send + 'static,
+    ) {
         let (FsOp::Create { mode, .. } | FsOp::Mknod { mode, .. } | FsOp::Tmpfile { mode, .. }) =
             op
         else {
-            return caller;
+            return then(self, Ok(caller), op);
         };
         if mode & S_ISGID == 0 || caller.cred.uid == 0 {
-            return caller;
+            return then(self, Ok(caller), op);
         }
         let mut state = lock(&self.state);
         // Linux checks a set-group-ID directory itself.
@@ -130,7 +151,10 @@ impl Ops {
         let group = state.inodes.get(dir).and_then(|dir| dir.group);
         drop(state);
         let inherited = group.filter(|_| self.mount.grpid || dir_has_sgid);
-        let member = inherited.and_then(|group| self.as_member(caller, group).ok());
-        member.unwrap_or(caller)
+        let check = move |is_member: IsMember| {
+            let member = inherited.and_then(|group| caller.as_member(group, is_member).ok());
+            Ok(member.unwrap_or(caller))
+        };
+        self.check_caller(caller, check, |ops, creator| then(ops, creator, op));
     }
 }

@@ -20,6 +20,7 @@
 //! state.  So until the kernel has certainly accepted current ones, fused refuses what the old
 //! permissions allow and the current ones do not.  Any other result is the kernel's.
 
+use crate::ops::cred::IsMember;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, OnResume, Ops, Reply};
 use crate::state::access::{is_permitted, Access};
@@ -73,15 +74,23 @@ impl Ops {
             let name = ACL_ACCESS.to_vec();
             let op = FsOp::Getxattr { ino, name };
             ops.request(caller.cred, op, move |ops, acl| {
-                // If the groups are unknown, the result of the kernel stands.
-                let is_member = |group| ops.is_in_group(caller, group).or(Some(true));
-                let permits =
-                    |access| is_permitted(access, acl.data, caller.cred.uid, is_member, wanted);
-                let is_revoked = !permits(current) && old.into_iter().any(permits);
-                match is_revoked && ops.is_capable(caller.pid, current, wanted) != Some(true) {
-                    true => then(ops, Err(Errno::EACCES)),
-                    false => then(ops, Ok(())),
-                }
+                let acl = acl.data.to_vec();
+                let is_revoked = move |is_member: IsMember| {
+                    // If the groups are unknown, the result of the kernel stands.
+                    let is_member = |group| is_member(group).or(Some(true));
+                    let permits =
+                        |access| is_permitted(access, &acl, caller.cred.uid, is_member, wanted);
+                    !permits(current) && old.iter().copied().any(permits)
+                };
+                let refuse = move |ops: &Ops, is_revoked| {
+                    let is_capable = || ops.is_capable(caller.pid, current, wanted) == Some(true);
+                    if is_revoked == Ok(true) && !is_capable() {
+                        then(ops, Err(Errno::EACCES));
+                    } else {
+                        then(ops, Ok(()));
+                    }
+                };
+                ops.check_by_groups(caller, Ops::is_in_group, is_revoked, refuse);
             });
         });
     }

@@ -165,6 +165,7 @@ impl Names {
                 known,
                 new,
             } => self.open_parents.tree.restore(ino, parent, known, !new),
+            Fact::LostVnode { ino } => self.open_parents.note_lost(ino),
             Fact::LookupPin { ino } => drop(self.pin(ino)),
             _ => (),
         }

@@ -16,10 +16,11 @@
 
 use super::existing::Create;
 use super::lookup::EntryOut;
+use crate::ops::cred::IsMember;
 use crate::ops::data::OpenOut;
-use crate::ops::errno::errno;
+use crate::ops::errno::{errno, RESTART};
 use crate::ops::request::attr_of;
-use crate::ops::{Caller, Dentry, OnResponse, Ops, Reply, Response};
+use crate::ops::{Caller, Dentry, OnResponse, Ops, Reply, Response, Ticket};
 use crate::state::access::{is_permitted, Access, WRITE};
 use crate::state::ttl::Ttl;
 use crate::state::CacheMode;
@@ -39,7 +40,15 @@ type Mode = (u32, u32);
 impl Ops {
     /// Sends `op`, which creates a name in `dir`.
     fn send_create(&self, caller: Caller, dir: InodeNo, op: FsOp, then: impl OnResponse) {
-        self.request(self.creator_in(caller, dir, &op).cred, op, then);
+        self.find_creator(caller, dir, op, |ops, creator, op| {
+            let error = match creator {
+                Ok(creator) => return ops.request(creator.cred, op, then),
+                Err(RESTART) => FsError::Deadlock,
+                Err(_) => FsError::Io,
+            };
+            let ticket = Ticket::until(ops.deadline());
+            then(ops, Response::local(ticket, 0, Err(error)));
+        });
     }
 
     /// Sends `op`, a MKNOD, MKDIR, SYMLINK or LINK that creates `at`, and replies with the entry.
@@ -261,15 +270,20 @@ impl Ops {
         }
         // A directory's ".." changes, for which OpenBSD does not check write permission.
         let then = move |ops: &Ops, moved: Result<Attr, FsError>| {
-            let is_member = |group| ops.verified_membership(caller, group);
-            let may_write = |dir| is_permitted(dir, &[], caller.cred.uid, is_member, WRITE);
-            match moved {
-                Ok(dir) if dir.is_dir() && !may_write(Access::of(&dir)) => {
-                    reply(Err(Errno::EACCES));
-                }
-                Ok(_) => ops.remove_entry(caller, op, reply),
-                Err(e) => reply(ops.or_retry(caller.pid, Err(e), Errno::ENOENT)),
-            }
+            let moved = match moved {
+                Ok(attr) => attr,
+                Err(e) => return reply(ops.or_retry(caller.pid, Err(e), Errno::ENOENT)),
+            };
+            let may_move = move |is_member: IsMember| {
+                let uid = caller.cred.uid;
+                !moved.is_dir() || is_permitted(Access::of(&moved), &[], uid, is_member, WRITE)
+            };
+            let rename = move |ops: &Ops, may_move| match may_move {
+                Ok(true) => ops.remove_entry(caller, op, reply),
+                Ok(false) => reply(Err(Errno::EACCES)),
+                Err(e) => reply(Err(e)),
+            };
+            ops.check_by_groups(caller, Ops::verified_membership, may_move, rename);
         };
         let cached = lock(&self.state).cached_name(from);
         if let Some(moved) = cached {

@@ -55,9 +55,10 @@ impl Ops {
                 self.invalidations.push_entry(parent, name, None);
                 state.names.restore(fact);
             }
-            Fact::DirHandle { .. } | Fact::Parent { .. } | Fact::LookupPin { .. } => {
-                state.names.restore(fact)
-            }
+            Fact::DirHandle { .. }
+            | Fact::Parent { .. }
+            | Fact::LookupPin { .. }
+            | Fact::LostVnode { .. } => state.names.restore(fact),
             Fact::Appending { .. } | Fact::EndOfFile { .. } => state.data.restore(fact),
             Fact::Handle(saved) => {
                 if saved.write && !kernel_caches {

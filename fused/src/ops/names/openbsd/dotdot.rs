@@ -94,7 +94,7 @@ impl Ops {
         }
         let vnode = parents.tree.note_getattr(ino, thread, Instant::now());
         if vnode == Vnode::Untyped {
-            parents.has_locked_vnode = true;
+            parents.note_lost(ino);
             let point = self.mount.point.display();
             log_warnx!("mount {point}: inode {ino}: the kernel has locked it for good");
         }
@@ -102,7 +102,7 @@ impl Ops {
         (is_dir, is_dir && vnode == Vnode::Existing)
     }
 
-    /// Replies to the GETATTR of a directory once ".." is safe, or with EIO at the deadline.
+    /// Replies to the GETATTR of a directory once ".." is safe, or else with an error.
     pub(in crate::ops) fn reply_when_parent_open(
         &self,
         mut state: Locked,
@@ -120,6 +120,10 @@ impl Ops {
                 let state = &mut *lock(&ops.state);
                 (state.names.open_parents).cancel(|id| state.inflight.get(id).is_none());
             }
+            let is_cut_off = (lock(&ops.state).names.open_parents).is_below_lost(getattr.ino);
+            if is_cut_off {
+                return reply(Err(Errno::ENXIO));
+            }
             reply(opened.map(|()| out));
         });
         state.names.open_parents.defer(id, getattr);
@@ -130,21 +134,22 @@ impl Ops {
     pub(in crate::ops) fn hang(&self) -> Option<Hang> {
         let parents = &lock(&self.state).names.open_parents;
         let is_stuck = parents.blocked_for(Instant::now()) > 2 * self.mount.timeout;
-        let hang = parents.has_locked_vnode.then_some(Hang::LockedVnode);
+        let hang = parents.has_lost().then_some(Hang::LockedVnode);
         hang.or(is_stuck.then_some(Hang::LookupProcess))
     }
 
-    /// Fails a LOOKUP that has found `ino` in `parent`, if the kernel would deadlock on the two.
+    /// Fails a LOOKUP that has found `ino` in `parent`, if the kernel could never lock it.
     pub(in crate::ops) fn check_lock_order(
         &self,
         parent: InodeNo,
         ino: InodeNo,
     ) -> Result<(), Errno> {
-        let tree = &lock(&self.state).names.open_parents.tree;
-        match tree.contains(ino) && tree.would_deadlock(parent, ino) {
-            true => Err(Errno::ENXIO),
-            false => Ok(()),
+        let parents = &lock(&self.state).names.open_parents;
+        let tree = &parents.tree;
+        if parents.is_lost(ino) || tree.contains(ino) && tree.would_deadlock(parent, ino) {
+            return Err(Errno::ENXIO);
         }
+        Ok(())
     }
 
     /// Records that thread `pid` is about to be sent `attr` for a name in `parent`.

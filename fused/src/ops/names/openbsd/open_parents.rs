@@ -26,10 +26,14 @@
 //!   this when the child's finder has been stuck for `STUCK_TIME`, and the lookup process has begun
 //!   its open(2) and shown no progress for `STUCK_TICKS`.  A pause of all of fused is one tick.
 //!
+//! If that conclusion is wrong and the kernel does lose a vnode, no later call may wait for it, or
+//! the hang would spread upward.  So its LOOKUP fails, as do the GETATTRs of the directories below it.
+//!
 //! The lookup process also opens a moved directory, since only a lookup tells the kernel its new
 //! parent, and at times the root, to find out whether that can still be locked.
 
 use super::dir_tree::{DirTree, Link};
+use crate::state::saved::{Fact, Saved};
 use common::fs::{InodeNo, ReqId};
 use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -109,8 +113,8 @@ pub struct OpenParents {
     /// An open has failed, and the next one waits until then.
     retry_at: Option<Instant>,
     taken_over_at: Option<Instant>,
-    /// The kernel has created a vnode without a type.
-    pub has_locked_vnode: bool,
+    /// The directories whose vnodes the kernel has locked for good.
+    lost: HashMap<InodeNo, Saved>,
 }
 
 impl OpenParents {
@@ -128,6 +132,25 @@ impl OpenParents {
 
     pub fn note_takeover(&mut self, now: Instant) {
         self.taken_over_at = Some(now);
+    }
+
+    /// Records that the kernel has created the vnode of `ino` without a type.
+    pub fn note_lost(&mut self, ino: InodeNo) {
+        self.lost.insert(ino, Fact::LostVnode { ino }.save());
+    }
+
+    pub fn has_lost(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
+    pub fn is_lost(&self, ino: InodeNo) -> bool {
+        self.lost.contains_key(&ino)
+    }
+
+    /// Whether ".." can lead from `ino` to a lost directory, or its parent be opened only through one.
+    pub fn is_below_lost(&self, ino: InodeNo) -> bool {
+        let is_cut_off = |link: &Link| self.tree.upward(link.parent).any(|at| self.is_lost(at));
+        self.has_lost() && self.tree.links(ino).iter().any(is_cut_off)
     }
 
     pub fn is_busy(&self) -> bool {
@@ -173,7 +196,7 @@ impl OpenParents {
         let is_in_use = |link: &Link| {
             self.open.contains_key(&link.parent) || self.is_locked(link, getattr, now)
         };
-        if !links.iter().all(is_in_use) {
+        if !links.iter().all(is_in_use) || self.is_below_lost(getattr.ino) {
             return false;
         }
         for link in links {
@@ -258,11 +281,14 @@ impl OpenParents {
     pub fn advance(&mut self, now: Instant) -> Vec<ReqId> {
         let (mut ready, mut jobs) = (Vec::new(), std::mem::take(&mut self.jobs));
         jobs.retain(|job| match *job {
-            Job::Reply(id, getattr) if self.admit(getattr, now) => {
+            Job::Reply(id, getattr)
+                if self.is_below_lost(getattr.ino) || self.admit(getattr, now) =>
+            {
                 ready.push(id);
                 false
             }
             Job::Reply(..) => true,
+            Job::Move(ino) if self.is_lost(ino) || self.is_below_lost(ino) => false,
             Job::Move(ino) => self.tree.may_have_vnode(ino) && self.tree.has_path(ino),
         });
         self.jobs = jobs;

@@ -1,0 +1,178 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The thread that reads OpenBSD's process table, for supplementary groups and for dfsctl top.
+//!
+//! sysctl(2) takes one lock for the whole machine, and a query for a working directory holds it
+//! while it waits for this mount.  So no other thread calls it, and no answer waits long for this one:
+//!
+//! | Needed | Until it is known |
+//! | --- | --- |
+//! | the process of a thread | the request is counted under its thread (load.rs) |
+//! | the groups of a caller | the reply is deferred, and after a moment the call is restarted |
+//!
+//! Deferring is not enough, because the holder of the sysctl lock may be waiting for a vnode that the
+//! caller has locked.  A restart releases those locks.  The program does not notice it, except in
+//! open(2), where the kernel turns it into EINTR.
+
+use super::errno::RESTART;
+use super::{Caller, Ops, Ticket};
+use crate::util::{lock, spawn, wait};
+use common::fs::ReqId;
+use common::load::Process;
+use common::sys::groups;
+use common::sys::pending::Processes;
+use nix::errno::Errno;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+/// How long a caller waits for its groups.  No program can start while it is part of a deadlock.
+/// This doubles with each restart, so that a slow machine gets done too.
+const PATIENCE_MIN: Duration = Duration::from_millis(200);
+/// After this long the process of a thread is looked up again.  execve(2) changes its name.
+pub(super) const RECENT: Duration = Duration::from_millis(100);
+const THREADS_MAX: usize = 1 << 16;
+
+/// A deferred reply that waits for the groups of its caller.
+struct GroupQuery {
+    id: ReqId,
+    caller: Caller,
+    groups: Arc<OnceLock<Vec<u32>>>,
+}
+
+#[derive(Default)]
+struct Table {
+    queries: VecDeque<GroupQuery>,
+    /// The user of each thread that is to be looked up.
+    wanted: BTreeMap<u32, u32>,
+    /// The process of each thread, and when it was last wanted.
+    known: BTreeMap<u32, (Option<Process>, Instant)>,
+    patience: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct ProcessTable {
+    table: Mutex<Table>,
+    has_work: Condvar,
+}
+
+impl ProcessTable {
+    /// The process that `thread` of user `uid` last had, if any.  Has it looked up if that is due.
+    pub(super) fn process(&self, thread: u32, uid: u32) -> Option<Process> {
+        let mut table = lock(&self.table);
+        let known = table.known.get(&thread).copied();
+        let process = known.and_then(|(process, _)| process);
+        if known.is_none_or(|(_, at)| at.elapsed() > RECENT) {
+            table.remember(thread, process);
+            if table.wanted.len() < THREADS_MAX {
+                table.wanted.insert(thread, uid);
+            }
+            self.has_work.notify_one();
+        }
+        process
+    }
+
+    /// Like `process`, without a lookup.
+    pub(super) fn known_process(&self, thread: u32) -> Option<Process> {
+        lock(&self.table).known.get(&thread)?.0
+    }
+
+    pub(super) fn forget_processes(&self) {
+        lock(&self.table).known.clear();
+    }
+}
+
+impl Table {
+    fn remember(&mut self, thread: u32, process: Option<Process>) {
+        if self.known.len() >= THREADS_MAX {
+            self.known.clear();
+        }
+        self.known.insert(thread, (process, Instant::now()));
+    }
+}
+
+/// Starts the thread.  Where the kernel is only simulated, `proc` stands for its process table.
+pub fn start(ops: &Arc<Ops>, proc: Option<Processes>) {
+    let ops = ops.clone();
+    spawn("processes", move || loop {
+        let mut table = lock(&ops.process_table.table);
+        while table.queries.is_empty() && table.wanted.is_empty() {
+            table = wait(&ops.process_table.has_work, table);
+        }
+        let queries = std::mem::take(&mut table.queries);
+        let wanted = std::mem::take(&mut table.wanted);
+        drop(table);
+        for query in queries {
+            ops.answer_query(query, proc.as_ref());
+        }
+        for (thread, process) in list(&wanted, proc.as_ref()) {
+            lock(&ops.process_table.table).remember(thread, Some(process));
+        }
+    });
+}
+
+/// The processes of the `wanted` threads, as far as they still exist, and perhaps of others.
+fn list(wanted: &BTreeMap<u32, u32>, proc: Option<&Processes>) -> Vec<(u32, Process)> {
+    if let Some(proc) = proc {
+        let find = |thread: &u32| Some((*thread, proc.process(*thread)?));
+        return wanted.keys().filter_map(find).collect();
+    }
+    let users = BTreeSet::from_iter(wanted.values().copied()).into_iter();
+    users.flat_map(groups::processes_by_thread).collect()
+}
+
+impl Ops {
+    /// Calls `then` with the supplementary groups of the caller, with None if they cannot be found,
+    /// or with the error to reply if the process table stays locked.
+    pub(super) fn with_groups(
+        &self,
+        caller: Caller,
+        then: impl FnOnce(&Ops, Result<Option<&[u32]>, Errno>) + Send + 'static,
+    ) {
+        let patience = lock(&self.process_table.table).patience.max(PATIENCE_MIN);
+        let groups = Arc::new(OnceLock::<Vec<u32>>::new());
+        let found = groups.clone();
+        let resume = move |ops: &Ops, answered: Result<(), Errno>| {
+            let mut table = lock(&ops.process_table.table);
+            if answered.is_ok() {
+                table.patience = patience / 2;
+                drop(table);
+                return then(ops, Ok(found.get().map(Vec::as_slice)));
+            }
+            table.patience = ops.mount.timeout.min(2 * patience);
+            table.queries.retain(|it| !Arc::ptr_eq(&it.groups, &found));
+            drop(table);
+            let is_last_try = patience >= ops.mount.timeout;
+            then(ops, Err(if is_last_try { Errno::EIO } else { RESTART }));
+        };
+        let ticket = Ticket::until(Instant::now() + patience);
+        let id = self.defer_reply(&mut lock(&self.state), ticket, resume);
+        let query = GroupQuery { id, caller, groups };
+        lock(&self.process_table.table).queries.push_back(query);
+        self.process_table.has_work.notify_one();
+    }
+
+    fn answer_query(&self, query: GroupQuery, proc: Option<&Processes>) {
+        let Caller { cred, pid } = query.caller;
+        let groups = match proc {
+            Some(proc) => proc.groups(pid).filter(|_| proc.cred(pid) == Some(cred)),
+            None => groups::of_thread(pid, cred),
+        };
+        if let Some(groups) = groups {
+            let _ = query.groups.set(groups);
+        }
+        self.resume_reply(query.id);
+    }
+}
