@@ -23,8 +23,9 @@
 //! open files  the node is presumed dead                     EvictSession (fs/session.rs)
 //! ```
 //!
-//! A holder whose apply is stalled may be unable to return its delegation.  If another node waits
-//! for it, the leader ignores its renewals after STALLED_HOLDER_MAX, which leads to the revocation.
+//! A node that applies nothing, because its disk is stalled or the log does not reach it, may still
+//! ask for renewals, but can use none.  If it has locks, or a delegation that another node waits for,
+//! the leader ignores its renewals after STALLED_HOLDER_MAX, which leads to the expiry.
 //!
 //! Renewals are not logged, so a new leader, or one that was stalled, first gives every node a full
 //! lease.  Until a decision in this table is applied, the leader answers no ReadIndex request of
@@ -52,7 +53,7 @@ use std::time::Duration;
 
 /// A delegation that another node waits for is revoked after this long without a renewal.
 const WANTED_MAX: Duration = Duration::from_secs(2);
-/// How long an awaited holder may be behind the leader without applying any entry.
+/// How long a holder may be behind the leader without applying any entry.
 const STALLED_HOLDER_MAX: Duration = Duration::from_secs(10);
 /// A node that waits for a delegation repeats its recall within this time.
 pub(super) const RECALL_GAP: Duration = Duration::from_secs(3);
@@ -109,7 +110,9 @@ struct Renewals {
     revoking: HashMap<SessionId, (NodeId, Duration)>,
     /// For each node, when a recall of its delegation was last forwarded by the leader or failed.
     wanted: HashMap<NodeId, Duration>,
-    /// For each awaited holder that is behind, its applied index and since when it has had that.
+    /// The nodes that hold or await a lock under a lease that has not lapsed.
+    lockers: Vec<NodeId>,
+    /// For each awaited holder or locker that is behind, its applied index and since when it has had that.
     behind: HashMap<NodeId, (u64, Duration)>,
     /// This node's term as the leader, and since when it has been checking without a gap.
     leads: Option<(u64, Duration)>,
@@ -191,19 +194,19 @@ impl Renewals {
         expires
     }
 
-    /// Records the applied index of each holder that is behind, as long as another node waits.
+    /// Records the applied index of each holder that is behind, if it has locks or is awaited.
     fn note_behind(&mut self, holders: Vec<(NodeId, u64)>, now: Duration) {
         let before = std::mem::take(&mut self.behind);
         for (node, applied) in holders {
             let is_recent = |at: &Duration| now.saturating_sub(*at) < RECALL_GAP;
-            if self.wanted.get(&node).is_some_and(is_recent) {
+            if self.lockers.contains(&node) || self.wanted.get(&node).is_some_and(is_recent) {
                 let same = before.get(&node).filter(|(was, _)| *was == applied);
                 self.behind.insert(node, *same.unwrap_or(&(applied, now)));
             }
         }
     }
 
-    /// Whether the awaited holder `node` has applied nothing for STALLED_HOLDER_MAX.  Measured at
+    /// Whether the holder `node` has applied nothing for STALLED_HOLDER_MAX.  Measured at
     /// the last check, so that a stall of the leader does not count.
     fn is_stalled_holder(&self, node: NodeId) -> bool {
         let since = self.behind.get(&node).map(|(_, since)| *since);
@@ -308,6 +311,7 @@ fn expired_locks(
     let mut table = liveness.table.lock();
     let Some(term) = term else {
         table.leads = None;
+        table.lockers.clear();
         table.expiring.clear();
         table.evicting.clear();
         return Vec::new();
@@ -318,6 +322,7 @@ fn expired_locks(
         return Vec::new();
     };
     holders.retain(|(_, record, has_locks)| *has_locks && record.node != me);
+    table.lockers = holders.iter().map(|(_, record, _)| record.node).collect();
     // An expiry is complete when the session has lapsed or ended, or has no locks.
     table
         .expiring
@@ -341,7 +346,9 @@ fn expired_delegations(
         liveness.table.lock().behind.clear();
         return Vec::new();
     };
-    let holders = delegations.iter().map(|(node, _)| (*node, applied(*node)));
+    let lockers = liveness.table.lock().lockers.clone();
+    let holders = delegations.iter().map(|(node, _)| *node).chain(lockers);
+    let holders = holders.map(|node| (node, applied(node)));
     let behind = Vec::from_iter(holders.filter(|(_, index)| *index < applied(me)));
     let mut table = liveness.table.lock();
     table.note_behind(behind, now());

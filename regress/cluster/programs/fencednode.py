@@ -219,6 +219,18 @@ def dfsctl_returns_only_after_a_slow_release():
     does(1, "lock", "-w", "0", "/slow", "true")
 
 
+def a_node_that_gets_no_log_loses_its_locks():
+    """It still reaches the leader, but cannot use the answers."""
+    holder = hold("unreachable")
+    rule = ["INPUT", "-w", "-p", "tcp", "--dport", 7400, "-j", "DROP"]
+    ctl("exec", 1, "iptables", "-A", *rule)
+    take("unreachable")
+    ctl("exec", 1, "iptables", "-D", *rule)
+    eventually(lambda: any(f"process {holder.pid} " in it["text"] for it in fenced()))
+    end_all()
+    wait_until_healthy()
+
+
 def a_new_lock_lease_fences_the_node_only_for_a_rival():
     hold("unwanted")
     bystander = with_dirty_page("kept")
@@ -263,6 +275,7 @@ for test in (
     a_suspended_command_gets_time_to_end,
     a_drain_waits_for_the_quorum,
     dfsctl_returns_only_after_a_slow_release,
+    a_node_that_gets_no_log_loses_its_locks,
     a_new_lock_lease_fences_the_node_only_for_a_rival,
     new_mounts_are_not_fenced,
 ):
