@@ -59,7 +59,8 @@ struct Table {
     wanted: BTreeMap<u32, u32>,
     /// The process of each thread, and when it was last wanted.
     known: BTreeMap<u32, (Option<Process>, Instant)>,
-    patience: Duration,
+    /// How long each thread whose call was restarted waits the next time.
+    patience: BTreeMap<u32, Duration>,
 }
 
 #[derive(Default)]
@@ -141,20 +142,22 @@ impl Ops {
         caller: Caller,
         then: impl FnOnce(&Ops, Result<Option<&[u32]>, Errno>) + Send + 'static,
     ) {
-        let patience = lock(&self.process_table.table).patience.max(PATIENCE_MIN);
+        let raised = lock(&self.process_table.table).patience.remove(&caller.pid);
+        let patience = raised.unwrap_or(PATIENCE_MIN);
         let groups = Arc::new(OnceLock::<Vec<u32>>::new());
         let found = groups.clone();
         let resume = move |ops: &Ops, answered: Result<(), Errno>| {
-            let mut table = lock(&ops.process_table.table);
             if answered.is_ok() {
-                table.patience = patience / 2;
-                drop(table);
                 return then(ops, Ok(found.get().map(Vec::as_slice)));
             }
-            table.patience = ops.mount.timeout.min(2 * patience);
+            let mut table = lock(&ops.process_table.table);
             table.queries.retain(|it| !Arc::ptr_eq(&it.groups, &found));
+            // The doubled waits add up to about the timeout.
+            let is_last_try = 2 * patience > ops.mount.timeout;
+            if !is_last_try && table.patience.len() < THREADS_MAX {
+                table.patience.insert(caller.pid, 2 * patience);
+            }
             drop(table);
-            let is_last_try = patience >= ops.mount.timeout;
             then(ops, Err(if is_last_try { Errno::EIO } else { RESTART }));
         };
         let ticket = Ticket::until(Instant::now() + patience);

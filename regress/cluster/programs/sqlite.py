@@ -23,8 +23,8 @@ import sqlite3
 import subprocess
 
 import restarts
-from files import attempt
 from databases import BUSY, IOERR, Client, create, insert_when_free, must_refuse
+from files import attempt
 from lockers import TAKES_OVER, Locker, ctl, dfsctl, die, end_all, must_wait, shown
 from nodes import CLUSTER, LIMIT, A, B, C, check, eventually, fails, processes, same
 
