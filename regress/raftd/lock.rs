@@ -25,7 +25,7 @@ use raftd::fs::lock::{self, InodeLocks, LockOwner};
 use raftd::fs::lock_limit::{INODE_MAX, LOCKS_MAX};
 use raftd::fs::op::{Command, LockRequest, Op, Origin, PermCheck, WriteAt};
 use raftd::fs::payload::Payload;
-use raftd::fs::{session, Change, Effects, Outcome, Reply, Verdict};
+use raftd::fs::{Change, Effects, Outcome, Reply, Verdict};
 use raftd::meta::Meta;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -598,7 +598,7 @@ fn a_rival_fences_all_files_until_the_loss_is_confirmed() {
 }
 
 #[test]
-fn a_session_with_a_new_lease_inherits_the_losses() {
+fn a_new_session_inherits_the_losses() {
     for has_waiter in [false, true] {
         let mut t = Tree::new();
         t.free(Op::SetClusterVersion(19)).0.unwrap();
@@ -606,15 +606,7 @@ fn a_session_with_a_new_lease_inherits_the_losses() {
         if has_waiter {
             t.waits(A, 0, LockRange::WHOLE, Exclusive);
         }
-        let old = session::session(&t.meta.read(), t.sessions[1].0);
-        let old = old.unwrap().unwrap();
-        let start = Op::StartSession {
-            node: old.node,
-            nonce: old.nonce + 1,
-            lease: 2 * old.lease,
-        };
-        t.free(start).0.unwrap();
-        t.sessions[1] = (SessionId(t.index), 0);
+        t.open_session(1, 2);
         assert_eq!(can_create(&mut t, 1), !has_waiter);
         t.locks(A, 0, LockRange::WHOLE, Exclusive);
         assert!(!can_create(&mut t, 1));

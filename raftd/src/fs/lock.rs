@@ -26,9 +26,7 @@
 
 mod expiry;
 
-pub use expiry::{
-    has_lost, is_displaced, is_lapsed, keeps_losses, lapsed_rivals, lost_files, LAPSE_SINCE,
-};
+pub use expiry::{has_lost, is_displaced, is_lapsed, lapsed_rivals, lost_files, LAPSE_SINCE};
 pub(super) use expiry::{is_fenced, may_be_displaced};
 
 use super::effects::{Change, Reply};

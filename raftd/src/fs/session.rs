@@ -167,7 +167,7 @@ impl Execution<'_, '_> {
         for (id, old) in all {
             if old.node == node {
                 self.pass_command_locks(id, &old, lease)?;
-                fenced |= self.pass_losses(id, &old, lease)?;
+                fenced |= self.pass_losses(id)?;
             }
         }
         self.end_sessions(node, release_now)?;

@@ -32,8 +32,8 @@ use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::file::inodes;
 use crate::env::task::{spawn, spawn_blocking};
 use crate::fs::lock;
-use common::log_warn;
 use common::msg::RaftdToFused;
+use common::{log_debug, log_warn};
 use futures_util::future::join_all;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -102,13 +102,15 @@ impl Mounts {
     }
 
     /// Refuses all changes until the mounts are drained.  This stands in for the fence of apply
-    /// when locks have ended with an earlier session, so that the log has no record of the loss.
+    /// when the log has no record of the loss, as after the node has rejoined.
     pub(super) fn fence_until_drained(self: &Arc<Self>) {
+        log_debug!("loss of locks: reported, without a record");
         self.fences.fetch_add(1, Ordering::SeqCst);
         let mounts = self.clone();
         spawn(async move {
             mounts.locks.drains.wait(true).await;
             mounts.fences.fetch_sub(1, Ordering::SeqCst);
+            log_debug!("loss of locks: confirmed, without a record");
         });
     }
 

@@ -19,14 +19,12 @@
 use super::Mounts;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn;
-use crate::fs::lock::Lock;
 use crate::fs::op::Op;
 use crate::fs::{absence, lock, orphan, session};
 use crate::meta::MetaResult;
 use crate::raft::proposer::journal::SavedSession;
 use crate::raft::proposer::NO_DEADLINE;
 use common::fs::SessionId;
-use common::lock::LockRange;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -42,9 +40,6 @@ impl Mounts {
         let resumed = saved.filter(|saved| self.try_resume(*saved));
         if resumed.is_none() {
             self.end_commands().await;
-            if saved.is_some_and(|saved| self.loses_locks_unrecorded(saved.id)) {
-                self.fence_until_drained();
-            }
         }
         spawn(self.proposer.clone().run());
         if let Some(saved) = resumed {
@@ -89,22 +84,6 @@ impl Mounts {
         if let Some((id, old)) = find().unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
             self.commands.end_all(id, &old).await;
         }
-    }
-
-    /// Whether the end of `id` ends a lock or the record of a lost one, and apply keeps no record.
-    fn loses_locks_unrecorded(&self, id: SessionId) -> bool {
-        let guards_files =
-            |(_, lock, is_held): &(_, Lock, bool)| *is_held && lock.range != LockRange::EXEC;
-        let has_locks = self.locks.of_session(id).iter().any(guards_files);
-        let find = || -> MetaResult<_> {
-            let meta = self.store.meta().read();
-            let Some(old) = session::session(&meta, id)? else {
-                return Ok(false);
-            };
-            let is_recorded = lock::keeps_losses(&meta, &old, self.locks.lease.length())?;
-            Ok(!is_recorded && (has_locks || lock::has_lost(&meta, id)?))
-        };
-        find().unwrap_or_else(|e| self.store.exit_on_error(e, "store"))
     }
 
     /// Confirms the inherited losses without a drain, so that no call of a new mount is refused.

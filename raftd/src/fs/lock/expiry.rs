@@ -20,7 +20,7 @@
 //! | `Op::LapseLease` | its waiting requests; the locks of commands, and those that a request waits for |
 //! | a request or a test by another session | the locks that conflict with it |
 //! | its eviction | all locks |
-//! | the node's next session, with another lease | all locks; that session inherits the records |
+//! | the node's next session | all locks but those of commands; that session inherits the records |
 //! | `Op::RenewLease` | nothing more |
 //!
 //! So no request ever waits for a lapsed session.  A loss includes all of the session's locks on
@@ -39,7 +39,6 @@ use super::{get, inodes, keys, InodeLocks, Lock, LOCAL_IDS};
 use crate::fs::effects::Change;
 use crate::fs::execution::Execution;
 use crate::fs::op::{Class, Op};
-use crate::fs::session::SessionRecord;
 use crate::fs::{dirent, member, revoked, session};
 use crate::meta::schema::{key, FENCED, LAPSED};
 use crate::meta::{number, MetaResult, View};
@@ -47,7 +46,6 @@ use common::edit::Fence;
 use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::LockRange;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// The cluster version that replaced `Op::ExpireLocks` and `Op::ResetLocks`, which drop all locks.
 pub const LAPSE_SINCE: u16 = 18;
@@ -104,12 +102,6 @@ pub fn is_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
 /// Whether a rival can fence the session at any moment, so that it must acknowledge nothing early.
 pub fn may_be_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(has_lost(v, session)? && member::cluster_version(v)? >= DISPLACED_SINCE)
-}
-
-/// Whether a new session with `lease` inherits the records for the locks that end with `old`.  A new
-/// lease is the only ordinary reason for a new session while the mounts go on.
-pub fn keeps_losses(v: &View<'_>, old: &SessionRecord, lease: Duration) -> MetaResult<bool> {
-    Ok(old.lease != lease && member::cluster_version(v)? >= DISPLACED_SINCE)
 }
 
 /// Whether `op` is forbidden by a lock that the session has lost without confirming that.
@@ -281,15 +273,10 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Ends the locks of `from` as lost by the session that this entry starts with `lease`, if that
-    /// keeps the records.  Returns whether it has got any.
-    pub(in crate::fs) fn pass_losses(
-        &mut self,
-        from: SessionId,
-        old: &SessionRecord,
-        lease: Duration,
-    ) -> MetaResult<bool> {
-        if !keeps_losses(self.tx, old, lease)? {
+    /// Ends the locks of `from` as lost by the session that this entry starts, whose mounts may be the
+    /// same, as after a resync.  Returns whether that session has got any record.
+    pub(in crate::fs) fn pass_losses(&mut self, from: SessionId) -> MetaResult<bool> {
+        if member::cluster_version(self.tx)? < DISPLACED_SINCE {
             return Ok(false);
         }
         self.expire_locks(from)?;
