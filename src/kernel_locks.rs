@@ -33,7 +33,8 @@
 //! | a memory map | mlock, msync or sysctl on pages of the mount | only that process, and queries of its map |
 //! | a process's reference count | fstat(1), for a process with files in the mount | the exit of that process |
 //!
-//! These are never held: descriptor tables, the mount list, the device's queue and the network lock.
+//! The kernel holds none of these while a request waits: the locks of descriptor tables, the mount list,
+//! the device's queue and the network.
 //! Neither the periodic sync nor the recycling of a vnode waits for FUSE.
 //!
 //! # The calls that an answer depends on
@@ -77,12 +78,14 @@
 //! | linked, but not called on OpenBSD | fused | execvp fork setgid setpgid setsid setuid unmount waitpid |
 //! | | raftd | uname |
 //!
-//! In fused, only the thread "processes" calls sysctl(2) after the start.  A call that waits too long
-//! for it is restarted, which releases the caller's locks (fused/src/ops/process_table.rs).
+//! After its start, fused calls sysctl(2) only in the thread "processes".  If a program's system call
+//! waits too long for that thread, fused has the kernel restart the call, which releases its vnode
+//! locks (fused/src/ops/process_table.rs).
 //!
 //! # Safe only by accident
 //!
-//! - A standby can change its title only because the C library remembers the sysctl of the first.
+//! - A standby can change its title only because the C library caches the result of the sysctl(2)
+//!   in its first setproctitle(3).
 //! - Moving a directory to another parent locks its ancestors, even beyond a chroot.  raftd renames
 //!   directories only at the top of the data directory.
 //! - The parent and its forks use only absolute paths.  Under unveil(2), a relative one walks upward.

@@ -15,8 +15,9 @@
 //! LOOKUP, GETATTR and FORGET on OpenBSD, which the relay passes to `Ops` without fuser.
 //!
 //! That kernel caches nothing, so a stat(2) is about seven of the first two.  If fused's cache has the
-//! answer, each then costs one read and one write of the device, in one thread.  FORGET has no reply
-//! that would order it, so it must take the same way, or a later LOOKUP could overtake it.
+//! answer, each then costs a read and a write of the device, in one thread, and at most one read to
+//! check the lease.  FORGET has no reply that would order it, so it must take the same way, or a
+//! later LOOKUP could overtake it.
 //!
 //! | offset | size | field of a request                                 |
 //! | ------ | ---- | -------------------------------------------------- |
