@@ -79,7 +79,7 @@
 //! | | raftd | uname |
 //!
 //! After its start, fused calls sysctl(2) only in the thread "processes".  If a program's system call
-//! waits too long for that thread, fused has the kernel restart the call, which releases its vnode
+//! waits too long for that thread, fused restarts or interrupts the call, which releases its vnode
 //! locks (fused/src/ops/process_table.rs).
 //!
 //! # Safe only by accident

@@ -230,9 +230,10 @@ fn an_sgid_file_is_created_with_the_group_that_it_inherits() {
     }
 }
 
-/// The holder of the lock may be waiting for the vnode that the caller has locked.
+/// The holder of the lock may be waiting for the vnode that the caller has locked.  rename(2) would
+/// take ERESTART for success.
 #[test]
-fn a_call_that_needs_groups_is_restarted_while_the_sysctl_lock_is_held() {
+fn a_call_that_needs_groups_ends_while_the_sysctl_lock_is_held() {
     let Some(t) = Fixture::new() else { return };
     t.file(USER.uid, FOREIGN, 0o644);
     t.m.mkdir("dir", 0o777).unwrap();
@@ -251,7 +252,12 @@ fn a_call_that_needs_groups_is_restarted_while_the_sysctl_lock_is_held() {
     };
     let before = t.m.raftd.last_change();
     for (op, path, body) in &calls {
-        assert_eq!(t.call_once(*op, path, body), Err(RESTARTED), "{op:?}");
+        let error = if *op == Op::Rename {
+            Errno::EINTR
+        } else {
+            RESTARTED
+        };
+        assert_eq!(t.call_once(*op, path, body), Err(error), "{op:?}");
     }
     assert_eq!(t.m.raftd.last_change(), before);
     assert_eq!(lock.waiters(), ["processes"]);

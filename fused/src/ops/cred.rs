@@ -109,11 +109,13 @@ impl Ops {
     }
 
     /// Calls `then` with the result of `check`, which may ask for the caller's membership in groups.
-    /// On Linux `on_linux` answers that.  On OpenBSD, if it asks, it is repeated once they are known.
+    /// On Linux `on_linux` answers that.  On OpenBSD, if it asks, it is repeated once they are known,
+    /// which may take up to `patience` (process_table.rs).
     pub(super) fn check_by_groups<T>(
         &self,
         caller: Caller,
         on_linux: fn(&Ops, Caller, u32) -> Option<bool>,
+        patience: Duration,
         check: impl Fn(IsMember) -> T + Send + 'static,
         then: impl FnOnce(&Ops, Result<T, Errno>) + Send + 'static,
     ) {
@@ -129,7 +131,7 @@ impl Ops {
         if !needs_groups.get() {
             return then(self, Ok(result));
         }
-        self.with_groups(caller, move |ops, found| {
+        self.with_groups(caller, patience, move |ops, found| {
             let is_member =
                 |groups: Option<&[u32]>, group| Some(is_primary(group) || groups?.contains(&group));
             then(ops, found.map(|it| check(&|group| is_member(it, group))));

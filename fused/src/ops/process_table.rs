@@ -20,11 +20,16 @@
 //! | Needed | Until it is known |
 //! | --- | --- |
 //! | the process of a thread | the request is counted under its thread (load.rs) |
-//! | the groups of a caller | the reply is deferred, and after a moment the call is restarted |
+//! | the groups of a caller | the reply is deferred, and after a moment the call is ended |
 //!
 //! Deferring is not enough, because the holder of the sysctl lock may be waiting for a vnode that the
-//! caller has locked.  A restart releases those locks.  The program does not notice it, except in
-//! open(2), where the kernel turns it into EINTR.
+//! caller has locked.  Ending the call releases those locks:
+//!
+//! | Call | Reply | The program |
+//! | --- | --- | --- |
+//! | chown(2), chmod(2), utimes(2) | ERESTART | notices nothing |
+//! | open(2) of a new file | ERESTART | gets EINTR |
+//! | rename(2) | EINTR, since the kernel takes ERESTART there for success | gets EINTR |
 
 use super::errno::RESTART;
 use super::{Caller, Ops, Ticket};
@@ -38,9 +43,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long a caller waits for its groups.  No program can start while it is part of a deadlock.
-/// This doubles with each restart, so that a slow machine gets done too.
-const PATIENCE_MIN: Duration = Duration::from_millis(200);
+/// How long a call waits for its groups, if its program does not notice the end, and if it does.
+/// No program can start during a deadlock.  The first doubles with each restart, for a slow machine.
+pub(super) const UNNOTICED: Duration = Duration::from_millis(200);
+pub(super) const NOTICED: Duration = Duration::from_secs(2);
 /// After this long the process of a thread is looked up again.  execve(2) changes its name.
 pub(super) const RECENT: Duration = Duration::from_millis(100);
 const THREADS_MAX: usize = 1 << 16;
@@ -136,14 +142,16 @@ fn list(wanted: &BTreeMap<u32, u32>, proc: Option<&Processes>) -> Vec<(u32, Proc
 
 impl Ops {
     /// Calls `then` with the supplementary groups of the caller, with None if they cannot be found,
-    /// or with the error to reply if the process table stays locked.
+    /// or with an error if the process table stays locked for `patience`.
     pub(super) fn with_groups(
         &self,
         caller: Caller,
+        patience: Duration,
         then: impl FnOnce(&Ops, Result<Option<&[u32]>, Errno>) + Send + 'static,
     ) {
+        let is_repeated = patience == UNNOTICED;
         let raised = lock(&self.process_table.table).patience.remove(&caller.pid);
-        let patience = raised.unwrap_or(PATIENCE_MIN);
+        let patience = raised.filter(|_| is_repeated).unwrap_or(patience);
         let groups = Arc::new(OnceLock::<Vec<u32>>::new());
         let found = groups.clone();
         let resume = move |ops: &Ops, answered: Result<(), Errno>| {
@@ -154,7 +162,7 @@ impl Ops {
             table.queries.retain(|it| !Arc::ptr_eq(&it.groups, &found));
             // The doubled waits add up to about the timeout.
             let is_last_try = 2 * patience > ops.mount.timeout;
-            if !is_last_try && table.patience.len() < THREADS_MAX {
+            if is_repeated && !is_last_try && table.patience.len() < THREADS_MAX {
                 table.patience.insert(caller.pid, 2 * patience);
             }
             drop(table);

@@ -24,8 +24,8 @@
 //! ```
 //!
 //! A node that applies nothing, because its disk is stalled or the log does not reach it, may still
-//! ask for renewals, but can use none.  If it has locks, or a delegation that another node waits for,
-//! the leader ignores its renewals after STALLED_HOLDER_MAX, which leads to the expiry.
+//! ask for renewals, but can use none.  The leader ignores them, which leads to the expiry: after
+//! STALLED_HOLDER_MAX if another node waits for its delegation, and after its lease if it has locks.
 //!
 //! Renewals are not logged, so a new leader, or one that was stalled, first gives every node a full
 //! lease.  Until a decision in this table is applied, the leader answers no ReadIndex request of
@@ -53,8 +53,10 @@ use std::time::Duration;
 
 /// A delegation that another node waits for is revoked after this long without a renewal.
 const WANTED_MAX: Duration = Duration::from_secs(2);
-/// How long a holder may be behind the leader without applying any entry.
+/// How long an awaited holder may be behind the leader without applying any entry.
 const STALLED_HOLDER_MAX: Duration = Duration::from_secs(10);
+/// What a locker may be behind beyond its lease.  The leader learns of its progress only by pings.
+const STALLED_LOCKER_SLACK: Duration = Duration::from_secs(3);
 /// A node that waits for a delegation repeats its recall within this time.
 pub(super) const RECALL_GAP: Duration = Duration::from_secs(3);
 /// A partial delegation is revoked by then even if no node waits: it has a share of every quota.
@@ -110,8 +112,8 @@ struct Renewals {
     revoking: HashMap<SessionId, (NodeId, Duration)>,
     /// For each node, when a recall of its delegation was last forwarded by the leader or failed.
     wanted: HashMap<NodeId, Duration>,
-    /// The nodes that hold or await a lock under a lease that has not lapsed.
-    lockers: Vec<NodeId>,
+    /// The nodes that hold or await a lock under a lease that has not lapsed, with its length.
+    lockers: HashMap<NodeId, Duration>,
     /// For each awaited holder or locker that is behind, its applied index and since when it has had that.
     behind: HashMap<NodeId, (u64, Duration)>,
     /// This node's term as the leader, and since when it has been checking without a gap.
@@ -198,19 +200,28 @@ impl Renewals {
     fn note_behind(&mut self, holders: Vec<(NodeId, u64)>, now: Duration) {
         let before = std::mem::take(&mut self.behind);
         for (node, applied) in holders {
-            let is_recent = |at: &Duration| now.saturating_sub(*at) < RECALL_GAP;
-            if self.lockers.contains(&node) || self.wanted.get(&node).is_some_and(is_recent) {
+            if self.lockers.contains_key(&node) || self.is_awaited(node, now) {
                 let same = before.get(&node).filter(|(was, _)| *was == applied);
                 self.behind.insert(node, *same.unwrap_or(&(applied, now)));
             }
         }
     }
 
-    /// Whether the holder `node` has applied nothing for STALLED_HOLDER_MAX.  Measured at
-    /// the last check, so that a stall of the leader does not count.
+    fn is_awaited(&self, node: NodeId, now: Duration) -> bool {
+        let is_recent = |at: &Duration| now.saturating_sub(*at) < RECALL_GAP;
+        self.wanted.get(&node).is_some_and(is_recent)
+    }
+
+    /// Whether the holder `node` has applied nothing for too long.  Measured at the last check, so
+    /// that a stall of the leader does not count.
     fn is_stalled_holder(&self, node: NodeId) -> bool {
-        let since = self.behind.get(&node).map(|(_, since)| *since);
-        since.is_some_and(|since| self.checked_at.saturating_sub(since) > STALLED_HOLDER_MAX)
+        let Some((_, since)) = self.behind.get(&node) else {
+            return false;
+        };
+        let stalled_for = self.checked_at.saturating_sub(*since);
+        let exceeds = |lease: &Duration| stalled_for > lease.saturating_add(STALLED_LOCKER_SLACK);
+        self.lockers.get(&node).is_some_and(exceeds)
+            || self.is_awaited(node, self.checked_at) && stalled_for > STALLED_HOLDER_MAX
     }
 
     /// Whether to propose now to revoke the delegation of `node`: it has been silent, counted from
@@ -322,7 +333,10 @@ fn expired_locks(
         return Vec::new();
     };
     holders.retain(|(_, record, has_locks)| *has_locks && record.node != me);
-    table.lockers = holders.iter().map(|(_, record, _)| record.node).collect();
+    table.lockers = holders
+        .iter()
+        .map(|(_, it, _)| (it.node, it.lease))
+        .collect();
     // An expiry is complete when the session has lapsed or ended, or has no locks.
     table
         .expiring
@@ -347,7 +361,10 @@ fn expired_delegations(
         return Vec::new();
     };
     let lockers = liveness.table.lock().lockers.clone();
-    let holders = delegations.iter().map(|(node, _)| *node).chain(lockers);
+    let holders = delegations
+        .iter()
+        .map(|(node, _)| *node)
+        .chain(lockers.into_keys());
     let holders = holders.map(|node| (node, applied(node)));
     let behind = Vec::from_iter(holders.filter(|(_, index)| *index < applied(me)));
     let mut table = liveness.table.lock();

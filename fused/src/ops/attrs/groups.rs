@@ -21,6 +21,7 @@
 
 use crate::ops::cred::IsMember;
 use crate::ops::errno::errno;
+use crate::ops::process_table::{NOTICED, UNNOTICED};
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Ops};
 use crate::state::CacheMode;
@@ -28,6 +29,7 @@ use crate::util::lock;
 use common::fs::{Attr, Cred, InodeNo, SetAttr, SetTime, S_ISGID};
 use common::msg::FsOp;
 use nix::errno::Errno;
+use std::time::Duration;
 
 const S_IWGRP: u32 = 0o020;
 const S_IWOTH: u32 = 0o002;
@@ -96,7 +98,7 @@ impl Ops {
         // chown(2) has just sent a GETATTR, so `sent_group` is current.
         if let Some(group) = set.gid.filter(|group| Some(*group) != sent_group) {
             let check = move |is_member: IsMember| caller.as_member(group, is_member);
-            return self.check_caller(caller, check, then);
+            return self.check_caller(caller, UNNOTICED, check, then);
         }
         if !sets_sgid(&set) && !is_touch(&set) {
             return then(self, Ok(caller));
@@ -104,7 +106,7 @@ impl Ops {
         let check = move |ops: &Ops, attr: Result<Attr, Errno>| match attr {
             Ok(attr) => {
                 let check = move |is_member: IsMember| caller.for_file(&attr, &set, is_member);
-                ops.check_caller(caller, check, then);
+                ops.check_caller(caller, UNNOTICED, check, then);
             }
             Err(e) => then(ops, Err(e)),
         };
@@ -120,11 +122,12 @@ impl Ops {
     fn check_caller(
         &self,
         caller: Caller,
+        patience: Duration,
         check: impl Fn(IsMember) -> Result<Caller, Errno> + Send + 'static,
         then: impl OnCaller,
     ) {
         let then = |ops: &Ops, checked: Result<_, _>| then(ops, checked.and_then(|it| it));
-        self.check_by_groups(caller, Ops::verified_membership, check, then);
+        self.check_by_groups(caller, Ops::verified_membership, patience, check, then);
     }
 
     /// Finds the caller to send with `op`, which creates a file in `dir`.  If the file inherits the
@@ -155,6 +158,8 @@ impl Ops {
             let member = inherited.and_then(|group| caller.as_member(group, is_member).ok());
             Ok(member.unwrap_or(caller))
         };
-        self.check_caller(caller, check, |ops, creator| then(ops, creator, op));
+        self.check_caller(caller, NOTICED, check, |ops, creator| {
+            then(ops, creator, op)
+        });
     }
 }

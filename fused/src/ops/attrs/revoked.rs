@@ -21,6 +21,7 @@
 //! permissions allow and the current ones do not.  Any other result is the kernel's.
 
 use crate::ops::cred::IsMember;
+use crate::ops::process_table::NOTICED;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, OnResume, Ops, Reply};
 use crate::state::access::{is_permitted, Access};
@@ -82,15 +83,17 @@ impl Ops {
                         |access| is_permitted(access, &acl, caller.cred.uid, is_member, wanted);
                     !permits(current) && old.iter().copied().any(permits)
                 };
-                let refuse = move |ops: &Ops, is_revoked| {
+                let without_groups =
+                    is_revoked(&|group| (group == caller.cred.gid).then_some(true));
+                let refuse = move |ops: &Ops, is_revoked: Result<bool, Errno>| {
                     let is_capable = || ops.is_capable(caller.pid, current, wanted) == Some(true);
-                    if is_revoked == Ok(true) && !is_capable() {
+                    if is_revoked.unwrap_or(without_groups) && !is_capable() {
                         then(ops, Err(Errno::EACCES));
                     } else {
                         then(ops, Ok(()));
                     }
                 };
-                ops.check_by_groups(caller, Ops::is_in_group, is_revoked, refuse);
+                ops.check_by_groups(caller, Ops::is_in_group, NOTICED, is_revoked, refuse);
             });
         });
     }

@@ -19,6 +19,7 @@ use super::lookup::EntryOut;
 use crate::ops::cred::IsMember;
 use crate::ops::data::OpenOut;
 use crate::ops::errno::{errno, RESTART};
+use crate::ops::process_table::NOTICED;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Dentry, OnResponse, Ops, Reply, Response, Ticket};
 use crate::state::access::{is_permitted, Access, WRITE};
@@ -281,9 +282,11 @@ impl Ops {
             let rename = move |ops: &Ops, may_move| match may_move {
                 Ok(true) => ops.remove_entry(caller, op, reply),
                 Ok(false) => reply(Err(Errno::EACCES)),
+                // The kernel would return success.
+                Err(RESTART) => reply(Err(Errno::EINTR)),
                 Err(e) => reply(Err(e)),
             };
-            ops.check_by_groups(caller, Ops::verified_membership, may_move, rename);
+            ops.check_by_groups(caller, Ops::verified_membership, NOTICED, may_move, rename);
         };
         let cached = lock(&self.state).cached_name(from);
         if let Some(moved) = cached {
