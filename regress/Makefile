@@ -20,7 +20,7 @@ RUN =	python3 ./run
 RUN_IN_MEMORY =	TMPFS=$${TMPFS:-yes} $(RUN)
 
 # The checks that need no build, and all others that the script "checks" runs.
-STATIC =	lint fmt debian index kernel-locks man semantics walls
+STATIC =	lint fmt advice debian index kernel-locks man semantics walls
 BUILDING =	clippy install before openbsd fuzz packages-cargo packages-deb packages-upgrade
 
 LIST =	sh cluster/list
