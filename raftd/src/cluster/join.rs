@@ -265,7 +265,8 @@ pub async fn join(
             "this node has a cluster {} of its own, and only the first node needs dfsctl init: \
              to discard its files and join, stop dfsd, move {} away, and start dfsd",
             consensus.peers.me.cluster,
-            store.dir().display()
+            // The store's own path is that within the chroot.
+            conf.data.display()
         ));
     }
     check_unused(consensus, conf)?;
