@@ -15,11 +15,9 @@
 //! The alarms: conditions of this node that need an administrator's attention.
 
 use super::snapshot::{self, SNAPSHOT};
-use super::status::NO_CLUSTER;
 use super::Node;
-use crate::cluster::{health, membership, recover};
+use crate::cluster::health;
 use crate::fs::recount;
-use crate::peer::handshake::NO_NODE_ID;
 use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{self, Critical, Warning};
 use common::fs::NodeId;
@@ -33,7 +31,6 @@ pub const STALLED: &str = "stalled";
 /// A change of a backing file that takes this long blocks its readers and a checkpoint.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
-const HAS_LEFT: &str = "has left the cluster: stop dfsd and empty the data directory";
 const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
 const COUNTERS_MISMATCH: &str = "metadata: usage counters are wrong: waiting for a recount";
 
@@ -42,7 +39,7 @@ pub fn see(section: &str) -> String {
     format!("see \"{section}\" in dfsd(8)")
 }
 
-fn alarm(severity: Severity, kind: &str, text: &str, remedy: &str) -> CtlProblem {
+pub(super) fn alarm(severity: Severity, kind: &str, text: &str, remedy: &str) -> CtlProblem {
     CtlProblem {
         is_alarm: true,
         ..CtlProblem::new(severity, kind, text, remedy)
@@ -126,26 +123,6 @@ impl Node {
             add(Warning, SNAPSHOT, Some(&text), remedy);
         }
         all
-    }
-
-    /// The alarm of a node whose state is not in use, so that no other alarm matters.
-    fn out_of_service(&self) -> Option<CtlProblem> {
-        let store = &self.consensus.store;
-        let (text, remedy) = if self.consensus.id() == NO_NODE_ID {
-            (NO_CLUSTER, "use dfsctl init or dfsctl join")
-        } else if membership::has_left(&self.consensus) {
-            (HAS_LEFT, "stop dfsd and empty the data directory")
-        } else if store.is_expelled() {
-            let remedy = "stop dfsd, empty the data directory and join again";
-            (recover::EXPELLED, remedy)
-        } else if store.is_resyncing() {
-            let progress = self.resync_progress.to_string();
-            let remedy = "wait; see dfsctl show sync";
-            return Some(alarm(Warning, RESYNC, &progress, remedy));
-        } else {
-            return None;
-        };
-        Some(alarm(Critical, NOT_MEMBER, text, remedy))
     }
 
     /// Names the peers whose state digest differs from this node's, if any.

@@ -28,6 +28,7 @@
 //! | `snapshot` | the snapshot commands, and the problems of snapshots |
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `mount_problems`, `report` | the problems of this node |
+//! | `member_problems` | a node that is not a member, or not current |
 //! | `directories` | full quotas, and the remains of interrupted commands |
 //! | `lock_problems` | locks that block other mounts |
 //! | `paths` | finds the paths of inodes |
@@ -48,6 +49,7 @@ mod hooks;
 mod lock_client;
 mod lock_problems;
 mod margin;
+mod member_problems;
 mod metrics;
 mod minfree;
 mod mount_problems;

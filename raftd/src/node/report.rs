@@ -110,13 +110,14 @@ impl Node {
         let inspection = self.checks.inspection.join(|done| {
             spawn_blocking(move || drop(done.send(Some(node.inspect()))));
         });
-        let (write, mounts, addresses) = match probe {
+        let (write, mounts, addresses, ()) = match probe {
             true => tokio::join!(
                 self.probe(deadline),
                 self.mount_problems(deadline),
-                self.wrong_addresses()
+                self.wrong_addresses(),
+                self.consensus.peers.await_foreign_calls()
             ),
-            false => (None, Vec::new(), Vec::new()),
+            false => (None, Vec::new(), Vec::new(), ()),
         };
         let mut found = inspection.wait(deadline).await.unwrap_or_else(|age| {
             let age = age.max(1);
@@ -136,6 +137,7 @@ impl Node {
         }
         report.problems.extend(write);
         report.problems.extend(addresses);
+        self.add_member_problems(&mut report.problems);
         report.problems.extend(self.consensus.peers.clock_problem());
         if !probe {
             // Only for status, which on older nodes too shows no problem that is not an alarm.

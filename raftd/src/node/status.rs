@@ -78,7 +78,10 @@ impl Node {
 
     /// The most urgent condition that needs an administrator's attention, if any.
     pub(super) fn alarm(&self) -> Option<String> {
-        self.alarms().into_iter().next().map(|alarm| alarm.text)
+        let mut problems = self.alarms();
+        self.add_member_problems(&mut problems);
+        let alarm = problems.into_iter().find(|problem| problem.is_alarm);
+        alarm.map(|alarm| alarm.text)
     }
 
     /// One record for each member, and for each other node in dfsd.conf.

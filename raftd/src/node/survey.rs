@@ -17,7 +17,6 @@
 use super::alarm::{see, NOT_MEMBER, RESYNC, STALLED};
 use super::report::{self, Inspection, NO_QUORUM, NO_WRITE, REPORT_TIMEOUT};
 use super::Node;
-use crate::peer::diagnose::{BRING_UP, DOWN};
 use crate::peer::wire::PeerMsg;
 use common::ctl::health::Severity::{Critical, Notice, Warning};
 use common::ctl::health::{CtlNode, CtlProblem, NodeReport};
@@ -41,6 +40,8 @@ struct Member {
     has_reported: bool,
     /// For a member without a report: what this node knows of it.
     report: NodeReport,
+    /// For a member without a report: the remedy that gives it up.
+    if_lost: Option<String>,
 }
 
 impl Member {
@@ -108,6 +109,7 @@ impl Node {
             is_witness: self.consensus.store.is_witness(),
             has_reported: true,
             report: own.report.clone(),
+            if_lost: None,
         });
         members.sort_by_key(|member| member.id);
         (members, own)
@@ -122,14 +124,15 @@ impl Node {
         };
         let reply = async { peers.control(id)?.call(request, limit).await }.await;
         let is_witness = peers.view(id).is_some_and(|view| view.is_witness);
-        let (has_reported, mut report) = match reply {
-            Ok(PeerMsg::ReportRep(report)) => (true, report),
+        let (has_reported, mut report, if_lost) = match reply {
+            Ok(PeerMsg::ReportRep(report)) => (true, report, None),
             _ => {
+                let diagnosis = peers.diagnose(id);
                 let report = NodeReport {
-                    problems: vec![peers.diagnose(id)],
+                    problems: vec![diagnosis.problem],
                     ..NodeReport::default()
                 };
-                (false, report)
+                (false, report, diagnosis.if_lost)
             }
         };
         report::limit(&mut report, id);
@@ -138,6 +141,7 @@ impl Node {
             is_witness,
             has_reported,
             report,
+            if_lost,
         }
     }
 }
@@ -145,8 +149,17 @@ impl Node {
 /// The problems of the members and of their cluster, as node `me` sees them.  `voters` has two sets
 /// during a membership change, and none while `me` is joining.
 fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<CtlProblem> {
-    let problems = members.iter().flat_map(|m| m.report.problems.clone());
-    let mut problems: Vec<CtlProblem> = problems.collect();
+    let mut problems = Vec::new();
+    for member in members {
+        let if_lost = member.if_lost.as_ref();
+        let if_lost = if_lost.filter(|_| can_spare(members, voters, member.id));
+        for mut problem in member.report.problems.clone() {
+            problem
+                .remedy
+                .extend(if_lost.map(|more| format!("; {more}")));
+            problems.push(problem);
+        }
+    }
     let is_own = |p: &CtlProblem| p.node == Some(me) && p.kind == NOT_MEMBER;
     if problems.iter().any(is_own) {
         return problems;
@@ -155,9 +168,6 @@ fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<Ctl
     if let Some(no_quorum) = voters.iter().find_map(|set| no_quorum(members, set)) {
         // It is the cause of these.
         problems.retain(|p| p.kind != NO_QUORUM && p.kind != NO_WRITE);
-        // A removal needs a quorum.
-        let down = problems.iter_mut().filter(|p| p.kind == DOWN);
-        down.for_each(|p| p.remedy = BRING_UP.into());
         problems.push(no_quorum.of(me));
     } else if !voters.is_empty() {
         let spare = voters.iter().filter_map(|set| no_spare_voter(members, set));
@@ -165,6 +175,18 @@ fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<Ctl
         problems.extend(no_spare_copy(members, voters));
     }
     problems
+}
+
+/// Whether a majority of the voters besides `node` works, and one of those has the file data.  No
+/// remedy gives up a node otherwise: that would fail, or discard the only current copy.
+fn can_spare(members: &[Member], voters: &[BTreeSet<NodeId>], node: NodeId) -> bool {
+    let working = ids(members, Member::is_working);
+    let copies = ids(members, |m| m.is_working() && !m.is_witness);
+    let is_enough = |set: &BTreeSet<NodeId>| {
+        let others = set - &BTreeSet::from([node]);
+        (&others & &working).len() >= majority(&others) && !others.is_disjoint(&copies)
+    };
+    !voters.is_empty() && voters.iter().all(is_enough)
 }
 
 /// The members that answer this node, but not another one.
@@ -251,8 +273,18 @@ fn no_spare_copy(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlP
     let is_joining = |m: &Member| !is_voter(m) && m.report.has(RESYNC);
     let all = ids(members, |m| !m.is_witness && !is_joining(m));
     let working = &ids(members, Member::is_working) & &all;
+    let outdated = ids(members, |m| m.report.has(RESYNC));
+    let down = &ids(members, |m| !m.has_reported) & &all;
     let (severity, remedy) = if working.len() > 1 {
         return None;
+    } else if !down.is_empty() && (&all - &down).is_subset(&outdated) {
+        let remedy = format!(
+            "start node {}: it has the only current copy; \
+             only if that is lost for good, stop any witness and {}",
+            list(&down),
+            see("Loss of quorum")
+        );
+        (Critical, remedy)
     } else if working != all {
         (Critical, bring_back(&(&all - &working)))
     } else if members.iter().any(|m| m.is_witness) {
@@ -263,7 +295,7 @@ fn no_spare_copy(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlP
     };
     let text = match working.first() {
         Some(node) => format!("no redundancy: only node {node} has current file data"),
-        None => "no redundancy: no working node has file data".into(),
+        None => "no redundancy: no working node has current file data".into(),
     };
     Some(CtlProblem::new(severity, "copies", text, remedy))
 }
@@ -288,10 +320,10 @@ mod tests {
 
     /// Judges a cluster with one word for each node: v(oter), w(itness) or l(earner), followed by
     /// "-" if it is down, "r" if it is resyncing, or "s" if it is stalled.
-    fn verdict(nodes: &str) -> String {
+    fn problems_of(nodes: &str) -> Vec<CtlProblem> {
         let (mut members, mut voters) = (Vec::new(), BTreeSet::new());
         for (id, word) in (1..).map(NodeId).zip(nodes.split(' ')) {
-            let fault = [("r", RESYNC), ("s", STALLED)].into_iter();
+            let fault = [("r", RESYNC), ("s", STALLED), ("-", "down")].into_iter();
             let fault = fault.filter(|(letter, _)| word.ends_with(letter));
             let problems = fault.map(|(_, kind)| CtlProblem::new(Warning, kind, "", "").of(id));
             voters.extend((!word.starts_with('l')).then_some(id));
@@ -303,9 +335,14 @@ mod tests {
                     problems: problems.collect(),
                     ..NodeReport::default()
                 },
+                if_lost: word.ends_with('-').then(|| "give up".into()),
             });
         }
-        let problems = judge(NodeId(1), &members, &[voters]).into_iter();
+        judge(NodeId(1), &members, &[voters])
+    }
+
+    fn verdict(nodes: &str) -> String {
+        let problems = problems_of(nodes).into_iter();
         let problems = problems.filter(|p| !p.text.is_empty());
         let words: Vec<_> = problems
             .map(|p| format!("{} {}", p.severity, p.kind))
@@ -338,6 +375,27 @@ mod tests {
             let mut got: Vec<&str> = got.split(", ").collect();
             got.sort();
             assert_eq!(got.join(", "), want, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn no_remedy_ends_the_quorum_or_discards_the_only_copy() {
+        for (nodes, may_give_up) in [
+            ("v v v-", true),
+            ("v v- w", true),
+            ("v l-", true),
+            ("v v v v- v-", true),
+            ("v v-", false),
+            ("v v- v-", false),
+            ("v vr v-", false),
+            ("v vs v-", false),
+            ("vr v- w", false),
+            ("w w v-", false),
+            ("w w v- l", false),
+        ] {
+            let problems = problems_of(nodes);
+            let gives_up = problems.iter().any(|p| p.remedy.ends_with("give up"));
+            assert_eq!(gives_up, may_give_up, "{nodes}");
         }
     }
 

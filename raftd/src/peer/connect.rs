@@ -310,8 +310,8 @@ mod tests {
                 let early = other.accept().await.unwrap().0;
                 is_frozen.set(true);
                 let status_of = |_, _| ready(PeerStatus::Known);
-                let early = handshake::accept(&server.identity, status_of, early).await;
-                let late = handshake::accept(&server.identity, status_of, late).await;
+                let early = handshake::accept(&server.identity, status_of, early, addr.ip()).await;
+                let late = handshake::accept(&server.identity, status_of, late, addr.ip()).await;
                 (early, late)
             };
             let (conn, (early, late)) = tokio::join!(connect, answer);

@@ -27,15 +27,22 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// A refused caller counts for this long.  A live peer calls again sooner (link.rs).
-const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
+pub(super) const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
 const UPGRADE: &str = "upgrade the node with the older release";
-/// The kind of problem of a member that takes no connection, and the remedy that needs no quorum.
-pub const DOWN: &str = "down";
-pub const BRING_UP: &str = "start dfsd on it, or repair the network";
+/// That procedure keeps the old data directory, which may have changes that no other node has.
+pub const EMPTY: &str = "follow \"Emptying a node\" in dfsd(8), and join again";
 
 // A refused peer calls again before its refusal is forgotten, so that is logged only once.
 const _: () =
     assert!(CONNECT_TIMEOUT.as_millis() + RETRY_MAX.as_millis() < REFUSAL_LIFETIME.as_millis());
+
+/// Why a member does not answer.
+pub struct Diagnosis {
+    /// Its remedy gives up no node, so it is safe in any state of the cluster.
+    pub problem: CtlProblem,
+    /// The further remedy that gives up the member.  It holds only if the cluster can spare that.
+    pub if_lost: Option<String>,
+}
 
 impl Peers {
     /// Records why a caller was refused, if it has a peer's address.  Of two nodes with different
@@ -69,11 +76,11 @@ impl Peers {
     pub fn unreachable(&self) -> Vec<CtlProblem> {
         let is_down = |id: &NodeId| self.control(*id).is_ok_and(|link| link.check().is_err());
         let down = self.members().into_iter().filter(is_down);
-        down.map(|id| self.diagnose(id)).collect()
+        down.map(|id| self.diagnose(id).problem).collect()
     }
 
-    /// The problem of member `id`, which does not answer.
-    pub fn diagnose(&self, id: NodeId) -> CtlProblem {
+    /// Explains why member `id` does not answer.
+    pub fn diagnose(&self, id: NodeId) -> Diagnosis {
         let link = self.control(id);
         let refusal = link.as_ref().ok().and_then(|link| link.refusal());
         let refusal = refusal.map(|refusal| match refusal {
@@ -82,29 +89,47 @@ impl Peers {
         });
         let addr = self.get(id, |peer| peer.addr.to_string());
         let addr = addr.unwrap_or_default();
-        let (kind, text, remedy) = match (refusal, link.and_then(|link| link.check())) {
-            (Some(Refusal::Silent), _) => (
-                "hung",
-                format!("hung: {addr} accepts connections but does not answer"),
-                "check its disk and its load, or run dfsctl restart on it".into(),
-            ),
-            (Some(refusal), _) => (
-                "refused",
-                format!("refused: {refusal}"),
-                self.remedy(id, &refusal),
-            ),
-            (None, Err(e)) if e.kind() == io::ErrorKind::InvalidData => (
-                "refused",
-                format!("refused: {e}"),
-                format!("check what listens on {addr}"),
-            ),
+        let remove = format!("if it is lost for good, run dfsctl remove {id}");
+        let diagnosis = |kind, text: String, remedy: String, if_lost| Diagnosis {
+            problem: CtlProblem::new(Severity::Warning, kind, text, remedy).of(id),
+            if_lost,
+        };
+        // Whatever answers there is a working member, which no remedy may stop or replace.
+        if let Some(successor) = self.successor_at_address(id) {
+            let kind = if refusal.is_some() { "refused" } else { "down" };
+            let text = format!("replaced: its address {addr} is now that of node {successor}");
+            let remedy = format!("if it has moved, start it and run dfsctl address {id} ADDRESS");
+            return diagnosis(kind, text, remedy, Some(remove));
+        }
+        match (refusal, link.and_then(|link| link.check())) {
+            (Some(Refusal::Silent), _) => {
+                let text = format!("hung: {addr} accepts connections but does not answer");
+                let remedy = "check its disk and its load, or run dfsctl restart on it";
+                diagnosis("hung", text, remedy.into(), None)
+            }
+            (Some(refusal), _) => {
+                let (remedy, if_lost) = self.remedies(id, &addr, &refusal);
+                diagnosis("refused", format!("refused: {refusal}"), remedy, if_lost)
+            }
+            (None, Err(e)) if e.kind() == io::ErrorKind::InvalidData => {
+                diagnosis("refused", format!("refused: {e}"), stranger(&addr), None)
+            }
             (None, state) => {
                 let cause = state.map_or_else(|e| reason(&e), |()| "no answer".into());
-                let remedy = format!("{BRING_UP}; if it is lost for good, dfsctl remove {id}");
-                (DOWN, format!("down: {addr}: {cause}"), remedy)
+                let text = format!("down: {addr}: {cause}");
+                let remedy = "start dfsd on it, or repair the network";
+                diagnosis("down", text, remedy.into(), Some(remove))
             }
-        };
-        CtlProblem::new(Severity::Warning, kind, text, remedy).of(id)
+        }
+    }
+
+    /// The working member, perhaps this node, that has the same address as member `id`.
+    fn successor_at_address(&self, id: NodeId) -> Option<NodeId> {
+        let table = self.table.lock();
+        let addr = table.get(&id)?.addr;
+        let mut others = table.iter().filter(|(other, _)| **other != id);
+        let found = others.find(|(other, p)| p.addr == addr && (p.up || **other == self.me.node));
+        found.map(|(other, _)| *other)
     }
 
     fn refused_call(&self, id: NodeId) -> Option<Refusal> {
@@ -112,33 +137,54 @@ impl Peers {
         (at.elapsed() < REFUSAL_LIFETIME).then_some(refusal)
     }
 
-    fn remedy(&self, id: NodeId, refusal: &Refusal) -> String {
-        let me = self.me.node;
-        let replace = |node| match self.is_configured(node) {
-            true => format!("stop node {node}, then dfsctl replace {node} on another node"),
-            false => format!("stop node {node}, then dfsctl token {node} on another node"),
-        };
-        let changed = |node| {
-            let replace = replace(node);
-            format!("check that its data disk is mounted; if the data is lost, {replace}")
-        };
-        match refusal {
+    /// The two remedies of a `Diagnosis`, for a failed handshake with member `id` at `addr`.
+    fn remedies(&self, id: NodeId, addr: &str, refusal: &Refusal) -> (String, Option<String>) {
+        let mut if_lost = None;
+        let remedy = match refusal {
             Refusal::Versions { .. } => UPGRADE.into(),
-            Refusal::ClusterName => "correct the cluster name in its dfsd.conf".into(),
-            Refusal::OtherNode { .. } => format!("correct the address: dfsctl address {id} ..."),
-            Refusal::Secret => "copy dfsd.key from a working node, and run dfsctl restart".into(),
+            Refusal::ClusterName if self.is_configured(id) => {
+                "correct the cluster name in its dfsd.conf".into()
+            }
+            Refusal::OtherNode { .. } => stranger(addr),
+            Refusal::Secret => {
+                "copy dfsd.key from a working node, and run dfsctl restart on the refused one"
+                    .into()
+            }
             Refusal::Removed | Refusal::OwnClone => {
-                format!("stop node {me}, empty its data directory and join again")
+                format!("on node {}, {EMPTY}", self.me.node)
             }
-            Refusal::OwnStoreChanged => changed(me),
-            Refusal::PeerStoreChanged | Refusal::KeyChanged | Refusal::KeyReplaced => changed(id),
-            Refusal::PeerClone => "stop the copy, and empty its data directory".into(),
+            // Only a node that is in the cluster can judge whether this one may be replaced.
+            Refusal::OwnStoreChanged => format!(
+                "check that the data disk of node {} is mounted; \
+                 if its data is lost, run dfsctl health on another node",
+                self.me.node
+            ),
+            Refusal::PeerStoreChanged | Refusal::KeyChanged | Refusal::KeyReplaced => {
+                if_lost = Some(self.replacement(id));
+                "check that its data disk is mounted".into()
+            }
+            Refusal::PeerClone => format!("on the copy, {EMPTY}"),
             Refusal::LostState => "wait; that needs a quorum of the other nodes".into(),
-            Refusal::Retired => "stop it, empty its data directory and start it again".into(),
-            Refusal::Closed | Refusal::Silent => {
-                let replace = replace(id);
-                format!("run dfsctl health on it; if it has lost its data, {replace}")
+            Refusal::Retired => "stop it, move its data directory away and start it again".into(),
+            Refusal::ClusterName | Refusal::Closed | Refusal::Silent => {
+                if_lost = Some(self.replacement(id));
+                "run dfsctl health on it".into()
             }
+        };
+        (remedy, if_lost)
+    }
+
+    /// How the machine of member `id` returns with an empty data directory.
+    fn replacement(&self, id: NodeId) -> String {
+        if self.is_configured(id) {
+            format!("if its data is lost, run dfsctl replace {id} on another node")
+        } else {
+            format!("if its data is lost, run dfsctl token {id} on another node, and let it join")
         }
     }
+}
+
+/// The remedy if something other than the member answers at its address.
+fn stranger(addr: &str) -> String {
+    format!("check what listens on {addr}")
 }

@@ -49,6 +49,7 @@
 //! member that introduces itself (cluster/introduce.rs) begins likewise, with a proof of zeros.
 
 use super::credentials::Credentials;
+use super::expected::{Call, Calls};
 use super::frame::{Conn, Incarnation};
 use super::refusal::Refusal;
 use super::tls::Session;
@@ -60,7 +61,7 @@ use crate::fs::member;
 use crate::store::datadir::key::PublicKey;
 use crate::store::datadir::known_peers::{PinResult, StoreId};
 use crate::store::datadir::lineage::{Lineage, LINK_LEN};
-use crate::store::Store;
+use crate::store::{Store, CLONED};
 use crate::util::{invalid, Mutex};
 use bytes::Buf;
 use common::conf::{Conf, Secret};
@@ -70,7 +71,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use ring::hmac;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,6 +100,7 @@ pub struct LocalNode {
     credentials: Mutex<Arc<Credentials>>,
     /// The cluster secret; None if dfsd.conf has none.
     secret: Option<Secret>,
+    pub(super) calls: Calls,
 }
 
 #[derive(Clone, Copy)]
@@ -156,6 +158,7 @@ impl LocalNode {
             credentials: Mutex::new(Arc::new(own)),
             store,
             secret,
+            calls: Calls::default(),
         })
     }
 
@@ -227,7 +230,7 @@ impl LocalNode {
     /// what the original has acknowledged since, and must never take its place.
     fn exit_as_clone(&self) -> ! {
         match block_in_place(|| self.store.mark_as_clone()) {
-            Ok(()) => fatalx!("data directory: clone of a running node: empty it and join again"),
+            Ok(()) => fatalx!("data directory: {CLONED}"),
             Err(e) => fatal!(e, "data directory: clone of a running node"),
         }
     }
@@ -235,6 +238,25 @@ impl LocalNode {
     fn hmac_key(&self) -> Option<hmac::Key> {
         let secret = self.secret.as_ref()?;
         Some(hmac::Key::new(hmac::HMAC_SHA256, &secret.0))
+    }
+
+    /// Records a client's hello if it is meant for another data directory, and does not come from
+    /// a peer of this one.  Nothing in the hello is verified yet.
+    fn note_call(&self, hello: &[u8; HELLO_LEN], addr: IpAddr) {
+        let number = |at: usize| (&hello[at..]).get_u64_le();
+        let (from, to) = (NodeId(number(16)), NodeId(number(24)));
+        let is_of_member = hello.starts_with(MAGIC) && from != NO_NODE_ID && to != NO_NODE_ID;
+        let is_of_peer = self.store.known_peers().store_of(from) == Some(StoreId(number(96)));
+        if is_of_member && !is_of_peer && number(104) != self.store.id().0 {
+            let len = usize::from(hello[12] & !HAS_LINEAGE).min(NAME_LEN);
+            let cluster = String::from_utf8_lossy(&hello[32..32 + len]).into_owned();
+            self.calls.note(Call {
+                cluster,
+                from,
+                to,
+                addr,
+            });
+        }
     }
 
     /// Parses the hello sent by `side`, and checks its magic, versions, cluster name and addressee.
@@ -485,17 +507,19 @@ pub(super) async fn key_at(me: &LocalNode, addr: SocketAddr) -> io::Result<Publi
 }
 
 /// The server side of the handshake.  Returns an authenticated peer, or a node that wants to join,
-/// whose token the caller must check.  `status_of` classifies the client.
+/// whose token the caller must check.  `status_of` classifies the client, whose address is `from`.
 pub async fn accept<F: Future<Output = PeerStatus>>(
     me: &LocalNode,
     status_of: impl Fn(NodeId, Incarnation) -> F,
     stream: TcpStream,
+    from: IpAddr,
 ) -> io::Result<Caller> {
     let greeting = async {
         stream.set_nodelay(true)?;
         let own = me.credentials();
         let mut session = own.tls.accept(stream).await?;
         let (hello, lineage) = read_hello(&mut session).await?;
+        me.note_call(&hello, from);
         let hello = me.parse_hello(&hello, lineage, Side::Client, &session)?;
         if hello.from == NO_NODE_ID {
             let conn = Conn::new(session, NO_NODE_ID, hello.store, hello.version);
@@ -616,6 +640,7 @@ pub(crate) mod tests {
             incarnation: Incarnation::new().expect("incarnation"),
             credentials: Mutex::new(Arc::new(own)),
             secret: SECRET,
+            calls: Calls::default(),
         };
         Node { identity, dir }
     }
@@ -633,7 +658,7 @@ pub(crate) mod tests {
     }
 
     async fn take(listener: &TcpListener, at: &Node) -> io::Result<Conn> {
-        let stream = listener.accept().await.expect("accept").0;
+        let (stream, from) = listener.accept().await.expect("accept");
         let status_of = |id, incarnation: Incarnation| {
             ready(match id {
                 NodeId(1 | 2) => PeerStatus::Known,
@@ -642,7 +667,7 @@ pub(crate) mod tests {
                 _ => PeerStatus::Unknown,
             })
         };
-        match accept(&at.identity, status_of, stream).await? {
+        match accept(&at.identity, status_of, stream, from.ip()).await? {
             Caller::Peer(conn) => Ok(conn),
             Caller::Joining(..) => Err(invalid("a new node")),
         }

@@ -26,6 +26,7 @@
 //! locate           tests an address of a peer at its request
 //! refusal          why a handshake has failed
 //! diagnose         why a member is out of reach, for dfsctl health
+//! expected         calls from a cluster to which this node does not belong
 //! rollback         detects a data directory that was restored from a copy
 //! activity         a follower's recent proposals and reads, as the leader sees them
 //! ```
@@ -38,6 +39,7 @@ mod clocks;
 mod connect;
 pub mod credentials;
 pub mod diagnose;
+pub mod expected;
 pub mod frame;
 pub mod handshake;
 pub mod link;
@@ -306,6 +308,13 @@ impl Peers {
     /// The highest compaction index that a peer has reported: no node needs the log up to it.
     pub fn compaction_index(&self) -> u64 {
         self.compaction_index.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node lacks entries that its peers no longer keep, and so needs a resync.
+    pub fn is_behind_compaction(&self) -> bool {
+        // The index comes first: it never exceeds what a node that follows the log has by then.
+        let compacted = self.compaction_index();
+        self.own_last_index().max(self.me.store.committed()) < compacted
     }
 
     /// A lower bound on the applied index of a peer, or of this node.

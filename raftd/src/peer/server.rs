@@ -99,7 +99,7 @@ pub async fn serve(
         let (peers, handler, slots) = (peers.clone(), handler.clone(), slots.clone());
         let task = spawn(async move {
             let status_of = |id, incarnation| peers.status_of(id, incarnation);
-            let caller = handshake::accept(&peers.me, status_of, stream).await;
+            let caller = handshake::accept(&peers.me, status_of, stream, from).await;
             let (conn, slot) = match (caller, slots.try_acquire_owned()) {
                 (Ok(Caller::Joining(conn, secret)), _) => {
                     let key = conn.key;

@@ -44,6 +44,8 @@ pub enum StoreError {
     TooSmall(TooSmall),
 }
 
+pub const CLONED: &str = "clone of a running node: see \"Emptying a node\" in dfsd(8)";
+
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut about = |path: &Path, what: &str| write!(f, "{}: {what}", path.display());
@@ -51,9 +53,7 @@ impl fmt::Display for StoreError {
             StoreError::Io(path, e) => about(path, &e.to_string()),
             StoreError::InUse(dir) => about(dir, "in use by another raftd"),
             StoreError::Foreign(dir) => about(dir, "not empty and not a dfsd data directory"),
-            StoreError::Cloned(dir) => {
-                about(dir, "clone of a running node: empty it and join again")
-            }
+            StoreError::Cloned(dir) => about(dir, CLONED),
             StoreError::Damaged(path) => about(path, "damaged"),
             StoreError::Format(dir, found) => {
                 let need = identity::FORMAT;

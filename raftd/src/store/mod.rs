@@ -92,7 +92,7 @@ mod sweep;
 pub mod types;
 pub mod wal;
 
-pub use self::error::StoreError;
+pub use self::error::{StoreError, CLONED};
 pub use self::file_io::SHRINK_MAX;
 
 use self::queue::Queues;

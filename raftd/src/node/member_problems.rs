@@ -1,0 +1,87 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The problems of a node that is not a member, or whose copy is not current.
+
+use super::alarm::{alarm, NOT_MEMBER, RESYNC};
+use super::status::NO_CLUSTER;
+use super::Node;
+use crate::cluster::{membership, recover};
+use crate::peer::diagnose::EMPTY;
+use crate::peer::expected::Call;
+use crate::peer::handshake::NO_NODE_ID;
+use common::ctl::health::CtlProblem;
+use common::ctl::health::Severity::{Critical, Warning};
+
+const HAS_LEFT: &str = "has left the cluster: stop dfsd and empty the data directory";
+
+impl Node {
+    /// The alarm of a node whose state is not in use, so that no other alarm matters.
+    pub(super) fn out_of_service(&self) -> Option<CtlProblem> {
+        let store = &self.consensus.store;
+        let (text, remedy) = if self.consensus.id() == NO_NODE_ID {
+            (NO_CLUSTER, "use dfsctl init or dfsctl join")
+        } else if membership::has_left(&self.consensus) {
+            (HAS_LEFT, "stop dfsd and empty the data directory")
+        } else if store.is_expelled() {
+            (recover::EXPELLED, EMPTY)
+        } else if store.is_resyncing() {
+            let progress = self.resync_progress.to_string();
+            let remedy = "wait; see dfsctl show sync";
+            return Some(alarm(Warning, RESYNC, &progress, remedy));
+        } else {
+            return None;
+        };
+        Some(alarm(Critical, NOT_MEMBER, text, remedy))
+    }
+
+    /// Adds to `problems` what only the peers and other callers reveal about this node.  These are
+    /// not among the alarms, so they run no hook.
+    pub(super) fn add_member_problems(&self, problems: &mut Vec<CtlProblem>) {
+        let peers = &self.consensus.peers;
+        if self.is_in_service() && peers.is_behind_compaction() {
+            let text = "needs resync: its file data is outdated";
+            let remedy = "start a node that has current file data";
+            problems.push(CtlProblem::new(Warning, RESYNC, text, remedy));
+        }
+        let Some(Call {
+            cluster, to, addr, ..
+        }) = peers.foreign_call()
+        else {
+            return;
+        };
+        let called = format!("{addr} calls this machine as node {to} of cluster {cluster}");
+        let join =
+            format!("run dfsctl token {to} on a member, and dfsctl join with that token here");
+        if self.consensus.id() == NO_NODE_ID {
+            let text = format!("in no cluster, but {called}");
+            let remedy = format!(
+                "do not use dfsctl init; check that the data disk is mounted; \
+                 if the data of node {to} is lost, {join}"
+            );
+            problems.retain(|problem| problem.kind != NOT_MEMBER);
+            problems.push(alarm(Critical, NOT_MEMBER, &text, &remedy));
+        } else if self.is_in_service() {
+            let is_alone = peers.members().is_empty();
+            let severity = if is_alone { Critical } else { Warning };
+            let text = format!("second cluster: {called}, whose files it does not have");
+            let remedy = format!(
+                "if it belongs there, stop its services, save their new files, \
+                 follow \"Emptying a node\" in dfsd(8), then {join}; \
+                 otherwise run dfsctl remove {to} on that caller"
+            );
+            problems.push(CtlProblem::new(severity, "expected", text, remedy));
+        }
+    }
+}

@@ -1,0 +1,65 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Notices that a cluster still counts this machine as a member, although its data directory is not
+//! that member's: after a new disk, and also after a mistaken dfsctl init on that disk.
+//!
+//! The callers are not authenticated, since the keys were lost with the data directory.  So a call
+//! causes a problem in dfsctl health, and nothing else: no refusal, hook, log message or write.
+
+use super::diagnose::REFUSAL_LIFETIME;
+use super::link::RETRY_MAX;
+use super::Peers;
+use crate::env::clock::{sleep, Instant};
+use crate::util::Mutex;
+use common::fs::NodeId;
+use std::net::IpAddr;
+
+/// What a caller has claimed in its hello.
+#[derive(Clone)]
+pub struct Call {
+    pub cluster: String,
+    pub from: NodeId,
+    /// The node that the caller expects at this address.
+    pub to: NodeId,
+    pub addr: IpAddr,
+}
+
+/// The latest call that was meant for another data directory.
+#[derive(Default)]
+pub(super) struct Calls(Mutex<Option<(Call, Instant)>>);
+
+impl Calls {
+    pub(super) fn note(&self, call: Call) {
+        *self.0.lock() = Some((call, Instant::now()));
+    }
+}
+
+impl Peers {
+    /// A recent call from a member of another cluster.  diagnose.rs explains this node's own peers.
+    pub fn foreign_call(&self) -> Option<Call> {
+        let (call, at) = self.me.calls.0.lock().clone()?;
+        let is_static_peer = call.cluster == self.me.cluster && self.is_configured(call.from);
+        let is_member = |id: &NodeId| self.get(*id, |p| p.addr.ip()) == Some(call.addr);
+        let is_own = is_static_peer || self.members().iter().any(is_member);
+        (at.elapsed() < REFUSAL_LIFETIME && !is_own).then_some(call)
+    }
+
+    /// On a node without peers, waits until a cluster has had the time to call since the start.
+    pub async fn await_foreign_calls(&self) {
+        if self.members().is_empty() {
+            sleep((RETRY_MAX * 3 / 2).saturating_sub(self.started.elapsed())).await;
+        }
+    }
+}
