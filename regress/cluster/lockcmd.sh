@@ -177,7 +177,7 @@ fi
 wait $JOBS
 
 # Local locks are seen by nobody else.
-! dfsctl 1 status | grep '^notice' || fail "a notice although all locks have one scope"
+! dfsctl 1 -N status | grep '^notice' || fail "a notice although all locks have one scope"
 [ "$(uname -s)" = Linux ] || exit 0
 for n in 1 2; do
 	ctl stop "$n" || fail "stop"
@@ -204,9 +204,10 @@ none 1 || fail "local locks are shown"
 
 # Every node says that the scopes are mixed.  That is no problem for health.
 mixed='mixed locks: local on node 1, 2; cluster-wide on node 3: use dfsctl lock'
-is_mixed() { dfsctl "$1" status | tail -n 1 | grep -qx "notice: $mixed"; }
+is_mixed() { dfsctl "$1" -N status | tail -n 1 | grep -qx "notice: $mixed"; }
 for n in $NODE_LIST; do
 	must_within "$LIMIT" is_mixed "$n"
 done
+! dfsctl 3 status | grep notice || fail "a line after the last table, which scripts read"
 dfsctl 3 -j status | grep -qF "\"notices\":[\"$mixed\"]" || fail "no notice in JSON"
 ! dfsctl 3 -j health | grep 'locks"' || fail "health reports the scope of locks"

@@ -271,6 +271,21 @@ equal("site", "/site/was-dir")
 restore(*undo)
 same(os.readlink(f"{A}/site/was-dir"), "v1")
 
+# With a slash, a link that has changed in any way is the link itself too.
+CURRENT = f"{A}/site/current"
+for change, changes in (
+        (lambda: os.symlink("v2", CURRENT), ["M"]), (lambda: os.symlink("v1", CURRENT), ["M"]),
+        (lambda: None, ["-"]), (lambda: os.mkdir(CURRENT), ["-", "+"])):
+    os.unlink(CURRENT)
+    change()
+    same(does(1, "snapshot", "diff", "site", f"{CURRENT}/").decode(),
+         "".join(f"{sign} /site/current\n" for sign in changes))
+    restore(*restore("site", f"{CURRENT}/", "/site/copy"))
+    restore(*restore("site", f"{CURRENT}/"))
+    restore("site", f"{CURRENT}/")
+    same(os.readlink(CURRENT), "v1")
+    refuses(1, LINK, 1, "snapshot", "restore", "site", f"{CURRENT}/")
+
 # Under a tight quota, replaced and removed files make room.  Zeros and holes need none.
 os.mkdir(f"{A}/q")
 does(1, "quota", "-b", "8M", "/q")

@@ -38,7 +38,7 @@ use std::time::UNIX_EPOCH;
 use Align::{Left, Right};
 
 /// Formats a report as complete lines.  Scripts count the lines of a table, and its
-/// fields from both ends, so nodes are named only `with_names`, which is -N.
+/// fields from both ends, so names and notices appear only `with_names`, which is -N.
 pub fn columns(report: Report, records: &Records, with_names: bool) -> String {
     let names = with_names.then_some(&records.names);
     // The names take the room that short addresses leave.
@@ -88,8 +88,10 @@ pub fn columns(report: Report, records: &Records, with_names: bool) -> String {
                 out += &table(MOUNTS, &records.mounts);
             }
             out += &disks_and_alarms(records, names);
-            let notices = notices(records).into_iter();
-            out.extend(notices.map(|text| format!("notice: {}\n", visible(text))));
+            if with_names {
+                let notices = notices(records).into_iter();
+                out.extend(notices.map(|text| format!("notice: {}\n", visible(text))));
+            }
             out
         }
     }

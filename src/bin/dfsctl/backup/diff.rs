@@ -348,15 +348,18 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     };
     let ((old, old_tree), (new, new_tree)) = (find(names.first())?, find(names.get(1))?);
     restrict("stdio");
-    // A link in only one of the trees is a difference.
-    if old.iter().chain(&new).all(|node| node.attr.is_symlink()) {
+    let is_missing = old.is_none() && new.is_none();
+    let tops = Pair { old, new };
+    // A link that has changed is a difference.  For any other, no output would hide its files.
+    if is_missing || tops.change() == Change::Unchanged {
         new_tree.refuse_link(session, &top, path.has_slash())?;
         old_tree.refuse_link(session, &top, path.has_slash())?;
     }
-    if old.is_none() && new.is_none() {
+    if is_missing {
         return Err(Failure::error(FsError::NotFound).at(&path));
     }
-    let (mut walk, top) = (Walk::new(old, new, false), escape(&top.0));
+    let mut walk = Walk::new(tops.old, tops.new, false);
+    let top = escape(&top.0);
     let at_stdout = |e| Failure::error(e).at("stdout");
     let mut out = BufWriter::new(Stdout::open().map_err(at_stdout)?);
     let written = loop {

@@ -105,11 +105,14 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     let has_slash = from.has_slash();
     let (from, to) = (session.locate(&from)?, session.locate(&typed)?);
     let snapshot = Tree::open(&mut session, Some(name))?;
+    // `link/` is the link itself if that has changed.  Otherwise it can only mean the link's files.
+    let means_files = has_slash && is_unchanged_link(&mut session, &snapshot, &from)?;
     snapshot
-        .refuse_link(&mut session, &from, has_slash)
+        .refuse_link(&mut session, &from, means_files)
         .map_err(|failure| failure.at(format_args!("snapshot {}", snapshot.name)))?;
-    // In place, a directory that has become a link is restored.
-    Tree::live().refuse_link(&mut session, &to, typed.has_slash() && from != to)?;
+    let means_files =
+        typed.has_slash() && from != to && is_unchanged_link(&mut session, &snapshot, &to)?;
+    Tree::live().refuse_link(&mut session, &to, means_files)?;
     let source = snapshot.find(&mut session, &from)?;
     if source.is_none() && !args.has('d') {
         let text = format!("not found in snapshot {}", snapshot.name);
@@ -163,6 +166,20 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         log_warnx!("dfsctl: {name}: restored, but may still be held: see dfsctl health");
     }
     Ok(())
+}
+
+/// Whether `path` is a symbolic link that a restore in place would leave as it is.
+fn is_unchanged_link(session: &mut Session, snapshot: &Tree, path: &TreePath) -> Outcome<bool> {
+    // Damage matters only where the restore needs the file, and is reported there.
+    let mut link = |tree: &Tree| {
+        let found = tree.find(session, path).ok().flatten();
+        found.filter(|node| node.attr.is_symlink())
+    };
+    let (Some(live), Some(saved)) = (link(&Tree::live()), link(snapshot)) else {
+        return Ok(false);
+    };
+    let verdict = Decider::default().decide(session, &live, &saved)?;
+    Ok(matches!(verdict, Verdict::Keep))
 }
 
 pub fn set_hold(session: &mut Session, op: BackupOp) -> Outcome {

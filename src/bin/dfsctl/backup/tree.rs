@@ -187,7 +187,8 @@ impl Tree {
                 Ok(Some(attr)) if attr.is_symlink() => {
                     let (link, target) = (escape(&at.0), escape(&self.get(session, &at)?.target));
                     return Err(Failure::Error(format!(
-                        "{link}: symbolic link to {target}: not followed: give the path of its target"
+                        "{link}: symbolic link to {target}: not followed: \
+                         write the path with the target in place of the link"
                     )));
                 }
                 _ => break,
