@@ -552,7 +552,7 @@ impl fmt::Display for CtlResult {
             }
             CtlResult::NoSuchNode => "no such node",
             CtlResult::UnknownPeer => {
-                "this node has never connected to it: run the command on another node"
+                "this node has never connected to it: use a node that has; if none has, just start it"
             }
             CtlResult::NotInConf => {
                 "not a peer in dfsd.conf: if its data is lost for good, see dfsctl help token"

@@ -322,10 +322,14 @@ impl fmt::Display for Denied {
             Denied::NoToken => "token: unknown or expired: make a new one with dfsctl token",
             Denied::Used => "token: used before: make a new one with dfsctl token",
             Denied::Expired => "token: has expired: make a new one with dfsctl token",
-            Denied::HasLeft => "a member has or had this data directory: stop dfsd and empty it",
+            Denied::HasLeft => {
+                "a member has or had this data directory: stop dfsd, move it away, and start dfsd"
+            }
             Denied::OldVersion => "a member is down or has an older version: start or upgrade it",
             Denied::Full => "cluster: has seven voters already: join as a learner, with -l",
-            Denied::NoQuorum => "cluster: no quorum, or timed out: try again",
+            Denied::NoQuorum => {
+                "cluster: no quorum, or timed out: run dfsctl health on a member, and try again"
+            }
             Denied::Failed => "join failed: see the log of the node that made the token",
         })
     }
