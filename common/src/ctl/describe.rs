@@ -54,8 +54,8 @@ pub enum Flag {
 #[derive(Clone, Copy)]
 #[rustfmt::skip]
 pub enum Report<'a> {
-    Discovery, Health, Hooks, Load(Query), Locks, Log, Metrics, MinFree, Mounts, Names, Peers,
-    Quota(Option<&'a Path>), Recoveries, Requests, Snapshots, Summary, Sync, Tokens, Verify,
+    Cluster, Discovery, Health, Hooks, Load(Query), Locks, Log, Metrics, MinFree, Mounts, Names,
+    Peers, Quota(Option<&'a Path>), Recoveries, Requests, Snapshots, Summary, Sync, Tokens, Verify,
 }
 
 /// What a request can destroy, about which dfsctl -I asks first.

@@ -243,7 +243,7 @@ impl Control {
                 records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)
             }
             // `serve_verify` sends its records as they come.
-            Report::Verify => return Err(CtlResult::Failed),
+            Report::Cluster | Report::Verify => return Err(CtlResult::Failed),
         })
     }
 

@@ -75,8 +75,8 @@ pub fn columns(report: Report, records: &Records, with_names: bool) -> String {
                 n => out + &format!("and {n} more\n"),
             }
         }
-        // health.rs and top.rs have their own formats.
-        Report::Health | Report::Load(_) => String::new(),
+        // cluster.rs, health.rs and top.rs have their own formats.
+        Report::Cluster | Report::Health | Report::Load(_) => String::new(),
         Report::Summary => {
             let mut out = records
                 .summary
@@ -170,17 +170,17 @@ const NODES: &[Column<(CtlNode, String)>] = &[
 
 /// The alignment and the least width of a column.
 #[derive(Clone, Copy)]
-enum Align {
+pub enum Align {
     Left(usize),
     Right(usize),
 }
 
 /// The heading of a column, its alignment, and the function that formats a record's cell.
-type Column<T> = (&'static str, Align, fn(&T) -> String);
+pub type Column<T> = (&'static str, Align, fn(&T) -> String);
 
 /// Formats the headings, and a line for each record.  Columns are one space apart, or two where a
 /// left-aligned one follows a right-aligned one.
-fn table<T>(columns: &[Column<T>], records: &[T]) -> String {
+pub fn table<T>(columns: &[Column<T>], records: &[T]) -> String {
     let line = |record: Option<&T>| {
         let (mut line, mut gap) = (String::new(), "");
         for (heading, align, cell) in columns {
@@ -304,7 +304,7 @@ fn milliseconds(microseconds: Option<u64>) -> String {
     }
 }
 
-fn or_dash(value: Option<impl ToString>) -> String {
+pub fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".into(), |value| value.to_string())
 }
 
