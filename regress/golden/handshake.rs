@@ -71,8 +71,8 @@ async fn connect(
         session
     };
     let accepts = async {
-        let (stream, _) = listener.accept().await.unwrap();
-        accept(server, |_, _| ready(standing), stream).await
+        let (stream, from) = listener.accept().await.unwrap();
+        accept(server, |_, _| ready(standing), stream, from.ip()).await
     };
     tokio::join!(calls, accepts)
 }
