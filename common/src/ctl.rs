@@ -19,6 +19,7 @@
 
 mod attach;
 pub mod audit;
+pub mod cluster;
 pub mod describe;
 pub mod health;
 pub mod hook;
@@ -166,6 +167,8 @@ pub enum CtlReq {
     Rekey,
     /// Answered with Margin and then End.
     Margin(margin::Demand),
+    /// Answered with Cluster, and an Overview of each member.
+    ShowCluster,
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -254,6 +257,8 @@ pub enum CtlRep {
     NodeLoad(load::NodeLoad),
     LoadRow(NodeId, load::Row),
     Margin(margin::Margin),
+    Cluster(cluster::CtlCluster),
+    Overview(cluster::CtlOverview),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -623,6 +628,7 @@ message!(CtlReq, 7, {
     CtlReq::SetMinFree { .. } => "IMSG_CTL_SET_MINFREE",
     CtlReq::ShowNames => "IMSG_CTL_SHOW_NAME",
     CtlReq::Margin(..) => "IMSG_CTL_MARGIN",
+    CtlReq::ShowCluster => "IMSG_CTL_SHOW_CLUSTER",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -660,4 +666,5 @@ message!(CtlRep, 8, {
     CtlRep::Name(..) => "IMSG_CTL_SHOW_NAME",
     CtlRep::MountRoot(..) => "IMSG_CTL_MOUNT_ROOT",
     CtlRep::Margin(..) => "IMSG_CTL_MARGIN",
+    CtlRep::Cluster(..) | CtlRep::Overview(..) => "IMSG_CTL_SHOW_CLUSTER",
 });

@@ -574,6 +574,8 @@ pub enum RaftdToFused {
     Drain { number: u64, mappings: bool },
     /// The process that has requested a claimed lock.  A fused of 0.3.0 does not save it.
     LockHolder { ino: InodeNo, owner: u64, pid: u32 },
+    /// Whether this node is a member of a cluster.  If not, this raftd never sends Resumed.
+    Member(bool),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -681,6 +683,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::RecallGuard { .. } => "IMSG_FS_RECALL_GUARD",
     RaftdToFused::Drain { .. } => "IMSG_FS_DRAIN",
     RaftdToFused::LockHolder { .. } => "IMSG_FS_LOCK_HOLDER",
+    RaftdToFused::Member(..) => "IMSG_MEMBER",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -11,7 +11,7 @@ _dfsctl_row() {
 	dfsctl-lock) options='w:' operands=(Path Program) ;;
 	dfsctl-log) options='' commands='brief verbose' ;;
 	dfsctl-quota) options='b:di:Iy' operands=(Path) ;;
-	dfsctl-show) options='' commands='locks log mounts peers summary discovery recoveries sync hooks metrics requests snapshots tokens names' ;;
+	dfsctl-show) options='' commands='locks log mounts peers summary discovery recoveries sync hooks metrics requests snapshots tokens names cluster' ;;
 	dfsctl-stop) options='Iy' operands=() ;;
 	dfsctl-address) options='Iy' operands=(Node Word Word) ;;
 	dfsctl-demote) options='Iy' operands=(Node) ;;

@@ -73,7 +73,8 @@ _dfsctl_command() {
 		'requests:list the requests that wait'
 		'snapshots:list the snapshots and schedules'
 		'tokens:list the valid join tokens'
-		'names:list the names of the nodes') ;;
+		'names:list the names of the nodes'
+		'cluster:list releases and last scrubs') ;;
 	dfsctl-stop) specs=('-I[ask before destroying anything]'
 		'-y[do not ask, even with -I]') ;;
 	dfsctl-address) specs=('-I[ask before destroying anything]'

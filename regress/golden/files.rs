@@ -25,6 +25,7 @@ use raftd::store::datadir::key::{self, PublicKey};
 use raftd::store::datadir::known_peers::{KnownPeers, StoreId};
 use raftd::store::datadir::lineage::Lineage;
 use raftd::store::datadir::replaced_keys::ReplacedKeys;
+use raftd::store::datadir::scrub::{Progress, Stage};
 use raftd::store::indirect::IndirectRange;
 use raftd::store::{log_store, Store, StoreError, StoreOptions};
 use std::fs;
@@ -232,6 +233,17 @@ fn database(samples: &mut Samples) {
     samples.check_bytes("record with its checksums", stored.unwrap());
 }
 
+fn scrub(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let progress = Progress {
+        began: 0x11,
+        stage: Stage::Files(InodeNo(0x22), 0x33),
+        completed: Some(0x44),
+    };
+    progress.save(&dir.0).unwrap();
+    samples.check_bytes("scrub", &fs::read(dir.0.join("scrub")).unwrap());
+}
+
 #[test]
 fn data_directory() {
     let mut samples = Samples::open("files.ok");
@@ -243,6 +255,7 @@ fn data_directory() {
     rekey(&mut samples);
     log(&mut samples);
     block_checksums(&mut samples);
+    scrub(&mut samples);
     database(&mut samples);
     samples.finish();
 }

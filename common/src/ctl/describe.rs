@@ -95,6 +95,7 @@ impl CtlReq {
         let quote = |path: &Path| shell_word(&path.to_string_lossy());
         let point = |id| conf.and_then(|c| c.mount(id)).map_or(none(), |m| quote(&m.point));
         match self {
+            ShowCluster => report(Report::Cluster, &[Public, Names]),
             ShowDiscovery => report(Report::Discovery, &[Public]),
             ShowHealth => report(Report::Health, &[Public, Names]),
             ShowHooks => report(Report::Hooks, &[Public]),

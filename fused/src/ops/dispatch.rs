@@ -106,6 +106,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         }
         RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE: exiting"),
         RaftdToFused::Quorum(quorum) => ops.on_quorum(quorum),
+        RaftdToFused::Member(is) => lock(&ops.state).takeover.is_outside_cluster = !is,
         RaftdToFused::AwaitUnlocks { ino, number } => ops.await_unlocks(ino, number),
         RaftdToFused::RecallGuard { ino, wanted } => ops.recall_guard(ino, wanted),
         RaftdToFused::LockLost { ino, owner } => ops.on_lock_lost(ino, owner),

@@ -48,11 +48,13 @@ impl State {
     }
 
     /// The error for a mutation that is not sent, because the mount is read-only or does not wait
-    /// for the lost quorum, or because too many are held for raftd.
+    /// for the lost quorum, or because it would be held for raftd in vain, or with too many others.
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
         match op.is_mutation() {
             true if mount.read_only || !self.waits_for_quorum(mount) => Some(FsError::ReadOnly),
-            true if self.takeover.is_full() => Some(FsError::Io),
+            true if self.takeover.is_outside_cluster || self.takeover.is_full() => {
+                Some(FsError::Io)
+            }
             _ => None,
         }
     }

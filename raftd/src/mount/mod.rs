@@ -28,7 +28,7 @@
 //! | `session`, `live`, `resume` | what survives a restart of raftd or fused |
 //! | `subtree` | the directory that a mount shows |
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
-//! | `request` | routes each request, once this node may serve it |
+//! | `request`, `prospect` | routes each request, once this node may serve it; whether it waits for that |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
 //! | `cache_lease` | names and permissions that a kernel may cache, and for how long |
 //! | `gates` | recalls them from a kernel that keeps them beyond the lease |
@@ -80,6 +80,7 @@ mod multi_entry;
 mod open;
 mod orphan;
 mod pending;
+pub mod prospect;
 mod read;
 mod read_lease;
 mod request;
@@ -93,6 +94,7 @@ mod waiting;
 mod write;
 
 use self::guard_recalls::GuardRecalls;
+use self::prospect::Prospect;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::meta::View;
@@ -155,6 +157,8 @@ pub struct Mounts {
     pub applied: watch::Receiver<u64>,
     pub slow_log: SlowLog,
     pub guard_recalls: GuardRecalls,
+    started: Instant,
+    prospect: watch::Sender<Prospect>,
     table: RwLock<BTreeMap<MountId, Arc<Client>>>,
     live: Mutex<LiveMounts>,
     /// `Client::finished` of the mounts that are gone, but may still propose their backlog.
@@ -296,6 +300,8 @@ impl Mounts {
             applied,
             slow_log: SlowLog::default(),
             guard_recalls: GuardRecalls::default(),
+            started: Instant::now(),
+            prospect: watch::Sender::new(Prospect::Quorum),
             table: RwLock::new(BTreeMap::new()),
             live: Mutex::default(),
             ending: Mutex::default(),
@@ -370,6 +376,7 @@ impl Mounts {
         }
         let quorum = *self.quorum.borrow();
         client.push(&RaftdToFused::Quorum(quorum));
+        client.send_membership();
         self.send_low_space(&client);
         client.send_lease();
         client.clone().start(ChannelKind::Control, control_reader)?;

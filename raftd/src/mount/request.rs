@@ -17,6 +17,7 @@
 //! A request that must wait (for recovery, a permit, pending mutations or a read barrier) does so
 //! in a task of its own, so that it delays no other.
 
+use super::prospect::Prospect;
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
@@ -91,24 +92,26 @@ impl Client {
             self.route_dirty(request, deadline);
         } else if recovered {
             self.route(request, deadline);
-        } else if self.mounts.store.identity().cluster.is_empty() {
-            // No recovery can come before dfsctl init or join.
+        } else if *self.mounts.prospect.borrow() == Prospect::Never {
             self.reply(request.id, 0, Err(FsError::NoQuorum));
         } else if request.op.is_statfs() {
             spawn(self.clone().statfs_after_recovery(request, deadline));
         } else if writes && !self.waits_for_quorum() {
             self.reply(request.id, 0, Err(FsError::ReadOnly));
-        } else {
+        } else if self.waits_for_recovery() {
             spawn(self.clone().route_after_recovery(request, deadline));
+        } else {
+            self.reply(request.id, 0, Err(FsError::NoQuorum));
         }
     }
 
     async fn route_after_recovery(self: Arc<Self>, request: Request, deadline: Instant) {
-        let mut ready = self.ready.clone();
+        let (mut ready, mut prospect) = (self.ready.clone(), self.mounts.prospect.subscribe());
         let mut finished = self.finished.subscribe();
         let is_ready = tokio::select! {
             got = timeout_at(deadline, ready.wait_for(|&r| r)) => got.is_ok_and(|r| r.is_ok()),
             _ = finished.wait_for(|&is| is) => false,
+            _ = prospect.wait_for(|&it| it == Prospect::Never) => false,
         };
         if is_ready {
             self.route(request, deadline);

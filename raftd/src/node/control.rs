@@ -213,6 +213,7 @@ impl Control {
                 own.chain(mounts()).chain(alarms).collect()
             }
             Report::Health => local.show_health(uid == 0).await,
+            Report::Cluster => local.show_cluster().await,
             Report::Peers => peers(),
             Report::Names => local.show_names().await.map_err(CtlResult::Refused)?,
             Report::Mounts => mounts(),
@@ -243,7 +244,7 @@ impl Control {
                 records(quotas.map_err(CtlResult::Refused)?, CtlRep::Quota)
             }
             // `serve_verify` sends its records as they come.
-            Report::Cluster | Report::Verify => return Err(CtlResult::Failed),
+            Report::Verify => return Err(CtlResult::Failed),
         })
     }
 
@@ -342,12 +343,11 @@ impl Control {
             Mount(mount) => return parent.ask(|client| CtlMount { client, mount }).await,
             Umount(mount) => return parent.ask(|client| CtlUmount { client, mount }).await,
             // `serve_requests` and `serve_client` pass these to other functions.
-            ShowDiscovery | ShowHealth | ShowHooks | ShowLoad(_) | ShowLocks | ShowLog
-            | ShowMetrics | ShowMinFree | ShowMounts | ShowNames | ShowPeers | ShowQuota(_)
-            | ShowRecoveries | ShowRequests | ShowSnapshots | ShowSummary | ShowSync
-            | ShowTokens | AttachFiles | Audit(_) | Lock(_) | Restart | RestartResult | Verify => {
-                CtlResult::Failed
-            }
+            ShowCluster | ShowDiscovery | ShowHealth | ShowHooks | ShowLoad(_) | ShowLocks
+            | ShowLog | ShowMetrics | ShowMinFree | ShowMounts | ShowNames | ShowPeers
+            | ShowQuota(_) | ShowRecoveries | ShowRequests | ShowSnapshots | ShowSummary
+            | ShowSync | ShowTokens | AttachFiles | Audit(_) | Lock(_) | Restart
+            | RestartResult | Verify => CtlResult::Failed,
             Init { .. } | Join { .. } | Margin(_) | Recover(_) => CtlResult::Failed,
         };
         CtlRep::Result(result)

@@ -19,6 +19,7 @@
 //! | --- | --- |
 //! | `daemon` | opens the data directory, and runs the node until the parent stops it |
 //! | `start` | starts and stops openraft and all tasks |
+//! | `prospect` | tells the mounts whether this node can recover after its start |
 //! | `applied` | hands each applied entry to the services |
 //! | `rpc` | routes the requests of peers |
 //! | `control`, `status` | the control socket; the records of dfsctl show |
@@ -34,6 +35,7 @@
 //! | `paths` | finds the paths of inodes |
 //! | `privacy` | hiding file names from users other than root |
 //! | `survey` | the reports of all members, and the problems of the cluster |
+//! | `overview` | the release and the last scrub of all members |
 //! | `top` | the load of all members |
 //! | `hooks` | decides when the hooks of dfsd.conf run |
 //! | `parent` | the channel to the parent process |
@@ -54,10 +56,12 @@ mod metrics;
 mod minfree;
 mod mount_problems;
 mod names;
+mod overview;
 pub mod parent;
 mod paths;
 mod privacy;
 mod prometheus;
+mod prospect;
 mod report;
 mod rpc;
 mod snapshot;
@@ -73,6 +77,7 @@ use crate::fs::{dirent, OpError};
 use crate::mount::Mounts;
 use crate::raft::Consensus;
 use crate::repair::resync_data::Progress;
+use crate::repair::scrub::LastScrub;
 use crate::repair::verify;
 use crate::session::delegation::Delegations;
 use crate::session::expiry::Liveness;
@@ -116,6 +121,7 @@ pub struct Node {
     blocker_search: report::SharedJob<Vec<lock_problems::Blocker>>,
     name_reader: report::SharedJob<NodeNames>,
     schedules: Arc<Mutex<ScheduleStatus>>,
+    last_scrub: LastScrub,
     hooks: Arc<hooks::Hooks>,
 }
 

@@ -62,7 +62,7 @@ impl Handler for Arc<Node> {
 fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
         PeerMsg::Ping | PeerMsg::RollbackCheck | PeerMsg::Report { .. } => false,
-        PeerMsg::TimedPing => false,
+        PeerMsg::TimedPing | PeerMsg::Overview => false,
         _ if store.rejoin_id().is_some() => true,
         PeerMsg::Verify(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
         // During a resync the node votes and takes heartbeats, but entries only if its source lags.
@@ -127,6 +127,7 @@ async fn route(
             lease.map_or(PeerMsg::Refused, PeerMsg::Lease)
         }
         PeerMsg::Members => PeerMsg::MembersRep(membership::current_members(&node.consensus)),
+        PeerMsg::Overview => node.own_overview(),
         PeerMsg::ResyncStatus => PeerMsg::ResyncStatusRep(node.show_local_resync()),
         PeerMsg::SnapshotRequest { .. }
         | PeerMsg::Fetch(_)
@@ -185,6 +186,7 @@ async fn route(
         | PeerMsg::ReportRep(_)
         | PeerMsg::Load(_)
         | PeerMsg::MarginRep(_)
+        | PeerMsg::OverviewRep { .. }
         | PeerMsg::VerifyRep(_)
         | PeerMsg::OrphansGivenUp(_)
         | PeerMsg::Unlocked(_)

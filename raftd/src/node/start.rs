@@ -174,6 +174,7 @@ impl Node {
         mounts.slow_log.set_limit(conf.log_slow);
         mounts.start();
         let conf = watch::Sender::new(conf);
+        let last_scrub = scrub::LastScrub::load(&store);
         let node = Arc::new(Node {
             log_limit: Arc::new(LogLimit::new(conf.subscribe())),
             conf,
@@ -199,6 +200,7 @@ impl Node {
             blocker_search: Default::default(),
             name_reader: Default::default(),
             schedules: Arc::default(),
+            last_scrub,
             reload_warning: Default::default(),
             hooks,
         });
@@ -228,9 +230,14 @@ impl Node {
             spawn(version::raise_to_lowest(consensus()));
             spawn(self.clone().publish_name());
             spawn(blocks::run(consensus()));
-            spawn(scrub::scrub(consensus().store, conf()));
+            spawn(scrub::scrub(
+                consensus().store,
+                conf(),
+                self.last_scrub.clone(),
+            ));
             spawn(verify::recheck(consensus(), self.differences.clone()));
         }
+        spawn(self.clone().watch_prospect());
         spawn(self.clone().watch_leader());
     }
 

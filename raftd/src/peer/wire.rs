@@ -231,6 +231,13 @@ pub enum PeerMsg {
     /// To the leader: narrow the leases for this operation (raft/read_index/announce.rs).
     AnnounceChange(Op),
     ChangeAnnounced(CacheScope),
+    /// Since version 19.  Asks for the receiver's release and last scrub (node/overview.rs).
+    Overview,
+    OverviewRep {
+        release: String,
+        /// The end of the last complete pass, in seconds since 1970.
+        last_scrub: Option<i64>,
+    },
 }
 
 /// A read lease for all but `except`, which holds once `index` is applied.

@@ -19,7 +19,7 @@
 
 use super::blocks::{extent_len, RETRY_SOON};
 use super::{may_have_garbage, wait_replayed};
-use crate::env::clock::{sleep, unix_time, Instant};
+use crate::env::clock::{now, sleep, unix_time, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, EXTENT_BYTES};
 use crate::fs::snapshot::COPY_BIT;
@@ -31,6 +31,7 @@ use crate::metrics::{SCRUB_BYTES, SCRUB_INODE, SCRUB_PASSES};
 use crate::store::datadir::scrub::{Progress, Stage};
 use crate::store::wal::{ScrubPos, SegmentId};
 use crate::store::Store;
+use crate::util::Mutex;
 use common::checksum::{block_checksum, verify_blocks, UNKNOWN};
 use common::conf::Conf;
 use common::fs::{InodeNo, BLOCK};
@@ -54,10 +55,29 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Attempts in one pass to read the metadata without being preempted.
 const METADATA_ATTEMPTS: usize = 6;
 
+/// The end of the last complete pass, in seconds since 1970.  Reading it does not wait for the disk.
+#[derive(Clone)]
+pub struct LastScrub(Arc<Mutex<Option<i64>>>);
+
+impl LastScrub {
+    pub fn load(store: &Store) -> LastScrub {
+        let progress = block_in_place(|| Progress::load(store.dir()));
+        LastScrub(Arc::new(Mutex::new(progress.completed)))
+    }
+
+    pub fn get(&self) -> Option<i64> {
+        *self.0.lock()
+    }
+}
+
 /// Task: once per interval reads all file data, then the metadata and the Raft log, to find
 /// corruption.  After a restart it continues where it was.
-pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
+pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>, last: LastScrub) {
     let (store, conf) = (&*store, &conf);
+    // A pass before init or join would count for files that it has never seen.
+    if store.identity().cluster.is_empty() {
+        return;
+    }
     wait_replayed(store).await;
     queue_placeholders(store).await;
     let progress = block_in_place(|| Progress::load(store.dir()));
@@ -79,16 +99,22 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
         }
         SCRUB_INODE.set(u64::MAX);
         if scrub.progress.stage == Stage::MetadataAndLog {
+            let mut has_read_metadata = false;
             for _ in 0..METADATA_ATTEMPTS {
-                if scrub_metadata(store).await {
+                has_read_metadata = scrub_metadata(store).await;
+                if has_read_metadata {
                     break;
                 }
                 sleep(IDLE).await;
             }
             scrub_log(store, conf).await;
             SCRUB_PASSES.add(1);
+            if has_read_metadata {
+                scrub.progress.completed = Some(now().sec);
+            }
         }
         scrub.reach(Stage::Finished);
+        *last.0.lock() = scrub.progress.completed;
         sleep(IDLE).await;
     }
 }
@@ -102,6 +128,7 @@ fn begin_if_due(last: Progress, now: u64, interval: Duration) -> Progress {
         true => Progress {
             began: now,
             stage: Stage::Files(InodeNo(0), 0),
+            ..last
         },
         false => last,
     }
@@ -374,7 +401,11 @@ mod tests {
     #[test]
     fn a_pass_begins_once_per_interval() {
         let begins = |began, stage, now| {
-            let last = Progress { began, stage };
+            let last = Progress {
+                began,
+                stage,
+                completed: None,
+            };
             begin_if_due(last, now, Duration::from_secs(100)) != last
         };
         for stage in [Stage::Finished, Stage::MetadataAndLog] {

@@ -14,6 +14,7 @@
 
 //! One request to raftd over the control socket, and its reply.
 
+use common::ctl::cluster::{CtlCluster, CtlOverview};
 use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
 use common::ctl::margin::Margin;
@@ -50,6 +51,8 @@ pub enum Reply {
 pub struct Records {
     pub summary: Option<CtlSummary>,
     pub peers: Vec<CtlPeer>,
+    pub cluster: CtlCluster,
+    pub overviews: Vec<CtlOverview>,
     pub names: NodeNames,
     pub mounts: Vec<CtlMount>,
     pub log: Option<CtlLog>,
@@ -142,6 +145,8 @@ impl Records {
         match rep {
             CtlRep::Summary(summary) => self.summary = Some(summary),
             CtlRep::Peer(peer) => self.peers.push(peer),
+            CtlRep::Cluster(cluster) => self.cluster = cluster,
+            CtlRep::Overview(overview) => self.overviews.push(overview),
             CtlRep::Name(name) => self.names.0.push(name),
             CtlRep::Mount(mount) => self.mounts.push(mount),
             CtlRep::Log(log) => self.log = Some(log),

@@ -27,6 +27,7 @@
 //! | `audit`          | having raftd log the file and backup commands |
 //! | `client`         | one request and its reply                     |
 //! | `output`, `json` | replies as tables, and as JSON                |
+//! | `cluster`        | the output of show cluster                    |
 //! | `files`          | get, put, ls, rm and txn                      |
 //! | `backup`         | export, import, mirror, diff and restore      |
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
@@ -41,6 +42,7 @@ mod arguments;
 mod audit;
 mod backup;
 mod client;
+mod cluster;
 mod commands;
 #[cfg(test)]
 #[path = "../../../regress/dfsctl/completions.rs"]
@@ -243,9 +245,11 @@ fn help(topic: &[OsString]) -> ExitCode {
 }
 
 fn show(report: Report, records: &Records, as_json: bool, with_names: bool) {
-    print(&match as_json {
-        true => json::format(report, records),
-        false => output::columns(report, records, with_names),
+    print(&match report {
+        Report::Cluster if as_json => cluster::json(records),
+        Report::Cluster => cluster::text(records),
+        _ if as_json => json::format(report, records),
+        _ => output::columns(report, records, with_names),
     });
 }
 

@@ -109,6 +109,7 @@ impl Ops {
             .takeover
             .outage
             .get_or_insert(Outage { began, cost: 0 });
+        state.takeover.is_outside_cluster = false;
         state.recount_held();
         self.outage_changed.notify_all();
     }

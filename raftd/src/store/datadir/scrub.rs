@@ -21,9 +21,14 @@
 //!      9       8  in stage 0, the next inode
 //!     17       8  and its next extent
 //!     25       4  crc32c of the above
+//!     29       8  the end of the last complete pass, in seconds since 1970
+//!     37       4  crc32c of that
 //! ```
 //!
-//! The file is not synced.  If it is stale, missing or damaged, the scrub only repeats some work.
+//! Release 0.3.0 reads and writes only the first 29 bytes, and leaves the rest.
+//!
+//! The file is not synced.  If it is stale, missing or damaged, the scrub only repeats some work,
+//! and reports an earlier pass or none.
 
 use crate::env::file::fs::File;
 use crate::env::file::{overwrite_unsynced, FileExt};
@@ -35,6 +40,7 @@ use std::path::Path;
 
 const FILE: &str = "scrub";
 const LEN: usize = 29;
+const END_LEN: usize = 12;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
@@ -49,19 +55,28 @@ pub struct Progress {
     /// 0 makes the next pass due at once.
     pub began: u64,
     pub stage: Stage,
+    pub completed: Option<i64>,
 }
 
 impl Progress {
     pub fn load(dir: &Path) -> Progress {
-        let mut bytes = [0; LEN];
-        let read = File::open(dir.join(FILE)).and_then(|file| file.read_exact_at(&mut bytes, 0));
-        read.ok()
-            .and_then(|()| Progress::decode(&bytes))
-            .unwrap_or_default()
+        let Ok(file) = File::open(dir.join(FILE)) else {
+            return Progress::default();
+        };
+        let (mut bytes, mut end) = ([0; LEN], [0; END_LEN]);
+        let read = file.read_exact_at(&mut bytes, 0).ok();
+        let position = read.and_then(|()| Progress::decode(&bytes));
+        let read = file.read_exact_at(&mut end, LEN as u64).ok();
+        Progress {
+            completed: read.and_then(|()| decode_end(&end)),
+            ..position.unwrap_or_default()
+        }
     }
 
     pub fn save(self, dir: &Path) -> io::Result<()> {
-        overwrite_unsynced(&dir.join(FILE), &self.encode())
+        let mut bytes = self.encode();
+        bytes.extend(self.completed.into_iter().flat_map(encode_end));
+        overwrite_unsynced(&dir.join(FILE), &bytes)
     }
 
     fn encode(self) -> Vec<u8> {
@@ -85,8 +100,23 @@ impl Progress {
             1 => Stage::MetadataAndLog,
             _ => Stage::Finished,
         };
-        Some(Progress { began, stage }).filter(|progress| progress.encode() == bytes)
+        let progress = Progress {
+            began,
+            stage,
+            completed: None,
+        };
+        (progress.encode() == bytes).then_some(progress)
     }
+}
+
+fn encode_end(time: i64) -> Vec<u8> {
+    let time = time.to_le_bytes();
+    [&time[..], &crc32c(&time).to_le_bytes()].concat()
+}
+
+fn decode_end(bytes: &[u8]) -> Option<i64> {
+    let time = i64::from_le_bytes(*bytes.first_chunk()?);
+    (encode_end(time) == bytes).then_some(time)
 }
 
 #[cfg(test)]
@@ -102,7 +132,11 @@ mod tests {
             Stage::MetadataAndLog,
             Stage::Finished,
         ] {
-            let progress = Progress { began: 7, stage };
+            let progress = Progress {
+                began: 7,
+                stage,
+                completed: None,
+            };
             progress.save(&dir).unwrap();
             assert_eq!(Progress::load(&dir), progress);
             for at in 0..LEN {
@@ -110,6 +144,31 @@ mod tests {
                 bytes[at] ^= 1;
                 assert_eq!(Progress::decode(&bytes), None);
             }
+        }
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn the_end_of_a_pass_outlasts_the_last_release() {
+        let dir = crate::store::test_dir("scrub-end");
+        let (began, stage, completed) = (7, Stage::Finished, Some(9));
+        let progress = Progress {
+            began,
+            stage,
+            completed,
+        };
+        progress.save(&dir).unwrap();
+        assert_eq!(Progress::load(&dir), progress);
+        let later = Progress {
+            began: 20,
+            ..progress
+        };
+        overwrite_unsynced(&dir.join(FILE), &later.encode()).unwrap();
+        assert_eq!(Progress::load(&dir), later);
+        for at in 0..END_LEN {
+            let mut bytes = encode_end(9);
+            bytes[at] ^= 1;
+            assert_eq!(decode_end(&bytes), None);
         }
         std::fs::remove_dir_all(dir).unwrap();
     }

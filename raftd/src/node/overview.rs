@@ -1,0 +1,100 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl show cluster.  Each member is asked, so that no quorum is needed and nothing is stale.
+
+use super::status::SHOW_TIMEOUT;
+use super::Node;
+use crate::peer::handshake::{NO_NODE_ID, VERSIONS};
+use crate::peer::wire::PeerMsg;
+use common::ctl::cluster::{CtlCluster, CtlOverview, Scrub};
+use common::ctl::CtlRep;
+use common::fs::NodeId;
+use common::node_name::NodeName;
+use futures_util::future::join_all;
+use std::iter::once;
+
+/// A peer's release is cut to this many characters.
+const RELEASE_MAX: usize = 64;
+/// The highest protocol version of the only release that lacks `PeerMsg::Overview`, and its number.
+const OLD_VERSION: u16 = 18;
+const OLD_RELEASE: &str = "0.3.0";
+
+// Delete these two when that release can no longer be a peer.
+const _: () = assert!(*VERSIONS.start() == OLD_VERSION);
+
+impl Node {
+    /// A node that is no member knows only itself.
+    pub(super) async fn show_cluster(&self) -> Vec<CtlRep> {
+        let (conf, me, is_member) = (self.conf(), self.consensus.id(), self.is_member());
+        let mut peers = self.consensus.peers.members();
+        peers.retain(|_| is_member);
+        let ask = |id| async move { record(id, self.ask_overview(id).await) };
+        let mut members = join_all(peers.into_iter().map(ask)).await;
+        members.push(record(me, Some(self.own_overview())));
+        members.sort_by_key(|member| member.id);
+        let cluster = CtlCluster {
+            name: conf.cluster,
+            node: me,
+            is_member,
+        };
+        // The names that accompany every reply leave out a node without an ID.
+        let name = (me == NO_NODE_ID && !conf.name.is_empty()).then_some(NodeName {
+            id: me,
+            name: conf.name,
+            is_removed: false,
+        });
+        let records = once(CtlRep::Cluster(cluster)).chain(name.map(CtlRep::Name));
+        records
+            .chain(members.into_iter().map(CtlRep::Overview))
+            .collect()
+    }
+
+    pub(super) fn own_overview(&self) -> PeerMsg {
+        PeerMsg::OverviewRep {
+            release: env!("CARGO_PKG_VERSION").into(),
+            last_scrub: self.last_scrub.get(),
+        }
+    }
+
+    /// A peer of the old release would close the connection, so it only has to answer a ping.
+    async fn ask_overview(&self, id: NodeId) -> Option<PeerMsg> {
+        let peers = &self.consensus.peers;
+        let request = match peers.version(id)? {
+            OLD_VERSION => PeerMsg::Ping,
+            _ => PeerMsg::Overview,
+        };
+        peers
+            .control(id)
+            .ok()?
+            .call(request, SHOW_TIMEOUT)
+            .await
+            .ok()
+    }
+}
+
+fn record(id: NodeId, reply: Option<PeerMsg>) -> CtlOverview {
+    let (release, scrub) = match reply {
+        Some(PeerMsg::OverviewRep {
+            release,
+            last_scrub,
+        }) => (
+            Some(release.chars().take(RELEASE_MAX).collect()),
+            last_scrub.map_or(Scrub::NotRecorded, Scrub::Completed),
+        ),
+        Some(PeerMsg::Pong(_)) => (Some(OLD_RELEASE.into()), Scrub::Unknown),
+        _ => (None, Scrub::Unknown),
+    };
+    CtlOverview { id, release, scrub }
+}
