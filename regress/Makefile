@@ -21,11 +21,11 @@ RUN_IN_MEMORY =	TMPFS=$${TMPFS:-yes} $(RUN)
 
 # The checks that need no build, and all others that the script "checks" runs.
 STATIC =	lint fmt advice debian index kernel-locks man semantics walls
-BUILDING =	clippy install before openbsd fuzz packages-cargo packages-deb packages-upgrade
+BUILDING =	clippy install before openbsd arm64-check fuzz packages-cargo packages-deb packages-upgrade
 
 LIST =	sh cluster/list
 
-.PHONY: all setup build demo test regress checks full thorough ahead kernels services bench compare
+.PHONY: all setup build demo test regress checks full thorough ahead kernels arm64 services bench compare
 .PHONY: $(STATIC) $(BUILDING) unit sim packages cluster openbsd-kit clean
 .NOTPARALLEL:
 
@@ -52,7 +52,8 @@ checks:
 full: checks setup
 	@$(RUN) fuzz clippy install before packages-deb
 	@$(RUN) +sim-named +sim-random $$(grep -l "Runs alone\." $$($(LIST) rest))
-	@$(RUN_IN_MEMORY) +openbsd-x86_64 $$(grep -L "Runs alone\." $$($(LIST) rest))
+	@$(RUN_IN_MEMORY) +openbsd-x86_64 +arm64-check \
+	    $$(grep -L "Runs alone\." $$($(LIST) rest))
 
 # Runs the scripts that CI omits and selected ones at length, and tests the packages; some hours
 # with two processors.
@@ -91,6 +92,7 @@ thorough: setup
 	    --test state_machine random_operations_match_the_reference_node
 	$(MAKE) packages
 	$(MAKE) services
+	$(MAKE) arm64
 
 # The cluster scripts once more, with early acknowledgement; half an hour.
 ahead: setup before
@@ -100,6 +102,11 @@ ahead: setup before
 kernels:
 	@sh ./setup kernels
 	@sh ./kernels
+
+# The Debian package for arm64 on Debian's kernel with 16 KiB pages, under qemu.
+arm64:
+	@sh ./setup arm64
+	@sh arm64/run || [ $$? -eq 77 ]
 
 # Real services under systemd on three machines, through faults.  STEPS selects some of them.
 services:
