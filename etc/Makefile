@@ -46,7 +46,7 @@ MANDIR =	${MANDIR_${SYSTEM}}
 GRPID_Linux =	no
 GRPID_OpenBSD =	yes
 # The command of the hook in the sample and the manual.
-RELOAD_Linux =	systemctl reload-or-restart nginx
+RELOAD_Linux =	systemctl try-reload-or-restart nginx
 RELOAD_OpenBSD = rcctl reload httpd
 # The manual cites the README of the port, which bsd.port.mk installs itself.
 README_Linux =	dfsd/README.OpenBSD
@@ -62,6 +62,7 @@ HELPERDIR =	/sbin
 
 SBIN =		dfsd dfsctl mount_dfs
 LIBEXEC =	raftd fused
+UNITS =		dfsd.service dfsd-running.target dfsd-users.target
 MAN5 =		dfsd.conf.5
 MAN7 =		dfs.7 dfs-backup.7
 MAN8 =		dfsctl.8 dfsd.8 fused.8 mount_dfs.8 raftd.8
@@ -142,8 +143,10 @@ install-Linux:
 	rm -f $$to; ${FILL} systemd/unitctl >$$to; chmod 755 $$to; \
 	to=${DESTDIR}${RESTARTDIR}/dfsd.service; \
 	rm -f $$to; ${FILL} needrestart/dfsd.service >$$to; chmod 755 $$to; \
-	to=${DESTDIR}${UNITDIR}/dfsd.service; \
-	rm -f $$to; ${FILL} systemd/dfsd.service >$$to; chmod 644 $$to; \
+	for f in ${UNITS}; do \
+		to=${DESTDIR}${UNITDIR}/$$f; \
+		rm -f $$to; ${FILL} systemd/$$f >$$to; chmod 644 $$to; \
+	done; \
 	to=${DESTDIR}${DOCDIR}/README.OpenBSD; rm -f $$to; \
 	${FILL} -e 's,$${PKGSTEM},dfsd,g' -e 's,$${SYSCONFDIR},/etc,g' \
 	    -e 's,$${TRUEPREFIX},${PREFIX},g' \
@@ -173,8 +176,8 @@ uninstall-OpenBSD:
 	@rm -f ${DESTDIR}${RCDIR}/dfsd ${DESTDIR}${LOGINDIR}/dfsd
 
 uninstall-Linux:
-	@rm -f ${DESTDIR}${UNITDIR}/dfsd.service \
-	    ${DESTDIR}${RESTARTDIR}/dfsd.service ${DESTDIR}${LIBEXECDIR}/unitctl \
+	@for f in ${UNITS}; do rm -f ${DESTDIR}${UNITDIR}/$$f; done
+	@rm -f ${DESTDIR}${RESTARTDIR}/dfsd.service ${DESTDIR}${LIBEXECDIR}/unitctl \
 	    ${DESTDIR}${HELPERDIR}/mount.dfs ${DESTDIR}${DOCDIR}/README.OpenBSD \
 	    ${DESTDIR}${DATADIR}/needs-dfsd.conf
 	@rmdir ${DESTDIR}${DATADIR} 2>/dev/null || :

@@ -49,15 +49,37 @@ def without_restarts(machines: list[Machine]) -> Iterator[None]:
         check(not changed, f"{machine}: restarted: {' '.join(changed)}")
 
 
+def stop_and_start(machine: Machine, stop: str) -> None:
+    """The services stop with dfsd, and return with it."""
+    machine.run(stop)
+    machine.wait_for(f"! systemctl is-active dfsd {SERVICES}")
+    machine.run("systemctl start dfsd")
+    settle([machine])
+
+
+def install(machine: Machine, package: str) -> None:
+    machine.run(f"dpkg -i /given/{package}")
+    machine.wait_for("cmp /proc/$(pgrep -ox raftd)/exe /usr/libexec/dfsd/raftd")
+
+
 def upgrade(machines: list[Machine]) -> None:
-    """dpkg replaces the previous release, node by node."""
+    """dpkg replaces the previous release, node by node.  One node first goes there and back."""
+    first, second, _ = machines
+    first.run("systemctl stop nginx")
+    install(first, "current.deb")
+    first.wait_for("dfsctl show hooks | grep '^certs .* idle$'")
+    check(not first.succeeds("systemctl is-active nginx"), "the upgrade has started nginx")
+    install(first, "previous.deb")
+    stop_and_start(first, "systemctl stop dfsd")
+
     with without_restarts(machines):
         for machine in machines:
-            machine.run("dpkg -i /given/current.deb")
-            machine.wait_for("cmp /proc/$(pgrep -ox raftd)/exe /usr/libexec/dfsd/raftd")
+            install(machine, "current.deb")
             settle(machines)
         for machine in machines:
             machine.wait_for("dfsctl status >/run/status; ! head -n 1 /run/status | grep version")
+    # The previous release has started this dfsd, and enabled its services.
+    stop_and_start(second, "dfsctl stop")
 
 
 def reboot(machines: list[Machine]) -> None:
@@ -96,7 +118,51 @@ def restart(machines: list[Machine]) -> None:
     second.run("systemctl start dfsd")
     settle(machines)
 
+    stop_and_start(first, "dfsctl stop")
     third.run("systemctl kill --signal=KILL dfsd")
+
+
+def wait_for_attempts(machine: Machine) -> None:
+    """Waits until systemd has tried three more times to start dfsd."""
+    count = "systemctl show --value -p NRestarts dfsd"
+    machine.wait_for(f"[ $({count}) -ge {int(machine.run(count)) + 3} ]")
+
+
+def check_without_dfsd(machine: Machine) -> None:
+    """Each daemon starts once and Postfix accepts mail; a daemon that is stopped stays so."""
+    daemons = ("php8.2-fpm", "postfix@-", "dovecot")
+    for daemon in daemons:
+        machine.wait_for(f"systemctl is-active {daemon}")
+    since = f"--since=@{time.time():.6f}"
+    machine.run("systemctl stop dovecot")
+    wait_for_attempts(machine)
+    wait_for_progress([machine], ("smtp",))
+    check(not machine.succeeds("systemctl is-active dfsd"), "dfsd has started")
+    journal = machine.journal(since)
+    starts = {daemon: journal.count(f"Starting {daemon}.service") for daemon in daemons}
+    check(not any(starts.values()), f"{machine}: further starts without dfsd: {starts}")
+    check("smtp: Connection" not in journal, f"{machine}: Postfix has refused a connection")
+
+
+def cannot_start(machines: list[Machine]) -> None:
+    """dfsd cannot start: after a crash, for its data directory, and at boot, for a typo."""
+    first, second, _ = machines
+    before = set(invocations(first).items())
+    first.run("chown nobody /var/db/dfsd && systemctl kill --signal=KILL dfsd")
+    try:
+        wait_until("the end of the services", lambda: before.isdisjoint(invocations(first).items()))
+        check_without_dfsd(first)
+    finally:
+        first.run("chown _dfsd /var/db/dfsd")
+    settle(machines)
+
+    second.write("/etc/dfsd.conf", "typo\n", "a")
+    try:
+        second.shut_down()
+        second.boot()
+        check_without_dfsd(second)
+    finally:
+        second.run("sed -i /^typo/d /etc/dfsd.conf")
 
 
 def late_peers(machines: list[Machine]) -> None:

@@ -21,6 +21,7 @@ from image import TOP
 def examples(page: str) -> list[str]:
     source = (TOP / "man" / page).read_text()
     source = source.replace("/usr/local", "/usr").replace("\\&", "").replace("\\e", "\\")
+    source = source.replace("\\(dq", '"').replace("rcctl", "systemctl")
     found = re.findall(r"(?ms)^\.Bd [^\n]*\n(.*?)^\.Ed$|^\.(?:Dl|Ql) ([^\n]*)", source)
     return [block or re.sub(r" [,.;:]$", "", line) + "\n" for block, line in found]
 

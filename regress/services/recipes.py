@@ -18,11 +18,12 @@ import os
 import re
 import shutil
 from functools import partial
+from itertools import pairwise
 
 from image import TOP, quietly
 from machines import WORK, Machine, check, wait_until
 from manual import example
-from servers import issue_certificate, provision
+from servers import issue_certificate, provision, settle, try_to_provision, wait_for_progress
 
 FILL_MAILBOX = """
 import smtplib
@@ -54,8 +55,16 @@ stats enable
 
 
 def certificate(machines: list[Machine]) -> None:
-    """One node renews the certificate, and all serve it."""
+    """One node renews the certificate, and all serve it.  An nginx that was stopped stays so."""
+    stopped = machines[0]
+    stopped.run("systemctl stop nginx")
+    runs = "dfsctl -j show hooks | grep -o 'runs\":[0-9]*'"
+    before = stopped.run(runs)
     issue_certificate(machines[2], 2)
+    wait_until("the hook", lambda: stopped.run(runs) != before)
+    stopped.wait_for("dfsctl show hooks | grep '^certs .* idle$'")
+    check(not stopped.succeeds("systemctl is-active nginx"), "the hook has started nginx")
+    stopped.run("systemctl start nginx")
     for machine in machines:
         machine.wait_for(
             "openssl s_client -connect 127.0.0.1:443 | openssl x509 -serial | grep -x serial=02"
@@ -182,20 +191,86 @@ def backup(machines: list[Machine]) -> None:
     machine.run(restic + "restic dump latest /snap/daily/docs/1 | grep -x tue")
 
 
-def provisioning(machines: list[Machine]) -> None:
-    """The script does nothing on a member, and adds a node that is new."""
-    first, _, last = machines
+def members(machine: Machine) -> dict[int, str]:
+    names = json.loads(machine.run("dfsctl -j show names"))["names"]
+    return {node["id"]: node["name"] for node in names if not node["removed"]}
+
+
+def check_three_voters(machines: list[Machine]) -> None:
+    """Each machine votes, and no old ID is left."""
+    settle(machines)
+    expected = [machine.name for machine in machines]
     for machine in machines:
-        provision(machine, first)
-    last.run("dfsctl leave")
-    last.run("systemctl stop dfsd && find /var/db/dfsd -mindepth 1 -delete")
-    last.run("systemctl start dfsd")
+        machine.wait_for("dfsctl health")
+        machine.run("dfsctl show metrics | grep -E '^dfsd_role.*(leader|follower).* 1$'")
+        found = members(machine)
+        check(sorted(found.values()) == expected, f"{machine}: the members are {found}")
+
+
+def give_new_disk(machine: Machine) -> None:
+    machine.run("systemctl stop dfsd && find /var/db/dfsd -mindepth 1 -delete")
+    machine.run("systemctl start dfsd")
+
+
+def provisioning(machines: list[Machine]) -> None:
+    """The script does nothing on a member, removes no live node, and adds a node that is new."""
+    first, second, last = machines
+    before = members(first)
+    provision(first, second)
     provision(last, first)
+    check(members(first) == before, "the script has changed the members")
+    last.run("dfsctl leave")
+    give_new_disk(last)
+    refusal = try_to_provision(last, first, second.name)
+    check(refusal.returncode and "is up" in refusal.stderr, f"a live node's name: {refusal}")
+    provision(last, first)
+    check_three_voters(machines)
+
+
+def rebuilt(machines: list[Machine]) -> None:
+    """The first node, and then another, gets a new disk and is provisioned again."""
+
+    def is_provisioned(machine: Machine, member: Machine) -> bool:
+        return try_to_provision(machine, member, machine.name).returncode == 0
+
+    for machine, member in pairwise(machines):
+        give_new_disk(machine)
+        # This mail must wait in the queue.
+        wait_for_progress([machine], ("smtp",))
+        wait_until(f"{machine}: provisioning", partial(is_provisioned, machine, member))
+        check_three_voters(machines)
+
+
+def data_directory(machines: list[Machine]) -> None:
+    """A node moves its data directory and keeps its ID.  Then its disk is replaced."""
+    first, machine, _ = machines
+    before = members(first)
+    machine.run("mkdir /data\n" + example("cp -Rp"))
+    machine.write("/etc/dfsd.conf", example('data "/data'), "a")
+    machine.run("systemctl start dfsd")
+    machine.wait_for("dfsctl status")
+    machine.run("find /var/db/dfsd -mindepth 1 -delete")
+    check_three_voters(machines)
+    check(members(first) == before, "the move has changed the members")
+
+    machine.run("systemctl stop dfsd")
+    command = example("dfsctl token 3").replace("3", machine.name)
+    token = wait_until("a token", lambda: first.attempt(command).stdout)
+    machine.run(example("dfsd.old").replace("/var/db", "/data") + "systemctl start dfsd")
+    machine.run(f"dfsctl join {token}")
+    check_three_voters(machines)
 
 
 def purge(machines: list[Machine]) -> None:
-    """A purge leaves no immutable mount point, and a service can start without its drop-in."""
-    machine = machines[2]
-    machine.run("dpkg --purge dfsd")
-    machine.run("[ ! -e /dfs ] && rmdir /var/www/shared")
-    machine.run("systemctl start php8.2-fpm")
+    """Neither way to uninstall leaves a link, and a purge leaves no immutable mount point."""
+    _, by_hand, by_dpkg = machines
+    by_dpkg.run("dpkg --remove dfsd && systemctl enable nginx")
+    by_dpkg.run(example("dpkg --purge"))
+    by_dpkg.run("[ ! -e /dfs ] && rmdir /var/www/shared")
+    by_hand.run("systemctl disable --now dfsd && rm /usr/share/dfsd/needs-dfsd.conf")
+    by_hand.run(example("-lname"))
+    for machine in by_hand, by_dpkg:
+        left = machine.run("find /etc/systemd/system -xtype l -o -path '*dfsd*'")
+        check(not left, f"{machine}: left behind: {left}")
+        machine.run("systemctl enable nginx && deb-systemd-invoke start php8.2-fpm.service")
+        machine.run("systemctl is-active php8.2-fpm")

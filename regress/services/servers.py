@@ -14,9 +14,12 @@
 """Sets up the cluster and its services by the manual, and checks what they have promised."""
 
 import re
+import shlex
 import shutil
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
+from subprocess import CompletedProcess
 
 from image import quietly
 from load import USERS
@@ -53,6 +56,14 @@ NGINX = f"""server {{
 POSTFIX = """postconf -e myhostname=example.org mydestination=example.org inet_protocols=ipv4 \
     default_transport=error relay_transport=error smtpd_peername_lookup=no biff=no \
     queue_run_delay=5s minimal_backoff_time=5s maximal_backoff_time=10s"""
+# The machines have no sshd.  This ssh passes its command to the host, and runs the reply.
+SSH = """ssh() {
+    [ "$1 $2" = "-n $member" ] && shift 2 && echo "$*" >/records/ssh.new || exit
+    mv /records/ssh.new /records/ssh.request
+    until mv /records/ssh.reply /run 2>/dev/null; do sleep 0.2; done
+    sh /run/ssh.reply
+}
+"""
 UNITS = {
     "clients": "[Service]\nExecStart=python3 -B /given/load.py clients\n",
     # The sandbox makes /dfs/db a bind mount, which does not outlast dfsd.
@@ -108,28 +119,36 @@ def install_dfsd(machine: Machine, package: str) -> None:
     machine.run("systemctl enable --now dfsd")
 
 
-def provision(machine: Machine, first: Machine) -> None:
-    """Runs the manual's script, which must do nothing on a member."""
-    script = line("is_new() {")
-    if machine is first:
-        machine.run(script + line("then dfsctl init"))
-        return
-    # This ssh prints a token that the first node has issued.
-    ssh = 'ssh() { [ "$*" = "node1 dfsctl token" ] && cat; }\n'
-    machine.run(ssh + script + line("| dfsctl join"), first.run("dfsctl token"))
+def try_to_provision(machine: Machine, member: Machine, host: str) -> CompletedProcess[str]:
+    """Runs the manual's script, as if the machine had that host name."""
+    script = f"member={member}\nhostname() {{ echo {host}; }}\n{SSH}{example('| dfsctl join')}"
+    request = machine.records / "ssh.request"
+    with ThreadPoolExecutor() as pool:
+        result = pool.submit(machine.attempt, script)
+        while not wait([result], timeout=0.2).done:
+            if request.exists():
+                done = member.attempt(request.read_text())
+                out, err = shlex.quote(done.stdout), shlex.quote(done.stderr)
+                request.write_text(f"printf %s {out}; printf %s {err} >&2; exit {done.returncode}")
+                request.rename(machine.records / "ssh.reply")
+        return result.result()
+
+
+def provision(machine: Machine, member: Machine) -> None:
+    done = try_to_provision(machine, member, machine.name)
+    check(done.returncode == 0, f"{machine}: provisioning: {done.stdout}{done.stderr}")
 
 
 def form_cluster(machines: list[Machine], package: str) -> None:
     first, *others = machines
     on_all(machines, partial(install_dfsd, package=package))
-    provision(first, first)
+    first.run(example("dfsctl init"))
     for machine in others:
-        token = first.run("dfsctl token").strip()
-        machine.run(f"dfsctl join {token}")
+        provision(machine, first)
 
 
 def add_drop_in(machine: Machine) -> None:
-    recipe = example("needs-dfsd.conf")
+    recipe = example("share/dfsd/needs-dfsd.conf")
     check(DAEMONS in recipe, "the manual names other daemons")
     machine.run(recipe.replace(DAEMONS, SERVICES))
 
