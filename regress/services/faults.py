@@ -64,13 +64,20 @@ def install(machine: Machine, package: str) -> None:
 
 def upgrade(machines: list[Machine]) -> None:
     """dpkg replaces the previous release, node by node.  One node first goes there and back."""
-    first, second, _ = machines
+    first, second, third = machines
     first.run("systemctl stop nginx")
     install(first, "current.deb")
     first.wait_for("dfsctl show hooks | grep '^certs .* idle$'")
     check(not first.succeeds("systemctl is-active nginx"), "the upgrade has started nginx")
     install(first, "previous.deb")
     stop_and_start(first, "systemctl stop dfsd")
+
+    # Like make install, this neither converts the links nor starts the targets.
+    third.run("dpkg --unpack /given/current.deb && systemctl daemon-reload && dfsctl restart")
+    third.run("dfsctl stop")
+    third.wait_for("! systemctl is-active dfsd")
+    third.run("systemctl start dfsd")
+    settle(machines)
 
     with without_restarts(machines):
         for machine in machines:

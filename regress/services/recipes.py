@@ -23,7 +23,13 @@ from itertools import pairwise
 from image import TOP, quietly
 from machines import WORK, Machine, check, wait_until
 from manual import example
-from servers import issue_certificate, provision, settle, try_to_provision, wait_for_progress
+from servers import (
+    issue_certificate,
+    provision,
+    settle,
+    try_to_provision,
+    wait_for_progress,
+)
 
 FILL_MAILBOX = """
 import smtplib
