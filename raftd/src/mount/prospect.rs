@@ -47,8 +47,8 @@ impl Client {
         let first_wait = self.conf.timeout.min(FIRST_WAIT_MAX);
         let prospect = *self.mounts.prospect.borrow();
         match prospect {
-            // Only this connection is not served yet.
-            _ if *self.mounts.recovered.borrow() => true,
+            // Only this connection is not served yet.  That can need a quorum too.
+            _ if *self.mounts.recovered.borrow() => self.waits_for_quorum(),
             Prospect::Quorum => {
                 self.waits_for_quorum() || self.mounts.started.elapsed() < first_wait
             }
