@@ -15,6 +15,7 @@
 //! What only root can prepare at startup: directories, raftd's sockets, and the parent's unveil(2).
 
 use common::conf::Conf;
+use common::getopt::shell_word;
 use common::log::reason;
 use common::proc::DFSD_USER;
 use common::sys::mount::FUSE_DEVICE;
@@ -31,6 +32,9 @@ use std::path::{Path, PathBuf};
 
 /// The chroot of each fused.
 pub const EMPTY: &str = "/var/empty";
+
+/// A file that raftd creates in every data directory.
+const IDENTITY: &str = "identity";
 
 /// Group wheel, which Linux calls root.
 const WHEEL: u32 = 0;
@@ -113,12 +117,38 @@ pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
     if !meta.is_dir() {
         return Err("not a directory".into());
     }
+    // chown -R does not follow a link.
+    let resolved = path.canonicalize().map_err(|e| reason(&e))?;
+    let operand = shell_word(&resolved.to_string_lossy());
     if meta.uid() != user.uid {
-        return Err(format!("not owned by {0}: run chown -R {0}", DFSD_USER));
+        return Err(wrong_owner(path, &operand));
     }
     match meta.mode() & 0o7777 {
         0o700 => Ok(()),
-        mode => Err(format!("mode {mode:04o}, not 0700: run chmod 700")),
+        mode => Err(format!(
+            "mode {mode:04o}, not 0700: run chmod 700 {operand}"
+        )),
+    }
+}
+
+/// The error for a data directory of another user.  A change of owner would damage the files of
+/// other programs, or let a node whose disk is not mounted start empty.
+fn wrong_owner(path: &Path, operand: &str) -> String {
+    let advice = if path.join(IDENTITY).is_file() {
+        format!("run chown -R {DFSD_USER} {operand}")
+    } else if is_unused(path) {
+        format!("it is empty: mount its disk if that is missing, or else run chown {DFSD_USER} {operand}")
+    } else {
+        "it has other files: choose a new directory for data".into()
+    };
+    format!("not owned by {DFSD_USER}: {advice}")
+}
+
+/// Whether the directory is missing, or as empty as a new file system.
+pub fn is_unused(dir: &Path) -> bool {
+    match fs::read_dir(dir) {
+        Ok(mut entries) => entries.all(|it| it.is_ok_and(|it| it.file_name() == "lost+found")),
+        Err(e) => e.kind() == io::ErrorKind::NotFound,
     }
 }
 

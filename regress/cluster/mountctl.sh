@@ -110,7 +110,7 @@ says "dfsctl: reload: configuration not changed: $(ctl conf 1):" dfsctl 1 reload
 grep -q "conf:[0-9]*: " "$(ctl log 1)" || fail "no line of the error in the log"
 sed 's/^cluster .*/cluster "other"/' "$CLUSTER/conf.good" >"$(ctl conf 1)"
 says "configuration not changed" dfsctl 1 reload
-grep -q 'reload: cluster cannot change: run dfsctl restart' "$(ctl log 1)" ||
+grep -q 'reload: cluster cannot change: ' "$(ctl log 1)" ||
     fail "no reason in the log"
 serving "$X" && [ "$(cat "$X/f")" = changed ] || fail "mount lost by a reload"
 # SIGHUP does the same; a mount that is gone is detached.

@@ -24,6 +24,7 @@ mod built;
 mod dir;
 mod kernel;
 mod kernel_locks;
+mod reload;
 mod restart;
 mod restart_faults;
 mod standby;
@@ -452,11 +453,10 @@ fn reload() {
         ("lock lease", "node 1", "node 1\nlock lease 5"),
     ] {
         dir.put("conf", &dir.conf().replace(from, to));
-        let why = match what {
-            "socket" => "socket cannot change: stop dfsd and start it".into(),
-            _ => format!("{what} cannot change: run dfsctl restart"),
-        };
-        must(dfsctl(&dir, &["reload"]), 1, &not(&why));
+        let why = format!("{what} cannot change: ");
+        let out = dfsctl(&dir, &["reload"]);
+        assert!(text(&out).starts_with(not(&why).trim_end()), "{out:?}");
+        assert_eq!(out.status.code(), Some(1));
         dfsd.wait_for(&format!("reload: {why}"));
     }
     let fused = one(dfsd.children("fused"));
@@ -518,36 +518,6 @@ fn reload_reports_each_failed_mount() {
     );
     must(dfsctl(&dir, &["reload"]), 0, "");
     assert!(!Dir::is_mounted(&good));
-}
-
-#[test]
-fn reload_reports_a_fused_that_dies_at_its_start() {
-    if skip("reload_reports_a_fused_that_dies_at_its_start") {
-        return;
-    }
-    if !detaches_dead() {
-        let test = "reload_reports_a_fused_that_dies_at_its_start";
-        return skipped(test, "a dead mount would stay");
-    }
-    let dir = Dir::new("dies");
-    let link = |program: &str| {
-        std::os::unix::fs::symlink(bin().join(program), dir.path.join(program)).expect("symlink");
-    };
-    link("raftd");
-    link("fused");
-    let mut dfsd = Running::start(dir.dfsd_with(&dir.path));
-    dfsd.wait_for("serving");
-    wait_current(&dir);
-    let fused = dir.path.join("fused");
-    fs::remove_file(&fused).expect("unlink");
-    copy_program("/usr/bin/false", &fused);
-    dir.put("conf", &dir.conf().replace("timeout 60", "timeout 50"));
-    let want = partly_reloaded(&[(&dir.mnt(), "fused exited abnormally; status 1")]);
-    must(dfsctl(&dir, &["reload"]), 1, &want);
-    fs::remove_file(&fused).expect("unlink");
-    link("fused");
-    must(dfsctl(&dir, &["reload"]), 0, "");
-    fs::write(dir.mnt().join("file"), "").expect("write");
 }
 
 /// The background process of a command that has succeeded finishes its work.

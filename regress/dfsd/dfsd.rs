@@ -157,13 +157,16 @@ fn data_directory() {
     fs::create_dir(&data).expect("mkdir");
     assert_eq!(
         dir.error(),
-        format!("{name}: not owned by _dfsd: run chown -R _dfsd")
+        format!(
+            "{name}: not owned by _dfsd: it is empty: mount its disk if that is missing, \
+             or else run chown _dfsd {name}"
+        )
     );
     give_to_dfsd(&data);
     chmod(&data, 0o755);
     assert_eq!(
         dir.error(),
-        format!("{name}: mode 0755, not 0700: run chmod 700")
+        format!("{name}: mode 0755, not 0700: run chmod 700 {name}")
     );
     chmod(&data, 0o700);
     assert_eq!(

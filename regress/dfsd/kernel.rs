@@ -119,7 +119,7 @@ fn reload_reports_an_error_of_the_kernel() {
     let mut dfsd = start_traced(&dir, &["-e", "inject=mount:error=EINVAL:when=2"]);
     dfsd.wait_for("serving");
     wait_current(&dir);
-    dir.put("conf", &dir.conf().replace("timeout 60", "timeout 50"));
+    dir.put("conf", &dir.conf().replace("timeout 60", "noexec yes"));
     let want = partly_reloaded(&[(&dir.mnt(), "mount: Invalid argument")]);
     must(dfsctl(&dir, &["reload"]), 1, &want);
     must(dfsctl(&dir, &["reload"]), 0, "");

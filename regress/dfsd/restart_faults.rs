@@ -31,7 +31,7 @@ pub struct Node {
 
 impl Node {
     /// Returns None if the test is skipped.
-    fn start(test: &str) -> Option<Node> {
+    pub fn start(test: &str) -> Option<Node> {
         Node::start_with(test, &[])
     }
 

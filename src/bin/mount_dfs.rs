@@ -93,7 +93,8 @@ fn main() {
     let wanted = absolute(&options.directory);
     let Some(mount) = find(&mounts, &wanted) else {
         let point = wanted.display();
-        fatalx!("{point}: not in dfsd.conf; add: mount \"{point}\" {{ }}");
+        let quoted = point.to_string().replace('\\', "\\\\").replace('"', "\\\"");
+        fatalx!("{point}: not in dfsd.conf; add: mount \"{quoted}\" {{ }}");
     };
     if let (Some(spec), Some(summary)) = (&options.spec, &summary) {
         check_spec(spec, &summary.cluster, mount).unwrap_or_else(|e| fatalx!("{spec}: {e}"));

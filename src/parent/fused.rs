@@ -94,6 +94,7 @@ impl Running {
             check_at: since + CHECK_INTERVAL,
             is_exiting: false,
             hand_over: None,
+            renewal: None,
         }
     }
 

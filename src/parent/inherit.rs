@@ -145,7 +145,8 @@ pub enum Status {
     Detached,
 }
 
-/// The options that are fixed by mount(2) or by the reply to INIT.
+/// The options that are fixed by mount(2) or by the reply to INIT.  A reload or restart replaces a
+/// mount if they have changed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MountOptions {
     subtree: PathBuf,

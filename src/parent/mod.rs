@@ -23,7 +23,7 @@
 //! | `fused`              | starting a fused, its messages, and its successor          |
 //! | `standby`            | on OpenBSD, starting successors in advance                 |
 //! | `hooks`, `lookup`    | the hook and lookup processes                              |
-//! | `reload`             | SIGHUP and dfsctl reload                                   |
+//! | `reload`, `renew`    | SIGHUP and dfsctl reload; new options for a live mount     |
 //! | `restart`, `inherit` | dfsctl restart; what one parent passes to the next         |
 //! | `restart_check`      | asking the installed dfsd whether it could start           |
 //! | `preflight`          | answering that question                                    |
@@ -37,6 +37,7 @@ mod mounts;
 pub mod preflight;
 mod raftd;
 mod reload;
+mod renew;
 mod report;
 mod respawn;
 mod restart;
@@ -335,6 +336,7 @@ impl Parent {
             self.raftd_deadline(),
             self.hooks_deadline(),
             self.reload_deadline(),
+            self.renewal_deadline(),
             self.restart_check.as_ref().map(|check| check.until),
             self.restart_deadline(),
             self.standby_deadline(),
@@ -356,6 +358,7 @@ impl Parent {
     /// closed once the mounts have stopped.
     fn run_timers(&mut self) {
         let now = Instant::now();
+        self.advance_renewals(now);
         self.run_deferred();
         self.mount_timers(now);
         self.restart_check_timer(now);

@@ -18,18 +18,20 @@
 use super::inherit::InUse;
 use super::raftd::config_messages;
 use super::{read_secret, Options};
-use crate::child::exec_error;
+use crate::child::{exec_error, START_LIMIT};
 use crate::libexec;
 use crate::setup::{self, EMPTY};
 use common::conf::Conf;
-use common::imsg::Imsgbuf;
+use common::imsg::{Imsgbuf, IMSG_VERSION};
 use common::log::reason;
 use common::msg::{ParentToRaftd, RaftdToParent, PARENT_FRAME_MAX};
 use common::proc;
 use common::sys::bind;
 use common::sys::mount::check_kernel;
+use common::sys::poll::{self, PollFlags};
 use common::sys::socket::socketpair;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::{fs, io};
@@ -60,7 +62,8 @@ fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
     check_listen(conf.listen, in_use.listen)?;
     read_secret(options, conf)?;
     for program in ["raftd", "fused"] {
-        check_release(program, &libexec::path(program, options.debug))?;
+        let release = proc::version_line(program);
+        check_version(&libexec::path(program, options.debug), &release)?;
     }
     let is_new = !conf.data.exists();
     setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
@@ -82,18 +85,38 @@ fn check_listen(new: SocketAddr, old: SocketAddr) -> Result<(), String> {
     }
 }
 
-/// Checks that `path` runs, and is the child `program` of this release.
-fn check_release(program: &str, path: &Path) -> Result<(), String> {
-    let out = Command::new(path).arg("-V").output();
-    let out = out.map_err(|e| exec_error(path, &e))?;
-    let (path, wanted) = (path.display(), proc::version_line(program));
+/// For a reload: checks that the installed fused runs, and understands the running programs.
+pub fn check_fused(debug: bool) -> Result<(), String> {
+    let protocol = format!(" protocol {IMSG_VERSION}");
+    check_version(&libexec::path("fused", debug), &protocol)
+}
+
+/// Checks that `path` runs, and that its `proc::version_line` ends in `wanted`.
+fn check_version(path: &Path, wanted: &str) -> Result<(), String> {
+    let run = || {
+        let mut child = Command::new(path)
+            .arg("-V")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let stdout = child.stdout.as_ref().map(AsFd::as_fd);
+        let is_late = |fd| !poll::wait(fd, PollFlags::POLLIN, Some(START_LIMIT)).unwrap_or(false);
+        if stdout.is_some_and(is_late) {
+            child.kill()?;
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        child.wait_with_output()
+    };
+    let out = run().map_err(|e| exec_error(path, &e))?;
+    let path = path.display();
     if !out.status.success() {
         return Err(format!("{path} -V: {}", failure(&out)));
     }
-    match out.stdout.trim_ascii_end() == wanted.as_bytes() {
-        true => Ok(()),
-        false => Err(format!("{path}: not of the same release as dfsd")),
+    if !out.stdout.trim_ascii_end().ends_with(wanted.as_bytes()) {
+        return Err(format!("{path}: not of the same release as dfsd"));
     }
+    Ok(())
 }
 
 /// Has `raftd` compare the data directory with `conf`: root reads nothing there.

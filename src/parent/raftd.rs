@@ -117,7 +117,7 @@ impl Parent {
                 | RaftdToParent::CtlRestart { .. }
                 | RaftdToParent::CtlMount { .. }
                 | RaftdToParent::CtlUmount { .. }
-                    if now < until && !self.has_servers() =>
+                    if self.is_renewing() || (now < until && !self.has_servers()) =>
                 {
                     self.deferred.push((until, msg));
                 }
@@ -136,7 +136,7 @@ impl Parent {
 
     /// When `dispatch_raftd` is to handle the deferred requests.
     pub fn requests_deadline(&self) -> Option<Instant> {
-        let (until, _) = self.deferred.first()?;
+        let (until, _) = self.deferred.first().filter(|_| !self.is_renewing())?;
         Some(self.has_servers().then(Instant::now).unwrap_or(*until))
     }
 

@@ -15,12 +15,14 @@
 //! Reloads dfsd.conf while dfsd runs.  The new configuration is adopted entirely or not at all.
 //! A control client is answered once the mounts that its reload starts serve or have failed.
 
-use super::preflight::NEW_SOCKET;
+use super::inherit::MountOptions;
+use super::preflight::{check_fused, NEW_SOCKET};
 use super::slot::Slot;
 use super::{Exec, Parent, Stop};
 use crate::{config, setup};
 use common::conf::{Conf, Mount, MountId, Peer};
 use common::ctl::CtlResult;
+use common::fs::NodeId;
 use common::{log_info, log_warnx};
 use std::time::{Duration, Instant};
 
@@ -34,7 +36,7 @@ pub struct Reload {
     client: Option<u32>,
     /// Whether raftd has adopted it too.
     confirmed: bool,
-    /// The mounts that it starts or starts again.
+    /// The mounts that it gives a new fused.
     mounts: Vec<MountId>,
     until: Instant,
 }
@@ -76,37 +78,53 @@ impl Parent {
     fn new_config(&mut self) -> Result<Conf, String> {
         let (file, macros) = (&self.options.file, &self.options.macros);
         let mut conf = config::with_default_name(config::load(file, macros)?);
-        if let Some(what) = needs_restart(&self.conf, &conf) {
-            let cause = match conf.socket == self.conf.socket {
-                true => format!("{what} cannot change: run dfsctl restart"),
-                false => NEW_SOCKET.into(),
-            };
-            log_warnx!("reload: {cause}");
-            return Err(cause);
-        }
-        // This takes effect at once, so it is the last step that may fail.
-        if conf.socket_group != self.conf.socket_group {
-            setup::set_socket_group(&conf).inspect_err(|e| log_warnx!("reload: {e}"))?;
-        }
+        self.prepare_change(&conf)
+            .inspect_err(|e| log_warnx!("reload: {e}"))?;
         keep_ids(&self.conf.mounts, &mut conf.mounts, &mut self.next_mount);
         Ok(conf)
     }
 
-    /// Stops removed mounts, and starts added ones and those that have failed.  An attached mount
-    /// whose options have changed is remounted, because the kernel and fused take options only at
-    /// mount time.  Returns the mounts that should serve as a result.
+    fn prepare_change(&self, new: &Conf) -> Result<(), String> {
+        if let Some(cause) = obstacle(&self.conf, new) {
+            return Err(cause);
+        }
+        // Like a restart, a reload gives up no fused if the next one could not start.
+        let loses_fused = |was: &Mount| {
+            let is_running = self.mounts.get(&was.id).and_then(Slot::fused).is_some();
+            let is = new.mounts.iter().find(|m| m.point == was.point);
+            is_running && is.is_some_and(|is| needs_new_fused(was, is))
+        };
+        if self.conf.mounts.iter().any(loses_fused) {
+            check_fused(self.options.debug)?;
+        }
+        // This takes effect at once, so it is the last step that may fail.
+        if new.socket_group != self.conf.socket_group {
+            setup::set_socket_group(new)?;
+        }
+        Ok(())
+    }
+
+    /// Stops removed mounts, and starts added ones and those that have failed.  A changed mount is
+    /// kept or replaced as in a restart.  Returns the mounts that should serve as a result.
     fn reload_mounts(&mut self, old: &[Mount]) -> Vec<MountId> {
         let new = self.conf.mounts.clone();
         let mut started = Vec::new();
         for was in old {
-            match new.iter().find(|m| m.id == was.id) {
-                None => self.mount_stop(was.id, false),
-                Some(is) if !same_mount(was, is) => {
-                    let slot = self.mounts.get(&was.id);
-                    started.extend(slot.filter(|slot| !slot.is_detached()).map(|_| was.id));
-                    self.mount_stop(was.id, true);
-                }
-                Some(_) => (),
+            let Some(is) = new.iter().find(|m| m.id == was.id) else {
+                self.mount_stop(was.id, false);
+                continue;
+            };
+            let is_outdated = |slot: &&mut Slot| {
+                !slot.is_detached() && (needs_new_fused(was, is) || slot.renewal().is_some())
+            };
+            let Some(slot) = self.mounts.get_mut(&was.id).filter(is_outdated) else {
+                continue;
+            };
+            started.push(was.id);
+            if slot.session().is_some() && MountOptions::of(was) == MountOptions::of(is) {
+                slot.renew();
+            } else {
+                self.mount_stop(was.id, true);
             }
         }
         for m in new.iter().filter(|m| m.auto) {
@@ -177,9 +195,11 @@ impl Parent {
         }
     }
 
-    /// Whether the mount is starting, or waits for an unmount before it can.
+    /// Whether the mount is starting, or waits for an unmount or a hand-over before it can.
     fn is_attaching(&self, id: MountId) -> bool {
-        let is_busy = |slot: &Slot| slot.is_starting() || slot.is_stopping();
+        let is_busy = |slot: &Slot| {
+            slot.is_starting() || slot.is_stopping() || slot.is_paused() || slot.renewal().is_some()
+        };
         self.added.contains(&id) || self.mounts.get(&id).is_some_and(is_busy)
     }
 
@@ -187,6 +207,7 @@ impl Parent {
     fn failure(&self, id: MountId) -> Option<String> {
         let point = self.conf.mount(id)?.point.to_string_lossy();
         let cause = match self.mounts.get(&id) {
+            Some(slot) if slot.renewal().is_some() => "not changed in time: still trying",
             Some(slot) if slot.is_serving() => return None,
             _ if self.is_attaching(id) => "not attached in time: still trying",
             slot => slot
@@ -208,6 +229,39 @@ fn report(failures: Vec<String>) -> Option<String> {
         text += &format!("{failure}; ");
     }
     (!text.is_empty()).then(|| text + "the rest of the configuration is in effect")
+}
+
+/// Says why a reload cannot apply `new`, and what can.  A restart or a start applies all changes,
+/// so the most dangerous one decides.
+fn obstacle(old: &Conf, new: &Conf) -> Option<String> {
+    let what = needs_restart(old, new)?;
+    let is_static = |conf: &Conf| conf.node != NodeId(0);
+    // The parent must not access a mount.
+    let is_local = || !old.mounts.iter().any(|m| new.data.starts_with(&m.point));
+    Some(
+        if new.data != old.data && is_local() && setup::is_unused(&new.data) {
+            format!(
+                "data cannot change: {} is empty, so a restart would take this node out of its \
+             cluster and start it without files: undo the change, and follow \
+             \"Moving the data directory\" in dfsd(8)",
+                new.data.display()
+            )
+        } else if new.data != old.data {
+            "data cannot change: a copy that was made while dfsd ran is unusable: \
+         undo the change, and follow \"Moving the data directory\" in dfsd(8)"
+                .into()
+        } else if new.cluster != old.cluster && is_static(old) && is_static(new) {
+            "cluster cannot change: a cluster keeps its name: undo the change".into()
+        } else if new.socket != old.socket {
+            NEW_SOCKET.into()
+        } else if new.lock_lease != old.lock_lease {
+            "lock lease cannot change: stop the programs that hold locks on this node, \
+         then run dfsctl restart"
+                .into()
+        } else {
+            format!("{what} cannot change: run dfsctl restart")
+        },
+    )
 }
 
 /// Returns the first changed statement that cannot change while dfsd runs.
@@ -240,11 +294,13 @@ fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
     Some(what)
 }
 
-/// Compares all options except `auto`, which matters only at startup.
-fn same_mount(old: &Mount, new: &Mount) -> bool {
-    let mut like_old = new.clone();
-    like_old.auto = old.auto;
-    like_old == *old
+/// fused takes its options only when it starts.  It does not use `auto`.
+fn needs_new_fused(old: &Mount, new: &Mount) -> bool {
+    *old != Mount {
+        id: old.id,
+        auto: old.auto,
+        ..new.clone()
+    }
 }
 
 /// Gives each mount in `new` the ID that its mount point had in `old`, or an unused one.  raftd and
@@ -287,15 +343,5 @@ mod tests {
         let text = report(vec!["x".repeat(2998); 100]).unwrap();
         let want = "98 more: see the log; the rest of the configuration is in effect";
         assert_eq!(text.get(6000..), Some(want));
-    }
-
-    #[test]
-    fn options_that_need_a_new_mount() {
-        let old = mount(0, "/a");
-        let mut new = old.clone();
-        new.auto = false;
-        assert!(same_mount(&old, &new));
-        new.timeout *= 2;
-        assert!(!same_mount(&old, &new));
     }
 }

@@ -47,9 +47,9 @@ use std::time::{Duration, Instant};
 /// Longer than a hook may take to exit, or a fused to start.  Only a hung unmount reaches it.
 const SETTLE_LIMIT: Duration = Duration::from_secs(20);
 /// How long a fused may take to finish its requests before it is killed.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(15);
+pub const HAND_OVER_LIMIT: Duration = Duration::from_secs(15);
 /// What is left of HAND_OVER_LIMIT once dfsd is told to stop.
-const CANCEL_LIMIT: Duration = Duration::from_secs(2);
+pub const CANCEL_LIMIT: Duration = Duration::from_secs(2);
 
 /// The phase of a restart, with the time at which it stops waiting.
 #[derive(Clone, Copy)]
@@ -88,15 +88,11 @@ impl Slot {
     }
 
     /// Kills a fused that has not handed over.  Its successor treats that as a crash.
-    fn force_hand_over(&mut self, exec: Exec) {
-        if let (true, Some(fused)) = (self.is_handing_over(), self.fused()) {
+    pub fn kill_late_fused(&self) {
+        if let Some(fused) = self.fused() {
             let point = self.point.display();
             log_warnx!("mount {point}: fused did not hand over in time: killing it");
             fused.kill();
-            // A standby would start before the process has ended.
-            if exec != Exec::Done {
-                self.pause();
-            }
         }
     }
 
@@ -190,8 +186,12 @@ impl Parent {
             if now < until && self.mounts.values().any(Slot::is_handing_over) {
                 return;
             }
-            for slot in self.mounts.values_mut() {
-                slot.force_hand_over(self.exec);
+            for slot in self.mounts.values_mut().filter(|it| it.is_handing_over()) {
+                slot.kill_late_fused();
+                // A standby would start before the process has ended.
+                if self.exec != Exec::Done {
+                    slot.pause();
+                }
             }
             self.restart = Some(Restart::Raftd);
             if then_stop {
@@ -299,6 +299,10 @@ impl Parent {
     /// those that it no longer has.  Returns the mounts that must be replaced.
     pub fn adopt(&mut self, inherited: Inherited) -> Vec<MountId> {
         let has_same_store = inherited.has_same_store(&self.conf);
+        if inherited.data != self.conf.data {
+            let (old, new) = (inherited.data.display(), self.conf.data.display());
+            log_warnx!("data directory changed from {old} to {new}");
+        }
         let mut replaced = Vec::new();
         for old in inherited.mounts {
             let m = self.conf.mounts.iter().find(|m| m.point == old.point);

@@ -147,6 +147,19 @@ pub struct Running {
     pub is_exiting: bool,
     /// Set once fused has been sent HandOver: the socket that keeps the statfs helper running.
     pub hand_over: Option<OwnedFd>,
+    /// Set if a reload has changed its options.
+    pub renewal: Option<Renewal>,
+}
+
+/// The state of a fused whose options are outdated (renew.rs).
+#[derive(Clone, Copy)]
+pub enum Renewal {
+    /// It is to hand over from this time on.
+    Due(Instant),
+    /// It has been sent HandOver, and is killed at this time.
+    Begun(Instant),
+    /// It has been killed, and the parent waits for its exit.
+    Killed,
 }
 
 pub struct Stopping {

@@ -24,7 +24,7 @@
 //! each fused fails its waiting requests.
 
 use super::raftd::{self, Raftd};
-use super::slot::{Server, Slot, State};
+use super::slot::{Renewal, Server, Slot, State};
 use super::{fused, Exec, Parent, Stop, DEFER_LIMIT};
 use common::log_warnx;
 use common::msg::ParentToFused;
@@ -42,7 +42,10 @@ impl Slot {
 
     fn lacks_server(&self) -> bool {
         match &self.state {
-            State::Running(run) => !run.serving || !run.is_connected,
+            State::Running(run) => {
+                let is_leaving = matches!(run.renewal, Some(Renewal::Begun(_) | Renewal::Killed));
+                !run.serving || !run.is_connected || is_leaving
+            }
             state => matches!(state, State::Paused(_)),
         }
     }
@@ -63,6 +66,7 @@ impl Parent {
     pub fn request_stop(&mut self) {
         self.stop_by.get_or_insert(Instant::now() + DEFER_LIMIT);
         self.hurry_hand_over();
+        self.hurry_renewals();
         self.run_deferred();
     }
 
@@ -71,10 +75,12 @@ impl Parent {
         self.run_deferred();
     }
 
-    /// When `run_deferred` stops waiting.  It never interrupts the replacement of inherited children.
+    /// When `run_deferred` stops waiting.  It never interrupts the replacement of inherited children,
+    /// or the hand-over of a reload.
     pub fn deferred_deadline(&self) -> Option<Instant> {
         let deadline = self.stop_by.into_iter().chain(self.reload_by).min();
-        deadline.filter(|_| self.exec != Exec::Done || self.restart.is_none())
+        let is_replacing = self.exec == Exec::Done && self.restart.is_some();
+        deadline.filter(|_| !is_replacing && !self.is_renewing())
     }
 
     /// Carries out a requested stop or reload, once every mount has its servers.

@@ -91,8 +91,11 @@ fn request(socket: &Path) -> Connection {
         Ok(Reply::Result(CtlResult::Ok)) => connection,
         Ok(Reply::Result(result)) => fatalx!("restart: {result}"),
         Ok(Reply::Error(e)) => fatalx!("restart: {e}"),
-        // A raftd before FIRST_VERSION may close without announcing its version.
-        Ok(_) => fatalx!("{name}: closed by dfsd: see the log; stop and start an older release"),
+        // A raftd before FIRST_VERSION may close without announcing its version.  The Debian
+        // package searches for the last words.
+        Ok(_) => fatalx!(
+            "{name}: closed by dfsd: see the log, and try again; stop and start an older release"
+        ),
         Err(ImsgError::Version { theirs, .. }) if theirs < FIRST_VERSION => {
             fatalx!("restart: the running dfsd is too old for this command: stop it and start it")
         }
