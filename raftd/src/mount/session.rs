@@ -36,6 +36,7 @@ impl Mounts {
     /// Task: starts the proposer.  Sets `settled` once nothing of the previous raftd is pending.
     pub async fn start_session(self: Arc<Self>, settled: watch::Sender<bool>) {
         let saved = self.proposer.journal().saved_session();
+        let are_mounts_new = !self.proposer.journal().has_had_session();
         self.catch_up().await;
         let resumed = saved.filter(|saved| self.try_resume(*saved));
         if resumed.is_none() {
@@ -48,8 +49,7 @@ impl Mounts {
         self.inherit_losses();
         if resumed.is_none() {
             let session = self.wait_session().await;
-            // Without a saved session, the mounts are as new as this raftd.
-            if saved.is_none() {
+            if are_mounts_new {
                 self.confirm_losses(session).await;
             }
             self.commands.inherit(session).await;
@@ -62,8 +62,16 @@ impl Mounts {
         loop {
             let deadline = Instant::now() + BARRIER_TIMEOUT;
             if let Ok(index) = self.read_barrier.index(deadline).await {
-                let _ = self.applied.clone().wait_for(|at| *at >= index).await;
-                return;
+                // This fails while raftd exits.  An outdated state would end the saved session.
+                if self
+                    .applied
+                    .clone()
+                    .wait_for(|at| *at >= index)
+                    .await
+                    .is_ok()
+                {
+                    return;
+                }
             }
             sleep(BARRIER_PAUSE).await;
         }

@@ -100,6 +100,17 @@ def cut_then_restart():
 
 
 @contextlib.contextmanager
+def cut_then_resync():
+    """The mounts outlast their node's session, and two raftd processes."""
+    before = restarts.logged(1, "resync: complete")
+    with cut():
+        yield
+        with restarts.raftd_down(1):
+            put(f"{CLUSTER}/n1/db/resync", b"begun\n")
+    eventually(lambda: restarts.logged(1, "resync: complete") > before)
+
+
+@contextlib.contextmanager
 def late_mounts():
     """The mounts are stopped while raftd returns, and raftd is replaced before they continue."""
     with restarts.raftd_down(1):
@@ -383,6 +394,7 @@ try:
     a_command_releases_its_lock_after_its_changes()
     a_killed_holder_changes_nothing("flock", cut)
     a_killed_holder_changes_nothing("fcntl", cut_then_restart)
+    a_killed_holder_changes_nothing("flock", cut_then_resync)
     a_killed_holder_changes_nothing("command", late_mounts)
     a_killed_holder_changes_nothing("hook", cut)
 finally:

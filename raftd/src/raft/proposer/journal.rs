@@ -215,6 +215,11 @@ impl Journal {
         (saved.id.0 != 0 && saved.first != 0).then_some(saved)
     }
 
+    /// Whether any raftd has had a session with these mounts, even one that has ended since.
+    pub fn has_had_session(self) -> bool {
+        self.get(Header::First) != 0
+    }
+
     pub(super) fn begin_session(self, id: SessionId, nonce: u64) {
         self.set(Header::First, 1);
         self.set(Header::Sent, 0);
@@ -546,6 +551,7 @@ mod tests {
         new.end_session();
         assert_eq!(find(new, 3), Receipt::Failed(FsError::Io));
         assert_eq!(new.saved_session(), None);
+        assert!(new.has_had_session() && !Journal::for_test().has_had_session());
     }
 
     #[test]
