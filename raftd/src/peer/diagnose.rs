@@ -14,10 +14,11 @@
 
 //! Explains to the administrator why a member is out of reach, and what to do about it.
 
+use super::expected::Call;
 use super::link::{CONNECT_TIMEOUT, RETRY_MAX};
 use super::refusal::Refusal;
 use super::Peers;
-use crate::env::clock::Instant;
+use crate::env::clock::{sleep, Instant};
 use common::ctl::health::{CtlProblem, Severity};
 use common::fs::NodeId;
 use common::log::reason;
@@ -27,7 +28,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// A refused caller counts for this long.  A live peer calls again sooner (link.rs).
-pub(super) const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
 const UPGRADE: &str = "upgrade the node with the older release";
 /// That procedure keeps the old data directory, which may have changes that no other node has.
 pub const EMPTY: &str = "follow \"Emptying a node\" in dfsd(8), and join again";
@@ -62,6 +63,22 @@ impl Peers {
         drop(table);
         if is_new && matches!(refusal, Refusal::Versions { .. }) {
             log_warnx!("{from}: refused: {refusal}: {UPGRADE}");
+        }
+    }
+
+    /// A recent call from a member of another cluster (expected.rs).
+    pub fn foreign_call(&self) -> Option<Call> {
+        let (call, at) = self.me.calls.latest()?;
+        let is_static_peer = call.cluster == self.me.cluster && self.is_configured(call.from);
+        let is_member = |id: &NodeId| self.get(*id, |p| p.addr.ip()) == Some(call.addr);
+        let is_own = is_static_peer || self.members().iter().any(is_member);
+        (at.elapsed() < REFUSAL_LIFETIME && !is_own).then_some(call)
+    }
+
+    /// On a node without peers, waits until a cluster has had the time to call since the start.
+    pub async fn await_foreign_calls(&self) {
+        if self.members().is_empty() {
+            sleep((RETRY_MAX * 3 / 2).saturating_sub(self.started.elapsed())).await;
         }
     }
 
@@ -143,7 +160,7 @@ impl Peers {
         let remedy = match refusal {
             Refusal::Versions { .. } => UPGRADE.into(),
             Refusal::ClusterName if self.is_configured(id) => {
-                "correct the cluster name in its dfsd.conf".into()
+                "stop it, correct the cluster name in its dfsd.conf, and move its data directory away".into()
             }
             Refusal::OtherNode { .. } => stranger(addr),
             Refusal::Secret => {

@@ -18,10 +18,7 @@
 //! The callers are not authenticated, since the keys were lost with the data directory.  So a call
 //! causes a problem in dfsctl health, and nothing else: no refusal, hook, log message or write.
 
-use super::diagnose::REFUSAL_LIFETIME;
-use super::link::RETRY_MAX;
-use super::Peers;
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::Instant;
 use crate::util::Mutex;
 use common::fs::NodeId;
 use std::net::IpAddr;
@@ -44,22 +41,8 @@ impl Calls {
     pub(super) fn note(&self, call: Call) {
         *self.0.lock() = Some((call, Instant::now()));
     }
-}
 
-impl Peers {
-    /// A recent call from a member of another cluster.  diagnose.rs explains this node's own peers.
-    pub fn foreign_call(&self) -> Option<Call> {
-        let (call, at) = self.me.calls.0.lock().clone()?;
-        let is_static_peer = call.cluster == self.me.cluster && self.is_configured(call.from);
-        let is_member = |id: &NodeId| self.get(*id, |p| p.addr.ip()) == Some(call.addr);
-        let is_own = is_static_peer || self.members().iter().any(is_member);
-        (at.elapsed() < REFUSAL_LIFETIME && !is_own).then_some(call)
-    }
-
-    /// On a node without peers, waits until a cluster has had the time to call since the start.
-    pub async fn await_foreign_calls(&self) {
-        if self.members().is_empty() {
-            sleep((RETRY_MAX * 3 / 2).saturating_sub(self.started.elapsed())).await;
-        }
+    pub(super) fn latest(&self) -> Option<(Call, Instant)> {
+        self.0.lock().clone()
     }
 }
