@@ -56,6 +56,7 @@ reader=$!
 must_within "$LIMIT" is_waiting "$long"
 wait "$first" && fail "ls without a quorum"
 
+dfsctl 1 status | grep -e '^\*' -e 'follower of' && fail "status shows a leader that is down"
 all_end_within $((SHORT - 1)) "$(mnt 1)"
 ls "$patient" >/dev/null 2>&1 &
 must_within "$LIMIT" is_waiting "$patient"

@@ -58,7 +58,7 @@ impl Node {
             cluster: conf.cluster,
             node: conf.node,
             role: role(m.state),
-            leader: m.current_leader,
+            leader: self.live_leader(&m),
             term: m.current_term,
             applied,
             committed: m.local_committed.map_or(0, |id| id.index),
@@ -74,6 +74,16 @@ impl Node {
             inodes: statfs.inodes,
             inodes_free: statfs.inodes_free,
         }
+    }
+
+    /// The leader, unless it is down.  openraft keeps the last one, even across a restart.
+    fn live_leader(&self, m: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
+        let peers = &self.consensus.peers;
+        // A new link serves requests before its first ping is answered.
+        let is_linked = |id| peers.control(id).is_ok_and(|link| link.check().is_ok());
+        let is_up = |id| peers.view(id).is_some_and(|view| view.up) || is_linked(id);
+        let leader = m.current_leader;
+        leader.filter(|id| *id == self.consensus.id() || is_up(*id))
     }
 
     /// The most urgent condition that needs an administrator's attention, if any.
@@ -124,7 +134,7 @@ impl Node {
             id,
             addr: addr.to_string(),
             descr,
-            role: match m.current_leader {
+            role: match self.live_leader(m) {
                 _ if is_self => role(m.state),
                 _ if !is_member => Role::Unknown,
                 _ if !is_voter => Role::Learner,
