@@ -192,7 +192,7 @@ db=$CLUSTER/none
 offline 1
 said "none: No such file or directory"
 wait $running && fail "exports a running node"
-grep -q "in use: stop dfsd" "$CLUSTER/running" || fail "$(cat "$CLUSTER/running")"
+grep -q "in use: omit -D" "$CLUSTER/running" || fail "$(cat "$CLUSTER/running")"
 
 # All nodes are killed under a writer, with changes and copies that only the log has.
 { ctl start 3 && ctl wait 3; } || fail "start"

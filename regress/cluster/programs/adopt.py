@@ -24,6 +24,7 @@ import shutil
 import subprocess
 import tarfile
 
+from advice import advice
 from files import command, does
 from lockers import ctl, pids_of
 from nodes import CLUSTER, A, B, check, eventually, get, put, same
@@ -195,7 +196,9 @@ good, before = tree(), stored()
 os.rename(f"{A}/mail", f"{A}/mail.old")
 with open(f"{A}/mail.old/box", "rb"):
     process = begin(1, "renamed", "/")
-    check(any(b"close that file" in line for line in process.stderr))
+    advice(next(line for line in process.stderr if b"waiting" in line),
+           "{}: waiting for the removed file that has its data: close that file in all programs, "
+           "or it is copied; if the copy fails, close it and repeat the restore")
 errors = process.communicate()[1]
 same((process.returncode, tree(), stored() - before), (0, good, set()), errors)
 

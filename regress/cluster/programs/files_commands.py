@@ -22,6 +22,7 @@ import stat
 import subprocess
 import sys
 
+from advice import advice
 from files import does, listing, local, refuses, stored_as, used, version
 from lockers import BIN, ctl, dfsctl, pids_of
 from nodes import CLUSTER, A, B, C, check, eventually, get, mkfile, put, same
@@ -202,7 +203,9 @@ check(b"invalidation timed out" not in get(f"{CLUSTER}/n1/log"))
 check(head + child.communicate()[0] == data and child.returncode == 0)
 child, _ = stalled_get("/big")
 put(f"{A}/big", b"in place")
-check(b"during the read" in child.communicate()[1] and child.returncode == 1)
+advice(child.communicate()[1], "written to through a mount during the read: try again")
+same(child.returncode, 1)
+check(does(1, "get", "/big") == b"in place" + data[::-1][8:])
 eventually(lambda: is_clean(1))
 
 # Commands leave no descriptor in raftd.

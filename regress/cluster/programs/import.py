@@ -28,6 +28,7 @@ import threading
 from tarfile import DIRTYPE, LNKTYPE, SYMTYPE
 
 import trees
+from advice import advice, refusal
 from files import attempt, command, does, listing, local, refuses, used
 from lockers import shown
 from nodes import CLUSTER, A, B, check, eventually, get, put, same, there
@@ -164,8 +165,9 @@ with subprocess.Popen(command(2, "import", "-i", "/q/it's"), stdin=subprocess.PI
     does(2, "quota", "-b", "6M", "/q")
     stderr = process.communicate(increment[2 * MIB:])[1]
 check(process.returncode == 3 and b"quota exceeded: applied in part" in stderr, stderr)
+_, undo = advice(stderr, "{}: applied in part: undo it with: {}")
 eventually(lambda: b"run " + stderr.split(b"undo it with: ")[1] in attempt(2, "health").stdout)
-does(2, *shlex.split(stderr.decode().split("undo it with: dfsctl ")[1]))
+does(2, *shlex.split(undo)[1:])
 check(b"unfinished" not in attempt(2, "health").stdout)
 equal(f"{SNAP}/s3/t/empty", f"{B}/q/it's")
 # A small file counts as a block.
@@ -188,11 +190,14 @@ ids = {node: re.search(rb"identity +(\w+)", does(node, "import", "-n", data=twin
 for name in ("copy1", "copy2"):
     does(2, "import", f"/{name}", data=does(2, "export", "-f", "before-twin", "/twin"))
 rejects(f"from cluster {ids[2]}, but the increment is from cluster {ids[1]}", twins[1], "-i", "/copy1")
+origin, _, _ = advice(refusal(2, "import", "-i", "/copy2", data=twins[1]),
+                      "was imported from cluster {}, but the increment is from cluster {} ({}): "
+                      "use the increments of that cluster, or -f if this one is meant")
 does(2, "import", "-fi", "/copy1", data=twins[1])
 # That has made cluster 1 the origin.  The increments of this very cluster are accepted too.
 does(2, "snapshot", "take", "before-own")
 does(2, "import", "-i", "/copy1", data=does(2, "export", "-i", "before-own", "/copy1"))
-does(2, "import", "-i", "/copy2", data=twins[2])
+does(2, "import", "-i", "/copy2", data=next(twins[n] for n in ids if ids[n] == origin))
 same([os.listdir(f"{B}/{name}") for name in ("copy1", "copy2")], [["from1"], ["from2"]])
 drop_snapshots()
 

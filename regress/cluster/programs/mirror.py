@@ -25,6 +25,7 @@ import subprocess
 import sys
 
 import trees
+from advice import advice, refusal
 from files import attempt, command, does, inodes, refuses
 from lockers import ctl
 from nodes import CLUSTER, A, check, eventually, get, put, same, there, tries
@@ -264,6 +265,8 @@ if sys.platform == "linux":
         os.mkdir(f"{DISK}/lost+found")
         refuses(1, "contains the mount point", 1, "mirror", "/t", M)
         refuses(1, "No space left on device: the mirror is incomplete", 1, "mirror", "/t/many", DISK)
+        advice(refusal(1, "mirror", "/t/many", DISK),
+               ": the mirror is incomplete: free some local space and run it again")
         check(not there(f"{DISK}/.dfsd/end") and not there(f"{DISK}/.dfsd/new"))
         subprocess.run(["mount", "-o", "remount,size=40m", DISK], check=True)
         does(1, "mirror", "/t/many", DISK)
@@ -289,6 +292,15 @@ if sys.platform == "linux":
             check(done.returncode == 0 and (warning in done.stderr if warning else not done.stderr), done)
             done = attempt(1, "mirror", "/s", f"{DISK}/s")
             same((done.returncode, done.stderr), (0, b""))
+        os.chmod(DISK, 0o755)
+        advice(attempt(1, "-I", "mirror", "/s", f"{DISK}/s").stderr,
+               "warning: {}: other users can reach set-ID files or devices, {} in all: "
+               "keep the mirror below a directory that only root can enter")
+        os.mkdir(f"{DISK}/root", 0o700)
+        os.rename(f"{DISK}/s", f"{DISK}/root/s")
+        done = attempt(1, "-I", "mirror", "/s", f"{DISK}/root/s")
+        same((done.returncode, done.stderr), (0, b""))
+        equal(f"{A}/s", f"{DISK}/root/s")
     finally:
         subprocess.run(["umount", DISK], check=True)
 
@@ -379,6 +391,11 @@ is_refused("has no file in common", NEWER)
 does(1, "put", "/k/old")
 os.unlink(f"{NEWER}/.dfsd/state")
 is_refused("has no file in common", NEWER)
-put(f"{NEWER}/.dfsd/source", b"", os.O_TRUNC)
+_, record = advice(refusal(1, "mirror", "/k", NEWER),
+                   "{}: use a new directory, or empty its file .dfsd/{} to overwrite it")
+does(1, "mirror", "/k", f"{NEWER}.2")
+equal(f"{A}/k", f"{NEWER}.2")
+check(there(f"{NEWER}/lost"))
+put(f"{NEWER}/.dfsd/{record}", b"", os.O_TRUNC)
 does(1, "mirror", "/k", NEWER)
 same(sorted(os.listdir(NEWER)), [".dfsd", "old"])

@@ -25,6 +25,7 @@ import subprocess
 import sys
 
 import trees
+from advice import advice, refusal
 from files import attempt, command, does, inodes, refuses, used
 from lockers import ctl
 from nodes import CLUSTER, A, B, check, eventually, get, nowhere, put, same, there
@@ -236,6 +237,8 @@ if sys.platform == "linux":
             logs("db", f"/app/{name}")
         logs("db", "/app", "/app.old")
         same(db.execute("select count(*) from t").fetchone(), (2,))
+        advice(refusal(1, "snapshot", "restore", "db", "/app"),
+               "a database is in use: nothing has changed: stop its programs, or add -f")
         check(IN_USE in logs("-f", "db", "/app"))
     logs("db", "/app")
     with contextlib.closing(sqlite3.connect(f"{B}/app/a.db")) as db:
@@ -336,8 +339,13 @@ does(1, "quota", "-b", "3M", "/q")
 ctl("stop", 3)
 eventually(lambda: b" down" in attempt(1, "show", "peers").stdout)
 refused("removed files count while node 3 is down", "q", "/q")
-ctl("start", 3)
-ctl("wait", 3)
+(down,) = advice(refusal(1, "snapshot", "restore", "q", "/q"),
+                 "removed files count while node {} is down: start it, or raise")
+ctl("start", down)
+ctl("wait", down)
+eventually(lambda: b" down" not in attempt(1, "show", "peers").stdout)
+restore("q", "/q")
+check(is_restored())
 does(1, "quota", "-b", "8M", "/q")
 
 # A file that has lost one of its names needs no copy.
@@ -370,10 +378,12 @@ with subprocess.Popen(command(1, "snapshot", "restore", "big", "/web"), stdout=p
     output.read()
     text = stopped.stderr.read()
 check(stopped.returncode == 1 and b"/web/big: quota exceeded" in text, text)
-check(b"keep the snapshots big and before-restore-" in text and b"raise the quota" in text, text)
+check(b"keep the snapshots big and before-restore-" in text, text)
+advice(text, "raise the quota, then repeat the restore")
 eventually(lambda: not leftovers(f"{A}/web"))
 check(get(f"{A}/web/big") == changed)
 same(snapshot_names(lambda s: s["held"]), {"big"})
+does(1, "quota", "-b", "8M", "/web")
 restore("big", "/web")
 equal("big", "/web")
 same(snapshot_names(lambda s: s["held"]), set())

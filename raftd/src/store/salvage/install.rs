@@ -133,9 +133,16 @@ fn mark(dir: &Path) -> io::Result<Option<String>> {
     file::read_optional(&dir.join(MARK)).map_err(|e| with_context(MARK, &e))
 }
 
-/// Whether a salvage was interrupted, so that its parts may not belong together.
-pub fn is_unfinished(dir: &Path) -> io::Result<bool> {
-    Ok(mark(dir)?.is_some())
+/// Fails if a salvage or a rebuild of the log was interrupted: the parts may not belong together.
+pub fn check_finished(dir: &Path) -> io::Result<()> {
+    let Some(text) = mark(dir)? else {
+        return Ok(());
+    };
+    parse(&text)?;
+    // After a mere rebuild of the log, dfsd -S would go on to expel all other members.
+    Err(io::Error::other(
+        "a repair was interrupted: run dfsd -s on this data directory to complete it",
+    ))
 }
 
 /// Completes an installation that was interrupted.  Returns its report if it has one.
@@ -152,7 +159,7 @@ pub fn resume(dir: &Path) -> io::Result<Option<String>> {
 /// Parses the marker into whether the database is replaced too, and the salvage number.
 fn parse(text: &str) -> io::Result<(bool, u32)> {
     let words = text.trim_end().split_once(' ');
-    let unfinished = "a salvage was interrupted: run dfsd -S again";
+    let unfinished = "a salvage was interrupted: run dfsd -S again on this data directory";
     match words.map(|(what, number)| (what, number.parse())) {
         Some((what @ ("log" | "all"), Ok(number))) => Ok((what == "all", number)),
         _ => Err(io::Error::other(unfinished)),

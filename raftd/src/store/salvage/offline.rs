@@ -73,9 +73,7 @@ impl OfflineStore {
     pub fn open(dir: &Path, keep_going: bool, is_for_snapshot: bool) -> Outcome<OfflineStore> {
         let (format, cluster) = identify(dir, keep_going)?;
         let lock = lock(dir)?;
-        if install::is_unfinished(dir)? {
-            return Err("a salvage was interrupted: run dfsd -S again".into());
-        }
+        install::check_finished(dir)?;
         let mut losses = check_journals(dir, keep_going)?;
         let may_lack_copies = !losses.is_empty();
         let (log_name, log) = read_log(dir)?;
@@ -223,7 +221,10 @@ fn lock(dir: &Path) -> Outcome<Option<Flock<File>>> {
         file => file.map_err(|e| format!("{LOCK}: {}", reason(&e)))?,
     };
     match identity::lock_with(dir, file) {
-        Err(StoreError::InUse(_)) => Err("in use: stop dfsd, or export without -D".into()),
+        // Stopping this node could end the quorum, and is needless while there is one.
+        Err(StoreError::InUse(_)) => {
+            Err("in use: omit -D, or stop dfsd if the cluster has no quorum".into())
+        }
         locked => Ok(Some(locked?)),
     }
 }

@@ -141,6 +141,7 @@ impl Tree {
     }
 
     fn request(session: &mut Session, which: OpenSnapshot) -> Outcome<Tree> {
+        let is_temporary = matches!(which, OpenSnapshot::Temporary);
         let text = match session.call(FsOp::OpenSnapshot(which))? {
             Ok(FsRep::Snapshot(opened)) => {
                 return Ok(Tree {
@@ -154,7 +155,12 @@ impl Tree {
             }
             Ok(_) => return Err(unexpected_reply()),
             Err(FsError::NotFound) => "no such snapshot".into(),
-            Err(FsError::TooManyLinks) => format!("{SNAPSHOTS_MAX} snapshots exist: drop one"),
+            // Each kind has its own limit, so dropping a snapshot of another kind would not help.
+            Err(FsError::TooManyLinks) if is_temporary => format!("all {SNAPSHOTS_MAX} are in use"),
+            Err(FsError::TooManyLinks) => format!(
+                "restores and imports have left {SNAPSHOTS_MAX} snapshots: \
+                 drop one whose name begins with before-"
+            ),
             Err(e) => e.to_string(),
         };
         Err(Failure::Error(text))

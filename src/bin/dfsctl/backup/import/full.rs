@@ -114,6 +114,7 @@ fn build(
     }
     check_vacant(writer, InodeNo::ROOT, name, &staging.name)?;
     let moved = staging.move_entries(writer, &tree).map_err(super::text);
-    moved.map_err(|text| Failure::Unknown(text + ": imported in part: empty it and try again"))?;
+    // The root may have files of other programs by now, so it must not be emptied.
+    moved.map_err(|text| Failure::Unknown(text + ": imported in part: import to a new path"))?;
     Ok((InodeNo::ROOT, extracted))
 }

@@ -54,7 +54,8 @@ impl Staging {
         let parent = Handle::from(parent);
         let found = writer.lookup(&parent, name.as_bytes())?;
         let private = found.filter(|a| a.is_dir() && a.uid == 0 && a.mode & 0o077 == 0);
-        let in_the_way = || writer.failure(format_args!("{name} is in the way: remove it"));
+        // No import has made that file, so it may be a user's.
+        let in_the_way = || writer.failure(format_args!("{name} is in the way: rename it"));
         let ino = private.ok_or_else(in_the_way)?.ino;
         let dir = Handle::from(ino);
         let staging = Staging { parent, name, dir };

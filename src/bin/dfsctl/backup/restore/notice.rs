@@ -88,14 +88,16 @@ pub fn incomplete(failure: Failure, job: &Job, before: &Tree) -> Failure {
         return failure;
     };
     let is = |error: FsError| matches!(Failure::error(error), Failure::Error(end) if text.ends_with(&end));
+    let (source, before) = (&job.snapshot.name, &before.name);
     let advice = if is(FsError::Quota) {
         "raise the quota, then repeat the restore"
     } else if is(FsError::NoSpace) {
-        "add space and repeat the restore, or copy the files out with dfsctl export -f"
+        &format!(
+            "add space and repeat the restore, or copy the files out with dfsctl export -f {source}"
+        )
     } else {
         "repeat or undo the restore"
     };
-    let (source, before) = (&job.snapshot.name, &before.name);
     Failure::Error(format!(
         "{text}: the restore is incomplete: keep the snapshots {source} and {before}, which have \
          all files: {advice}"

@@ -384,7 +384,8 @@ impl Sum {
     /// Credits the inodes that lose all their names.  A locked file is open, and is not freed.
     fn finish(self, job: &Job) -> Outcome<Plan> {
         if let Some(path) = &self.crossing {
-            let text = "hard link between two quotas: restore each of their directories by itself";
+            let text = "hard link between two quotas: restore to a new path, \
+                        or restore the two names one by one";
             return Err(Failure::error(text).at(escape(path)));
         }
         let mut plan = self.plan;
